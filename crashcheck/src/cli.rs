@@ -5,7 +5,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::block;
 use crate::block::command::BlockArgs;
@@ -39,8 +39,10 @@ With --check CHECKER it is your own command that says whether the files are righ
 crashcheck --help for everything else.
 ";
 
+const EXAMPLES: &str = include_str!("cli/examples.txt");
+
 #[derive(Parser, Debug)]
-#[command(version, about = "Shows that no crash leaves a store silently partial", after_help = EXIT_CODES)]
+#[command(version, about = "Shows what a crash does to the files of your program", after_help = EXIT_CODES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -78,10 +80,13 @@ enum Command {
     /// Shows on this kernel's file systems that the profiles predict every outcome seen
     #[command(after_help = EXIT_CODES)]
     Calibrate(CalibrateArgs),
+    Generate(console::manual::Generate),
     #[command(hide = true)]
     BlockMounter,
     #[command(hide = true)]
-    BlockServer { max_log: u64 },
+    BlockServer {
+        max_log: u64,
+    },
 }
 
 /// Runs the command.
@@ -100,7 +105,7 @@ pub fn main() -> ExitCode {
     if words.len() == 1 {
         return console::end(console::print(FIRST).map(|()| Exit::Usage));
     }
-    let cli: Cli = match console::parse(words) {
+    let cli: Cli = match console::parse(words, EXAMPLES) {
         Ok(cli) => cli,
         Err(exit) => return exit,
     };
@@ -118,6 +123,10 @@ pub fn main() -> ExitCode {
         Command::Subjects(args) => subjects::subjects(&args),
         Command::Block(args) => block::command::run(&args),
         Command::Calibrate(args) => calibrate::command::run(&args),
+        Command::Generate(args) => args
+            .run(Cli::command(), EXAMPLES, &mut std::io::stdout())
+            .map(|()| Exit::Pass)
+            .map_err(Into::into),
         Command::BlockMounter => block::mounter::serve().map(|()| Exit::Pass),
         Command::BlockServer { max_log } => block::server::serve(max_log).map(|()| Exit::Pass),
     })

@@ -37,6 +37,7 @@ use crate::vfs::os::OsVfs;
 
 mod claim;
 mod damage;
+mod pinned;
 mod reads;
 mod snapshots;
 mod submitted;
@@ -362,7 +363,6 @@ impl<V: Vfs> Engine<V> {
 
     /// Stores a vote. Durable on return.
     pub fn save_vote(&self, group: GroupId, vote: Vote) -> Result<()> {
-        metrics::counter!("seawall_vote_writes").increment(1);
         self.durably(group, Op::Vote(vote))
     }
 

@@ -185,6 +185,12 @@ impl Index {
         !self.emptied.is_empty()
     }
 
+    /// How many sealed segments hold a live entry of a group.
+    #[must_use]
+    pub(crate) fn sealed_segments(&self, group: GroupId) -> usize {
+        self.groups.get(group).map_or(0, |of| of.sealed.chunk_by(|a, b| a.segment == b.segment).count())
+    }
+
     /// Whether a sealed segment holds a live entry.
     #[must_use]
     pub(crate) fn is_live(&self, segment: SegmentId) -> bool {

@@ -508,6 +508,7 @@ impl<P: Present> Examined<'_, P> {
         }
         let id = LogId { index: Index(0), term: vote.key.term };
         self.emit(group, Kind::Vote, id, Record::vote_data(vote));
+        metrics::counter!("seawall_vote_writes").increment(1);
         Ok(())
     }
 

@@ -81,3 +81,14 @@ fn what_is_said_to_show_a_row_of_the_model_is_there() {
     }
     assert!(rows > 10, "the table was found");
 }
+
+#[test]
+fn the_failure_table_names_rows_of_the_scoreboard() {
+    let scoreboard = sources("check/src");
+    let table = include_str!("../book/operator/failures.md").lines().filter(|line| line.starts_with('|'));
+    let rows: Vec<&str> = table.skip(2).filter_map(|row| row.rsplit('|').nth(1)).map(str::trim).collect();
+    assert!(rows.len() > 10, "the table was found");
+    for row in rows {
+        assert!(scoreboard.contains(&format!("({row}, ")), "the scoreboard has no row {row}");
+    }
+}

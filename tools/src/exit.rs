@@ -18,7 +18,7 @@ Exit codes:
   1  the store is damaged, or the place is not fit for one
   2  the command line asks for something that cannot be done
   3  not a store, a place for a new one that is not empty, or the store refuses: it is locked, of another node,
-     or made by a newer program
+     or made by a newer program; no monitor runs
   4  an input or output error";
 
 /// What the process ends with.
@@ -111,9 +111,13 @@ fn chain(error: &dyn std::error::Error) -> String {
 /// The exit code of an error, and what to do about it where its own words do not say.
 fn advice(error: &Error) -> (Exit, &'static str) {
     match error {
-        Error::Corrupt { .. } | Error::Damaged { .. } | Error::Snapshot { .. } | Error::Unusual { .. } => {
+        Error::Corrupt { .. } | Error::Damaged { .. } | Error::Snapshot { .. } => {
             (Exit::Damage, "keep a copy of the directory; `seawall verify` names the damaged bytes")
         }
+        Error::Unusual { .. } => {
+            (Exit::Damage, "`ls -lR` shows what stands there, and how many names each file has")
+        }
+        Error::Locked => (Exit::Refused, "`lslocks` names the process; `seawall status` works beside it"),
         Error::Io { .. } => (Exit::Io, "mend the file system or the permissions, then run it again"),
         Error::NoSpace { .. } => (Exit::Io, "free space on the file system, then run it again"),
         Error::OutOfDescriptors { .. } => (Exit::Io, "`ulimit -n 1024` is enough for any store"),

@@ -11,13 +11,15 @@ mod print;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::exit::{Exit, Failure};
 
+const EXAMPLES: &str = include_str!("examples.txt");
+
 /// Looks into a seawall store, and writes to one only where the subcommand's name says so.
 #[derive(Parser)]
-#[command(version, after_help = exit::HELP)]
+#[command(name = "seawall", version, after_help = exit::HELP)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -26,6 +28,8 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     Status(commands::status::Args),
+    Top(commands::top::Args),
+    Metrics(commands::metrics::Args),
     Dump(commands::dump::Args),
     Verify(commands::verify::Args),
     History(commands::history::Args),
@@ -33,12 +37,15 @@ enum Command {
     Append(commands::append::Args),
     Create(commands::create::Args),
     Doctor(commands::doctor::Args),
+    Generate(crashcheck_console::manual::Generate),
 }
 
 impl Command {
     fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         match self {
             Self::Status(args) => args.run(out),
+            Self::Top(args) => args.run(out),
+            Self::Metrics(args) => args.run(out),
             Self::Dump(args) => args.run(out),
             Self::Verify(args) => args.run(out),
             Self::History(args) => args.run(out),
@@ -46,12 +53,18 @@ impl Command {
             Self::Append(args) => args.run(out),
             Self::Create(args) => args.run(out),
             Self::Doctor(args) => args.run(out),
+            Self::Generate(args) => match args.run(Cli::command(), EXAMPLES, out) {
+                Err(e) if e.kind() != io::ErrorKind::BrokenPipe => {
+                    Err(Failure::new(Exit::Io, e.to_string(), "name a place that you can write to"))
+                }
+                _ => Ok(Exit::Ok),
+            },
         }
     }
 }
 
 fn main() -> ExitCode {
-    let cli: Cli = match crashcheck_console::parse(std::env::args_os()) {
+    let cli: Cli = match crashcheck_console::parse(std::env::args_os(), EXAMPLES) {
         Ok(cli) => cli,
         Err(exit) => return exit,
     };

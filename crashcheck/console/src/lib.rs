@@ -15,6 +15,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
 pub mod escape;
+pub mod manual;
 pub mod names;
 
 /// What is missing here, and how it can be had. The program ends with exit code 4 and these words.
@@ -48,12 +49,14 @@ impl From<Exit> for ExitCode {
 pub const EXIT_CODES: &str = "Exit codes: 0 all that was checked holds; 1 a finding; 2 usage; 3 the harness is broken; \
 4 nothing was measured.";
 
-/// The command line, or how the program ends without one: after help, or with a complaint.
+/// The command line, or how the program ends without one: after help, or with a complaint. Help begins with the
+/// `examples` (see [`manual`]).
 ///
 /// # Errors
 /// If there is nothing to run.
-pub fn parse<C: Parser>(words: impl IntoIterator<Item = OsString>) -> Result<C, ExitCode> {
-    C::try_parse_from(words).map_err(|e| {
+pub fn parse<C: Parser>(words: impl IntoIterator<Item = OsString>, examples: &str) -> Result<C, ExitCode> {
+    let matches = manual::with_examples(C::command(), examples).try_get_matches_from(words);
+    matches.and_then(|matches| C::from_arg_matches(&matches)).map_err(|e| {
         let is_error = e.use_stderr();
         let told = if is_error {
             // It quotes arguments, which may be the names of files.
@@ -73,10 +76,22 @@ pub fn end(done: anyhow::Result<Exit>) -> ExitCode {
         Ok(exit) => exit.into(),
         Err(e) if e.downcast_ref::<io::Error>().is_some_and(is_closed_pipe) => Exit::Pass.into(),
         Err(e) => {
-            let _ = complain(&escape::word(&format!("{e:#}")));
+            let _ = complain(&escape::word(&format!("{e:#}{}", next_step(&e))));
             // What is missing here can be had; what failed is broken.
             if e.is::<Missing>() { Exit::NotMeasured.into() } else { Exit::HarnessBroken.into() }
         }
+    }
+}
+
+/// What to do about an error of the system, whose own words never say.
+fn next_step(e: &anyhow::Error) -> &'static str {
+    match e.downcast_ref::<io::Error>().map(io::Error::kind) {
+        Some(io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => "; check the path",
+        Some(io::ErrorKind::IsADirectory) => "; name a file",
+        Some(io::ErrorKind::AlreadyExists) => "; remove it, or choose another name",
+        Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => "; free some space",
+        Some(io::ErrorKind::ReadOnlyFilesystem) => "; choose a place that can be written to",
+        _ => "",
     }
 }
 

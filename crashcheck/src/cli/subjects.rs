@@ -61,7 +61,10 @@ pub(super) struct SubjectsArgs {
 /// Prints the table.
 pub(super) fn subjects(args: &SubjectsArgs) -> anyhow::Result<Exit> {
     let file = args.from.join("subjects.json");
-    let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
+    let text = std::fs::read_to_string(&file).map_err(|e| {
+        let next = "give --from the directory crashcheck/subjects of the repository";
+        anyhow::anyhow!("{}: {e}; {next}", file.display())
+    })?;
     let mut subjects = table::manifest(&text).with_context(|| file.display().to_string())?;
     if let Some(unknown) = args.only.iter().find(|name| subjects.iter().all(|s| s.name != **name)) {
         let names: Vec<&str> = subjects.iter().map(|subject| subject.name.as_str()).collect();

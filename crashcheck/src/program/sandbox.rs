@@ -224,7 +224,8 @@ pub fn become_first() -> anyhow::Result<()> {
     make_private()?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let none: Option<&str> = None;
-    mount(Some("proc"), "/proc", Some("proc"), flags, none).context("mounting /proc")
+    mount(Some("proc"), "/proc", Some("proc"), flags, none)
+        .context("mounting /proc, which a container must not mask (podman: --security-opt unmask=/proc/*)")
 }
 
 /// The supervisor: runs a command as the first process of its namespace, and ends with its exit code.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use crashcheck_console::{self as console, EXIT_CODES, Exit, bar, complain, print, print_json};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::profile::Profile;
@@ -28,6 +28,8 @@ mod calls;
 mod killed;
 mod mutants;
 mod scoreboard;
+
+const EXAMPLES: &str = include_str!("cli/examples.txt");
 
 #[derive(Parser, Debug)]
 #[command(version, about = "Shows that no crash leaves a seawall store silently partial", after_help = EXIT_CODES)]
@@ -68,6 +70,7 @@ enum Command {
     /// Kills a process that writes to a real directory, again and again
     #[command(after_help = EXIT_CODES)]
     Kill(killed::KillArgs),
+    Generate(console::manual::Generate),
     #[command(hide = true, name = swept::SWEEPER)]
     Sweeper,
     #[command(hide = true)]
@@ -263,7 +266,7 @@ struct TracesArgs {
 /// Runs the command.
 #[must_use]
 pub fn main() -> ExitCode {
-    let cli: Cli = match console::parse(std::env::args_os()) {
+    let cli: Cli = match console::parse(std::env::args_os(), EXAMPLES) {
         Ok(cli) => cli,
         Err(exit) => return exit,
     };
@@ -278,6 +281,10 @@ pub fn main() -> ExitCode {
         Command::SecondReader(args) => compare_readers(&args),
         Command::SpecTraces(args) => write_traces(&args),
         Command::Kill(args) => killed::run(&args),
+        Command::Generate(args) => args
+            .run(Cli::command(), EXAMPLES, &mut std::io::stdout())
+            .map(|()| Exit::Pass)
+            .map_err(Into::into),
         Command::Sweeper => swept::sweep().map(|()| Exit::Pass),
         Command::KillChild { dir, seed, cycle, bug } => {
             kill::child(&dir, seed, cycle, bug).map(|()| Exit::Pass)

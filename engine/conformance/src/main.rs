@@ -169,7 +169,7 @@ impl Row {
 
 /// The version of a package in the lock file that this was built with.
 fn version(package: &str) -> String {
-    let lock = include_str!("../../../Cargo.lock");
+    let lock = include_str!("../linked/workspace.lock");
     let entry = lock.split("[[package]]").find(|entry| entry.contains(&format!("name = \"{package}\"\n")));
     let version = entry.and_then(|entry| entry.split("version = \"").nth(1)?.split('"').next());
     version.unwrap_or("unknown").to_owned()

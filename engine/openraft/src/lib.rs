@@ -37,6 +37,9 @@ use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{CreateOptions, Engine, Error, Identity, Options, RecoveryReport, Result};
 
+/// The library, whose options, reports and errors this adapter takes and gives.
+pub use seawall;
+
 /// The store of one process, shared by all of its groups.
 #[derive(Clone)]
 pub struct Node<V: Vfs = OsVfs> {

@@ -222,3 +222,15 @@ impl<C: Config, V: Vfs> Snapshots<C, V> {
         Ok(Some((meta, content)))
     }
 }
+
+impl<C, V: Vfs> std::fmt::Debug for Log<C, V> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Log").finish_non_exhaustive()
+    }
+}
+
+impl<C, V: Vfs> std::fmt::Debug for Snapshots<C, V> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Snapshots").finish_non_exhaustive()
+    }
+}

@@ -7,11 +7,13 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Options, Outcome, WriteBatch};
+use seawall_monitor::{Monitor, Recorder, SOCKET};
 
 use crate::exit::{Exit, Failure};
 
@@ -46,6 +48,9 @@ pub(crate) struct Args {
     /// One entry with all bytes of the input, instead of an entry for each line.
     #[arg(long)]
     whole_file: bool,
+    /// Answer `seawall top` and `seawall metrics` meanwhile.
+    #[arg(long)]
+    monitor: bool,
     /// No progress on standard error.
     #[arg(long)]
     quiet: bool,
@@ -59,10 +64,20 @@ impl Args {
             Engine::create(&self.dir, &CreateOptions::new(self.cluster, self.node))
                 .map_err(|e| Failure::store(&self.dir, e))?;
         }
+        if self.monitor {
+            Recorder::install();
+        }
         let options = Options::default();
         let (limit, batch_bytes) =
             (u64::from(options.max_entry_bytes), u64::from(options.max_batch_bytes) / 2);
         let (engine, report) = Engine::open(&self.dir, options).map_err(|e| Failure::store(&self.dir, e))?;
+        if report.is_alarm() && report.lost.is_empty() {
+            return Err(Failure::new(
+                Exit::Refused,
+                format!("{}: recovery mended damage, and nothing was appended", self.dir.display()),
+                "`seawall history` says what it was; nothing is lost, so run it again",
+            ));
+        }
         if report.is_alarm() {
             return Err(Failure::new(
                 Exit::Refused,
@@ -70,6 +85,12 @@ impl Args {
                 "run `seawall status` to see what is lost, and settle that first",
             ));
         }
+        let engine = Arc::new(engine);
+        let monitor =
+            self.monitor.then(|| Monitor::start(engine.clone(), &self.dir)).transpose().map_err(|e| {
+                let what = format!("{}: {e}", self.dir.join(SOCKET).display());
+                Failure::new(Exit::Io, what, "remove what has that name, or leave --monitor out")
+            })?;
         let source = Source { name, input, limit, whole: self.whole_file, line: 0 };
         let mut sink = Sink::open(self, &engine)?;
         let before = sink.durable;
@@ -79,6 +100,8 @@ impl Args {
         let durable = format!("durable through index {}", sink.durable);
         result.map_err(|failure| failure.after(&durable))?;
         let appended = sink.durable - before;
+        drop(monitor);
+        let engine = Arc::into_inner(engine).expect("the monitor has ended");
         engine.close().map_err(|e| Failure::store(&self.dir, e).after(&durable))?;
         writeln!(out, "appended {appended} entries to group {}; {durable}", self.group)?;
         Ok(Exit::Ok)

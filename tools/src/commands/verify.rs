@@ -4,8 +4,10 @@
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crashcheck_console::escape::word;
+use indicatif::ProgressBar;
 use seawall::{RecoveryReport, VerifyReport};
 use serde::Serialize;
 
@@ -21,6 +23,9 @@ pub(crate) struct Args {
     /// One JSON object instead of text.
     #[arg(long)]
     json: bool,
+    /// No progress on a terminal.
+    #[arg(long)]
+    quiet: bool,
 }
 
 #[derive(Serialize)]
@@ -35,7 +40,14 @@ impl Args {
     /// Prints what was read and every damaged range.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         let (store, report) = look(&self.dir)?;
-        let found = store.verify().map_err(|e| Failure::store(&self.dir, e))?;
+        let progress = if self.quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
+        if !progress.is_hidden() {
+            progress.set_message("reading every byte");
+            progress.enable_steady_tick(Duration::from_millis(100));
+        }
+        let found = store.verify();
+        progress.finish_and_clear();
+        let found = found.map_err(|e| Failure::store(&self.dir, e))?;
         let ok = found.damage.is_empty() && !report.is_alarm();
         if self.json {
             json(out, &View { ok, found: &found, report: &report })?;
@@ -67,7 +79,7 @@ fn text(out: &mut impl Write, found: &VerifyReport, ok: bool) -> Result<(), Fail
         found.damage.len()
     )?;
     if !ok {
-        writeln!(out, "next: keep a copy of the directory; `seawall status` says what is lost")?;
+        writeln!(out, "next: keep a copy of the directory; `seawall status` says what an open would report")?;
     }
     Ok(())
 }

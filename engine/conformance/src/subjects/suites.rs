@@ -3,11 +3,12 @@
 //! I own how the store is made and closed. The state machines are those of seawall-openraft's examples. The
 //! suites are large generic code: they are compiled here once, for the command and for every test.
 
+// By symbolic links, of which a published package has copies.
 #[expect(clippy::duplicate_mod, reason = "what they share has the types of either line of openraft")]
-#[path = "../../../openraft/examples/cluster_0_10/machine.rs"]
+#[path = "../../linked/cluster_0_10/machine.rs"]
 mod machine_0_10;
 #[expect(clippy::duplicate_mod, reason = "as above")]
-#[path = "../../../openraft/examples/cluster/machine.rs"]
+#[path = "../../linked/cluster/machine.rs"]
 mod machine_0_9;
 
 use std::io;

@@ -1,0 +1,100 @@
+//! What a command says of itself: examples in its help, man pages and completions.
+//!
+//! I own the form of a file of examples: a line `[PROGRAM]` or `[PROGRAM SUBCOMMAND]`, then the lines that its help
+//! begins with, then an empty one. All else comes from the definition of the command line. `tools/try-pages` runs the
+//! examples.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Command, Subcommand};
+use clap_complete::Shell;
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, roman};
+
+/// The arguments of the subcommand `generate`.
+#[derive(Args, Debug)]
+#[command(about = "Man pages, or completions for a shell")]
+pub struct Generate {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Subcommand, Debug)]
+enum What {
+    /// A man page for the command and for each subcommand
+    Man {
+        /// Where they go; it is made if it is missing
+        dir: PathBuf,
+    },
+    /// Completions, on standard output
+    Completions {
+        /// Whose
+        shell: Shell,
+    },
+}
+
+impl Generate {
+    /// Writes what was asked for, of the command with these examples.
+    ///
+    /// # Errors
+    /// If a page or the output cannot be written.
+    pub fn run(&self, command: Command, examples: &str, out: &mut impl Write) -> io::Result<()> {
+        let name = command.get_name().to_owned();
+        match &self.what {
+            What::Man { dir } => {
+                let source = format!("{name} {}", command.get_version().unwrap_or_default());
+                let mut command = with_examples(command, examples).disable_help_subcommand(true);
+                command.build();
+                let written = fs::create_dir_all(dir).and_then(|()| write_pages(&command, &source, dir));
+                written.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", dir.display())))
+            }
+            What::Completions { shell } => {
+                // Left to itself the generator offers hidden subcommands too, and panics at a closed pipe.
+                let shown = command.get_subcommands().filter(|sub| !sub.is_hide_set()).cloned();
+                let mut shown = Command::new("").version(env!("CARGO_PKG_VERSION")).subcommands(shown);
+                let mut script = Vec::new();
+                clap_complete::generate(*shell, &mut shown, name, &mut script);
+                out.write_all(&script)
+            }
+        }
+    }
+}
+
+/// The command, whose help begins with its examples, as does that of each subcommand.
+pub(crate) fn with_examples(command: Command, examples: &str) -> Command {
+    let begin = |command: Command, name: &str| {
+        let heading = format!("[{name}]\n");
+        let Some(lines) = examples.split("\n\n").find_map(|part| part.strip_prefix(&heading)) else {
+            return command;
+        };
+        let style = *command.get_styles().get_header();
+        command
+            .before_help(format!("{style}Examples:{style:#}\n  {}", lines.trim_end().replace('\n', "\n  ")))
+    };
+    let program = command.get_name().to_owned();
+    begin(command, &program).mut_subcommands(|sub| {
+        let name = format!("{program} {}", sub.get_name());
+        begin(sub, &name)
+    })
+}
+
+fn write_pages(command: &Command, source: &str, dir: &Path) -> io::Result<()> {
+    let man = Man::new(command.clone()).source(source);
+    let mut page = Vec::new();
+    man.render(&mut page)?;
+    if let Some(examples) = command.get_before_help() {
+        let mut roff = Roff::new();
+        roff.control("SH", ["EXAMPLES"]).control("nf", []);
+        for line in examples.to_string().lines().skip(1) {
+            roff.text([roman(line.trim_start())]);
+        }
+        roff.control("fi", []).to_writer(&mut page)?;
+    }
+    fs::write(dir.join(man.get_filename()), page)?;
+    command
+        .get_subcommands()
+        .filter(|sub| !sub.is_hide_set())
+        .try_for_each(|sub| write_pages(sub, source, dir))
+}

@@ -1,0 +1,1 @@
+../../../openraft/examples/cluster/machine.rs

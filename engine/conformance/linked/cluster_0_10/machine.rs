@@ -1,0 +1,1 @@
+../../../openraft/examples/cluster_0_10/machine.rs

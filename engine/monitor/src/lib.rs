@@ -1,0 +1,15 @@
+//! Lets `seawall top` and `seawall metrics` look at a store that runs.
+//!
+//! A host starts a [`Monitor`], which answers each [`ask`] with a [`Reading`].
+//!
+#![doc = include_str!("../README.md")]
+
+mod names;
+mod reading;
+mod recorder;
+mod socket;
+
+pub use names::{Kind, METRICS, Metric};
+pub use reading::{Distribution, GroupReading, Reading};
+pub use recorder::Recorder;
+pub use socket::{Monitor, SOCKET, ask};

@@ -1,0 +1,88 @@
+//! The names of the metrics, as one table.
+//!
+//! I own each name, its kind and its words. Tests hold the engine's source, the README, the alert rules and the dashboard
+//! against me. I measure nothing.
+
+/// What kind of number a metric is.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Kind {
+    /// It only grows.
+    Counter,
+    /// It goes up and down.
+    Gauge,
+    /// A gauge for each group that a reading lists.
+    ByGroup,
+    /// Observations, in buckets with these upper bounds and one above them.
+    Histogram(&'static [f64]),
+}
+
+/// One metric.
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Metric {
+    /// Its name.
+    pub name: &'static str,
+    /// Its kind.
+    pub kind: Kind,
+    /// What it says.
+    pub help: &'static str,
+    /// Whether the [`Recorder`](crate::Recorder) counts it, over all stores of the process. The others are asked of
+    /// one store.
+    pub of_process: bool,
+}
+
+const SECONDS: &[f64] =
+    &[1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+const BYTES: &[f64] = &[4096.0, 16384.0, 65536.0, 262144.0, 1048576.0, 4194304.0, 16777216.0];
+
+/// Every metric.
+pub const METRICS: &[Metric] = &[
+    store("seawall_is_poisoned", Kind::Gauge, "1 if the handle acknowledges nothing more"),
+    store("seawall_is_removed", Kind::Gauge, "1 if the store's files were removed under the handle"),
+    store(
+        "seawall_stalled_seconds",
+        Kind::Gauge,
+        "age of the oldest write, sync or wait for room that is under way",
+    ),
+    store("seawall_in_flight_bytes", Kind::Gauge, "bytes that wait to be durable"),
+    store("seawall_segments", Kind::Gauge, "segments with records"),
+    store("seawall_segment_bytes", Kind::Gauge, "bytes in a segment"),
+    store("seawall_reserve_segments", Kind::Gauge, "prepared segments; entries are refused below 4"),
+    store("seawall_groups", Kind::Gauge, "groups in the store"),
+    store("seawall_damaged_groups", Kind::Gauge, "groups that lack something that was acknowledged"),
+    store("seawall_durable_records", Kind::Counter, "the last position that was acknowledged"),
+    store(
+        "seawall_pinned_segments",
+        Kind::ByGroup,
+        "sealed segments that wait for the compaction of a group",
+    ),
+    process("seawall_sync_seconds", Kind::Histogram(SECONDS), "how long the sync of a frame took"),
+    process("seawall_frame_bytes", Kind::Histogram(BYTES), "bytes that were written for one sync"),
+    process("seawall_vote_writes", Kind::Counter, "new votes that were submitted"),
+    process("seawall_rotations", Kind::Counter, "segments that were begun"),
+    process("seawall_segments_recycled", Kind::Counter, "segments whose space came back"),
+    process("seawall_reclaim_failures", Kind::Counter, "times that space did not come back for an error"),
+    process("seawall_entries_repaired", Kind::Counter, "entries that a peer gave back"),
+    process("seawall_scrubbed_bytes", Kind::Counter, "bytes that a scrub found sound"),
+    process("seawall_scrub_damaged", Kind::Counter, "entries that a scrub found damaged"),
+    process("seawall_misreads", Kind::Counter, "reads that were wrong, and right the second time"),
+    process("seawall_evidence_events", Kind::Counter, "events written to the evidence file"),
+    process("seawall_poisoned", Kind::Counter, "handles that were poisoned"),
+    process("seawall_callback_panics", Kind::Counter, "panics in the host's callbacks"),
+    process("seawall_invariant_violations", Kind::Counter, "commit indexes offered below the last"),
+    process(
+        "rejected_requests_due_to_admission_control",
+        Kind::Counter,
+        "batches refused because too much was in flight",
+    ),
+    process("snapshot_install_failures", Kind::Counter, "snapshots of a leader that were not installed"),
+    process("commit_index_monotonic", Kind::Gauge, "1 until the host offers a commit index below the last"),
+];
+
+const fn store(name: &'static str, kind: Kind, help: &'static str) -> Metric {
+    Metric { name, kind, help, of_process: false }
+}
+
+const fn process(name: &'static str, kind: Kind, help: &'static str) -> Metric {
+    Metric { name, kind, help, of_process: true }
+}

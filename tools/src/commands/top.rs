@@ -1,0 +1,64 @@
+//! `seawall top`: a live view of a store that runs.
+//!
+//! I own the pace and the terminal. I change none of its modes, so nothing is to be put back however I end. What is
+//! shown is the view's.
+
+mod view;
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use console::{Term, truncate_str};
+
+use super::ask;
+use crate::exit::{Exit, Failure};
+use crate::print::json;
+use view::View;
+
+/// Watch a store that runs: rates, syncs, space, damage (writes nothing).
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// The store's directory; its host must have started a monitor.
+    dir: PathBuf,
+    /// Milliseconds between two views.
+    #[arg(long, default_value_t = 1000, value_name = "MS", value_parser = clap::value_parser!(u64).range(10..))]
+    interval: u64,
+    /// End after so many views [default: never on a terminal, else 1].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Each reading as a line of JSON instead of a view.
+    #[arg(long)]
+    json: bool,
+}
+
+impl Args {
+    /// Shows views until there are enough, or the store answers no more.
+    pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
+        let terminal = Term::stdout();
+        let mut view = View::new(ask(&self.dir)?);
+        for _ in 0..self.count.unwrap_or(if terminal.is_term() { u64::MAX } else { 1 }) {
+            std::thread::sleep(Duration::from_millis(self.interval));
+            let reading = ask(&self.dir)?;
+            if self.json {
+                json(out, &reading)?;
+            } else if terminal.is_term() {
+                draw(out, &view.next(reading), terminal.size())?;
+            } else {
+                writeln!(out, "{}\n", view.next(reading).join("\n"))?;
+            }
+            out.flush()?;
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+/// Writes as much as fits over the last view: to clear the screen first would flicker.
+fn draw(out: &mut impl Write, lines: &[String], (rows, columns): (u16, u16)) -> io::Result<()> {
+    let (home, clear_line, clear_below) = ("\x1b[H", "\x1b[K", "\x1b[J");
+    write!(out, "{home}")?;
+    for line in lines.iter().take(rows.saturating_sub(1).into()) {
+        writeln!(out, "{clear_line}{}", truncate_str(line, columns.into(), "…"))?;
+    }
+    write!(out, "{clear_below}")
+}
