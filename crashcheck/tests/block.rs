@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crashcheck::block::fs::FileSystem;
-use crashcheck::block::mounts::{MOUNTED, file, missing, unmount, within};
+use crashcheck::block::mounts::{MOUNTED, file, is_free, missing, unmount, within};
 use crashcheck::block::present::Loop;
 use serde_json::Value;
 
@@ -249,13 +249,28 @@ fn a_device_is_not_free_while_another_namespace_has_it_mounted() {
         input.write_all(b"\n")?;
         other.stdout.as_mut().expect("it is piped").read_exact(&mut [0])?;
         assert!(unmount(MOUNTED)?, "nobody uses it here");
-        assert!(!on.is_free());
+        assert!(!is_free(&on.device));
         drop(input);
         other.wait()?;
-        assert!(on.is_free());
+        assert!(is_free(&on.device));
         Ok(())
     });
     done.expect("a device");
+}
+
+/// Each child is slow to exec, so it keeps for long what the other threads had open when it was started.
+#[test]
+fn a_child_of_one_job_keeps_no_device_of_another_busy() {
+    if !ready(&["mkfs.ext4", "xfs_io", "strace"]) {
+        return;
+    }
+    let slow = "-f --seccomp-bpf -o /dev/null -e trace=execve,close \
+                -e inject=execve:delay_enter=50000 -e inject=close:delay_enter=2000";
+    let mut command = Command::new("strace");
+    command.args(slow.split(' ')).arg(env!("CARGO_BIN_EXE_crashcheck"));
+    let output =
+        command.args("calibrate --fs ext4 --jobs 8 --every 100".split(' ')).output().expect("it starts");
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use nix::mount::{MsFlags, mount};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::block::mounts::{MOUNTED, Mounts, PATIENCE, unmount};
+use crate::block::mounts::{MOUNTED, Mounts, PATIENCE, is_free, unmount};
 use crate::block::probe::{self, Bounds};
 use crate::block::tools::reap;
 use crate::program::sandbox::die_with_parent;
@@ -45,8 +45,8 @@ pub enum Task {
     },
     /// Look whether all can be read and a write goes through, so far.
     Look(Bounds),
-    /// Unmount; wait for those that use it, and detach it if they stay.
-    Unmount,
+    /// Unmount a device; wait for those that use it, and detach it if they stay.
+    Unmount(PathBuf),
 }
 
 /// The process, and the time that it has for a task.
@@ -78,7 +78,7 @@ impl Mounter {
     /// # Errors
     /// If there is no process for it, or the kernel does not let it go.
     pub fn ask<T: DeserializeOwned>(&mut self, task: &Task) -> anyhow::Result<Option<T>> {
-        let more = if matches!(task, Task::Unmount) { PATIENCE } else { Duration::ZERO };
+        let more = if matches!(task, Task::Unmount(_)) { 2 * PATIENCE } else { Duration::ZERO };
         let until = Instant::now() + self.limit + more;
         let process = match &mut self.process {
             Some(process) => process,
@@ -155,11 +155,11 @@ fn work(task: &Task) -> serde_json::Result<String> {
         Task::Look(bounds) => {
             serde_json::to_string(&probe::opens(MOUNTED.as_ref(), bounds).shortened(MOST_ANSWER / 8))
         }
-        Task::Unmount => {
+        Task::Unmount(device) => {
             // What was never mounted need not be unmounted.
             let free =
                 unmount(MOUNTED).or_else(|e| if e == Errno::EINVAL { Ok(true) } else { Err(e as i32) });
-            serde_json::to_string(&free)
+            serde_json::to_string(&free.map(|here| here && is_free(device)))
         }
     }
 }

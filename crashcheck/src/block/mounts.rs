@@ -8,6 +8,7 @@
 
 use std::fs;
 use std::marker::PhantomData;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,7 @@ pub use crashcheck_console::Missing;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
+use rustix::fs::OFlags;
 
 use crate::program::sandbox::make_private;
 
@@ -126,5 +128,25 @@ pub fn unmount(path: &str) -> nix::Result<bool> {
             Err(Errno::EBUSY) => return umount2(path, MntFlags::MNT_DETACH).map(|()| false),
             done => return done.map(|()| true),
         }
+    }
+}
+
+/// Whether nothing is mounted from a device, in any mount namespace; waits for that for a moment. An unmount counts the
+/// users of its own namespace's mount alone.
+///
+/// To ask takes the device for a moment, and a child that another thread starts then keeps it until its exec. So of a
+/// device that is mounted again only a process of one thread may ask.
+#[must_use]
+pub fn is_free(device: &Path) -> bool {
+    let deadline = Instant::now() + PATIENCE;
+    // A mounted file system has the device for itself.
+    let mut alone = fs::File::options();
+    alone.read(true).custom_flags(OFlags::EXCL.bits().cast_signed());
+    loop {
+        let is_free = alone.open(device).is_ok();
+        if is_free || Instant::now() >= deadline {
+            return is_free;
+        }
+        std::thread::sleep(Duration::from_millis(1));
     }
 }

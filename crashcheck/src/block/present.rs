@@ -7,22 +7,20 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use nix::errno::Errno;
 use nix::mount::MsFlags;
-use rustix::fs::{Advice, OFlags, fadvise};
+use rustix::fs::{Advice, fadvise};
 
 use crate::block::check::Verdict;
 use crate::block::disk::Disk;
 use crate::block::fs::{FileSystem, flags};
 use crate::block::mounter::{Mounter, Task};
-use crate::block::mounts::{MOUNTED, Mounts, PATIENCE, file};
+use crate::block::mounts::{MOUNTED, Mounts, file};
 use crate::block::probe::Bounds;
 use crate::block::tools::{run, tool};
 
@@ -49,23 +47,6 @@ impl Loop {
         let device = PathBuf::from(mounted.context("nothing is mounted")?.0);
         let held = File::open(&device).with_context(|| device.display().to_string())?;
         Ok(Self { device, held })
-    }
-
-    /// Whether nothing is mounted from it, in any mount namespace; waits for that for a moment. An unmount counts the
-    /// users of its own namespace's mount alone.
-    #[must_use]
-    pub fn is_free(&self) -> bool {
-        let deadline = Instant::now() + PATIENCE;
-        // A mounted file system has the device for itself.
-        let mut alone = File::options();
-        alone.read(true).custom_flags(OFlags::EXCL.bits().cast_signed());
-        loop {
-            let is_free = alone.open(&self.device).is_ok();
-            if is_free || Instant::now() >= deadline {
-                return is_free;
-            }
-            thread::sleep(Duration::from_millis(1));
-        }
     }
 }
 
@@ -167,10 +148,9 @@ impl Presenter {
     /// # Errors
     /// If the kernel says no.
     pub fn unmount(&mut self) -> anyhow::Result<bool> {
-        let free: Option<Result<bool, i32>> = self.mounter.ask(&Task::Unmount)?;
+        let free: Option<Result<bool, i32>> = self.mounter.ask(&Task::Unmount(self.on.device.clone()))?;
         let free = free.with_context(|| format!("unmounting a state: {}", self.too_long("it")))?;
-        let free = free.map_err(io::Error::from_raw_os_error).context("unmounting a state")?;
-        Ok(free && self.on.is_free())
+        free.map_err(io::Error::from_raw_os_error).context("unmounting a state")
     }
 }
 

@@ -15,7 +15,7 @@ use nix::unistd::mkfifo;
 use crate::block::disk::Disk;
 use crate::block::fs::FileSystem;
 use crate::block::log::{self, Entry};
-use crate::block::mounts::{DEVICE, MOUNTED, Mounts, file, unmount};
+use crate::block::mounts::{DEVICE, MOUNTED, Mounts, file, is_free, unmount};
 use crate::block::present::Loop;
 use crate::block::server::{DISK, FIFOS, IMAGE, LOG, SERVER};
 use crate::block::tools::AMPLE;
@@ -83,7 +83,7 @@ impl Recording {
     /// If something still uses the file system, or the recording device failed.
     pub fn finish(self) -> anyhow::Result<Vec<Entry>> {
         let Self { fs, mut server, _input, on, marks } = self;
-        let quiet = unmount(MOUNTED).context("unmounting what was recorded")? && on.is_free();
+        let quiet = unmount(MOUNTED).context("unmounting what was recorded")? && is_free(&on.device);
         fs.forget(&on.device)?;
         drop((on, marks));
         let gone = unmount(DEVICE).context("unmounting the recording device")?;
