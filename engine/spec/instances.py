@@ -72,6 +72,19 @@ def snapshot(name, ops, records, snapshots, **changed):
     return Instance(name, "SeawallSnapshot", SNAPSHOT_INVARIANTS, {**constants, **changed})
 
 
+def replacement(name, **changed):
+    """An instance of a cluster in which stores are lost."""
+    constants = {
+        "Nodes": "{1, 2, 3}",
+        "Candidacies": "{11, 12, 21}",
+        "Fragile": "{1}",
+        "MaxEntries": "3",
+        "MaxLosses": "1",
+        "Bug": '"none"',
+    }
+    return Instance(name, "SeawallReplacement", "P31Leader P31Kept", {**constants, **changed})
+
+
 # What the gate goes through completely.
 GATE = [
     log("log, votes, a crash in recovery", "MenuCrash", 3, MaxCrashes="2"),
@@ -79,6 +92,8 @@ GATE = [
     log("log, truncation", "MenuTruncates", 4),
     log("log, compaction and recycling", "MenuCompacts", 5),
     log("log, a media fault", "MenuVotes", 3, MaxRots="1"),
+    replacement("replacement, two stores lost", MaxLosses="2", Fragile="{1, 3}"),
+    replacement("replacement, three terms", Candidacies="{12, 21, 32}"),
     snapshot("snapshots, published and compacted", '{"S", "C", "P"}', 3, 2),
     snapshot("snapshots, installed", '{"I", "E", "P"}', 2, 1),
     snapshot("snapshots, a crash in open", '{"S", "P"}', 2, 1, MaxCrashes="3"),
@@ -87,6 +102,7 @@ GATE = [
 # What a release goes through besides.
 FULL = [
     log("log, all of it", "MenuFull", 3, MaxCrashes="2", MaxErrors="1", MaxRots="1"),
+    replacement("replacement of one in five", Nodes="{1, 2, 3, 4, 5}", Candidacies="{12, 23, 24}", MaxEntries="2"),
     snapshot("snapshots, all of it", '{"S", "I", "X", "E", "C", "P"}', 3, 2, MaxErrors="1", MaxCrashes="2"),
 ]
 
@@ -103,6 +119,12 @@ def log_bug(name, law, caught_by, text, menu="MenuEntries", length=3, **changed)
     """A planted bug of the log and the least instance that shows it."""
     whole = log(name, menu, length, Bug=f'"{name}"', **changed)
     return Bug(name, law, text, caught_by, dataclasses.replace(whole, invariants=caught_by))
+
+
+def replacement_bug(name, text, **changed):
+    """A planted bug of a replacement and the least instance that shows it."""
+    instance = replacement(name, Bug=f'"{name}"', **changed)
+    return Bug(name, "P31", text, instance.invariants, instance)
 
 
 def snapshot_bug(name, law, caught_by, text, ops='{"S", "P"}', records=2, snapshots=1, **changed):
@@ -152,6 +174,14 @@ BUGS = [
     log_bug("BatchSplit", "P2", "P2", "a batch is written as two frames", menu="MenuVotes"),
     log_bug("StaleFramePasses", "L11", "P4", "nothing tells an old frame from a new one",
             menu="MenuCompacts", length=6),
+    replacement_bug("RecoveringVotes", "a replacement votes before it has caught up"),
+    replacement_bug("RecoveringAppends", "a replacement acknowledges entries before it has caught up", MaxEntries="1"),
+    replacement_bug("AnyEntryRejoins", "an entry from before the loss proves that a replacement has caught up"),
+    replacement_bug("TokenNotCommitted", "a leader's word for the token is taken, without a quorum"),
+    replacement_bug("TermForgotten", "a replacement takes the log, and not the term of its token"),
+    replacement_bug("TokenOfNode", "two replacements of one node have the same tokens", MaxLosses="2", Candidacies="{12, 21}"),
+    replacement_bug("OneToken", "the first token is enough, though a deposed leader may have written it",
+                    Candidacies="{12, 21, 32}", MaxEntries="2"),
     snapshot_bug("ChunksNotSynced", "P7", "P7", "a snapshot is published before its chunks are synced"),
     snapshot_bug("ManifestNotSynced", "P7", "P7", "a snapshot is published before its manifest is synced"),
     snapshot_bug("NamesNotSynced", "P7", "P7", "a snapshot is published before its names are durable"),

@@ -49,7 +49,8 @@ pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<Identit
     };
     // Held until the store is made, so that others do not take it for one that was cut short.
     identity::lock_new::<V>(&file)?;
-    let written = write_all_at::<V>(&file, &identity::encode(&shape), 0).and_then(|()| file.sync_all());
+    let bytes = identity::encode(&shape, if options.replacement { identity::REPLACEMENT } else { 0 });
+    let written = write_all_at::<V>(&file, &bytes, 0).and_then(|()| file.sync_all());
     written.map_err(Error::space(doing, identity::NEW_NAME))?;
     sync_names()?;
 
@@ -61,8 +62,9 @@ pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<Identit
     zero_fill(vfs, &file_name(first.segment), shape.size, &|| ())?;
     let journal = Journal::create(vfs, &identity.store, first.epoch);
     let journal = journal.map_err(Error::space(doing, evidence::NAME))?;
-    let text = if options.allow_any_file_system { "created with allow_any_file_system" } else { "created" };
-    journal.note(Event::new(Act::Created, text, 0..0))?;
+    let what = if options.replacement { " as a replacement" } else { "" };
+    let how = if options.allow_any_file_system { " with allow_any_file_system" } else { "" };
+    journal.note(Event::new(Act::Created, format!("created{what}{how}"), 0..0))?;
     let evidence = journal.newest();
     let mark = HighWater { epoch: first.epoch, segment: first.segment, position: first.cut, evidence };
     let high = highwater::HighWaterFile::create(vfs, &identity.store, &mark);

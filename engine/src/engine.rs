@@ -38,6 +38,7 @@ use crate::vfs::os::OsVfs;
 mod claim;
 mod damage;
 mod reads;
+mod replacement;
 mod snapshots;
 mod submitted;
 
@@ -57,10 +58,14 @@ pub struct Engine<V: Vfs = OsVfs> {
     /// Unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
     claims: claim::Claims,
+    /// If the store replaces a lost one.
+    replacement: Option<replacement::Replacement>,
 }
 
 impl Engine<OsVfs> {
     /// Creates an empty store in a directory that is missing or empty. Durable on return.
+    ///
+    /// A node that had a store before needs [`CreateOptions::replacement`]: else it votes as if it had promised nothing.
     pub fn create(dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
         let dir = dir.as_ref();
         if !options.allow_any_file_system {
@@ -92,18 +97,19 @@ impl<V: Vfs> Engine<V> {
         let (lock, found) = identity::lock(&vfs)?;
         let shape = found.shape;
         check_expected(&shape.identity, options.expect)?;
-        let look = gather(&vfs, &shape)?;
-        let mut verdict = recovery::decide::<V>(&look.facts, &shape)?;
-        let state = verdict.state_weight();
-        let misread = &mut verdict.report.misread;
-        misread.extend(Misread::all(identity::NAME, &found.misread));
-        let has_snapshots = look.facts.has_snapshots;
-        let snapshots = recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
-        let plan = recovery::accept(verdict, &look.facts, snapshots, &options)?;
         let space = Space::new(shape.size, shape.unit, u64::from(options.max_batch_bytes));
-        check_state(state, &space)?;
-        let Recovered { log, mut report, blocking, usage } =
-            recovery::apply(&vfs, (&lock, &found), &look, plan, options.max_syncs_in_flight)?;
+        let Recovered { log, mut report, blocking, usage } = recovery::again_if_vanished(|| {
+            let look = gather(&vfs, &shape)?;
+            let mut verdict = recovery::decide::<V>(&look.facts, &shape)?;
+            let state = verdict.state_weight();
+            let misread = &mut verdict.report.misread;
+            misread.extend(Misread::all(identity::NAME, &found.misread));
+            let has_snapshots = look.facts.has_snapshots;
+            let snapshots = recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
+            let plan = recovery::accept(verdict, &look.facts, snapshots, &options)?;
+            check_state(state, &space)?;
+            recovery::apply(&vfs, (&lock, &found), &look, plan, options.max_syncs_in_flight)
+        })?;
         metrics::gauge!("commit_index_monotonic").set(1.0);
         metrics::counter!("seawall_invariant_violations").absolute(0);
         tracing::info!(epoch = report.epoch.0, position = report.position.0, "opened");
@@ -115,7 +121,8 @@ impl<V: Vfs> Engine<V> {
         let caveat = shared.segments.vfs.caveat().map_err(Error::io("look at", "the file system"))?;
         report.caveat = caveat.or(report.caveat);
         let (scrubbed, writers, claims) = Default::default();
-        Ok((Self { shared, shape, epoch, scrubbed, writers, claims }, report))
+        let replacement = found.is_replacement.then(Mutex::default);
+        Ok((Self { shared, shape, epoch, scrubbed, writers, claims, replacement }, report))
     }
 
     /// Whose store it is.
@@ -200,6 +207,9 @@ impl<V: Vfs> Engine<V> {
         let group = batch.ops.first().map(|(group, _)| *group).unwrap_or_default();
         let mut guard = self.admitted(group, &weight)?;
         let front = &mut *guard;
+        if self.replacement.is_some() {
+            replacement::check_recovering::<V>(&front.groups, batch)?;
+        }
         let (written, batch) =
             (Written { shared: &self.shared, frames: &front.frames }, std::mem::take(batch));
         let Front { groups, draft, durable, submitted, .. } = front;
@@ -311,7 +321,10 @@ impl<V: Vfs> Engine<V> {
     }
 
     fn commit_batch(&self, batch: WriteBatch) -> Result<()> {
-        let ticket = self.write(batch)?;
+        self.await_durable(&self.write(batch)?)
+    }
+
+    fn await_durable(&self, ticket: &Ticket<V>) -> Result<()> {
         let outcome = ticket.wait();
         if outcome == Outcome::Durable {
             self.tidy();
@@ -341,7 +354,7 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// Creates a group. Durable on return.
+    /// Creates a group; in a [replacement](CreateOptions::replacement) it is recovering. Durable on return.
     pub fn create_group(&self, group: GroupId) -> Result<()> {
         self.durably(group, Op::Create)
     }
@@ -399,7 +412,23 @@ impl<V: Vfs> Engine<V> {
     pub fn group(&self, group: GroupId) -> Result<GroupStatus> {
         let front = self.shared.front();
         let line = front.groups.get(group).ok_or(Error::UnknownGroup { group })?;
-        Ok(group_status(&front, group, line))
+        Ok(self.group_status(&front, group, line))
+    }
+
+    fn group_status(&self, front: &Front, id: GroupId, line: &SubmittedGroup) -> GroupStatus {
+        let g = &line.state;
+        GroupStatus {
+            incarnation: g.incarnation,
+            first: g.first(),
+            last: g.last,
+            purged: g.purged,
+            vote: g.vote.as_ref().map(|(_, v)| v.clone()),
+            commit: g.commit,
+            snapshot: g.snapshot.map(|(_, p)| p),
+            durable_last: line.durable_last(front.durable),
+            recovering: self.replacement.is_some() && g.vote.is_none(),
+            lost: front.blocked.iter().filter(|lost| lost.group() == Some(id)).cloned().collect(),
+        }
     }
 
     /// Writes what is queued as one frame, to be synced by the caller. `None` if nothing is queued
@@ -458,7 +487,8 @@ impl<V: Vfs> Engine<V> {
     #[must_use]
     pub fn status(&self) -> Status {
         let front = self.shared.front();
-        let groups: Vec<_> = front.groups.iter().map(|(id, g)| (*id, group_status(&front, *id, g))).collect();
+        let groups: Vec<_> =
+            front.groups.iter().map(|(id, g)| (*id, self.group_status(&front, *id, g))).collect();
         let (segments, reserve) = {
             let catalog = self.shared.segments.catalog();
             (catalog.sealed.len() + 1, catalog.prepared().0)
@@ -577,20 +607,5 @@ fn check_expected(found: &Identity, expect: Option<(u64, u64)>) -> Result<()> {
             Err(Error::WrongIdentity { expected, found: *found })
         }
         _ => Ok(()),
-    }
-}
-
-fn group_status(front: &Front, id: GroupId, line: &SubmittedGroup) -> GroupStatus {
-    let g = &line.state;
-    GroupStatus {
-        incarnation: g.incarnation,
-        first: g.first(),
-        last: g.last,
-        purged: g.purged,
-        vote: g.vote.as_ref().map(|(_, v)| v.clone()),
-        commit: g.commit,
-        snapshot: g.snapshot.map(|(_, p)| p),
-        durable_last: line.durable_last(front.durable),
-        lost: front.blocked.iter().filter(|lost| lost.group() == Some(id)).cloned().collect(),
     }
 }

@@ -34,7 +34,9 @@ fn in_group(group: Option<GroupId>) -> String {
 #[non_exhaustive]
 pub enum Error {
     /// The directory is missing or empty of a store.
-    #[error("not a store: {why}; check the path, or make a store with `create`")]
+    #[error(
+        "not a store: {why}; check the path, or make a store with `create`: a replacement, if this node had one"
+    )]
     NotAStore {
         /// What was found instead.
         why: String,
@@ -78,13 +80,15 @@ pub enum Error {
         bits: u32,
     },
     /// Open refused: what was acknowledged is damaged. Nothing was changed on disk.
-    #[error("damaged: {report}; nothing was changed; read what is left with a read-only open")]
+    #[error(
+        "damaged: {report}; nothing was changed; read what is left with a read-only open, then move it away and create a replacement"
+    )]
     Corrupt {
         /// What is lost, by name.
         report: Box<RecoveryReport>,
     },
     /// The host's witness saw more than the directory shows. Nothing was changed on disk.
-    #[error("the directory was rolled back: {what} {found} where {witnessed} was seen{}; bring the node back as a new one, or from a peer", in_group(*group))]
+    #[error("the directory was rolled back: {what} {found} where {witnessed} was seen{}; move it away, and create a replacement", in_group(*group))]
     RolledBack {
         /// "epoch" or "commit index".
         what: &'static str,
@@ -133,6 +137,14 @@ pub enum Error {
         group: GroupId,
         /// The first thing that it lacks.
         lost: Lost,
+    },
+    /// The store replaces a lost one, and the group has not caught up: it takes no vote and no entry.
+    #[error(
+        "group {group} is recovering from the loss of its store; let the other nodes commit its `rejoin_token`, and `catch_up` with them"
+    )]
+    Recovering {
+        /// The group.
+        group: GroupId,
     },
     /// What was offered as a repair is not what was acknowledged. Nothing was changed.
     #[error("group {group}: {offered} repairs nothing: {why}; fetch it from another peer")]

@@ -6,7 +6,7 @@
 
 use seawall_format::FORMAT_VERSION;
 use seawall_format::identity::{Copy, SECOND_COPY, decode};
-pub(crate) use seawall_format::identity::{FILE_LEN, NAME, NEW_NAME, encode};
+pub(crate) use seawall_format::identity::{FILE_LEN, NAME, NEW_NAME, REPLACEMENT, encode};
 
 use crate::error::{Error, Result};
 use crate::planted::Bug;
@@ -24,7 +24,9 @@ pub struct Identified {
     pub shape: Shape,
     /// The bytes of both copies as they must be, if the file is not so.
     pub mend: Option<Vec<u8>>,
-    /// Feature bits that a writer must know; this program knows none.
+    /// Whether the store replaces a lost one.
+    pub is_replacement: bool,
+    /// Feature bits that a writer must know, and this program does not.
     pub unknown_to_write: u32,
     /// Where bytes were wrong when they were first read.
     pub misread: Vec<u64>,
@@ -50,7 +52,14 @@ fn identify(raw: &[u8], len: usize) -> Result<Identified> {
     for copy in &copies {
         if let Copy::Good { shape, read_only, file: whole } = copy {
             let mend = (*whole != raw || len < FILE_LEN).then(|| whole.clone());
-            return Ok(Identified { shape: *shape, mend, unknown_to_write: *read_only, misread: Vec::new() });
+            let (is_replacement, unknown_to_write) = (read_only & REPLACEMENT != 0, read_only & !REPLACEMENT);
+            return Ok(Identified {
+                shape: *shape,
+                mend,
+                is_replacement,
+                unknown_to_write,
+                misread: Vec::new(),
+            });
         }
     }
     Err(match copies {

@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::evidence;
 use crate::facts::{self, Look, gather, is_overlong};
 use crate::frame::{Frame, Place};
-use crate::identity;
+use crate::identity::{self, Identified};
 use crate::index::{Index as EntryIndex, Location};
 use crate::log::Readable;
 use crate::recovery::{self, Verdict, owned};
@@ -104,7 +104,7 @@ pub struct VerifyReport {
 /// A store, open for looking.
 pub struct Store<V: Vfs = OsVfs> {
     vfs: V,
-    shape: Shape,
+    identified: Identified,
     groups: Groups,
     index: EntryIndex,
     sealed: BTreeMap<SegmentId, Arc<Readable<V>>>,
@@ -158,13 +158,13 @@ fn look_until_sure<T, A: Ord>(
 impl<V: Vfs> Store<V> {
     /// As [`Store::open_read_only`], on any file system. Damage is in the report, not an error.
     pub fn open_read_only_in(vfs: V) -> Result<(Self, RecoveryReport)> {
-        let shape = shape_of(&vfs)?;
+        let identified = identify(&vfs)?;
         let alarms = |(store, report): &(Self, RecoveryReport)| {
             let lost = report.lost.iter().map(|lost| (format!("{lost:?}"), store.pointer_of(lost.group())));
             // A footer that is being written is one that a recovery would make good.
             lost.chain(report.repaired.iter().map(|repaired| (format!("{repaired:?}"), None))).collect()
         };
-        look_until_sure(|| Self::look(&vfs, &shape), alarms)
+        look_until_sure(|| Self::look(&vfs, &identified), alarms)
     }
 
     /// The position of a group's snapshot pointer.
@@ -172,7 +172,8 @@ impl<V: Vfs> Store<V> {
         self.groups.get(&group?)?.snapshot.map(|(position, _)| position)
     }
 
-    fn look(vfs: &V, shape: &Shape) -> Result<(Self, RecoveryReport)> {
+    fn look(vfs: &V, identified: &Identified) -> Result<(Self, RecoveryReport)> {
+        let shape = &identified.shape;
         let Look { facts, files, .. } = gather(vfs, shape)?;
         let verdict = recovery::decide::<V>(&facts, shape)?;
         let mut view = recovery::view(&facts, verdict);
@@ -193,21 +194,28 @@ impl<V: Vfs> Store<V> {
         let newest = sealed[&newest_id].clone();
         let (groups, index) = (view.groups, view.index);
         let report = view.report;
-        let store =
-            Self { vfs: vfs.clone(), shape: *shape, groups, index, sealed, newest, report: report.clone() };
+        let store = Self {
+            vfs: vfs.clone(),
+            identified: identified.clone(),
+            groups,
+            index,
+            sealed,
+            newest,
+            report: report.clone(),
+        };
         Ok((store, report))
     }
 
     /// Whose store it is.
     #[must_use]
     pub fn identity(&self) -> Identity {
-        self.shape.identity
+        self.identified.shape.identity
     }
 
     /// The alignment unit and the segment size in bytes.
     #[must_use]
     pub fn sizes(&self) -> (u32, u64) {
-        (self.shape.unit, self.shape.size)
+        (self.identified.shape.unit, self.identified.shape.size)
     }
 
     /// What was found at open.
@@ -238,6 +246,7 @@ impl<V: Vfs> Store<V> {
             commit: g.commit,
             snapshot: g.snapshot.map(|(_, p)| p),
             durable_last: g.last.index,
+            recovering: self.identified.is_replacement && g.vote.is_none(),
             lost: self.report.lost.iter().filter(|lost| lost.group() == Some(group)).cloned().collect(),
         })
     }
@@ -270,7 +279,10 @@ impl<V: Vfs> Store<V> {
             Err(e) if !is_sure(&e) => {}
             sure => return sure,
         }
-        look_until_sure(|| call(&Self::look(&self.vfs, &self.shape)?.0), |_| BTreeSet::<Alarm<()>>::new())
+        look_until_sure(
+            || call(&Self::look(&self.vfs, &self.identified)?.0),
+            |_| BTreeSet::<Alarm<()>>::new(),
+        )
     }
 
     fn read_here(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
@@ -310,7 +322,7 @@ impl<V: Vfs> Store<V> {
     fn snapshot_here(&self, group: GroupId) -> Result<SnapshotReader<V>> {
         let pointer = self.known(group)?.snapshot.map(|(_, p)| p).filter(|p| p.owner == SnapshotOwner::Owned);
         let pointer = pointer.ok_or(Error::NoSnapshot { group })?;
-        let reader = SnapshotReader::open(&self.vfs, &self.shape.identity, pointer.digest);
+        let reader = SnapshotReader::open(&self.vfs, &self.identified.shape.identity, pointer.digest);
         reader.map_err(|fault| Error::Snapshot { fault })
     }
 
@@ -318,16 +330,16 @@ impl<V: Vfs> Store<V> {
     /// a recovery wrote again come once.
     pub fn records(&self) -> Result<Records<V>> {
         let mark = self.report.maybe_acked.map_or(self.report.position, |m| m.above);
-        Ok(Records::new(&self.vfs, self.shape, segment_names(&self.vfs)?, mark))
+        Ok(Records::new(&self.vfs, self.identified.shape, segment_names(&self.vfs)?, mark))
     }
 
     /// Reads every frame, footer, snapshot and the identity, and names each range that is damaged.
     pub fn verify(&self) -> Result<VerifyReport> {
         let mut first = true;
         let look = || {
-            let again = if first { None } else { Some(Self::look(&self.vfs, &self.shape)?.0.groups) };
+            let again = if first { None } else { Some(Self::look(&self.vfs, &self.identified)?.0.groups) };
             first = false;
-            verify_in(&self.vfs, &self.shape, again.as_ref().unwrap_or(&self.groups))
+            verify_in(&self.vfs, &self.identified.shape, again.as_ref().unwrap_or(&self.groups))
         };
         let (report, _) = look_until_sure(look, |(_, alarms)| alarms.clone())?;
         Ok(report)
@@ -343,12 +355,12 @@ fn is_written(e: &std::io::Error) -> bool {
     e.kind() == std::io::ErrorKind::ResourceBusy
 }
 
-fn shape_of<V: Vfs>(vfs: &V) -> Result<Shape> {
+fn identify<V: Vfs>(vfs: &V) -> Result<Identified> {
     let file = match vfs.open(identity::NAME, Access::Read) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(identity::missing(vfs)),
         other => other.map_err(Error::io("open", identity::NAME))?,
     };
-    Ok(identity::read::<V>(&file).map_err(|e| identity::beside_segments(vfs, e))?.shape)
+    identity::read::<V>(&file).map_err(|e| identity::beside_segments(vfs, e))
 }
 
 fn segment_names<V: Vfs>(vfs: &V) -> Result<Vec<SegmentId>> {

@@ -38,13 +38,25 @@ pub struct CreateOptions {
     pub seed: Option<[u8; 16]>,
     /// Accepts a network file system, on which the durability of a sync is the server's word.
     pub allow_any_file_system: bool,
+    /// The node had a store before, which is lost or refused. Each group is then recovering from its creation, over
+    /// restarts and crashes, until it has caught up ([`Engine::rejoin_token`](crate::Engine::rejoin_token)). No process
+    /// may use the old store any more, and `seed` must not be the old one's.
+    pub replacement: bool,
 }
 
 impl CreateOptions {
     /// The defaults for a node of a cluster.
     #[must_use]
     pub fn new(cluster: u64, node: u64) -> Self {
-        Self { cluster, node, segment_bytes: 64 << 20, unit: 4096, seed: None, allow_any_file_system: false }
+        Self {
+            cluster,
+            node,
+            segment_bytes: 64 << 20,
+            unit: 4096,
+            seed: None,
+            allow_any_file_system: false,
+            replacement: false,
+        }
     }
 
     /// Bytes that a new store takes on disk: its first segment and the reserve.

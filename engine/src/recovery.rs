@@ -26,6 +26,7 @@ use crate::facts::Facts;
 use crate::index::Index;
 use crate::options::{Options, RecoveryPolicy, Witness};
 use crate::report::{Lost, Misread, RecoveryReport};
+use crate::scan::Vanished;
 use crate::segment::EntryRef;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::SnapshotFault;
@@ -80,6 +81,15 @@ fn check_numbers(facts: &Facts, verdict: &Verdict) -> Result<()> {
     match numbers.into_iter().find(|(_, found)| *found >= FULL) {
         Some((what, found)) => Err(Error::NumbersSpent { what, found }),
         None => Ok(()),
+    }
+}
+
+/// Recovers once more if a record vanished between the look and its copy. The second look finds what a crash at that step
+/// would have left.
+pub(crate) fn again_if_vanished<T>(recover: impl Fn() -> Result<T>) -> Result<T> {
+    match recover() {
+        Err(Error::Io { source, .. }) if source.get_ref().is_some_and(|e| e.is::<Vanished>()) => recover(),
+        done => done,
     }
 }
 

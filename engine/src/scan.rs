@@ -25,6 +25,12 @@ const WINDOW: usize = 1 << 20;
 /// So often other bytes at one place are no accident. One wrong read makes two reads differ twice at most.
 const LOOKS: usize = 3;
 
+/// A record that was whole is no longer there. After a failed sync the cache alone may hold a frame, and may drop it at any
+/// time (M4). Carried by an [`io::Error`].
+#[derive(Debug, thiserror::Error)]
+#[error("a record that was whole is damaged")]
+pub(crate) struct Vanished;
+
 /// A read-ahead view of a file.
 pub struct Window<'a, F> {
     file: &'a F,
@@ -375,8 +381,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
                     let at =
                         EntryRef::following(&item.sizes, begin).next().expect("a control record has a size");
                     if !holds(self.window, &item.name, at, self.salt)? {
-                        let why = "a control record that was whole is damaged";
-                        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+                        return Err(io::Error::new(io::ErrorKind::InvalidData, Vanished));
                     }
                     let bytes = self.window.get(u64::from(begin), len as usize)?;
                     self.scan.controls.extend_from_slice(bytes);
@@ -445,7 +450,7 @@ pub(crate) fn whole_records<F: File>(
 ) -> io::Result<Vec<Record>> {
     let read = |(name, at): (Name, EntryRef)| {
         if !holds(window, &name, at, salt)? {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a record that was whole is damaged"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, Vanished));
         }
         Ok(Record { name, data: window.get(u64::from(at.offset), at.len as usize)?.into() })
     };

@@ -29,6 +29,9 @@ pub struct GroupStatus {
     pub snapshot: Option<SnapshotPointer>,
     /// The last index that is durable.
     pub durable_last: Index,
+    /// Its store replaces a lost one, and it has not caught up yet: it takes no vote, and entries through
+    /// [`Engine::catch_up`](crate::Engine::catch_up) alone.
+    pub recovering: bool,
     /// What it lacks of what was acknowledged; while this is not empty it takes no vote and no entry.
     pub lost: Vec<Lost>,
 }

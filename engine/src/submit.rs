@@ -32,6 +32,8 @@ pub(crate) enum Op {
     Remove,
     Snapshot(SnapshotPointer),
     Install(SnapshotPointer),
+    /// No record: the engine itself made this batch, which a recovering group may take.
+    Vouch,
 }
 
 impl Op {
@@ -364,6 +366,7 @@ impl<P: Present> Examined<'_, P> {
                 Op::Remove => self.remove(group),
                 Op::Snapshot(pointer) => self.snapshot::<V>(group, pointer),
                 Op::Install(pointer) => self.install::<V>(group, pointer),
+                Op::Vouch => Ok(()),
             }?;
         }
         Ok(())

@@ -1,9 +1,10 @@
 //! A disk that gives wrong bytes for one read and holds the right ones: nothing may come of it, least of all on disk.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::slice::from_ref;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use seawall::vfs::mem::{Call, CallKind, MemVfs};
+use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs, write_all_at};
 use seawall::{
     Act, CreateOptions, Driver, Engine, Entry, GroupId, Index, Options, Outcome, RecoveryReport, Store, Vote,
@@ -177,5 +178,33 @@ fn a_vote_beside_a_rotten_entry_is_the_one_that_was_saved() {
         if reads.lock().unwrap().len() <= wrong {
             break;
         }
+    }
+}
+
+/// After a failed sync the cache alone may hold a frame. A second look at wrong bytes drops it, and so does a kernel that
+/// needs the memory.
+#[test]
+fn what_the_cache_alone_holds_may_go_at_any_read_of_an_open() {
+    for (failing, evicting) in (0..30).flat_map(|sync| (0..30).map(move |read| (sync, read))) {
+        let (vfs, engine) = begun(16 << 10);
+        let syncs = AtomicUsize::new(0);
+        vfs.set_faults(Some(Arc::new(move |call| {
+            let fails = call.kind == CallKind::SyncData && syncs.fetch_add(1, Ordering::Relaxed) == failing;
+            fails.then_some(Fault::FailSync(SyncFailure::KeptClean))
+        })));
+        let acked: Vec<_> = (1..).map(entry).take_while(|e| engine.append(G, from_ref(e)).is_ok()).collect();
+        drop(engine);
+        let (disk, reads) = (vfs.clone(), AtomicUsize::new(0));
+        vfs.set_faults(Some(Arc::new(move |call| {
+            if call.kind == CallKind::Read && reads.fetch_add(1, Ordering::Relaxed) == evicting {
+                disk.open(&call.path, Access::Read).unwrap().forget(0, 16 << 10);
+            }
+            None
+        })));
+        println!("sync {failing} fails, the cache forgets before read {evicting}");
+        let (engine, report) = open(&vfs);
+        assert!(!report.is_alarm(), "{report}");
+        assert!(engine.read_present(G, Index(1)..Index::LAST, u64::MAX).unwrap().starts_with(&acked));
+        calm(&vfs);
     }
 }

@@ -130,7 +130,11 @@ fn advice(error: &Error) -> (Exit, &'static str) {
             (Exit::Refused, "remove the directory, then create it again with `seawall create`")
         }
         Error::NotEmpty { .. } => (Exit::Refused, "name a new directory, or an empty one"),
-        Error::NotAStore { .. } => (Exit::Refused, "check the path; `seawall create` makes a store"),
+        Error::NotAStore { .. } => (
+            Exit::Refused,
+            "check the path; `seawall create` makes a store, and `--replacement` one for a node that lost its own",
+        ),
+        Error::Recovering { .. } => (Exit::Refused, "start the node: it alone can catch up with the others"),
         _ => (Exit::Refused, "run `seawall status` on the directory to see what is there"),
     }
 }

@@ -72,6 +72,7 @@ pub(crate) struct GroupView<'a> {
     purged_index: u64,
     purged_term: u64,
     vote: Option<VoteView<'a>>,
+    recovering: bool,
     snapshot: Option<SnapshotPointer>,
 }
 
@@ -93,6 +94,7 @@ impl<'a> GroupView<'a> {
             purged_index: status.purged.index.0,
             purged_term: status.purged.term.0,
             vote: status.vote.as_ref().map(vote),
+            recovering: status.recovering,
             snapshot: status.snapshot,
         }
     }
@@ -114,6 +116,7 @@ impl<'a> GroupView<'a> {
             Some(vote) => {
                 let _ = write!(text, ", vote term {} rank {}", vote.term, vote.rank);
             }
+            None if self.recovering => text.push_str(", RECOVERING: no vote until it has caught up"),
             None => text.push_str(", no vote"),
         }
         if let Some(snapshot) = &self.snapshot {

@@ -4,7 +4,8 @@
 //! [`generate`] which sequences are run, [`execute`] (with [`observe`] and the errors of `faults`) runs
 //! one on the real engine, [`subject`] recovers a crash state of it, [`judge`] asks every property, and
 //! [`campaign`] does that for a budget and signs a [`certificate`]. [`planted`] and [`mutants`] show that
-//! all of it finds bugs; [`replicas`] damages several stores that heal each other; [`media`] and [`flip`]
+//! all of it finds bugs; [`replicas`] damages several stores that heal each other, and [`amnesia`] loses some;
+//! [`media`] and [`flip`]
 //! damage what [`truth`] still proves, and [`misread`] damages a read alone; [`kill`] kills a real process on a real directory; [`reader`] asks a
 //! second reader of the format about the same bytes; [`spec`] writes traces for the specification. What goes through
 //! numbered cases does so by [`tally`].
@@ -31,6 +32,7 @@ macro_rules! table {
     };
 }
 
+pub mod amnesia;
 pub mod calls;
 pub mod campaign;
 pub mod certificate;

@@ -20,7 +20,7 @@ use super::generate::{Plan, Sequence};
 use super::media::{Known, Outcome, damaged_files, damaged_sectors, flip};
 use super::planted::{Fault, Unchecked, with};
 use super::tally::{each, seconds};
-use super::{kill, misread, quiet_result, replicas, step, within};
+use super::{amnesia, kill, misread, quiet_result, replicas, step, within};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
 
@@ -84,6 +84,10 @@ const OF_MEDIA: &str = "Unchecked Padding Foreign OneVoteCopy OneCarriedCopy Uns
 
 /// Bugs of repair, found by replicas that heal each other.
 const OF_REPLICAS: &[Bug] = &[Bug::RepairUnchecked, Bug::BlockedVotes, Bug::StaleDescription];
+
+/// Bugs of a replacement, found by clusters that lose stores.
+const OF_AMNESIA: &[Bug] =
+    &[Bug::RecoveringVotes, Bug::RecoveringAppends, Bug::AnyEntryRejoins, Bug::TokenOfNode, Bug::OneToken];
 
 /// How a bug was found.
 #[derive(Clone, Debug, Serialize)]
@@ -187,6 +191,7 @@ impl Hunter {
             Fault::Bug(Bug::ResolvedAnew) => return self.moved(),
             Fault::Bug(Bug::GivenUpUnlocked) => return self.stalled(),
             Fault::Bug(bug) if OF_REPLICAS.contains(&bug) => return self.replicas(),
+            Fault::Bug(bug) if OF_AMNESIA.contains(&bug) => return self.amnesia(),
             Fault::Believed => return self.misread(),
             _ => {}
         }
@@ -208,6 +213,14 @@ impl Hunter {
         let fault = self.fault;
         let finding = within(HANG, move || with(Some(fault), || replicas::first_finding(2))).ok()??;
         replicas::first_finding(2).is_none().then(|| self.kill("P13", finding))
+    }
+
+    /// Lets clusters lose stores.
+    fn amnesia(&self) -> Option<Kill> {
+        (0..).take_while(|_| !self.late()).find_map(|seed| {
+            let (_, finding) = with(Some(self.fault), || amnesia::finding(seed))?;
+            amnesia::finding(seed).is_none().then(|| self.kill("P31", finding))
+        })
     }
 
     /// Lets one read be wrong.

@@ -19,7 +19,7 @@ use super::execute::{execute, stall, stalls};
 use super::generate::{Plan, Random};
 use super::media::{self, Known, changed};
 use super::tally::{Piece, Tally, seconds};
-use super::{flip, kill, misread, replicas};
+use super::{amnesia, flip, kill, misread, replicas};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::counts::Counters;
 use crashcheck_core::explore::Sink;
@@ -149,6 +149,7 @@ pub const ROWS: &[(&str, Make)] = &[
     ("torn, rotten, maybe", matrix::matrix),
     ("read wrong once", misreads),
     ("replicas", heal),
+    ("amnesia", lost_stores),
     ("kill -9", kill),
     ("hostile bytes", bytes::hostile),
     ("links and unusual files", links::links),
@@ -362,6 +363,15 @@ fn heal(row: &mut Row, size: Size, piece: &Piece) {
     row.finished = row.next == three + five;
     let tried = row.next.saturating_sub(three);
     row.what = format!("every damage of the copies of 4 entries in 3 replicas; {tried} of {of} in 5");
+}
+
+fn lost_stores(row: &mut Row, size: Size, piece: &Piece) {
+    row.what =
+        "Raft on 3 and 5 stores, which are emptied, rolled back or swapped, and catch up as replacements"
+            .into();
+    row.run(piece, 0..size.pick(4_000, 1_000_000), |_, seed| {
+        case(amnesia::finding(seed).map_or(Ok(()), Err))
+    });
 }
 
 /// Cycles of one store; the next store has another seed.

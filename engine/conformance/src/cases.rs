@@ -29,6 +29,14 @@ pub trait Subject: Sync {
     /// # Errors
     /// As the store says.
     fn open(&self, place: &Place) -> io::Result<Box<dyn Store>>;
+
+    /// Makes a store in an empty place, for a node that lost its own. `false` if there is no way to say so.
+    ///
+    /// # Errors
+    /// As the store says.
+    fn replace(&self, _place: &Place) -> io::Result<bool> {
+        Ok(false)
+    }
 }
 
 /// A case whose fault is a crash: what the store does until then.
@@ -58,6 +66,7 @@ const CASES: &[Case] = &[
     ("readable_before_durable", readable_before_durable),
     ("callback_dropped_with_the_store", callback_dropped_with_the_store),
     ("hole_or_short_read_after_damage", damage),
+    ("votes_with_amnesia", votes_with_amnesia),
     ("error_swallowed", error_swallowed),
     ("callback_dropped_after_an_error", callback_dropped_after_an_error),
     ("restart_on_a_full_disk", restart_on_a_full_disk),
@@ -228,6 +237,36 @@ const FLIP_STEP: usize = 101;
 fn near_data(bytes: &[u8], at: usize) -> bool {
     let around = at.saturating_sub(FLIP_STEP)..bytes.len().min(at + FLIP_STEP);
     bytes[around].iter().any(|byte| *byte != 0)
+}
+
+/// A replacement takes no vote and no entry until it has caught up, after a crash either. Then it takes both.
+fn votes_with_amnesia(subject: &dyn Subject, _: &Place, _lost: Box<dyn Store>) -> Verdict {
+    let place = text("place", subject.place())?;
+    if !text("replace", subject.replace(&place))? {
+        return Err(Miss::NotMeasured("the store cannot be made as a replacement".into()));
+    }
+    let takes = |next: u64, expected: bool| {
+        after_loss(subject, &place, |left| {
+            let (appends, votes) =
+                (append(left, vec![entry(2, next)]), left.save_vote(Vote { term: 3, node: 2 }));
+            ensure(appends.is_ok() == expected && votes.is_ok() == expected, || {
+                format!("with {next} entries of its peers an append gives {appends:?}, a vote {votes:?}")
+            })
+        })
+    };
+    let mut store = text("open", subject.open(&place))?;
+    takes(0, false)?;
+    text("catch_up", store.catch_up(entries(1, 0..3)))?;
+    // A store may ask for a few tokens.
+    for index in 3..10 {
+        takes(index, false)?;
+        let payload = text("rejoin_token", store.rejoin_token())?.ok_or("it asks for no token")?;
+        text("catch_up", store.catch_up(vec![Entry { id: Id { term: 2, index }, payload }]))?;
+        if text("rejoin_token", store.rejoin_token())?.is_none() {
+            return Ok(takes(index + 1, true)?);
+        }
+    }
+    Err("it never catches up".into())
 }
 
 fn is_sync(kind: CallKind) -> bool {

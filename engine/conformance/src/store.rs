@@ -76,6 +76,16 @@ pub trait Store: Send {
         Ok(None)
     }
 
+    /// What the other nodes must commit next, if the store replaces a lost one and has not caught up.
+    fn rejoin_token(&mut self) -> io::Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Gives such a store the next entries that the other nodes have committed. Durable on return.
+    fn catch_up(&mut self, _committed: Vec<Entry>) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Closes the store as a program that ends well does.
     fn close(self: Box<Self>) -> io::Result<()> {
         Ok(())

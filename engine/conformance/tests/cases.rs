@@ -14,7 +14,7 @@ use seawall_conformance::subjects::redb::Redb;
 #[track_caller]
 fn passes(subject: &dyn Subject) {
     let tally = cases::run(subject);
-    assert_eq!((tally.cases, tally.passed), (12, 12), "{tally:#?}");
+    assert_eq!((tally.cases, tally.passed), (13, 13), "{tally:#?}");
 }
 
 #[test]
@@ -83,6 +83,8 @@ enum Flaw {
     ShortReads,
     /// It writes when it opens.
     WritesAtOpen,
+    /// A replacement is a new store like any other.
+    Amnesia,
 }
 
 struct Flawed(Flaw);
@@ -97,6 +99,10 @@ struct Open {
 }
 
 impl Subject for Flawed {
+    fn replace(&self, _: &Place) -> io::Result<bool> {
+        Ok(matches!(self.0, Flaw::Amnesia))
+    }
+
     fn open(&self, place: &Place) -> io::Result<Box<dyn Store>> {
         let mut store = Ten.open(place)?;
         if matches!(self.0, Flaw::WritesAtOpen) && store.vote()?.is_some() {
@@ -204,6 +210,7 @@ fn each_flaw_fails_the_case_that_is_for_it() {
         (Flaw::LateReads, "readable_before_durable"),
         (Flaw::SnapshotsInMemory, "purge_before_snapshot"),
         (Flaw::NoPurge, "purge_forgotten"),
+        (Flaw::Amnesia, "votes_with_amnesia"),
         (Flaw::Deaf, "error_swallowed"),
         (Flaw::Mute, "callback_dropped_after_an_error"),
         (Flaw::Forgetful, "callback_dropped_with_the_store"),

@@ -18,6 +18,9 @@ pub const SECOND_COPY: usize = 4096;
 /// The file's length.
 pub const FILE_LEN: usize = 8192;
 
+/// A feature bit that a writer must know: the store replaces a lost one.
+pub const REPLACEMENT: u32 = 1;
+
 const MAGIC: [u8; 8] = *b"SEAWALL\0";
 
 layout! {
@@ -50,9 +53,9 @@ layout! {
     }
 }
 
-/// The file's bytes.
+/// The file's bytes, with the feature bits that a writer must know.
 #[must_use]
-pub fn encode(shape: &Shape) -> Vec<u8> {
+pub fn encode(shape: &Shape, read_only: u32) -> Vec<u8> {
     let Shape { identity: Identity { cluster, node, store }, unit, size } = *shape;
     let mut raw = [0; CopyBytes::LEN];
     let copy = CopyBytes {
@@ -60,7 +63,7 @@ pub fn encode(shape: &Shape) -> Vec<u8> {
         version: FORMAT_VERSION,
         length: u32::try_from(CopyBytes::LEN).expect("small"),
         ignorable: 0,
-        read_only: 0,
+        read_only,
         refuse: 0,
         unit,
         size,
@@ -90,7 +93,7 @@ pub enum Copy {
     Good {
         /// What the store is.
         shape: Shape,
-        /// Feature bits that a writer must know; this program knows none.
+        /// Feature bits that a writer must know.
         read_only: u32,
         /// The file as it must be: this copy twice, as a newer program perhaps wrote it.
         file: Vec<u8>,
@@ -138,7 +141,7 @@ mod tests {
     #[test]
     fn three_different_answers() {
         let identity = Identity { cluster: 1, node: 2, store: [3; 16] };
-        let file = encode(&Shape { identity, unit: 512, size: 16 << 10 });
+        let file = encode(&Shape { identity, unit: 512, size: 16 << 10 }, 0);
         let copy = &file[..4096];
         assert!(matches!(decode(copy), Copy::Good { shape, .. } if shape.identity == identity));
         assert_eq!(decode(&[0; 4096]), Copy::NotOurs);

@@ -60,6 +60,17 @@ pub(crate) struct Ballot {
     pub(crate) committed: bool,
 }
 
+/// The bit of a rank that puts a vote above all others of its term.
+const WON: u128 = 1 << 127;
+
+impl Ballot {
+    /// The vote, ranked as openraft orders votes. Where a term has `one_leader`, a node follows it whomever it voted for.
+    pub(crate) fn stored(&self, one_leader: bool) -> Vote {
+        let won = if one_leader && self.committed { WON } else { 0 };
+        Vote::new(self.term, won | u128::from(self.node) << 1 | u128::from(self.committed), [])
+    }
+}
+
 /// An entry of the engine with the given payload.
 pub(crate) fn entry(id: Id, membership: bool, payload: Vec<u8>) -> Entry {
     let kind = if membership { EntryKind::Membership } else { EntryKind::Command };
@@ -118,7 +129,8 @@ impl<V: Vfs> Group<V> {
         }
         let id = GroupId(if part == Part::Snapshots { group | SNAPSHOTS } else { group });
         let claim = engine.claim(id)?;
-        match engine.create_group(id) {
+        // Snapshots promise nothing.
+        match if part == Part::Snapshots { engine.create_new_group(id) } else { engine.create_group(id) } {
             Ok(()) | Err(Error::GroupExists { .. }) => {}
             Err(e) => return Err(e),
         }
@@ -206,20 +218,31 @@ impl<V: Vfs> Group<V> {
         self.engine.read_present(self.id, Index(from)..Index(to), max_bytes)
     }
 
-    pub(crate) async fn save_vote(&self, vote: Ballot) -> Result<()> {
+    pub(crate) async fn save_vote(&self, vote: Vote) -> Result<()> {
         self.check_whole()?;
-        let rank = u128::from(vote.node) << 1 | u128::from(vote.committed);
         let mut batch = self.batch()?;
-        batch.vote(self.id, Vote::new(vote.term, rank, *b""));
+        batch.vote(self.id, vote);
         self.durably(batch).await
     }
 
+    /// Gives a recovering group committed entries.
+    pub(crate) fn catch_up(&self, committed: &[Entry]) -> Result<()> {
+        self.engine.catch_up(self.id, committed, |entry| {
+            let Id { term, node, .. } = Id::of(entry);
+            Ballot { term, node, committed: false }.stored(false)
+        })
+    }
+
+    /// An error while the group is recovering, so that openraft does not start.
     pub(crate) fn vote(&self) -> io::Result<Option<Ballot>> {
-        let Some(Vote { key, .. }) = self.engine.group(self.id).map_err(io_error)?.vote else {
-            return Ok(None);
-        };
+        let status = self.engine.group(self.id).map_err(io_error)?;
+        if status.recovering {
+            return Err(io_error(Error::Recovering { group: self.id }));
+        }
+        let Some(Vote { key, .. }) = status.vote else { return Ok(None) };
         // Another program than this adapter may have voted in the group.
-        let node = u64::try_from(key.rank >> 1).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
+        let node = u64::try_from((key.rank & !WON) >> 1)
+            .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
         Ok(Some(Ballot { term: key.term.0, node, committed: key.rank & 1 == 1 }))
     }
 

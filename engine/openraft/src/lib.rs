@@ -16,6 +16,7 @@
 //! | a reader sees later appends | it shares the handle |
 //! | never a hole or a short read | [`Engine::read_present`] is one view of the log |
 //! | a damaged group does not vote | [`seawall::Error::Blocked`] until `Log::repair` or `Snapshots::save` |
+//! | a node that lost its store does not vote | [`seawall::Error::Recovering`] until `Log::catch_up` has had its tokens |
 //!
 //! An entry's index is stored plus one (seawall counts from 1, openraft from 0), its node id as the
 //! leader tag, its payload as MessagePack, and membership entries as such. With 0.10 the source of an error is
@@ -45,7 +46,8 @@ pub struct Node<V: Vfs = OsVfs> {
 
 impl Node {
     /// Makes the store of a new node in a directory that is missing or empty. Once in the life of a node: a
-    /// store that vanished must never come back as a fresh one, which would vote again.
+    /// store that vanished must never come back as a fresh one, which would vote again. It comes back as a
+    /// [replacement](CreateOptions::replacement).
     ///
     /// # Errors
     /// As [`Engine::create`].

@@ -25,17 +25,24 @@ use crate::group::{Ballot, Group, Id, MESSAGE_BYTES, Part, entry, io_error};
 
 /// The leader in a log id: openraft's own two kinds.
 pub trait Leader {
+    /// Whether a term has one leader at most.
+    const ONE_A_TERM: bool;
+
     /// Its term, and its node where the kind keeps one.
     fn numbers(&self) -> (u64, u64);
 }
 
 impl Leader for leader_id_adv::LeaderId<u64, u64> {
+    const ONE_A_TERM: bool = false;
+
     fn numbers(&self) -> (u64, u64) {
         (self.term, self.node_id)
     }
 }
 
 impl Leader for leader_id_std::CommittedLeaderId<u64> {
+    const ONE_A_TERM: bool = true;
+
     fn numbers(&self) -> (u64, u64) {
         (self.term, 0)
     }
@@ -105,6 +112,25 @@ impl<C: Config, V: Vfs> Log<C, V> {
         Ok(Self { group: Group::open(&node.engine, group, Part::Log)?, config: PhantomData })
     }
 
+    /// What the other nodes must commit next, in a command that holds it as a string, if the store is a replacement
+    /// and the group has not caught up. `Raft::new` fails until this is `None`.
+    ///
+    /// # Errors
+    /// As [`seawall::Engine::rejoin_token`].
+    pub fn rejoin_token(&self) -> seawall::Result<Option<String>> {
+        self.group.engine.rejoin_token(self.group.id)
+    }
+
+    /// Gives a recovering group the next entries of a peer, which must know them to be **committed**. Durable on return.
+    /// Where the peer has purged its log, first save its snapshot and `purge` up to that.
+    ///
+    /// # Errors
+    /// As [`seawall::Engine::catch_up`].
+    pub fn catch_up(&self, committed: &[C::Entry]) -> io::Result<()> {
+        let entries: Vec<_> = committed.iter().map(encode::<C>).collect::<Result<_, _>>()?;
+        self.group.catch_up(&entries).map_err(io_error)
+    }
+
     /// What the group lacks of what was acknowledged, in its log or its snapshot: until this is empty it
     /// takes no vote and no entry.
     #[must_use]
@@ -156,7 +182,7 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
         let leader = vote.leader_id();
         let ballot = Ballot { term: leader.term(), node: *leader.node_id(), committed: vote.is_committed() };
-        self.group.save_vote(ballot).await.map_err(io_error)
+        self.group.save_vote(ballot.stored(Committed::<C>::ONE_A_TERM)).await.map_err(io_error)
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {

@@ -82,6 +82,25 @@ impl<C: Config, V: Vfs> Log<C, V> {
         Ok(Self { group: Group::open(&node.engine, group, Part::Log)?, config: PhantomData })
     }
 
+    /// What the other nodes must commit next, in a command that holds it as a string, if the store is a replacement
+    /// and the group has not caught up. `Raft::new` fails until this is `None`.
+    ///
+    /// # Errors
+    /// As [`seawall::Engine::rejoin_token`].
+    pub fn rejoin_token(&self) -> seawall::Result<Option<String>> {
+        self.group.engine.rejoin_token(self.group.id)
+    }
+
+    /// Gives a recovering group the next entries of a peer, which must know them to be **committed**. Durable on return.
+    /// Where the peer has purged its log, first save its snapshot and `purge` up to that.
+    ///
+    /// # Errors
+    /// As [`seawall::Engine::catch_up`].
+    pub fn catch_up(&self, committed: &[C::Entry]) -> Result<(), Failure> {
+        let entries: Vec<_> = committed.iter().map(encode::<C>).collect::<Result<_, _>>()?;
+        self.group.catch_up(&entries).map_err(write_failed)
+    }
+
     /// What the group lacks of what was acknowledged, in its log or its snapshot: until this is empty it
     /// takes no vote and no entry.
     #[must_use]
@@ -129,7 +148,7 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), Failure> {
         let (leader, committed) = (vote.leader_id, vote.committed);
         let ballot = Ballot { term: leader.term, node: leader.node_id, committed };
-        let saved = self.group.save_vote(ballot).await;
+        let saved = self.group.save_vote(ballot.stored(false)).await;
         saved.map_err(|e| StorageIOError::write_vote(&io_error(e)).into())
     }
 

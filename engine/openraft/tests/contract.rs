@@ -36,8 +36,13 @@ mod stable {
 const PATIENCE: Duration = Duration::from_secs(10);
 
 fn created() -> MemVfs {
+    created_as(false)
+}
+
+fn created_as(replacement: bool) -> MemVfs {
     let vfs = MemVfs::new();
-    let create = CreateOptions { segment_bytes: 64 << 10, unit: 512, ..CreateOptions::new(1, 1) };
+    let create =
+        CreateOptions { segment_bytes: 64 << 10, unit: 512, replacement, ..CreateOptions::new(1, 1) };
     Engine::create_in(&vfs, &create).unwrap();
     vfs.track();
     vfs
@@ -504,4 +509,46 @@ async fn many_groups_share_one_sync() {
     }
     let syncs = syncs.load(std::sync::atomic::Ordering::Relaxed);
     assert!(syncs <= 6, "{syncs} syncs for 20 groups");
+}
+
+/// Every pair of votes of which openraft calls the second the greater.
+async fn votes_rise<C: seawall_openraft::v0_10::Config>() {
+    use openraft::vote::{RaftLeaderId, RaftVote};
+    let vote = |n: u64| openraft::Vote::from_leader_id(C::LeaderId::new(1 + n / 6, 1 + n % 3), n % 6 >= 3);
+    let (node, _) = open(&created());
+    for pair in (0..144).filter(|pair| vote(pair / 12) < vote(pair % 12)) {
+        let mut log = Log::<C, _>::open(&node, pair).unwrap();
+        for vote in [pair / 12, pair % 12].map(vote) {
+            let vote = C::Vote::from_leader_id(vote.leader_id, vote.committed);
+            log.save_vote(&vote).await.unwrap();
+            assert_eq!(log.read_vote().await.unwrap(), Some(vote));
+        }
+        node.engine().remove_group(GroupId(pair)).unwrap();
+    }
+}
+
+/// With one leader a term, a node that voted for 3 follows 2, who won.
+#[tokio::test]
+async fn a_vote_that_openraft_calls_greater_is_taken_with_either_kind_of_leader() {
+    votes_rise::<Types>().await;
+    votes_rise::<seawall_conformance::for_openraft::Types>().await;
+}
+
+#[tokio::test]
+async fn a_node_that_lost_its_store_catches_up_from_a_snapshot_and_has_the_vote_of_its_token() {
+    let vfs = created_as(true);
+    let (node, _) = open(&vfs);
+    let mut log = Log::<Types, _>::open(&node, 1).unwrap();
+    let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(2, 50)), ..Default::default() };
+    Snapshots::<Types, _>::open(&node, 1).unwrap().save(&meta, b"a peer's").unwrap();
+    log.purge(id(2, 50)).await.unwrap();
+    for index in 51..=52 {
+        assert!(matches!(engine_error(&log.read_vote().await.unwrap_err()), Error::Recovering { .. }));
+        let token = log.rejoin_token().unwrap().unwrap();
+        log.catch_up(&[EntryOf::<Types>::new_normal(id(3, index), token)]).unwrap();
+    }
+    let (node, mut log) = after_power_loss(&vfs);
+    assert_eq!(log.read_vote().await.unwrap(), Some(VoteOf::<Types>::new(3, 7)));
+    assert_eq!(log.read_committed().await.unwrap(), Some(id(3, 52)));
+    assert!(node.engine().status().groups.values().all(|group| !group.recovering));
 }

@@ -10,7 +10,7 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Claim, Engine, GroupId, GroupStatus, Index, LogId, Lost, SnapshotWriter};
+use seawall::{Claim, Engine, GroupId, GroupStatus, Index, LogId, Lost, SnapshotWriter, Vote};
 
 use crate::convert::{failed, found, found_configuration, malformed, stored, stored_configuration};
 
@@ -76,6 +76,30 @@ impl<V: Vfs> Group<V> {
         self.engine.compact_prefix(self.id, Index(upto)).map_err(failed)
     }
 
+    /// What the other nodes must commit next, in the data or the context of any entry, if the store is a replacement and
+    /// the group has not caught up. `RawNode::new` fails until this is `None`.
+    ///
+    /// # Errors
+    /// As [`Engine::rejoin_token`].
+    pub fn rejoin_token(&self) -> Result<Option<String>> {
+        self.engine.rejoin_token(self.id).map_err(failed)
+    }
+
+    /// Gives a recovering group the next entries of a peer, which must know them to be **committed**; before them its
+    /// snapshot, where it has compacted its log. Durable on return. Nothing, for a group that is not recovering.
+    ///
+    /// # Errors
+    /// As [`Engine::catch_up`].
+    pub fn catch_up(&self, snapshot: Option<&Snapshot>, committed: &[Entry]) -> Result<()> {
+        if let Some(snapshot) = snapshot
+            && self.status()?.recovering
+        {
+            self.restore(snapshot)?;
+        }
+        let entries: Vec<_> = committed.iter().map(stored).collect();
+        self.engine.catch_up(self.id, &entries, |entry| Vote::new(entry.id.term.0, 0, [])).map_err(failed)
+    }
+
     /// What the group lacks of what was acknowledged: until this is empty it takes no vote and no entry.
     #[must_use]
     pub fn lost(&self) -> Vec<Lost> {
@@ -94,8 +118,14 @@ impl<V: Vfs> Group<V> {
         self.engine.group(self.id).map_err(failed)
     }
 
+    /// Installs the snapshot of a peer.
+    pub(crate) fn restore(&self, snapshot: &Snapshot) -> Result<()> {
+        let metadata = snapshot.get_metadata();
+        self.install(LogId::new(metadata.index, metadata.term), metadata.get_conf_state(), &snapshot.data)
+    }
+
     /// Switches snapshot, log and configuration in one step. Durable on return.
-    pub(crate) fn install(&self, id: LogId, conf: &ConfState, data: &[u8]) -> Result<()> {
+    fn install(&self, id: LogId, conf: &ConfState, data: &[u8]) -> Result<()> {
         self.written(id, conf, data)?.install().map(drop).map_err(failed)
     }
 
@@ -123,6 +153,9 @@ impl<V: Vfs> Storage for Group<V> {
             return Err(failed(seawall::Error::Blocked { group: self.id, lost }));
         }
         let status = self.status()?;
+        if status.recovering {
+            return Err(failed(seawall::Error::Recovering { group: self.id }));
+        }
         let mut hard = HardState::default();
         if let Some(vote) = &status.vote {
             hard.term = vote.key.term.0;

@@ -24,6 +24,7 @@
 //! | the term and the vote are never older than the snapshot | they are earlier in the stream |
 //! | configuration and snapshot change together | the configuration is part of the snapshot |
 //! | a damaged group takes part in no election | `initial_state` is an error until it is repaired |
+//! | nor does a node that lost its store | `initial_state` is an error until [`Group::catch_up`] has had its tokens |
 //!
 //! After a restart raft begins at the snapshot: give [`Group::applied`] as `Config::applied`, and it hands
 //! out the committed entries that follow, configuration changes among them, once more.

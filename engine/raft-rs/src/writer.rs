@@ -12,7 +12,7 @@ use raft::eraftpb::{Entry, HardState, Snapshot};
 use raft::{Ready, Result};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Engine, Error, Index, LogId, Outcome, Ticket, Vote, WriteBatch};
+use seawall::{Engine, Error, Index, Outcome, Ticket, Vote, WriteBatch};
 
 use crate::convert::{failed, stored};
 use crate::group::Group;
@@ -127,9 +127,7 @@ impl<V: Vfs> Writer<V> {
     /// What was collected goes first: term and vote are then never older than the snapshot.
     fn install(&mut self, group: &Group<V>, snapshot: &Snapshot) -> Result<()> {
         drop(self.send()?);
-        let metadata = snapshot.get_metadata();
-        let id = LogId::new(metadata.index, metadata.term);
-        group.install(id, metadata.get_conf_state(), &snapshot.data)
+        group.restore(snapshot)
     }
 
     /// Writes what was collected, in as many batches as it takes, cut where a call ended.

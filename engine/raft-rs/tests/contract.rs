@@ -22,8 +22,13 @@ const PATIENCE: Duration = Duration::from_secs(10);
 type Raw = RawNode<Group<MemVfs>>;
 
 fn created() -> MemVfs {
+    created_as(false)
+}
+
+fn created_as(replacement: bool) -> MemVfs {
     let vfs = MemVfs::new();
-    let create = CreateOptions { segment_bytes: 64 << 10, unit: 512, ..CreateOptions::new(1, 1) };
+    let create =
+        CreateOptions { segment_bytes: 64 << 10, unit: 512, replacement, ..CreateOptions::new(1, 1) };
     Engine::create_in(&vfs, &create).unwrap();
     vfs.track();
     vfs
@@ -458,4 +463,25 @@ fn the_readies_of_many_groups_are_more_than_a_batch() {
         assert_eq!((group.last.index, group.commit), (Index(3), Index(3)));
         assert_eq!(group.vote.map(|vote| vote.key.term.0), Some(3));
     }
+}
+
+#[test]
+fn a_node_that_lost_its_store_starts_once_it_has_caught_up() {
+    let peer = with_entries(&open(&created()));
+    peer.save_snapshot(6, &voters(), b"up to six").unwrap();
+    let mut snapshot = Some(peer.snapshot(0, 1).unwrap());
+    let engine = open(&created_as(true));
+    let group = Group::open(&engine, 1).unwrap();
+    for index in 7..=8 {
+        let refused = group.initial_state().unwrap_err();
+        assert!(matches!(engine_error(&refused), seawall::Error::Recovering { .. }));
+        let mut proposed = entry(4, index);
+        proposed.context = group.rejoin_token().unwrap().unwrap().into_bytes().into();
+        group.catch_up(snapshot.take().as_ref(), &[proposed]).unwrap();
+    }
+    drop(group);
+    let mut raw = follower(&engine, 1);
+    assert_eq!((raw.raft.term, raw.raft.raft_log.committed), (4, 8));
+    raw.step(append(4, (8, 4), vec![entry(4, 9)], 8)).unwrap();
+    assert!(turn(&engine, &mut raw).iter().any(|answer| !answer.reject && answer.index == 9));
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::{Proof, Records, Store, segment_names, shape_of};
+use super::{Proof, Records, Store, identify, segment_names};
 use crate::error::{Error, Result};
 use crate::evidence::{self, Evidence};
 use crate::record::Kind;
@@ -65,13 +65,14 @@ impl<V: Vfs> Store<V> {
     /// What was done to stored bytes other than appending. Read from a directory whose log may refuse to
     /// open; what is damaged is in the answer.
     pub fn evidence_in(vfs: &V) -> Result<Evidence> {
-        evidence::read(vfs, &shape_of(vfs)?.identity.store)
+        evidence::read(vfs, &identify(vfs)?.shape.identity.store)
     }
 
     /// Every membership that stands in a directory whose log may refuse to open: those of snapshots, then
     /// those of entries in the order of the stream. An entry is proven only if the log can be looked at.
     pub fn memberships_in(vfs: &V) -> Result<Vec<Membership>> {
-        let shape = shape_of(vfs)?;
+        let identified = identify(vfs)?;
+        let shape = identified.shape;
         let mut found = Vec::new();
         let names = vfs.list(SNAPSHOTS).or_else(|e| match e.kind() {
             std::io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -90,7 +91,7 @@ impl<V: Vfs> Store<V> {
             });
         }
         found.sort_by_key(|m| (m.group, m.incarnation, m.id.index));
-        let mark = match Self::look(vfs, &shape) {
+        let mark = match Self::look(vfs, &identified) {
             Ok((_, report)) => report.maybe_acked.map_or(report.position, |m| m.above),
             Err(_) => Position(0),
         };

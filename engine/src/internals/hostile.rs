@@ -39,7 +39,7 @@ pub fn decode_frame(bytes: &[u8]) {
 pub fn scan_segment(bytes: &[u8]) {
     let store = crate::types::Identity { cluster: 1, node: 1, store: [7; 16] };
     let shape = crate::types::Shape { identity: store, unit: 512, size: 16 << 10 };
-    let identity = crate::identity::encode(&shape);
+    let identity = crate::identity::encode(&shape, 0);
     open_directory(&[(crate::identity::NAME, &identity), ("0000000000000001.seg", bytes)]);
 }
 

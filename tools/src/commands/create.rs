@@ -29,6 +29,9 @@ pub(crate) struct Args {
     /// The alignment unit in bytes, 512 or 4096 [default: the library's, 4096].
     #[arg(long)]
     unit: Option<u32>,
+    /// This node had a store, which is lost: each group votes only after it has caught up with the other nodes.
+    #[arg(long)]
+    replacement: bool,
 }
 
 impl Args {
@@ -37,6 +40,7 @@ impl Args {
         let mut options = CreateOptions::new(self.cluster, self.node);
         options.segment_bytes = self.segment_bytes.unwrap_or(options.segment_bytes);
         options.unit = self.unit.unwrap_or(options.unit);
+        options.replacement = self.replacement;
         let identity = Engine::create(&self.dir, &options).map_err(|e| Failure::store(&self.dir, e))?;
         writeln!(
             out,
@@ -46,6 +50,12 @@ impl Args {
             identity.node,
             base16(&identity.store)
         )?;
+        let meaning = if self.replacement {
+            "a replacement: no group votes or takes entries until it has caught up with the other nodes"
+        } else {
+            "a new node, which has promised nothing; if it had a store before, remove this one and add --replacement"
+        };
+        writeln!(out, "{meaning}")?;
         Ok(Exit::Ok)
     }
 }

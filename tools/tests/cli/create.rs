@@ -34,3 +34,17 @@ fn a_creation_that_was_cut_short_says_what_to_do() {
         assert!(ran.err().contains("next: remove the directory"), "{subcommand}: {}", ran.err());
     }
 }
+
+#[test]
+fn a_replacement_takes_no_entry_and_a_new_store_says_what_it_means() {
+    let new = Bench::new().run("create", &["--cluster", "7", "--node", "3"], b"").expect_code(0);
+    assert!(new.out().contains("--replacement"), "{}", new.all());
+    let bench = Bench::new();
+    bench.run("create", &["--cluster", "7", "--node", "3", "--replacement"], b"").expect_code(0);
+    let refused = bench.run("append", &[], b"a line\n").expect_code(3);
+    assert!(refused.err().contains("is recovering"), "{}", refused.all());
+    for (subcommand, says) in [("status", "RECOVERING"), ("history", "as a replacement")] {
+        let ran = bench.run(subcommand, &[], b"").expect_code(0);
+        assert!(ran.out().contains(says), "{}", ran.all());
+    }
+}

@@ -46,6 +46,10 @@ impl<S: OnVfs> Subject for S {
             Place::Directory { path, .. } => self.open_in(OsVfs::at(path)),
         }
     }
+
+    fn replace(&self, place: &Place) -> io::Result<bool> {
+        create(place.disk()?, true).map(|()| true)
+    }
 }
 
 /// Makes the store if there is none.
@@ -53,7 +57,12 @@ fn prepare<V: Vfs>(vfs: &V) -> io::Result<()> {
     if vfs.list("").is_ok_and(|names| !names.is_empty()) {
         return Ok(());
     }
-    let create = CreateOptions { segment_bytes: 64 << 10, unit: 512, ..CreateOptions::new(1, 1) };
+    create(vfs, false)
+}
+
+fn create<V: Vfs>(vfs: &V, replacement: bool) -> io::Result<()> {
+    let create =
+        CreateOptions { segment_bytes: 64 << 10, unit: 512, replacement, ..CreateOptions::new(1, 1) };
     Engine::create_in(vfs, &create).map(drop).map_err(io::Error::other)
 }
 
@@ -89,6 +98,10 @@ fn log_id(id: Id) -> LogIdOf<Types> {
     LogIdOf::<Types>::new(leader_id_std::CommittedLeaderId::new(id.term), id.index)
 }
 
+fn log_entries(entries: Vec<Entry>) -> Vec<EntryOf<Types>> {
+    entries.into_iter().map(|e| EntryOf::<Types>::new_normal(log_id(e.id), e.payload)).collect()
+}
+
 fn id(found: LogIdOf<Types>) -> Id {
     Id { term: found.committed_leader_id().term, index: found.index() }
 }
@@ -108,8 +121,15 @@ impl<V: Vfs> Store for OpenTen<V> {
         let handle = self.runtime.handle().clone();
         let wait = async { told.await.unwrap_or_else(|_| Err(io::Error::other("the callback was dropped"))) };
         std::thread::spawn(move || done(handle.block_on(wait)));
-        let entries = entries.into_iter().map(|e| EntryOf::<Types>::new_normal(log_id(e.id), e.payload));
-        self.runtime.block_on(self.log.append(entries, IOFlushed::signal(sender)))
+        self.runtime.block_on(self.log.append(log_entries(entries), IOFlushed::signal(sender)))
+    }
+
+    fn rejoin_token(&mut self) -> io::Result<Option<String>> {
+        self.log.rejoin_token().map_err(io::Error::other)
+    }
+
+    fn catch_up(&mut self, committed: Vec<Entry>) -> io::Result<()> {
+        self.log.catch_up(&log_entries(committed))
     }
 
     fn save_vote(&mut self, vote: Vote) -> io::Result<()> {
@@ -185,6 +205,14 @@ fn stable_id(id: Id) -> StableId {
     StableId::new(openraft_0_9::LeaderId::new(id.term, 1), id.index)
 }
 
+fn stable_entries(entries: Vec<Entry>) -> Vec<openraft_0_9::Entry<stable::Types>> {
+    let entry = |e: Entry| openraft_0_9::Entry {
+        log_id: stable_id(e.id),
+        payload: openraft_0_9::EntryPayload::Normal(e.payload),
+    };
+    entries.into_iter().map(entry).collect()
+}
+
 fn id_of(found: StableId) -> Id {
     Id { term: found.leader_id.term, index: found.index }
 }
@@ -200,13 +228,17 @@ impl OnVfs for Nine {
 
 impl<V: Vfs> Store for OpenNine<V> {
     fn append(&mut self, entries: Vec<Entry>, done: Done) -> io::Result<()> {
-        let entry = |e: Entry| openraft_0_9::Entry {
-            log_id: stable_id(e.id),
-            payload: openraft_0_9::EntryPayload::Normal(e.payload),
-        };
-        let appended = self.runtime.block_on(self.log.blocking_append(entries.into_iter().map(entry)));
+        let appended = self.runtime.block_on(self.log.blocking_append(stable_entries(entries)));
         done(appended.map_err(io::Error::other));
         Ok(())
+    }
+
+    fn rejoin_token(&mut self) -> io::Result<Option<String>> {
+        self.log.rejoin_token().map_err(io::Error::other)
+    }
+
+    fn catch_up(&mut self, committed: Vec<Entry>) -> io::Result<()> {
+        self.log.catch_up(&stable_entries(committed)).map_err(io::Error::other)
     }
 
     fn save_vote(&mut self, vote: Vote) -> io::Result<()> {

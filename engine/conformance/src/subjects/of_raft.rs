@@ -53,20 +53,31 @@ impl<V: Vfs> Open<V> {
     }
 }
 
+fn raft_entries(entries: Vec<Entry>) -> Vec<raft::eraftpb::Entry> {
+    let entry = |e: Entry| {
+        let mut entry = raft::eraftpb::Entry::default();
+        (entry.term, entry.index) = (e.id.term, e.id.index + BASE);
+        entry.data = e.payload.into_bytes().into();
+        entry
+    };
+    entries.into_iter().map(entry).collect()
+}
+
 impl<V: Vfs> Store for Open<V> {
     fn append(&mut self, entries: Vec<Entry>, done: Done) -> io::Result<()> {
-        let entry = |e: Entry| {
-            let mut entry = raft::eraftpb::Entry::default();
-            (entry.term, entry.index) = (e.id.term, e.id.index + BASE);
-            entry.data = e.payload.into_bytes().into();
-            entry
-        };
-        let entries: Vec<_> = entries.into_iter().map(entry).collect();
         let mut writer = Writer::new(&self.engine);
-        writer.entries(&self.group, &entries).map_err(io::Error::other)?;
+        writer.entries(&self.group, &raft_entries(entries)).map_err(io::Error::other)?;
         let written = writer.submit().map_err(io::Error::other)?;
         written.on_durable(move |result| done(result.map_err(io::Error::other)));
         Ok(())
+    }
+
+    fn rejoin_token(&mut self) -> io::Result<Option<String>> {
+        self.group.rejoin_token().map_err(io::Error::other)
+    }
+
+    fn catch_up(&mut self, committed: Vec<Entry>) -> io::Result<()> {
+        self.group.catch_up(None, &raft_entries(committed)).map_err(io::Error::other)
     }
 
     fn save_vote(&mut self, vote: Vote) -> io::Result<()> {

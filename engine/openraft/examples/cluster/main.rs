@@ -1,8 +1,9 @@
-//! Three nodes of openraft 0.9 in one process: elect, write, snapshot, restart all of them, read.
+//! Three nodes of openraft 0.9 in one process: elect, write, snapshot, restart all of them, read; lose a disk.
 //!
 //! `cargo run --release -p seawall-openraft --example cluster`
 
 mod machine;
+mod replace;
 mod walk;
 
 use std::collections::BTreeMap;
@@ -75,5 +76,6 @@ impl RaftNetwork<Types> for Wire {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
-    walk::run().await
+    walk::run().await?;
+    replace::run().await
 }

@@ -2,117 +2,143 @@
 //! snapshot each, are stopped, restarted and read.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use seawall::{CreateOptions, Options};
 use seawall_openraft::Node;
+use tokio::time::{sleep, timeout};
 
 use super::openraft::{BasicNode, Config, LogIdOptionExt};
-use super::{Log, Machine, Raft, Set, Snapshots, Wire};
+use super::{Log, Machine, Raft, Set, Snapshots, Types, Wire};
 
 /// How long anything is waited for.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+const ALL: [u64; 3] = [1, 2, 3];
 
-struct Member {
+pub(crate) struct Member {
     raft: Raft,
     machine: Machine,
-    store: Node,
+    pub(crate) log: Log<Types>,
+    pub(crate) store: Node,
 }
 
-async fn start(dir: &Path, id: u64, wire: &Wire) -> Result<Member> {
-    let (store, report) = Node::open(dir.join(id.to_string()), 1, id, Options::default())?;
-    ensure!(report.lost.is_empty(), "node {id}: {report}");
-    let machine = Machine::restore(Snapshots::open(&store, 1)?)?;
-    let config = Config {
-        heartbeat_interval: 100,
-        election_timeout_min: 400,
-        election_timeout_max: 800,
-        ..Config::default()
-    };
-    let config = Arc::new(config.validate()?);
-    let raft = Raft::new(id, config, wire.clone(), Log::open(&store, 1)?, machine.clone()).await?;
-    wire.nodes.lock().expect("no panic under the lock").insert(id, raft.clone());
-    Ok(Member { raft, machine, store })
+pub(crate) struct Cluster {
+    dir: PathBuf,
+    wire: Wire,
+    /// The nodes that are up.
+    pub(crate) members: BTreeMap<u64, Member>,
 }
 
-async fn leader(members: &BTreeMap<u64, Member>) -> Result<u64> {
-    let any = members.values().next().context("three nodes")?;
-    let metrics = any.raft.wait(Some(PATIENCE)).metrics(|m| m.current_leader.is_some(), "a leader").await?;
-    metrics.current_leader.context("just seen")
+pub(crate) fn create_options(id: u64) -> CreateOptions {
+    CreateOptions { segment_bytes: 4 << 20, ..CreateOptions::new(1, id) }
 }
 
-/// Writes through whoever leads; that another is elected meanwhile, on a busy machine, is no failure.
-async fn write(members: &BTreeMap<u64, Member>, keys: std::ops::Range<u32>) -> Result<()> {
-    for key in keys {
-        let set = Set { key: format!("key {key:04}"), value: format!("value {key}") };
-        let mut tries = 0;
-        while let Err(e) = members[&leader(members).await?].raft.client_write(set.clone()).await {
-            tries += 1;
-            ensure!(tries < 100, "no leader takes a write: {e}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
+fn set(key: u32) -> Set {
+    Set { key: format!("key {key:04}"), value: format!("value {key}") }
+}
+
+impl Cluster {
+    pub(crate) async fn create(dir: &Path) -> Result<Self> {
+        for id in ALL {
+            Node::create(dir.join(id.to_string()), &create_options(id))?;
         }
+        let mut cluster = Self { dir: dir.to_owned(), wire: Wire::default(), members: BTreeMap::new() };
+        cluster.start(&ALL).await?;
+        cluster.members[&1].raft.initialize(BTreeMap::from(ALL.map(|id| (id, BasicNode::default())))).await?;
+        Ok(cluster)
     }
-    Ok(())
-}
 
-/// Waits until a node has applied the entries up to an index, and lets it take a snapshot.
-async fn snapshot(raft: &Raft, index: u64) -> Result<()> {
-    let wait = raft.wait(Some(PATIENCE));
-    wait.metrics(|m| m.last_applied.next_index() > index, "all applied").await?;
-    raft.trigger().snapshot().await?;
-    wait.metrics(|m| m.snapshot.is_some(), "a snapshot").await?;
-    Ok(())
-}
-
-async fn stop(members: BTreeMap<u64, Member>, wire: &Wire) -> Result<()> {
-    wire.nodes.lock().expect("no panic under the lock").clear();
-    for (id, Member { raft, machine, store }) in members {
-        raft.shutdown().await?;
-        drop((raft, machine));
-        ensure!(store.close(Duration::from_secs(10)).await?, "node {id} still holds its store");
+    pub(crate) async fn start(&mut self, ids: &[u64]) -> Result<()> {
+        let config = Config {
+            heartbeat_interval: 100,
+            election_timeout_min: 400,
+            election_timeout_max: 800,
+            ..Config::default()
+        };
+        let config = Arc::new(config.validate()?);
+        for &id in ids {
+            let (store, report) = Node::open(self.dir.join(id.to_string()), 1, id, Options::default())?;
+            ensure!(report.lost.is_empty(), "node {id}: {report}");
+            let (log, machine) = (Log::open(&store, 1)?, Machine::restore(Snapshots::open(&store, 1)?)?);
+            let raft = Raft::new(id, config.clone(), self.wire.clone(), log.clone(), machine.clone()).await?;
+            self.wire.nodes.lock().expect("no panic under the lock").insert(id, raft.clone());
+            self.members.insert(id, Member { raft, machine, log, store });
+        }
+        Ok(())
     }
-    Ok(())
-}
 
-async fn start_all(dir: &Path, wire: &Wire) -> Result<BTreeMap<u64, Member>> {
-    let mut members = BTreeMap::new();
-    for id in 1..=3 {
-        members.insert(id, start(dir, id, wire).await?);
+    pub(crate) async fn stop(&mut self, ids: &[u64]) -> Result<()> {
+        self.wire.nodes.lock().expect("no panic under the lock").retain(|id, _| !ids.contains(id));
+        for id in ids {
+            let Member { raft, machine, log, store } =
+                self.members.remove(id).context("a node that is up")?;
+            raft.shutdown().await?;
+            drop((raft, machine, log));
+            ensure!(store.close(PATIENCE).await?, "node {id} still holds its store");
+        }
+        Ok(())
     }
-    Ok(members)
+
+    /// Commits a command through whoever leads; gives that node, and the index. That another is elected meanwhile is no
+    /// failure.
+    pub(crate) async fn propose(&self, set: Set) -> Result<(&Member, u64)> {
+        let begun = Instant::now();
+        while begun.elapsed() < PATIENCE {
+            for member in self.members.values() {
+                if let Ok(Ok(written)) = timeout(PATIENCE / 10, member.raft.client_write(set.clone())).await {
+                    return Ok((member, written.log_id.index));
+                }
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+        bail!("no leader takes a write")
+    }
+
+    pub(crate) async fn write(&self, keys: Range<u32>) -> Result<()> {
+        for key in keys {
+            self.propose(set(key)).await?;
+        }
+        Ok(())
+    }
+
+    /// How many of these values the leader lacks, or has otherwise.
+    pub(crate) async fn missing(&self, keys: Range<u32>) -> Result<usize> {
+        let (leader, _) = self.propose(set(keys.end)).await?;
+        let state = leader.machine.state();
+        Ok(keys.map(set).filter(|set| state.values.get(&set.key) != Some(&set.value)).count())
+    }
+
+    /// Waits until a node has applied the entries up to an index.
+    pub(crate) async fn applied(&self, id: u64, index: u64) -> Result<()> {
+        let wait = self.members[&id].raft.wait(Some(PATIENCE));
+        wait.metrics(|m| m.last_applied.next_index() > index, "all applied").await?;
+        Ok(())
+    }
 }
 
 /// Runs it all.
 pub(crate) async fn run() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    for id in 1..=3 {
-        let create = CreateOptions { segment_bytes: 4 << 20, ..CreateOptions::new(1, id) };
-        Node::create(dir.path().join(id.to_string()), &create)?;
-    }
-    let wire = Wire::default();
-    let members = start_all(dir.path(), &wire).await?;
-    let nodes: BTreeMap<u64, BasicNode> = (1..=3).map(|id| (id, BasicNode::default())).collect();
-    members[&1].raft.initialize(nodes).await?;
-    println!("elected node {}", leader(&members).await?);
-    write(&members, 0..100).await?;
-    println!("wrote 100 values");
-    for member in members.values() {
-        snapshot(&member.raft, 100).await?;
+    let mut cluster = Cluster::create(dir.path()).await?;
+    cluster.write(0..100).await?;
+    println!("elected a leader, and wrote 100 values");
+    for (id, Member { raft, .. }) in &cluster.members {
+        cluster.applied(*id, 100).await?;
+        raft.trigger().snapshot().await?;
+        raft.wait(Some(PATIENCE)).metrics(|m| m.snapshot.is_some(), "a snapshot").await?;
     }
     println!("each took a snapshot");
-    write(&members, 100..120).await?;
-    stop(members, &wire).await?;
+    cluster.write(100..120).await?;
+    cluster.stop(&ALL).await?;
     println!("stopped all");
 
-    let members = start_all(dir.path(), &wire).await?;
-    println!("restarted; elected node {}", leader(&members).await?);
-    write(&members, 120..121).await?;
-    let values = members[&leader(&members).await?].machine.state().values.clone();
-    ensure!(values.len() == 121, "{} values of 121 are there", values.len());
-    ensure!(values["key 0042"] == "value 42", "a value changed");
-    println!("read {} values back", values.len());
-    stop(members, &wire).await
+    cluster.start(&ALL).await?;
+    let missing = cluster.missing(0..120).await?;
+    ensure!(missing == 0, "{missing} of 120 values are gone");
+    println!("restarted, and read 120 values back");
+    cluster.stop(&ALL).await
 }

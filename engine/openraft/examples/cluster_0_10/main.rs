@@ -1,8 +1,10 @@
-//! Three nodes of openraft 0.10 in one process: elect, write, snapshot, restart all of them, read.
+//! Three nodes of openraft 0.10 in one process: elect, write, snapshot, restart all of them, read; lose a disk.
 //!
 //! `cargo run --release -p seawall-openraft --features v0_10 --example cluster_0_10`
 
 mod machine;
+#[path = "../cluster/replace.rs"]
+mod replace;
 #[path = "../cluster/walk.rs"]
 mod walk;
 mod wire;
@@ -18,5 +20,6 @@ type Peer = Raft;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
-    walk::run().await
+    walk::run().await?;
+    replace::run().await
 }
