@@ -212,6 +212,12 @@ impl<V: Vfs> Store<V> {
         self.identified.shape.identity
     }
 
+    /// Whether it was created as a [replacement](crate::CreateOptions::replacement).
+    #[must_use]
+    pub fn is_replacement(&self) -> bool {
+        self.identified.is_replacement
+    }
+
     /// The alignment unit and the segment size in bytes.
     #[must_use]
     pub fn sizes(&self) -> (u32, u64) {

@@ -82,12 +82,14 @@ impl<'a, F: File> Window<'a, F> {
     /// If the disk gives other bytes each time.
     pub(crate) fn was_misread(&mut self, offset: u64, len: usize) -> io::Result<bool> {
         let before = self.get(offset, len)?.to_vec();
-        self.file.forget(offset, self.bytes.len() as u64);
+        self.file.forget(offset, len as u64);
         let mut now = vec![0; before.len()];
         crate::vfs::read_exact_at(self.file, &mut now, offset)?;
         if now == before {
             return Ok(false);
         }
+        // What was read ahead with it may be as wrong.
+        self.file.forget(offset, self.bytes.len() as u64);
         self.bytes.clear();
         self.misread.push(offset);
         if self.misread.iter().filter(|place| **place == offset).count() < LOOKS {

@@ -190,8 +190,8 @@ pub trait File: Send + Sync + 'static {
 
     /// Lets the next read of a range ask the disk and not the page cache (posix_fadvise(2), `POSIX_FADV_DONTNEED`). What
     /// was written and is not on the disk yet stays: it did not come from there. But after a failed sync the cache alone
-    /// may hold what it calls written. So only pages that begin in the range are dropped: what lies before it stays as it
-    /// was read. A hint: where a system has no such call the cache answers again.
+    /// may hold what it calls written. So the page in which the range begins stays, unless it is wrong within the
+    /// range. A hint: where a system has no such call the cache answers again.
     fn forget(&self, _offset: u64, _len: u64) {}
 
     /// Writes up to `buf.len()` bytes; fewer is not an error. A crash may keep any of the
@@ -269,7 +269,7 @@ pub(crate) fn pages_begun(offset: u64, len: u64, page: u64) -> Range<u64> {
 const PAGE: u64 = 4096;
 
 /// As [`File::forget`], and the page in which the range begins. For bytes before which nothing is relied on that was not
-/// read already. Of a larger page the cache answers again.
+/// read already.
 pub(crate) fn forget_around(file: &impl File, bytes: Range<u64>) {
     let start = bytes.start / PAGE * PAGE;
     file.forget(start, bytes.end - start);

@@ -214,6 +214,31 @@ fn sync_all_of(_dir: &Beneath) -> io::Result<()> {
     Err(io::ErrorKind::PermissionDenied.into())
 }
 
+/// Whether the page cache may have other bytes of a range than the disk (open(2), `O_DIRECT`).
+#[cfg(target_os = "linux")]
+fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<bool> {
+    const PIECE: usize = 64 << 10;
+    /// A direct read needs aligned memory.
+    #[repr(align(4096))]
+    struct Aligned([u8; PIECE]);
+
+    let mut options = fs::File::options();
+    options.read(true).custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed());
+    let direct = options.open(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file)))?;
+    let (mut disk, mut cache) = (Box::new(Aligned([0; PIECE])), vec![0; PIECE]);
+    let end = bytes.end.min(file.metadata()?.len());
+    for at in (bytes.start / super::PAGE * super::PAGE..end).step_by(PIECE) {
+        let place = |offset: u64| usize::try_from(offset.saturating_sub(at)).unwrap_or(PIECE).min(PIECE);
+        let (asked, len) = (place(bytes.start)..place(end), place(end.next_multiple_of(super::PAGE)));
+        file.read_exact_at(&mut cache[..asked.end], at)?;
+        // On ext4 a direct read that passes the end of the file was seen to give the cache's bytes.
+        if direct.read_at(&mut disk.0[..len], at)? < len || disk.0[asked.clone()] != cache[asked] {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// An open file description of the real file system.
 #[derive(Debug)]
 pub struct OsFile {
@@ -240,14 +265,23 @@ impl File for OsFile {
         self.file.read_at(buf, offset)
     }
 
-    /// The call drops no page that is in its range in part.
+    /// The kernel drops no folio that is in the range in part, and one may have megabytes. So where the cache still says
+    /// something else than the disk, all that it has of the file goes.
     #[cfg(target_os = "linux")]
     fn forget(&self, offset: u64, len: u64) {
+        // Without an answer it is the cache's bytes again.
+        let evict = |from, len| _ = rustix::fs::fadvise(&self.file, from, len, rustix::fs::Advice::DontNeed);
+        let is_stale = || cache_may_differ(&self.file, offset..offset + len).ok();
+        if is_stale() == Some(false) {
+            return;
+        }
         let pages = super::pages_begun(offset, len, rustix::param::page_size() as u64);
         // A length of zero would be all that follows.
         if let Ok(len) = (pages.end - pages.start).try_into() {
-            // Without an answer it is the cache's bytes again.
-            let _ = rustix::fs::fadvise(&self.file, pages.start, Some(len), rustix::fs::Advice::DontNeed);
+            evict(pages.start, Some(len));
+        }
+        if is_stale() == Some(true) {
+            evict(0, None);
         }
     }
 

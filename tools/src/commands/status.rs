@@ -26,6 +26,7 @@ pub(crate) struct Args {
 #[derive(Serialize)]
 struct View<'a> {
     identity: Identity,
+    replacement: bool,
     groups: Vec<GroupView<'a>>,
     alarm: bool,
     report: &'a RecoveryReport,
@@ -41,6 +42,7 @@ impl Args {
         }
         let view = View {
             identity: store.identity(),
+            replacement: store.is_replacement(),
             groups: groups.iter().map(|(group, status)| GroupView::new(*group, status)).collect(),
             alarm: report.is_alarm(),
             report: &report,
@@ -57,7 +59,8 @@ impl Args {
 impl View<'_> {
     fn text(&self, out: &mut impl Write) -> Result<(), Failure> {
         let Identity { cluster, node, store } = &self.identity;
-        writeln!(out, "store {}: cluster {cluster}, node {node}", base16(store))?;
+        let kind = if self.replacement { ", a replacement" } else { "" };
+        writeln!(out, "store {}: cluster {cluster}, node {node}{kind}", base16(store))?;
         writeln!(
             out,
             "epoch {}, {}",

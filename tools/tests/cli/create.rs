@@ -43,7 +43,11 @@ fn a_replacement_takes_no_entry_and_a_new_store_says_what_it_means() {
     bench.run("create", &["--cluster", "7", "--node", "3", "--replacement"], b"").expect_code(0);
     let refused = bench.run("append", &[], b"a line\n").expect_code(3);
     assert!(refused.err().contains("is recovering"), "{}", refused.all());
-    for (subcommand, says) in [("status", "RECOVERING"), ("history", "as a replacement")] {
+    let (engine, _) = seawall::Engine::open(bench.store(), seawall::Options::default()).expect("it opens");
+    engine.create_group(seawall::GroupId(1)).expect("a group");
+    for (subcommand, says) in
+        [("status", "a replacement"), ("status", "RECOVERING"), ("history", "as a replacement")]
+    {
         let ran = bench.run(subcommand, &[], b"").expect_code(0);
         assert!(ran.out().contains(says), "{}", ran.all());
     }

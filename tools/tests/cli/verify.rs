@@ -30,3 +30,17 @@ fn a_flipped_bit_is_named_and_left() {
     }
     assert_eq!(bench.bytes(), before, "verify mends nothing");
 }
+
+#[test]
+fn a_wrong_byte_in_the_page_cache_of_a_real_file_system_is_no_damage() {
+    for unit in ["512", "4096"] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let script =
+            ["--mount", "sh", "-c", include_str!("misread.sh"), "sh", env!("CARGO_BIN_EXE_seawall"), unit];
+        let ran = std::process::Command::new("unshare").args(script).current_dir(&dir).output();
+        if !dir.path().join("mounted").exists() {
+            return println!("SKIPPED 1 test: ext4 on a loop device needs root: {ran:?}");
+        }
+        assert!(ran.as_ref().is_ok_and(|ran| ran.status.success()), "{ran:?}");
+    }
+}
