@@ -46,6 +46,13 @@ groups:
         annotations:
           summary: A store answers no more.
           action: See whether its process runs, and whether its disk hangs.
+      - alert: SeawallRecovering
+        expr: seawall_recovering_groups > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A replacement has not caught up, so the cluster lacks its vote.
+          action: See whether the other nodes have a quorum, and whether this one reaches them.
       - alert: SeawallSlowSyncs
         expr: histogram_quantile(0.99, rate(seawall_sync_seconds_bucket[5m])) > 0.1
         for: 10m

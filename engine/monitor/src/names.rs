@@ -50,6 +50,11 @@ pub const METRICS: &[Metric] = &[
     store("seawall_reserve_segments", Kind::Gauge, "prepared segments; entries are refused below 4"),
     store("seawall_groups", Kind::Gauge, "groups in the store"),
     store("seawall_damaged_groups", Kind::Gauge, "groups that lack something that was acknowledged"),
+    store(
+        "seawall_recovering_groups",
+        Kind::Gauge,
+        "groups of a replacement that have not caught up, and do not vote",
+    ),
     store("seawall_durable_records", Kind::Counter, "the last position that was acknowledged"),
     store(
         "seawall_pinned_segments",

@@ -124,6 +124,10 @@ impl Reading {
             ("seawall_reserve_segments", status.reserve as f64),
             ("seawall_groups", groups.len() as f64),
             ("seawall_damaged_groups", groups.iter().filter(|group| group.damaged).count() as f64),
+            (
+                "seawall_recovering_groups",
+                status.groups.values().filter(|group| group.recovering).count() as f64,
+            ),
             ("seawall_durable_records", status.durable.0 as f64),
         ];
         groups.sort_by_key(|group| Reverse((group.damaged, group.pinned_segments)));

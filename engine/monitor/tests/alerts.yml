@@ -16,8 +16,9 @@ tests:
       - { series: 'rejected_requests_due_to_admission_control', values: 0+0x30 1+1x30 }
       - { series: 'seawall_misreads', values: 0+0x30 1+0x30 }
       - { series: 'snapshot_install_failures', values: 0+0x30 1+1x30 }
+      - { series: 'seawall_recovering_groups', values: 0+0x30 1+0x30 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 60m
-        exp_samples: [{ labels: "{}", value: 11 }]
+        exp_samples: [{ labels: "{}", value: 12 }]

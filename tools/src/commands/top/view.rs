@@ -49,8 +49,11 @@ impl View {
         lines.extend(self.work());
         lines.extend(self.room());
         lines.push(String::new());
-        lines.push(style(row(["group", "pins", "first", "last", "commit", "snapshot"])).bold().to_string());
-        lines.extend(groups.iter().map(group));
+        let width = groups.iter().map(|of| of.group.to_string().len()).fold(8, usize::max);
+        lines.push(
+            style(row(width, ["group", "pins", "first", "last", "commit", "snapshot"])).bold().to_string(),
+        );
+        lines.extend(groups.iter().map(|of| group(width, of)));
         lines
     }
 
@@ -58,6 +61,7 @@ impl View {
         let (stalled, damaged) =
             (self.value("seawall_stalled_seconds"), self.value("seawall_damaged_groups"));
         let removed = self.value("seawall_is_removed") > 0.0;
+        let recovering = self.value("seawall_recovering_groups");
         let alarms = [
             self.now
                 .poison
@@ -66,6 +70,7 @@ impl View {
             removed.then(|| "REMOVED: the store's files are gone; replace the node".to_owned()),
             (stalled >= STALL_SECONDS).then(|| format!("STALLED for {}; move leaders away", time(stalled))),
             (damaged > 0.0).then(|| format!("DAMAGED groups: {damaged}; repair them from a peer")),
+            (recovering > 0.0).then(|| format!("RECOVERING groups: {recovering}; they vote once caught up")),
         ];
         alarms.into_iter().flatten()
     }
@@ -151,14 +156,14 @@ fn time(seconds: f64) -> String {
     if seconds < 1.0 { format!("{:.2} ms", seconds * 1e3) } else { format!("{seconds:.1} s") }
 }
 
-fn row([group, pins, first, last, commit, snapshot]: [&str; 6]) -> String {
-    format!("{group:>8} {pins:>6} {first:>12} {last:>12} {commit:>12} {snapshot:>12}")
+fn row(width: usize, [group, pins, first, last, commit, snapshot]: [&str; 6]) -> String {
+    format!("{group:>width$} {pins:>6} {first:>12} {last:>12} {commit:>12} {snapshot:>12}")
 }
 
-fn group(of: &GroupReading) -> String {
+fn group(width: usize, of: &GroupReading) -> String {
     let [group, first, last, commit] = [of.group, of.first, of.last, of.commit].map(|n| n.to_string());
     let snapshot = of.snapshot.map_or("none".to_owned(), |index| index.to_string());
-    let line = row([&group, &of.pinned_segments.to_string(), &first, &last, &commit, &snapshot]);
+    let line = row(width, [&group, &of.pinned_segments.to_string(), &first, &last, &commit, &snapshot]);
     if of.damaged { style(line + "  DAMAGED").red().to_string() } else { line }
 }
 
