@@ -11,6 +11,7 @@ mod environment;
 mod facets;
 mod groups;
 mod instructions;
+mod mirror;
 mod open;
 mod plots;
 mod reads;
@@ -55,6 +56,8 @@ enum Command {
     Groups(groups::Args),
     /// The longest waits of callers while a sync stalls, and while segments are recycled.
     Stalls(stalls::Args),
+    /// Appends while one side of a mirror is killed, filled, stalled and rotted, beside one disk.
+    Mirror(mirror::Args),
     /// The time and the memory of an open, by the size of the store, beside other engines.
     Open(open::Args),
     /// Scans and random reads, beside other engines and memory.
@@ -80,6 +83,7 @@ fn main() -> ExitCode {
         Command::Facets(args) => args.run(&dir),
         Command::Groups(args) => args.run(&dir),
         Command::Stalls(args) => args.run(&dir),
+        Command::Mirror(args) => args.run(&dir),
         Command::Open(args) => args.run(&dir),
         Command::Reads(args) => args.run(&dir),
         Command::Backends(args) => args.run(&dir),

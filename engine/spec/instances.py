@@ -58,6 +58,12 @@ def log(name, menu, length, **changed):
     return Instance(name, "LogInstances", LOG_INVARIANTS, {**constants, **changed})
 
 
+def mirror(name, outs=1, stops=1, bug="none", invariants="P12 P32 P32Each P33 P33Stale"):
+    """An instance of the mirror. Each open is in any of the three modes."""
+    constants = {"MaxWrites": "2", "MaxOuts": str(outs), "MaxStops": str(stops), "Bug": f'"{bug}"'}
+    return Instance(name, "SeawallMirror", invariants, constants)
+
+
 def snapshot(name, ops, records, snapshots, **changed):
     """An instance of the snapshots."""
     constants = {
@@ -79,6 +85,7 @@ GATE = [
     log("log, truncation", "MenuTruncates", 4),
     log("log, compaction and recycling", "MenuCompacts", 5),
     log("log, a media fault", "MenuVotes", 3, MaxRots="1"),
+    mirror("mirror, sides go and come back"),
     snapshot("snapshots, published and compacted", '{"S", "C", "P"}', 3, 2),
     snapshot("snapshots, installed", '{"I", "E", "P"}', 2, 1),
     snapshot("snapshots, a crash in open", '{"S", "P"}', 2, 1, MaxCrashes="3"),
@@ -87,6 +94,7 @@ GATE = [
 # What a release goes through besides.
 FULL = [
     log("log, all of it", "MenuFull", 3, MaxCrashes="2", MaxErrors="1", MaxRots="1"),
+    mirror("mirror, all of it", outs=2, stops=2),
     snapshot("snapshots, all of it", '{"S", "I", "X", "E", "C", "P"}', 3, 2, MaxErrors="1", MaxCrashes="2"),
 ]
 
@@ -103,6 +111,11 @@ def log_bug(name, law, caught_by, text, menu="MenuEntries", length=3, **changed)
     """A planted bug of the log and the least instance that shows it."""
     whole = log(name, menu, length, Bug=f'"{name}"', **changed)
     return Bug(name, law, text, caught_by, dataclasses.replace(whole, invariants=caught_by))
+
+
+def mirror_bug(name, caught_by, text):
+    """A planted bug of the mirror."""
+    return Bug(name, caught_by[:3], text, caught_by, mirror(name, bug=name, invariants=caught_by))
 
 
 def snapshot_bug(name, law, caught_by, text, ops='{"S", "P"}', records=2, snapshots=1, **changed):
@@ -152,6 +165,14 @@ BUGS = [
     log_bug("BatchSplit", "P2", "P2", "a batch is written as two frames", menu="MenuVotes"),
     log_bug("StaleFramePasses", "L11", "P4", "nothing tells an old frame from a new one",
             menu="MenuCompacts", length=6),
+    mirror_bug("MirrorSyncsOneSide", "P32Each", "the mode that waits for both sides waits for the first"),
+    mirror_bug("MirrorOutUnsaid", "P32Each", "a side acknowledges alone before it says so on its disk"),
+    mirror_bug("MirrorAloneTooEarly", "P32", "a side says that it is alone before it has caught up"),
+    mirror_bug("MirrorOutAnswers", "P32", "the late answer of a side that is out counts"),
+    mirror_bug("MirrorJoinsUnawaited", "P32Each", "a side is said to be in before it is waited for"),
+    mirror_bug("MirrorFirstPreferred", "P32", "an open takes the first side, and not the one that is ahead"),
+    mirror_bug("MirrorMissingIgnored", "P33", "an open goes on without a side because both were waited for"),
+    mirror_bug("MirrorPairedOnce", "P33Stale", "an older copy of a side looks as a crash may leave it"),
     snapshot_bug("ChunksNotSynced", "P7", "P7", "a snapshot is published before its chunks are synced"),
     snapshot_bug("ManifestNotSynced", "P7", "P7", "a snapshot is published before its manifest is synced"),
     snapshot_bug("NamesNotSynced", "P7", "P7", "a snapshot is published before its names are durable"),

@@ -16,6 +16,7 @@ use crate::error::{Error, OverloadReason, Result};
 use crate::facts::gather;
 use crate::identity;
 use crate::log::{Log, LogTail};
+use crate::mirror::Tended;
 use crate::options::{CreateOptions, Driver, Options};
 use crate::planted::Bug;
 use crate::recovery::{self, Recovered};
@@ -37,6 +38,7 @@ use crate::vfs::os::OsVfs;
 
 mod claim;
 mod damage;
+mod mirror;
 mod reads;
 mod snapshots;
 mod submitted;
@@ -57,6 +59,7 @@ pub struct Engine<V: Vfs = OsVfs> {
     /// Unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
     claims: claim::Claims,
+    mirror: Option<Arc<dyn Tended>>,
 }
 
 impl Engine<OsVfs> {
@@ -71,7 +74,10 @@ impl Engine<OsVfs> {
 
     /// Opens a store for writing: recovers it and takes its lock. What it returns is durable.
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<(Self, RecoveryReport)> {
-        Self::open_in(OsVfs::at(dir), options)
+        match options.mirror.as_ref().map(|mirror| mirror.dir.clone()) {
+            None => Self::open_in(OsVfs::at(dir), options),
+            Some(second) => Self::open_both([dir.as_ref(), &second], options),
+        }
     }
 }
 
@@ -91,8 +97,11 @@ impl<V: Vfs> Engine<V> {
         let _span = tracing::info_span!("open").entered();
         let (lock, found) = identity::lock(&vfs)?;
         let shape = found.shape;
-        check_expected(&shape.identity, options.expect)?;
+        options.check_expected(&shape.identity)?;
         let look = gather(&vfs, &shape)?;
+        if look.facts.is_side {
+            return Err(Error::OneSide);
+        }
         let mut verdict = recovery::decide::<V>(&look.facts, &shape)?;
         let state = verdict.state_weight();
         let misread = &mut verdict.report.misread;
@@ -115,7 +124,7 @@ impl<V: Vfs> Engine<V> {
         let caveat = shared.segments.vfs.caveat().map_err(Error::io("look at", "the file system"))?;
         report.caveat = caveat.or(report.caveat);
         let (scrubbed, writers, claims) = Default::default();
-        Ok((Self { shared, shape, epoch, scrubbed, writers, claims }, report))
+        Ok((Self { shared, shape, epoch, scrubbed, writers, claims, mirror: None }, report))
     }
 
     /// Whose store it is.
@@ -410,7 +419,11 @@ impl<V: Vfs> Engine<V> {
 
     /// Recycles dead segments, keeps the reserve filled, drops snapshots that no pointer names, and, if nothing
     /// is under way, marks all that is durable. `NoSpace` changes nothing; any other error poisons.
+    /// With [`Driver::Caller`] it also heals a mirror, or brings a side that is out one file further.
     pub fn maintain(&self) -> Result<()> {
+        if let (Some(mirror), Driver::Caller) = (&self.mirror, self.shared.options.driver) {
+            mirror.maintain();
+        }
         self.shared.maintain()
     }
 
@@ -477,11 +490,13 @@ impl<V: Vfs> Engine<V> {
             stalled: self.shared.stalled(&front),
             removed: false,
             poison: front.poison.clone(),
+            mirror: None,
             groups: BTreeMap::new(),
         };
         drop(front);
         // Nobody waits for the disk, nor while they are sorted.
         status.removed = !self.shared.lock_is_named(identity::NAME);
+        status.mirror = self.mirror.as_deref().map(Tended::status);
         status.groups = groups.into_iter().collect();
         status
     }
@@ -503,6 +518,7 @@ impl<V: Vfs> Engine<V> {
     /// returned and the last ticket is dropped, or the process has ended: no bytes appear under the next handle.
     pub fn abandon(&self) {
         self.shared.abandon();
+        self.mirror.as_deref().inspect(|mirror| mirror.abandon());
     }
 
     /// Gives the store up ([`Engine::abandon`]) when the disk holds something up for `limit` ([`Engine::on_stall`]); then
@@ -516,10 +532,11 @@ impl<V: Vfs> Engine<V> {
         limit: Duration,
         callback: impl FnOnce(Duration) + Send + 'static,
     ) -> Result<()> {
-        let (shared, mut callback) = (self.shared.clone(), Some(callback));
+        let (shared, mirror, mut callback) = (self.shared.clone(), self.mirror.clone(), Some(callback));
         self.on_stall(limit, move |since| {
             if let Some(callback) = callback.take() {
                 shared.abandon();
+                mirror.as_deref().inspect(|mirror| mirror.abandon());
                 callback(since);
             }
         })
@@ -545,13 +562,16 @@ impl<V: Vfs> Engine<V> {
         self.shared.front().closed = true;
         let mut log = self.shared.log();
         log.seal(Seal::Closed, SegmentId(0))?;
-        log.raise_high_water()
+        log.raise_high_water()?;
+        self.mirror.as_deref().inspect(|mirror| mirror.closed());
+        Ok(())
     }
 }
 
 impl<V: Vfs> Drop for Engine<V> {
     fn drop(&mut self) {
         self.shared.shut();
+        self.mirror.as_deref().inspect(|mirror| mirror.end());
     }
 }
 
@@ -568,15 +588,6 @@ fn count_regression(error: &Error) {
     {
         metrics::gauge!("commit_index_monotonic").set(0.0);
         metrics::counter!("seawall_invariant_violations").increment(1);
-    }
-}
-
-fn check_expected(found: &Identity, expect: Option<(u64, u64)>) -> Result<()> {
-    match expect {
-        Some(expected) if expected != (found.cluster, found.node) => {
-            Err(Error::WrongIdentity { expected, found: *found })
-        }
-        _ => Ok(()),
     }
 }
 

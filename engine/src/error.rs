@@ -6,6 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::report::{Lost, RecoveryReport};
+use crate::sides::{Side, SideFault};
 use crate::types::{GroupId, Identity, Index, LogId, Term, VoteKey};
 use crate::vfs::{OutOfDescriptors, Unusual};
 
@@ -59,6 +60,19 @@ pub enum Error {
         /// Who it belongs to.
         found: Identity,
     },
+    /// A side of a mirror is of no use. An open is refused, because that side may hold acknowledged writes that the other lacks.
+    #[error(
+        "the {side} side of the mirror {fault}; put that right, or open without what it alone holds by `Mirror::go_on_with`"
+    )]
+    Mirror {
+        /// Which.
+        side: Side,
+        /// What is wrong with it.
+        fault: SideFault,
+    },
+    /// The directory is one side of a mirror, and was opened for writing without the other.
+    #[error("this is one side of a mirror, and the other may hold more; open both, with `Options::mirror`")]
+    OneSide,
     /// A newer program wrote this file.
     #[error("{file} has format version {found}, this program reads up to {supported}; use a newer program")]
     UnsupportedVersion {

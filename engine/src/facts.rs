@@ -127,6 +127,8 @@ pub(crate) struct Facts {
     pub unknown: Vec<String>,
     /// Whether the snapshots' directory is there.
     pub has_snapshots: bool,
+    /// Whether the directory is a side of a mirror.
+    pub is_side: bool,
     /// The newest epoch in any header.
     pub epoch: Epoch,
     /// What the high-water file says; `None` if it does not say.
@@ -216,6 +218,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
         stray: SegmentId(0),
         unknown: Vec::new(),
         has_snapshots: false,
+        is_side: false,
         epoch: Epoch(0),
         // Before the segments, and the evidence after: a writer beside us may raise it meanwhile.
         high: highwater::look(vfs, &shape.identity.store, &mut in_high)?,
@@ -249,6 +252,8 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
             facts.stunted.push(name);
         } else if name == SNAPSHOTS {
             facts.has_snapshots = true;
+        } else if name == seawall_format::mirror::NAME {
+            facts.is_side = true;
         } else if !OTHERS.contains(&name.as_str()) && name != LOST_AND_FOUND {
             facts.unknown.push(name);
         }

@@ -54,12 +54,14 @@ mod inspect;
 #[doc(hidden)]
 pub mod internals;
 mod log;
+mod mirror;
 mod options;
 mod planted;
 mod quarantine;
 mod recovery;
 mod report;
 mod scan;
+mod sides;
 mod snapshot;
 mod status;
 mod submit;
@@ -82,6 +84,7 @@ pub use seawall_format::{
         Outcome, Position, SegmentId, SnapshotOwner, SnapshotPointer, Term, Vote, VoteKey,
     },
 };
+pub use sides::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
 pub use snapshot::SnapshotFault;
 pub use snapshot::reader::SnapshotReader;
 pub use status::{GroupStatus, Status};

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::error::{Error, Result};
+use crate::sides::Mirror;
 use crate::space::{self, Space};
-use crate::types::{Epoch, GroupId, Index};
+use crate::types::{Epoch, GroupId, Identity, Index};
 
 /// Prepared segments that stand behind every entry: one for the next recovery, one that it may fill with
 /// entries of an unfinished frame, two that control records use in turn on a full disk.
@@ -71,7 +72,7 @@ impl CreateOptions {
 pub enum Driver {
     /// Background threads: one commits what nobody waits for, one prepares and recycles segments, one
     /// delivers callbacks once there are any; up to three more while a snapshot is written, up to two while one is streamed,
-    /// and one for each batch that waits for room.
+    /// and one for each batch that waits for room. A mirror has three more.
     #[default]
     Threads,
     /// Nothing runs in the background: `wait`, `begin_flush` and `maintain` do everything on the
@@ -132,6 +133,8 @@ pub struct Options {
     /// Bytes in a snapshot chunk before compression. 1 MiB by default. While a snapshot is written there is memory
     /// for about ten chunks, and for six while one is streamed; with [`Driver::Caller`] for two.
     pub chunk_bytes: u32,
+    /// A second directory that holds the same. `None` by default.
+    pub mirror: Option<Mirror>,
 }
 
 impl Default for Options {
@@ -149,6 +152,7 @@ impl Default for Options {
             driver: Driver::Threads,
             zstd_level: Some(1),
             chunk_bytes: 1 << 20,
+            mirror: None,
         }
     }
 }
@@ -162,6 +166,11 @@ impl Options {
     /// Threads beside the host's own that unpack a snapshot.
     pub(crate) fn unpacking_threads(&self) -> usize {
         self.threads().unwrap_or(0)
+    }
+
+    pub(crate) fn check_expected(&self, found: &Identity) -> Result<()> {
+        let other = self.expect.filter(|expected| *expected != (found.cluster, found.node));
+        other.map_or(Ok(()), |expected| Err(Error::WrongIdentity { expected, found: *found }))
     }
 
     fn threads(&self) -> Option<usize> {
@@ -179,6 +188,9 @@ impl Options {
         }
         if self.max_batch_bytes == 0 || self.max_in_flight_bytes < u64::from(self.max_batch_bytes) {
             return bad("max_in_flight_bytes", "must be at least max_batch_bytes");
+        }
+        if self.mirror.is_some() {
+            return bad("mirror", "is for `open` and `open_mirrored_in`");
         }
         if self.max_in_flight_entries == 0 {
             return bad("max_in_flight_entries", "must be at least 1");

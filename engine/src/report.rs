@@ -6,6 +6,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::sides::SideOut;
 use crate::types::{Epoch, GroupId, Index, Position, SegmentId, Term};
 
 /// Positions that may have been acknowledged although nothing on disk says so.
@@ -184,13 +185,19 @@ pub struct RecoveryReport {
     /// What the file system cannot promise, whatever is synced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub caveat: Option<&'static str>,
+    /// The side of a mirror without which the open went on. After a crash one is behind, which is no alarm.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub side_out: Option<SideOut>,
 }
 
 impl RecoveryReport {
     /// Whether it says more than a plain crash may: something was lost or repaired.
     #[must_use]
     pub fn is_alarm(&self) -> bool {
-        !self.lost.is_empty() || !self.repaired.is_empty() || !self.quarantined.is_empty()
+        !self.lost.is_empty()
+            || !self.repaired.is_empty()
+            || !self.quarantined.is_empty()
+            || self.side_out.as_ref().is_some_and(|out| out.maybe_ahead)
     }
 }
 
@@ -211,6 +218,9 @@ impl fmt::Display for RecoveryReport {
         }
         for copy in &self.quarantined {
             write!(f, ", set aside {copy}")?;
+        }
+        if let Some(out) = &self.side_out {
+            write!(f, ", {out}")?;
         }
         if let Some(caveat) = self.caveat {
             write!(f, ", beware: {caveat}")?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::report::Lost;
+use crate::sides::MirrorStatus;
 use crate::types::{Epoch, GroupId, Identity, Incarnation, Index, LogId, Position, SnapshotPointer, Vote};
 
 /// One group.
@@ -64,6 +65,9 @@ pub struct Status {
     pub removed: bool,
     /// The error that poisoned the handle.
     pub poison: Option<String>,
+    /// How the two sides stand, if there are two.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<MirrorStatus>,
     /// Every group.
     pub groups: BTreeMap<GroupId, GroupStatus>,
 }

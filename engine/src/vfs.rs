@@ -4,6 +4,7 @@
 //! relative to the store's directory, with `/` between parts; the store's directory itself is `""`.
 //! The two implementations are [`os`] (the only user of `std::fs` and of `unsafe`) and, with the feature `mem`, a
 //! simulated disk (volatile and durable state apart, every operation recorded, errors injected on request).
+//! [`Mirrored`] makes one of two.
 //! What changes a disk is told who calls (`track_caller`): the checker leaves out each call in turn.
 //!
 //! Sources: fsync(2), rename(2), open(2); Rebello et al., "Can Applications Recover from fsync
@@ -17,7 +18,10 @@ use smallvec::SmallVec;
 
 #[cfg(feature = "mem")]
 pub mod mem;
+pub(crate) mod mirrored;
 pub mod os;
+
+pub use mirrored::{Mirrored, MirroredFile};
 
 use crate::planted::Bug;
 
@@ -164,6 +168,12 @@ pub trait Vfs: Clone + Send + Sync + 'static {
 
     /// Sixteen bytes that no other store has. Called by `create` only.
     fn entropy(&self) -> io::Result<[u8; 16]>;
+
+    /// Where every file is kept twice: each copy as a file system to read, for who found `path` damaged. One may be
+    /// behind, so only what a checksum vouches for is to be taken. The copies of `path` are healed from one another later.
+    fn copies(&self, _path: &str) -> Vec<Self> {
+        Vec::new()
+    }
 
     /// Whether a planted bug is switched on. Only the checker's own wrapper says yes; everywhere
     /// else this is a constant `false` that the compiler removes.

@@ -136,6 +136,7 @@ fn layouts() -> BTreeMap<&'static str, Fields> {
         ("frame", frame::HeaderBytes::fields()),
         ("trailer", segment::TrailerBytes::fields()),
         ("high water", highwater::SlotBytes::fields()),
+        ("badge", seawall_format::mirror::SlotBytes::fields()),
         ("evidence", evidence::SlotBytes::fields()),
         ("chunk", snapshot::ChunkBytes::fields()),
         ("manifest", snapshot::ManifestBytes::fields()),

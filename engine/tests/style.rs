@@ -16,15 +16,16 @@ const LAYERS: &[(&str, &[&str])] = &[
     // Leaves.
     ("by_group", &[]),
     ("planted", &[]),
-    ("report", &[]),
+    ("sides", &[]),
+    ("report", &["sides"]),
     ("sync", &[]),
     // The only place that touches files.
-    ("vfs", &["planted"]),
+    ("vfs", &["planted", "sides", "sync"]),
     // Files of snapshots; their faults are values, which the errors carry.
     ("snapshot", &["planted", "sync", "vfs"]),
-    ("error", &["report", "snapshot", "vfs"]),
-    ("options", &["error"]),
-    ("status", &["report"]),
+    ("error", &["report", "sides", "snapshot", "vfs"]),
+    ("options", &["error", "sides"]),
+    ("status", &["report", "sides"]),
     // Pure: no file is opened here.
     ("transition", &["by_group"]),
     ("index", &["by_group", "report"]),
@@ -109,6 +110,27 @@ const LAYERS: &[(&str, &[&str])] = &[
             "vfs",
         ],
     ),
+    // Two directories: which counts, and how each is healed and brought back.
+    (
+        "mirror",
+        &[
+            "error",
+            "evidence",
+            "facts",
+            "highwater",
+            "identity",
+            "log",
+            "options",
+            "planted",
+            "quarantine",
+            "recovery",
+            "report",
+            "sides",
+            "snapshot",
+            "sync",
+            "vfs",
+        ],
+    ),
     // What a host calls.
     (
         "commit",
@@ -138,11 +160,13 @@ const LAYERS: &[(&str, &[&str])] = &[
             "identity",
             "index",
             "log",
+            "mirror",
             "options",
             "planted",
             "quarantine",
             "recovery",
             "report",
+            "sides",
             "snapshot",
             "status",
             "submit",
@@ -215,7 +239,7 @@ const RULES: &[Rule] = &[
         everywhere: true,
     },
     Rule {
-        name: "readers never write: only create, recovery, log, identity, highwater, evidence, quarantine and snapshot change files",
+        name: "readers never write: only create, recovery, log, identity, highwater, evidence, quarantine, mirror and snapshot change files",
         words: &["write_all_at", ".write_at(", ".set_len(", "vfs.remove(", "vfs.rename(", "vfs.create("],
         within: &["engine/src"],
         except: &[
@@ -227,6 +251,7 @@ const RULES: &[Rule] = &[
             "engine/src/highwater",
             "engine/src/evidence",
             "engine/src/quarantine",
+            "engine/src/mirror",
             "engine/src/snapshot",
         ],
         everywhere: false,

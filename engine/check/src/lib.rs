@@ -7,7 +7,7 @@
 //! all of it finds bugs; [`replicas`] damages several stores that heal each other; [`media`] and [`flip`]
 //! damage what [`truth`] still proves, and [`misread`] damages a read alone; [`kill`] kills a real process on a real directory; [`reader`] asks a
 //! second reader of the format about the same bytes; [`spec`] writes traces for the specification. What goes through
-//! numbered cases does so by [`tally`].
+//! numbered cases does so by [`tally`]. [`mirror`] tries a store in two directories.
 
 /// Declares an enum from a table: each value with what is known of it.
 macro_rules! table {
@@ -42,6 +42,7 @@ pub mod judge;
 pub mod kept;
 pub mod kill;
 pub mod media;
+pub mod mirror;
 pub mod misread;
 pub mod mutants;
 pub mod observe;

@@ -20,7 +20,7 @@ use super::generate::{Plan, Sequence};
 use super::media::{Known, Outcome, damaged_files, damaged_sectors, flip};
 use super::planted::{Fault, Unchecked, with};
 use super::tally::{each, seconds};
-use super::{kill, misread, quiet_result, replicas, step, within};
+use super::{kill, mirror, misread, quiet_result, replicas, step, within};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
 
@@ -188,6 +188,7 @@ impl Hunter {
             Fault::Bug(Bug::GivenUpUnlocked) => return self.stalled(),
             Fault::Bug(bug) if OF_REPLICAS.contains(&bug) => return self.replicas(),
             Fault::Believed => return self.misread(),
+            Fault::Bug(bug) if bug.name().starts_with("Mirror") => return self.mirrored(),
             _ => {}
         }
         let is_of_media = OF_MEDIA.split(' ').any(|part| self.fault.name().contains(part));
@@ -215,6 +216,16 @@ impl Hunter {
         misread::cases().find_map(|case| {
             let (_, finding) = with(Some(self.fault), || case.finding())?;
             case.finding().is_none().then(|| self.kill("P30", finding))
+        })
+    }
+
+    /// Tries a store in two directories.
+    fn mirrored(&mut self) -> Option<Kill> {
+        mirror::cases(mirror::STRIDE).into_iter().find_map(|case| {
+            let (states, wrong) = with(Some(self.fault), || case.run(true));
+            self.states += states;
+            let wrong = wrong.into_iter().next()?;
+            case.run(true).1.is_empty().then(|| self.kill(wrong.property, wrong.text))
         })
     }
 

@@ -19,7 +19,7 @@ use super::execute::{execute, stall, stalls};
 use super::generate::{Plan, Random};
 use super::media::{self, Known, changed};
 use super::tally::{Piece, Tally, seconds};
-use super::{flip, kill, misread, replicas};
+use super::{flip, kill, mirror, misread, replicas};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::counts::Counters;
 use crashcheck_core::explore::Sink;
@@ -147,6 +147,7 @@ pub const ROWS: &[(&str, Make)] = &[
     ("stall", stalled),
     ("full disk", full_disk),
     ("torn, rotten, maybe", matrix::matrix),
+    ("two directories", two_directories),
     ("read wrong once", misreads),
     ("replicas", heal),
     ("kill -9", kill),
@@ -227,6 +228,22 @@ fn misreads(row: &mut Row, _: Size, piece: &Piece) {
                 flipped bit; of all that it reads, or of one sector"
             .into();
     row.run(piece, misread::cases(), |_, wrong| case(wrong.finding().map_or(Ok(()), Err)));
+}
+
+fn two_directories(row: &mut Row, size: Size, piece: &Piece) {
+    let stride = size.pick(mirror::STRIDE, 1);
+    row.what = format!(
+        "3 modes: power loss at every step, opened with both sides and without either; a side dies, fills or loses writes \
+         (1 case in {stride}), rots, is missing, swapped, stale or foreign"
+    );
+    row.run(piece, mirror::cases(stride).into_iter(), |_, tried| {
+        let (mut tally, (states, wrong)) = (Tally::of(COUNTED), tried.run(false));
+        tally["cases"] = states;
+        for wrong in wrong {
+            tally.wrong(mirror::counted_as(&wrong), format!("{}: {}", wrong.property, wrong.text));
+        }
+        tally
+    });
 }
 
 type Damaged<'a> = Box<dyn Iterator<Item = (String, Image)> + Send + 'a>;

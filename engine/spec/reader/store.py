@@ -18,7 +18,7 @@ from records import (
 )  # fmt: skip
 from segments import CLOSED, OURS, RECOVERED, RECYCLED
 
-OTHERS = ("IDENTITY", "IDENTITY.new", "HIGHWATER", "EVIDENCE", "quarantine", "repair.new", "snapshots", "lost+found")
+OTHERS = ("IDENTITY", "IDENTITY.new", "HIGHWATER", "EVIDENCE", "MIRROR", "quarantine", "repair.new", "snapshots", "lost+found")
 SEALED, WHOLE_TAIL, TORN = "sealed", "whole", "torn"
 # What redundancy made good.
 FOOTER, HEADER, CHECKPOINT, BATCH, PADDING, SLOTS = "footer", "header", "checkpoint", "batch", "padding", "slots"

@@ -107,6 +107,11 @@ impl<V: Vfs> CachedFile<V> {
         &self.path
     }
 
+    /// As [`Vfs::copies`].
+    pub(crate) fn copies(&self) -> impl Iterator<Item = Arc<Self>> {
+        self.cache.vfs.copies(&self.path).into_iter().map(|vfs| FileCache::new(&vfs).hold(self.path.clone()))
+    }
+
     /// A description of the file, which the caller may use for as long as it likes.
     pub(crate) fn open(self: &Arc<Self>) -> io::Result<Arc<V::File>> {
         if let Some(file) = &*lock(&self.file) {

@@ -107,9 +107,19 @@ impl<V: Vfs> Readable<V> {
     /// Reads the entry at a location in this segment; one that does not hold once more, past the page cache.
     pub(crate) fn read(&self, location: &Location) -> Result<Entry> {
         match self.place(location).and_then(|(name, at)| self.entry(name, at)) {
-            Err(Error::Damaged { .. }) => self.read_again(location),
+            Err(Error::Damaged { .. }) => self.read_anywhere(location),
             read => read,
         }
+    }
+
+    /// What does not hold then either may do so on the other side of a mirror.
+    #[cold]
+    fn read_anywhere(&self, location: &Location) -> Result<Entry> {
+        let in_copy = |cached| {
+            let copy = Self { entries: self.entries.clone(), ..Self::new(cached, self.salt, self.trailer) };
+            copy.place(location).and_then(|(name, at)| copy.entry(name, at)).ok()
+        };
+        self.read_again(location).or_else(|e| self.cached.copies().find_map(in_copy).ok_or(e))
     }
 
     fn read_again(&self, location: &Location) -> Result<Entry> {

@@ -110,6 +110,11 @@ pub(crate) struct Verdict {
 }
 
 impl Verdict {
+    /// Whether bytes of acknowledged entries are damaged.
+    pub(crate) fn has_rot(&self) -> bool {
+        !self.rotten.is_empty()
+    }
+
     /// What the state of all groups weighs: at the mark, where the next segment's checkpoint holds it, or after the
     /// last frame, if that is more.
     #[must_use]
@@ -125,7 +130,8 @@ impl Verdict {
 /// [`Error::Corrupt`] if no segment is left in which the log may end.
 pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     let mut report = RecoveryReport {
-        caveat: None,
+        caveat: facts.is_side.then_some("this is one side of a mirror, and the other may hold more"),
+        side_out: None,
         epoch: facts.epoch,
         clean: false,
         tail: Tail::Sealed,

@@ -266,6 +266,23 @@ pub(super) fn read_manifest<V: Vfs>(
     identity: &Identity,
     digest: Digest,
 ) -> Result<(Manifest, Vec<u64>), SnapshotFault> {
+    in_any_copy(vfs, FileName::Manifest(digest), |vfs| read_manifest_in(vfs, identity, digest))
+}
+
+/// Reads a file; one that does not hold, on each side of a mirror.
+fn in_any_copy<V: Vfs, T>(
+    vfs: &V,
+    name: FileName,
+    mut read: impl FnMut(&V) -> Result<T, SnapshotFault>,
+) -> Result<T, SnapshotFault> {
+    read(vfs).or_else(|fault| vfs.copies(&name.path()).iter().find_map(|copy| read(copy).ok()).ok_or(fault))
+}
+
+fn read_manifest_in<V: Vfs>(
+    vfs: &V,
+    identity: &Identity,
+    digest: Digest,
+) -> Result<(Manifest, Vec<u64>), SnapshotFault> {
     let path = FileName::Manifest(digest).path();
     let unreadable = |error: io::Error| SnapshotFault::unreadable(&path, &error);
     let file = vfs.open(&path, Access::Read).map_err(unreadable)?;
@@ -302,7 +319,9 @@ pub(super) fn load_chunk<V: Vfs>(
     part: &ChunkRef,
     scratch: &mut Scratch,
 ) -> Result<(), SnapshotFault> {
-    let loaded = load_unchecked_on_error::<V>(vfs, store, part, scratch);
+    let loaded = in_any_copy(vfs, FileName::Chunk(part.hash), |vfs| {
+        load_unchecked_on_error(vfs, store, part, scratch)
+    });
     if loaded.is_err() {
         // Nothing unverified may be given.
         scratch.raw.clear();

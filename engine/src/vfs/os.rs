@@ -20,8 +20,10 @@ use rustix::process::{Pid, getpid};
 use super::{Access, File, Vfs};
 
 mod beneath;
+mod one_or_two;
 
 use beneath::Beneath;
+pub use one_or_two::{OsFile, OsVfs};
 
 #[cfg(not(target_pointer_width = "64"))]
 compile_error!("seawall needs a 64-bit target: lengths of files are counted in usize");
@@ -29,10 +31,9 @@ compile_error!("seawall needs a 64-bit target: lengths of files are counted in u
 #[cfg(not(unix))]
 compile_error!("seawall needs fsync of a directory, which Windows does not offer");
 
-/// A store's directory on the real file system. It is opened at the first call that needs it, once: from then on
-/// the store is that directory, whatever becomes of its name or of the process's own directory.
+/// One directory, which is opened once.
 #[derive(Clone, Debug)]
-pub struct OsVfs {
+pub(crate) struct OsDir {
     root: Arc<Root>,
 }
 
@@ -74,21 +75,21 @@ impl Root {
     }
 }
 
-impl OsVfs {
+impl OsDir {
     /// The store in `dir`, which need not be there yet.
-    pub fn at(dir: impl AsRef<Path>) -> Self {
+    pub(crate) fn at(dir: impl AsRef<Path>) -> Self {
         let path = std::path::absolute(&dir).unwrap_or_else(|_| dir.as_ref().to_path_buf());
         Self { root: Arc::new(Root { path, dir: OnceLock::new(), owner: getpid() }) }
     }
 
     /// The name that the store's directory had when it was given.
     #[must_use]
-    pub fn root(&self) -> &Path {
+    pub(crate) fn root(&self) -> &Path {
         &self.root.path
     }
 
-    fn opened(&self, file: io::Result<std::os::fd::OwnedFd>) -> io::Result<OsFile> {
-        Ok(OsFile { file: fs::File::from(file?), root: self.root.clone(), locked: AtomicBool::new(false) })
+    fn opened(&self, file: io::Result<std::os::fd::OwnedFd>) -> io::Result<DirFile> {
+        Ok(DirFile { file: fs::File::from(file?), root: self.root.clone(), locked: AtomicBool::new(false) })
     }
 }
 
@@ -109,8 +110,8 @@ fn sync_directory(dir: &Path) -> io::Result<()> {
     fs::File::options().read(true).custom_flags(directory).open(dir)?.sync_all()
 }
 
-impl Vfs for OsVfs {
-    type File = OsFile;
+impl Vfs for OsDir {
+    type File = DirFile;
 
     const PIECE: usize = 1 << 20;
 
@@ -155,11 +156,11 @@ impl Vfs for OsVfs {
         self.root.dir()?.names(dir)
     }
 
-    fn create(&self, path: &str) -> io::Result<OsFile> {
+    fn create(&self, path: &str) -> io::Result<DirFile> {
         self.opened(self.root.own()?.create(plain(path)))
     }
 
-    fn open(&self, path: &str, access: Access) -> io::Result<OsFile> {
+    fn open(&self, path: &str, access: Access) -> io::Result<DirFile> {
         let dir = if access == Access::ReadWrite { self.root.own()? } else { self.root.dir()? };
         self.opened(dir.file(plain(path), access))
     }
@@ -216,13 +217,13 @@ fn sync_all_of(_dir: &Beneath) -> io::Result<()> {
 
 /// An open file description of the real file system.
 #[derive(Debug)]
-pub struct OsFile {
+pub(crate) struct DirFile {
     file: fs::File,
     root: Arc<Root>,
     locked: AtomicBool,
 }
 
-impl Drop for OsFile {
+impl Drop for DirFile {
     /// A child that was forked meanwhile shares the description, and would keep the lock.
     fn drop(&mut self) {
         if self.locked.load(Ordering::Relaxed) && self.root.check_owner().is_ok() {
@@ -231,7 +232,7 @@ impl Drop for OsFile {
     }
 }
 
-impl File for OsFile {
+impl File for DirFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
@@ -409,21 +410,21 @@ mod tests {
     use super::*;
 
     /// What a forked child has: the same descriptors, and another process id.
-    fn forked(vfs: &OsVfs) -> OsVfs {
+    fn forked(vfs: &OsDir) -> OsDir {
         let Root { path, .. } = &*vfs.root;
         let dir = OnceLock::from(Beneath::open(path).unwrap());
-        OsVfs { root: Arc::new(Root { path: path.clone(), dir, owner: Pid::INIT }) }
+        OsDir { root: Arc::new(Root { path: path.clone(), dir, owner: Pid::INIT }) }
     }
 
     #[test]
     fn a_forked_child_writes_nothing_and_lets_the_lock_be() {
         let home = tempfile::tempdir().unwrap();
-        let vfs = OsVfs::at(home.path());
+        let vfs = OsDir::at(home.path());
         let file = vfs.create("f").unwrap();
         assert_eq!(file.write_at(b"mine", 0).unwrap(), 4);
         assert!(file.try_lock().unwrap());
         let child = forked(&vfs);
-        let shared = OsFile {
+        let shared = DirFile {
             file: file.file.try_clone().unwrap(),
             root: child.root.clone(),
             locked: AtomicBool::new(true),

@@ -105,6 +105,7 @@ fn facts(found: [Found; 3], reached: Option<u64>) -> Facts {
         stray: SegmentId(0),
         unknown: Vec::new(),
         has_snapshots: true,
+        is_side: false,
         epoch: Epoch(1),
         high: reached.map(high),
         evidence: Evidence::default(),

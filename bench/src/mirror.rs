@@ -1,0 +1,220 @@
+//! `seawall-bench mirror`: appends while one side of a mirror is in trouble, beside one disk in the same trouble.
+//!
+//! I own the course of a row. A writer appends and a reader reads all the time; the trouble comes and goes; the side comes
+//! back by itself. Then each directory is read alone, and what it lacks of what was acknowledged is lost.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use seawall::vfs::Vfs;
+use seawall::vfs::os::OsVfs;
+use seawall::{CreateOptions, Engine, Entry, GroupId, Index, Mirror, MirrorMode, Options, Store};
+use serde::Serialize;
+
+use crate::{print, print_head};
+
+mod troubled;
+
+use troubled::{Trouble, Troubled};
+
+/// Measure appends while one side of a mirror is killed, filled, stalled and rotted.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Where to put the second side; best on another disk [default: beside the first].
+    #[arg(long)]
+    second: Option<PathBuf>,
+    /// The trouble is of the second side, and not of the first.
+    #[arg(long)]
+    trouble_second: bool,
+    /// How long each trouble lasts, in milliseconds.
+    #[arg(long, default_value_t = 2_000)]
+    lasts: u64,
+    /// How long a side may hold a write up, in milliseconds.
+    #[arg(long, default_value_t = 250)]
+    patience: u64,
+    /// One JSON object a line instead of a table.
+    #[arg(long)]
+    json: bool,
+}
+
+const GROUP: GroupId = GroupId(1);
+/// Small, so that a full disk is met soon.
+const SEGMENT: u64 = 1 << 20;
+const PACE: Duration = Duration::from_millis(1);
+/// Entries before the trouble; every tenth of them rots.
+const BEFORE: u64 = 100;
+/// A side that is not back by then is a failure.
+const LIMIT: Duration = Duration::from_secs(120);
+
+#[derive(Default, Serialize)]
+struct Row {
+    /// `None` for one disk.
+    mode: Option<MirrorMode>,
+    trouble: Trouble,
+    acknowledged: u64,
+    /// Appends and reads that ended in an error.
+    failed: u64,
+    lost: u64,
+    median_ms: f64,
+    worst_ms: f64,
+    /// From the end of the trouble until both sides were in.
+    back_ms: f64,
+    status: String,
+}
+
+fn entry(index: u64) -> Entry {
+    Entry::command(index, 1, format!("entry {index:09}.").repeat(16).into_bytes())
+}
+
+fn is_right(read: seawall::Result<Vec<Entry>>, index: u64) -> bool {
+    read.is_ok_and(|entries| entries == [entry(index)])
+}
+
+fn ms(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
+
+impl Args {
+    /// Measures and prints each mode in each trouble.
+    pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
+        let head = "| trouble | store | appends | failed calls | lost | median, ms | worst, ms | back after, ms | the status said |\n\
+                    |---|---|---:|---:|---:|---:|---:|---:|---|";
+        print_head(self.json, head)?;
+        for trouble in [Trouble::None, Trouble::Killed, Trouble::Filled, Trouble::Stalled, Trouble::Rotted] {
+            for mode in [None, Some(MirrorMode::Both), Some(MirrorMode::Either), Some(MirrorMode::Standby)] {
+                let row = self.measure(dir, mode, trouble)?;
+                let Row { acknowledged, failed, lost, median_ms, worst_ms, back_ms, status, .. } = &row;
+                let store = mode.map_or("one disk".into(), |mode| format!("{mode:?}"));
+                let what = format!("{trouble:?} | {store}").to_lowercase();
+                let times = format!("{median_ms:.2} | {worst_ms:.1} | {back_ms:.0}");
+                print(
+                    self.json,
+                    &row,
+                    format_args!("| {what} | {acknowledged} | {failed} | {lost} | {times} | {status} |"),
+                )?;
+                ensure!(
+                    mode.is_none() || failed + lost == 0,
+                    "the mirror did not hide the trouble of one side"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn measure(&self, dir: &Path, mode: Option<MirrorMode>, trouble: Trouble) -> anyhow::Result<Row> {
+        let dirs = [tempfile::tempdir_in(dir)?, tempfile::tempdir_in(self.second.as_deref().unwrap_or(dir))?];
+        let disks = dirs.each_ref().map(|dir| Troubled::new(OsVfs::at(dir)));
+        Engine::create(&dirs[0], &CreateOptions { segment_bytes: SEGMENT, ..CreateOptions::new(1, 1) })?;
+        let mut row = Row { mode, trouble, ..Row::default() };
+        if let Some(mode) = mode {
+            let mirror = Mirror {
+                patience: Duration::from_millis(self.patience),
+                ..Mirror::new(dirs[1].path(), mode)
+            };
+            let (sides, options) = (disks.clone(), Options { mirror: Some(mirror), ..Options::default() });
+            let (engine, _) = Engine::open_mirrored_in(move |side| sides[side].clone(), options)?;
+            self.load(&engine, &disks[usize::from(self.trouble_second)], &mut row)?;
+            // Rot on the side that nobody read is found by this alone.
+            engine.resync()?;
+            if let Some(healed @ 1..) = engine.status().mirror.map(|mirror| mirror.healed) {
+                row.status = format!("files healed: {healed}");
+            }
+            engine.close()?;
+        } else {
+            self.load(&Engine::open_in(disks[0].clone(), Options::default())?.0, &disks[0], &mut row)?;
+        }
+        for dir in &dirs[..=usize::from(mode.is_some())] {
+            let (store, _) = Store::open_read_only(dir)?;
+            let is_lost =
+                |index: &u64| !is_right(store.read(GROUP, Index(*index)..Index(index + 1), 0), *index);
+            row.lost += (1..=row.acknowledged).filter(is_lost).count() as u64;
+        }
+        Ok(row)
+    }
+
+    fn load<V: Vfs>(&self, engine: &Engine<V>, disk: &Troubled<OsVfs>, row: &mut Row) -> anyhow::Result<()> {
+        engine.create_group(GROUP)?;
+        (1..=BEFORE).try_for_each(|index| engine.append(GROUP, &[entry(index)]))?;
+        row.mode.map(|_| engine.resync()).transpose()?;
+        let (over, last, failed) = (AtomicBool::new(false), AtomicU64::new(BEFORE), AtomicU64::new(0));
+        let paced = |call: &dyn Fn(u64) -> bool| {
+            let timed = |n| {
+                let begun = Instant::now();
+                failed.fetch_add(u64::from(!call(n)), SeqCst);
+                let took = begun.elapsed();
+                thread::sleep(PACE.saturating_sub(took));
+                took
+            };
+            (0..).take_while(|n| *n == 0 || !over.load(SeqCst)).map(timed).collect::<Vec<_>>()
+        };
+        let append = |_| {
+            engine.append(GROUP, &[entry(last.load(SeqCst) + 1)]).map(|()| last.fetch_add(1, SeqCst)).is_ok()
+        };
+        let read = |n: u64| {
+            let index = 1 + n * 7_919 % last.load(SeqCst);
+            is_right(engine.read(GROUP, Index(index)..Index(index + 1), 0), index)
+        };
+        let mut times = thread::scope(|scope| {
+            let writer = scope.spawn(|| paced(&append));
+            scope.spawn(|| paced(&read));
+            let suffered = self.suffer(engine, disk, row);
+            over.store(true, SeqCst);
+            suffered.map(|()| writer.join().expect("the writer panicked"))
+        })?;
+        times.sort_unstable();
+        (row.median_ms, row.worst_ms) = (ms(times[times.len() / 2]), ms(times[times.len() - 1]));
+        (row.acknowledged, row.failed) = (last.into_inner(), failed.into_inner());
+        Ok(())
+    }
+
+    /// The trouble comes and goes; returns when both sides are in.
+    fn suffer<V: Vfs>(
+        &self,
+        engine: &Engine<V>,
+        disk: &Troubled<OsVfs>,
+        row: &mut Row,
+    ) -> anyhow::Result<()> {
+        if row.trouble == Trouble::Rotted {
+            rot(disk.inner.root())?;
+        }
+        disk.set(row.trouble);
+        thread::sleep(Duration::from_millis(self.lasts));
+        let status = engine.status();
+        row.status = match (status.poison, status.mirror) {
+            (Some(_), _) => "poisoned".into(),
+            (_, Some(mirror)) => {
+                let behind =
+                    format!("{} KiB behind", mirror.lag_bytes[usize::from(self.trouble_second)] >> 10);
+                mirror.out.map_or(behind, |out| out.to_string())
+            }
+            _ => String::new(),
+        };
+        disk.set(Trouble::None);
+        let ended = Instant::now();
+        while let Some(out) = engine.status().mirror.and_then(|mirror| mirror.out) {
+            ensure!(ended.elapsed() < LIMIT, "it did not come back: {out}");
+            thread::sleep(PACE);
+        }
+        row.back_ms = ms(ended.elapsed());
+        Ok(())
+    }
+}
+
+/// Changes a byte in some of the first entries, which are in the oldest segment.
+fn rot(dir: &Path) -> anyhow::Result<()> {
+    let paths = fs::read_dir(dir)?.flatten().map(|file| file.path());
+    let oldest =
+        paths.filter(|path| path.extension().is_some_and(|end| end == "seg")).min().context("no segment")?;
+    let (bytes, file) = (fs::read(&oldest)?, fs::File::options().write(true).open(&oldest)?);
+    for data in (1..=BEFORE).step_by(10).map(|index| entry(index).data) {
+        let at =
+            bytes.windows(data.len()).position(|window| *window == *data).context("an entry is not there")?;
+        file.write_all_at(b"?", at as u64)?;
+    }
+    Ok(file.sync_data()?)
+}

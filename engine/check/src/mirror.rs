@@ -1,0 +1,102 @@
+//! A store in two directories (P32 to P34).
+//!
+//! I own the list of cases. Both directories are on one simulated disk, whose strictest profile keeps no order between them:
+//! so a crash state of it is any crash state of the one with any of the other. What a store must hold is what the same
+//! operations leave in one directory, which the other rows judge.
+
+use crashcheck_core::subject::{TOTAL, Violation};
+use seawall::{MirrorMode, Side};
+
+use crate::judge::p22;
+use crate::quiet_result;
+
+mod crashes;
+mod host;
+mod places;
+mod within;
+
+use crashes::{Crashes, Trouble};
+use places::{Mishap, Rot};
+
+const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby];
+
+/// Of the cases of failing calls the gate tries one in so many.
+pub const STRIDE: usize = 53;
+
+/// One thing that is tried.
+#[derive(Clone, Debug)]
+pub struct Case {
+    mode: MirrorMode,
+    side: Side,
+    what: What,
+}
+
+#[derive(Clone, Debug)]
+enum What {
+    Mishap(Mishap),
+    Rot(Rot),
+    Crashes(Crashes),
+}
+
+/// All cases, the cheap ones first. Of calls that fail and of sectors that rot one in `stride` is tried, another in each
+/// mode and on each side.
+#[must_use]
+pub fn cases(stride: usize) -> Vec<Case> {
+    let pairs = || MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side))).enumerate();
+    let mut all = Vec::new();
+    let mut add = |each: &dyn Fn(usize, MirrorMode, Side) -> Vec<What>| {
+        for (n, (mode, side)) in pairs() {
+            all.extend(each(n * stride / 6, mode, side).into_iter().map(|what| Case { mode, side, what }));
+        }
+    };
+    add(&|_, _, _| Mishap::ALL.map(What::Mishap).into());
+    add(&|_, _, side| (side == Side::First).then_some(What::Crashes(Crashes::Calm)).into_iter().collect());
+    add(&|first, _, _| Rot::all().skip(first / 4).step_by(stride.div_ceil(4)).map(What::Rot).collect());
+    add(&|first, mode, side| {
+        let failing =
+            (0..crashes::calls(mode, side)).flat_map(|call| Trouble::ALL.map(|trouble| (trouble, call)));
+        let failing = failing.skip(first).step_by(stride).enumerate();
+        failing
+            .map(|(n, (trouble, call))| {
+                What::Crashes(Crashes::Failing { trouble, call, to_the_end: n % 32 == 8 })
+            })
+            .collect()
+    });
+    add(&|first, _, side| {
+        let nested =
+            (first / 4..host::OPERATIONS).step_by(stride.div_ceil(4)).filter(|_| side == Side::First);
+        nested.map(|operation| What::Crashes(Crashes::Nested { operation })).collect()
+    });
+    all
+}
+
+impl Case {
+    /// How many states were judged, and what was wrong. With `hurry` it ends at the first that is.
+    #[must_use]
+    pub fn run(&self, hurry: bool) -> (u64, Vec<Violation>) {
+        let Self { mode, side, what } = self;
+        let one = |judged: host::Judged| (1, judged.err().into_iter().collect());
+        let run = || match what {
+            What::Mishap(mishap) => one(mishap.judge(*mode, *side)),
+            What::Rot(rot) => one(rot.judge(*mode, *side)),
+            What::Crashes(crashes) => {
+                crashes.judge(*mode, *side, hurry).unwrap_or_else(|wrong| one(Err(wrong)))
+            }
+        };
+        let (states, mut wrong) = quiet_result(run).unwrap_or_else(|panic| one(Err(p22(&panic))));
+        wrong
+            .iter_mut()
+            .for_each(|wrong| wrong.text.insert_str(0, &format!("{mode:?}, {side} side, {what:?}: ")));
+        (states, wrong)
+    }
+}
+
+/// The number of a row that counts a violation.
+#[must_use]
+pub fn counted_as(wrong: &Violation) -> &'static str {
+    match wrong {
+        Violation { property: TOTAL, .. } => "panics",
+        Violation { false_alarm: true, .. } => "false_alarms",
+        _ => "silent",
+    }
+}

@@ -1,0 +1,248 @@
+//! The life of a mirror, with a side that fails and comes back, and the power lost at every step.
+//!
+//! I own the life: a store gets its second side, which is filled beside the first operations; it is closed and opened; it is
+//! dropped and opened. And I own what is asked of each crash state: with both sides, and with either gone.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+use crashcheck_core::choices::Bounds;
+use crashcheck_core::explore::{Sink, explore};
+use crashcheck_core::subject::{Checked, Subject, Violation};
+use crashcheck_core::trace::{Cut, Op, Trace};
+use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
+use seawall::{Error, MirrorMode, Side};
+
+use super::host::{
+    Judged, OPERATIONS, STATES, created, ends_alike, ensure, holds, must, open, open_calmly, replaced, run,
+    side_out,
+};
+use super::within::at;
+use crate::execute::create_options;
+use crate::oracle::State;
+
+pub(super) const EIO: i32 = 5;
+const ENOSPC: i32 = 28;
+
+/// The operations before which the store is closed and opened, and dropped and opened.
+const CLOSED: usize = 12;
+const DROPPED: usize = 20;
+/// A side fails for so many operations.
+const OUTAGE: usize = 2;
+
+/// What befalls a side.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trouble {
+    /// Every call fails.
+    Dies,
+    /// Nothing can be written.
+    Fills,
+    /// Syncs of files fail, and the cache goes on to show what was written.
+    LosesWrites,
+}
+
+impl Trouble {
+    pub(super) const ALL: [Self; 3] = [Self::Dies, Self::Fills, Self::LosesWrites];
+
+    fn of(self, call: CallKind) -> Option<Fault> {
+        match (self, call) {
+            (Self::Dies, _) => Some(Fault::Errno(EIO)),
+            (Self::Fills, CallKind::Write | CallKind::Create) => Some(Fault::Errno(ENOSPC)),
+            (Self::LosesWrites, CallKind::SyncData | CallKind::SyncAll) => {
+                Some(Fault::FailSync(SyncFailure::KeptClean))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A life, and where in it the power goes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Crashes {
+    /// Nothing fails; anywhere.
+    Calm,
+    /// A side fails from one of its calls on; in that operation, or anywhere after it.
+    Failing { trouble: Trouble, call: usize, to_the_end: bool },
+    /// Nothing fails; at the end of an operation, and again anywhere in the open after it.
+    Nested { operation: usize },
+}
+
+/// A life as it was recorded. A mark follows each operation.
+struct Life {
+    mode: MirrorMode,
+    trace: Trace,
+    /// The side that was out at each mark.
+    out: Vec<Option<Side>>,
+    /// The calls that could have failed, and the operation in which one did.
+    calls: usize,
+    failed: Option<usize>,
+    first_cut: usize,
+    is_wrong: AtomicBool,
+}
+
+/// How many calls of a side may be the first that fails.
+pub(super) fn calls(mode: MirrorMode, side: Side) -> usize {
+    Life::of(mode, side, Trouble::Dies, usize::MAX).map_or(0, |life| life.calls)
+}
+
+impl Life {
+    fn of(mode: MirrorMode, side: Side, trouble: Trouble, first: usize) -> Judged<Self> {
+        let disk = created(&create_options(512));
+        let (may_fail, calls) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let (is_on, counted, prefix) = (may_fail.clone(), calls.clone(), at(side, ""));
+        disk.record();
+        disk.set_faults(Some(Arc::new(move |call: &Call| {
+            let changes =
+                usize::from(!matches!(call.kind, CallKind::Read | CallKind::Len | CallKind::IsNamed));
+            let is_meant = is_on.load(Relaxed) && call.path.starts_with(&prefix);
+            let has_begun = is_meant && counted.fetch_add(changes, Relaxed) + changes > first;
+            trouble.of(call.kind).filter(|_| has_begun)
+        })));
+        let mut engine = open_calmly(&disk, mode)?;
+        let (mut out, mut failed) = (vec![Some(Side::Second)], None);
+        for n in 0..OPERATIONS {
+            if n == CLOSED || n == DROPPED {
+                if n == CLOSED {
+                    must("close", engine.close())?
+                } else {
+                    drop(engine)
+                }
+                may_fail.store(false, Relaxed);
+                engine = open_calmly(&disk, mode)?;
+            }
+            // The errors of a side that is alone are those of one disk, which other rows try.
+            may_fail.store(
+                side_out(&engine) != Some(side.other()) && failed.is_none_or(|at| n < at + OUTAGE),
+                Relaxed,
+            );
+            for _ in 0..4 {
+                if side_out(&engine).is_some() {
+                    must("maintain", engine.maintain())?;
+                }
+            }
+            run(&engine, n..n + 1)?;
+            disk.mark(u32::try_from(n).expect("few"));
+            out.push(side_out(&engine));
+            holds(&engine, &STATES[n + 1..=n + 1], "P32", "under the open handle")?;
+            failed = failed.or((calls.load(Relaxed) > first).then_some(n));
+        }
+        may_fail.store(false, Relaxed);
+        ends_alike(engine, &disk, &STATES[OPERATIONS])?;
+        let (trace, calls) = (disk.take_trace(), calls.load(Relaxed));
+        Ok(Self { mode, trace, out, calls, failed, first_cut: 0, is_wrong: false.into() })
+    }
+
+    /// The steps of an operation, its mark too.
+    fn steps(&self, operation: usize) -> Range<usize> {
+        let marks = self.trace.steps.iter().enumerate().filter(|(_, step)| matches!(step.op, Op::Mark(_)));
+        let ends: Vec<_> = [0].into_iter().chain(marks.map(|(at, _)| at + 1)).collect();
+        ends[operation]..ends[operation + 1]
+    }
+
+    /// Whether the mode promises that a side has all that was acknowledged, and the status said that it was in.
+    fn relies_on(&self, side: Side, marks: usize) -> bool {
+        let is_awaited =
+            self.mode == MirrorMode::Both || (self.mode, side) == (MirrorMode::Standby, Side::First);
+        is_awaited && !self.out[marks..].iter().take(2).any(|out| *out == Some(side))
+    }
+
+    /// (P33) With one side gone an open is exact, or names it. (P32) The other has all that the mode promises.
+    fn without(&self, gone: Side, image: &Image, marks: usize, allowed: &[State]) -> Judged {
+        let (disk, when) = (replaced(image, gone, &Image::default()), format!("without the {gone} side"));
+        match open(&disk, self.mode, None) {
+            Err(Error::Mirror { side, .. }) if side == gone => {}
+            opened => return holds(&must(&when, opened)?.0, allowed, "P33", &when).map(drop),
+        }
+        if self.relies_on(gone.other(), marks) && marks > 0 {
+            let (engine, report) = must(&when, open(&disk, self.mode, Some(gone.other())))?;
+            ensure(report.is_alarm(), "P33", || format!("{when}: the report does not say so"))?;
+            holds(&engine, allowed, "P32", &when)?;
+        }
+        Ok(())
+    }
+
+    fn recover(
+        &self,
+        cut: Cut,
+        image: &Image,
+        exposed: Option<&State>,
+        record: bool,
+    ) -> Judged<Checked<State>> {
+        let allowed =
+            exposed.map_or(&STATES[cut.marks..STATES.len().min(cut.marks + 2)], std::slice::from_ref);
+        let disk = MemVfs::from_image(image.clone());
+        if record {
+            disk.record();
+        }
+        let engine = open_calmly(&disk, self.mode)?;
+        let trace = record.then(|| disk.take_trace());
+        let state = holds(&engine, allowed, "P32", "with both sides")?;
+        if image.hash().is_multiple_of(16) {
+            ends_alike(engine, &disk, &state)?;
+        }
+        if exposed.is_none() {
+            Side::BOTH.into_iter().try_for_each(|gone| self.without(gone, image, cut.marks, allowed))?;
+        }
+        Ok(Checked { violations: Vec::new(), trace, exposed: Some(state) })
+    }
+}
+
+/// A mirror as a subject of the core.
+struct Lives;
+
+impl Subject for Lives {
+    type Run = Life;
+    type Exposed = State;
+
+    fn trace<'a>(&self, life: &'a Life) -> &'a Trace {
+        &life.trace
+    }
+
+    fn first_cut(&self, life: &Life) -> usize {
+        life.first_cut
+    }
+
+    fn check(
+        &self,
+        life: &Life,
+        cut: Cut,
+        image: Image,
+        exposed: Option<&State>,
+        record: bool,
+    ) -> Checked<State> {
+        life.recover(cut, &image, exposed, record).unwrap_or_else(|mut wrong| {
+            life.is_wrong.store(true, Relaxed);
+            wrong
+                .text
+                .insert_str(0, &format!("a crash after step {}, in operation {}: ", cut.steps, cut.marks));
+            Checked { violations: vec![wrong], trace: None, exposed: None }
+        })
+    }
+}
+
+impl Crashes {
+    /// How many states were judged, and the first few that were wrong.
+    pub(super) fn judge(self, mode: MirrorMode, side: Side, hurry: bool) -> Judged<(u64, Vec<Violation>)> {
+        let mut life = match self {
+            Self::Failing { trouble, call, .. } => Life::of(mode, side, trouble, call)?,
+            _ => Life::of(mode, side, Trouble::Dies, usize::MAX)?,
+        };
+        let end = life.trace.steps.len();
+        let steps = match self {
+            Self::Calm => 0..end,
+            Self::Failing { to_the_end, .. } => {
+                let steps = life.steps(life.failed.expect("the call is made"));
+                steps.start..if to_the_end { end } else { steps.end }
+            }
+            Self::Nested { operation } => life.steps(operation).end - 2..life.steps(operation).end,
+        };
+        life.first_cut = steps.start;
+        life.trace.steps.truncate(steps.end);
+        let nested_depth = matches!(self, Self::Nested { .. }).into();
+        let bounds = Bounds { max_subset_units: 4, omissions: 1, nested_depth, ..Bounds::default() };
+        let mut sink = Sink { stop: hurry.then_some(&life.is_wrong), ..Sink::new(0, 0) };
+        explore(&Lives, &life, &bounds, &mut sink);
+        Ok((sink.counters.distinct, sink.findings.into_iter().map(|(_, wrong)| wrong).collect()))
+    }
+}

@@ -1,0 +1,165 @@
+//! What a host does to a store in two directories, and what it asks of it.
+//!
+//! I own the operations, the state after each, and the ways to take one side of a disk apart. I inject nothing.
+
+use std::io::Write;
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use crashcheck_core::subject::Violation;
+use seawall::vfs::mem::{Image, MemVfs};
+use seawall::vfs::{Mirrored, Vfs};
+use seawall::{
+    CreateOptions, Engine, Entry, GroupId, Index, LogId, Mirror, MirrorMode, Options, RecoveryReport, Side,
+    Store, Vote,
+};
+
+use super::within::{Within, at};
+use crate::execute::{self, create_options, open_options};
+use crate::judge::{difference, false_alarm, silent};
+use crate::observe::{View, observe};
+use crate::oracle::State;
+use crate::planted::PlantedVfs;
+
+pub(super) type Pair = Engine<Mirrored<PlantedVfs<Within>>>;
+pub(super) type Judged<T = ()> = Result<T, Violation>;
+
+const GROUP: GroupId = GroupId(1);
+/// They fill several segments, recycle some, and replace a snapshot.
+pub(super) const OPERATIONS: usize = 24;
+
+/// The state before each operation, and after the last.
+pub(super) static STATES: LazyLock<Vec<State>> = LazyLock::new(|| {
+    let disk = MemVfs::new();
+    Engine::create_in(&PlantedVfs(disk.clone()), &create_options(512)).expect("an empty disk");
+    let (engine, _) = execute::open(&disk).expect("a new store");
+    let after = (0..OPERATIONS).map(|n| {
+        operate(&engine, n).expect("nothing fails");
+        observe(&engine).expect("nothing is damaged")
+    });
+    std::iter::once(State::default()).chain(after).collect()
+});
+
+fn operate<V: Vfs>(engine: &Engine<V>, n: usize) -> seawall::Result<()> {
+    if n == 0 {
+        return engine.create_group(GROUP);
+    }
+    let (group, salt) = (engine.group(GROUP)?, u8::try_from(n).expect("few"));
+    let last = group.last.index;
+    match n {
+        1 | 13 => engine.save_vote(GROUP, Vote::new(n as u64, 0, [salt])),
+        5 => engine.truncate_suffix(GROUP, last),
+        9 | 15 => {
+            let mut writer = engine.snapshot_writer(GROUP, LogId::new(last.0, 1), b"members")?;
+            writer.write_all(&[salt; 300]).expect("one side takes it");
+            writer.publish().map(drop)
+        }
+        16 => engine.compact_prefix(GROUP, Index(last.0 - 1)),
+        _ => engine
+            .append(GROUP, &[Entry::command(last.0 + 1, 1, vec![salt; if n % 4 == 2 { 40 } else { 1_900 }])]),
+    }
+}
+
+/// An error where none may be.
+pub(super) fn must<T>(doing: &str, done: Result<T, impl std::fmt::Display>) -> Judged<T> {
+    done.map_err(|e| false_alarm(format!("{doing}: {e}")))
+}
+
+pub(super) fn ensure(holds: bool, property: &'static str, text: impl FnOnce() -> String) -> Judged {
+    if holds { Ok(()) } else { Err(silent(property, text())) }
+}
+
+pub(super) fn run(engine: &Pair, mut operations: Range<usize>) -> Judged {
+    operations.try_for_each(|n| must(&format!("operation {n}"), operate(engine, n)))
+}
+
+/// A new store, and an empty directory beside it.
+pub(super) fn created(options: &CreateOptions) -> MemVfs {
+    let first = MemVfs::new();
+    Engine::create_in(&PlantedVfs(first.clone()), options).expect("an empty disk");
+    joined([&first.image(), &Image::default()])
+}
+
+pub(super) fn open(
+    disk: &MemVfs,
+    mode: MirrorMode,
+    go_on_with: Option<Side>,
+) -> seawall::Result<(Pair, RecoveryReport)> {
+    let (disk, mirror) = (disk.clone(), Some(Mirror { go_on_with, ..Mirror::new("second", mode) }));
+    Engine::open_mirrored_in(
+        move |side| PlantedVfs(Within(disk.clone(), side)),
+        Options { mirror, ..open_options() },
+    )
+}
+
+/// Opens a store of which nothing is damaged.
+pub(super) fn open_calmly(disk: &MemVfs, mode: MirrorMode) -> Judged<Pair> {
+    let (engine, report) = must("open", open(disk, mode, None))?;
+    must("open", if report.is_alarm() { Err(report) } else { Ok(engine) })
+}
+
+pub(super) fn side_out(engine: &Pair) -> Option<Side> {
+    engine.status().mirror?.out.map(|out| out.side)
+}
+
+/// What one side holds, as a disk of its own.
+pub(super) fn side_of(image: &Image, side: Side) -> Image {
+    let prefix = at(side, "") + "/";
+    let inner = |path: &String| path.strip_prefix(&prefix).map(str::to_owned);
+    let files = image.files.iter().filter_map(|(path, content)| Some((inner(path)?, content.clone())));
+    Image { dirs: image.dirs.iter().filter_map(inner).collect(), files: files.collect(), ..Image::default() }
+}
+
+pub(super) fn joined(sides: [&Image; 2]) -> MemVfs {
+    let mut image = Image::default();
+    for side in Side::BOTH {
+        image.dirs.extend(sides[side].dirs.iter().map(|dir| at(side, dir)).chain([at(side, "")]));
+        image.files.extend(sides[side].files.iter().map(|(path, content)| (at(side, path), content.clone())));
+    }
+    MemVfs::from_image(image)
+}
+
+/// A disk on which something else stands in the place of a side.
+pub(super) fn replaced(image: &Image, side: Side, by: &Image) -> MemVfs {
+    let kept = side_of(image, side.other());
+    joined(Side::BOTH.map(|place| if place == side { by } else { &kept }))
+}
+
+/// What a store holds, which must be one of these.
+pub(super) fn holds(
+    view: &impl View,
+    allowed: &[State],
+    property: &'static str,
+    when: &str,
+) -> Judged<State> {
+    let seen = observe(view).map_err(|e| silent(property, format!("{when}: {e}")))?;
+    ensure(allowed.contains(&seen), property, || format!("{when}: {}", difference(allowed, &seen)))?;
+    Ok(seen)
+}
+
+/// (P34) Resynchronises and closes. Both sides have the same files then, and each by itself holds the state, durably.
+pub(super) fn ends_alike(engine: Pair, disk: &MemVfs, state: &State) -> Judged {
+    disk.track();
+    must("resync", engine.resync())?;
+    must("close", engine.close())?;
+    let names = Side::BOTH.map(|side| {
+        let files = side_of(&disk.image(), side).files.into_keys();
+        files.filter(|path| !path.starts_with("quarantine")).collect::<Vec<_>>()
+    });
+    let alone = Side::BOTH
+        .into_iter()
+        .find_map(|side| names[side].iter().find(|name| !names[side.other()].contains(name)));
+    ensure(alone.is_none(), "P34", || format!("one side alone has {alone:?}"))?;
+    for side in Side::BOTH {
+        let when = format!("the {side} side by itself");
+        let durable = PlantedVfs(MemVfs::from_image(side_of(&disk.durable_image(), side)));
+        let (store, _) =
+            Store::open_read_only_in(durable).map_err(|e| silent("P34", format!("{when}: {e}")))?;
+        holds(&store, std::slice::from_ref(state), "P34", &when)?;
+        let mut damage = must(&when, store.verify())?.damage;
+        // The small files hold everything twice, and the next open sees to them.
+        damage.retain(|damage| damage.file.contains('.'));
+        ensure(damage.is_empty(), "P34", || format!("{when}: {damage:?}"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! The badge of a side of a mirror: whose it is, and how it stands to the other.
+//!
+//! I own the bytes of `MIRROR`. It has two slots 4 KiB apart; of those that hold, the higher generation counts. I do not
+//! know who writes it and when.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::checksum::{holds, seal};
+use crate::layout::{Field, layout, numbered};
+use crate::types::END;
+
+/// The file's name.
+pub const NAME: &str = "MIRROR";
+/// Where the slots start.
+pub const SLOTS: [u64; 2] = [0, 4096];
+
+const MAGIC: [u8; 8] = *b"SEAWSIDE";
+
+/// One of the two directories of a mirrored store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Side {
+    /// The one that the store was created in.
+    First = 0,
+    /// The one that was added.
+    Second = 1,
+}
+numbered!(Side: u8 { First Second });
+
+impl Side {
+    /// Both, the first first.
+    pub const BOTH: [Self; 2] = [Self::First, Self::Second];
+
+    /// The one that this is not.
+    #[must_use]
+    pub fn other(self) -> Self {
+        match self {
+            Self::First => Self::Second,
+            Self::Second => Self::First,
+        }
+    }
+}
+
+impl<T> std::ops::Index<Side> for [T; 2] {
+    type Output = T;
+
+    fn index(&self, side: Side) -> &T {
+        &self[side as usize]
+    }
+}
+
+impl<T> std::ops::IndexMut<Side> for [T; 2] {
+    fn index_mut(&mut self, side: Side) -> &mut T {
+        &mut self[side as usize]
+    }
+}
+
+impl fmt::Display for Side {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(["first", "second"][*self])
+    }
+}
+
+/// How a side stands to the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It is being written over from the other, and is no store by itself.
+    Copy = 1,
+    /// The other is out: this one has all that was acknowledged.
+    Alone = 2,
+    /// Both are in, and nothing is acknowledged without this one.
+    Awaited = 3,
+    /// Both are in, and the other may acknowledge what this one has not got yet.
+    Trailing = 4,
+    /// Both had done every call when the store was closed.
+    Closed = 5,
+}
+numbered!(Role: u8 { Copy Alone Awaited Trailing Closed });
+
+layout! {
+    /// What a side says of itself.
+    pub struct Badge {
+        /// The store.
+        pub store: [u8; 16],
+        /// Counts the changes of roles, of both sides together.
+        pub generation: u64,
+        /// Which side it is.
+        pub side: Side,
+        /// How it stands to the other.
+        pub role: Role,
+    }
+}
+
+layout! {
+    /// The bytes of a slot.
+    pub struct SlotBytes {
+        /// `SEAWSIDE`.
+        magic: [u8; 8],
+        badge: Badge,
+        /// CRC-32 of all before.
+        crc: u32,
+    }
+}
+
+impl Badge {
+    /// The bytes of a slot.
+    #[must_use]
+    pub fn encode(&self) -> [u8; SlotBytes::LEN] {
+        let mut raw = [0; SlotBytes::LEN];
+        SlotBytes { magic: MAGIC, badge: *self, crc: 0 }.put(&mut &mut raw[..]);
+        seal(&mut raw, 0);
+        raw
+    }
+
+    /// Reads a slot; `None` unless it holds.
+    #[must_use]
+    pub fn decode(raw: &[u8; SlotBytes::LEN]) -> Option<Self> {
+        let SlotBytes { magic, badge, .. } = Field::take(&mut &raw[..])?;
+        (magic == MAGIC && holds(raw, 0) && badge.generation < END).then_some(badge)
+    }
+}

@@ -1,0 +1,131 @@
+//! Which side an open goes on with.
+//!
+//! I own two tables: what the badges say, and, where both sides were in, what a look at each says. (Y7) A side is taken
+//! without the other only if something proves that it has all that was acknowledged. I read nothing.
+
+use seawall_format::mirror::{Badge, Role};
+
+use crate::sides::{Side, SideFault, SideOut};
+use crate::types::{Epoch, Position};
+
+/// A side is left out, and nothing with it.
+fn spared(side: Side, fault: SideFault) -> Option<SideOut> {
+    Some(SideOut { side, fault, maybe_ahead: false })
+}
+
+/// A side is of no use, and may have held more than the other.
+fn missed(side: Side, fault: SideFault) -> Option<SideOut> {
+    Some(SideOut { side, fault, maybe_ahead: true })
+}
+
+/// The side that is out by the badges; `None` if both were in. Where each speaks against the other, `trusted` does not get
+/// the blame.
+pub(super) fn by_badges(found: &[Result<Badge, SideFault>; 2], trusted: Side) -> Option<SideOut> {
+    let is_swapped = |side: &Side| found[*side].as_ref().is_ok_and(|badge| badge.side != *side);
+    let other = trusted.other();
+    let (one, two) = match (&found[trusted], &found[other]) {
+        // Nothing says which of the two stores is meant.
+        (Ok(one), Ok(two)) if one.store != two.store => return missed(other, SideFault::Foreign),
+        _ if is_swapped(&other) => return missed(other, SideFault::Swapped),
+        _ if is_swapped(&trusted) => return missed(trusted, SideFault::Swapped),
+        (Err(fault), Err(_)) => return missed(trusted, fault.clone()),
+        // Whatever the mode: the other may have put this one out, and gone on alone.
+        (Ok(one), Err(fault)) | (Err(fault), Ok(one)) => {
+            let out = if one.role == Role::Alone { spared } else { missed };
+            return out(one.side.other(), fault.clone());
+        }
+        (Ok(one), Ok(two)) => (one, two),
+    };
+    if (one.role, two.role) == (Role::Alone, Role::Alone) {
+        return missed(other, SideFault::Diverged);
+    }
+    let pairs = [(one, two), (two, one)];
+    if let Some((_, out)) =
+        pairs.iter().find(|(this, that)| this.role == Role::Alone && !outdates(that, this))
+    {
+        return spared(out.side, SideFault::Behind);
+    }
+    let (stale, _) = pairs.iter().find(|(this, that)| outdates(that, this))?;
+    missed(stale.side, SideFault::Stale)
+}
+
+/// Whether a side has seen the other further than `old` says.
+pub(super) fn outdates(new: &Badge, old: &Badge) -> bool {
+    match new.role {
+        // It became a copy of a side that was alone, and is the first to say anything else.
+        Role::Copy => old.role != Role::Alone || old.generation < new.generation,
+        _ => old.generation + 1 < new.generation,
+    }
+}
+
+/// What a look at one side found; the greater is the better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Reach {
+    pub position: Position,
+    pub epoch: Epoch,
+    pub is_sound: bool,
+    pub evidence: u64,
+}
+
+/// The side that is out of two that were in. Of a side that has lost more than entries it is not known how far it came.
+pub(super) fn by_looks(looks: &[Result<Reach, SideFault>; 2], roles: [Role; 2]) -> Option<SideOut> {
+    let reach = |side: Side| looks[side].as_ref().ok();
+    let is_sound = |side| reach(side).is_some_and(|reach| reach.is_sound);
+    let has_all = |side: Side| roles[side] != Role::Trailing;
+    let ahead = if reach(Side::Second) > reach(Side::First) { Side::Second } else { Side::First };
+    let behind = ahead.other();
+    match &looks[behind] {
+        Err(fault) if has_all(ahead) => spared(behind, fault.clone()),
+        Err(fault) => missed(behind, fault.clone()),
+        Ok(_) if !is_sound(behind) => spared(behind, SideFault::Damaged),
+        Ok(_) if !is_sound(ahead) && has_all(behind) => spared(ahead, SideFault::Damaged),
+        Ok(_) if roles == [Role::Closed; 2] && looks[ahead] == looks[behind] => None,
+        Ok(_) => spared(behind, SideFault::Behind),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn places() -> Vec<Result<Badge, SideFault>> {
+        let mut all = vec![Err(SideFault::Missing)];
+        for (store, side) in [1, 2].into_iter().flat_map(|store| Side::BOTH.map(|side| ([store; 16], side))) {
+            for generation in 0..4 {
+                all.extend(Role::ALL.iter().map(|role| Ok(Badge { store, generation, side, role: *role })));
+            }
+        }
+        all
+    }
+
+    /// (Y7), of all pairs of badges.
+    #[test]
+    fn no_side_is_spared_without_proof() {
+        for found in
+            places().into_iter().flat_map(|one| places().into_iter().map(move |two| [one.clone(), two]))
+        {
+            match by_badges(&found, Side::First) {
+                Some(SideOut { maybe_ahead: true, .. }) => {}
+                Some(SideOut { side, .. }) => {
+                    let kept = found[side.other()].clone().unwrap();
+                    assert_eq!((kept.role, kept.side), (Role::Alone, side.other()), "{found:?}");
+                    let is_older =
+                        |out: &Badge| out.role != Role::Alone && out.generation <= kept.generation + 1;
+                    assert!(
+                        found[side].iter().all(|out| out.store == kept.store && is_older(out)),
+                        "{found:?}"
+                    );
+                }
+                None => {
+                    let [one, two] = found.clone().map(Result::unwrap);
+                    assert_eq!((one.store, [one.side, two.side]), (two.store, Side::BOTH));
+                    assert!(one.generation.abs_diff(two.generation) <= 1, "{found:?}");
+                    assert!(
+                        [one, two].iter().all(|b| !matches!(b.role, Role::Alone | Role::Copy)),
+                        "{found:?}"
+                    );
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Takes the lock of a side, and says what stands in its place.
+//!
+//! I own that nothing is believed before the lock is held, and which files of a side are ours. I do not know what two badges
+//! mean together (see choose).
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+
+use seawall_format::mirror::{Badge, NAME};
+use seawall_format::snapshot::FileName;
+
+use crate::facts::LOST_AND_FOUND;
+use crate::log::repair;
+use crate::planted::Bug;
+use crate::segment::{is_spare, parse_name};
+use crate::sides::{Side, SideFault};
+use crate::vfs::mirrored::badge;
+use crate::vfs::{Access, File, Vfs};
+use crate::{evidence, highwater, identity, quarantine, snapshot};
+
+/// A side's badge, and its file with the lock; or why it has none.
+pub(super) type Claimed<V> = Result<(Badge, <V as Vfs>::File), SideFault>;
+
+fn fault(error: io::Error) -> SideFault {
+    if error.kind() == ErrorKind::NotFound { SideFault::Missing } else { (&error).into() }
+}
+
+fn lock<V: Vfs>(file: &V::File, side: Side) -> Result<(), SideFault> {
+    let is_left = V::planted(Bug::MirrorNotLocked) && side == Side::Second;
+    let is_ours = is_left || (file.try_lock().map_err(fault)? && file.is_named(NAME).map_err(fault)?);
+    if is_ours { Ok(()) } else { Err(SideFault::Locked) }
+}
+
+/// Locks a side and reads its badge.
+pub(super) fn claim<V: Vfs>(vfs: &V, side: Side) -> Claimed<V> {
+    let names = vfs.list("").map_err(fault)?;
+    if names.iter().any(|name| name == NAME) {
+        let file = vfs.open(NAME, Access::ReadWrite).map_err(fault)?;
+        lock::<V>(&file, side)?;
+        if let Some(badge) = badge::read(&file).map_err(fault)? {
+            // Its last writer may not have lived to sync it. A disk that fails here will do so again.
+            drop(file.sync_data());
+            return Ok((badge, file));
+        }
+    }
+    let is_empty = names.iter().all(|name| name == NAME || name == LOST_AND_FOUND);
+    Err(if is_empty { SideFault::Missing } else { SideFault::Foreign })
+}
+
+/// Gives a directory that is there its first badge. Durable on return.
+pub(super) fn bind<V: Vfs>(vfs: &V, badge: Badge) -> Claimed<V> {
+    let file = match vfs.create(NAME) {
+        Err(e) if e.kind() == ErrorKind::AlreadyExists => vfs.open(NAME, Access::ReadWrite),
+        made => made,
+    };
+    let file = file.map_err(fault)?;
+    lock::<V>(&file, badge.side)?;
+    // The names first, its own too: whoever finds a badge relies on them.
+    let named = vfs.create_root().and_then(|()| vfs.sync_dir(""));
+    named.and_then(|()| badge::write::<V>(&file, &badge)).map_err(fault)?;
+    Ok((badge, file))
+}
+
+/// What a side holds of a store, but for its badge.
+#[derive(Default)]
+pub(super) struct Tree {
+    pub dirs: Vec<String>,
+    pub files: BTreeSet<String>,
+}
+
+pub(super) fn tree<V: Vfs>(vfs: &V) -> io::Result<Tree> {
+    let small = [identity::NAME, highwater::NAME, evidence::NAME, repair::NEW_NAME];
+    let mut tree = Tree::default();
+    for name in vfs.list("")? {
+        if name == snapshot::DIR || name == quarantine::DIR {
+            let is_ours = |file: &&String| {
+                file.ends_with(".bytes") || FileName::parse(file.trim_end_matches(".part")).is_some()
+            };
+            tree.files.extend(vfs.list(&name)?.iter().filter(is_ours).map(|file| format!("{name}/{file}")));
+            tree.dirs.push(name);
+        } else if small.contains(&name.as_str()) || is_spare(&name) || parse_name(&name).is_some() {
+            tree.files.insert(name);
+        }
+    }
+    Ok(tree)
+}
+
+/// Whether a file is one that a side may have alone, and that is never removed.
+pub(super) fn is_set_aside(path: &str) -> bool {
+    path.starts_with(quarantine::DIR)
+}

@@ -1,0 +1,197 @@
+//! Writes damaged bytes of one side again from the other.
+//!
+//! I own the steps: both copies are read, the damaged bytes are set aside on their own side, and then written over. Beside a
+//! writer that is done in its turn in the stream, and only if name and bytes are still what was read. Memory is two copies of
+//! one file, and of what is damaged. I do not know which bytes may be copied (see patches).
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use seawall_format::snapshot::MAX_MANIFEST_BYTES;
+
+use super::Tender;
+use super::claim::{is_set_aside, tree};
+use super::patches::{of_snapshot, patches};
+use crate::evidence::{Act, Event};
+use crate::quarantine;
+use crate::segment::parse_name;
+use crate::sides::Side;
+use crate::types::Shape;
+use crate::vfs::mirrored::dir::Dir;
+use crate::vfs::mirrored::lanes::Kind;
+use crate::vfs::{Access, File, OutOfDescriptors, Vfs, write_all_at};
+
+/// More than a chunk's file has.
+const CHUNK_FILE_BYTES: u64 = 65 << 20;
+
+/// A file that an open healed.
+pub(crate) struct Healed {
+    pub file: String,
+    pub event: Event,
+    /// Where its damaged bytes are now.
+    pub copy: String,
+}
+
+/// What is to be done to a damaged copy.
+struct Cure {
+    side: Side,
+    path: String,
+    /// Where, the bytes that are there, and those that belong there.
+    parts: Vec<(u64, Vec<u8>, Vec<u8>)>,
+    len: Option<u64>,
+    /// From the first damaged byte to the last.
+    span: Range<u64>,
+}
+
+/// Up to `len` bytes; fewer at the end of the file.
+pub(super) fn read_up_to(file: &impl File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    let (mut bytes, mut filled) = (vec![0; len], 0);
+    while filled < len {
+        match file.read_at(&mut bytes[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(more) => filled += more,
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+            Err(e) => return Err(e),
+        }
+    }
+    bytes.truncate(filled);
+    Ok(bytes)
+}
+
+/// A file and its bytes; no bytes of a kind that is not healed here.
+fn read<V: Vfs>(vfs: &V, path: &str, shape: &Shape, past_the_cache: bool) -> io::Result<(V::File, Vec<u8>)> {
+    let most = match (parse_name(path), of_snapshot(path)) {
+        (Some(_), _) => shape.size + 1,
+        (_, Some(_)) => CHUNK_FILE_BYTES.max(MAX_MANIFEST_BYTES),
+        _ => 0,
+    };
+    let file = vfs.open(path, Access::Again)?;
+    let len = file.len()?.min(most);
+    if past_the_cache {
+        file.forget(0, len);
+    }
+    let bytes = read_up_to(&file, 0, usize::try_from(len).expect("64-bit"))?;
+    Ok((file, bytes))
+}
+
+impl Cure {
+    fn of(
+        side: Side,
+        path: &str,
+        shape: &Shape,
+        [damaged, other]: [&[u8]; 2],
+        in_step: bool,
+    ) -> Option<Self> {
+        let found = patches(path, shape, damaged, other, in_step);
+        let ends = [damaged.len(), other.len()].into_iter().filter(|_| found.length);
+        let ends = found.parts.iter().flat_map(|part| [part.start, part.end]).chain(ends);
+        let span = ends.clone().min()? as u64..ends.max()? as u64;
+        let there = |part: &Range<usize>| {
+            damaged[part.start.min(damaged.len())..part.end.min(damaged.len())].to_vec()
+        };
+        let parts =
+            found.parts.iter().map(|part| (part.start as u64, there(part), other[part.clone()].to_vec()));
+        let len = found.length.then_some(other.len() as u64);
+        Some(Self { side, path: path.to_owned(), parts: parts.collect(), len, span })
+    }
+
+    fn event(&self) -> Event {
+        let text = format!("{}: from the {} side", self.path, self.side.other());
+        Event::new(Act::Mended, text, self.span.clone())
+    }
+
+    /// Whether the bytes are still what was read, and not those of a chunk that is being written.
+    fn is_due<V: Vfs>(&self, dir: &Dir<V>) -> bool {
+        let is_as_read = |file: V::File| {
+            self.parts
+                .iter()
+                .all(|(at, bad, good)| read_up_to(&file, *at, good.len()).is_ok_and(|now| now == *bad))
+        };
+        let is_unfinished = of_snapshot(&self.path).is_some() && dir.is_written(&self.path);
+        !is_unfinished && dir.vfs.open(&self.path, Access::Again).is_ok_and(is_as_read)
+    }
+
+    /// Durable on return. Says where the damaged bytes are.
+    fn apply<V: Vfs>(&self, vfs: &V) -> io::Result<String> {
+        let file = vfs.open(&self.path, Access::ReadWrite)?;
+        let name = format!("{}/{}", self.side, self.path);
+        let copy = quarantine::keep(vfs, &name, &file, self.span.clone()).map_err(io::Error::other)?;
+        self.parts.iter().try_for_each(|(at, _, good)| write_all_at::<V>(&file, good, *at))?;
+        self.len.map_or(Ok(()), |len| file.set_len(len))?;
+        file.sync_all()?;
+        metrics::counter!("seawall_mirror_healed").increment(1);
+        Ok(copy)
+    }
+}
+
+/// Heals a side of a store that is not open yet. What fails stays damaged, and the next look says so.
+pub(super) fn heal_closed<V: Vfs>(sides: &[V; 2], side: Side, shape: &Shape, in_step: bool) -> Vec<Healed> {
+    let heal = |file: String| {
+        let [damaged, other] = [side, side.other()].map(|side| read(&sides[side], &file, shape, false).ok());
+        let cure = Cure::of(side, &file, shape, [&damaged?.1, &other?.1], in_step)?;
+        Some(Healed { copy: cure.apply(&sides[side]).ok()?, event: cure.event(), file })
+    };
+    tree(&sides[side]).unwrap_or_default().files.into_iter().filter_map(heal).collect()
+}
+
+impl<V: Vfs> Tender<V> {
+    /// Compares the copies of every file, for as long as both sides are in.
+    pub(super) fn compare_all(&self) -> io::Result<()> {
+        let mut files = std::collections::BTreeSet::new();
+        for side in Side::BOTH.into_iter().filter(|_| self.stream.absent().is_none()) {
+            files.extend(self.stream.ask(side, |dir| tree(&dir.vfs))?.files);
+        }
+        files.iter().try_for_each(|path| self.compare(path))
+    }
+
+    /// Heals each copy of a file from the other, if both sides are in.
+    pub(super) fn compare(&self, path: &str) -> io::Result<()> {
+        for side in Side::BOTH {
+            if is_set_aside(path) || self.stream.absent().is_some() || self.heal(side, path, true)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Heals a side's copy of a file. Says whether the two were alike. A side that is `in_step` and cannot give the file
+    /// is put out: it gets it when it comes back.
+    pub(super) fn heal(&self, side: Side, path: &str, in_step: bool) -> io::Result<bool> {
+        let read = |side| read(&self.stream.dir(side).vfs, path, &self.shape, in_step);
+        let caught_up = |side| self.stream.ask(side, |_| Ok(()));
+        // In this order: what the one shows, the other has then been given; and what it lost by a call, the one has too.
+        let Ok((named, other)) = read(side.other()) else { return Ok(false) };
+        caught_up(side)?;
+        let damaged = read(side);
+        caught_up(side.other())?;
+        let damaged = match damaged {
+            _ if !named.is_named(path)? => return Ok(false),
+            Err(e) if OutOfDescriptors::carried(&e).is_some() => return Err(e),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                // Names come and go. Asked for at one place in the stream, a side that lacks it alone is put out.
+                let path = path.to_owned();
+                drop(self.stream.call(Kind::Other, move |dir| dir.vfs.open(&path, Access::Again).map(drop)));
+                return Ok(false);
+            }
+            Err(e) => {
+                self.stream.put_out(side, (&e).into());
+                return Ok(false);
+            }
+            Ok((_, bytes)) => bytes,
+        };
+        let Some(cure) = Cure::of(side, path, &self.shape, [&damaged, &other], in_step).map(Arc::new) else {
+            return Ok(damaged == other);
+        };
+        let asked = cure.clone();
+        if self.stream.ask(side, move |dir| Ok(asked.is_due(dir)))? {
+            (self.note)(cure.event()).map_err(io::Error::other)?;
+            let done = self
+                .stream
+                .ask(side, move |dir| cure.is_due(dir).then(|| cure.apply(&dir.vfs)).transpose())?;
+            self.healed.fetch_add(u64::from(done.is_some()), Ordering::Relaxed);
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,108 @@
+//! Which bytes of one copy of a file may be written over the other.
+//!
+//! I own the rule. (Y8) Only what a checksum vouches for is copied, and only over what none vouches for. (Y9) A copy that may
+//! be older fills gaps alone: what it has beyond the end of the other may have been cut off by a recovery. I read no file.
+
+use std::ops::Range;
+
+use seawall_format::layout::Field;
+use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
+
+use crate::checksum::{crc, seed};
+use crate::frame::{self, Probe};
+use crate::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_name};
+use crate::snapshot::DIR as SNAPSHOTS;
+use crate::types::{SegmentId, Shape};
+
+/// What a damaged copy takes of the other.
+#[derive(Default)]
+pub(super) struct Patches {
+    pub parts: Vec<Range<usize>>,
+    /// Whether it takes its length too.
+    pub length: bool,
+}
+
+pub(super) fn of_snapshot(path: &str) -> Option<FileName> {
+    FileName::parse(path.strip_prefix(SNAPSHOTS)?.strip_prefix('/')?)
+}
+
+/// What `damaged` takes of `other`. They are `in_step` if all that was written to the other was written to it too.
+pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], in_step: bool) -> Patches {
+    match (parse_name(path), of_snapshot(path)) {
+        _ if damaged == other => Patches::default(),
+        (Some(id), _) => of_segment(id, shape, damaged, other, in_step).unwrap_or_default(),
+        (_, Some(name)) if holds(name, shape, other) && !holds(name, shape, damaged) => {
+            Patches { parts: std::iter::once(0..other.len()).collect(), length: true }
+        }
+        _ => Patches::default(),
+    }
+}
+
+fn holds(name: FileName, shape: &Shape, bytes: &[u8]) -> bool {
+    match name {
+        FileName::Manifest(digest) => Manifest::decode(bytes, &digest).is_ok(),
+        FileName::Chunk(hash) => bytes.split_at_checked(ChunkBytes::LEN).is_some_and(|(head, stored)| {
+            let found = (shape.identity.store, hash, stored.len() as u64, crc32fast::hash(stored));
+            ChunkHeader::decode(head).is_ok_and(|h| (h.store, h.hash, h.stored_len, h.stored_crc) == found)
+        }),
+    }
+}
+
+fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], in_step: bool) -> Option<Patches> {
+    let header_of =
+        |bytes: &[u8]| match Header::decode(bytes.get(..shape.unit as usize)?, id, &shape.identity) {
+            HeaderFact::Ours(header) if header.unit == shape.unit => Some(header),
+            _ => None,
+        };
+    let headers = [damaged, other].map(header_of);
+    let header = match headers {
+        [Some(one), Some(two)] if one != two => return None,
+        [one, two] => one.or(two)?,
+    };
+    let (sound, trailer) = vouched(&header, headers[0].is_some(), damaged);
+    let (mut parts, other_trailer) = vouched(&header, headers[1].is_some(), other);
+    let end = match trailer {
+        Some(_) if trailer == other_trailer => usize::MAX,
+        Some(trailer) => trailer.cut as usize,
+        None if in_step => usize::MAX,
+        None => sound.last()?.start,
+    };
+    parts.retain(|part| {
+        let next = sound.get(sound.partition_point(|sound| sound.end <= part.start));
+        let is_other = damaged.get(part.clone()) != other.get(part.clone());
+        part.end <= end && next.is_none_or(|next| part.end <= next.start) && is_other
+    });
+    let length = in_step && trailer.is_none() && other_trailer.is_some() && damaged.len() != other.len();
+    Some(Patches { parts, length })
+}
+
+/// The parts of a segment that hold, ascending, and its trailer.
+fn vouched(header: &Header, has_header: bool, bytes: &[u8]) -> (Vec<Range<usize>>, Option<Trailer>) {
+    let (place, unit) = (header.place(), header.unit as usize);
+    let trailer = bytes
+        .last_chunk::<{ TrailerBytes::LEN }>()
+        .and_then(|raw| Trailer::decode(raw, &place, bytes.len() as u64));
+    let frames = &bytes[..trailer.map_or(bytes.len(), |trailer| bytes.len().min(trailer.cut as usize))];
+    let mut parts: Vec<_> = has_header.then_some(0..unit).into_iter().collect();
+    let mut at = unit;
+    while at < frames.len() {
+        let offset = u32::try_from(at).expect("within a segment");
+        at = match frame::probe(&frames[at..], &place, offset) {
+            Probe::Frame(found) if frame::open(&frames[at..], &found, place.salt()).is_ok() => {
+                parts.push(at..at + found.frame_len as usize);
+                at + found.frame_len as usize
+            }
+            _ => at + unit,
+        };
+    }
+    if let Some(trailer) = trailer {
+        let tables = trailer.parts().map(|part| part.start as usize..part.end as usize);
+        for (part, sum) in tables.into_iter().zip([trailer.table_crc, trailer.runs_crc, trailer.state_crc]) {
+            if bytes.get(part.clone()).is_some_and(|table| crc(seed(place.salt()), table) == sum) {
+                parts.push(part);
+            }
+        }
+        parts.push(bytes.len() - TrailerBytes::LEN..bytes.len());
+    }
+    (parts, trailer)
+}

@@ -1,0 +1,183 @@
+//! Brings a side back beside a writer.
+//!
+//! I own the steps. The side gets the names that the other has at one place in the stream, and from there on every call that
+//! the other has done. Between these calls each file is copied as it is by then: a call that is made again changes nothing,
+//! so both are alike once the side has caught up. (Y10) A side gives what the other has lost before it is written over, and
+//! says durably that it is a copy. (Y11) A directory without our badge is not written to unless the host says so.
+
+use std::io::{self, ErrorKind};
+use std::sync::{Arc, OnceLock};
+
+use seawall_format::mirror::{Badge, Role};
+
+use super::Tender;
+use super::choose::outdates;
+use super::claim::{Tree, bind, claim, is_set_aside, tree};
+use super::heal::read_up_to;
+use crate::planted::Bug;
+use crate::sides::{Side, SideFault};
+use crate::sync::lock;
+use crate::vfs::mirrored::dir::{Dir, Written};
+use crate::vfs::mirrored::lanes::Kind;
+use crate::vfs::mirrored::unless;
+use crate::vfs::{Access, File, Vfs, write_all_at};
+
+/// Bytes that are compared, written and synced at once.
+const PIECE: usize = 1 << 20;
+
+/// A file that is being copied: by its name and as it is open on the side that has it, and on the side that gets it.
+struct Copied<F> {
+    from: OnceLock<(String, F)>,
+    to: OnceLock<F>,
+}
+
+impl<V: Vfs> Tender<V> {
+    /// Takes a side that is out, and lets it follow the other.
+    pub(super) fn begin(&self, side: Side, is_new: bool) -> io::Result<()> {
+        let stream = &self.stream;
+        // The other says that it is alone by then.
+        stream.barrier()?;
+        let generation = stream.take(side, (self.places)(side)).ok_or(ErrorKind::ResourceBusy)?;
+        let badge = Badge { store: self.shape.identity.store, generation, side, role: Role::Copy };
+        let is_new = is_new || V::planted(Bug::MirrorOnWrongMount);
+        if let Err(fault) = stream.ask(side, move |dir| Ok(reclaim(dir, badge, is_new)))? {
+            stream.put_out(side, fault);
+            return Err(io::Error::other("the side is not to be had"));
+        }
+        // (Y10)
+        if !V::planted(Bug::MirrorCopiesRot) {
+            let files = stream.ask(side, |dir| tree(&dir.vfs))?.files;
+            files.iter().try_for_each(|path| self.heal(side.other(), path, false).map(drop))?;
+        }
+        stream.ask(side, move |dir| dir.wear(&badge))?;
+        let weak = Arc::downgrade(stream);
+        stream.ask(side.other(), move |dir| {
+            let (tree, written) = (tree(&dir.vfs)?, lock(&dir.written).clone());
+            lock(&dir.uncopied).clone_from(&tree.files);
+            let stream = weak.upgrade().expect("it makes this call");
+            stream.follow(side, Box::new(move |dir| align(dir, &tree, &written)));
+            Ok(())
+        })?;
+        stream.ask(side, |_| Ok(()))
+    }
+
+    /// Copies the next file; after the last, lets the side in.
+    pub(super) fn go_on(&self, side: Side) -> io::Result<()> {
+        let copied = Arc::new(Copied { from: OnceLock::new(), to: OnceLock::new() });
+        let opened = copied.clone();
+        // At one place in the stream, so that it is the same file on both sides whatever becomes of its name.
+        self.stream.call(Kind::Open, move |dir| opened.open(dir, side))?;
+        if copied.from.get().is_none() {
+            self.stream.ask(side, |dir| {
+                dir.vfs.sync_dir("")?;
+                tree(&dir.vfs)?.dirs.iter().try_for_each(|name| dir.vfs.sync_dir(name))
+            })?;
+            return self.stream.join(side);
+        }
+        let files = copied.clone();
+        let is_solid = self.stream.ask(side, move |_| files.begin())?;
+        for offset in (0..).step_by(PIECE) {
+            let files = copied.clone();
+            if !self.stream.ask(side, move |_| files.copy::<V>(offset, is_solid))? {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Locks what stands in the place of a side now, if it may be written over (Y11).
+fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<(), SideFault> {
+    let mut claimed = claim(&dir.vfs, dir.side);
+    if matches!(claimed, Err(SideFault::Locked)) {
+        // By its last life, perhaps.
+        let last = lock(&dir.lock).take();
+        drop(last);
+        claimed = claim(&dir.vfs, dir.side);
+    }
+    let (found, file) = match claimed {
+        Err(SideFault::Missing) if is_new => bind(&dir.vfs, copy)?,
+        claimed => claimed?,
+    };
+    if found.store != copy.store {
+        return Err(SideFault::Foreign);
+    } else if found.side != copy.side {
+        return Err(SideFault::Swapped);
+    } else if found.role == Role::Alone || outdates(&found, &Badge { role: Role::Alone, ..copy }) {
+        return Err(SideFault::Diverged);
+    }
+    let last = lock(&dir.lock).replace(Arc::new(file));
+    drop(last);
+    Ok(())
+}
+
+/// Gives a side these names and no others of ours, and opens what is open on the other.
+fn align<V: Vfs>(dir: &Dir<V>, wanted: &Tree, written: &Written<V>) -> io::Result<()> {
+    let found = tree(&dir.vfs)?;
+    for path in found.files.difference(&wanted.files) {
+        if !is_set_aside(path) && !V::planted(Bug::MirrorLeaksFiles) {
+            dir.vfs.remove(path)?;
+        }
+    }
+    for name in &wanted.dirs {
+        unless(ErrorKind::AlreadyExists, dir.vfs.create_dir(name))?;
+    }
+    for path in wanted.files.difference(&found.files) {
+        dir.vfs.create(path)?;
+    }
+    for (handle, path) in written.iter().filter_map(|(handle, path)| Some((handle.upgrade()?, path))) {
+        dir.attach(&handle, path, dir.vfs.open(path, Access::ReadWrite)?);
+    }
+    Ok(())
+}
+
+impl<F: File> Copied<F> {
+    /// The side that has the files says which is next; the side that `gets` it makes this call later.
+    fn open<V: Vfs<File = F>>(&self, dir: &Dir<V>, gets: Side) -> io::Result<()> {
+        if dir.side != gets {
+            let Some(path) = lock(&dir.uncopied).pop_first() else { return Ok(()) };
+            let file = dir.vfs.open(&path, Access::Again)?;
+            self.from.get_or_init(|| (path, file));
+        } else if let Some((path, _)) = self.from.get() {
+            let file = dir.vfs.open(path, Access::ReadWrite)?;
+            self.to.get_or_init(|| file);
+        }
+        Ok(())
+    }
+
+    fn files(&self) -> (&F, &F) {
+        (&self.from.get().expect("there is a file").1, self.to.get().expect("an earlier call opened it"))
+    }
+
+    /// Says whether the copy has all its blocks, so that what is alike need not be written.
+    fn begin(&self) -> io::Result<bool> {
+        let (from, to) = self.files();
+        // After a failed sync the cache may show what the disk does not hold (M4).
+        to.sync_all()?;
+        to.forget(0, to.len()?);
+        Ok(to.len()? >= from.len()? && !to.has_hole()?)
+    }
+
+    /// Copies a piece, durably; `false` after the last.
+    fn copy<V: Vfs<File = F>>(&self, offset: u64, is_solid: bool) -> io::Result<bool> {
+        let (from, to) = self.files();
+        let len = from.len()?;
+        let left = usize::try_from(len.saturating_sub(offset)).expect("64-bit");
+        let bytes = read_up_to(from, offset, left.min(PIECE))?;
+        if !(is_solid && read_up_to(to, offset, bytes.len()).is_ok_and(|there| there == bytes)) {
+            // What is written was read twice alike, or is the third read: one that is wrong is not copied (P30).
+            let again = || {
+                from.forget(offset, bytes.len() as u64);
+                read_up_to(from, offset, bytes.len())
+            };
+            let third = (again()? != bytes).then(again).transpose()?;
+            write_all_at::<V>(to, third.as_ref().unwrap_or(&bytes), offset)?;
+            to.sync_data()?;
+        }
+        if left <= PIECE {
+            // A length that is set anew is written anew (L3).
+            to.set_len(len + 1).and_then(|()| to.set_len(len)).and_then(|()| to.sync_all())?;
+        }
+        Ok(left > PIECE)
+    }
+}

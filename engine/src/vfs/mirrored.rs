@@ -1,0 +1,239 @@
+//! Two directories as one file system.
+//!
+//! I own which side a call goes to. What changes a file goes to both, by way of one stream (see stream). What only looks
+//! goes to a side that has done all that was answered, on the caller's thread, and to the other if it fails there. I do not
+//! know what the files hold, nor how a side comes back (see mirror).
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::sync::Arc;
+
+use seawall_format::mirror::{NAME, Side};
+
+use super::{Access, File, Vfs, write_all_at};
+use crate::planted::Bug;
+
+pub(crate) mod badge;
+pub(crate) mod dir;
+pub(crate) mod lanes;
+pub(crate) mod stream;
+
+use dir::{Dir, Handle};
+use lanes::Kind;
+use stream::Stream;
+
+/// Both sides of a mirror. [`Engine::open_mirrored_in`](crate::Engine::open_mirrored_in) makes one.
+#[derive(Clone)]
+pub struct Mirrored<V: Vfs> {
+    stream: Arc<Stream<V>>,
+    /// The side that alone is read, of one of [`Vfs::copies`].
+    only: Option<Arc<Dir<V>>>,
+}
+
+/// A file that is open on both sides.
+pub struct MirroredFile<V: Vfs> {
+    vfs: Mirrored<V>,
+    handle: Arc<Handle<V>>,
+}
+
+impl<V: Vfs> Mirrored<V> {
+    pub(crate) fn new(stream: Arc<Stream<V>>) -> Self {
+        Self { stream, only: None }
+    }
+
+    /// Asks one side, and the other if that fails.
+    fn look<T>(&self, path: &str, mut ask: impl FnMut(&Dir<V>) -> io::Result<T>) -> io::Result<T> {
+        if let Some(dir) = &self.only {
+            return ask(dir);
+        }
+        let (one, other) = self.stream.readable();
+        ask(&one).or_else(|error| {
+            // A name that is not there is mostly one that was removed: for that nobody waits.
+            let may_wait = error.kind() != ErrorKind::NotFound;
+            let other = other.or_else(|| may_wait.then(|| self.stream.caught_up(one.side.other()))?);
+            let answer = other.and_then(|dir| ask(&dir).ok()).ok_or(error)?;
+            self.stream.suspect(path);
+            Ok(answer)
+        })
+    }
+
+    fn change(&self, path: &str, run: fn(&Dir<V>, &str) -> io::Result<()>) -> io::Result<()> {
+        let path = path.to_owned();
+        self.stream.call(Kind::Other, move |dir| run(dir, &path))
+    }
+
+    fn writable(&self, path: &str, open: fn(&V, &str) -> io::Result<V::File>) -> io::Result<MirroredFile<V>> {
+        let handle = Handle::new(path, Access::ReadWrite);
+        let file = MirroredFile { vfs: self.clone(), handle: handle.clone() };
+        self.stream.call(Kind::Open, move |dir| {
+            open(&dir.vfs, &handle.path).map(|file| dir.attach(&handle, &handle.path, file))
+        })?;
+        Ok(file)
+    }
+}
+
+/// Takes an error for success that says that all is as it was to be.
+pub(crate) fn unless(kind: ErrorKind, done: io::Result<()>) -> io::Result<()> {
+    done.or_else(|error| if error.kind() == kind { Ok(()) } else { Err(error) })
+}
+
+impl<V: Vfs> Vfs for Mirrored<V> {
+    type File = MirroredFile<V>;
+
+    const PIECE: usize = V::PIECE;
+
+    const OPEN_FILES: usize = V::OPEN_FILES;
+
+    /// Both are there.
+    fn create_root(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// One that is there is no error: a failure would wait for the word of a side that may be far behind.
+    fn create_dir(&self, path: &str) -> io::Result<()> {
+        self.change(path, |dir, path| unless(ErrorKind::AlreadyExists, dir.vfs.create_dir(path)))
+    }
+
+    fn list(&self, path: &str) -> io::Result<Vec<String>> {
+        let mut names = self.look(path, |dir| dir.vfs.list(path))?;
+        names.retain(|name| name != NAME);
+        Ok(names)
+    }
+
+    fn create(&self, path: &str) -> io::Result<Self::File> {
+        self.writable(path, V::create)
+    }
+
+    fn open(&self, path: &str, access: Access) -> io::Result<Self::File> {
+        if access == Access::ReadWrite {
+            return self.writable(path, |vfs, path| vfs.open(path, Access::ReadWrite));
+        }
+        let handle = Handle::new(path, access);
+        self.look(path, |dir| handle.on(dir))?;
+        Ok(MirroredFile { vfs: self.clone(), handle })
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let (from, to) = (from.to_owned(), to.to_owned());
+        self.stream.call(Kind::Other, move |dir| dir.rename(&from, &to))
+    }
+
+    /// One that is not there is no error, as above.
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.change(path, Dir::remove)
+    }
+
+    fn sync_dir(&self, path: &str) -> io::Result<()> {
+        self.change(path, |dir, path| dir.vfs.sync_dir(path))
+    }
+
+    fn available_space(&self) -> io::Result<u64> {
+        self.look("", |dir| dir.vfs.available_space())
+    }
+
+    fn caveat(&self) -> io::Result<Option<&'static str>> {
+        Ok(self.stream.answering().iter().find_map(|dir| dir.vfs.caveat().ok()?))
+    }
+
+    fn entropy(&self) -> io::Result<[u8; 16]> {
+        self.look("", |dir| dir.vfs.entropy())
+    }
+
+    fn copies(&self, path: &str) -> Vec<Self> {
+        self.stream.suspect(path);
+        let alone = |dir| Self { stream: self.stream.clone(), only: Some(dir) };
+        self.stream.answering().into_iter().map(alone).collect()
+    }
+}
+
+impl<V: Vfs> MirroredFile<V> {
+    fn look<T>(&self, mut ask: impl FnMut(&V::File) -> io::Result<T>) -> io::Result<T> {
+        match self.vfs.look(&self.handle.path, |dir| ask(&*self.handle.on(dir)?)) {
+            // It lost its name before it was open on that side. Who has it open reads on.
+            Err(e) if e.kind() == ErrorKind::NotFound => ask(&*self.handle.anywhere().ok_or(e)?),
+            answer => answer,
+        }
+    }
+
+    fn change(
+        &self,
+        kind: Kind,
+        run: impl Fn(&V::File) -> io::Result<()> + Send + Sync + 'static,
+    ) -> io::Result<()> {
+        assert_eq!(self.handle.access, Access::ReadWrite, "who only looks changes nothing");
+        let handle = self.handle.clone();
+        let is_left_out = V::planted(Bug::MirrorSyncsOneSide) && matches!(kind, Kind::Sync { .. });
+        self.vfs.stream.call(kind, move |dir| match handle.open_on(dir) {
+            Some(_) if is_left_out && dir.side == Side::Second => Ok(()),
+            Some(file) => run(&file),
+            // It had no name any more when this side came back.
+            None => Ok(()),
+        })
+    }
+
+    fn sync(&self, all: bool) -> io::Result<()> {
+        let kind = Kind::Sync { handle: Arc::as_ptr(&self.handle).addr(), all };
+        self.change(kind, move |file| if all { file.sync_all() } else { file.sync_data() })
+    }
+}
+
+impl<V: Vfs> File for MirroredFile<V> {
+    fn len(&self) -> io::Result<u64> {
+        self.look(File::len)
+    }
+
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.look(|file| file.read_at(buf, offset))
+    }
+
+    fn forget(&self, offset: u64, len: u64) {
+        let (one, other) = self.vfs.stream.readable();
+        for file in other.iter().chain([&one]).filter_map(|dir| self.handle.open_on(dir)) {
+            file.forget(offset, len);
+        }
+    }
+
+    fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
+        self.write_vectored_at(&[IoSlice::new(buf)], offset)
+    }
+
+    fn write_vectored_at(&self, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
+        let len = slices.iter().map(|slice| slice.len()).sum();
+        let mut bytes = Vec::with_capacity(len);
+        slices.iter().for_each(|slice| bytes.extend_from_slice(slice));
+        self.change(Kind::Write(len as u64), move |file| write_all_at::<V>(file, &bytes, offset))?;
+        Ok(len)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.change(Kind::Write(0), move |file| file.set_len(len))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.sync(false)
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.sync(true)
+    }
+
+    /// The stream holds the lock of each side, on its badge.
+    fn try_lock(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    fn is_shared(&self) -> io::Result<bool> {
+        self.look(File::is_shared)
+    }
+
+    fn has_hole(&self) -> io::Result<bool> {
+        self.look(File::has_hole)
+    }
+
+    /// On one side at least.
+    fn is_named(&self, path: &str) -> io::Result<bool> {
+        let named = |dir: &Dir<V>| {
+            self.handle.on(dir)?.is_named(path)?.then_some(true).ok_or(ErrorKind::NotFound.into())
+        };
+        self.vfs.look(path, named).or_else(|e| unless(ErrorKind::NotFound, Err(e)).map(|()| false))
+    }
+}

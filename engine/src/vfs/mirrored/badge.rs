@@ -1,0 +1,38 @@
+//! The file `MIRROR` of one side, which holds its badge and its lock.
+//!
+//! I own how it is read and written. The worse slot is written and synced first, so no row of crashes takes both. I do not
+//! know what a role asks for (see lanes and mirror).
+
+use std::io;
+
+use seawall_format::layout::Field;
+use seawall_format::mirror::{Badge, SLOTS, SlotBytes};
+
+use crate::vfs::{File, Vfs, read_checked, read_exact_at, write_all_at};
+
+fn slots(file: &impl File) -> io::Result<[Option<Badge>; 2]> {
+    let [first, second] = SLOTS.map(|at| {
+        read_checked(file, at..at + SlotBytes::LEN as u64, &mut Vec::new(), Option::is_some, || {
+            let mut raw = [0; SlotBytes::LEN];
+            match read_exact_at(file, &mut raw, at) {
+                Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+                read => read.map(|()| Badge::decode(&raw)),
+            }
+        })
+    });
+    Ok([first?, second?])
+}
+
+/// The badge that counts; `None` if neither slot holds.
+pub(crate) fn read(file: &impl File) -> io::Result<Option<Badge>> {
+    Ok(slots(file)?.into_iter().flatten().max_by_key(|badge| badge.generation))
+}
+
+/// Writes both slots. Durable on return.
+pub(crate) fn write<V: Vfs>(file: &V::File, badge: &Badge) -> io::Result<()> {
+    let [first, second] = slots(file)?.map(|slot| slot.map(|badge| badge.generation));
+    let order = if second < first { [SLOTS[1], SLOTS[0]] } else { SLOTS };
+    order
+        .into_iter()
+        .try_for_each(|at| write_all_at::<V>(file, &badge.encode(), at).and_then(|()| file.sync_data()))
+}

@@ -1,0 +1,126 @@
+//! One side's directory from when it is taken until it is put out, and files that are open on both sides.
+//!
+//! I own the names that open files have now, so that a side that comes back can open the same ones. No lock is held over a
+//! call of the file system. I do not know in which order calls come (see lanes).
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex, Weak};
+
+use seawall_format::mirror::{Badge, Side};
+
+use super::{badge, unless};
+use crate::sync::lock;
+use crate::vfs::{Access, Vfs};
+
+/// Files that are open for writing, each with the name that it has now.
+pub(crate) type Written<V> = Vec<(Weak<Handle<V>>, String)>;
+
+/// One life of a side.
+pub(crate) struct Dir<V: Vfs> {
+    pub side: Side,
+    pub vfs: V,
+    /// Counts how often the side was taken: what was opened in an earlier life may be another file.
+    pub life: u64,
+    /// The file of its badge, locked.
+    pub lock: Mutex<Option<Arc<V::File>>>,
+    pub written: Mutex<Written<V>>,
+    /// Its files that the other side has not got yet, by the names that they have now.
+    pub uncopied: Mutex<BTreeSet<String>>,
+}
+
+impl<V: Vfs> Dir<V> {
+    pub(crate) fn new(side: Side, vfs: V, life: u64, locked: Option<Arc<V::File>>) -> Arc<Self> {
+        let (written, uncopied) = Default::default();
+        Arc::new(Self { side, vfs, life, lock: Mutex::new(locked), written, uncopied })
+    }
+
+    /// Writes its badge. Durable on return.
+    pub(crate) fn wear(&self, badge: &Badge) -> io::Result<()> {
+        assert_eq!(badge.side, self.side, "a side wears its own badge");
+        let file = lock(&self.lock).clone().expect("a side that is written is locked");
+        badge::write::<V>(&file, badge)
+    }
+
+    /// Takes this side's description of a file that is open for writing.
+    pub(crate) fn attach(&self, handle: &Arc<Handle<V>>, path: &str, file: V::File) {
+        handle.keep(self, Arc::new(file));
+        let mut written = lock(&self.written);
+        written.retain(|(handle, _)| handle.strong_count() > 0);
+        written.push((Arc::downgrade(handle), path.to_owned()));
+    }
+
+    pub(crate) fn is_written(&self, path: &str) -> bool {
+        lock(&self.written).iter().any(|(handle, name)| name == path && handle.strong_count() > 0)
+    }
+
+    pub(crate) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.vfs.rename(from, to)?;
+        self.unname(to);
+        for (_, name) in lock(&self.written).iter_mut().filter(|(_, name)| name == from) {
+            to.clone_into(name);
+        }
+        let mut uncopied = lock(&self.uncopied);
+        if uncopied.remove(from) {
+            uncopied.insert(to.to_owned());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove(&self, path: &str) -> io::Result<()> {
+        unless(io::ErrorKind::NotFound, self.vfs.remove(path)).map(|()| self.unname(path))
+    }
+
+    fn unname(&self, path: &str) {
+        lock(&self.written).retain(|(_, name)| name != path);
+        lock(&self.uncopied).remove(path);
+    }
+}
+
+/// A description, and the life of the side in which it was opened.
+type Opened<F> = Mutex<Option<(u64, Arc<F>)>>;
+
+/// The descriptions of one file.
+pub(crate) struct Handle<V: Vfs> {
+    /// The name by which it was opened.
+    pub path: String,
+    pub access: Access,
+    files: [Opened<V::File>; 2],
+}
+
+impl<V: Vfs> Handle<V> {
+    pub(crate) fn new(path: &str, access: Access) -> Arc<Self> {
+        Arc::new(Self { path: path.to_owned(), access, files: Default::default() })
+    }
+
+    fn keep(&self, dir: &Dir<V>, file: Arc<V::File>) {
+        let before = lock(&self.files[dir.side]).replace((dir.life, file));
+        drop(before);
+    }
+
+    /// Its description on a side, if it is open there.
+    pub(crate) fn open_on(&self, dir: &Dir<V>) -> Option<Arc<V::File>> {
+        lock(&self.files[dir.side])
+            .as_ref()
+            .filter(|(life, _)| *life == dir.life)
+            .map(|(_, file)| file.clone())
+    }
+
+    /// The same, but a file that is only read is opened when it is needed: its name is given once.
+    pub(crate) fn on(&self, dir: &Dir<V>) -> io::Result<Arc<V::File>> {
+        match self.open_on(dir) {
+            Some(file) => Ok(file),
+            None if self.access == Access::ReadWrite => Err(io::ErrorKind::NotFound.into()),
+            None => {
+                let file = Arc::new(dir.vfs.open(&self.path, self.access)?);
+                self.keep(dir, file.clone());
+                Ok(file)
+            }
+        }
+    }
+
+    /// Any description that it has.
+    pub(crate) fn anywhere(&self) -> Option<Arc<V::File>> {
+        self.files.iter().find_map(|file| lock(file).as_ref().map(|(_, file)| file.clone()))
+    }
+}

@@ -1,0 +1,338 @@
+//! The calls that wait for each side, and the rule by which one is answered (`spec/SeawallMirror.tla`).
+//!
+//! I own the rule. (Y1) A side that is in does every call, in one order, and goes past none that failed there alone. So by
+//! itself it is a store as a crash may leave it. (Y2) Once a side is out nothing is answered until the other says durably
+//! that it is alone. (Y3) The last side that is in is never put out: its errors are the caller's. (Y4) A side that comes
+//! back is waited for before a badge says that it is in. I make no call and wait for nothing (see stream).
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use seawall_format::mirror::{Badge, Role};
+
+use super::dir::Dir;
+use crate::planted::Bug;
+use crate::sides::{MirrorMode, Side, SideFault};
+use crate::sync::lock;
+use crate::vfs::Vfs;
+
+/// What a call is, as far as the rule asks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Of so many bytes.
+    Write(u64),
+    Sync {
+        handle: usize,
+        all: bool,
+    },
+    Open,
+    Other,
+    /// Waits for both sides in every mode.
+    Barrier,
+    /// For one side alone.
+    Own(Side),
+    /// For one side alone, and nothing goes on there if it fails.
+    Badge(Side),
+}
+
+impl Kind {
+    fn only(self) -> Option<Side> {
+        match self {
+            Self::Own(side) | Self::Badge(side) => Some(side),
+            _ => None,
+        }
+    }
+}
+
+/// What a call weighs in memory besides its bytes.
+const CALL_BYTES: u64 = 256;
+/// A call that waits keeps its file open: so many opens are as much lag as may be.
+const MAX_OPENS: u64 = 256;
+
+pub(crate) type Run<V> = Box<dyn Fn(&Dir<V>) -> io::Result<()> + Send + Sync>;
+
+/// One call.
+pub(super) struct Task<V: Vfs> {
+    pub number: u64,
+    pub run: Run<V>,
+    kind: Kind,
+    weight: u64,
+    succeeded: [OnceLock<bool>; 2],
+    errors: Mutex<[Option<io::Error>; 2]>,
+}
+
+impl<V: Vfs> Task<V> {
+    fn on(&self, side: Side) -> Option<bool> {
+        self.succeeded[side].get().copied()
+    }
+
+    fn fault(&self, side: Side) -> SideFault {
+        lock(&self.errors)[side].as_ref().expect("it failed there, and nobody was told yet").into()
+    }
+}
+
+/// How far a side counts, from the least to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    Out,
+    /// It does calls of its own alone.
+    Taken,
+    /// It does what the other has done, and nobody waits for it.
+    Following,
+    /// The same, and everybody waits for it.
+    Joining,
+    In,
+}
+
+/// One side and its calls. The one that is under way stays at the front.
+pub(super) struct Lane<V: Vfs> {
+    pub dir: Arc<Dir<V>>,
+    pub phase: Phase,
+    /// Why it was put out last.
+    pub fault: SideFault,
+    pub queue: VecDeque<Arc<Task<V>>>,
+    pub bytes: u64,
+    pub busy: bool,
+    /// Calls that returned.
+    pub steps: u64,
+}
+
+impl<V: Vfs> Lane<V> {
+    pub(super) fn new(dir: Arc<Dir<V>>, phase: Phase, fault: SideFault) -> Self {
+        Self { dir, phase, fault, queue: VecDeque::new(), bytes: 0, busy: false, steps: 0 }
+    }
+
+    fn push(&mut self, task: &Arc<Task<V>>) {
+        self.bytes += task.weight;
+        self.queue.push_back(task.clone());
+    }
+
+    fn take(&mut self, at: usize) {
+        self.bytes -= self.queue.remove(at).expect("it is in the queue").weight;
+    }
+
+    /// Whether its first call failed, and waits for what the other side makes of it.
+    fn is_halted(&self) -> bool {
+        self.queue.front().is_some_and(|task| task.on(self.dir.side).is_some())
+    }
+
+    fn owes(&self, task: &Arc<Task<V>>) -> bool {
+        let least = if task.kind.only().is_some() { Phase::Taken } else { Phase::Joining };
+        self.phase >= least
+            && task.on(self.dir.side).is_none()
+            && self.queue.iter().rev().any(|queued| Arc::ptr_eq(queued, task))
+    }
+}
+
+/// What a caller does next.
+pub(super) enum Answer {
+    Done(io::Result<()>),
+    /// It waits for this side, however long that takes.
+    Needs(Side),
+    /// It waits for this side, or puts it out.
+    Wants(Side),
+}
+
+/// Where callers do the work, each side leads for so many calls in the mode `Either`.
+const TURN: u64 = 8;
+
+/// Both sides.
+pub(super) struct Lanes<V: Vfs> {
+    pub lanes: [Lane<V>; 2],
+    pub mode: MirrorMode,
+    pub max_lag_bytes: u64,
+    pub store: [u8; 16],
+    pub generation: u64,
+    /// The number of the last call, and of the last for both sides that was answered.
+    pub issued: u64,
+    pub answered: u64,
+    /// The last badge that says that a side is alone.
+    pub fence: Option<Arc<Task<V>>>,
+    /// Why no call is made any more.
+    pub stopped: Option<String>,
+}
+
+impl<V: Vfs> Lanes<V> {
+    pub(super) fn is_in(&self, side: Side) -> bool {
+        self.lanes[side].phase == Phase::In
+    }
+
+    pub(super) fn issue(&mut self, kind: Kind, run: Run<V>) -> Arc<Task<V>> {
+        self.issued += 1;
+        let weight = match kind {
+            Kind::Write(bytes) => CALL_BYTES + bytes,
+            Kind::Open => CALL_BYTES + self.max_lag_bytes.min(u64::from(u32::MAX)) / MAX_OPENS,
+            _ => CALL_BYTES,
+        };
+        let (succeeded, errors) = Default::default();
+        let task = Arc::new(Task { number: self.issued, run, kind, weight, succeeded, errors });
+        for lane in self.lanes.iter_mut().filter(|lane| lane.phase != Phase::Out && self.stopped.is_none()) {
+            if kind.only().map_or(lane.phase == Phase::In, |side| side == lane.dir.side) {
+                lane.push(&task);
+            }
+        }
+        task
+    }
+
+    pub(super) fn issue_badge(&mut self, side: Side, role: Role) -> Arc<Task<V>> {
+        let badge = Badge { store: self.store, generation: self.generation, side, role };
+        self.issue(Kind::Badge(side), Box::new(move |dir| dir.wear(&badge)))
+    }
+
+    /// The call that a side may begin now.
+    pub(super) fn next(&self, side: Side) -> Option<&Arc<Task<V>>> {
+        let lane = &self.lanes[side];
+        let may = self.stopped.is_none() && lane.phase != Phase::Out && !lane.busy && !lane.is_halted();
+        lane.queue.front().filter(|_| may)
+    }
+
+    /// Takes what came of the first call of a side.
+    pub(super) fn finish(&mut self, side: Side, task: &Arc<Task<V>>, result: io::Result<()>) {
+        if self.lanes[side].phase == Phase::Out {
+            return;
+        }
+        assert!(Arc::ptr_eq(task, &self.lanes[side].queue[0]), "calls are made in their order");
+        let (other, succeeded) = (side.other(), result.is_ok());
+        lock(&task.errors)[side] = result.err();
+        task.succeeded[side].set(succeeded).expect("a call is made once");
+        let is_shared = task.kind.only().is_none();
+        let follows = is_shared && matches!(self.lanes[other].phase, Phase::Following | Phase::Joining);
+        match (succeeded, self.is_in(other), task.on(other)) {
+            (true, is_in, there) => {
+                self.lanes[side].take(0);
+                if is_in && there == Some(false) {
+                    self.put_out(other, task.fault(other));
+                } else if follows {
+                    self.forward(other, task);
+                }
+            }
+            // (Y1) It may be the caller's error, which the other side will give too.
+            (false, true, None) if is_shared => {}
+            (false, true, Some(false)) => self.lanes.iter_mut().for_each(|lane| lane.take(0)),
+            (false, true, _) => self.put_out(side, task.fault(side)),
+            // It lacks what may have been answered, or cannot say that it is alone.
+            (false, false, there) if there == Some(true) || task.kind == Kind::Badge(side) => {
+                let (mine, theirs) = (task.fault(side), &self.lanes[other].fault);
+                self.stopped = Some(format!("the {side} side {mine}, and the {other} side {theirs}"));
+            }
+            (false, false, _) => {
+                self.lanes[side].take(0);
+                // Nobody knows what it left behind, so nobody can do the same.
+                if follows && matches!(task.kind, Kind::Write(_) | Kind::Sync { .. }) {
+                    self.put_out(other, SideFault::Behind);
+                }
+            }
+        }
+    }
+
+    /// Gives a side that comes back a call that the other has done.
+    fn forward(&mut self, side: Side, task: &Arc<Task<V>>) {
+        let lane = &mut self.lanes[side];
+        let is_following = lane.phase == Phase::Following;
+        // Nothing relies on it yet, so a later sync does for an earlier one. That is how it catches up.
+        if is_following
+            && matches!(task.kind, Kind::Sync { .. })
+            && let Some(at @ 1..) = lane.queue.iter().rposition(|queued| queued.kind == task.kind)
+        {
+            lane.take(at);
+        }
+        lane.push(task);
+        if is_following && lane.bytes > self.max_lag_bytes {
+            self.put_out(side, SideFault::Stalled);
+        }
+    }
+
+    /// Goes on without a side, if the other is in (Y3).
+    pub(super) fn put_out(&mut self, side: Side, fault: SideFault) {
+        let (other, was) = (side.other(), self.lanes[side].phase);
+        if was == Phase::Out || !self.is_in(other) {
+            return;
+        }
+        tracing::warn!("the {side} side of the mirror {fault}");
+        let lane = &mut self.lanes[side];
+        (lane.phase, lane.fault, lane.bytes) = (Phase::Out, fault, 0);
+        if self.lanes[other].is_halted() {
+            self.lanes[other].take(0);
+        }
+        if was >= Phase::Joining && !V::planted(Bug::MirrorOutUnsaid) {
+            self.say_alone(other);
+        }
+    }
+
+    /// (Y2)
+    fn say_alone(&mut self, side: Side) {
+        metrics::gauge!("seawall_mirror_sides_in").set(1.0);
+        self.generation += 1;
+        self.fence = Some(self.issue_badge(side, Role::Alone));
+    }
+
+    /// A side that has joined gets calls at once from now on, and not when the other has done them.
+    pub(super) fn let_in(&mut self, side: Side) {
+        assert_eq!(self.lanes[side].phase, Phase::Joining, "it was waited for first");
+        let waiting = self.lanes[side.other()].queue.clone();
+        waiting.iter().filter(|task| task.kind.only().is_none()).for_each(|task| self.lanes[side].push(task));
+        self.lanes[side].phase = Phase::In;
+    }
+
+    /// The role of a side while both are in.
+    pub(super) fn role(&self, side: Side) -> Role {
+        match (self.mode, side) {
+            (MirrorMode::Both, _) | (MirrorMode::Standby, Side::First) => Role::Awaited,
+            (MirrorMode::Either, _) | (MirrorMode::Standby, Side::Second) => Role::Trailing,
+        }
+    }
+
+    fn is_awaited(&self, side: Side, task: &Task<V>) -> bool {
+        let lane = &self.lanes[side];
+        self.role(side) == Role::Awaited
+            || lane.phase == Phase::Joining
+            || lane.bytes > self.max_lag_bytes
+            || task.kind == Kind::Barrier
+    }
+
+    pub(super) fn answer(&mut self, task: &Arc<Task<V>>) -> Answer {
+        if let Some(why) = &self.stopped {
+            return Answer::Done(Err(io::Error::other(why.clone())));
+        }
+        let owing = |task| Side::BOTH.map(|side| self.lanes[side].owes(task).then_some(side));
+        if let Some([Some(side), _] | [_, Some(side)]) = self.fence.as_ref().map(owing) {
+            return Answer::Needs(side);
+        }
+        match owing(task) {
+            [Some(_), Some(_)] if self.mode == MirrorMode::Either && task.number / TURN % 2 == 1 => {
+                return Answer::Needs(Side::Second);
+            }
+            [Some(side), Some(_)] => return Answer::Needs(side),
+            [Some(side), None] | [None, Some(side)] => {
+                let other = side.other();
+                if self.is_in(other) && task.kind == Kind::Badge(side) {
+                    return Answer::Wants(side);
+                } else if !self.is_in(other) || task.on(other) != Some(true) {
+                    return Answer::Needs(side);
+                } else if self.is_awaited(side, task) {
+                    return Answer::Wants(side);
+                }
+            }
+            [None, None] => {}
+        }
+        if task.kind.only().is_none() {
+            self.answered = self.answered.max(task.number);
+        }
+        if Side::BOTH.into_iter().any(|side| task.on(side) == Some(true)) {
+            return Answer::Done(Ok(()));
+        }
+        let error = lock(&task.errors).iter_mut().find_map(Option::take);
+        Answer::Done(Err(error.unwrap_or_else(|| io::Error::other("that side is out"))))
+    }
+
+    /// Whether a side shows all that was answered.
+    pub(super) fn is_current(&self, side: Side) -> bool {
+        self.has_done(side, self.answered)
+    }
+
+    /// Whether a side is in, and past the call of this number.
+    pub(super) fn has_done(&self, side: Side, number: u64) -> bool {
+        self.is_in(side) && self.lanes[side].queue.front().is_none_or(|task| task.number > number)
+    }
+}

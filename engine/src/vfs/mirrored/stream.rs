@@ -1,0 +1,369 @@
+//! Makes the calls of both sides, and lets callers wait for them.
+//!
+//! I own a thread for each side; without threads, who waits for a side does its calls. (Y5) A side keeps its lock until its
+//! last call has returned. (Y6) The clock says when a side is put out, which is safe at any time. I do not know when a call
+//! is answered (see lanes).
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use seawall_format::mirror::{Badge, Role};
+
+use super::dir::Dir;
+use super::lanes::{Answer, Kind, Lane, Lanes, Phase, Run, Task};
+use crate::sides::{Mirror, MirrorStatus, Side, SideFault, SideOut};
+use crate::sync::{Process, Worker, lock, unwound};
+use crate::vfs::Vfs;
+
+type Guard<'a, V> = MutexGuard<'a, Lanes<V>>;
+
+/// One order of calls for two sides.
+pub(crate) struct Stream<V: Vfs> {
+    lanes: Mutex<Lanes<V>>,
+    /// For the thread of each side, for callers, and for who tends the mirror.
+    work: [Condvar; 2],
+    moved: Condvar,
+    troubled: Condvar,
+    /// Files of which a copy may be damaged. Locked after the lanes.
+    suspects: Mutex<BTreeSet<String>>,
+    patience: Duration,
+    has_threads: bool,
+    process: Process,
+}
+
+impl<V: Vfs> Stream<V> {
+    /// Goes on after the newest badge of either side.
+    pub(crate) fn new(
+        dirs: [Arc<Dir<V>>; 2],
+        newest: &Badge,
+        options: &Mirror,
+        has_threads: bool,
+    ) -> Arc<Self> {
+        let lanes = Mutex::new(Lanes {
+            lanes: dirs.map(|dir| Lane::new(dir, Phase::In, SideFault::Behind)),
+            mode: options.mode,
+            max_lag_bytes: options.max_lag_bytes,
+            store: newest.store,
+            generation: newest.generation,
+            issued: 0,
+            answered: 0,
+            fence: None,
+            stopped: None,
+        });
+        let (work, moved, troubled, suspects) = Default::default();
+        let (patience, process) = (options.patience, Process::this());
+        Arc::new(Self { lanes, work, moved, troubled, suspects, patience, has_threads, process })
+    }
+
+    /// Starts the threads, which nobody joins: a call may hang. The badges say on return who is in.
+    pub(crate) fn start(self: &Arc<Self>, out: Option<&SideOut>) -> io::Result<()> {
+        for side in Side::BOTH.into_iter().filter(|_| self.has_threads) {
+            let stream = self.clone();
+            Worker::start(&format!("seawall-{side}"), move || stream.work(side))?;
+        }
+        match out {
+            Some(out) => self.put_out(out.side, out.fault.clone()),
+            // A side that fails is out, and the other goes on.
+            None => drop(self.pair(Side::Second)),
+        }
+        self.barrier()
+    }
+
+    fn work(&self, side: Side) {
+        let mut lanes = lock(&self.lanes);
+        while lanes.stopped.is_none() {
+            lanes = match lanes.next(side) {
+                Some(_) => self.step(lanes, side),
+                None => self.work[side].wait(lanes).unwrap_or_else(PoisonError::into_inner),
+            };
+        }
+    }
+
+    /// Makes the next call of a side.
+    fn step<'a>(&'a self, mut lanes: Guard<'a, V>, side: Side) -> Guard<'a, V> {
+        let task = lanes.next(side).expect("there is one").clone();
+        let dir = lanes.lanes[side].dir.clone();
+        lanes.lanes[side].busy = true;
+        drop(lanes);
+        let result = unwound(|| (task.run)(&dir)).flatten();
+        let mut lanes = lock(&self.lanes);
+        lanes.lanes[side].busy = false;
+        lanes.lanes[side].steps += 1;
+        match lanes.stopped {
+            // (Y5)
+            Some(_) => drop(lock(&dir.lock).take()),
+            None => self.change(&mut lanes, |lanes| lanes.finish(side, &task, result)),
+        }
+        // Files may close with the call: not under the lock.
+        drop(lanes);
+        self.moved.notify_all();
+        drop(task);
+        lock(&self.lanes)
+    }
+
+    /// Changes the lanes, and wakes the threads that have something to do then.
+    fn change<T>(&self, lanes: &mut Lanes<V>, change: impl FnOnce(&mut Lanes<V>) -> T) -> T {
+        let standing =
+            |lanes: &Lanes<V>| (lanes.lanes.each_ref().map(|lane| lane.phase), lanes.stopped.is_some());
+        let before = standing(lanes);
+        let done = change(lanes);
+        for side in
+            Side::BOTH.into_iter().filter(|side| lanes.next(*side).is_some() || lanes.stopped.is_some())
+        {
+            self.work[side].notify_one();
+        }
+        if standing(lanes) != before {
+            self.moved.notify_all();
+            self.troubled.notify_all();
+        }
+        done
+    }
+
+    /// Returns when a side may have come further. One that `may_go` is put out if it does nothing for long (Y6).
+    fn attend<'a>(&'a self, lanes: Guard<'a, V>, side: Side, may_go: bool) -> Guard<'a, V> {
+        if !self.has_threads
+            && let Some(side) = [side, side.other()].into_iter().find(|side| lanes.next(*side).is_some())
+        {
+            return self.step(lanes, side);
+        }
+        if !may_go {
+            return self.moved.wait(lanes).unwrap_or_else(PoisonError::into_inner);
+        }
+        let progress =
+            |lanes: &Lanes<V>| (lanes.lanes[side].steps, lanes.lanes[side].phase, lanes.stopped.is_some());
+        let before = progress(&lanes);
+        let waited = self.moved.wait_timeout_while(lanes, self.patience, |lanes| progress(lanes) == before);
+        let (mut lanes, time) = waited.unwrap_or_else(PoisonError::into_inner);
+        if time.timed_out() {
+            self.change(&mut lanes, |lanes| lanes.put_out(side, SideFault::Stalled));
+        }
+        lanes
+    }
+
+    fn wait(&self, issue: impl FnOnce(&mut Lanes<V>) -> Option<Arc<Task<V>>>) -> io::Result<()> {
+        if !self.process.is_this() {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "a forked child writes nothing"));
+        }
+        let mut lanes = lock(&self.lanes);
+        let task = self.change(&mut lanes, issue).ok_or_else(|| io::Error::other("a side is out"))?;
+        loop {
+            lanes = match lanes.answer(&task) {
+                Answer::Needs(side) => self.attend(lanes, side, false),
+                Answer::Wants(side) => self.attend(lanes, side, true),
+                Answer::Done(result) => {
+                    drop(lanes);
+                    return result;
+                }
+            };
+        }
+    }
+
+    /// Makes a call in its turn, and waits as the rule says.
+    pub(crate) fn call(
+        &self,
+        kind: Kind,
+        run: impl Fn(&Dir<V>) -> io::Result<()> + Send + Sync + 'static,
+    ) -> io::Result<()> {
+        self.call_boxed(kind, Box::new(run))
+    }
+
+    fn call_boxed(&self, kind: Kind, run: Run<V>) -> io::Result<()> {
+        self.wait(|lanes| Some(lanes.issue(kind, run)))
+    }
+
+    /// As [`Stream::call`] on one side, with an answer. A side on which it fails is put out, if the other is in.
+    pub(crate) fn ask<T: Send + 'static>(
+        &self,
+        side: Side,
+        run: impl Fn(&Dir<V>) -> io::Result<T> + Send + Sync + 'static,
+    ) -> io::Result<T> {
+        let answer = Arc::new(Mutex::new(None));
+        let given = answer.clone();
+        self.call(Kind::Own(side), move |dir| run(dir).map(|answer| *lock(&given) = Some(answer)))?;
+        Ok(lock(&answer).take().expect("it succeeded"))
+    }
+
+    /// Returns when each side has done all calls so far, or is out.
+    pub(crate) fn barrier(&self) -> io::Result<()> {
+        self.call(Kind::Barrier, |_| Ok(()))
+    }
+
+    /// A side that shows all that was answered, and the other if it does too. The one with less to do comes first: it is
+    /// not the one that hangs.
+    pub(super) fn readable(&self) -> (Arc<Dir<V>>, Option<Arc<Dir<V>>>) {
+        let mut lanes = lock(&self.lanes);
+        loop {
+            let rank =
+                |side: &Side| (!lanes.is_current(*side), !lanes.is_in(*side), lanes.lanes[*side].queue.len());
+            let best = Side::BOTH.into_iter().min_by_key(rank).expect("there are two");
+            if lanes.is_current(best) || lanes.stopped.is_some() {
+                let dir = |side: Side| lanes.lanes[side].dir.clone();
+                return (dir(best), lanes.is_current(best.other()).then(|| dir(best.other())));
+            }
+            lanes = self.attend(lanes, best, false);
+        }
+    }
+
+    /// A side, once it shows all that is answered by now; `None` if it never will.
+    pub(super) fn caught_up(&self, side: Side) -> Option<Arc<Dir<V>>> {
+        let mut lanes = lock(&self.lanes);
+        let answered = lanes.answered;
+        while lanes.is_in(side) && !lanes.has_done(side, answered) && lanes.stopped.is_none() {
+            lanes = self.attend(lanes, side, false);
+        }
+        lanes.has_done(side, answered).then(|| lanes.lanes[side].dir.clone())
+    }
+
+    /// The sides that are ours and not known to hang, however far behind they are.
+    pub(crate) fn answering(&self) -> Vec<Arc<Dir<V>>> {
+        let answers =
+            |lane: &&Lane<V>| lane.phase > Phase::Out || (!lane.busy && lock(&lane.dir.lock).is_some());
+        lock(&self.lanes).lanes.iter().filter(answers).map(|lane| lane.dir.clone()).collect()
+    }
+
+    pub(crate) fn dir(&self, side: Side) -> Arc<Dir<V>> {
+        lock(&self.lanes).lanes[side].dir.clone()
+    }
+
+    /// The side that is not in, and how far it is.
+    pub(crate) fn absent(&self) -> Option<(Side, Phase)> {
+        let lanes = lock(&self.lanes);
+        Side::BOTH.into_iter().find(|side| !lanes.is_in(*side)).map(|side| (side, lanes.lanes[side].phase))
+    }
+
+    pub(crate) fn put_out(&self, side: Side, fault: SideFault) {
+        self.change(&mut lock(&self.lanes), |lanes| lanes.put_out(side, fault));
+    }
+
+    /// Begins another life of a side that is out, with the lock of the last. Says the generation; `None` while a call of
+    /// the last life is under way.
+    pub(crate) fn take(&self, side: Side, vfs: V) -> Option<u64> {
+        let mut lanes = lock(&self.lanes);
+        let (generation, is_stopped) = (lanes.generation, lanes.stopped.is_some());
+        let lane = &mut lanes.lanes[side];
+        assert_eq!(lane.phase, Phase::Out, "one at a time brings a side back");
+        // What it never did keeps files of the other side open.
+        let undone = std::mem::take(&mut lane.queue);
+        let last = (!lane.busy && !is_stopped).then(|| {
+            let dir = Dir::new(side, vfs, lane.dir.life + 1, lock(&lane.dir.lock).take());
+            std::mem::replace(lane, Lane::new(dir, Phase::Taken, lane.fault.clone()))
+        });
+        drop(lanes);
+        drop(undone);
+        last.map(|_| generation)
+    }
+
+    /// From within a call of the other side: this one does `first`, and then every call that comes after that call.
+    pub(crate) fn follow(&self, side: Side, first: Run<V>) {
+        self.change(&mut lock(&self.lanes), |lanes| {
+            if lanes.lanes[side].phase == Phase::Taken {
+                lanes.lanes[side].phase = Phase::Following;
+                lanes.issue(Kind::Own(side), first);
+            }
+        });
+    }
+
+    /// Lets a side in that has all files (Y4).
+    pub(crate) fn join(&self, side: Side) -> io::Result<()> {
+        self.change(&mut lock(&self.lanes), |lanes| {
+            if lanes.lanes[side].phase == Phase::Following {
+                lanes.lanes[side].phase = Phase::Joining;
+            }
+        });
+        self.pair(side)?;
+        self.change(&mut lock(&self.lanes), |lanes| {
+            if lanes.lanes[side].phase == Phase::Joining {
+                lanes.let_in(side);
+            }
+        });
+        Ok(())
+    }
+
+    /// Says on both sides that both are in. Twice: a crash leaves them a generation apart at most, so an older copy of a
+    /// side, which is two behind, is told from that.
+    fn pair(&self, first: Side) -> io::Result<()> {
+        self.say(first, Lanes::role)?;
+        self.say(first, Lanes::role)?;
+        metrics::gauge!("seawall_mirror_sides_in").set(2.0);
+        Ok(())
+    }
+
+    /// Gives one side after the other a badge of the next generation, unless one is out by then.
+    fn say(&self, first: Side, role: fn(&Lanes<V>, Side) -> Role) -> io::Result<()> {
+        [first, first.other()].into_iter().try_for_each(|side| {
+            self.wait(|lanes| {
+                lanes.lanes.iter().all(|lane| lane.phase >= Phase::Joining).then(|| {
+                    lanes.generation += u64::from(side == first);
+                    lanes.issue_badge(side, role(lanes, side))
+                })
+            })
+        })
+    }
+
+    /// Lets both sides do what waits, says so if the store `is_closed`, and stops. Waits for no side that hangs.
+    pub(crate) fn end(&self, is_closed: bool) {
+        if !self.process.is_this() {
+            return;
+        }
+        let was_stopped = lock(&self.lanes).stopped.is_some();
+        // What fails here leaves a side behind, which the next open sees.
+        if self.barrier().is_ok() && is_closed && self.absent().is_none() {
+            drop(self.say(Side::Second, |_, _| Role::Closed));
+        }
+        self.stop();
+        let is_busy = |lanes: &mut Lanes<V>| !was_stopped && lanes.lanes.iter().any(|lane| lane.busy);
+        drop(self.moved.wait_timeout_while(lock(&self.lanes), self.patience, is_busy));
+    }
+
+    /// Answers everybody, and makes no more calls. Waits for nothing.
+    pub(crate) fn stop(&self) {
+        self.change(&mut lock(&self.lanes), |lanes| {
+            lanes.stopped.get_or_insert_with(|| "the handle was closed".into());
+            lanes.lanes.iter().filter(|lane| !lane.busy).for_each(|lane| drop(lock(&lane.dir.lock).take()));
+        });
+    }
+
+    /// Asks for the copies of a file to be compared.
+    pub(crate) fn suspect(&self, path: &str) {
+        let _lanes = lock(&self.lanes);
+        lock(&self.suspects).insert(path.to_owned());
+        self.troubled.notify_all();
+    }
+
+    pub(crate) fn next_suspect(&self) -> Option<String> {
+        lock(&self.suspects).pop_first()
+    }
+
+    /// Waits until there is something to tend, and for `pause` after that; `false` once the stream has stopped.
+    pub(crate) fn await_trouble(&self, pause: Duration) -> bool {
+        let goes_on = |lanes: &mut Lanes<V>| lanes.stopped.is_none();
+        let is_calm = |lanes: &mut Lanes<V>| {
+            goes_on(lanes)
+                && Side::BOTH.iter().all(|side| lanes.is_in(*side))
+                && lock(&self.suspects).is_empty()
+        };
+        let lanes =
+            self.troubled.wait_while(lock(&self.lanes), is_calm).unwrap_or_else(PoisonError::into_inner);
+        let paused = self.troubled.wait_timeout_while(lanes, pause, goes_on);
+        goes_on(&mut paused.unwrap_or_else(PoisonError::into_inner).0)
+    }
+
+    pub(crate) fn status(&self, healed: u64) -> MirrorStatus {
+        let lanes = lock(&self.lanes);
+        let absent = lanes.lanes.iter().find(|lane| lane.phase != Phase::In);
+        let left = |lane: &Lane<V>| lock(&lanes.lanes[lane.dir.side.other()].dir.uncopied).len();
+        MirrorStatus {
+            mode: lanes.mode,
+            out: absent.map(|lane| SideOut {
+                side: lane.dir.side,
+                fault: lane.fault.clone(),
+                maybe_ahead: false,
+            }),
+            files_to_copy: absent.filter(|lane| lane.phase >= Phase::Following).map(left),
+            lag_bytes: lanes.lanes.each_ref().map(|lane| lane.bytes),
+            healed,
+        }
+    }
+}

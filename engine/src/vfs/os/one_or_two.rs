@@ -1,0 +1,153 @@
+//! A store on the real file system: in one directory, or in two.
+//!
+//! I own that both are one type, so that a mirror is an option and changes no type of a host. Each call is passed on as it is.
+
+use std::fmt;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::{DirFile, OsDir};
+use crate::vfs::{Access, File, Mirrored, MirroredFile, Vfs};
+
+#[derive(Clone)]
+enum Sides<A, B> {
+    One(A),
+    Two(B),
+}
+
+use Sides::{One, Two};
+
+/// A store's directory on the real file system. It is opened at the first call that needs it, once: from then on
+/// the store is that directory, whatever becomes of its name or of the process's own directory.
+#[derive(Clone)]
+pub struct OsVfs(Sides<OsDir, Arc<Both>>);
+
+struct Both {
+    first: PathBuf,
+    vfs: Mirrored<OsDir>,
+}
+
+impl std::ops::Deref for Both {
+    type Target = Mirrored<OsDir>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.vfs
+    }
+}
+
+/// An open file description of the real file system.
+pub struct OsFile(Sides<DirFile, Box<MirroredFile<OsDir>>>);
+
+impl OsVfs {
+    /// The store in `dir`, which need not be there yet.
+    pub fn at(dir: impl AsRef<Path>) -> Self {
+        Self(One(OsDir::at(dir)))
+    }
+
+    pub(crate) fn mirrored(first: &Path, vfs: Mirrored<OsDir>) -> Self {
+        Self(Two(Arc::new(Both { first: first.to_owned(), vfs })))
+    }
+
+    /// The name that the store's directory had when it was given.
+    #[must_use]
+    pub fn root(&self) -> &Path {
+        match &self.0 {
+            One(dir) => dir.root(),
+            Two(both) => &both.first,
+        }
+    }
+}
+
+impl fmt::Debug for OsVfs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("OsVfs").field(&self.root()).finish()
+    }
+}
+
+impl fmt::Debug for OsFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            One(file) => file.fmt(f),
+            Two(_) => f.debug_struct("OsFile").finish_non_exhaustive(),
+        }
+    }
+}
+
+/// Keeps the code for two directories out of the calls of one.
+#[cold]
+#[inline(never)]
+fn apart<T>(call: impl FnOnce() -> T) -> T {
+    call()
+}
+
+macro_rules! passed_on {
+    ($($name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {$(
+        #[inline]
+        fn $name(&self, $($argument: $type),*) $(-> $result)? {
+            match &self.0 {
+                One(one) => one.$name($($argument),*),
+                Two(two) => apart(move || two.$name($($argument),*)),
+            }
+        }
+    )*};
+}
+
+impl Vfs for OsVfs {
+    type File = OsFile;
+
+    const PIECE: usize = OsDir::PIECE;
+
+    const OPEN_FILES: usize = OsDir::OPEN_FILES;
+
+    passed_on! {
+        create_root() -> io::Result<()>;
+        create_dir(path: &str) -> io::Result<()>;
+        list(dir: &str) -> io::Result<Vec<String>>;
+        rename(from: &str, to: &str) -> io::Result<()>;
+        remove(path: &str) -> io::Result<()>;
+        sync_dir(dir: &str) -> io::Result<()>;
+        available_space() -> io::Result<u64>;
+        caveat() -> io::Result<Option<&'static str>>;
+        entropy() -> io::Result<[u8; 16]>;
+    }
+
+    fn create(&self, path: &str) -> io::Result<OsFile> {
+        Ok(OsFile(match &self.0 {
+            One(one) => One(one.create(path)?),
+            Two(two) => Two(Box::new(two.create(path)?)),
+        }))
+    }
+
+    fn open(&self, path: &str, access: Access) -> io::Result<OsFile> {
+        Ok(OsFile(match &self.0 {
+            One(one) => One(one.open(path, access)?),
+            Two(two) => Two(Box::new(two.open(path, access)?)),
+        }))
+    }
+
+    fn copies(&self, path: &str) -> Vec<Self> {
+        match &self.0 {
+            One(_) => Vec::new(),
+            Two(two) => two.copies(path).into_iter().map(|vfs| Self::mirrored(&two.first, vfs)).collect(),
+        }
+    }
+}
+
+impl File for OsFile {
+    passed_on! {
+        len() -> io::Result<u64>;
+        read_at(buf: &mut [u8], offset: u64) -> io::Result<usize>;
+        forget(offset: u64, len: u64);
+        write_at(buf: &[u8], offset: u64) -> io::Result<usize>;
+        write_vectored_at(slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize>;
+        begin_sync(offset: u64, len: u64);
+        set_len(len: u64) -> io::Result<()>;
+        sync_data() -> io::Result<()>;
+        sync_all() -> io::Result<()>;
+        try_lock() -> io::Result<bool>;
+        is_shared() -> io::Result<bool>;
+        has_hole() -> io::Result<bool>;
+        is_named(path: &str) -> io::Result<bool>;
+    }
+}

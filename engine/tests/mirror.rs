@@ -1,0 +1,283 @@
+//! A mirror with its threads, and on real directories. Crashes, mishaps and rot are the checker's ("two directories").
+//!
+//! Nothing here is timed: a test waits until something is so, and a disk hangs until it is let go.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, RwLock};
+use std::thread;
+use std::time::Duration;
+
+use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs};
+use seawall::vfs::{Mirrored, Vfs};
+use seawall::{
+    CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, LogId, Mirror, MirrorMode, Options, Side,
+    SideFault, Store, Vote,
+};
+
+const GROUP: GroupId = GroupId(1);
+const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby];
+
+type Pair = Engine<Mirrored<MemVfs>>;
+
+fn small() -> CreateOptions {
+    CreateOptions { segment_bytes: 32 << 10, unit: 512, ..CreateOptions::new(1, 1) }
+}
+
+/// No clock puts a side out.
+fn patient(mode: MirrorMode) -> Mirror {
+    Mirror { patience: Duration::MAX, ..Mirror::new("second", mode) }
+}
+
+fn with(mirror: Mirror) -> Options {
+    Options { mirror: Some(mirror), ..Options::default() }
+}
+
+fn open(disks: &[MemVfs; 2], options: Options) -> seawall::Result<Pair> {
+    let disks = disks.clone();
+    let (engine, report) = Engine::open_mirrored_in(move |side| disks[side].clone(), options)?;
+    assert!(!report.is_alarm(), "{report}");
+    Ok(engine)
+}
+
+fn paired(options: Options) -> ([MemVfs; 2], Pair) {
+    let disks = [MemVfs::new(), MemVfs::new()];
+    disks.iter().for_each(|disk| disk.track());
+    Engine::create_in(&disks[0], &small()).unwrap();
+    let engine = open(&disks, options).unwrap();
+    engine.create_group(GROUP).unwrap();
+    until(|| engine.resync().is_ok());
+    (disks, engine)
+}
+
+fn until(mut is_so: impl FnMut() -> bool) {
+    while !is_so() {
+        thread::sleep(Duration::from_millis(1));
+    }
+}
+
+fn out<V: Vfs>(engine: &Engine<V>) -> Option<(Side, SideFault)> {
+    engine.status().mirror.unwrap().out.map(|out| (out.side, out.fault))
+}
+
+fn entry(index: u64) -> Entry {
+    Entry::command(index, 1, format!("entry {index:08}.").repeat(60).into_bytes())
+}
+
+/// Appends, and reads each entry back; the last index.
+fn append<V: Vfs>(engine: &Engine<V>, entries: u64) -> u64 {
+    let last = engine.group(GROUP).unwrap().last.index.0;
+    for index in last + 1..=last + entries {
+        engine.append(GROUP, &[entry(index)]).unwrap();
+        assert_eq!(engine.read(GROUP, Index(index)..Index(index + 1), 0).unwrap(), [entry(index)]);
+    }
+    last + entries
+}
+
+/// A side by itself is a sound store with these entries.
+fn assert_holds(side: impl Vfs, last: u64) {
+    let (store, report) = Store::open_read_only_in(side).unwrap();
+    assert!(!report.is_alarm() && report.caveat.is_some() && report.unknown.is_empty(), "{report}");
+    assert_eq!(store.verify().unwrap().damage, []);
+    let first = store.group(GROUP).unwrap().first;
+    assert!(
+        store
+            .read(GROUP, first..Index(last + 1), u64::MAX)
+            .unwrap()
+            .into_iter()
+            .eq((first.0..=last).map(entry))
+    );
+}
+
+fn durable(disk: &MemVfs) -> MemVfs {
+    MemVfs::from_image(disk.durable_image())
+}
+
+/// Syncs of a disk hang while `during` runs, which is told whether one does.
+fn hanging<T>(disk: &MemVfs, during: impl FnOnce(&AtomicBool) -> T) -> T {
+    let gate = Arc::new((RwLock::new(()), AtomicBool::new(false)));
+    let (_shut, met) = (gate.0.write().unwrap(), gate.clone());
+    disk.set_faults(Some(Arc::new(move |call: &Call| {
+        if call.kind == CallKind::SyncData {
+            met.1.store(true, SeqCst);
+            drop(met.0.read());
+        }
+        None
+    })));
+    during(&gate.1)
+}
+
+fn kill(disk: &MemVfs) {
+    disk.set_faults(Some(Arc::new(|_: &Call| Some(Fault::Errno(5)))));
+}
+
+#[test]
+fn a_side_that_is_not_awaited_holds_nothing_up() {
+    let cases = [
+        (MirrorMode::Either, Side::First),
+        (MirrorMode::Either, Side::Second),
+        (MirrorMode::Standby, Side::Second),
+    ];
+    for (mode, side) in cases {
+        let (disks, engine) = paired(with(patient(mode)));
+        hanging(&disks[side], |_| {
+            append(&engine, 60);
+            assert_eq!(out(&engine), None);
+            assert!(engine.status().mirror.unwrap().lag_bytes[side] > 50_000);
+            let after_a_crash = open(&disks.each_ref().map(durable), with(patient(mode))).unwrap();
+            assert_eq!(append(&after_a_crash, 0), 60);
+        });
+        engine.close().unwrap();
+        disks.iter().for_each(|disk| assert_holds(durable(disk), 60));
+    }
+}
+
+#[test]
+fn a_side_that_stalls_is_put_out_and_comes_back() {
+    for (mode, side) in MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side))) {
+        let mirror = Mirror { patience: Duration::from_millis(30), max_lag_bytes: 100_000, ..patient(mode) };
+        let (disks, engine) = paired(with(mirror));
+        // On a busy machine the clock may put the other side out first: then once more.
+        until(|| {
+            until(|| out(&engine).is_none());
+            thread::scope(|scope| {
+                hanging(&disks[side], |_| {
+                    let writer = scope.spawn(|| append(&engine, 100));
+                    until(|| writer.is_finished() || out(&engine).is_some_and(|(out, _)| out != side));
+                    writer.is_finished() && out(&engine) == Some((side, SideFault::Stalled))
+                })
+            })
+        });
+        until(|| out(&engine).is_none());
+        assert_holds(durable(&disks[side]), append(&engine, 0));
+    }
+}
+
+#[test]
+fn sides_die_in_turn_and_come_back_beside_a_writer() {
+    for mode in MODES {
+        let (disks, engine) = paired(with(patient(mode)));
+        let work = || {
+            let last = append(&engine, 10);
+            let mut writer = engine.snapshot_writer(GROUP, LogId::new(last, 1), b"").unwrap();
+            writer.write_all(&entry(last).data).unwrap();
+            writer.publish().unwrap();
+            engine.compact_prefix(GROUP, Index(last.saturating_sub(50).max(1))).unwrap();
+            out(&engine)
+        };
+        for side in [Side::First, Side::Second, Side::First] {
+            kill(&disks[side]);
+            until(|| work().is_some_and(|(out, _)| out == side));
+            disks[side].set_faults(None);
+            until(|| work().is_none());
+        }
+        let last = append(&engine, 1);
+        engine.close().unwrap();
+        disks.iter().for_each(|disk| assert_holds(durable(disk), last));
+    }
+}
+
+#[test]
+fn a_side_keeps_its_lock_while_a_call_hangs() {
+    let options = with(patient(MirrorMode::Both));
+    let (disks, engine) = paired(options.clone());
+    append(&engine, 1);
+    hanging(&disks[1], |hangs| {
+        thread::scope(|scope| {
+            let writer = scope.spawn(|| engine.append(GROUP, &[entry(2)]));
+            until(|| hangs.load(SeqCst));
+            engine.abandon();
+            assert!(writer.join().unwrap().is_err());
+        });
+        drop(engine);
+        assert!(matches!(open(&disks, options.clone()), Err(Error::Locked)));
+    });
+    until(|| open(&disks, options.clone()).is_ok());
+}
+
+#[test]
+fn when_both_sides_are_full_votes_go_on() {
+    for mode in MODES {
+        let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(mode)) });
+        disks.iter().for_each(|disk| disk.set_capacity(Some(700)));
+        let refusal = (1..).find_map(|index| engine.append(GROUP, &[entry(index)]).err());
+        assert!(matches!(refusal, Some(Error::NoSpace { .. })), "{refusal:?}");
+        (1..100).for_each(|term| engine.save_vote(GROUP, Vote::new(term, 0, *b"me")).unwrap());
+        assert_eq!(out(&engine), None);
+    }
+}
+
+#[test]
+fn a_side_that_fails_behind_what_was_acknowledged_never_goes_on_alone() {
+    let options = Options { driver: Driver::Caller, ..with(patient(MirrorMode::Standby)) };
+    let (disks, engine) = paired(options.clone());
+    append(&engine, 3);
+    disks.iter().for_each(kill);
+    assert!(engine.append(GROUP, &[entry(4)]).is_err());
+    disks.iter().for_each(|disk| disk.set_faults(None));
+    drop(engine);
+    assert_eq!(append(&open(&disks.each_ref().map(durable), options).unwrap(), 0), 3);
+}
+
+#[test]
+fn a_read_that_fails_waits_for_the_side_that_is_behind() {
+    let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(MirrorMode::Standby)) });
+    append(&engine, 3);
+    kill(&disks[0]);
+    assert_eq!(engine.read(GROUP, Index(3)..Index(4), 0).unwrap(), [entry(3)]);
+}
+
+#[test]
+fn real_directories_are_bound_healed_and_replaced() {
+    let home = tempfile::tempdir().unwrap();
+    let [first, second] = ["first", "second"].map(|name| home.path().join(name));
+    let mirror = Mirror { dir: second.clone(), ..patient(MirrorMode::Both) };
+    let open = |go_on_with| Engine::open(&first, with(Mirror { go_on_with, ..mirror.clone() }));
+    Engine::create(&first, &small()).unwrap();
+    assert!(matches!(open(None), Err(Error::Mirror { side: Side::Second, fault: SideFault::Missing })));
+    fs::create_dir(&second).unwrap();
+    let (engine, _) = open(None).unwrap();
+    engine.create_group(GROUP).unwrap();
+    append(&engine, 30);
+    let mut writer = engine.snapshot_writer(GROUP, LogId::new(1, 1), b"").unwrap();
+    writer.write_all(b"entry 00000001.").unwrap();
+    writer.publish().unwrap();
+    until(|| out(&engine).is_none());
+    assert!(matches!(open(None), Err(Error::Locked)));
+    engine.close().unwrap();
+    assert!(matches!(Engine::open(&second, Options::default()), Err(Error::OneSide)));
+
+    // Rot on both sides, in what no open reads: the snapshot and entry 1 on one, entry 2 on the other.
+    for (dir, text) in
+        [(&first, b"00000001."), (&first.join("snapshots"), b"00000001."), (&second, b"00000002.")]
+    {
+        for path in fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()) {
+            let mut bytes = fs::read(&path).unwrap_or_default();
+            if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
+                bytes[at] ^= 1;
+                fs::write(path, bytes).unwrap();
+            }
+        }
+    }
+    let (engine, report) = open(None).unwrap();
+    assert_eq!(report.side_out, None, "after a close nothing is copied");
+    until(|| {
+        assert_eq!(engine.read(GROUP, Index(1)..Index(3), u64::MAX).unwrap(), [entry(1), entry(2)]);
+        let mut content = Vec::new();
+        engine.snapshot_reader(GROUP).unwrap().read_to_end(&mut content).unwrap();
+        assert_eq!(content, b"entry 00000001.");
+        engine.status().mirror.unwrap().healed == 3
+    });
+    engine.close().unwrap();
+    assert_eq!(fs::read_dir(first.join("quarantine")).unwrap().count(), 2);
+
+    fs::remove_dir_all(&first).unwrap();
+    assert!(matches!(open(None), Err(Error::Mirror { side: Side::First, fault: SideFault::Missing })));
+    let (engine, report) = open(Some(Side::Second)).unwrap();
+    assert!(report.is_alarm());
+    fs::create_dir(&first).unwrap();
+    engine.resync_new_disk().unwrap();
+    engine.close().unwrap();
+    assert_holds(seawall::vfs::os::OsVfs::at(&first), 30);
+}
