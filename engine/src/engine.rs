@@ -40,6 +40,7 @@ mod claim;
 mod damage;
 mod mirror;
 mod reads;
+mod replacement;
 mod snapshots;
 mod submitted;
 
@@ -59,11 +60,15 @@ pub struct Engine<V: Vfs = OsVfs> {
     /// Unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
     claims: claim::Claims,
+    /// If the store replaces a lost one.
+    replacement: Option<replacement::Replacement>,
     mirror: Option<Arc<dyn Tended>>,
 }
 
 impl Engine<OsVfs> {
     /// Creates an empty store in a directory that is missing or empty. Durable on return.
+    ///
+    /// A node that had a store before needs [`CreateOptions::replacement`]: else it votes as if it had promised nothing.
     pub fn create(dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
         let dir = dir.as_ref();
         if !options.allow_any_file_system {
@@ -98,21 +103,22 @@ impl<V: Vfs> Engine<V> {
         let (lock, found) = identity::lock(&vfs)?;
         let shape = found.shape;
         options.check_expected(&shape.identity)?;
-        let look = gather(&vfs, &shape)?;
-        if look.facts.is_side {
-            return Err(Error::OneSide);
-        }
-        let mut verdict = recovery::decide::<V>(&look.facts, &shape)?;
-        let state = verdict.state_weight();
-        let misread = &mut verdict.report.misread;
-        misread.extend(Misread::all(identity::NAME, &found.misread));
-        let has_snapshots = look.facts.has_snapshots;
-        let snapshots = recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
-        let plan = recovery::accept(verdict, &look.facts, snapshots, &options)?;
         let space = Space::new(shape.size, shape.unit, u64::from(options.max_batch_bytes));
-        check_state(state, &space)?;
-        let Recovered { log, mut report, blocking, usage } =
-            recovery::apply(&vfs, (&lock, &found), &look, plan, options.max_syncs_in_flight)?;
+        let Recovered { log, mut report, blocking, usage } = recovery::again_if_vanished(|| {
+            let look = gather(&vfs, &shape)?;
+            if look.facts.is_side {
+                return Err(Error::OneSide);
+            }
+            let mut verdict = recovery::decide::<V>(&look.facts, &shape)?;
+            let state = verdict.state_weight();
+            let misread = &mut verdict.report.misread;
+            misread.extend(Misread::all(identity::NAME, &found.misread));
+            let has_snapshots = look.facts.has_snapshots;
+            let snapshots = recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
+            let plan = recovery::accept(verdict, &look.facts, snapshots, &options)?;
+            check_state(state, &space)?;
+            recovery::apply(&vfs, (&lock, &found), &look, plan, options.max_syncs_in_flight)
+        })?;
         metrics::gauge!("commit_index_monotonic").set(1.0);
         metrics::counter!("seawall_invariant_violations").absolute(0);
         tracing::info!(epoch = report.epoch.0, position = report.position.0, "opened");
@@ -124,7 +130,8 @@ impl<V: Vfs> Engine<V> {
         let caveat = shared.segments.vfs.caveat().map_err(Error::io("look at", "the file system"))?;
         report.caveat = caveat.or(report.caveat);
         let (scrubbed, writers, claims) = Default::default();
-        Ok((Self { shared, shape, epoch, scrubbed, writers, claims, mirror: None }, report))
+        let replacement = found.is_replacement.then(Mutex::default);
+        Ok((Self { shared, shape, epoch, scrubbed, writers, claims, replacement, mirror: None }, report))
     }
 
     /// Whose store it is.
@@ -209,6 +216,9 @@ impl<V: Vfs> Engine<V> {
         let group = batch.ops.first().map(|(group, _)| *group).unwrap_or_default();
         let mut guard = self.admitted(group, &weight)?;
         let front = &mut *guard;
+        if self.replacement.is_some() {
+            replacement::check_recovering::<V>(&front.groups, batch)?;
+        }
         let (written, batch) =
             (Written { shared: &self.shared, frames: &front.frames }, std::mem::take(batch));
         let Front { groups, draft, durable, submitted, .. } = front;
@@ -320,7 +330,10 @@ impl<V: Vfs> Engine<V> {
     }
 
     fn commit_batch(&self, batch: WriteBatch) -> Result<()> {
-        let ticket = self.write(batch)?;
+        self.await_durable(&self.write(batch)?)
+    }
+
+    fn await_durable(&self, ticket: &Ticket<V>) -> Result<()> {
         let outcome = ticket.wait();
         if outcome == Outcome::Durable {
             self.tidy();
@@ -350,7 +363,7 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// Creates a group. Durable on return.
+    /// Creates a group; in a [replacement](CreateOptions::replacement) it is recovering. Durable on return.
     pub fn create_group(&self, group: GroupId) -> Result<()> {
         self.durably(group, Op::Create)
     }
@@ -408,7 +421,23 @@ impl<V: Vfs> Engine<V> {
     pub fn group(&self, group: GroupId) -> Result<GroupStatus> {
         let front = self.shared.front();
         let line = front.groups.get(group).ok_or(Error::UnknownGroup { group })?;
-        Ok(group_status(&front, group, line))
+        Ok(self.group_status(&front, group, line))
+    }
+
+    fn group_status(&self, front: &Front, id: GroupId, line: &SubmittedGroup) -> GroupStatus {
+        let g = &line.state;
+        GroupStatus {
+            incarnation: g.incarnation,
+            first: g.first(),
+            last: g.last,
+            purged: g.purged,
+            vote: g.vote.as_ref().map(|(_, v)| v.clone()),
+            commit: g.commit,
+            snapshot: g.snapshot.map(|(_, p)| p),
+            durable_last: line.durable_last(front.durable),
+            recovering: self.replacement.is_some() && g.vote.is_none(),
+            lost: front.blocked.iter().filter(|lost| lost.group() == Some(id)).cloned().collect(),
+        }
     }
 
     /// Writes what is queued as one frame, to be synced by the caller. `None` if nothing is queued
@@ -471,7 +500,8 @@ impl<V: Vfs> Engine<V> {
     #[must_use]
     pub fn status(&self) -> Status {
         let front = self.shared.front();
-        let groups: Vec<_> = front.groups.iter().map(|(id, g)| (*id, group_status(&front, *id, g))).collect();
+        let groups: Vec<_> =
+            front.groups.iter().map(|(id, g)| (*id, self.group_status(&front, *id, g))).collect();
         let (segments, reserve) = {
             let catalog = self.shared.segments.catalog();
             (catalog.sealed.len() + 1, catalog.prepared().0)
@@ -588,20 +618,5 @@ fn count_regression(error: &Error) {
     {
         metrics::gauge!("commit_index_monotonic").set(0.0);
         metrics::counter!("seawall_invariant_violations").increment(1);
-    }
-}
-
-fn group_status(front: &Front, id: GroupId, line: &SubmittedGroup) -> GroupStatus {
-    let g = &line.state;
-    GroupStatus {
-        incarnation: g.incarnation,
-        first: g.first(),
-        last: g.last,
-        purged: g.purged,
-        vote: g.vote.as_ref().map(|(_, v)| v.clone()),
-        commit: g.commit,
-        snapshot: g.snapshot.map(|(_, p)| p),
-        durable_last: line.durable_last(front.durable),
-        lost: front.blocked.iter().filter(|lost| lost.group() == Some(id)).cloned().collect(),
     }
 }

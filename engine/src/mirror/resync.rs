@@ -152,9 +152,7 @@ impl<F: File> Copied<F> {
     /// Says whether the copy has all its blocks, so that what is alike need not be written.
     fn begin(&self) -> io::Result<bool> {
         let (from, to) = self.files();
-        // After a failed sync the cache may show what the disk does not hold (M4).
         to.sync_all()?;
-        to.forget(0, to.len()?);
         Ok(to.len()? >= from.len()? && !to.has_hole()?)
     }
 
@@ -164,6 +162,8 @@ impl<F: File> Copied<F> {
         let len = from.len()?;
         let left = usize::try_from(len.saturating_sub(offset)).expect("64-bit");
         let bytes = read_up_to(from, offset, left.min(PIECE))?;
+        // After a failed sync the cache may show what the disk does not hold (M4).
+        to.forget(offset, bytes.len() as u64);
         if !(is_solid && read_up_to(to, offset, bytes.len()).is_ok_and(|there| there == bytes)) {
             // What is written was read twice alike, or is the third read: one that is wrong is not copied (P30).
             let again = || {
