@@ -229,6 +229,24 @@ fn a_read_that_fails_waits_for_the_side_that_is_behind() {
 }
 
 #[test]
+fn an_open_heals_the_last_frame_of_a_side() {
+    let options = Options { driver: Driver::Caller, ..with(patient(MirrorMode::Either)) };
+    let (disks, engine) = paired(options.clone());
+    append(&engine, 3);
+    engine.maintain().unwrap();
+    drop(engine);
+    let mut image = disks[0].image();
+    let (_, segment) = image.files.iter_mut().rfind(|(name, _)| name.ends_with(".seg")).unwrap();
+    let last =
+        segment.to_bytes().chunks(512).rposition(|unit| unit.starts_with(&seawall_format::frame::MAGIC));
+    segment.write(last.unwrap() as u64 * 512, &[0; 512]);
+    let disks = [MemVfs::from_image(image), disks[1].clone()];
+    let (engine, report) = Engine::open_mirrored_in(move |side| disks[side].clone(), options).unwrap();
+    assert_eq!((report.lost.len(), report.repaired.len(), report.quarantined.len()), (0, 1, 1), "{report}");
+    assert_eq!(append(&engine, 0), 3);
+}
+
+#[test]
 fn real_directories_are_bound_healed_and_replaced() {
     let home = tempfile::tempdir().unwrap();
     let [first, second] = ["first", "second"].map(|name| home.path().join(name));

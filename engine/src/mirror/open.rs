@@ -83,6 +83,11 @@ pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options
         {
             healed.extend(heal_closed(&sides, side, &shape, roles == [Role::Closed; 2]));
             looks[side] = look_at(side);
+            // Filling gaps was not enough. Both did the same calls, so the other may have the end that it lacks.
+            if named.is_none() && looks[side].as_ref().is_some_and(|look| reach(look).is_err()) {
+                healed.extend(heal_closed(&sides, side, &shape, true));
+                looks[side] = look_at(side);
+            }
         }
     }
     let out = match &looks {

@@ -26,7 +26,7 @@ pub(super) fn of_snapshot(path: &str) -> Option<FileName> {
     FileName::parse(path.strip_prefix(SNAPSHOTS)?.strip_prefix('/')?)
 }
 
-/// What `damaged` takes of `other`. They are `in_step` if all that was written to the other was written to it too.
+/// What `damaged` takes of `other`. They are `in_step` if both were given the same calls, so that neither is older.
 pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], in_step: bool) -> Patches {
     match (parse_name(path), of_snapshot(path)) {
         _ if damaged == other => Patches::default(),
