@@ -140,10 +140,11 @@ impl<V: Vfs> Shared<V> {
     /// The front, whose last holder may have panicked. What was under way is then in doubt: the handle is
     /// poisoned, and everybody is told.
     fn unbroken<'a>(&'a self, taken: LockResult<MutexGuard<'a, Front>>) -> MutexGuard<'a, Front> {
-        let mut front = match taken {
-            Ok(front) => return front,
-            Err(broken) => broken.into_inner(),
-        };
+        taken.unwrap_or_else(|broken| self.after_panic(broken.into_inner()))
+    }
+
+    #[cold]
+    fn after_panic<'a>(&'a self, mut front: MutexGuard<'a, Front>) -> MutexGuard<'a, Front> {
         self.front.clear_poison();
         front.draft.clear();
         front.poison("a thread panicked while it changed the state");
@@ -557,7 +558,7 @@ impl<V: Vfs> Shared<V> {
         assert!(front.frames.queue.is_empty(), "a closed store begins no frame");
         let held = std::mem::take(&mut front.frames.flights);
         let unsettled = held.into_iter().map(|flight| flight.frame).filter(|f| f.gate.outcome().is_none());
-        let settle = |frame: Frame| {
+        let settle = |frame: Box<Frame>| {
             let outcome = front.outcome(frame.last).expect("the store is closed");
             (frame, outcome)
         };

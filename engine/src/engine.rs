@@ -504,6 +504,7 @@ impl<V: Vfs> Engine<V> {
             submitted: front.submitted,
             durable: front.durable,
             in_flight_bytes: front.load.bytes,
+            in_flight_age: front.frames.age(),
             stalled: self.shared.stalled(&front),
             removed: false,
             poison: front.poison.clone(),

@@ -59,6 +59,8 @@ pub struct Status {
     pub durable: Position,
     /// Bytes that wait for durability.
     pub in_flight_bytes: u64,
+    /// How long ago the oldest record was submitted that is not durable, whether or not anybody writes it yet.
+    pub in_flight_age: Option<Duration>,
     /// How long the disk holds up what has waited longest: a frame that the store itself writes or syncs, or a batch that
     /// has no room yet.
     pub stalled: Option<Duration>,

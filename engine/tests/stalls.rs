@@ -599,3 +599,21 @@ fn a_scrub_whose_evidence_stalls_stops_no_vote() {
     let stalled = check(Driver::Caller, |vfs, _| rot(vfs, &entry(150)), act, |_| true);
     assert!(stalled.iter().any(|what| what == "EVIDENCE"), "{stalled:?}");
 }
+
+#[test]
+fn the_status_has_the_age_of_the_oldest_record_that_is_not_durable() {
+    let vfs = MemVfs::new();
+    Engine::create_in(&vfs, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
+    let (engine, _) = Engine::open_in(vfs, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+    engine.create_group(G).unwrap();
+    let submit = |index| engine.write(WriteBatch::new().append(G, entry(index)).clone()).unwrap();
+    for first in [1, 3] {
+        assert_eq!(engine.status().in_flight_age, None);
+        let (before, _older, after) = (Instant::now(), submit(first), Instant::now());
+        std::thread::sleep(Duration::from_millis(1));
+        let newer = submit(first + 1);
+        let (least, status) = (after.elapsed(), engine.status());
+        assert!((least..=before.elapsed()).contains(&status.in_flight_age.unwrap()));
+        assert_eq!((status.stalled, newer.wait()), (None, Outcome::Durable));
+    }
+}

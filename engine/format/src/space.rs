@@ -173,6 +173,7 @@ impl Space {
 
     /// Bytes of a footer within a bound, with a state that is not larger than `largest`.
     #[must_use]
+    #[inline]
     pub fn footer(&self, bound: &FooterBound, largest: u64) -> u64 {
         let tables = bound.entries * ENTRY_LEN + bound.runs * RUN_LEN;
         self.whole_footer(tables as u64, largest.min(bound.state as u64))
@@ -198,6 +199,7 @@ impl Space {
 
     /// Whether a batch, or a frame of several, is small enough.
     #[must_use]
+    #[inline]
     pub fn fits(&self, content: &Content) -> bool {
         content.bytes() <= self.frame && self.spare(content, 0).is_some()
     }

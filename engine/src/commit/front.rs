@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
@@ -56,7 +56,7 @@ impl Gate {
 /// Callbacks by the positions that they wait for.
 pub(super) type Callbacks = Vec<(Position, Callback)>;
 
-/// A frame from its first record until it is settled.
+/// A frame from its first record until it is settled. It stays in one box while it moves from queue to queue.
 #[derive(Default)]
 pub(crate) struct Frame {
     pub(super) last: Position,
@@ -70,6 +70,8 @@ pub(crate) struct Frame {
     pub(super) signals: Callbacks,
     /// What its batches ask of the admission window, by the group that each began with.
     loads: Vec<(GroupId, Load)>,
+    /// When it took its first batch.
+    formed: Option<Instant>,
 }
 
 impl Frame {
@@ -87,6 +89,7 @@ impl Frame {
         self.content = self.content.and(&draft.content());
         let records = Arc::get_mut(&mut self.records).expect("nobody writes a frame that forms");
         if records.is_empty() {
+            self.formed = Some(Instant::now());
             std::mem::swap(records, &mut draft.records);
         } else {
             records.append(&mut draft.records);
@@ -102,12 +105,13 @@ impl Frame {
 
     /// The frame with room for as much, and nothing in it; `None` if somebody reads its records. Their memory
     /// may take long to give back.
-    pub(super) fn emptied(mut self) -> Option<Self> {
+    pub(super) fn emptied(mut self: Box<Self>) -> Option<Box<Self>> {
         // (C5)
         assert!(self.callbacks.is_empty(), "everybody was told");
         assert!(self.signals.is_empty(), "every task was woken");
         Arc::get_mut(&mut self.records)?.clear();
-        Some(Self { content: Content::default(), gate: Arc::default(), ..self })
+        (self.content, self.gate) = Default::default();
+        Some(self)
     }
 
     /// Its callbacks, for whose successors there is room.
@@ -128,14 +132,14 @@ impl Frame {
 
 /// A frame that forms.
 pub(crate) struct Forming {
-    pub(crate) frame: Frame,
+    pub(crate) frame: Box<Frame>,
     /// Whether it holds no entry.
     pub(super) control: bool,
 }
 
 /// A frame that was taken to be written and is not acknowledged.
 pub(super) struct Flight {
-    pub(super) frame: Frame,
+    pub(super) frame: Box<Frame>,
     /// The bytes that it takes, of which [`Space::taken`] is an upper bound.
     pub(super) span: u64,
     pub(super) synced: bool,
@@ -160,14 +164,19 @@ impl Frames {
         self.iter().find(|frame| frame.last >= position).expect("it is queued or in flight").record(position)
     }
 
+    /// The age of the oldest record that is not durable.
+    pub(crate) fn age(&self) -> Option<Duration> {
+        Some(self.iter().next()?.formed?.elapsed())
+    }
+
     fn iter(&self) -> impl Iterator<Item = &Frame> {
-        let flights = self.flights.iter().map(|flight| &flight.frame);
-        flights.chain(self.queue.iter().map(|forming| &forming.frame))
+        let flights = self.flights.iter().map(|flight| &*flight.frame);
+        flights.chain(self.queue.iter().map(|forming| &*forming.frame))
     }
 
     fn iter_mut(&mut self) -> impl Iterator<Item = &mut Frame> {
-        let flights = self.flights.iter_mut().map(|flight| &mut flight.frame);
-        flights.chain(self.queue.iter_mut().map(|forming| &mut forming.frame))
+        let flights = self.flights.iter_mut().map(|flight| &mut *flight.frame);
+        flights.chain(self.queue.iter_mut().map(|forming| &mut *forming.frame))
     }
 
     /// The frame of a position that is not settled.
@@ -191,7 +200,7 @@ impl Load {
 }
 
 /// A frame of which nothing more is needed than who is to be told, and what became of it.
-pub(super) type Settled = (Frame, Outcome);
+pub(super) type Settled = (Box<Frame>, Outcome);
 
 /// Bytes of a frame that gains more from a sync at once than from the company of the next batches.
 const WORTH_A_SYNC: u64 = 64 << 10;
@@ -218,7 +227,7 @@ pub(crate) struct Front {
     /// What the state of all groups weighs.
     pub(crate) state: u64,
     /// Memory for the next frames.
-    spare: Vec<Frame>,
+    spare: SmallVec<[Box<Frame>; KEPT_FRAMES]>,
     /// What the next frames find, as of the last one that was written; there may be more spares by now.
     pub(crate) tail: LogTail,
     /// Threads that wait for any change.
@@ -254,7 +263,7 @@ impl Front {
             abandoned: false,
             load: Load::default(),
             state: groups.iter().map(|(_, group)| group.weight()).sum(),
-            spare: Vec::new(),
+            spare: SmallVec::new(),
             tail,
             paused: 0,
             unattended: false,
@@ -387,7 +396,7 @@ impl Front {
                     signals: std::mem::take(&mut frame.signals),
                     ..Frame::default()
                 };
-                settled.push((told, outcome));
+                settled.push((Box::new(told), outcome));
             }
         }
         if self.closed {
@@ -411,7 +420,7 @@ impl Front {
     }
 
     /// Keeps the memory of an empty frame for the next ones.
-    pub(super) fn reuse(&mut self, frame: Frame) {
+    pub(super) fn reuse(&mut self, frame: Box<Frame>) {
         assert!(frame.records.is_empty(), "no record is written again");
         if self.spare.len() < KEPT_FRAMES {
             self.spare.push(frame);

@@ -18,7 +18,8 @@ use crate::vfs::Vfs;
 impl Front {
     /// Begins what may stall. No two begin at the same instant, so that it names them.
     pub(super) fn begin(&mut self) -> Instant {
-        self.latest = Instant::now().max(self.latest + Duration::from_nanos(1));
+        let now = Instant::now();
+        self.latest = if now > self.latest { now } else { self.latest + Duration::from_nanos(1) };
         self.latest
     }
 
