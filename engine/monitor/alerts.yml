@@ -53,6 +53,13 @@ groups:
         annotations:
           summary: A replacement has not caught up, so the cluster lacks its vote.
           action: See whether the other nodes have a quorum, and whether this one reaches them.
+      - alert: SeawallMirrorDegraded
+        expr: seawall_mirror_is_degraded == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A side of the mirror is out, so the store is on one disk.
+          action: Mend or replace the other disk. The host's status says which it is, and why.
       - alert: SeawallSlowSyncs
         expr: histogram_quantile(0.99, rate(seawall_sync_seconds_bucket[5m])) > 0.1
         for: 10m

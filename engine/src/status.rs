@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::report::Lost;
+use crate::sides::MirrorStatus;
 use crate::types::{Epoch, GroupId, Identity, Incarnation, Index, LogId, Position, SnapshotPointer, Vote};
 
 /// One group.
@@ -59,6 +60,8 @@ pub struct Status {
     pub durable: Position,
     /// Bytes that wait for durability.
     pub in_flight_bytes: u64,
+    /// How long ago the oldest record was submitted that is not durable, whether or not anybody writes it yet.
+    pub in_flight_age: Option<Duration>,
     /// How long the disk holds up what has waited longest: a frame that the store itself writes or syncs, or a batch that
     /// has no room yet.
     pub stalled: Option<Duration>,
@@ -67,6 +70,9 @@ pub struct Status {
     pub removed: bool,
     /// The error that poisoned the handle.
     pub poison: Option<String>,
+    /// How the two sides stand, if there are two.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<MirrorStatus>,
     /// Every group.
     pub groups: BTreeMap<GroupId, GroupStatus>,
 }

@@ -53,7 +53,9 @@ impl Generate {
             What::Completions { shell } => {
                 // Left to itself the generator offers hidden subcommands too, and panics at a closed pipe.
                 let shown = command.get_subcommands().filter(|sub| !sub.is_hide_set()).cloned();
-                let mut shown = Command::new("").version(env!("CARGO_PKG_VERSION")).subcommands(shown);
+                // clap takes a name for good.
+                let mut shown =
+                    Command::new(&*name.clone().leak()).version(env!("CARGO_PKG_VERSION")).subcommands(shown);
                 let mut script = Vec::new();
                 clap_complete::generate(*shell, &mut shown, name, &mut script);
                 out.write_all(&script)

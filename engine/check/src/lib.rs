@@ -8,7 +8,7 @@
 //! [`media`] and [`flip`]
 //! damage what [`truth`] still proves, and [`misread`] damages a read alone; [`kill`] kills a real process on a real directory; [`reader`] asks a
 //! second reader of the format about the same bytes; [`spec`] writes traces for the specification. What goes through
-//! numbered cases does so by [`tally`].
+//! numbered cases does so by [`tally`]. [`mirror`] tries a store in two directories.
 
 /// Declares an enum from a table: each value with what is known of it.
 macro_rules! table {
@@ -44,6 +44,7 @@ pub mod judge;
 pub mod kept;
 pub mod kill;
 pub mod media;
+pub mod mirror;
 pub mod misread;
 pub mod mutants;
 pub mod observe;

@@ -119,6 +119,11 @@ impl Reading {
             ("seawall_is_removed", f64::from(status.removed)),
             ("seawall_stalled_seconds", status.stalled.unwrap_or_default().as_secs_f64()),
             ("seawall_in_flight_bytes", status.in_flight_bytes as f64),
+            ("seawall_in_flight_seconds", status.in_flight_age.unwrap_or_default().as_secs_f64()),
+            (
+                "seawall_mirror_is_degraded",
+                f64::from(status.mirror.is_some_and(|mirror| mirror.out.is_some())),
+            ),
             ("seawall_segments", status.segments as f64),
             ("seawall_segment_bytes", status.segment_bytes as f64),
             ("seawall_reserve_segments", status.reserve as f64),

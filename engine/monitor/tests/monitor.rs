@@ -41,7 +41,9 @@ fn every_metric_is_told_with_what_was_done() {
     let mut text = Vec::new();
     ask(&dir).unwrap().write_prometheus(&mut text).unwrap();
     let text = String::from_utf8(text).unwrap().replace(r#"cluster="7",node="3""#, "..");
-    assert_eq!(text.matches("# TYPE ").count(), METRICS.len(), "{text}");
+    let untold =
+        METRICS.iter().map(|metric| metric.name).filter(|name| !text.contains(&format!("# TYPE {name} ")));
+    assert_eq!(untold.collect::<Vec<_>>(), ["seawall_mirror_sides_in"], "a gauge that nobody set is no zero");
     for line in [
         "seawall_vote_writes{..} 2",
         "seawall_sync_seconds_count{..} 3",

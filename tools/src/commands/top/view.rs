@@ -62,6 +62,7 @@ impl View {
             (self.value("seawall_stalled_seconds"), self.value("seawall_damaged_groups"));
         let removed = self.value("seawall_is_removed") > 0.0;
         let recovering = self.value("seawall_recovering_groups");
+        let degraded = self.value("seawall_mirror_is_degraded") > 0.0;
         let alarms = [
             self.now
                 .poison
@@ -70,6 +71,7 @@ impl View {
             removed.then(|| "REMOVED: the store's files are gone; replace the node".to_owned()),
             (stalled >= STALL_SECONDS).then(|| format!("STALLED for {}; move leaders away", time(stalled))),
             (damaged > 0.0).then(|| format!("DAMAGED groups: {damaged}; repair them from a peer")),
+            degraded.then(|| "DEGRADED: a side of the mirror is out; look at its disk".to_owned()),
             (recovering > 0.0).then(|| format!("RECOVERING groups: {recovering}; they vote once caught up")),
         ];
         alarms.into_iter().flatten()
@@ -109,10 +111,11 @@ impl View {
 
     fn room(&self) -> [String; 2] {
         let bytes = |name| HumanBytes(self.value(name) as u64);
-        let (waiting, age) = (bytes("seawall_in_flight_bytes"), time(self.value("seawall_stalled_seconds")));
+        let (waiting, age) =
+            (bytes("seawall_in_flight_bytes"), time(self.value("seawall_in_flight_seconds")));
         let (segments, reserve) = (self.value("seawall_segments"), self.value("seawall_reserve_segments"));
         [
-            format!("unsynced {waiting}; oldest write under way: {age}"),
+            format!("unsynced {waiting}, the oldest for {age}"),
             format!(
                 "segments {segments} in use, {reserve} in reserve, {} each",
                 bytes("seawall_segment_bytes")
