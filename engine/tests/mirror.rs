@@ -4,12 +4,12 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, RwLock};
 use std::thread;
 use std::time::Duration;
 
-use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs};
+use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Mirrored, Vfs};
 use seawall::{
     CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, LogId, Mirror, MirrorMode, Options, Side,
@@ -175,6 +175,27 @@ fn sides_die_in_turn_and_come_back_beside_a_writer() {
         let last = append(&engine, 1);
         engine.close().unwrap();
         disks.iter().for_each(|disk| assert_holds(durable(disk), last));
+    }
+}
+
+/// The cache of the new side then shows a file whose length the disk never got.
+#[test]
+fn a_copy_whose_sync_failed_is_made_again() {
+    for failing in 0..20 {
+        let disks = [MemVfs::new(), MemVfs::new()];
+        disks[1].track();
+        Engine::create_in(&disks[0], &small()).unwrap();
+        let engine =
+            open(&disks, Options { driver: Driver::Caller, ..with(patient(MirrorMode::Both)) }).unwrap();
+        engine.create_group(GROUP).unwrap();
+        append(&engine, 40);
+        let syncs = AtomicU64::new(0);
+        disks[1].set_faults(Some(Arc::new(move |call: &Call| {
+            let fails = call.kind == CallKind::SyncData && syncs.fetch_add(1, SeqCst) == failing;
+            fails.then_some(Fault::FailSync(SyncFailure::KeptClean))
+        })));
+        until(|| engine.resync().is_ok());
+        assert_holds(durable(&disks[1]), 40);
     }
 }
 

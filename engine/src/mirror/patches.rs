@@ -84,15 +84,20 @@ fn vouched(header: &Header, has_header: bool, bytes: &[u8]) -> (Vec<Range<usize>
         .and_then(|raw| Trailer::decode(raw, &place, bytes.len() as u64));
     let frames = &bytes[..trailer.map_or(bytes.len(), |trailer| bytes.len().min(trailer.cut as usize))];
     let mut parts: Vec<_> = has_header.then_some(0..unit).into_iter().collect();
-    let mut at = unit;
-    while at < frames.len() {
+    // No writer lets frames overlap, so the damaged ones have together no more bytes than the file.
+    let (mut at, mut broken) = (unit, 0);
+    while at < frames.len() && broken <= frames.len() {
         let offset = u32::try_from(at).expect("within a segment");
         at = match frame::probe(&frames[at..], &place, offset) {
             Probe::Frame(found) if frame::open(&frames[at..], &found, place.salt()).is_ok() => {
                 parts.push(at..at + found.frame_len as usize);
                 at + found.frame_len as usize
             }
-            _ => at + unit,
+            Probe::Frame(found) => {
+                broken += (found.frame_len as usize).min(frames.len() - at);
+                at + unit
+            }
+            Probe::Blank | Probe::Other => at + unit,
         };
     }
     if let Some(trailer) = trailer {

@@ -152,8 +152,11 @@ impl<F: File> Copied<F> {
     /// Says whether the copy has all its blocks, so that what is alike need not be written.
     fn begin(&self) -> io::Result<bool> {
         let (from, to) = self.files();
-        to.sync_all()?;
-        Ok(to.len()? >= from.len()? && !to.has_hole()?)
+        // After a failed sync the cache alone may have its length, and all bytes beyond the disk's. A length that is set
+        // anew is written anew (L3).
+        let len = to.len()?;
+        to.set_len(len + 1).and_then(|()| to.set_len(len)).and_then(|()| to.sync_all())?;
+        Ok(len >= from.len()? && !to.has_hole()?)
     }
 
     /// Copies a piece, durably; `false` after the last.
@@ -175,8 +178,7 @@ impl<F: File> Copied<F> {
             to.sync_data()?;
         }
         if left <= PIECE {
-            // A length that is set anew is written anew (L3).
-            to.set_len(len + 1).and_then(|()| to.set_len(len)).and_then(|()| to.sync_all())?;
+            to.set_len(len).and_then(|()| to.sync_all())?;
         }
         Ok(left > PIECE)
     }
