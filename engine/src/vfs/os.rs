@@ -218,22 +218,24 @@ fn sync_all_of(_dir: &Beneath) -> io::Result<()> {
 /// Whether the page cache may have other bytes of a range than the disk (open(2), `O_DIRECT`).
 #[cfg(target_os = "linux")]
 fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<bool> {
-    const PIECE: usize = 64 << 10;
-    /// A direct read needs aligned memory.
-    #[repr(align(4096))]
-    struct Aligned([u8; PIECE]);
+    use super::PAGE;
 
     let mut options = fs::File::options();
     options.read(true).custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed());
     let direct = options.open(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file)))?;
-    let (mut disk, mut cache) = (Box::new(Aligned([0; PIECE])), vec![0; PIECE]);
-    let end = bytes.end.min(file.metadata()?.len());
-    for at in (bytes.start / super::PAGE * super::PAGE..end).step_by(PIECE) {
-        let place = |offset: u64| usize::try_from(offset.saturating_sub(at)).unwrap_or(PIECE).min(PIECE);
-        let (asked, len) = (place(bytes.start)..place(end), place(end.next_multiple_of(super::PAGE)));
+    let (start, end) = (bytes.start / PAGE * PAGE, bytes.end.min(file.metadata()?.len()));
+    let small = |n: u64| usize::try_from(n).expect("64-bit");
+    let piece = small(end.saturating_sub(start).clamp(1, 1 << 20).next_multiple_of(PAGE));
+    let (mut room, mut cache) = (vec![0; piece + small(PAGE)], vec![0; piece]);
+    // A direct read needs aligned memory.
+    let aligned = room.as_ptr().align_offset(small(PAGE));
+    let disk = &mut room[aligned..];
+    for at in (start..end).step_by(piece) {
+        let place = |offset: u64| small(offset.saturating_sub(at)).min(piece);
+        let (asked, len) = (place(bytes.start.min(end))..place(end), place(end.next_multiple_of(PAGE)));
         file.read_exact_at(&mut cache[..asked.end], at)?;
         // On ext4 a direct read that passes the end of the file was seen to give the cache's bytes.
-        if direct.read_at(&mut disk.0[..len], at)? < len || disk.0[asked.clone()] != cache[asked] {
+        if direct.read_at(&mut disk[..len], at)? < len || disk[asked.clone()] != cache[asked] {
             return Ok(true);
         }
     }
