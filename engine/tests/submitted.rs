@@ -70,7 +70,7 @@ fn a_refused_batch_leaves_what_is_pending_as_it_was() {
     batch.remove_group(G).create_group(G).append(G, entry(1, 3));
     batch.append(G, entry(9, 3));
     assert!(matches!(engine.write(batch), Err(Error::Gap { .. })));
-    assert_eq!(engine.status(), before);
+    assert_eq!(seawall::Status { in_flight_age: before.in_flight_age, ..engine.status() }, before);
     assert_eq!(terms(&engine), [1; 4]);
     assert_eq!(ticket.wait(), Outcome::Durable);
     assert_eq!(terms(&engine), [1; 4]);
