@@ -14,15 +14,17 @@ use serde::Serialize;
 
 use crate::execute::{damages, execute};
 use crate::generate::{Plan, Sequence};
-use crate::mutants::{Kill, hints, hunt_in};
+use crate::mutants::{Kill, hints, hunt_in, hunt_in_mirror};
 use crate::planted::{Fault, SYNCS, Site, sites};
-use crate::quiet_result;
 use crate::step::{Kind, Step};
 use crate::tally::{each, seconds};
+use crate::{mirror, quiet_result};
 use Change::{ErrorIgnored, LeftOut};
 
 /// Where the engine's source is, from the workspace.
 const ENGINE: &str = "engine/src";
+/// Its part that no sequence comes by: the cases of a mirror do.
+const MIRROR: &str = "engine/src/mirror/";
 /// Sampled sequences that are run, besides the hints, to see which places they come by.
 const SAMPLED: u64 = 2000;
 /// More calls than any step makes that change the disk.
@@ -31,7 +33,7 @@ const MOST_CALLS: u8 = 255;
 const TRIED: usize = 48;
 
 /// Places whose change nobody can see, below the reason why they are as they are. A sync that can be left out can fail;
-/// of one it is only the error that can be ignored.
+/// of some it is only the error that can be ignored, or only the absence that is not seen.
 pub const EXPLAINED: &str = "\
 the file is then created, which fails as long as it is there
     evidence.rs open remove; log/repair.rs exchange remove; log/spares.rs prepare remove
@@ -58,11 +60,13 @@ the segment is then opened by its new name, which is not there
 the next open recycles what is left
     log/segments.rs retire remove
 it matters after an earlier sync of the file failed, and this is a second fault
-    log/spares.rs settle set_len
+    log/spares.rs settle set_len; mirror/resync.rs begin set_len; the error of mirror/resync.rs begin sync_all
+it matters after a process died between a badge's write and its sync, and a power loss is a second fault
+    mirror/claim.rs claim sync_data
 the first sync of a frame makes the length durable; this one keeps that short
     log/spares.rs settle sync_all
 keeps the syncs of others short; all of the file is synced in the end
-    log/spares.rs write_zeros sync_data
+    log/spares.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
 to sync a directory makes its own name durable on the file systems that are known
     quarantine.rs keep sync_dir
 it matters after an earlier open that could neither sync the copy nor remove it
@@ -86,7 +90,9 @@ fn explained(place: &str, change: Change) -> Option<&'static str> {
         };
         let is_it = |named: &str| match named.strip_prefix("the error of ") {
             Some(named) => named == place && change == ErrorIgnored,
-            None => named == place,
+            None => {
+                named == place || (named.strip_prefix("the absence of ") == Some(place) && change == LeftOut)
+            }
         };
         places.split("; ").any(is_it).then_some(reason)
     })
@@ -161,6 +167,8 @@ fn hunt(place: &Place, change: Change, patience: Duration) -> Row {
     let begun = Instant::now();
     let reason = explained(&place.name, change);
     let killed = place.site.filter(|_| reason.is_none()).and_then(|site| match change {
+        LeftOut if site.file.starts_with(MIRROR) => hunt_in_mirror(Fault::LeftOut(site), patience),
+        ErrorIgnored if site.file.starts_with(MIRROR) => hunt_in_mirror(Fault::Ignored(site), patience),
         LeftOut => hunt_in(Fault::LeftOut(site), &place.made, patience),
         ErrorIgnored => hunt_in(Fault::Ignored(site), &place.failed, patience)
             .or_else(|| hunt_in(Fault::Ignored(site), &later(&place.failed), patience)),
@@ -278,7 +286,9 @@ fn visits(seed: u64, jobs: usize) -> Visits {
         });
         until_none.collect::<Vec<_>>()
     };
-    let mut visits = Visits::new();
+    let mirrored =
+        sites(|| drop(mirror::failing_once())).into_iter().filter(|(site, _)| site.file.starts_with(MIRROR));
+    let mut visits: Visits = mirrored.map(|(site, _)| (site, Default::default())).collect();
     for (seen, sequence) in each(jobs, whole.chain(failing), until_none, |_| ()).into_iter().flatten() {
         for (site, failed) in seen {
             let (made, failing) = visits.entry(site).or_default();

@@ -12,6 +12,7 @@ use crate::quiet_result;
 
 mod crashes;
 mod host;
+mod once;
 mod places;
 mod within;
 
@@ -36,6 +37,7 @@ enum What {
     Mishap(Mishap),
     Rot(Rot),
     Crashes(Crashes),
+    FailsOnce(usize),
 }
 
 /// All cases, the cheap ones first. Of calls that fail and of sectors that rot one in `stride` is tried, another in each
@@ -43,7 +45,7 @@ enum What {
 #[must_use]
 pub fn cases(stride: usize) -> Vec<Case> {
     let pairs = || MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side))).enumerate();
-    let mut all = Vec::new();
+    let mut all = failing_once();
     let mut add = |each: &dyn Fn(usize, MirrorMode, Side) -> Vec<What>| {
         for (n, (mode, side)) in pairs() {
             all.extend(each(n * stride / 6, mode, side).into_iter().map(|what| Case { mode, side, what }));
@@ -70,6 +72,15 @@ pub fn cases(stride: usize) -> Vec<Case> {
     all
 }
 
+/// The cases in which one call fails, each in turn, and at last none.
+#[must_use]
+pub fn failing_once() -> Vec<Case> {
+    let calls = 0..=once::judge(usize::MAX).unwrap_or(0);
+    calls
+        .map(|call| Case { mode: MirrorMode::Both, side: Side::Second, what: What::FailsOnce(call) })
+        .collect()
+}
+
 impl Case {
     /// How many states were judged, and what was wrong. With `hurry` it ends at the first that is.
     #[must_use]
@@ -78,6 +89,7 @@ impl Case {
         let one = |judged: host::Judged| (1, judged.err().into_iter().collect());
         let run = || match what {
             What::Mishap(mishap) => one(mishap.judge(*mode, *side)),
+            What::FailsOnce(call) => one(once::judge(*call).map(drop)),
             What::Rot(rot) => one(rot.judge(*mode, *side)),
             What::Crashes(crashes) => {
                 crashes.judge(*mode, *side, hurry).unwrap_or_else(|wrong| one(Err(wrong)))

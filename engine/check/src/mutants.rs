@@ -159,6 +159,12 @@ pub fn hunt_in(fault: Fault, sequences: &[Sequence], patience: Duration) -> Opti
     all(0).or_else(|| Hunter::new(fault, patience).torn()).or_else(|| all(1))
 }
 
+/// Hunts a fault in a mirror of which one call fails.
+#[must_use]
+pub fn hunt_in_mirror(fault: Fault, patience: Duration) -> Option<Kill> {
+    Hunter::new(fault, patience).mirrored(mirror::failing_once())
+}
+
 struct Hunter {
     fault: Fault,
     states: u64,
@@ -193,7 +199,9 @@ impl Hunter {
             Fault::Bug(bug) if OF_REPLICAS.contains(&bug) => return self.replicas(),
             Fault::Bug(bug) if OF_AMNESIA.contains(&bug) => return self.amnesia(),
             Fault::Believed => return self.misread(),
-            Fault::Bug(bug) if bug.name().starts_with("Mirror") => return self.mirrored(),
+            Fault::Bug(bug) if bug.name().starts_with("Mirror") => {
+                return self.mirrored(mirror::cases(mirror::STRIDE));
+            }
             _ => {}
         }
         let is_of_media = OF_MEDIA.split(' ').any(|part| self.fault.name().contains(part));
@@ -233,8 +241,8 @@ impl Hunter {
     }
 
     /// Tries a store in two directories.
-    fn mirrored(&mut self) -> Option<Kill> {
-        mirror::cases(mirror::STRIDE).into_iter().find_map(|case| {
+    fn mirrored(&mut self, cases: Vec<mirror::Case>) -> Option<Kill> {
+        cases.into_iter().find_map(|case| {
             let (states, wrong) = with(Some(self.fault), || case.run(true));
             self.states += states;
             let wrong = wrong.into_iter().next()?;

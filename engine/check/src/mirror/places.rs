@@ -19,7 +19,7 @@ use crate::planted::PlantedVfs;
 const HALF: usize = OPERATIONS / 2;
 
 /// A mirror with both sides in, after so many operations.
-fn paired(options: &CreateOptions, mode: MirrorMode, operations: usize) -> Judged<(MemVfs, Pair)> {
+pub(super) fn paired(options: &CreateOptions, mode: MirrorMode, operations: usize) -> Judged<(MemVfs, Pair)> {
     let disk = created(options);
     disk.track();
     let engine = open_calmly(&disk, mode)?;
@@ -178,7 +178,7 @@ fn second_writer(disk: &MemVfs, mode: MirrorMode, side: Side) -> Judged {
 }
 
 /// Turns every bit of a sector, or removes the file.
-fn harm(disk: &crashcheck_core::disk::Disk, path: &str, sector: Option<usize>) {
+pub(super) fn harm(disk: &crashcheck_core::disk::Disk, path: &str, sector: Option<usize>) {
     let harmed = sector.map_or_else(
         || disk.remove(path),
         |sector| {
