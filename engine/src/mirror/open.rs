@@ -129,7 +129,12 @@ fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 
                 Err(fault) if names.iter().any(|name| name == seawall_format::mirror::NAME) => Err(fault),
                 Err(SideFault::Missing) => bound(Side::Second, Role::Copy),
                 Ok((badge, _)) if badge.store != store => Err(SideFault::Foreign),
-                other => other,
+                // The sync of that badge may have failed (M4).
+                Ok((_, file)) => {
+                    drop(file);
+                    bound(Side::Second, Role::Copy)
+                }
+                Err(fault) => Err(fault),
             };
             let second = second.map_err(|fault| refused(Side::Second, fault))?;
             Ok([bound(Side::First, Role::Alone), Ok(second)])
