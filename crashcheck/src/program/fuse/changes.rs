@@ -43,7 +43,9 @@ impl Recorder {
         let handle = self.nodes.handle(fh)?;
         let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
         let mut writer = self.trace.lock();
-        let who = writer.who(call, req.pid());
+        // Who has a page written back did not store into it. And in munmap(2) it holds the lock of its memory until it is
+        // answered: a look at its stack would wait for ever.
+        let who = writer.who(call, if call == "store" { 0 } else { req.pid() });
         let bytes = match self.meet(call) {
             None => bytes,
             Some(0) => &bytes[..bytes.len().div_ceil(2)],
