@@ -581,19 +581,28 @@ pub(crate) struct Turn<'a, V: Vfs>(&'a Shared<V>);
 impl<V: Vfs> Turn<'_, V> {
     /// As [`Log::repair`].
     pub(crate) fn repair(&self, group: GroupId, entry: &Entry) -> Result<bool> {
+        self.change("repair", |log| log.repair(group, entry))
+    }
+
+    /// Changes the files of the log.
+    pub(crate) fn change<T>(
+        &self,
+        doing: &'static str,
+        change: impl FnOnce(&mut Log<V>) -> Result<T>,
+    ) -> Result<T> {
         let mut log = self.0.log();
-        let repaired = unwound(|| log.repair(group, entry));
-        let repaired = repaired.unwrap_or_else(|e| Err(Error::io("repair", "a segment")(e)));
+        let changed = unwound(|| change(&mut log));
+        let changed = changed.unwrap_or_else(|e| Err(Error::io(doing, "a segment")(e)));
         // It may go on in a fresh segment.
         let tail = log.tail();
         drop(log);
         let mut front = self.0.front();
         front.tail = tail;
-        // Before anybody else writes: the files are in doubt. Who asked for the repair tells those who wait.
-        if let Err(e @ Error::Io { .. }) = &repaired {
+        // Before anybody else writes: the files are in doubt. Who asked for the change tells those who wait.
+        if let Err(e @ Error::Io { .. }) = &changed {
             front.poison(&e.to_string());
         }
-        repaired
+        changed
     }
 }
 

@@ -36,12 +36,14 @@ use crate::types::{
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
+mod backup;
 mod claim;
 mod damage;
 mod mirror;
 mod pinned;
 mod reads;
 mod replacement;
+mod restore;
 mod snapshots;
 mod submitted;
 
@@ -110,6 +112,9 @@ impl<V: Vfs> Engine<V> {
             if look.facts.is_side {
                 return Err(Error::OneSide);
             }
+            if look.facts.is_backup {
+                return Err(Error::IsBackup);
+            }
             let mut verdict = recovery::decide::<V>(&look.facts, &shape)?;
             let state = verdict.state_weight();
             let misread = &mut verdict.report.misread;
@@ -118,7 +123,7 @@ impl<V: Vfs> Engine<V> {
             let snapshots = recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
             let plan = recovery::accept(verdict, &look.facts, snapshots, &options)?;
             check_state(state, &space)?;
-            recovery::apply(&vfs, (&lock, &found), &look, plan, options.max_syncs_in_flight)
+            recovery::apply(&vfs, (&lock, &found), &look, plan, &options)
         })?;
         metrics::gauge!("commit_index_monotonic").set(1.0);
         metrics::counter!("seawall_invariant_violations").absolute(0);

@@ -42,7 +42,7 @@ pub enum Error {
         /// What was found instead.
         why: String,
     },
-    /// A `create` was cut short before anything was acknowledged.
+    /// A `create`, a checkpoint or a restore was cut short before anything was acknowledged.
     #[error("creation was cut short, and nothing was ever stored: remove the directory and create it again")]
     CreationIncomplete,
     /// `create` found something in the directory.
@@ -75,6 +75,19 @@ pub enum Error {
     /// The directory is one side of a mirror, and was opened for writing without the other.
     #[error("this is one side of a mirror, and the other may hold more; open both, with `Options::mirror`")]
     OneSide,
+    /// The directory is a [checkpoint](crate::Engine::checkpoint), and was opened for writing.
+    #[error(
+        "this is a backup, and its node may have voted since; open it read-only, or restore it into another directory"
+    )]
+    IsBackup,
+    /// A backup cannot be taken back to this position.
+    #[error("position {position} cannot be restored: {why}; take one at which a backup ends")]
+    NotInBackup {
+        /// The position that was asked for.
+        position: crate::types::Position,
+        /// What is missing.
+        why: &'static str,
+    },
     /// A newer program wrote this file.
     #[error("{file} has format version {found}, this program reads up to {supported}; use a newer program")]
     UnsupportedVersion {

@@ -129,6 +129,8 @@ pub(crate) struct Facts {
     pub has_snapshots: bool,
     /// Whether the directory is a side of a mirror.
     pub is_side: bool,
+    /// Whether it is a checkpoint.
+    pub is_backup: bool,
     /// The newest epoch in any header.
     pub epoch: Epoch,
     /// What the high-water file says; `None` if it does not say.
@@ -200,8 +202,17 @@ impl<V: Vfs> Look<V> {
 }
 
 /// Names that are neither segments nor spares.
-const OTHERS: [&str; 5] =
-    [identity::NAME, identity::NEW_NAME, highwater::NAME, evidence::NAME, quarantine::DIR];
+const OTHERS: [&str; 6] = [
+    identity::NAME,
+    identity::NEW_NAME,
+    highwater::NAME,
+    evidence::NAME,
+    quarantine::DIR,
+    crate::vfs::os::SHARED,
+];
+
+/// The file that says of a directory that it is a checkpoint.
+pub(crate) const BACKUP: &str = "BACKUP";
 
 /// A directory that a fresh volume has, and that is nobody's.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
@@ -219,6 +230,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
         unknown: Vec::new(),
         has_snapshots: false,
         is_side: false,
+        is_backup: false,
         epoch: Epoch(0),
         // Before the segments, and the evidence after: a writer beside us may raise it meanwhile.
         high: highwater::look(vfs, &shape.identity.store, &mut in_high)?,
@@ -254,6 +266,8 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
             facts.has_snapshots = true;
         } else if name == seawall_format::mirror::NAME {
             facts.is_side = true;
+        } else if name == BACKUP {
+            facts.is_backup = true;
         } else if !OTHERS.contains(&name.as_str()) && name != LOST_AND_FOUND {
             facts.unknown.push(name);
         }

@@ -361,7 +361,7 @@ fn is_written(e: &std::io::Error) -> bool {
     e.kind() == std::io::ErrorKind::ResourceBusy
 }
 
-fn identify<V: Vfs>(vfs: &V) -> Result<Identified> {
+pub(crate) fn identify<V: Vfs>(vfs: &V) -> Result<Identified> {
     let file = match vfs.open(identity::NAME, Access::Read) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(identity::missing(vfs)),
         other => other.map_err(Error::io("open", identity::NAME))?,

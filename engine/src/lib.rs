@@ -39,6 +39,7 @@ compile_error!("seawall needs fsync of directories and POSIX rename, which Windo
 // The bytes of the files, under the names that this library uses.
 use seawall_format::{checksum, frame, record, segment, space, state, types};
 
+pub mod backup;
 mod by_group;
 mod commit;
 mod create;

@@ -29,6 +29,7 @@ use crate::types::{Digest, Epoch, Position, SegmentId, Shape, SnapshotOwner};
 use crate::vfs::{File, Vfs, write_all_at, write_parts_at};
 
 pub(crate) mod file_cache;
+pub(crate) mod pins;
 pub(crate) mod readable;
 pub(crate) mod repair;
 mod segments;
@@ -281,6 +282,7 @@ impl<V: Vfs> Log<V> {
             let mut catalog = self.segments.catalog();
             assert_eq!(catalog.active, old, "one rotation ends before the next begins");
             catalog.active = next;
+            catalog.pins.rotated(next);
             catalog.reader = reader;
             std::mem::replace(&mut catalog.free, free)
         };

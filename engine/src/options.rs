@@ -138,6 +138,9 @@ pub struct Options {
     /// [`maybe_acked`](crate::RecoveryReport::maybe_acked) entries behind. Costs two small writes and syncs,
     /// for which no append waits. `None` by default; needs [`Driver::Threads`], elsewhere `maintain` does it.
     pub mark_when_idle: Option<Duration>,
+    /// So many of the newest sealed segments are pinned until an archive [has them](crate::Engine::archived), also over
+    /// restarts. Beyond that, and on a full disk, a pin is given up with a warning. 0 by default: there is no archive.
+    pub unarchived_segments: u32,
     /// Who does the work that no caller waits for.
     pub driver: Driver,
     /// Level of zstd for snapshot chunks, or `None` to store them as they are. 1 by default.
@@ -161,6 +164,7 @@ impl Default for Options {
             max_in_flight_entries: 65_536,
             max_syncs_in_flight: 2,
             mark_when_idle: None,
+            unarchived_segments: 0,
             driver: Driver::Threads,
             zstd_level: Some(1),
             chunk_bytes: 1 << 20,

@@ -106,7 +106,7 @@ impl std::error::Error for OutOfDescriptors {}
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Reads only; works on a read-only mount.
+    /// Reads only; works on a read-only mount. What a store shares with a checkpoint may have a second name.
     Read,
     /// As `Read`, of a file that was open before, or written: it may have got a second name since.
     Again,
@@ -254,7 +254,7 @@ pub trait File: Send + Sync + 'static {
 
 /// Reads exactly `buf.len()` bytes; goes on after `EINTR` and short counts; `UnexpectedEof` if the
 /// file is shorter.
-pub fn read_exact_at(file: &impl File, mut buf: &mut [u8], mut offset: u64) -> io::Result<()> {
+pub fn read_exact_at(file: &(impl File + ?Sized), mut buf: &mut [u8], mut offset: u64) -> io::Result<()> {
     while !buf.is_empty() {
         match file.read_at(buf, offset) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),

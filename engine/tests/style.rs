@@ -131,6 +131,33 @@ const LAYERS: &[(&str, &[&str])] = &[
             "vfs",
         ],
     ),
+    // The read-only handle.
+    (
+        "inspect",
+        &[
+            "error", "evidence", "facts", "identity", "index", "log", "recovery", "report", "scan",
+            "snapshot", "status", "vfs",
+        ],
+    ),
+    // A store as of one position, and copies of it.
+    (
+        "backup",
+        &[
+            "error",
+            "evidence",
+            "facts",
+            "highwater",
+            "identity",
+            "index",
+            "inspect",
+            "planted",
+            "recovery",
+            "report",
+            "snapshot",
+            "sync",
+            "vfs",
+        ],
+    ),
     // What a host calls.
     (
         "commit",
@@ -152,6 +179,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "engine",
         &[
+            "backup",
+            "inspect",
             "commit",
             "create",
             "error",
@@ -172,13 +201,6 @@ const LAYERS: &[(&str, &[&str])] = &[
             "submit",
             "sync",
             "vfs",
-        ],
-    ),
-    (
-        "inspect",
-        &[
-            "error", "evidence", "facts", "identity", "index", "log", "recovery", "report", "scan",
-            "snapshot", "status", "vfs",
         ],
     ),
     // The door for checkers and fuzzers.
@@ -239,12 +261,13 @@ const RULES: &[Rule] = &[
         everywhere: true,
     },
     Rule {
-        name: "readers never write: only create, recovery, log, identity, highwater, evidence, quarantine, mirror and snapshot change files",
+        name: "readers never write: only create, a backup's copy, recovery, log, identity, highwater, evidence, quarantine, mirror and snapshot change files",
         words: &["write_all_at", ".write_at(", ".set_len(", "vfs.remove(", "vfs.rename(", "vfs.create("],
         within: &["engine/src"],
         except: &[
             "engine/src/vfs",
             "engine/src/create",
+            "engine/src/backup/copy",
             "engine/src/log",
             "engine/src/recovery",
             "engine/src/identity",

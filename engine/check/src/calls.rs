@@ -14,17 +14,19 @@ use serde::Serialize;
 
 use crate::execute::{damages, execute};
 use crate::generate::{Plan, Sequence};
-use crate::mutants::{Kill, hints, hunt_in, hunt_in_mirror};
+use crate::mutants::{Kill, hints, hunt_in, hunt_in_backups, hunt_in_mirror};
 use crate::planted::{Fault, SYNCS, Site, sites};
 use crate::step::{Kind, Step};
 use crate::tally::{each, seconds};
-use crate::{mirror, quiet_result};
+use crate::{backup, mirror, quiet_result};
 use Change::{ErrorIgnored, LeftOut};
 
 /// Where the engine's source is, from the workspace.
 const ENGINE: &str = "engine/src";
 /// Its part that no sequence comes by: the cases of a mirror do.
 const MIRROR: &str = "engine/src/mirror/";
+/// And the part that the cases of backups come by.
+const BACKUP: &str = "engine/src/backup/";
 /// Sampled sequences that are run, besides the hints, to see which places they come by.
 const SAMPLED: u64 = 2000;
 /// More calls than any step makes that change the disk.
@@ -167,6 +169,10 @@ fn hunt(place: &Place, change: Change, patience: Duration) -> Row {
     let begun = Instant::now();
     let reason = explained(&place.name, change);
     let killed = place.site.filter(|_| reason.is_none()).and_then(|site| match change {
+        LeftOut if site.file.starts_with(BACKUP) => hunt_in_backups(Fault::LeftOut(site), backup::of_calls()),
+        ErrorIgnored if site.file.starts_with(BACKUP) => {
+            hunt_in_backups(Fault::Ignored(site), backup::of_calls())
+        }
         LeftOut if site.file.starts_with(MIRROR) => hunt_in_mirror(Fault::LeftOut(site), patience),
         ErrorIgnored if site.file.starts_with(MIRROR) => hunt_in_mirror(Fault::Ignored(site), patience),
         LeftOut => hunt_in(Fault::LeftOut(site), &place.made, patience),
@@ -289,6 +295,10 @@ fn visits(seed: u64, jobs: usize) -> Visits {
     let mirrored =
         sites(|| drop(mirror::failing_once())).into_iter().filter(|(site, _)| site.file.starts_with(MIRROR));
     let mut visits: Visits = mirrored.map(|(site, _)| (site, Default::default())).collect();
+    let copied = sites(|| backup::of_calls().into_iter().for_each(|case| drop(case.run()))).into_iter();
+    visits.extend(
+        copied.filter(|(site, _)| site.file.starts_with(BACKUP)).map(|(site, _)| (site, Default::default())),
+    );
     for (seen, sequence) in each(jobs, whole.chain(failing), until_none, |_| ()).into_iter().flatten() {
         for (site, failed) in seen {
             let (made, failing) = visits.entry(site).or_default();

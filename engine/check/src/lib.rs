@@ -33,6 +33,7 @@ macro_rules! table {
 }
 
 pub mod amnesia;
+pub mod backup;
 pub mod calls;
 pub mod campaign;
 pub mod certificate;

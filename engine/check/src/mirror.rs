@@ -11,7 +11,7 @@ use crate::judge::p22;
 use crate::quiet_result;
 
 mod crashes;
-mod host;
+pub(crate) mod host;
 mod once;
 mod places;
 mod within;

@@ -20,7 +20,7 @@ use super::generate::{Plan, Sequence};
 use super::media::{Known, Outcome, damaged_files, damaged_sectors, flip};
 use super::planted::{Fault, Unchecked, with};
 use super::tally::{each, seconds};
-use super::{amnesia, kill, mirror, misread, quiet_result, replicas, step, within};
+use super::{amnesia, backup, kill, mirror, misread, quiet_result, replicas, step, within};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
 
@@ -165,6 +165,16 @@ pub fn hunt_in_mirror(fault: Fault, patience: Duration) -> Option<Kill> {
     Hunter::new(fault, patience).mirrored(mirror::failing_once())
 }
 
+/// Hunts a fault in backups.
+#[must_use]
+pub fn hunt_in_backups(fault: Fault, cases: Vec<backup::Case>) -> Option<Kill> {
+    let mut hunter = Hunter::new(fault, Duration::ZERO);
+    cases.into_iter().find_map(|case| {
+        let wrong = with(Some(fault), || case.run()).map(|states| hunter.states += states).err()?;
+        case.run().is_ok().then(|| hunter.kill(wrong.property, wrong.text))
+    })
+}
+
 struct Hunter {
     fault: Fault,
     states: u64,
@@ -198,6 +208,9 @@ impl Hunter {
             Fault::Bug(Bug::GivenUpUnlocked) => return self.stalled(),
             Fault::Bug(bug) if OF_REPLICAS.contains(&bug) => return self.replicas(),
             Fault::Bug(bug) if OF_AMNESIA.contains(&bug) => return self.amnesia(),
+            Fault::Bug(bug) if bug.name().starts_with("Backup") => {
+                return hunt_in_backups(self.fault, backup::cases(backup::STRIDE));
+            }
             Fault::Believed => return self.misread(),
             Fault::Bug(bug) if bug.name().starts_with("Mirror") => {
                 return self.mirrored(mirror::cases(mirror::STRIDE));

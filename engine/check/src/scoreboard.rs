@@ -24,6 +24,7 @@ use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::counts::Counters;
 use crashcheck_core::explore::Sink;
 
+mod backups;
 mod beside;
 mod bytes;
 mod links;
@@ -151,6 +152,7 @@ pub const ROWS: &[(&str, Make)] = &[
     ("read wrong once", misreads),
     ("replicas", heal),
     ("amnesia", lost_stores),
+    ("backups", backups::backups),
     ("kill -9", kill),
     ("hostile bytes", bytes::hostile),
     ("links and unusual files", links::links),

@@ -72,6 +72,11 @@ pub const METRICS: &[Metric] = &[
     process("seawall_entries_repaired", Kind::Counter, "entries that a peer gave back"),
     process("seawall_scrubbed_bytes", Kind::Counter, "bytes that a scrub found sound"),
     process("seawall_scrub_damaged", Kind::Counter, "entries that a scrub found damaged"),
+    process(
+        "seawall_pins_given_up",
+        Kind::Counter,
+        "segments that were unpinned before the archive had them",
+    ),
     process("seawall_misreads", Kind::Counter, "reads that were wrong, and right the second time"),
     process("seawall_evidence_events", Kind::Counter, "events written to the evidence file"),
     process("seawall_mirror_healed", Kind::Counter, "times that one side was healed from the other"),

@@ -19,6 +19,7 @@ from records import (
 from segments import CLOSED, OURS, RECOVERED, RECYCLED
 
 OTHERS = ("IDENTITY", "IDENTITY.new", "HIGHWATER", "EVIDENCE", "MIRROR", "quarantine", "repair.new", "snapshots", "lost+found")
+OTHERS += ("BACKUP", "SHARED")
 SEALED, WHOLE_TAIL, TORN = "sealed", "whole", "torn"
 # What redundancy made good.
 FOOTER, HEADER, CHECKPOINT, BATCH, PADDING, SLOTS = "footer", "header", "checkpoint", "batch", "padding", "slots"

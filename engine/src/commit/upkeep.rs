@@ -100,7 +100,8 @@ impl<V: Vfs> Shared<V> {
 
     /// Takes an owned snapshot off the list of those that no pointer names any more, durably.
     fn next_retired(&self, durable: Position) -> Option<Digest> {
-        let retired = &mut self.segments.catalog().retired;
+        let mut catalog = Some(self.segments.catalog()).filter(|catalog| !catalog.pins.holds_snapshots())?;
+        let retired = &mut catalog.retired;
         let any = V::planted(Bug::OldSnapshotDroppedEarly);
         retired.first().filter(|(at, _)| *at <= durable || any)?;
         Some(retired.remove(0).1)

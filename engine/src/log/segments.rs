@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use super::file_cache::FileCache;
+use super::pins::Pins;
 use super::readable::Readable;
 use super::spares::{Opened, Spare, free_name, prepare, settle};
 use crate::error::{Error, Result};
@@ -44,6 +45,8 @@ pub(crate) struct Catalog<V: Vfs> {
     pub dead: BTreeMap<SegmentId, Position>,
     /// Owned snapshots that no pointer names any more, and the position that made it so.
     pub retired: Vec<(Position, Digest)>,
+    /// What an archive and backups still need.
+    pub pins: Pins,
 }
 
 impl<V: Vfs> Catalog<V> {
@@ -72,10 +75,28 @@ impl<V: Vfs> Catalog<V> {
         Some((reader, location))
     }
 
+    /// Whether a segment must stay as it is, for an archive or a backup. A "no" holds for as long as who asks has the right
+    /// to recycle.
+    #[must_use]
+    pub(crate) fn is_pinned(&self, id: SegmentId) -> bool {
+        self.pins.holds(id)
+    }
+
+    /// Ends all pins if they keep a dead segment; says whether they did.
+    fn unpin_dead(&mut self) -> bool {
+        let is_kept = |id: &SegmentId| *id < self.active && self.is_pinned(*id);
+        let any = self.dead.keys().any(is_kept) && !V::planted(Bug::BackupPinsOnFullDisk);
+        if any {
+            self.pins.give_up(self.active);
+        }
+        any
+    }
+
     /// Whether a segment can be recycled.
     #[must_use]
     pub(crate) fn has_dead(&self, durable: Position) -> bool {
-        self.dead.iter().any(|(id, at)| *id != self.active && *at <= durable && self.sealed.contains_key(id))
+        let mut free = self.dead.iter().filter(|(id, _)| !self.is_pinned(**id));
+        free.any(|(id, at)| *id != self.active && *at <= durable && self.sealed.contains_key(id))
     }
 
     /// Whether there are files of a snapshot that no pointer names any more.
@@ -97,7 +118,7 @@ impl<V: Vfs> Catalog<V> {
         let any = V::planted(Bug::RecycledBeforeDurable);
         let is_due = |id: &SegmentId, at: &Position| *id != self.active && (*at <= durable || any);
         let due = self.dead.iter().filter(|(id, at)| is_due(id, at) && !self.index.is_live(**id));
-        let due: Vec<_> = due.map(|(id, at)| (*id, *at)).collect();
+        let due: Vec<_> = due.filter(|(id, _)| !self.is_pinned(**id)).map(|(id, at)| (*id, *at)).collect();
         let mut taken = Vec::new();
         for (id, at) in due {
             let Some(sealed) = self.sealed.remove(&id) else { continue };
@@ -184,6 +205,7 @@ impl<V: Vfs> Segments<V> {
             moving: Vec::new(),
             dead: BTreeMap::new(),
             retired: Vec::new(),
+            pins: Pins::default(),
         };
         let (vfs, catalog) = (cache.vfs.clone(), Mutex::new(catalog));
         let (keeping, opening) = Default::default();
@@ -194,6 +216,11 @@ impl<V: Vfs> Segments<V> {
     /// What is known in memory. Locked for no call of the file system.
     pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog<V>> {
         lock(&self.catalog)
+    }
+
+    /// Calls while nobody recycles a segment or writes one anew.
+    pub(crate) fn undisturbed<T>(&self, call: impl FnOnce() -> T) -> Result<T> {
+        alone(&self.keeping).map(|_alone| call())
     }
 
     /// Sends away who waits for somebody that prepares, recycles or opens segments: his call may never return.
@@ -271,7 +298,10 @@ impl<V: Vfs> Segments<V> {
                 return self.open_ahead(open);
             }
             self.recycle(durable)?;
-            self.add_spare(most)?;
+            match self.add_spare(most) {
+                Err(Error::NoSpace { .. }) if self.catalog().unpin_dead() => {}
+                added => drop(added?),
+            }
         }
     }
 

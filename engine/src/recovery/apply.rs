@@ -20,9 +20,10 @@ use crate::facts::{Facts, Look, SegmentFact};
 use crate::frame::FrameKind;
 use crate::highwater::{self, HighWater};
 use crate::identity::{self, Identified};
+use crate::log::pins::Pins;
 use crate::log::spares::{description, fill_holes, prepare, settle, zero_fill};
 use crate::log::{Log, Readable, Segments, start_segment};
-use crate::options::SEGMENTS_KEPT;
+use crate::options::{Options, SEGMENTS_KEPT};
 use crate::planted::Bug;
 use crate::quarantine;
 use crate::report::{Lost, Misread, RecoveryReport, Repair, Tail};
@@ -49,21 +50,20 @@ pub(crate) struct Recovered<V: Vfs> {
     pub usage: ChunkUse,
 }
 
-/// Makes the plan true on disk. Nothing it returns can be lost by a crash. `lock` is the identity's file, and
-/// `descriptions` say how many syncs may go on at once.
+/// Makes the plan true on disk. Nothing it returns can be lost by a crash. `lock` is the identity's file.
 pub(crate) fn apply<V: Vfs>(
     vfs: &V,
     (lock, identified): (&V::File, &Identified),
     look: &Look<V>,
     plan: Plan,
-    descriptions: u32,
+    options: &Options,
 ) -> Result<Recovered<V>> {
     let Plan { verdict, blocking } = plan;
     let shape = &identified.shape;
     // Before anything is taken of the reserve: there may be no room for it.
     let copy = identified.mend.as_ref().map(|_| quarantine::keep(vfs, identity::NAME, lock, IDENTITY));
     let copy = copy.transpose()?;
-    let (log, mut report) = carry(vfs, look, verdict, shape, descriptions)?;
+    let (log, mut report) = carry(vfs, look, verdict, shape, options)?;
     if let Some(whole) = &identified.mend {
         let what = "a copy of the identity, from the other";
         report.quarantined.extend(copy);
@@ -94,7 +94,7 @@ fn carry<V: Vfs>(
     look: &Look<V>,
     mut verdict: Verdict,
     shape: &Shape,
-    descriptions: u32,
+    options: &Options,
 ) -> Result<(Log<V>, RecoveryReport)> {
     let facts = &look.facts;
     let old = &facts.segments[verdict.newest];
@@ -127,9 +127,11 @@ fn carry<V: Vfs>(
         Header { segment, epoch, previous: old.id, cut, chain, recovered_to, ..Header::first(shape) };
     let file = description(&look.cache, &file_name(segment))?;
     let active = start_segment(&look.cache, file, header, &verdict.groups)?;
-    let mut log = Log::new(look.cache.clone(), active, descriptions, high, journal)?;
+    let mut log = Log::new(look.cache.clone(), active, options.max_syncs_in_flight, high, journal)?;
     log.groups = std::mem::take(&mut verdict.groups).into_iter().collect();
     log.segments.catalog().begin(std::mem::take(&mut verdict.index), spares);
+    let pins = pins(vfs, options.unarchived_segments, &header);
+    log.segments.catalog().pins = pins;
     rewrite(&mut log, look, &mut verdict)?;
     replace(&log, look, &mut verdict, reused)?;
     verdict.report.epoch = epoch;
@@ -172,6 +174,17 @@ fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: 
         set_aside(vfs, &log.journal, look, unsealed, report)?;
     }
     Ok(())
+}
+
+/// What stays for the archive. Restarts on a full disk must not eat the reserve (P17): there nothing does.
+fn pins<V: Vfs>(vfs: &V, most: u32, active: &Header) -> Pins {
+    let mut pins = Pins::new(most, active.segment);
+    let is_full = most > 0 && !vfs.available_space().is_ok_and(|free| free >= active.size);
+    if is_full || V::planted(Bug::BackupPinsEndAtOpen) {
+        tracing::warn!("the disk is full: segments are unpinned, and the archive may get a gap");
+        pins.archived(active.segment);
+    }
+    pins
 }
 
 fn open_journal<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -> Result<Journal<V>> {

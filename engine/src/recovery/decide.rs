@@ -130,7 +130,10 @@ impl Verdict {
 /// [`Error::Corrupt`] if no segment is left in which the log may end.
 pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     let mut report = RecoveryReport {
-        caveat: facts.is_side.then_some("this is one side of a mirror, and the other may hold more"),
+        caveat: facts
+            .is_side
+            .then_some("this is one side of a mirror, and the other may hold more")
+            .or(facts.is_backup.then_some("this is a backup: restore it before a node starts from it")),
         side_out: None,
         epoch: facts.epoch,
         clean: false,

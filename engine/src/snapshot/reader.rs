@@ -255,6 +255,15 @@ impl Seen {
     }
 }
 
+/// Reads one chunk and verifies it.
+pub(crate) fn verify_chunk<V: Vfs>(
+    vfs: &V,
+    identity: &Identity,
+    part: &ChunkRef,
+) -> Result<(), SnapshotFault> {
+    load_chunk(vfs, &identity.store, part, &mut Scratch::default())
+}
+
 /// Names every damaged file of one snapshot.
 pub fn verify<V: Vfs>(vfs: &V, identity: &Identity, digest: Digest) -> Vec<SnapshotFault> {
     Seen::default().verify(vfs, identity, digest)

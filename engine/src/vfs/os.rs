@@ -31,6 +31,9 @@ compile_error!("seawall needs a 64-bit target: lengths of files are counted in u
 #[cfg(not(unix))]
 compile_error!("seawall needs fsync of a directory, which Windows does not offer");
 
+/// The file that says of a store that checkpoints may share its sealed files.
+pub(crate) const SHARED: &str = "SHARED";
+
 /// One directory, which is opened once.
 #[derive(Clone, Debug)]
 pub(crate) struct OsDir {
@@ -86,6 +89,23 @@ impl OsDir {
     #[must_use]
     pub(crate) fn root(&self) -> &Path {
         &self.root.path
+    }
+
+    /// Lets this directory and another have files in common, if they can. That is durable here, and not yet there.
+    fn share_with(&self, other: &Self) -> io::Result<bool> {
+        let device =
+            |dir: &Self| dir.root.own().and_then(|dir| dir.inode(".")).map(|(device, _)| device).ok();
+        let mark =
+            |dir: &Self| dir.create(SHARED).err().is_none_or(|e| e.kind() == io::ErrorKind::AlreadyExists);
+        if device(self) == device(other) && mark(other) && mark(self) {
+            self.sync_dir("").map(|()| true)
+        } else {
+            Ok(false)
+        }
+    }
+
+    fn link(&self, path: &str, other: &Self) -> io::Result<()> {
+        self.root.own()?.link(plain(path), other.root.own()?)
     }
 
     fn opened(&self, file: io::Result<std::os::fd::OwnedFd>) -> io::Result<DirFile> {

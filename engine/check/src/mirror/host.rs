@@ -22,7 +22,7 @@ use crate::oracle::State;
 use crate::planted::PlantedVfs;
 
 pub(super) type Pair = Engine<Mirrored<PlantedVfs<Within>>>;
-pub(super) type Judged<T = ()> = Result<T, Violation>;
+pub(crate) type Judged<T = ()> = Result<T, Violation>;
 
 const GROUP: GroupId = GroupId(1);
 /// They fill several segments, recycle some, and replace a snapshot.
@@ -61,11 +61,11 @@ fn operate<V: Vfs>(engine: &Engine<V>, n: usize) -> seawall::Result<()> {
 }
 
 /// An error where none may be.
-pub(super) fn must<T>(doing: &str, done: Result<T, impl std::fmt::Display>) -> Judged<T> {
+pub(crate) fn must<T>(doing: &str, done: Result<T, impl std::fmt::Display>) -> Judged<T> {
     done.map_err(|e| false_alarm(format!("{doing}: {e}")))
 }
 
-pub(super) fn ensure(holds: bool, property: &'static str, text: impl FnOnce() -> String) -> Judged {
+pub(crate) fn ensure(holds: bool, property: &'static str, text: impl FnOnce() -> String) -> Judged {
     if holds { Ok(()) } else { Err(silent(property, text())) }
 }
 
@@ -126,7 +126,7 @@ pub(super) fn replaced(image: &Image, side: Side, by: &Image) -> MemVfs {
 }
 
 /// What a store holds, which must be one of these.
-pub(super) fn holds(
+pub(crate) fn holds(
     view: &impl View,
     allowed: &[State],
     property: &'static str,

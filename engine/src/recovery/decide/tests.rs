@@ -106,6 +106,7 @@ fn facts(found: [Found; 3], reached: Option<u64>) -> Facts {
         unknown: Vec::new(),
         has_snapshots: true,
         is_side: false,
+        is_backup: false,
         epoch: Epoch(1),
         high: reached.map(high),
         evidence: Evidence::default(),

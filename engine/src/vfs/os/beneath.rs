@@ -2,7 +2,8 @@
 //!
 //! I own how a name becomes a descriptor. (O1) Every call is relative to the descriptor of the directory: whatever
 //! becomes of its name, the files are those of the directory that was opened. (O2) No link is followed, and what
-//! is opened is a regular file with one name: nobody writes outside of the store through it. (O3) Nothing that
+//! is opened is a regular file with one name, unless it is only read and a checkpoint may share it:
+//! nobody writes outside of the store through it. (O3) Nothing that
 //! is opened blocks. (O4) Where no descriptor is free, nothing was done, and the error says so. I do not know what
 //! the files hold.
 //!
@@ -68,10 +69,24 @@ impl Beneath {
             let stat = fs::fstat(&file)?;
             match FileType::from_raw_mode(stat.st_mode) {
                 FileType::RegularFile if stat.st_nlink <= 1 || access == Access::Again => Ok(file),
+                FileType::RegularFile if access == Access::Read && self.may_share(name) => Ok(file),
                 FileType::RegularFile => Err(Unusual("a file with a second name (hard link)").into()),
                 FileType::Directory => Err(a_directory()),
                 _ => Err(Unusual("no regular file").into()),
             }
+        })
+    }
+
+    /// Whether a checkpoint may have given a file its second name.
+    fn may_share(&self, name: &str) -> bool {
+        [".seg", ".chunk", ".manifest"].iter().any(|end| name.ends_with(end))
+            && self.inode(super::SHARED).is_ok()
+    }
+
+    /// Gives a file the same name in another directory.
+    pub(super) fn link(&self, path: &str, other: &Self) -> io::Result<()> {
+        self.at(path, |old, name| {
+            other.at(path, |new, _| Ok(fs::linkat(old, name, new, name, AtFlags::empty())?))
         })
     }
 

@@ -49,6 +49,16 @@ impl OsVfs {
         Self(Two(Arc::new(Both { first: first.to_owned(), vfs })))
     }
 
+    /// Lets two directories have sealed files in common, if they can. A mirror cannot: it heals files in place.
+    pub(crate) fn share_with(&self, other: &Self) -> io::Result<bool> {
+        if let (One(own), One(other)) = (&self.0, &other.0) { own.share_with(other) } else { Ok(false) }
+    }
+
+    /// Gives a file the same name in a directory that it is shared with; `false` if that did not work.
+    pub(crate) fn link(&self, path: &str, other: &Self) -> bool {
+        matches!((&self.0, &other.0), (One(own), One(other)) if own.link(path, other).is_ok())
+    }
+
     /// The name that the store's directory had when it was given.
     #[must_use]
     pub fn root(&self) -> &Path {

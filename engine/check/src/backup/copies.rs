@@ -1,0 +1,164 @@
+//! A backup is written into a directory, while something goes wrong.
+//!
+//! I own what is asked of that directory: it is whole or says that it is not (P41), and no node starts from it with stale
+//! promises unasked (P42).
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use seawall::backup::{Backup, Purpose};
+use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
+use seawall::{Error, Position, Store};
+
+use super::life::{Judged, Life, OPERATIONS, PAST, crashes, ensure, holds, must, open};
+use crate::execute::{self, create_options};
+use crate::judge::difference;
+use crate::observe::observe;
+use crate::oracle::State;
+use crate::planted::PlantedVfs;
+
+/// After so many operations there are sealed segments, a snapshot, and entries that are committed and that are not.
+pub(super) const TAKEN: usize = 21;
+const EIO: i32 = 5;
+const ENOSPC: i32 = 28;
+
+fn write(backup: &Backup, disk: &MemVfs, purpose: Purpose) -> seawall::Result<Position> {
+    backup.write_in(&PlantedVfs(disk.clone()), purpose, &|_, _| ())
+}
+
+/// Writes a backup, which must hold this state.
+pub(super) fn restores(backup: &Backup, state: &State) -> Judged {
+    let disk = MemVfs::new();
+    must("write", write(backup, &disk, Purpose::Original))?;
+    judge(disk.image(), Purpose::Original, state, true)
+}
+
+/// What a replacement keeps of a state.
+fn committed(state: &State) -> State {
+    let mut state = state.clone();
+    for group in state.groups.values_mut() {
+        (group.incarnation, group.vote) = (None, None);
+        if let Some(snapshot) = &mut group.snapshot {
+            (group.purged, group.first, snapshot.digest) = (snapshot.id, snapshot.id.index.next(), None);
+        }
+        group.entries.retain(|index, _| (group.first..=group.commit).contains(index));
+        group.last = group.entries.values().last().map_or(group.purged, |entry| entry.id);
+    }
+    state
+}
+
+fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged {
+    let (is_empty, disk) = (image.files.is_empty(), MemVfs::from_image(image));
+    let (store, report) = match Store::open_read_only_in(PlantedVfs(disk.clone())) {
+        Err(Error::CreationIncomplete) if !is_done => return Ok(()),
+        Err(Error::NotAStore { .. }) if !is_done && is_empty => return Ok(()),
+        looked => must("a look", looked)?,
+    };
+    ensure(!report.is_alarm(), "P41", || format!("a look says {report}"))?;
+    let exact = std::slice::from_ref(state);
+    match purpose {
+        Purpose::Checkpoint => {
+            let is_refused = matches!(execute::open(&disk), Err(Error::IsBackup));
+            ensure(is_refused, "P42", || "a node starts from a checkpoint".into())?;
+            holds(&store, exact, "P41", "the checkpoint").map(drop)
+        }
+        Purpose::Original => {
+            holds(&open(&disk, 0)?, exact, "P41", "the copy")?;
+            holds(&open(&disk, 0)?, exact, "P41", "the copy, opened again").map(drop)
+        }
+        Purpose::Replacement => {
+            let is_new = store.is_replacement() && Some(store.identity().store) != create_options(512).seed;
+            ensure(is_new, "P42", || "the store is no replacement with tokens of its own".into())?;
+            let (seen, kept) = (must("read", observe(&open(&disk, 0)?))?, committed(state));
+            ensure(kept.admits(&seen) || (!is_done && seen.groups.is_empty()), "P42", || {
+                difference(&[kept], &seen)
+            })
+        }
+    }
+}
+
+pub(super) fn written(purpose: Purpose, after: usize) -> Judged<u64> {
+    let (mut life, disk) = (Life::after(after)?, MemVfs::new());
+    let backup = must("backup", life.engine().backup())?;
+    life.stays_open = true;
+    life.run_to(OPERATIONS)?;
+    disk.record();
+    let position = must("write", write(&backup, &disk, purpose))?;
+    disk.mark(0);
+    ensure(position == PAST.0[after], "P41", || format!("it says position {position}"))?;
+    crashes(&disk, &|image, is_done| judge(image, purpose, &PAST.1[after], is_done))
+}
+
+pub(super) fn failing(purpose: Purpose) -> Judged<u64> {
+    let life = Life::after(TAKEN)?;
+    let backup = must("backup", life.engine().backup())?;
+    for failing in 0.. {
+        let (disk, calls) = (MemVfs::new(), Arc::new(AtomicU64::new(0)));
+        let counted = calls.clone();
+        disk.set_faults(Some(Arc::new(move |call: &Call| {
+            let fault = match call.kind {
+                CallKind::SyncData | CallKind::SyncAll => Fault::FailSync(SyncFailure::KeptClean),
+                CallKind::Write | CallKind::Create => Fault::Errno(ENOSPC),
+                _ => Fault::Errno(EIO),
+            };
+            (counted.fetch_add(1, Relaxed) == failing).then_some(fault)
+        })));
+        let written = write(&backup, &disk, purpose);
+        judge(disk.durable_image(), purpose, &PAST.1[TAKEN], written.is_ok())?;
+        if matches!(written, Err(Error::NoSpace { .. })) && purpose != Purpose::Replacement {
+            ensure(disk.image().files.len() <= 1, "P41", || {
+                format!("call {failing} finds no space, and files stay")
+            })?;
+        }
+        if calls.load(Relaxed) <= failing {
+            return must("write", written).map(|_| failing);
+        }
+    }
+    unreachable!("calls are counted")
+}
+
+/// In every other case a file of an earlier attempt cannot be removed.
+pub(super) fn beside(operations: usize) -> Judged<u64> {
+    for case in 0.. {
+        let (life, disk, can_remove) = (Life::after(TAKEN)?, MemVfs::new(), case % 2 == 0);
+        let (source, writer) = (life.disk.clone(), Arc::new(Mutex::new(Some(life))));
+        let waiting = writer.clone();
+        source.set_faults(Some(Arc::new(move |call: &Call| {
+            let mut life = waiting.lock().expect("no panic").take_if(|_| call.number == case / 2)?;
+            life.run_to(TAKEN + operations).expect("a reader disturbs nobody");
+            None
+        })));
+        disk.set_faults(Some(Arc::new(move |call: &Call| {
+            (call.kind == CallKind::Remove && !can_remove).then_some(Fault::Errno(EIO))
+        })));
+        let written = Backup::of_vfs(PlantedVfs(source.clone()))
+            .and_then(|backup| write(&backup, &disk, Purpose::Original));
+        source.set_faults(None);
+        if can_remove || written.is_ok() {
+            let position = must(&format!("at call {}", case / 2), written)?;
+            let at = PAST.0[TAKEN..].iter().position(|known| *known == position).ok_or("an older position");
+            judge(disk.durable_image(), Purpose::Original, &PAST.1[TAKEN + must("write", at)?], true)?;
+        }
+        if writer.lock().expect("no panic").is_some() {
+            return Ok(case);
+        }
+    }
+    unreachable!("calls are counted")
+}
+
+pub(super) fn rotting(purpose: Purpose) -> Judged<u64> {
+    let life = Life::after(TAKEN)?;
+    let (backup, mut cases) = (must("backup", life.engine().backup())?, 0);
+    for (path, file) in backup.files().iter().filter(|(path, _)| path.contains('.')) {
+        let (bytes, raw) = (must("read", life.disk.read(path))?, must("open", life.disk.open(path))?);
+        for (at, byte) in (0..file.bytes()).zip(bytes).skip(100).step_by(512) {
+            must("rot", raw.write_at(&[byte ^ 1], at))?;
+            let disk = MemVfs::new();
+            let is_done = write(&backup, &disk, purpose).is_ok();
+            judge(disk.image(), purpose, &PAST.1[TAKEN], is_done)?;
+            must("mend", raw.write_at(&[byte], at))?;
+            cases += 1;
+        }
+    }
+    Ok(cases)
+}

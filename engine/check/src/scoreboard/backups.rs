@@ -1,0 +1,23 @@
+//! Copies of a store: its own, and those of others.
+//!
+//! I own the sizes of the two rows. I judge nothing (see backup).
+
+use crashcheck_core::subject::Violation;
+
+use super::{Row, Size, case};
+use crate::backup;
+use crate::mirror::counted_as;
+use crate::tally::{Piece, Tally};
+
+fn tally(judged: Result<u64, Violation>) -> Tally {
+    let told = |wrong: &Violation| (counted_as(wrong), format!("{}: {}", wrong.property, wrong.text));
+    let mut tally = case(judged.as_ref().map(drop).map_err(told));
+    tally["cases"] = judged.unwrap_or(1);
+    tally
+}
+
+pub(super) fn backups(row: &mut Row, size: Size, piece: &Piece) {
+    row.what = "checkpoints and restores: power loss at every step of either side, failing calls, rot, a writer beside them, \
+                pins, every position".into();
+    row.run(piece, backup::cases(size.pick(backup::STRIDE, 1)).into_iter(), |_, tried| tally(tried.run()));
+}

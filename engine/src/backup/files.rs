@@ -1,0 +1,211 @@
+//! The files of a backup, as a directory that can only be read.
+//!
+//! I own where their bytes come from, so that the readers of a store can judge a backup wherever it lies. I check nothing.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::{Deref, Range};
+use std::sync::{Arc, Mutex};
+
+use crate::error::{Error, Result};
+use crate::facts::SegmentFact;
+use crate::segment::file_name;
+use crate::snapshot::DIR as SNAPSHOTS;
+use crate::sync::lock;
+use crate::types::{Digest, Shape};
+use crate::vfs::{Access, File, Vfs, read_exact_at};
+
+type Read = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync;
+
+/// One file of a backup. It is read as any [`File`], and cannot be written.
+#[derive(Clone)]
+pub struct BackupFile {
+    len: u64,
+    read: Arc<Read>,
+    /// The file of a store that it is of, which may have been misread.
+    cached: Option<(Source, String)>,
+    /// What an earlier life of the file left, and is read as zeros.
+    blank: Range<u64>,
+    tag: Option<Digest>,
+}
+
+impl BackupFile {
+    /// A file of so many bytes. `read` fills a buffer from an offset, and is never asked for more than there is.
+    pub fn new(bytes: u64, read: impl Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync + 'static) -> Self {
+        Self { len: bytes, read: Arc::new(read), cached: None, blank: 0..0, tag: None }
+    }
+
+    /// Its length.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.len
+    }
+
+    /// Of a file that is finished. In two backups of one store, files of the same path and tag stand for one another.
+    #[must_use]
+    pub fn tag(&self) -> Option<Digest> {
+        self.tag
+    }
+
+    pub(super) fn holding(bytes: Vec<u8>) -> Self {
+        Self::new(bytes.len() as u64, move |out, at| {
+            out.copy_from_slice(&bytes[small(at)..][..out.len()]);
+            Ok(())
+        })
+    }
+
+    pub(super) fn tagged(self, tag: Digest) -> Self {
+        Self { tag: Some(tag), ..self }
+    }
+
+    pub(super) fn cut_at(self, len: u64) -> Self {
+        Self { len: len.min(self.len), ..self }
+    }
+
+    pub(super) fn to_vec(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; small(self.len)];
+        read_exact_at(self, &mut bytes, 0).map(|()| bytes)
+    }
+}
+
+pub(super) fn small(n: u64) -> usize {
+    usize::try_from(n).expect("64-bit")
+}
+
+/// Calls that would change something, and are refused.
+macro_rules! refused {
+    ($($name:ident($($type:ty),*) -> $result:ty;)*) => {$(
+        fn $name(&self, $(_: $type),*) -> io::Result<$result> {
+            Err(io::ErrorKind::ReadOnlyFilesystem.into())
+        }
+    )*};
+}
+
+impl File for BackupFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.len)
+    }
+
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let edge = [self.blank.start, self.blank.end].into_iter().find(|edge| *edge > offset);
+        let len = buf.len().min(small(edge.unwrap_or(self.len).min(self.len).saturating_sub(offset)));
+        if len == 0 || self.blank.contains(&offset) {
+            buf[..len].fill(0);
+            return Ok(len);
+        }
+        (self.read)(&mut buf[..len], offset).map(|()| len)
+    }
+
+    fn forget(&self, offset: u64, len: u64) {
+        if let Some(file) = self.cached.as_ref().and_then(|(source, path)| (source.0)(path).ok()) {
+            file.forget(offset, len);
+        }
+    }
+
+    refused! {
+        write_at(&[u8], u64) -> usize;
+        set_len(u64) -> ();
+        sync_data() -> ();
+        sync_all() -> ();
+        try_lock() -> bool;
+        is_named(&str) -> bool;
+    }
+}
+
+type Open = dyn Fn(&str) -> io::Result<Arc<dyn File>> + Send + Sync;
+
+/// A directory that files are taken from. One of them is open at a time.
+#[derive(Clone)]
+pub(crate) struct Source(Arc<Open>);
+
+impl Source {
+    pub(crate) fn of<V: Vfs>(vfs: &V) -> Self {
+        let (vfs, last) = (vfs.clone(), Mutex::new(None::<(String, Arc<dyn File>)>));
+        Self(Arc::new(move |path| {
+            let mut last = lock(&last);
+            let open = match last.take().filter(|(name, _)| name == path) {
+                Some(open) => open,
+                None => (path.to_owned(), Arc::new(vfs.open(path, Access::Read)?) as Arc<dyn File>),
+            };
+            Ok(last.insert(open).1.clone())
+        }))
+    }
+
+    /// A file as long as it is now.
+    pub(super) fn file(&self, path: &str) -> Result<BackupFile> {
+        let len = (self.0)(path).and_then(|file| file.len()).map_err(Error::io("open", path))?;
+        let (open, name) = (self.0.clone(), path.to_owned());
+        let file = BackupFile::new(len, move |out, at| read_exact_at(&*open(&name)?, out, at));
+        Ok(BackupFile { cached: Some((self.clone(), path.to_owned())), ..file })
+    }
+
+    /// The first bytes of a file as they are now.
+    pub(super) fn copy(&self, path: &str, most: u64) -> Result<BackupFile> {
+        self.file(path)?.cut_at(most).to_vec().map(BackupFile::holding).map_err(Error::io("read", path))
+    }
+}
+
+/// Files by their paths.
+#[derive(Clone, Default)]
+pub(crate) struct Files(Arc<BTreeMap<String, BackupFile>>);
+
+impl From<BTreeMap<String, BackupFile>> for Files {
+    fn from(files: BTreeMap<String, BackupFile>) -> Self {
+        Self(Arc::new(files))
+    }
+}
+
+impl Deref for Files {
+    type Target = BTreeMap<String, BackupFile>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl Files {
+    pub(super) fn insert(&mut self, path: &str, file: BackupFile) {
+        Arc::make_mut(&mut self.0).insert(path.to_owned(), file);
+    }
+
+    /// Leaves out of a segment what is not its own, and tags a sealed one.
+    pub(super) fn settle(&mut self, fact: &SegmentFact, shape: &Shape) {
+        let file = Arc::make_mut(&mut self.0).get_mut(&file_name(fact.id)).expect("it was looked at");
+        file.len = file.len.min(shape.size + 1);
+        if let Some(trailer) = fact.footer.as_ref().map(|footer| footer.trailer) {
+            file.blank = trailer.cut.into()..trailer.footer.into();
+            file.tag = Some(Digest::of(&trailer.encode(0)));
+        }
+    }
+}
+
+impl Vfs for Files {
+    type File = BackupFile;
+
+    const PIECE: usize = 1 << 20;
+
+    const OPEN_FILES: usize = 128;
+
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let parts = self.keys().map(|path| path.rsplit_once('/').unwrap_or(("", path)));
+        let names = parts.chain([("", SNAPSHOTS)]).filter(|(within, _)| *within == dir);
+        let mut names: Vec<_> = names.map(|(_, name)| name.to_owned()).collect();
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    fn open(&self, path: &str, _: Access) -> io::Result<BackupFile> {
+        self.get(path).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    refused! {
+        create_root() -> ();
+        create_dir(&str) -> ();
+        create(&str) -> BackupFile;
+        rename(&str, &str) -> ();
+        remove(&str) -> ();
+        sync_dir(&str) -> ();
+        available_space() -> u64;
+        entropy() -> [u8; 16];
+    }
+}

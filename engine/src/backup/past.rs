@@ -1,0 +1,148 @@
+//! What lies between two backups of one store.
+//!
+//! I own whether the later one holds every frame since the earlier one, and the store as it was after any of them (P42).
+//! Chain values say so, not names: a segment's name may hold other bytes later. I do not know where backups are kept.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::files::{Files, Source};
+use super::{Backup, BackupFile, End};
+use crate::error::{Error, Result};
+use crate::facts::SegmentFact;
+use crate::segment::{file_name, parse_name};
+use crate::types::{Position, SegmentId};
+
+/// Where a backup ended, for who takes the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bookmark {
+    pub(crate) segment: u64,
+    /// The chain value at the start of that segment.
+    start: u64,
+    /// The last position that was certainly durable, and the chain value after it.
+    position: u64,
+    chain: u64,
+}
+
+/// How a backup stands to an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Continuity {
+    /// It holds every record since.
+    Unbroken,
+    /// Segments were recycled or written anew meanwhile. It is whole all the same.
+    Gap,
+    /// It lacks records that the earlier one had, or has others in their place.
+    Diverged,
+}
+
+/// A place between two frames, and the chain value there.
+type Boundary = (End, u64);
+
+impl Backup {
+    /// Where it ends.
+    pub fn bookmark(&self) -> Result<Bookmark> {
+        let fact = self.newest();
+        let start = fact.known_header().expect("a log ends behind a header").chain;
+        let last = self.boundaries(fact)?.into_iter().rfind(|(end, _)| end.position <= self.durable);
+        let (end, chain) = last.ok_or_else(|| no_frames(fact))?;
+        Ok(Bookmark { segment: fact.id.0, start, position: end.position.0, chain })
+    }
+
+    /// How it stands to an earlier backup of the same store. Reads the segments since then.
+    pub fn since(&self, earlier: &Bookmark) -> Result<Continuity> {
+        if self.position().0 < earlier.position || self.newest().id.0 < earlier.segment {
+            return Ok(Continuity::Diverged);
+        }
+        let segments: Vec<_> = self.segments_since(earlier).collect();
+        if segments.first().is_none_or(|first| first.id.0 != earlier.segment) {
+            return Ok(Continuity::Gap);
+        }
+        for (at, fact) in segments.iter().enumerate() {
+            let boundaries = self.boundaries(fact)?;
+            let chain_at = |position| {
+                boundaries.iter().find(|(end, _)| end.position == position).map(|(_, chain)| *chain)
+            };
+            let next = segments.get(at + 1).and_then(|next| next.known_header());
+            if next.is_some_and(|next| next.previous != fact.id || chain_at(next.cut) != Some(next.chain)) {
+                return Ok(Continuity::Gap);
+            }
+            // A recovery may have taken the last frames into the next segment, under other chain values.
+            let was_cut =
+                next.is_some_and(|next| (next.cut.0 + 1..=next.recovered_to.0).contains(&earlier.position));
+            let is_same = fact.known_header().is_some_and(|header| header.chain == earlier.start)
+                && (was_cut || chain_at(Position(earlier.position)) == Some(earlier.chain));
+            if at == 0 && !is_same {
+                return Ok(Continuity::Diverged);
+            }
+        }
+        Ok(Continuity::Unbroken)
+    }
+
+    /// The store as it was after the last frame that ends at `position` or before: batches that were synced together come
+    /// back together, as do those that a recovery wrote again.
+    /// `earlier` is a backup from before that, [since](Backup::since) which this one is unbroken.
+    ///
+    /// # Errors
+    /// [`Error::NotInBackup`] if that is not so, or a snapshot of that time is in neither.
+    pub fn rewind(
+        &self,
+        position: Position,
+        earlier: &Bookmark,
+        earlier_files: &BTreeMap<String, BackupFile>,
+    ) -> Result<Self> {
+        let absent = |why| Error::NotInBackup { position, why };
+        if position > self.position() || self.since(earlier)? != Continuity::Unbroken {
+            return Err(absent("the log up to it is not there"));
+        }
+        // A log ends in a segment only with all that a recovery wrote again there.
+        let mut limit = position;
+        let fact = self.segments_since(earlier).rfind(|fact| {
+            let header = fact.known_header().expect("the others were left out");
+            let is_complete = header.recovered_to <= limit;
+            limit = if is_complete { limit } else { limit.min(header.cut) };
+            is_complete
+        });
+        let fact = fact.ok_or(absent("it is before both backups"))?;
+        let last = self.boundaries(fact)?.into_iter().rfind(|(end, _)| end.position <= limit);
+        let (end, _) = last.ok_or_else(|| no_frames(fact))?;
+        // Older segments as they were then: they may hold less by now.
+        let older =
+            earlier_files.iter().filter(|(path, _)| parse_name(path).is_none_or(|id| id.0 < earlier.segment));
+        let newer =
+            self.files.iter().filter(|(path, _)| parse_name(path).is_none_or(|id| id.0 >= earlier.segment));
+        let files = older.chain(newer).map(|(path, file)| (path.clone(), file.clone()));
+        let files = Files::from(files.collect::<BTreeMap<_, _>>());
+        match Self::assemble(&Source::of(&files), files.keys().filter_map(|path| parse_name(path)), end) {
+            Err(Error::Io { path, .. }) if !files.contains_key(&path) => {
+                Err(absent("a snapshot of that time came and went between two backups"))
+            }
+            found => Ok(Self { pins: self.pins.clone(), ..found? }),
+        }
+    }
+
+    fn segments_since(&self, earlier: &Bookmark) -> impl DoubleEndedIterator<Item = &SegmentFact> {
+        let first = SegmentId(earlier.segment);
+        self.facts.segments.iter().filter(move |fact| fact.id >= first && fact.known_header().is_some())
+    }
+
+    /// The places of a segment at which a log can end, ascending.
+    fn boundaries(&self, fact: &SegmentFact) -> Result<Vec<Boundary>> {
+        let walked = match fact.scan {
+            Some(_) => None,
+            None => fact.walk::<Files>(&self.files[&file_name(fact.id)], &self.shape)?,
+        };
+        let scan = fact.scan.as_ref().or(walked.as_ref()).filter(|scan| scan.checkpoint.is_some());
+        let Some(scan) = scan else { return Ok(Vec::new()) };
+        let end = |len: u32, position| End { segment: fact.id, len: len.into(), position };
+        let before = scan.frames.iter().map(|frame| frame.header).map(|header| {
+            let start = header.offset - if header.is_twin { header.twin } else { 0 };
+            (end(start, Position(header.first.0 - 1)), header.chain)
+        });
+        Ok(before.chain([(end(scan.offset, scan.position), scan.chain)]).collect())
+    }
+}
+
+fn no_frames(fact: &SegmentFact) -> Error {
+    Error::Damaged { file: file_name(fact.id), offset: 0, what: "the checkpoint and its twin do not hold" }
+}

@@ -1,0 +1,146 @@
+//! A directory from a backup.
+//!
+//! I own what a node may keep of its own past (P42). Its votes are stale, and so may be each entry that was not known to be
+//! committed. So a replacement takes from a backup what it would take from a peer, under a new identity, and P31 holds of
+//! it. I do not know how files are copied (see backup).
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::Engine;
+use crate::backup::copy::{Target, clear, rename};
+use crate::backup::files::Files;
+use crate::backup::{Backup, Purpose};
+use crate::error::{Error, Result};
+use crate::identity::{NAME, NEW_NAME};
+use crate::inspect::Store;
+use crate::options::{CreateOptions, Driver, Options};
+use crate::planted::Bug;
+use crate::snapshot::DIR as SNAPSHOTS;
+use crate::status::GroupStatus;
+use crate::submit::{Op, WriteBatch};
+use crate::types::{Digest, GroupId, Identity, Index, Position, Shape, SnapshotOwner};
+use crate::vfs::Vfs;
+use crate::vfs::os::OsVfs;
+
+impl Backup {
+    /// Writes it into a directory that is missing or empty, and gives the position that was taken. Durable on return.
+    /// `progress` hears how much is done, and of how much.
+    ///
+    /// # Errors
+    /// What was begun gives its space back, and says [`Error::CreationIncomplete`], as after a crash.
+    pub fn write_to(
+        &self,
+        dir: impl AsRef<Path>,
+        purpose: Purpose,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<Position> {
+        if purpose != Purpose::Checkpoint {
+            crate::create::refuse_network(dir.as_ref())?;
+        }
+        self.write_in(&OsVfs::at(dir), purpose, progress)
+    }
+
+    /// As [`Backup::write_to`], on any file system.
+    pub fn write_in<V: Vfs>(
+        &self,
+        vfs: &V,
+        purpose: Purpose,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<Position> {
+        if purpose == Purpose::Replacement && !V::planted(Bug::BackupKeepsVotes) {
+            return self.replace(vfs, progress).map(|()| self.position());
+        }
+        Target { vfs, is_marked: purpose == Purpose::Checkpoint, link: &|_| Ok(false), progress }.write(self)
+    }
+
+    fn replace<V: Vfs>(&self, vfs: &V, progress: &dyn Fn(u64, u64)) -> Result<()> {
+        let (old, _) = Store::open_read_only_in(self.files.clone())?;
+        let Shape { identity: Identity { cluster, node, store }, unit, size } = self.shape;
+        // Not the old one's, also where entropy is simulated.
+        let fresh = Digest::of(&[store, vfs.entropy().map_err(Error::io("read", "entropy"))?].concat());
+        let seed =
+            if V::planted(Bug::BackupKeepsTokens) { Some(store) } else { fresh.0.first_chunk().copied() };
+        let usual = CreateOptions::new(cluster, node);
+        Engine::create_in(
+            vfs,
+            &CreateOptions { segment_bytes: size, unit, seed, replacement: true, ..usual },
+        )?;
+        // Whatever the old store took. `take` keeps what is in flight small.
+        let options = Options {
+            driver: Driver::Caller,
+            max_entry_bytes: u32::MAX,
+            max_batch_bytes: u32::MAX,
+            max_in_flight_bytes: u32::MAX.into(),
+            ..Options::default()
+        };
+        let (new, _) = Engine::open_in(vfs.clone(), options)?;
+        rename(vfs, NAME, NEW_NAME)?;
+        let fill = || {
+            let groups =
+                old.groups().into_iter().map(|id| Ok((id, old.group(id)?))).collect::<Result<Vec<_>>>()?;
+            let steps = |group: &GroupStatus| 1 + group.commit.0.saturating_sub(covered(group).0);
+            let (mut done, total) = (0, groups.iter().map(|(_, group)| steps(group)).sum());
+            for (id, group) in &groups {
+                new.take(&old, *id, group, &|entries| progress(done + entries, total))?;
+                done += steps(group);
+            }
+            new.close()
+        };
+        fill().inspect_err(|_| clear(vfs))?;
+        rename(vfs, NEW_NAME, NAME)
+    }
+}
+
+/// The last index that a group's snapshot covers.
+fn covered(group: &GroupStatus) -> Index {
+    group.snapshot.map_or(Index(0), |snapshot| snapshot.id.index)
+}
+
+/// Bytes of entries that are read at once, and that wait for a sync.
+const AT_ONCE: u64 = 4 << 20;
+
+impl<V: Vfs> Engine<V> {
+    /// Gives a replacement a group's snapshot, and the committed entries after it.
+    fn take(
+        &self,
+        old: &Store<Files>,
+        id: GroupId,
+        group: &GroupStatus,
+        progress: &dyn Fn(u64),
+    ) -> Result<()> {
+        let submit = |op| {
+            let mut batch = WriteBatch::new();
+            batch.push(id, Op::Vouch).push(id, op);
+            let ticket = self.write_timeout(batch, Duration::MAX)?;
+            let waiting = self.shared.front().load.bytes;
+            if waiting < AT_ONCE.min(self.shape.size / 4) { Ok(()) } else { self.await_durable(&ticket) }
+        };
+        submit(Op::Create)?;
+        match group.snapshot {
+            Some(pointer) if pointer.owner == SnapshotOwner::Owned => {
+                let reader = old.snapshot_reader(id)?;
+                let mut writer = self.snapshot_writer(id, pointer.id, reader.membership())?;
+                for chunk in reader.chunks() {
+                    let raw = reader.read_chunk(chunk).map_err(|fault| Error::Snapshot { fault })?;
+                    std::io::Write::write_all(&mut writer, &raw)
+                        .map_err(Error::space("restoring", SNAPSHOTS))?;
+                }
+                writer.install()?;
+            }
+            Some(pointer) => submit(Op::Install(pointer))?,
+            None => {}
+        }
+        let last = if V::planted(Bug::BackupKeepsUncommitted) { group.last.index } else { group.commit };
+        let mut taken = covered(group);
+        while taken < last {
+            for entry in old.read(id, taken.next()..last.next(), AT_ONCE)? {
+                taken = entry.id.index;
+                submit(Op::Append(entry))?;
+            }
+            submit(Op::Commit(taken))?;
+            progress(taken.0 - covered(group).0);
+        }
+        Ok(())
+    }
+}
