@@ -97,7 +97,10 @@ impl SegmentFact {
         if table.map_err(Error::io("read", file_name(self.id)))?.is_none() {
             return Ok(Some("the entry table is damaged"));
         }
-        Ok(self.sealed_state(file)?.is_none().then_some("the state is damaged"))
+        // A recovery that mends the footer of an older segment writes none.
+        let has_state =
+            footer.trailer.state_len > 0 || footer.trailer.seal != crate::segment::Seal::Recovered;
+        Ok((has_state && self.sealed_state(file)?.is_none()).then_some("the state is damaged"))
     }
 
     /// Walks the segment, whatever its footer says.

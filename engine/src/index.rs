@@ -129,7 +129,7 @@ impl GroupIndex {
         let goes_on = last.is_some_and(|last| last.name.at(last.count) == name);
         if !goes_on {
             self.make_way(&name, dropped);
-            self.active.push(Run { name, count: 0, start: count(self.places.len()) });
+            self.active.push(Run { name, count: 0, start: count(self.places.len()), step: 0 });
         }
         let before = self.places.len();
         self.places.extend(places);
@@ -264,8 +264,13 @@ impl Index {
         let mut written: Vec<_> = written.collect();
         written.sort_unstable_by_key(|(group, _)| **group);
         for (_, g) in written {
-            let before = count(entries.len());
+            let (before, first) = (count(entries.len()), runs.len());
             runs.extend(g.active.iter().map(|run| Run { start: before + run.start, ..*run }));
+            if let Some(earlier) =
+                g.sealed.last().filter(|earlier| earlier.run.last().next() == g.active[0].name.id.index)
+            {
+                runs[first].set_term_before(earlier.run.name.id.term);
+            }
             entries.extend_from_slice(&g.places);
         }
         assert_eq!(entries.is_empty(), runs.is_empty(), "each place is of a run");

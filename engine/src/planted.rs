@@ -109,6 +109,7 @@ bugs! {
     BackupUnpinsTooMuch: "a segment of which the archive has a part is unpinned",
     BackupPinsEndAtOpen: "an open recycles segments that the archive lacks",
     BackupPinsOnFullDisk: "pins keep the segments that votes need on a full disk",
+    BackupResurrects: "a copy that lacks a segment shows the entries that were truncated there",
     BackupKeepsVotes: "a restored node goes on with the votes of its backup",
     BackupKeepsTokens: "a restored node has the rejoin tokens of the lost store",
     BackupKeepsUncommitted: "a restored node takes all entries of its backup for committed",

@@ -14,6 +14,7 @@ mod apply;
 mod decide;
 mod lost;
 mod mended;
+mod stale;
 
 pub(crate) use apply::{Recovered, apply};
 pub(crate) use decide::{Verdict, decide};

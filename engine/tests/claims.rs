@@ -155,7 +155,7 @@ fn runs_over_the_same_entries_are_damage_and_cost_nothing() {
     let _alone = ALONE.lock();
     let vfs = MemVfs::new();
     filled(&vfs, ENTRIES);
-    let whole = |name: Name| vec![Run { name, count: ENTRIES, start: 0 }; 4000];
+    let whole = |name: Name| vec![Run { name, count: ENTRIES, start: 0, step: 0 }; 4000];
     let (_, most, _, last) = look(&forge(&vfs, whole, 0));
     assert_eq!(last, Index(u64::from(ENTRIES)));
     assert!(most < 64 << 20, "{most} bytes");
@@ -166,7 +166,7 @@ fn entries_over_the_same_bytes_are_damage_and_cost_nothing() {
     let _alone = ALONE.lock();
     let vfs = MemVfs::new();
     filled(&vfs, ENTRIES);
-    let whole = |name: Name| vec![Run { name, count: ENTRIES, start: 0 }];
+    let whole = |name: Name| vec![Run { name, count: ENTRIES, start: 0, step: 0 }];
     let forged = forge(&vfs, whole, 3);
     let (_, most, _, last) = look(&forged);
     assert_eq!(last, Index(u64::from(ENTRIES)));

@@ -36,6 +36,8 @@ pub enum Case {
     Rewound(usize),
     /// The store loses power at every step of an operation, while an archive waits.
     Crashed(usize),
+    /// After each operation, a copy lacks one segment after the other.
+    Lacking,
     /// The archive never comes.
     Bounded,
     /// Nor does it on a full disk.
@@ -56,7 +58,7 @@ pub fn of_calls() -> Vec<Case> {
 #[must_use]
 pub fn cases(stride: usize) -> Vec<Case> {
     let series = || (1..OPERATIONS).step_by(stride);
-    let mut all = vec![Case::Bounded, Case::Full];
+    let mut all = vec![Case::Bounded, Case::Full, Case::Lacking];
     all.extend(series().map(Case::Rewound));
     all.extend(PURPOSES.map(Case::Rotting));
     all.extend(PURPOSES.map(|purpose| Case::Written(purpose, copies::TAKEN)));
@@ -78,6 +80,7 @@ impl Case {
                 Self::Rotting(purpose) => copies::rotting(purpose),
                 Self::Rewound(every) => pins::rewound(every),
                 Self::Crashed(operation) => pins::crashed(operation),
+                Self::Lacking => live::lacking(),
                 Self::Bounded => pins::bounded(),
                 Self::Full => pins::full(),
             }

@@ -153,6 +153,7 @@ pub const ROWS: &[(&str, Make)] = &[
     ("replicas", heal),
     ("amnesia", lost_stores),
     ("backups", backups::backups),
+    ("live copy", backups::live_copy),
     ("kill -9", kill),
     ("hostile bytes", bytes::hostile),
     ("links and unusual files", links::links),

@@ -15,7 +15,7 @@ use crate::frame::{self, Place};
 use crate::layout::{Field, Zeros, layout, numbered};
 use crate::record::{Kind, Name};
 use crate::types::{
-    END, Epoch, GroupId, Identity, Incarnation, Index, LeaderTag, LogId, Position, SegmentId, Shape,
+    END, Epoch, GroupId, Identity, Incarnation, Index, LeaderTag, LogId, Position, SegmentId, Shape, Term,
 };
 
 /// The first bytes of a segment.
@@ -237,9 +237,23 @@ pub struct Run {
     pub count: u32,
     /// The first entry's place in the entry table.
     pub start: u32,
+    /// One more than the term has risen since the entry before, if an earlier segment holds that; else 0.
+    pub step: u32,
 }
 
 impl Run {
+    /// The term of the entry before it, if it says so.
+    #[must_use]
+    pub fn term_before(&self) -> Option<Term> {
+        self.name.id.term.0.checked_sub(self.step.checked_sub(1)?.into()).map(Term)
+    }
+
+    /// Says which term the entry before it has, unless that is 2^32 - 1 terms back or more.
+    pub fn set_term_before(&mut self, term: Term) {
+        let risen = self.name.id.term.0.checked_sub(term.0).and_then(|risen| u32::try_from(risen).ok());
+        self.step = risen.map_or(0, |risen| risen.wrapping_add(1));
+    }
+
     /// The last index.
     #[must_use]
     pub fn last(&self) -> Index {
@@ -265,7 +279,8 @@ impl Run {
     pub fn skip_to(&mut self, index: Index) {
         assert!(index <= self.last(), "an entry is left");
         let gone = self.below(index);
-        *self = Self { name: self.name.at(gone), count: self.count - gone, start: self.start + gone };
+        let step = if gone == 0 { self.step } else { 0 };
+        *self = Self { name: self.name.at(gone), count: self.count - gone, start: self.start + gone, step };
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -276,19 +291,24 @@ impl Run {
         let mut tag = [0; 16];
         tag[..leader.as_bytes().len()].copy_from_slice(leader.as_bytes());
         let tag_len = u8::try_from(leader.as_bytes().len()).expect("a tag has up to 16 bytes");
-        let (count, start) = (self.count, self.start);
-        Row { group, incarnation, id, count, start, kind, tag_len, reserved: Zeros, tag }.append(out);
+        let Self { count, start, step, .. } = *self;
+        Row { group, incarnation, id, count, start, kind, tag_len, reserved: Zeros, step, tag }.append(out);
     }
 
     /// Reads one of the run table, of a segment whose entry table has so many entries.
     #[must_use]
     pub fn decode(raw: &[u8; RUN_LEN], entries: u32) -> Option<Self> {
-        let Row { group, incarnation, id, count, start, kind, tag_len, tag, .. } =
+        let Row { group, incarnation, id, count, start, kind, tag_len, step, tag, .. } =
             Field::take(&mut &raw[..])?;
         let leader = LeaderTag::new(tag.get(..usize::from(tag_len))?)?;
         let name = Name { kind, group, incarnation, id, leader };
         let fits = start.checked_add(count).is_some_and(|end| end <= entries);
-        (kind.is_entry() && count > 0 && fits && name.fits(count)).then_some(Self { name, count, start })
+        (kind.is_entry() && count > 0 && fits && name.fits(count)).then_some(Self {
+            name,
+            count,
+            start,
+            step,
+        })
     }
 }
 
@@ -302,7 +322,8 @@ layout! {
         start: u32,
         kind: Kind,
         tag_len: u8,
-        reserved: Zeros<6>,
+        reserved: Zeros<2>,
+        step: u32,
         tag: [u8; 16],
     }
 }

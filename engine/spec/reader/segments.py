@@ -11,7 +11,7 @@ from records import MEMBERSHIP, state
 
 HEADER = fields("8sII16sQQQQQQQQQII")
 TRAILER = fields("8sII16sQQQQQIIIIIIIIII")
-RUN = fields("QQQQIIBB6s16s")
+RUN = fields("QQQQIIBB2sI16s")
 ENTRY = fields("III")
 assert HEADER.size == 112 and TRAILER.size == 112 and RUN.size == 64 and ENTRY.size == 12
 ROTATED, CLOSED, RECOVERED = 1, 2, 3
@@ -19,7 +19,7 @@ OURS, RECYCLED, BLANK = "ours", "recycled", "blank"
 
 Header = namedtuple("Header", "segment epoch previous cut chain recovered_to")
 Trailer = namedtuple("Trailer", "seal next position chain cut footer entries runs state_len checks lost")
-Run = namedtuple("Run", "kind group incarnation index term leader count start")
+Run = namedtuple("Run", "kind group incarnation index term leader count start step")
 
 
 def header(data, segment, shape):
@@ -81,7 +81,7 @@ def run_table(data, found, place):
     if crc(place.salt, raw) != found.checks[1]:
         return None
     runs, end = [], 0
-    for group, incarnation, index, term, count, start, kind, tag, _, leader in RUN.iter_unpack(raw):
+    for group, incarnation, index, term, count, start, kind, tag, _, step, leader in RUN.iter_unpack(raw):
         if not 1 <= kind <= MEMBERSHIP or tag > 16 or count == 0:
             return None
         if start + count > min(found.entries, LOW) or index + count > END:
@@ -89,7 +89,7 @@ def run_table(data, found, place):
         if start < end:
             return None
         end = start + count
-        runs.append(Run(kind, group, incarnation, index, term, leader[:tag], count, start))
+        runs.append(Run(kind, group, incarnation, index, term, leader[:tag], count, start, step))
     return runs
 
 

@@ -283,12 +283,39 @@ class Look:
             lowest[key] = min(item.index, lowest.get(key, item.index))
         self.groups = self.after
         self.lost += [("entries", *hole, None) for hole in self.index.holes(self.groups, lowest)]
+        self.lost += self._lost_stale(lowest)
         self._note_repairs()
         self.lost += self._lost_rot(lowest)
         for frame in self.above:
             self._index_frame(self.segments[self.newest], frame)
         self.index.settle(self.groups)
         self._check_snapshots()
+
+    def _known(self, at):
+        """(group, incarnation, index, term) of entries that were in the log while a segment was written."""
+        segment, state, known = self.segments[at], {}, []
+        if segment.footer is not None:
+            state = segment.state() if at == self.newest else {}
+            runs = (run for run in segment.footer[1] if 0 < run.step <= run.term + 1)
+            known = [(run.group, run.incarnation, run.index - 1, run.term + 1 - run.step) for run in runs]
+        elif (found := segment.walk()) is not None and found.checkpoint is not None:
+            state = found.checkpoint[2]
+            items = (item for frame in found.frames for item in frame.items if item.kind == TRUNCATE)
+            known = [(item.group, item.incarnation, item.index - 1, item.term) for item in items]
+        return known + [(id_, group.incarnation, *group.last) for id_, group in state.items()]
+
+    def _lost_stale(self, lowest):
+        """The entries of each group up to the last that a later segment knows under another term."""
+        stale = {}
+        for at in range(self.newest + 1):
+            for id_, incarnation, index, term in self._known(at):
+                there, group = self.index.get(id_, index), self.groups.get(id_)
+                if there is None or group is None or there.name.term == term or there.segment >= self.segments[at].id:
+                    continue
+                kept = group.purged[0] < index <= group.last[0] and index < lowest.get((id_, incarnation), index + 1)
+                if kept and there.name.incarnation == incarnation == group.incarnation:
+                    stale[id_] = max(index, stale.get(id_, 0))
+        return [("entries", id_, self.groups[id_].purged[0] + 1, stale[id_], None) for id_ in sorted(stale)]
 
     def _lost_rot(self, lowest):
         """Rotten entries that the state still has, as runs of one group and term."""

@@ -191,6 +191,10 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
         // Judged by the state that open returns: what its last records freed is recycled already.
         verdict.report.lost.extend(verdict.index.holes(&verdict.after, &entries_above(&verdict.above)));
     }
+    if !V::planted(Bug::BackupResurrects) {
+        let stale = super::stale::stale(facts, &verdict);
+        verdict.report.lost.extend(stale);
+    }
     verdict.report.repaired.extend(mended::repairs(facts, verdict.newest));
     lost::keep_live(&mut verdict);
     assert!(verdict.mark <= verdict.report.position, "a log ends at its mark or above");

@@ -24,7 +24,7 @@ pub(super) const GROUP: GroupId = GroupId(1);
 const SLOW: GroupId = GroupId(2);
 
 /// One letter for each operation: see [`Life::operate`].
-const SCRIPT: &[u8] = b"gGvbaaatvacsaacpaxaabdaacpxatvadaacpxabkaa";
+const SCRIPT: &[u8] = b"gGvbaastvasasacpaxaabdaacpxatvadaacpxabkaa";
 pub(super) const OPERATIONS: usize = SCRIPT.len();
 
 /// The position and the state before each operation, and after the last.

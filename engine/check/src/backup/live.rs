@@ -55,6 +55,22 @@ pub fn spans(most: u64) -> Result<Vec<Span>, Violation> {
     Ok(spans)
 }
 
+/// Leaves out each segment after each operation. No span reaches that far back.
+pub(super) fn lacking() -> Judged<u64> {
+    let (mut life, mut cases) = (Life::new(0)?, 0);
+    for n in 1..=OPERATIONS {
+        life.run_to(n)?;
+        let whole = life.disk.image();
+        for name in whole.files.keys().filter(|name| name.ends_with(".seg")) {
+            let mut image = whole.clone();
+            image.files.remove(name);
+            Span::of(n..n, &[&image]).judge(0)?;
+            cases += 1;
+        }
+    }
+    Ok(cases)
+}
+
 impl Span {
     fn of(operations: Range<usize>, instants: &[&Image]) -> Self {
         let names: BTreeSet<_> = instants.iter().flat_map(|image| image.files.keys()).collect();

@@ -5,7 +5,7 @@
 use crashcheck_core::subject::Violation;
 
 use super::{Row, Size, case};
-use crate::backup;
+use crate::backup::{self, live};
 use crate::mirror::counted_as;
 use crate::tally::{Piece, Tally};
 
@@ -20,4 +20,16 @@ pub(super) fn backups(row: &mut Row, size: Size, piece: &Piece) {
     row.what = "checkpoints and restores: power loss at every step of either side, failing calls, rot, a writer beside them, \
                 pins, every position".into();
     row.run(piece, backup::cases(size.pick(backup::STRIDE, 1)).into_iter(), |_, tried| tally(tried.run()));
+}
+
+pub(super) fn live_copy(row: &mut Row, size: Size, piece: &Piece) {
+    let most = size.pick(3_000, 1_000_000);
+    row.what = format!("every mix of the files' instants, in each span of operations that has up to {most}");
+    match live::spans(most) {
+        Err(wrong) => row.harness_is_broken(wrong.text),
+        Ok(spans) => {
+            let all = spans.iter().flat_map(|span| (0..span.mixes()).map(move |mix| (span, mix)));
+            row.run(piece, all, |_, (span, mix)| tally(span.judge(mix).map(|()| 1)));
+        }
+    }
 }

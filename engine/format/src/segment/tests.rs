@@ -64,7 +64,7 @@ fn a_header_is_what_its_bytes_say() {
 /// A run against the list of its indexes.
 #[test]
 fn a_run_is_its_entries_one_by_one() {
-    let run = Run { name: name(5), count: 4, start: 7 };
+    let run = Run { name: name(5), count: 4, start: 7, step: 0 };
     let indexes: Vec<u64> = (5..9).collect();
     assert_eq!(run.last(), Index(8));
     for index in 0..12 {
@@ -76,7 +76,10 @@ fn a_run_is_its_entries_one_by_one() {
             let mut rest = run;
             rest.skip_to(Index(index));
             let gone = len32(below);
-            assert_eq!(rest, Run { name: name(5 + u64::from(gone)), count: 4 - gone, start: 7 + gone });
+            assert_eq!(
+                rest,
+                Run { name: name(5 + u64::from(gone)), count: 4 - gone, start: 7 + gone, step: 0 }
+            );
         }
     }
     let places: Vec<_> = EntryRef::following(&[(3, 1), (0, 2), (5, 3)], 10).collect();
@@ -88,7 +91,7 @@ fn a_run_is_its_entries_one_by_one() {
 
 #[test]
 fn a_row_that_no_writer_gives_is_refused() {
-    let run = Run { name: name(5), count: 4, start: 7 };
+    let run = Run { name: name(5), count: 4, start: 7, step: 0 };
     let mut raw = Vec::new();
     run.encode(&mut raw);
     let read = |raw: &[u8], entries| Run::decode(raw.try_into().unwrap(), entries);
@@ -109,7 +112,8 @@ fn a_row_that_no_writer_gives_is_refused() {
 fn runs_lie_apart() {
     let adds_up = |entries: usize, runs: &[(u32, u32)]| {
         let entries = vec![EntryRef { offset: 0, len: 0, crc: 0 }; entries];
-        let runs = runs.iter().map(|(start, count)| Run { name: name(1), count: *count, start: *start });
+        let runs =
+            runs.iter().map(|(start, count)| Run { name: name(1), count: *count, start: *start, step: 0 });
         Footer { entries, runs: runs.collect(), state: Vec::new() }.adds_up()
     };
     assert!(adds_up(0, &[]) && adds_up(3, &[(0, 2), (2, 1)]) && adds_up(5, &[(1, 1), (3, 1)]));
@@ -120,8 +124,11 @@ fn runs_lie_apart() {
 #[test]
 fn a_trailer_names_the_parts_of_its_footer() {
     let entries: Vec<_> = EntryRef::following(&[(9, 1), (9, 2), (9, 3)], 1024).collect();
-    let footer =
-        Footer { entries, runs: vec![Run { name: name(5), count: 3, start: 0 }], state: vec![6; 40] };
+    let footer = Footer {
+        entries,
+        runs: vec![Run { name: name(5), count: 3, start: 0, step: 0 }],
+        state: vec![6; 40],
+    };
     let (seal_by, next) = (Seal::Rotated, SegmentId(4));
     let ending = Ending { seal: seal_by, next, position: Position(8), chain: 5, cut: 1536, lost: 0 };
     let (bytes, trailer) = footer.encode(&PLACE, &ending, 2048);

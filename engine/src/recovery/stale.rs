@@ -1,0 +1,55 @@
+//! Entries that were truncated, and show again because the segment with their successors is gone.
+//!
+//! I own the log matching check between segments. A missing segment leaves no hole where an older one lists the same
+//! indexes. (V7) But later ones say after which term they went on, and entries of equal index and term have equal logs
+//! before them (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", section 5.3). I read no file.
+
+use std::collections::BTreeMap;
+
+use super::decide::{Verdict, entries_above};
+use crate::facts::{Facts, SegmentFact};
+use crate::index::Location;
+use crate::record::{Kind, Name};
+use crate::report::Lost;
+use crate::types::{GroupId, Incarnation, Index, LogId, Term};
+
+/// The entries of each group up to the last that a later segment knows under another term.
+pub(super) fn stale(facts: &Facts, verdict: &Verdict) -> Vec<Lost> {
+    let (above, mut stale) = (entries_above(&verdict.above), BTreeMap::new());
+    for fact in &facts.segments[..=verdict.newest] {
+        for (id, incarnation, LogId { index, term }) in known(fact) {
+            let Some(Location::Sealed(found, segment, _)) = verdict.index.locate(id, index) else { continue };
+            if found.id.term == term || segment >= fact.id || found.incarnation != incarnation {
+                continue;
+            }
+            let is_overwritten = above.get(&(id, incarnation.0)).is_some_and(|low| *low <= index);
+            let group =
+                verdict.after.get(&id).filter(|group| group.incarnation == incarnation && !is_overwritten);
+            if let Some(group) = group.filter(|group| (group.first()..=group.last.index).contains(&index)) {
+                let (_, last) = stale.entry(id).or_insert((group.first(), index));
+                *last = index.max(*last);
+            }
+        }
+    }
+    stale.into_iter().map(|(group, (from, to))| Lost::Entries { group, from, to, term: None }).collect()
+}
+
+/// Entries that were in the log while a segment was written.
+fn known(fact: &SegmentFact) -> impl Iterator<Item = (GroupId, Incarnation, LogId)> {
+    let before = |name: &Name, term: Term| {
+        Some((name.group, name.incarnation, LogId { index: Index(name.id.index.0.checked_sub(1)?), term }))
+    };
+    let runs = fact.footer.iter().flat_map(|footer| &footer.runs);
+    let walked = fact.scan.iter().filter_map(|scan| Some((&scan.checkpoint.as_ref()?.groups, &scan.frames)));
+    let names =
+        walked.clone().flat_map(|(_, frames)| frames).flat_map(|frame| &frame.items).map(|item| &item.name);
+    let states = fact.state.iter().chain(walked.map(|(groups, _)| groups)).flatten();
+    states
+        .map(|(id, group)| (*id, group.incarnation, group.last))
+        .chain(runs.filter_map(move |run| before(&run.name, run.term_before()?)))
+        .chain(
+            names
+                .filter(|name| name.kind == Kind::Truncate)
+                .filter_map(move |name| before(name, name.id.term)),
+        )
+}

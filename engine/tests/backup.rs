@@ -1,0 +1,218 @@
+//! Checkpoints on a real file system, which alone has hard links and writers that do not wait. Crashes are the checker's.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use seawall::backup::{Backup, Purpose};
+use seawall::vfs::Vfs;
+use seawall::vfs::mem::MemVfs;
+use seawall::{
+    CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, Lost, Mirror, MirrorMode, Options, Store,
+    Vote,
+};
+
+const G: GroupId = GroupId(1);
+
+fn small() -> CreateOptions {
+    CreateOptions { segment_bytes: 64 << 10, unit: 512, ..CreateOptions::new(1, 1) }
+}
+
+fn entry(index: u64) -> Entry {
+    Entry::command(index, 1, index.to_le_bytes().repeat(500))
+}
+
+fn opened(dir: &Path) -> Engine {
+    let (engine, report) = Engine::open(dir, Options::default()).unwrap();
+    assert!(!report.is_alarm(), "{report}");
+    engine
+}
+
+/// A store with sealed segments and a snapshot, and a place beside it.
+fn running(home: &Path) -> (Engine, PathBuf, PathBuf) {
+    let dir = home.join("store");
+    Engine::create(&dir, &small()).unwrap();
+    let engine = opened(&dir);
+    engine.create_group(G).unwrap();
+    engine.save_vote(G, Vote::new(1, 0, [])).unwrap();
+    go_on(&engine, 1);
+    (engine, dir, home.join("copy"))
+}
+
+/// Each round replaces all entries and the snapshot.
+fn go_on(engine: &Engine, rounds: u64) {
+    for _ in 0..rounds {
+        let next = engine.group(G).unwrap().last.index.0 + 1;
+        (next..next + 30).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+        engine.commit(G, Index(next + 20)).unwrap();
+        let mut writer = engine.snapshot_writer(G, entry(next).id, b"members").unwrap();
+        writer.write_all(&entry(next).data).unwrap();
+        writer.publish().unwrap();
+        engine.compact_prefix(G, Index(next)).unwrap();
+    }
+}
+
+/// The bytes of each file, and those that have a second name.
+fn files(dir: &Path) -> (BTreeMap<PathBuf, Vec<u8>>, Vec<PathBuf>) {
+    let all = [dir.to_owned(), dir.join("snapshots")].into_iter().flat_map(|dir| fs::read_dir(dir).unwrap());
+    let all = all.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+    let all: BTreeMap<_, _> = all.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
+    let linked = all.keys().filter(|path| fs::metadata(path).unwrap().nlink() > 1).cloned().collect();
+    (all, linked)
+}
+
+/// Checks all of a directory, and gives its last index.
+fn whole(dir: &Path) -> u64 {
+    let (store, report) = Store::open_read_only(dir).unwrap();
+    assert!(!report.is_alarm() && report.unknown.is_empty(), "{report}");
+    assert_eq!(store.verify().unwrap().damage, []);
+    let group = store.group(G).unwrap();
+    let entries = store.read(G, group.first..group.last.index.next(), u64::MAX).unwrap();
+    assert!(entries.into_iter().eq((group.first.0..=group.last.index.0).map(entry)));
+    group.last.index.0
+}
+
+#[test]
+fn neither_store_writes_through_a_link() {
+    for writer in 0..2 {
+        let home = tempfile::tempdir().unwrap();
+        let (engine, dir, copy) = running(home.path());
+        engine.checkpoint(&copy).unwrap();
+        drop(engine);
+        for kind in ["seg", "chunk", "manifest"] {
+            assert!(
+                files(&copy).1.iter().any(|path| path.extension().unwrap() == kind),
+                "no {kind} is linked"
+            );
+        }
+        assert!(matches!(Engine::open(&copy, Options::default()), Err(Error::IsBackup)));
+        fs::remove_file(copy.join("BACKUP")).unwrap();
+        let (written, kept) = if writer == 0 { (dir, copy) } else { (copy, dir) };
+        let (before, _) = files(&kept);
+        go_on(&opened(&written), 4);
+        assert!(files(&kept) == (before, Vec::new()));
+        assert_eq!((whole(&kept), whole(&written)), (30, 150));
+    }
+}
+
+#[test]
+fn a_linked_segment_is_not_mended_in_place() {
+    let home = tempfile::tempdir().unwrap();
+    let (engine, dir, copy) = running(home.path());
+    engine.checkpoint(&copy).unwrap();
+    drop(engine);
+    let linked = fs::File::options().write(true).open(&files(&copy).1[0]).unwrap();
+    linked.write_all_at(b"rot", linked.metadata().unwrap().len() - 20).unwrap();
+    let before = files(&copy);
+    assert!(matches!(Engine::open(&dir, Options::default()), Err(Error::Unusual { .. })));
+    assert!(files(&copy) == before);
+    fs::remove_dir_all(copy).unwrap();
+    drop(Engine::open(&dir, Options::default()).unwrap());
+    assert_eq!(whole(&dir), 30);
+}
+
+#[test]
+fn a_mirror_is_copied() {
+    let home = tempfile::tempdir().unwrap();
+    let ((_, dir, copy), second) = (running(home.path()), home.path().join("second"));
+    fs::create_dir(&second).unwrap();
+    let options = Options { mirror: Some(Mirror::new(second, MirrorMode::Both)), ..Options::default() };
+    Engine::open(dir, options).unwrap().0.checkpoint(&copy).unwrap();
+    assert_eq!((whole(&copy), files(&copy).1.len()), (30, 0));
+}
+
+#[test]
+fn checkpoints_and_seals_beside_a_writer_hold_what_was_acknowledged() {
+    let home = tempfile::tempdir().unwrap();
+    let (engine, dir, copy) = running(home.path());
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| go_on(&engine, 15));
+        for round in (0..).take_while(|round| *round < 3 || !writer.is_finished()) {
+            let acknowledged = engine.group(G).unwrap().durable_last.0;
+            let sealed = (round % 3 == 0).then(|| engine.seal_now().unwrap());
+            assert!(Some(engine.checkpoint(&copy).unwrap()) >= sealed);
+            assert!(whole(&copy) >= acknowledged);
+            fs::remove_dir_all(&copy).unwrap();
+        }
+    });
+    engine.close().unwrap();
+    assert_eq!(whole(&dir), 480);
+}
+
+#[test]
+fn a_place_that_is_taken_is_left_alone() {
+    let home = tempfile::tempdir().unwrap();
+    let (engine, dir, _) = running(home.path());
+    for purpose in [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement] {
+        assert!(matches!(
+            engine.backup().unwrap().write_to(&dir, purpose, &|_, _| ()),
+            Err(Error::NotEmpty { .. })
+        ));
+    }
+    assert!(matches!(engine.checkpoint("/dev/null/copy"), Err(Error::Io { .. })));
+    go_on(&engine, 1);
+    engine.close().unwrap();
+    assert_eq!(whole(&dir), 60);
+}
+
+#[test]
+fn a_restored_node_votes_once_it_has_caught_up() {
+    let home = tempfile::tempdir().unwrap();
+    let (engine, _, copy) = running(home.path());
+    engine.checkpoint(&copy).unwrap();
+    let [node, again] = ["node", "again"].map(|name| {
+        Backup::of(&copy)
+            .unwrap()
+            .write_to(home.path().join(name), Purpose::Replacement, &|_, _| ())
+            .unwrap();
+        assert_eq!(whole(&home.path().join(name)), 21);
+        opened(&home.path().join(name))
+    });
+    assert_ne!(node.rejoin_token(G).unwrap(), again.rejoin_token(G).unwrap());
+    for index in [22, 23] {
+        assert!(matches!(node.save_vote(G, Vote::new(3, 0, [])), Err(Error::Recovering { .. })));
+        let token = node.rejoin_token(G).unwrap().unwrap().into_bytes();
+        node.catch_up(G, &[Entry::command(index, 2, token)], |_| Vote::new(2, 0, [])).unwrap();
+    }
+    node.save_vote(G, Vote::new(3, 0, [])).unwrap();
+}
+
+/// Each ending knows the lost term in another way: by a checkpoint, a footer's state, a truncation, a step.
+#[test]
+fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
+    for ending in ["dropped", "closed", "truncated", "sealed"] {
+        let (vfs, options) = (MemVfs::new(), Options { driver: Driver::Caller, ..Options::default() });
+        Engine::create_in(&vfs, &small()).unwrap();
+        let (engine, _) = Engine::open_in(vfs.clone(), options.clone()).unwrap();
+        let append = |index, term| engine.append(G, &[Entry::command(index, term, [])]).unwrap();
+        engine.create_group(G).unwrap();
+        (1..=3).for_each(|index| append(index, 1));
+        assert_eq!(engine.seal_now().unwrap(), engine.seal_now().unwrap());
+        assert_eq!(engine.status().segments, 2, "an empty segment is not sealed");
+        let missing = vfs.image().files.into_keys().rfind(|name| name.ends_with(".seg")).unwrap();
+        engine.truncate_suffix(G, Index(2)).unwrap();
+        (2..=3).for_each(|index| append(index, 2));
+        engine.seal_now().unwrap();
+        let goes_on = ["truncated", "sealed"].contains(&ending);
+        if goes_on {
+            engine.truncate_suffix(G, Index(3)).unwrap();
+            append(3, 3);
+        }
+        if ending == "sealed" {
+            engine.seal_now().unwrap();
+        }
+        if ending == "closed" {
+            engine.close().unwrap()
+        } else {
+            drop(engine)
+        }
+        Vfs::remove(&vfs, &missing).unwrap();
+        let Err(Error::Corrupt { report }) = Engine::open_in(vfs, options) else {
+            panic!("{ending}: not refused")
+        };
+        let to = Index(if goes_on { 2 } else { 3 });
+        assert_eq!(report.lost, [Lost::Entries { group: G, from: Index(1), to, term: None }], "{ending}");
+    }
+}
