@@ -4,6 +4,9 @@
 //! `append` open a store for writing; every other subcommand uses [`look`] or [`ask`], which cannot write.
 
 pub(crate) mod append;
+#[cfg(feature = "archive")]
+pub(crate) mod archive;
+pub(crate) mod backup;
 pub(crate) mod create;
 pub(crate) mod doctor;
 pub(crate) mod dump;

@@ -15,10 +15,10 @@ use seawall::Error;
 pub(crate) const HELP: &str = "\
 Exit codes:
   0  done; also when the reader of the output has gone away
-  1  the store is damaged, or the place is not fit for one
+  1  the store or the archive is damaged, or the place is not fit for one
   2  the command line asks for something that cannot be done
   3  not a store, a place for a new one that is not empty, or the store refuses: it is locked, of another node,
-     or made by a newer program; no monitor runs
+     or made by a newer program; no monitor runs; the archive is empty, or another store's
   4  an input or output error";
 
 /// What the process ends with.
@@ -138,6 +138,7 @@ fn advice(error: &Error) -> (Exit, &'static str) {
             Exit::Refused,
             "check the path; `seawall create` makes a store, and `--replacement` one for a node that lost its own",
         ),
+        Error::IsBackup => (Exit::Refused, "`seawall restore` makes a store of it"),
         Error::Recovering { .. } => (Exit::Refused, "start the node: it alone can catch up with the others"),
         _ => (Exit::Refused, "run `seawall status` on the directory to see what is there"),
     }

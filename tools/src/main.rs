@@ -37,6 +37,10 @@ enum Command {
     Append(commands::append::Args),
     Create(commands::create::Args),
     Doctor(commands::doctor::Args),
+    Checkpoint(commands::backup::Checkpoint),
+    Restore(commands::backup::Restore),
+    #[cfg(feature = "archive")]
+    Archive(commands::archive::Args),
     Generate(crashcheck_console::manual::Generate),
 }
 
@@ -53,6 +57,10 @@ impl Command {
             Self::Append(args) => args.run(out),
             Self::Create(args) => args.run(out),
             Self::Doctor(args) => args.run(out),
+            Self::Checkpoint(args) => args.run(out),
+            Self::Restore(args) => args.run(out),
+            #[cfg(feature = "archive")]
+            Self::Archive(args) => args.run(out),
             Self::Generate(args) => match args.run(Cli::command(), EXAMPLES, out) {
                 Err(e) if e.kind() != io::ErrorKind::BrokenPipe => {
                     Err(Failure::new(Exit::Io, e.to_string(), "name a place that you can write to"))

@@ -9,6 +9,7 @@ use std::{fs, io::Write};
 
 mod cli {
     pub(crate) mod append;
+    pub(crate) mod backup;
     pub(crate) mod create;
     pub(crate) mod doctor;
     pub(crate) mod dump;

@@ -16,6 +16,7 @@ use clap::Parser;
 const LIBRARIES: &[&str] = &[
     "crashcheck_core",
     "seawall",
+    "seawall_archive",
     "seawall_conformance",
     "seawall_format",
     "seawall_monitor",

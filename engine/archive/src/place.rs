@@ -1,0 +1,57 @@
+//! From the name of a place to its storage.
+//!
+//! I own which names there are: a directory, or `s3://bucket/prefix`. I read no object.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use object_store::ObjectStore;
+use object_store::local::LocalFileSystem;
+use seawall::vfs::Vfs;
+use seawall::vfs::os::OsVfs;
+
+use crate::{Archive, Error, Result};
+
+impl Archive {
+    /// The archive in a directory or, with the feature `s3`, at `s3://bucket/prefix`. Endpoint, region and keys come from the
+    /// environment's `AWS_` variables.
+    pub fn open(place: impl AsRef<Path>) -> Result<Self> {
+        let place = place.as_ref();
+        Self::new(match url(place) {
+            Some(("s3", rest)) => s3(rest)?,
+            Some(_) => return Err(Error::Place { why: "name a directory, or s3://bucket/prefix" }),
+            None if !place.try_exists()? => return Err(Error::Empty),
+            None => Arc::new(LocalFileSystem::new_with_prefix(place)?.with_fsync(true)),
+        })
+    }
+
+    /// As [`Archive::open`], but a directory that is missing is made, for its owner alone.
+    pub fn create(place: impl AsRef<Path>) -> Result<Self> {
+        if url(place.as_ref()).is_none() {
+            OsVfs::at(&place).create_root()?;
+        }
+        Self::open(place)
+    }
+}
+
+fn url(place: &Path) -> Option<(&str, &str)> {
+    place.to_str()?.split_once("://")
+}
+
+#[cfg(feature = "s3")]
+fn s3(place: &str) -> Result<Arc<dyn ObjectStore>> {
+    // It fails if the host has chosen one.
+    drop(rustls::crypto::ring::default_provider().install_default());
+    let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+    if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+    {
+        return Err(Error::Place { why: "the name of a bucket is letters, digits, dots and hyphens" });
+    }
+    let bucket = object_store::aws::AmazonS3Builder::from_env().with_bucket_name(bucket).build()?;
+    Ok(Arc::new(object_store::prefix::PrefixStore::new(bucket, prefix)))
+}
+
+#[cfg(not(feature = "s3"))]
+fn s3(_: &str) -> Result<Arc<dyn ObjectStore>> {
+    Err(Error::Place { why: "this program lacks S3; build it with `--features s3`" })
+}

@@ -1,0 +1,297 @@
+//! An archive whose uploader dies at each call, whose objects are damaged one by one, and that others want too (P42).
+
+#[path = "../../examples/round_trip/history.rs"]
+mod history;
+mod storage;
+
+use std::fs;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock, Mutex};
+
+use history::{History, digest};
+use seawall::backup::{Backup, Purpose};
+use seawall::vfs::mem::{Call, MemVfs};
+use seawall::{Digest, Driver, Engine, GroupId, Index, Options, Position, Vote};
+use seawall_archive::object_store::memory::InMemory;
+use seawall_archive::{Archive, Error, Result};
+use storage::{Fate, Storage};
+
+const HISTORY: History = History { round: 20, segment_bytes: 32 << 10 };
+static DIGESTS: LazyLock<Vec<Digest>> = LazyLock::new(|| HISTORY.digests(1..=70).unwrap());
+
+fn open(vfs: &MemVfs, unarchived_segments: u32) -> Engine<MemVfs> {
+    Engine::open_in(
+        vfs.clone(),
+        Options { driver: Driver::Caller, unarchived_segments, ..Options::default() },
+    )
+    .unwrap()
+    .0
+}
+
+fn node(number: u64, pins: u32) -> (Engine<MemVfs>, MemVfs) {
+    let vfs = MemVfs::new();
+    Engine::create_in(&vfs, &HISTORY.create_options(number)).unwrap();
+    (open(&vfs, pins), vfs)
+}
+
+fn empty() -> (Archive, Arc<InMemory>) {
+    let objects = Arc::new(InMemory::new());
+    (Archive::new(objects.clone()).unwrap(), objects)
+}
+
+fn fated(objects: &Arc<InMemory>, fate: impl Fn(&str) -> Fate + Send + Sync + 'static) -> Archive {
+    Archive::new(Arc::new(Storage(objects.clone(), Box::new(fate)))).unwrap()
+}
+
+fn push_at(archive: &Archive, engine: &Engine<MemVfs>, positions: &[u64]) {
+    for position in positions {
+        HISTORY.run_to(engine, *position).unwrap();
+        assert_eq!(archive.push(engine).unwrap().point.position.0, *position);
+    }
+}
+
+/// A restore is exact, or leaves no store and takes no room.
+fn restore(archive: &Archive, position: Option<u64>) -> Result<u64> {
+    let vfs = MemVfs::new();
+    let reached = archive.restore_in(position.map(Position), &vfs, Purpose::Original);
+    let Position(reached) =
+        reached.inspect_err(|_| assert!(vfs.image().files.keys().all(|name| name == "IDENTITY.new")))?;
+    assert_eq!(digest(vfs).unwrap(), DIGESTS[position.unwrap_or(reached) as usize - 1], "at {position:?}");
+    Ok(reached)
+}
+
+#[test]
+fn every_position_comes_back_and_segments_go_once_they_are_archived() {
+    let ((engine, _), (archive, _)) = (node(1, 99), empty());
+    assert!(matches!(restore(&archive, None), Err(Error::Empty)));
+    push_at(&archive, &engine, &[3, 25, 26, 45]);
+    let pinned = engine.status().segments;
+    engine.maintain().unwrap();
+    assert!(engine.status().segments < pinned);
+    (3..=45).for_each(|position| assert_eq!(restore(&archive, Some(position)).unwrap(), position));
+    assert!(matches!(restore(&archive, Some(2)), Err(Error::NotArchived { nearest: Position(3), .. })));
+    assert!(matches!(restore(&archive, Some(46)), Err(Error::NotArchived { nearest: Position(45), .. })));
+    let idle = archive.push(&engine).unwrap();
+    assert_eq!((idle.point.number, idle.sent), (4, 0));
+}
+
+#[test]
+fn a_file_of_several_blocks_is_sent_once() {
+    let (long, vfs, (archive, _)) =
+        (History { round: 9_999, segment_bytes: 16 << 20 }, MemVfs::new(), empty());
+    Engine::create_in(&vfs, &long.create_options(1)).unwrap();
+    let engine = open(&vfs, 9);
+    let [_, second] = [1_400, 1_410].map(|end| {
+        long.run_to(&engine, end).unwrap();
+        archive.push(&engine).unwrap()
+    });
+    assert!(engine.backup().unwrap().files().values().any(|file| file.bytes() > 2 << 20));
+    assert!(second.sent < 2 << 20, "{second:?}");
+    let to = MemVfs::new();
+    archive.restore_in(None, &to, Purpose::Original).unwrap();
+    assert_eq!(digest(to).unwrap(), digest(vfs).unwrap());
+}
+
+#[test]
+fn what_was_gone_before_a_push_is_said_to_be() {
+    for pins in [1, 99] {
+        let ((engine, _), (archive, _)) = (node(1, pins), empty());
+        push_at(&archive, &engine, &[3, 65]);
+        assert_eq!(archive.list().unwrap()[1].as_ref().unwrap().unbroken, pins == 99);
+        match (pins, restore(&archive, Some(30))) {
+            (1, Err(Error::NotArchived { .. }))
+            | (99, Err(Error::Store(seawall::Error::NotInBackup { .. }))) => {}
+            other => panic!("{other:?}"),
+        }
+        assert_eq!(restore(&archive, None).unwrap(), 65);
+    }
+}
+
+#[test]
+fn a_push_that_ends_at_any_call_is_resumed() {
+    use Fate::{AnswerLost, Done, Doubled, Fails};
+    for (before, then, later) in
+        [(&[][..], AnswerLost, Fails), (&[3], Fails, Fails), (&[3], Fails, Done), (&[3], Doubled, Done)]
+    {
+        for last in 0.. {
+            let ((engine, vfs), (archive, objects)) = (node(1, 99), empty());
+            push_at(&archive, &engine, before);
+            HISTORY.run_to(&engine, 25).unwrap();
+            let (calls, blocks) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
+            let (counted, arrived) = (calls.clone(), blocks.clone());
+            let dying = fated(&objects, move |call| {
+                let fate = [Done, then, later][(counted.fetch_add(1, Relaxed).cmp(&last) as i8 + 1) as usize];
+                arrived
+                    .lock()
+                    .unwrap()
+                    .extend((fate != Fails && call.starts_with("put blocks")).then(|| call.to_owned()));
+                fate
+            });
+            let pushed = dying.push(&engine);
+            assert!(
+                pushed.is_ok() || (then != Doubled && matches!(pushed, Err(Error::Storage(_)))),
+                "{pushed:?}"
+            );
+            match restore(&archive, None) {
+                Ok(25) => {}
+                Err(Error::Empty) => assert!(pushed.is_err() && before.is_empty()),
+                other => assert!(pushed.is_err() && before == [other.unwrap()]),
+            }
+            engine.maintain().unwrap();
+            drop(engine);
+            let resumed = fated(&objects, move |call| {
+                if blocks.lock().unwrap().iter().any(|sent| sent == call) { Fails } else { Done }
+            });
+            resumed.push(&open(&vfs, 99)).expect("no block is sent twice");
+            assert!(archive.verify().unwrap().damage.is_empty());
+            restore(&archive, Some(if before.is_empty() { 25 } else { 10 })).unwrap();
+            if calls.load(Relaxed) <= last {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_restore_whose_storage_vanishes_says_so() {
+    let ((engine, _), (archive, objects)) = (node(1, 99), empty());
+    push_at(&archive, &engine, &[12, 25]);
+    let fails = |last| {
+        let calls = AtomicUsize::new(0);
+        let vanishing =
+            fated(
+                &objects,
+                move |_| if calls.fetch_add(1, Relaxed) < last { Fate::Done } else { Fate::Fails },
+            );
+        restore(&vanishing, Some(20)).inspect_err(|e| assert!(matches!(e, Error::Storage(_)), "{e}")).is_err()
+    };
+    assert!((0..).take_while(|last| fails(*last)).count() > 10);
+}
+
+#[test]
+fn a_push_from_outside_outlasts_a_writer() {
+    for instant in (0..).step_by(5) {
+        let ((engine, vfs), (archive, _)) = (node(1, 0), empty());
+        push_at(&archive, &engine, &[22]);
+        HISTORY.run_to(&engine, 35).unwrap();
+        let (backup, engine) = (Backup::of_vfs(vfs.clone()).unwrap(), Arc::new(engine));
+        let writer = engine.clone();
+        vfs.set_faults(Some(Arc::new(move |call: &Call| {
+            (call.number == instant).then(|| HISTORY.run_to(&writer, 55).unwrap()).and(None)
+        })));
+        let pushed = archive.push_backup(&backup).unwrap();
+        vfs.set_faults(None);
+        assert_eq!(restore(&archive, None).unwrap(), pushed.point.position.0);
+        if engine.status().durable.0 == 35 {
+            break;
+        }
+    }
+}
+
+#[test]
+fn rot_of_the_store_is_not_archived() {
+    let ((engine, vfs), (archive, _)) = (node(1, 99), empty());
+    push_at(&archive, &engine, &[2]);
+    HISTORY.run_to(&engine, 19).unwrap();
+    let (image, entry) = (vfs.image(), engine.read(GroupId(1), Index(1)..Index(2), 0).unwrap().remove(0));
+    let find =
+        |path| Some((path, image.read(path)?.windows(32).position(|bytes| *bytes == entry.data[..32])?));
+    let (path, at) = image.files.keys().map(String::as_str).find_map(find).unwrap();
+    vfs.open(path).unwrap().write_at(b"rot", at as u64).unwrap();
+    assert!(matches!(archive.push(&engine), Err(Error::Store(seawall::Error::Damaged { .. }))));
+    assert_eq!(restore(&archive, None).unwrap(), 2);
+}
+
+#[test]
+fn nobody_writes_over_what_another_has_archived() {
+    for (raced, number) in [("put OWNER", 2), ("put points/0000000001", 1)] {
+        let ((winner, _), (loser, _), (archive, objects)) = (node(1, 9), node(number, 9), empty());
+        let slow = fated(&objects, move |call| {
+            std::thread::scope(|scope| {
+                drop((call == raced).then(|| scope.spawn(|| push_at(&archive, &winner, &[5]))))
+            });
+            Fate::Done
+        });
+        let lost = slow.push(&loser);
+        assert!(
+            matches!((number, &lost), (2, Err(Error::Foreign { .. })) | (1, Err(Error::Raced { point: 1 }))),
+            "{lost:?}"
+        );
+        assert_eq!(restore(&slow, None).unwrap(), 5);
+    }
+    let careless = fated(&empty().1, |_| Fate::ConditionIgnored);
+    assert!(matches!(careless.push(&node(1, 9).0), Err(Error::Unconditional)));
+}
+
+#[test]
+fn a_store_that_went_back_is_refused_also_when_it_has_overtaken() {
+    let ((engine, _), (archive, _), vfs) = (node(1, 99), empty(), MemVfs::new());
+    push_at(&archive, &engine, &[3, 12]);
+    archive.restore_in(Some(Position(10)), &vfs, Purpose::Original).unwrap();
+    let restored = open(&vfs, 99);
+    for term in 5..20 {
+        assert!(matches!(archive.push(&restored), Err(Error::Diverged { archived: Position(12) })), "{term}");
+        restored.save_vote(GroupId(1), Vote::new(term, 0, [])).unwrap();
+    }
+}
+
+#[test]
+fn each_damaged_object_is_named_and_never_restored() {
+    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
+    let archive = Archive::create(&home).unwrap();
+    push_at(&archive, &engine, &[3, 12, 25]);
+    let objects = ["blocks", "points"].iter().flat_map(|dir| fs::read_dir(home.path().join(dir)).unwrap());
+    let objects: Vec<_> = objects.map(|entry| entry.unwrap().path()).collect();
+    for (n, path) in objects.iter().enumerate() {
+        let (sound, other) = (fs::read(path).unwrap(), fs::read(&objects[(n + 1) % objects.len()]).unwrap());
+        let mut flipped = sound.clone();
+        flipped[sound.len() / 2] ^= 1;
+        for bytes in [
+            Some(flipped),
+            Some(sound[..sound.len() - 1].to_vec()),
+            Some(other),
+            Some(vec![0; 3 << 20]),
+            None,
+        ] {
+            bytes.map_or_else(|| fs::remove_file(path), |bytes| fs::write(path, bytes)).unwrap();
+            let found = archive.verify().unwrap();
+            assert!(
+                found.damage.len() == 1 && found.damage.keys().all(|name| path.ends_with(name)),
+                "{found:?}"
+            );
+            for (number, position) in [(1, Some(3)), (3, None)] {
+                match restore(&archive, position) {
+                    Err(Error::Damaged { .. }) => assert!(!found.whole.contains(&number)),
+                    other => assert_eq!(other.unwrap(), position.unwrap_or(25)),
+                }
+            }
+        }
+        fs::write(path, sound).unwrap();
+    }
+    objects.iter().for_each(|path| fs::write(path, b"rot").unwrap());
+    assert!(matches!(archive.push(&engine), Err(Error::Damaged { .. })));
+    archive.repair(&engine.backup().unwrap()).unwrap();
+    assert_eq!(restore(&archive, None).unwrap(), 25);
+}
+
+#[test]
+fn a_point_that_lies_under_a_right_hash_is_refused() {
+    let ((engine, _), home) = (node(1, 9), tempfile::tempdir().unwrap());
+    let (archive, path) = (Archive::create(&home).unwrap(), home.path().join("points/0000000001"));
+    push_at(&archive, &engine, &[3]);
+    let sound = fs::read_to_string(&path).unwrap();
+    for (truth, lie) in [
+        ("1\n", "2\n"),
+        ("{\"bytes\":", "{\"bytes\":9"),
+        ("{\"bytes\":", "{\"bytes\":99999999999"),
+        ("[\"", "[\"../"),
+        ("node 1", "node 2"),
+    ] {
+        let rest = sound.split_once('\n').unwrap().1.replacen(truth, lie, 1);
+        fs::write(&path, format!("{}\n{rest}", Digest::of(rest.as_bytes()))).unwrap();
+        match restore(&archive, None) {
+            Err(Error::Unsupported { .. }) if lie == "2\n" => {}
+            other => assert!(matches!(other, Err(Error::Damaged { .. })) && lie != "2\n", "{lie}: {other:?}"),
+        }
+    }
+}

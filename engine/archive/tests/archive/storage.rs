@@ -1,0 +1,84 @@
+//! A storage in memory whose calls go wrong on request.
+
+use std::fmt;
+
+use futures_core::stream::BoxStream;
+use seawall_archive::object_store::memory::InMemory;
+use seawall_archive::object_store::path::Path;
+use seawall_archive::object_store::*;
+
+/// What becomes of a call.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Fate {
+    Done,
+    Fails,
+    /// A put is done, and fails.
+    AnswerLost,
+    /// A put is done, and sent again.
+    Doubled,
+    ConditionIgnored,
+}
+
+/// Asks for the fate of each call, by its verb and the object's name.
+pub(crate) struct Storage(pub std::sync::Arc<InMemory>, pub Box<dyn Fn(&str) -> Fate + Send + Sync>);
+
+impl Storage {
+    fn fate(&self, verb: &str, name: &Path) -> Result<Fate> {
+        Some(self.1(&format!("{verb} {name}"))).filter(|fate| *fate != Fate::Fails).ok_or_else(failure)
+    }
+}
+
+fn failure() -> Error {
+    Error::Generic { store: "test", source: "as asked".into() }
+}
+
+impl fmt::Debug for Storage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")
+    }
+}
+
+impl fmt::Display for Storage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("test")
+    }
+}
+
+#[async_trait::async_trait]
+impl ObjectStore for Storage {
+    async fn put_opts(&self, name: &Path, bytes: PutPayload, options: PutOptions) -> Result<PutResult> {
+        let put = || self.0.put_opts(name, bytes.clone(), options.clone());
+        match self.fate("put", name)? {
+            Fate::AnswerLost => put().await.and(Err(failure())),
+            Fate::Doubled => put().await.and(put().await),
+            Fate::ConditionIgnored => self.0.put(name, bytes).await,
+            _ => put().await,
+        }
+    }
+
+    async fn get_opts(&self, name: &Path, options: GetOptions) -> Result<GetResult> {
+        self.fate("get", name)?;
+        self.0.get_opts(name, options).await
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.fate("list", prefix.unwrap())?;
+        self.0.list_with_delimiter(prefix).await
+    }
+
+    async fn put_multipart_opts(&self, _: &Path, _: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
+        panic!("an archive puts whole objects")
+    }
+
+    fn delete_stream(&self, _: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        panic!("an archive deletes nothing")
+    }
+
+    fn list(&self, _: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        panic!("an archive lists its points alone")
+    }
+
+    async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
+        panic!("an archive copies nothing")
+    }
+}

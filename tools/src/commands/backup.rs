@@ -1,0 +1,113 @@
+//! `seawall checkpoint` and `seawall restore`: a copy of a store, and a store from a copy.
+//!
+//! I own their command lines, and what is said of votes. I never write to the directory that is read.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use crashcheck_console::escape::path;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use seawall::Position;
+use seawall::backup::{Backup, Purpose};
+
+use crate::exit::{Exit, Failure};
+
+/// Copy a store, also one that runs, and check the copy (writes the copy alone).
+#[derive(clap::Args)]
+pub(crate) struct Checkpoint {
+    /// The store's directory.
+    dir: PathBuf,
+    /// The directory of the copy; missing or empty.
+    to: PathBuf,
+    /// No progress on a terminal.
+    #[arg(long)]
+    quiet: bool,
+}
+
+/// Make a node's store from a checkpoint or another copy (writes the new store alone).
+#[derive(clap::Args)]
+pub(crate) struct Restore {
+    /// The directory of the copy.
+    from: PathBuf,
+    #[command(flatten)]
+    target: Target,
+    /// No progress on a terminal.
+    #[arg(long)]
+    quiet: bool,
+}
+
+#[derive(clap::Args)]
+pub(super) struct Target {
+    /// The directory of the new store; missing or empty.
+    pub to: PathBuf,
+    /// The exact state, and no replacement. Unsafe in a cluster that has gone on since: the node forgets what it promised.
+    #[arg(long)]
+    keep_votes: bool,
+}
+
+impl Target {
+    pub(super) fn purpose(&self) -> Purpose {
+        if self.keep_votes { Purpose::Original } else { Purpose::Replacement }
+    }
+}
+
+impl Checkpoint {
+    pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
+        copy(out, &self.dir, &self.to, Purpose::Checkpoint, self.quiet)
+    }
+}
+
+impl Restore {
+    pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
+        copy(out, &self.from, &self.target.to, self.target.purpose(), self.quiet)
+    }
+}
+
+fn copy(
+    out: &mut impl Write,
+    from: &Path,
+    to: &Path,
+    purpose: Purpose,
+    quiet: bool,
+) -> Result<Exit, Failure> {
+    let backup = Backup::of(from).map_err(|e| Failure::store(from, e))?;
+    let position = backup.write_to(to, purpose, &progress(quiet)).map_err(|e| {
+        let is_of_source = matches!(e, seawall::Error::Damaged { .. } | seawall::Error::Snapshot { .. });
+        Failure::store(if is_of_source { from } else { to }, e)
+    })?;
+    written(out, to, position, purpose)
+}
+
+/// Says what a new directory is.
+pub(super) fn written(
+    out: &mut impl Write,
+    to: &Path,
+    position: Position,
+    purpose: Purpose,
+) -> Result<Exit, Failure> {
+    let meaning = match purpose {
+        Purpose::Checkpoint => "a checkpoint: look into it, or make a store of it with `seawall restore`",
+        Purpose::Replacement => {
+            "a replacement: it holds what was committed, and votes once it has caught up with the other nodes"
+        }
+        Purpose::Original => {
+            "the exact state, with its votes: start it only if nobody relies on what the node promised later"
+        }
+    };
+    writeln!(out, "wrote {} as of position {position}\n{meaning}", path(to))?;
+    Ok(Exit::Ok)
+}
+
+/// A bar on a terminal, which goes when this is dropped.
+pub(super) fn progress(quiet: bool) -> impl Fn(u64, u64) + Send + Sync + 'static {
+    let bar = if quiet { ProgressBar::hidden() } else { ProgressBar::no_length() };
+    let style =
+        ProgressStyle::with_template("{wide_bar} {percent:>3} % {elapsed}").expect("a valid template");
+    let bar = bar.with_style(style).with_finish(ProgressFinish::AndClear);
+    move |done, total| {
+        if bar.length() != Some(total) {
+            bar.set_length(total);
+        }
+        bar.set_position(done);
+    }
+}
