@@ -78,7 +78,7 @@ pub(crate) struct End {
 
 impl Backup {
     /// A backup of the store or the checkpoint in a directory, with all that was acknowledged before the call. Another
-    /// process may write there: see [`Backup::with_retries`].
+    /// process may write there: see [`Backup::with_retries`]. A side of a mirror is refused, for it may be behind.
     pub fn of(dir: impl AsRef<Path>) -> Result<Self> {
         Self::of_vfs(OsVfs::at(dir))
     }
@@ -102,6 +102,9 @@ impl Backup {
 
     fn look_from_outside<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Self> {
         let (facts, View { newest, report, .. }) = look(vfs, shape)?;
+        if facts.is_side {
+            return Err(Error::OneSide);
+        }
         // Frames that are written while the log is walked look like damage before them. But then it has grown since.
         if !report.lost.is_empty() && look(vfs, shape)?.1.report.position <= report.position {
             return Err(lacks(&report));

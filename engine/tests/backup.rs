@@ -119,7 +119,8 @@ fn a_mirror_is_copied() {
     let ((_, dir, copy), second) = (running(home.path()), home.path().join("second"));
     fs::create_dir(&second).unwrap();
     let options = Options { mirror: Some(Mirror::new(second, MirrorMode::Both)), ..Options::default() };
-    Engine::open(dir, options).unwrap().0.checkpoint(&copy).unwrap();
+    Engine::open(&dir, options).unwrap().0.checkpoint(&copy).unwrap();
+    assert!(matches!(Backup::of(dir), Err(Error::OneSide)));
     assert_eq!((whole(&copy), files(&copy).1.len()), (30, 0));
 }
 

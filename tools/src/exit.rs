@@ -15,7 +15,7 @@ use seawall::Error;
 pub(crate) const HELP: &str = "\
 Exit codes:
   0  done; also when the reader of the output has gone away
-  1  the store or the archive is damaged, or the place is not fit for one
+  1  the store is damaged, or the place is not fit for one; the archive is damaged
   2  the command line asks for something that cannot be done
   3  not a store, a place for a new one that is not empty, or the store refuses: it is locked, of another node,
      or made by a newer program; no monitor runs; the archive is empty, or another store's

@@ -41,6 +41,10 @@ fn url(place: &Path) -> Option<(&str, &str)> {
 #[cfg(feature = "s3")]
 fn s3(place: &str) -> Result<Arc<dyn ObjectStore>> {
     // It fails if the host has chosen one.
+    #[expect(
+        deprecated,
+        reason = "ring has no post-quantum key exchange; the other provider is a large C build"
+    )]
     drop(rustls::crypto::ring::default_provider().install_default());
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
     if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))

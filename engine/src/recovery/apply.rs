@@ -181,6 +181,7 @@ fn pins<V: Vfs>(vfs: &V, most: u32, active: &Header) -> Pins {
     let mut pins = Pins::new(most, active.segment);
     let is_full = most > 0 && !vfs.available_space().is_ok_and(|free| free >= active.size);
     if is_full || V::planted(Bug::BackupPinsEndAtOpen) {
+        metrics::counter!("seawall_pins_given_up").increment(1);
         tracing::warn!("the disk is full: segments are unpinned, and the archive may get a gap");
         pins.archived(active.segment);
     }

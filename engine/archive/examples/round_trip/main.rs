@@ -82,6 +82,8 @@ fn round_trip(place: &str, kills: u32, seed: u64) -> Result<()> {
     let (home, begun, mut random) = (tempfile::tempdir()?, Instant::now(), fastrand::Rng::with_seed(seed));
     let (dir, archive, mut pushed) = (home.path().join("store"), Archive::create(place)?, Vec::new());
     Engine::create(&dir, &HISTORY.create_options(1))?;
+    // A server that has just started may take long over its first object.
+    archive.push(&open(&dir)?)?;
     for n in 0..kills {
         pushed.extend(kill(&dir, place, n % 3 == 0, Duration::from_micros(random.u64(..250_000)))?);
     }

@@ -73,8 +73,8 @@ impl Life {
     }
 
     pub(super) fn run_to(&mut self, end: usize) -> Judged {
-        for n in std::mem::replace(&mut self.done, end)..end {
-            match SCRIPT[n] {
+        for (n, letter) in SCRIPT[..end].iter().enumerate().skip(std::mem::replace(&mut self.done, end)) {
+            match *letter {
                 b'd' | b'k' if self.stays_open => {}
                 letter @ (b'd' | b'k') => self.restart(letter == b'k')?,
                 _ => must(&format!("operation {n}"), self.operate(n))?,
