@@ -44,6 +44,8 @@ the new segment's name is synced, in the same directory, before any byte is chan
     evidence.rs open sync_dir; highwater.rs open_or_create sync_dir
 an event stands in both rings, and the next handle writes them again before it adds one
     evidence.rs write write_at; evidence.rs write write_at 2
+the file is then created, which fails as long as it is there; or the copy keeps one that its state does not need
+    backup/copy.rs copy remove
 the slots that are written next make it as long as it is read
     highwater.rs create set_len
 the footer before names the newest segment too; the file counts where a second fault takes that
