@@ -13,6 +13,7 @@ mod groups;
 mod instructions;
 mod mirror;
 mod open;
+mod pinned;
 mod plots;
 mod reads;
 mod results;
@@ -56,6 +57,8 @@ enum Command {
     Groups(groups::Args),
     /// The longest waits of callers while a sync stalls, and while segments are recycled.
     Stalls(stalls::Args),
+    /// The disk and the appends of a store in which a few groups never compact.
+    Pinned(pinned::Args),
     /// Appends while one side of a mirror is killed, filled, stalled and rotted, beside one disk.
     Mirror(mirror::Args),
     /// The time and the memory of an open, by the size of the store, beside other engines.
@@ -83,6 +86,7 @@ fn main() -> ExitCode {
         Command::Facets(args) => args.run(&dir),
         Command::Groups(args) => args.run(&dir),
         Command::Stalls(args) => args.run(&dir),
+        Command::Pinned(args) => args.run(&dir),
         Command::Mirror(args) => args.run(&dir),
         Command::Open(args) => args.run(&dir),
         Command::Reads(args) => args.run(&dir),

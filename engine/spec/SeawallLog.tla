@@ -28,6 +28,7 @@ CONSTANTS
   MaxRots,        \* media faults, at most 1
   Live(_),        \* the positions whose entries a state of the stream needs
   AnyTime,        \* whether a rotation may come before a segment is full, from any spare
+  Merges,         \* whether segments are merged
   Bug             \* the planted bug, or "none"
 
 VARIABLES
@@ -86,7 +87,10 @@ DiskOutcomes(G, left) ==
 
 SyncFile(f) == [f EXCEPT !.h = Synced(@), !.s = Each(Synced, @), !.t = Synced(@)]
 FailFile(f) == [f EXCEPT !.h = Failed(@), !.s = Each(Failed, @), !.t = Failed(@)]
-SyncDir(G) == [f \in Files |-> [G[f] EXCEPT !.n = Synced(@)]]
+(* A merged segment takes a name by a rename, which is atomic. So all of it is one place here: a head whose `hist` *)
+(* has the entries that moved, and which the directory's sync makes durable.                                       *)
+MergedRto == 1000000
+SyncDir(G) == [f \in Files |-> [G[f] EXCEPT !.n = Synced(@), !.h = IF @.c.rto = MergedRto THEN Synced(@) ELSE @]]
 
 -----------------------------------------------------------------------------
 (* Records and states. Kinds: E an entry, V a vote of the next term, B a   *)
@@ -153,6 +157,9 @@ HeadAt(G, s) == G[FileOf(G, s)].h.c
 FootAt(G, s) == G[FileOf(G, s)].t.c
 HeadOk(G, s) == HeadAt(G, s).seg = s
 FootOk(G, s) == HeadOk(G, s) /\ FootAt(G, s).seg = s
+IsMerged(G, s) == HeadOk(G, s) /\ HeadAt(G, s).rto = MergedRto
+(* Sources that are still there. *)
+Superseded(G) == {s \in Ids(G) : HeadOk(G, s) /\ \E m \in Ids(G) : m > s /\ IsMerged(G, m) /\ HeadAt(G, m).cut <= HeadAt(G, s).cut}
 Walked(G, s) ==
   LET fs == Frames(G, s)
       cut == HeadAt(G, s).cut
@@ -190,8 +197,9 @@ Limit(G, s, newest) ==
 Present(G, p, rec, newest) ==
   \E s \in Ids(G) :
     /\ s <= newest /\ HeadOk(G, s) /\ p > HeadAt(G, s).cut /\ p <= Limit(G, s, newest)
-    /\ p - HeadAt(G, s).cut <= Len(Frames(G, s))
-    /\ LET fr == Frames(G, s)[p - HeadAt(G, s).cut] IN Counts(fr, s, p) /\ fr.rec = rec
+    /\ IF IsMerged(G, s) THEN HeadAt(G, s).hist[p] = rec
+       ELSE /\ p - HeadAt(G, s).cut <= Len(Frames(G, s))
+            /\ LET fr == Frames(G, s)[p - HeadAt(G, s).cut] IN Counts(fr, s, p) /\ fr.rec = rec
 
 Refusal == [alarm |-> TRUE, hist |-> <<>>, mark |-> 0, big |-> 0, newest |-> 0, highest |-> 0,
             clean |-> FALSE, maybe |-> FALSE, unfinished |-> {}, holes |-> {}]
@@ -237,7 +245,7 @@ NoPin == [on |-> FALSE, hist |-> <<>>]
 ActFile == FileOf(F, act)
 Used == Len(iss) - F[ActFile].h.c.cut
 Poisoned == poison >= 0 /\ Bug # "NotPoisoned"
-Running == {"up", "rot1", "rot2", "rot3", "rot4", "rc", "idle", "cl1", "cl2"}
+Running == {"up", "rot1", "rot2", "rot3", "rot4", "rc", "merge", "idle", "cl1", "cl2"}
 Recovering == {"rec1", "rec2", "rec3", "rec4", "rec5", "rec6"}
 Spares == {f \in Files : F[f].n.c = 0}
 Absent == {f \in Files : F[f].n.c = -1}
@@ -409,6 +417,26 @@ RecycleDone ==
   /\ F' = SyncDir(F) /\ pc' = "up"
   /\ UNCHANGED <<hw, act, nx, poison, werr, errors>> /\ Same
 
+(* Merger::merge and publish: the live entries of the segments from `low` to `high`, under the name of the last. *)
+MergeName ==
+  /\ Merges /\ pc = "up" /\ ~Poisoned
+  /\ \E low, high \in Below(F, act) \ Emptied(F, act, dur) :
+       LET end == Limit(F, high, act)
+           live(n) == {p \in Live(Prefix(iss, n)) : p > HeadAt(F, low).cut /\ p <= end}
+           head(kept) == [seg |-> high, cut |-> HeadAt(F, low).cut, rto |-> MergedRto,
+                          hist |-> [p \in 1..end |-> IF p \in kept THEN iss[p] ELSE NoFrame.rec]]
+           new == head(live(Len(iss)))
+           G == [F EXCEPT ![FileOf(F, high)].h = Put(IF Bug = "MergeNotSynced" THEN Put(@, head({})) ELSE @, new)]
+       IN /\ low <= high /\ new # HeadAt(F, high)
+          /\ Bug = "MergedBeforeDurable" \/ \A n \in dur..Len(iss) : live(n) \subseteq live(Len(iss))
+          /\ F' = G
+  /\ pc' = "merge"
+  /\ UNCHANGED <<hw, act, nx, poison, werr, errors>> /\ Same
+MergeRecycle ==
+  /\ pc = "merge"
+  /\ F' = Recycled(IF Bug = "MergeNameNotSynced" THEN F ELSE SyncDir(F), Superseded(F)) /\ pc' = "rc"
+  /\ UNCHANGED <<hw, act, nx, poison, werr, errors>> /\ Same
+
 (* Shared::mark_idle: with nothing under way, the high-water file says how far all is durable. *)
 MarkIdle ==
   /\ pc = "up" /\ ~Poisoned /\ (fl = <<>> \/ Bug = "IdleMarkTooEarly")
@@ -492,7 +520,7 @@ Unsealed(G) == {s \in Ids(G) : s <= res.newest /\ HeadOk(G, s) /\ ~FootOk(G, s)}
 PlanLimit(G, s) == IF s = res.newest THEN res.mark ELSE Limit(G, s, res.newest)
 NeededIn(G, s) == \E p \in Live(res.hist) : p > HeadAt(G, s).cut /\ p <= PlanLimit(G, s)
 (* What recovery takes for dead: no live entry up to the cut. *)
-DeadNow(G) == {s \in Ids(G) : s <= res.newest /\ ~NeededIn(G, s)}
+DeadNow(G) == {s \in Ids(G) : s <= res.newest /\ ~NeededIn(G, s)} \union Superseded(G)
 (* The footer's tables go where the frames above the cut stand. *)
 CutFrames(G, segs) ==
   [f \in Files |->
@@ -573,7 +601,7 @@ Next ==
   \/ Submit
   \/ \E i \in Flights : SyncBegin(i) \/ SyncEnd(i) \/ Complete(i)
   \/ WritebackFails \/ Rotate \/ Recycle \/ RecycleDone \/ MarkIdle \/ MarkIdleDone
-  \/ CloseSeal \/ CloseHigh \/ CloseDone
+  \/ MergeName \/ MergeRecycle \/ CloseSeal \/ CloseHigh \/ CloseDone
   \/ Die \/ PowerLoss \/ Rot \/ Recover
 Spec == Init /\ [][Next]_vars
 

@@ -53,6 +53,7 @@ def log(name, menu, length, **changed):
         "MaxRots": "0",
         "Live": "LiveInFold",
         "AnyTime": "FALSE",
+        "Merges": "FALSE",
         "Bug": '"none"',
     }
     return Instance(name, "LogInstances", LOG_INVARIANTS, {**constants, **changed})
@@ -97,6 +98,7 @@ GATE = [
     log("log, a failed sync", "MenuVotes", 3, MaxErrors="1"),
     log("log, truncation", "MenuTruncates", 4),
     log("log, compaction and recycling", "MenuCompacts", 5),
+    log("log, merges", "MenuMerges", 3, Slots="1", MaxFlights="1", Merges="TRUE"),
     log("log, a media fault", "MenuVotes", 3, MaxRots="1"),
     replacement("replacement, two stores lost", MaxLosses="2", Fragile="{1, 3}"),
     replacement("replacement, three terms", Candidacies="{12, 21, 32}"),
@@ -108,6 +110,7 @@ GATE = [
 ]
 # What a release goes through besides.
 FULL = [
+    log("log, merges and a crash in recovery", "MenuMerges", 3, Slots="1", MaxCrashes="2", Merges="TRUE"),
     log("log, all of it", "MenuFull", 3, MaxCrashes="2", MaxErrors="1", MaxRots="1"),
     replacement("replacement of one in five", Nodes="{1, 2, 3, 4, 5}", Candidacies="{12, 23, 24}", MaxEntries="2"),
     mirror("mirror, all of it", outs=2, stops=2),
@@ -168,6 +171,11 @@ BUGS = [
             "a segment is recycled before what emptied it is durable", menu="MenuCompacts", length=5),
     log_bug("RecycledBeforeCarry", "L10", "P1",
             "a segment is recycled before the carried state is durable", menu="MenuControl", MaxCrashes="2"),
+    log_bug("MergedBeforeDurable", "L10", "P2", "a merge leaves an entry out before what dropped it is durable",
+            menu="MenuMerges", Merges="TRUE"),
+    log_bug("MergeNotSynced", "L10", "P2", "a merged segment takes its name before it is synced", Merges="TRUE"),
+    log_bug("MergeNameNotSynced", "L10", "P2", "sources go before the merged segment's name is durable",
+            Slots="1", Merges="TRUE"),
     log_bug("CarryForgetsVote", "L10", "P5", "the carried state has no vote", menu="MenuVotes"),
     log_bug("CarryForgetsCommit", "L10", "P6", "the carried state has no commit index", menu="MenuCommits"),
     log_bug("OneVoteCopy", "L4", "P5Rot", "a vote is written once", menu="MenuVotes", MaxRots="1"),

@@ -22,6 +22,7 @@ use crate::error::{Error, Result};
 use crate::evidence::Journal;
 use crate::frame::{self, FrameKind};
 use crate::highwater;
+use crate::log::merge::Merger;
 use crate::log::{Log, LogTail, Segments};
 use crate::options::{Driver, Options};
 use crate::planted::Bug;
@@ -30,18 +31,21 @@ use crate::snapshot::usage::ChunkUse;
 use crate::space::{Content, Space};
 use crate::sync::{Process, Worker, lock, unwound};
 use crate::types::{Entry, Epoch, GroupId, Outcome, Position, SegmentId};
-use crate::vfs::os::OsVfs;
 use crate::vfs::{File, Vfs};
 
 mod awaited;
 mod delivery;
+mod flush;
 mod front;
+mod merging;
 mod stall;
 mod ticket;
 mod upkeep;
 
 pub use awaited::TicketFuture;
 use delivery::{Delivery, call_waiting};
+use flush::Written;
+pub use flush::{Flush, Synced};
 use front::{Flight, Forming, Frame, Gate, Settled};
 pub(crate) use front::{Frames, Front};
 pub use ticket::Ticket;
@@ -67,6 +71,10 @@ pub(crate) struct Shared<V: Vfs> {
     upkeep: Condvar,
     /// For those that look for a stall.
     watched: Condvar,
+    /// For who merges.
+    rotated: Condvar,
+    rotated_at: Mutex<Instant>,
+    pub(crate) merger: Merger<V>,
     /// Held by who writes, also over syncs: nobody else waits for it.
     log: Mutex<Log<V>>,
     pub(crate) segments: Arc<Segments<V>>,
@@ -89,6 +97,7 @@ pub(crate) struct Shared<V: Vfs> {
 struct Threads {
     driver: Option<Worker>,
     upkeep: Option<Worker>,
+    merger: Option<Worker>,
     watchers: Vec<Worker>,
 }
 
@@ -107,6 +116,9 @@ impl<V: Vfs> Shared<V> {
             work: Condvar::new(),
             upkeep: Condvar::new(),
             watched: Condvar::new(),
+            rotated: Condvar::new(),
+            rotated_at: Mutex::new(Instant::now()),
+            merger: Merger::new(log.segments.clone(), log.shape),
             segments: log.segments.clone(),
             journal: log.journal.clone(),
             high: log.high.clone(),
@@ -293,7 +305,9 @@ impl<V: Vfs> Shared<V> {
         front.writing = false;
         let (file, segment, span) = match result {
             Ok((file, span, tail)) => {
-                front.tail = tail;
+                if std::mem::replace(&mut front.tail, tail).segment != tail.segment {
+                    self.note_rotation();
+                }
                 self.look_ahead(&mut front, &tail);
                 (file, tail.segment, span)
             }
@@ -526,12 +540,13 @@ impl<V: Vfs> Shared<V> {
         let mut threads = lock(&self.threads);
         threads.driver = start("seawall-driver", Self::drive)?;
         threads.upkeep = start("seawall-upkeep", Self::keep_up)?;
+        threads.merger = start("seawall-merge", Self::keep_merging)?;
         Ok(())
     }
 
     /// Wakes the threads, which end when the store is closed.
     fn end_threads(&self) {
-        for waited in [&self.work, &self.upkeep, &self.watched] {
+        for waited in [&self.work, &self.upkeep, &self.watched, &self.rotated] {
             waited.notify_all();
         }
     }
@@ -564,9 +579,9 @@ impl<V: Vfs> Shared<V> {
         };
         let settled = unsettled.map(settle).collect();
         self.tell(front, settled);
-        let Threads { driver, upkeep, watchers } = std::mem::take(&mut *lock(&self.threads));
+        let Threads { driver, upkeep, merger, watchers } = std::mem::take(&mut *lock(&self.threads));
         let delivery = lock(&self.delivery).end();
-        let threads = [driver, upkeep, delivery].into_iter().flatten().chain(watchers);
+        let threads = [driver, upkeep, merger, delivery].into_iter().flatten().chain(watchers);
         // A callback may itself drop the last handle: a thread does not wait for itself.
         for thread in threads.filter(|thread| !thread.is_current()) {
             drop(thread.join());
@@ -619,71 +634,4 @@ fn acked_early<V: Vfs>(records: &[Record]) -> bool {
     let only = |kind| records.iter().all(|r| r.name.kind == kind);
     (V::planted(Bug::TruncateAckedEarly) && only(Kind::Truncate))
         || (V::planted(Bug::VoteAckedEarly) && only(Kind::Vote))
-}
-
-/// A frame that was written.
-struct Written<V: Vfs> {
-    shared: Arc<Shared<V>>,
-    file: Arc<V::File>,
-    segment: SegmentId,
-    last: Position,
-}
-
-/// A frame that was written and must be synced.
-#[must_use = "what it wrote is not durable until it is synced and acknowledged"]
-pub struct Flush<V: Vfs = OsVfs>(Option<Written<V>>);
-
-impl<V: Vfs> Flush<V> {
-    /// Makes the frame durable. Several flushes may be synced at once, in any order.
-    pub fn sync(mut self) -> Synced<V> {
-        let mut written = self.0.take().expect("taken once");
-        if V::planted(Bug::AckBeforeSync) {
-            drop(written.shared.complete(written.last, Ok(())));
-        }
-        let begun = Instant::now();
-        if V::planted(Bug::DescriptionTooLate)
-            && let Ok(late) = written.shared.log().fresh_description()
-        {
-            written.file = late;
-        }
-        let sync = || unwound(|| written.file.sync_data()).flatten();
-        let mut result = if V::planted(Bug::AckWithoutSync) { Ok(()) } else { sync() };
-        if result.is_err() && V::planted(Bug::SyncRetried) {
-            result = sync();
-        }
-        metrics::histogram!("seawall_sync_seconds").record(begun.elapsed());
-        Synced(Some((written, result)))
-    }
-}
-
-impl<V: Vfs> Drop for Flush<V> {
-    fn drop(&mut self) {
-        if let Some(written) = self.0.take() {
-            let abandoned = std::io::Error::other("a flush was dropped before its sync");
-            drop(written.shared.complete(written.last, Err(abandoned)));
-        }
-    }
-}
-
-/// A frame whose sync has returned.
-#[must_use = "nobody is told until it is acknowledged"]
-pub struct Synced<V: Vfs = OsVfs>(Option<(Written<V>, std::io::Result<()>)>);
-
-impl<V: Vfs> Synced<V> {
-    /// Acknowledges it, and all that only waited for it; an error poisons the store.
-    pub fn acknowledge(mut self) -> Result<()> {
-        let (Written { shared, file, segment, last }, result) = self.0.take().expect("taken once");
-        if result.is_ok() {
-            shared.give_back(file, segment);
-        }
-        shared.complete(last, result)
-    }
-}
-
-impl<V: Vfs> Drop for Synced<V> {
-    fn drop(&mut self) {
-        if let Some((written, result)) = self.0.take() {
-            drop(written.shared.complete(written.last, result));
-        }
-    }
 }

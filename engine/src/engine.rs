@@ -453,12 +453,15 @@ impl<V: Vfs> Engine<V> {
 
     /// Recycles dead segments, keeps the reserve filled, drops snapshots that no pointer names, and, if nothing
     /// is under way, marks all that is durable. `NoSpace` changes nothing; any other error poisons.
-    /// With [`Driver::Caller`] it also heals a mirror, or brings a side that is out one file further.
+    /// With [`Driver::Caller`] it also merges once if that is due, and heals a mirror or brings a side that is out one file further.
     pub fn maintain(&self) -> Result<()> {
         if let (Some(mirror), Driver::Caller) = (&self.mirror, self.shared.options.driver) {
             mirror.maintain();
         }
-        self.shared.maintain()
+        // First, for on a full disk it makes room.
+        let policy = self.shared.options.merge.filter(|_| self.shared.options.driver == Driver::Caller);
+        let merged = policy.map_or(Ok(false), |policy| self.shared.merge(&policy));
+        self.shared.maintain().and(merged.map(drop))
     }
 
     /// A writer for a snapshot of a group at `id`. Nothing counts until it is published or installed. At most 64
@@ -519,6 +522,7 @@ impl<V: Vfs> Engine<V> {
             segment_bytes: self.shape.size,
             segments,
             reserve,
+            merge: self.shared.merger.status(),
             submitted: front.submitted,
             durable: front.durable,
             in_flight_bytes: front.load.bytes,

@@ -97,10 +97,9 @@ impl SegmentFact {
         if table.map_err(Error::io("read", file_name(self.id)))?.is_none() {
             return Ok(Some("the entry table is damaged"));
         }
-        // A recovery that mends the footer of an older segment writes none.
-        let has_state =
-            footer.trailer.state_len > 0 || footer.trailer.seal != crate::segment::Seal::Recovered;
-        Ok((has_state && self.sealed_state(file)?.is_none()).then_some("the state is damaged"))
+        // A merged segment has none, nor an old one whose footer was made anew.
+        Ok((footer.trailer.state_len > 0 && self.sealed_state(file)?.is_none())
+            .then_some("the state is damaged"))
     }
 
     /// Walks the segment, whatever its footer says.
@@ -120,7 +119,7 @@ pub(crate) struct Facts {
     pub segments: Vec<SegmentFact>,
     /// Names of prepared segments of the right length.
     pub spares: Vec<String>,
-    /// Names of prepared segments of another length, and of a repaired one: their making was cut short.
+    /// Names of prepared segments of another length, and of a repaired or merged one: their making was cut short.
     pub stunted: Vec<String>,
     /// Names of prepared segments of the right length that have holes: sparse copies, which are no reserve.
     pub sparse: Vec<String>,
@@ -263,7 +262,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
             files.push(cached);
         } else if is_spare(&name) {
             look_at_spare(vfs, name, shape, &mut facts)?;
-        } else if name == repair::NEW_NAME {
+        } else if name == repair::NEW_NAME || name == seawall_format::merged::NEW_NAME {
             facts.stunted.push(name);
         } else if name == SNAPSHOTS {
             facts.has_snapshots = true;

@@ -24,6 +24,17 @@ pub(crate) struct SealedRun {
     pub run: Run,
 }
 
+impl SealedRun {
+    /// So many of its entries, for who counts them.
+    fn part(&self, count: u32) -> Self {
+        Self { run: Run { count, ..self.run }, ..*self }
+    }
+}
+
+fn entries(runs: &[Run]) -> u64 {
+    runs.iter().map(|run| u64::from(run.count)).sum()
+}
+
 #[derive(Clone, Debug, Default)]
 struct GroupIndex {
     sealed: Vec<SealedRun>,
@@ -87,11 +98,11 @@ impl GroupIndex {
         }
         while let Some(last) = self.sealed.last_mut().filter(|sealed| sealed.run.last() >= from) {
             let kept = last.run.below(from);
+            dropped(&last.part(last.run.count - kept));
             if kept > 0 {
                 last.run.count = kept;
                 break;
             }
-            dropped(last);
             self.sealed.pop();
         }
         // (I2)
@@ -111,6 +122,7 @@ impl GroupIndex {
         let gone = self.sealed.partition_point(|sealed| sealed.run.last() <= upto);
         self.sealed.drain(..gone).for_each(|run| dropped(&run));
         if let Some(first) = self.sealed.first_mut() {
+            dropped(&first.part(first.run.below(upto.next())));
             first.run.skip_to(upto.next());
         }
         assert!(self.first().is_none_or(|first| first.id.index > upto), "nothing is left up to the index");
@@ -168,8 +180,8 @@ impl Location {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
     groups: ByGroup<GroupIndex>,
-    /// Live runs in each sealed segment.
-    live: BTreeMap<SegmentId, usize>,
+    /// Live entries in each sealed segment.
+    live: BTreeMap<SegmentId, u64>,
     emptied: BTreeSet<SegmentId>,
 }
 
@@ -197,6 +209,51 @@ impl Index {
         self.live.contains_key(&segment)
     }
 
+    /// How many live entries a sealed segment holds, if any.
+    #[must_use]
+    pub(crate) fn live_entries(&self, segment: SegmentId) -> Option<u64> {
+        self.live.get(&segment).copied()
+    }
+
+    /// What is live of a run in a sealed segment's table.
+    #[must_use]
+    pub(crate) fn live_part(&self, segment: SegmentId, run: &Run) -> Option<Run> {
+        let sealed = &self.groups.get(run.name.group)?.sealed;
+        let found = sealed.get(sealed.partition_point(|s| s.run.last() < run.name.id.index))?;
+        (found.segment == segment && (run.start..run.start + run.count).contains(&found.run.start))
+            .then_some(found.run)
+    }
+
+    /// The live entries of these neighbours now stand in the last of them, among these runs, which ascend.
+    pub(crate) fn merged(&mut self, sources: &[SegmentId], runs: &[Run]) {
+        let (first, segment) = (sources[0], sources[sources.len() - 1]);
+        let before: u64 = sources.iter().filter_map(|id| self.live.remove(id)).sum();
+        let mut after = 0;
+        for runs in runs.chunk_by(|a, b| a.name.group == b.name.group) {
+            let Some(GroupIndex { sealed, .. }) = self.groups.get_mut(runs[0].name.group) else { continue };
+            let old = sealed.partition_point(|s| s.segment < first)
+                ..sealed.partition_point(|s| s.segment <= segment);
+            if old.is_empty() {
+                continue;
+            }
+            // Entries die at the ends alone.
+            let (from, to) = (sealed[old.start].run.name.id.index, sealed[old.end - 1].run.last());
+            let live = runs.iter().filter(|run| run.last() >= from && run.name.id.index <= to).map(|run| {
+                let mut run = Run { count: run.below(to.next()), ..*run };
+                run.skip_to(from);
+                after += u64::from(run.count);
+                SealedRun { segment, run }
+            });
+            sealed.splice(old, live);
+        }
+        assert_eq!(after, before, "a merge moves each live entry");
+        if after == 0 {
+            self.emptied.insert(segment);
+        } else {
+            self.live.insert(segment, after);
+        }
+    }
+
     /// Entries with consecutive indexes were written to the active segment; `name` is the first's.
     pub(crate) fn push(&mut self, name: Name, places: impl IntoIterator<Item = EntryRef>) {
         let Self { groups, live, emptied } = self;
@@ -212,7 +269,7 @@ impl Index {
         );
         // Counted before any of them can be dropped.
         if !runs.is_empty() {
-            live.insert(segment, runs.len());
+            live.insert(segment, entries(runs));
         }
         for run in runs {
             let group = groups.get_or_default(run.name.group);
@@ -221,10 +278,10 @@ impl Index {
         }
     }
 
-    fn drop_run(live: &mut BTreeMap<SegmentId, usize>, emptied: &mut BTreeSet<SegmentId>, run: &SealedRun) {
+    fn drop_run(live: &mut BTreeMap<SegmentId, u64>, emptied: &mut BTreeSet<SegmentId>, run: &SealedRun) {
         let count = live.get_mut(&run.segment).expect("a run's segment is counted");
-        assert!(*count > 0, "a segment loses no more runs than it had");
-        *count -= 1;
+        *count =
+            count.checked_sub(run.run.count.into()).expect("a segment loses no more entries than it had");
         if *count == 0 {
             live.remove(&run.segment);
             emptied.insert(run.segment);
@@ -289,7 +346,7 @@ impl Index {
         if runs.is_empty() {
             self.emptied.insert(segment);
         } else {
-            self.live.insert(segment, runs.len());
+            self.live.insert(segment, entries(runs));
         }
     }
 

@@ -14,14 +14,14 @@ use serde::Serialize;
 use crate::error::{Error, Result};
 use crate::evidence;
 use crate::facts::{self, Look, gather, is_overlong};
-use crate::frame::{Frame, Place};
+use crate::frame::Frame;
 use crate::identity::{self, Identified};
 use crate::index::{Index as EntryIndex, Location};
 use crate::log::Readable;
 use crate::recovery::{self, Verdict, owned};
 use crate::report::RecoveryReport;
 use crate::scan::{Scan, Window, places, records, rotten};
-use crate::segment::{EntryRef, file_name};
+use crate::segment::{EntryRef, Header, file_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::{Seen, SnapshotReader};
 use crate::state::{Group, Groups};
@@ -68,6 +68,9 @@ pub struct DumpRecord {
     pub offset: u64,
     /// How sure it is.
     pub state: Proof,
+    /// Whether a merge moved it here. Its position is then made up, and it may also stand where it came from.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub moved: bool,
     /// Its bytes; empty if damaged.
     #[serde(skip)]
     pub data: Arc<[u8]>,
@@ -550,7 +553,7 @@ impl<V: Vfs> Records<V> {
             if sealed_to.is_some_and(|to| frame.header.first > to) {
                 break;
             }
-            self.take(&mut window, frame, id, &mut found)?;
+            self.take(&mut window, frame, &scan.header, &mut found)?;
         }
         self.take_damaged(&scan, id, &mut found);
         Ok(found)
@@ -560,22 +563,16 @@ impl<V: Vfs> Records<V> {
         &self,
         window: &mut Window<'_, V::File>,
         frame: &Frame,
-        segment: SegmentId,
+        header: &Header,
         found: &mut Found,
     ) -> Result<()> {
         let offset = u64::from(frame.header.offset);
         let mut position = frame.header.first;
-        let place = Place {
-            store: self.shape.identity.store,
-            segment,
-            epoch: frame.header.epoch,
-            unit: self.shape.unit,
-        };
-        let salt = place.salt();
+        let (segment, salt, moved) = (header.segment, header.place().salt(), header.is_merged());
         let bad = rotten(window, places(frame), salt).map_err(Error::io("read", file_name(segment)))?;
         for mut record in records(window, frame).map_err(Error::io("read", file_name(segment)))? {
-            if position > found.last {
-                found.last = position;
+            if position > found.last || moved {
+                found.last = position.max(found.last);
                 let name = record.name;
                 let state = match position <= self.mark {
                     _ if bad.iter().any(|(n, _)| *n == name) => Proof::Damaged,
@@ -594,6 +591,7 @@ impl<V: Vfs> Records<V> {
                     segment,
                     offset,
                     state,
+                    moved,
                     data: record.data,
                 });
             }
@@ -620,6 +618,7 @@ impl<V: Vfs> Records<V> {
                     segment,
                     offset: u64::from(scan.offset),
                     state: if position <= mark { Proof::Damaged } else { Proof::Unproven },
+                    moved: scan.header.is_merged(),
                     data: [].into(),
                 });
                 position = position.next();

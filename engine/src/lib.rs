@@ -74,7 +74,7 @@ pub use commit::{Flush, Synced, Ticket, TicketFuture};
 pub use engine::{Claim, Engine, Scrubbed, SnapshotWriter};
 pub use error::{Error, OverloadReason, Result};
 pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store, VerifyReport};
-pub use options::{CreateOptions, Driver, Options, RecoveryPolicy, Witness};
+pub use options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, Witness};
 pub use report::{Lost, MaybeAcked, Misread, RecoveryReport, Repair, Tail};
 #[doc(inline)]
 pub use seawall_format::{
@@ -88,7 +88,7 @@ pub use seawall_format::{
 pub use sides::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
 pub use snapshot::SnapshotFault;
 pub use snapshot::reader::SnapshotReader;
-pub use status::{GroupStatus, Status};
+pub use status::{GroupStatus, MergeStatus, Status};
 pub use submit::WriteBatch;
 
 #[cfg(doctest)]

@@ -29,6 +29,7 @@ use crate::types::{Digest, Epoch, Position, SegmentId, Shape, SnapshotOwner};
 use crate::vfs::{File, Vfs, write_all_at, write_parts_at};
 
 pub(crate) mod file_cache;
+pub(crate) mod merge;
 pub(crate) mod pins;
 pub(crate) mod readable;
 pub(crate) mod repair;
@@ -416,6 +417,9 @@ fn take<V: Vfs>(
     if let Some(digest) = retired(groups, record) {
         assert!(catalog.retired.last().is_none_or(|(at, _)| *at < position), "the first was retired first");
         catalog.retired.push((position, digest));
+    }
+    if matches!(name.kind, Kind::Truncate | Kind::Compact | Kind::Install | Kind::RemoveGroup) {
+        catalog.dropped = position;
     }
     let index = &mut catalog.index;
     match name.kind {

@@ -82,7 +82,7 @@ impl CreateOptions {
 /// Who does the work that no caller waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Driver {
-    /// Background threads: one commits what nobody waits for, one prepares and recycles segments, one
+    /// Background threads: one commits what nobody waits for, one prepares and recycles segments, one merges them, one
     /// delivers callbacks once there are any; up to three more while a snapshot is written, up to two while one is streamed,
     /// and one for each batch that waits for room. A mirror has three more.
     #[default]
@@ -115,6 +115,50 @@ pub struct Witness {
     pub commits: BTreeMap<GroupId, Index>,
 }
 
+/// When the live entries of old segments are merged into a shorter file, so that the segments can be used again. Without
+/// that, one group that does not compact keeps every segment that it wrote to.
+///
+/// A merge is due when sealed segments exceed both `amplification` and `dead_bytes`. An entry counts as its bytes and 21
+/// more; all else is dead, the padding of small frames too.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct MergePolicy {
+    /// Bytes on disk for each live byte; at least 1.25, and 2 by default. The lower, the more often entries move.
+    pub amplification: f64,
+    /// So many dead bytes are left alone. 32 MiB by default.
+    pub dead_bytes: u64,
+    /// The newest sealed segment is left alone for so long, for its entries may die by themselves. 10 s by default.
+    /// With [`Driver::Caller`] no time passes: unless this is zero, it is left alone until the next one is sealed.
+    pub age: Duration,
+    /// How fast a merge writes, with [`Driver::Threads`]. 128 MiB by default. Appends never wait for it: where it falls
+    /// behind, the store grows.
+    pub bytes_per_second: u64,
+}
+
+impl MergePolicy {
+    /// As much as can be had, at once: for [`Engine::merge`](crate::Engine::merge) when space is short.
+    pub const EAGER: Self =
+        Self { amplification: 1.25, dead_bytes: 0, age: Duration::ZERO, bytes_per_second: u64::MAX };
+
+    pub(crate) fn check(&self) -> Result<()> {
+        if self.amplification >= Self::EAGER.amplification && self.bytes_per_second > 0 {
+            return Ok(());
+        }
+        let why = "amplification must be at least 1.25, and bytes_per_second at least 1";
+        Err(Error::InvalidOption { option: "merge", why })
+    }
+}
+
+impl Default for MergePolicy {
+    fn default() -> Self {
+        Self {
+            amplification: 2.0,
+            dead_bytes: 32 << 20,
+            age: Duration::from_secs(10),
+            bytes_per_second: 128 << 20,
+        }
+    }
+}
+
 /// What each open may choose.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -143,6 +187,8 @@ pub struct Options {
     pub unarchived_segments: u32,
     /// Who does the work that no caller waits for.
     pub driver: Driver,
+    /// When old segments are merged; with `None` never, but by [`Engine::merge`](crate::Engine::merge).
+    pub merge: Option<MergePolicy>,
     /// Level of zstd for snapshot chunks, or `None` to store them as they are. 1 by default.
     pub zstd_level: Option<i32>,
     /// Bytes in a snapshot chunk before compression. 1 MiB by default. While a snapshot is written there is memory
@@ -166,6 +212,7 @@ impl Default for Options {
             mark_when_idle: None,
             unarchived_segments: 0,
             driver: Driver::Threads,
+            merge: Some(MergePolicy::default()),
             zstd_level: Some(1),
             chunk_bytes: 1 << 20,
             mirror: None,
@@ -196,6 +243,7 @@ impl Options {
 
     pub(crate) fn check(&self) -> Result<()> {
         let bad = |option, why| Err(Error::InvalidOption { option, why });
+        self.merge.as_ref().map_or(Ok(()), MergePolicy::check)?;
         if !(1..=64).contains(&self.max_syncs_in_flight) {
             return bad("max_syncs_in_flight", "must be 1 to 64");
         }

@@ -37,6 +37,15 @@ pub struct GroupStatus {
     pub lost: Vec<Lost>,
 }
 
+/// How [merging](crate::MergePolicy) stands.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct MergeStatus {
+    /// Bytes that merges wrote since the open.
+    pub moved_bytes: u64,
+    /// Why a merge that is due does not happen, in words for an operator.
+    pub held: Option<String>,
+}
+
 /// A store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Status {
@@ -54,6 +63,8 @@ pub struct Status {
     pub segments: usize,
     /// Prepared segments.
     pub reserve: usize,
+    /// How merging stands.
+    pub merge: MergeStatus,
     /// The last position submitted.
     pub submitted: Position,
     /// The last position acknowledged.

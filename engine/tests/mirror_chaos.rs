@@ -21,7 +21,10 @@ fn entry(index: u64) -> Entry {
 fn open(disks: &[MemVfs; 2], seed: u64) -> Engine<Mirrored<MemVfs>> {
     let mode = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby][(seed % 3) as usize];
     let mirror = Mirror { patience: Duration::from_millis(2), ..Mirror::new("second", mode) };
-    let (disks, options) = (disks.clone(), Options { mirror: Some(mirror), ..Options::default() });
+    let (disks, options) = (
+        disks.clone(),
+        Options { mirror: Some(mirror), merge: Some(seawall::MergePolicy::EAGER), ..Options::default() },
+    );
     disks.iter().for_each(|disk| disk.track());
     let (engine, report) = Engine::open_mirrored_in(move |side| disks[side].clone(), options).unwrap();
     assert!(!report.is_alarm(), "{report}");

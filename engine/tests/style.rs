@@ -51,6 +51,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "planted",
             "quarantine",
             "scan",
+            "status",
             "sync",
             "transition",
             "vfs",

@@ -57,7 +57,7 @@ the first copy is there; the second counts where a second fault takes that
 a trailer that counts too much damage makes the next open look
     log/repair.rs exchange write_at 2
 a spare is given a segment's name, and the directory synced, before a byte is written to it
-    log/segments.rs recycle sync_dir; log/spares.rs prepare sync_dir
+    log/segments.rs recycle_with sync_dir; log/spares.rs prepare sync_dir
     recovery/apply.rs clear_unfinished sync_dir
 the segment is then opened by its new name, which is not there
     log/segments.rs retire rename; recovery/apply.rs place_fresh rename
@@ -71,12 +71,13 @@ the first sync of a frame makes the length durable; this one keeps that short
     log/spares.rs settle sync_all
 keeps the syncs of others short; all of the file is synced in the end
     log/spares.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
+    the absence of log/merge/write.rs put sync_data
 to sync a directory makes its own name durable on the file systems that are known
     quarantine.rs keep sync_dir
 it matters after an earlier open that could neither sync the copy nor remove it
     quarantine.rs is_copy write_at; quarantine.rs is_copy sync_all
 the next open removes what is left
-    recovery/apply.rs carry remove; recovery/apply.rs remove_sparse remove
+    recovery/apply.rs carry remove; recovery/apply.rs remove_sparse remove; log/merge/write.rs merge remove
 a torn sector alone shows it: the planted bug TrailerWithTables is found by one
     recovery/apply.rs reseal sync_data
 the next open writes the footer again, from the frames
@@ -284,6 +285,11 @@ fn visits(seed: u64, jobs: usize) -> Visits {
     let whole = whole.map(|sequence| vec![sequence]);
     let calls = |before: Vec<Step>| move |kind| (0..MOST_CALLS).map(|n| failing(&before, kind, n)).collect();
     let failing = befores().flat_map(|before| (0..16).map(calls(before)));
+    let merge = |call| {
+        [(Kind::Scatter, 2), (Kind::Errno, 4), (Kind::FailMerge, call)]
+            .map(|(kind, salt)| Step::new(kind, salt))
+    };
+    let failing = failing.chain([(0..MOST_CALLS).map(|call| Sequence::of(merge(call).into())).collect()]);
     let until_none = |sequences: Vec<Sequence>| {
         // Some calls are of no place: what makes a file. So the first that does not fail is not the last.
         let mut missed = 0;

@@ -7,6 +7,7 @@
 //! after one (see judge).
 
 mod faults;
+mod merge;
 mod options;
 mod overlap;
 mod restart;
@@ -297,6 +298,8 @@ impl Host {
             Kind::Crowd => self.crowd(step.salt),
             Kind::Rot => self.rot(step.salt),
             Kind::Maintain => self.maintain(step.salt),
+            Kind::Scatter => self.scatter(step.salt),
+            Kind::Merge => self.merge(step.salt),
             kind if kind.is_fault() => self.inject(step),
             _ => self.planned(step),
         }

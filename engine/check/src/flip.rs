@@ -27,7 +27,7 @@ const STRETCH: usize = 512;
 /// # Errors
 /// If a store that nothing was done to is not found exact: the harness is broken.
 pub fn run(piece: &Piece, progress: impl FnMut(&Tally) + Send) -> Result<(Tally, Progress), String> {
-    let stores = [Known::clean(), Known::unclean()];
+    let stores = [Known::clean(), Known::merged(), Known::unclean()];
     for known in &stores {
         let outcome = known.probe(known.image.clone());
         if outcome != Outcome::Exact {

@@ -71,7 +71,7 @@ const COUNTED: &str = "cycles during_recovery acknowledged unknown unknown_done 
 
 fn options() -> Options {
     // Small enough that a snapshot has some: full ones are written by other threads.
-    Options { chunk_bytes: 512, ..Options::default() }
+    Options { chunk_bytes: 512, merge: Some(seawall::MergePolicy::EAGER), ..Options::default() }
 }
 
 /// Where the store is, but for the time that it is moved.

@@ -51,7 +51,19 @@ const STEPS: &str = "batch.0,publish.4,overwrite.1,group.1,compact-owned.3,large
 impl Known {
     /// A store that was left open.
     pub fn unclean() -> Self {
-        let steps = step::parse(STEPS).expect("the steps are well-formed");
+        Self::after("left open", STEPS)
+    }
+
+    /// One with a merged segment, of whose entries the last was overwritten in a segment of its own.
+    pub fn merged() -> Self {
+        Self::after(
+            "merged",
+            "scatter.18,merge.0,truncate.0,vote.0,append.0,vote.1,reopen.0,append.0,vote.1,reopen.0,append.1",
+        )
+    }
+
+    fn after(name: &'static str, steps: &str) -> Self {
+        let steps = step::parse(steps).expect("the steps are well-formed");
         let run = execute(&Sequence::of(steps));
         let moments = &run.history.moments;
         let last = moments.last().expect("never empty");
@@ -64,7 +76,7 @@ impl Known {
             states.push((before.allowed.last().expect("never empty").clone(), Some(position)));
         }
         let marks = Marks::of(&run.image, None);
-        Self { name: "left open", image: run.image, states, marks, before: None }
+        Self { name, image: run.image, states, marks, before: None }
     }
 
     /// The same store, closed.

@@ -51,6 +51,10 @@ const LIVES: &str = "
     rotate.0,rotate.1,commit.2,commit.3,compact.0,compact.1,maintain.0,rotate.0
     rotate.0,rotate.0,commit.2,compact.2,maintain.0,rotate.0,rotate.0,append.0
     close.0,append.0 close.1,vote.0 reopen.0,reopen.0,append.0 rotate.0,reopen.0,append.0";
+/// And merges: plain, beside a truncation, beside a reader, of what rotted, and with a sync that fails.
+const MERGES: &str =
+    "scatter.6,merge.0 scatter.2,merge.2 scatter.6,merge.4 scatter.2,rot.141,merge.0,reopen.0
+    scatter.2,fail-merge.200 scatter.2,fail-merge.204 scatter.2,fail-merge.208";
 /// Sequences whose writes are torn.
 const TORN: &str = "reopen.0 rotate.0";
 
@@ -74,7 +78,8 @@ pub fn hints() -> impl Iterator<Item = Sequence> {
         (0..64).map(move |nth| format!("{before},errno.{},fail.{}", 16 * (nth / 32) + 8, 8 * (nth % 32) + 2))
     });
     let tables = table(FAULTS).chain(reads("append.0", 1..40)).chain(table(LIVES));
-    let all = tables.chain(sticky).chain(fails).chain(reads("large.0", 0..40)).chain(writes);
+    let all =
+        tables.chain(sticky).chain(fails).chain(reads("large.0", 0..40)).chain(writes).chain(table(MERGES));
     all.map(|text| parsed(&text))
 }
 
@@ -211,6 +216,9 @@ impl Hunter {
             Fault::Bug(bug) if bug.name().starts_with("Backup") => {
                 return hunt_in_backups(self.fault, backup::cases(backup::STRIDE));
             }
+            Fault::Bug(bug) if bug.name().starts_with("Merge") => {
+                return self.all(table(MERGES).map(|text| parsed(&text)), 0);
+            }
             Fault::Believed => return self.misread(),
             Fault::Bug(bug) if bug.name().starts_with("Mirror") => {
                 return self.mirrored(mirror::cases(mirror::STRIDE));
@@ -339,7 +347,7 @@ impl Hunter {
 
     /// Damages the store that the engine with the bug makes, and lets that engine open it.
     fn media(&mut self) -> Option<Kill> {
-        let stores = || [Known::unclean(), Known::clean()];
+        let stores = || [Known::unclean(), Known::clean(), Known::merged()];
         let (faulty, sound) = (with(Some(self.fault), || quiet_result(stores)).ok()?, stores());
         // Whole files are few. Every 67th bit reaches every part of a frame soon.
         let searches: [Search; 4] = [

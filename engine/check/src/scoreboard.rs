@@ -147,6 +147,7 @@ pub const ROWS: &[(&str, Make)] = &[
     ("two errors", two_errors),
     ("stall", stalled),
     ("full disk", full_disk),
+    ("merge", merges),
     ("torn, rotten, maybe", matrix::matrix),
     ("two directories", two_directories),
     ("read wrong once", misreads),
@@ -214,7 +215,7 @@ fn nested(row: &mut Row, size: Size, piece: &Piece) {
 }
 
 fn bits(row: &mut Row, _: Size, piece: &Piece) {
-    row.what = "of every file of a store closed and left open".into();
+    row.what = "of every file of a store closed, merged and left open".into();
     match flip::run(piece, |_| {}) {
         Ok((mut flips, reached)) => {
             row.tally["cases"] += flips["flips"] + flips["truncations"];
@@ -254,7 +255,7 @@ type Damaged<'a> = Box<dyn Iterator<Item = (String, Image)> + Send + 'a>;
 
 /// Opens every damaged store and judges it.
 fn probe_all(row: &mut Row, piece: &Piece, damages: impl Fn(&Known) -> Damaged<'_> + Sync) {
-    let stores = [Known::clean(), Known::unclean()];
+    let stores = [Known::clean(), Known::merged(), Known::unclean()];
     let all = stores.iter().flat_map(|known| damages(known).map(move |damage| (known, damage)));
     row.run(piece, all, |_, (known, (what, image)): (&Known, _)| {
         known.probe(image).tally(&format!("{what}, in the store {}", known.name))
@@ -314,6 +315,26 @@ fn sequences(row: &mut Row, piece: &Piece, texts: impl Iterator<Item = String> +
         }
         tally
     });
+}
+
+fn merges(row: &mut Row, size: Size, piece: &Piece) {
+    let runs = size.pick(300, 100_000);
+    row.what = format!(
+        "{runs} runs with power loss at every step of merges: beside truncations and readers, after rot, of merged \
+         segments, while a call or a sync fails"
+    );
+    let mut random = Random::new(1);
+    let run = |n: u32| {
+        let [scatter, first, second, error] = [(); 4].map(|()| random.salt());
+        let rest = match n % 4 {
+            0 => format!("merge.{first},scatter.{second},merge.{error},reopen.0"),
+            1 => format!("fail-merge.{},merge.0", 192 | first),
+            2 => format!("errno.{error},fail-merge.{},merge.0", first % 40),
+            _ => format!("merge.0,scatter.{second},rot.{},merge.0,reopen.0,merge.0", 128 | error),
+        };
+        format!("scatter.{scatter},{rest}")
+    };
+    sequences(row, piece, (0..runs).map(run));
 }
 
 fn sync_failure(row: &mut Row, size: Size, piece: &Piece) {

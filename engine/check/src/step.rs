@@ -59,6 +59,10 @@ table! {
         End = ("end", 1),
         /// Recycles, prepares, drops what is retired.
         Maintain = ("maintain", 5),
+        /// Leaves a few live entries in each of several segments.
+        Scatter = ("scatter", 2),
+        /// Merges whatever can be merged.
+        Merge = ("merge", 5),
         /// Operations that must be refused and change nothing.
         Refused = ("refused", 3),
         /// In a copy of the store, on a full disk, a header rots, and it is opened again and again. From 128 on something
@@ -80,6 +84,8 @@ table! {
         SecondErrno = ("second-errno", 1),
         /// A call of any kind fails during a flush, a restart, a rotation, a snapshot, an upkeep or a close.
         Fail = ("fail", 3),
+        /// A call of any kind fails during a merge; from 192 on a sync does, in one of four ways.
+        FailMerge = ("fail-merge", 1),
     }
 }
 

@@ -15,6 +15,7 @@ pub mod highwater;
 pub mod identity;
 pub mod layout;
 pub mod mend;
+pub mod merged;
 pub mod mirror;
 pub mod record;
 pub mod segment;

@@ -28,9 +28,9 @@ const VOTE_GROWTH: usize = 64;
 const RECORD_GROWTH: usize = 128;
 /// What a record takes of a frame besides its payload: an item of the directory has at most
 /// 1 + 4 * 10 + 17 + 5 bytes, and 9 for each record.
-const RECORD: u64 = 72;
+pub(crate) const RECORD: u64 = 72;
 /// What an item takes again in the echo of the next frame.
-const ECHO: u64 = 63;
+pub(crate) const ECHO: u64 = 63;
 
 /// What a frame is to hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

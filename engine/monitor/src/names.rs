@@ -50,6 +50,7 @@ pub const METRICS: &[Metric] = &[
     store("seawall_segments", Kind::Gauge, "segments with records"),
     store("seawall_segment_bytes", Kind::Gauge, "bytes in a segment"),
     store("seawall_reserve_segments", Kind::Gauge, "prepared segments; entries are refused below 4"),
+    store("seawall_merge_is_held", Kind::Gauge, "1 if a merge is due and cannot be done"),
     store("seawall_groups", Kind::Gauge, "groups in the store"),
     store("seawall_damaged_groups", Kind::Gauge, "groups that lack something that was acknowledged"),
     store(
@@ -68,6 +69,8 @@ pub const METRICS: &[Metric] = &[
     process("seawall_vote_writes", Kind::Counter, "new votes that were submitted"),
     process("seawall_rotations", Kind::Counter, "segments that were begun"),
     process("seawall_segments_recycled", Kind::Counter, "segments whose space came back"),
+    process("seawall_moved_bytes", Kind::Counter, "bytes that merges wrote"),
+    process("seawall_space_amplification", Kind::Gauge, "bytes of old segments for each live byte in them"),
     process("seawall_reclaim_failures", Kind::Counter, "times that space did not come back for an error"),
     process("seawall_entries_repaired", Kind::Counter, "entries that a peer gave back"),
     process("seawall_scrubbed_bytes", Kind::Counter, "bytes that a scrub found sound"),

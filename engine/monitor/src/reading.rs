@@ -127,6 +127,7 @@ impl Reading {
             ("seawall_segments", status.segments as f64),
             ("seawall_segment_bytes", status.segment_bytes as f64),
             ("seawall_reserve_segments", status.reserve as f64),
+            ("seawall_merge_is_held", f64::from(status.merge.held.is_some())),
             ("seawall_groups", groups.len() as f64),
             ("seawall_damaged_groups", groups.iter().filter(|group| group.damaged).count() as f64),
             (

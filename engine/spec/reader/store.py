@@ -19,7 +19,9 @@ from records import (
 from segments import CLOSED, OURS, RECOVERED, RECYCLED
 
 OTHERS = ("IDENTITY", "IDENTITY.new", "HIGHWATER", "EVIDENCE", "MIRROR", "quarantine", "repair.new", "snapshots", "lost+found")
-OTHERS += ("BACKUP", "SHARED")
+OTHERS += ("BACKUP", "SHARED", "merge.new")
+# RECOVERED_TO of a merged segment.
+MERGED = 2**63 - 1
 SEALED, WHOLE_TAIL, TORN = "sealed", "whole", "torn"
 # What redundancy made good.
 FOOTER, HEADER, CHECKPOINT, BATCH, PADDING, SLOTS = "footer", "header", "checkpoint", "batch", "padding", "slots"
@@ -338,8 +340,8 @@ class Look:
     def _note_repairs(self):
         for at, segment in enumerate(self.segments):
             head, after = segment.known_header(), self._next_header(at)
-            looked = segment.kind == OURS and segment.footer is None and len(segment.data) == self.shape.size
-            if looked and head and after and head.epoch == after.epoch:
+            rotated = head and after and head.epoch == after.epoch and len(segment.data) == self.shape.size
+            if segment.kind == OURS and segment.footer is None and (rotated or after and head.recovered_to == MERGED):
                 self.repaired.append((segment.id, FOOTER))
             found = segment.walk() if segment.footer is None and at <= self.newest else None
             if found is None:

@@ -9,7 +9,7 @@
 use std::ops::{ControlFlow, Range};
 
 use super::Engine;
-use super::submitted::{Source, check_bounds, find};
+use super::submitted::{Source, check_bounds, find, read_found};
 use crate::error::{Error, Result};
 use crate::log::readable::Ahead;
 use crate::planted::Bug;
@@ -86,7 +86,7 @@ impl<V: Vfs> Engine<V> {
                 let flow = match source.view(&mut ahead) {
                     // Recycled, or damaged: see `settle`.
                     Err(Error::Damaged { .. }) => {
-                        let again = Source::<V>::Memory(self.source(group, index)?.read()?);
+                        let again = Source::<V>::Memory(self.entry(group, index)?);
                         each(again.view(&mut Ahead::default())?)
                     }
                     view => each(view?),
@@ -147,12 +147,11 @@ impl<V: Vfs> Engine<V> {
             return read;
         }
         // Still there: the damage is real, or the second look finds where it is now.
-        self.source(group, index)?.read()
+        self.entry(group, index)
     }
 
     pub(super) fn entry(&self, group: GroupId, index: Index) -> Result<Entry> {
-        let source = self.source(group, index)?;
-        self.settle(group, index, source.read())
+        read_found(|| self.source(group, index))
     }
 
     /// The term of an entry, or of the last one that was compacted away.

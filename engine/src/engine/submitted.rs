@@ -71,6 +71,22 @@ impl<V: Vfs> Source<V> {
     }
 }
 
+/// Reads the entry that `find` gives. A segment may be recycled or merged between the look-up and the read, so damage
+/// counts when the next look-up leads to the same file.
+pub(super) fn read_found<V: Vfs>(find: impl Fn() -> Result<Source<V>>) -> Result<Entry> {
+    let mut source = find()?;
+    loop {
+        let read = source.read();
+        let (Err(Error::Damaged { .. }), Source::Disk(reader, location)) = (&read, &source) else {
+            return read;
+        };
+        source = match find()? {
+            Source::Disk(now, there) if Arc::ptr_eq(reader, &now) && there == *location => return read,
+            other => other,
+        };
+    }
+}
+
 /// Finds an entry of the submitted state.
 pub(super) fn find<V: Vfs>(
     shared: &Shared<V>,
@@ -124,6 +140,6 @@ impl<V: Vfs> Present for Written<'_, V> {
     }
 
     fn entry(&self, group: GroupId, index: Index) -> Result<Entry> {
-        self.known(group, index).read()
+        read_found(|| Ok(self.known(group, index)))
     }
 }

@@ -40,7 +40,7 @@ pub struct Membership {
     /// The entry, or the last one that the snapshot covers.
     #[serde(flatten)]
     pub id: LogId,
-    /// The entry's place in the stream; `None` for a snapshot.
+    /// The entry's place in the stream; `None` for a snapshot, and after a merge.
     pub position: Option<Position>,
     /// How sure it is; of a snapshot nothing is known without the log.
     pub state: Proof,
@@ -103,7 +103,7 @@ impl<V: Vfs> Store<V> {
                 group: record.group,
                 incarnation: record.incarnation,
                 id: record.id,
-                position: Some(record.position),
+                position: (!record.moved).then_some(record.position),
                 state: record.state,
                 data: record.data.to_vec(),
             });

@@ -142,13 +142,17 @@ impl<V: Vfs> Readable<V> {
     ) -> Result<(EntryKind, &'a [u8])> {
         let (name, at) = match location {
             Location::Active(name, at) => (name, *at),
-            Location::Sealed(name, _, n) => {
-                let raw = ahead.table.get(self, self.row(*n), segment::ENTRY_LEN)?;
-                (name, EntryRef::decode(raw.try_into().expect("as many as were asked for")))
-            }
+            Location::Sealed(name, _, n) => (name, self.table_ahead(*n, ahead)?),
         };
         let data = ahead.data.get(self, u64::from(at.offset), at.len as usize)?;
         Ok((self.check(name, at, data)?, data))
+    }
+
+    /// As [`Readable::table`], for who reads rows one after the other.
+    #[inline]
+    pub(super) fn table_ahead(&self, n: u32, ahead: &mut Ahead) -> Result<EntryRef> {
+        let raw = ahead.table.get(self, self.row(n), segment::ENTRY_LEN)?;
+        Ok(EntryRef::decode(raw.try_into().expect("as many as were asked for")))
     }
 
     /// Where a row of the entry table starts in the file.

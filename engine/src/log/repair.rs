@@ -9,6 +9,7 @@
 use seawall_format::evidence::{Act, Event};
 use seawall_format::layout::Field;
 
+use super::segments::alone;
 use super::{Log, Readable};
 use crate::checksum::crc;
 use crate::error::{Error, Result};
@@ -33,6 +34,8 @@ impl<V: Vfs> Log<V> {
     /// Writes an entry's bytes again if they are damaged; says whether it did. Durable on return.
     /// `NoSpace` and a refusal change nothing.
     pub(crate) fn repair(&mut self, group: GroupId, entry: &Entry) -> Result<bool> {
+        let segments = self.segments.clone();
+        let _no_merge = alone(&segments.exchanging)?;
         let mismatch = |why| Error::RepairMismatch { group, offered: entry.id, why };
         let missing = || mismatch("no such entry is in the log");
         let (mut reader, mut location) =
@@ -61,7 +64,7 @@ impl<V: Vfs> Log<V> {
         quarantine::keep(&self.segments.vfs, &reader.path, &*reader.file()?, bytes.clone())?;
         let (group, index) = (name.group, name.id.index);
         self.journal.note(Event { group, index, ..Event::new(Act::Restored, &reader.path, bytes) })?;
-        self.exchange(&reader, segment, at, &entry.data)?;
+        self.exchange(&reader, segment, Some((at, &entry.data)))?;
         metrics::counter!("seawall_entries_repaired").increment(1);
         tracing::warn!(group = group.0, index = entry.id.index.0, segment = segment.0, "repaired an entry");
         Ok(true)
@@ -88,10 +91,13 @@ impl<V: Vfs> Log<V> {
         Err(Error::Damaged { file: reader.path.clone(), offset: u64::from(trailer.footer), what })
     }
 
-    /// Puts a copy of the segment, with the entry's bytes, in its place.
-    fn exchange(&self, reader: &Readable<V>, segment: SegmentId, at: EntryRef, data: &[u8]) -> Result<()> {
-        // (G5)
-        assert_eq!(data.len(), at.len as usize, "a repair has the length of what was acknowledged");
+    /// Puts a copy of the segment, with an entry's bytes if there is one, in its place.
+    pub(crate) fn exchange(
+        &self,
+        reader: &Readable<V>,
+        segment: SegmentId,
+        entry: Option<(EntryRef, &[u8])>,
+    ) -> Result<()> {
         let path = segment::file_name(segment);
         let vfs = &self.segments.vfs;
         match vfs.remove(NEW_NAME) {
@@ -103,9 +109,14 @@ impl<V: Vfs> Log<V> {
         let file = vfs.create(NEW_NAME).map_err(Error::space(DOING, NEW_NAME))?;
         copy::<V>(&path, &*reader.file()?, &file).map_err(Error::space(DOING, &path))?;
         // One damaged entry less.
-        let trailer = reader.trailer.map(|t| Trailer { lost: t.lost.saturating_sub(1), ..t });
+        let trailer =
+            reader.trailer.map(|t| Trailer { lost: t.lost.saturating_sub(entry.is_some().into()), ..t });
         let patch = || {
-            write_all_at::<V>(&file, data, u64::from(at.offset))?;
+            if let Some((at, data)) = entry {
+                // (G5)
+                assert_eq!(data.len(), at.len as usize, "a repair has the length of what was acknowledged");
+                write_all_at::<V>(&file, data, u64::from(at.offset))?;
+            }
             if let Some(trailer) = &trailer {
                 let end = file.len()? - TrailerBytes::LEN as u64;
                 write_all_at::<V>(&file, &trailer.encode(reader.salt), end)?;

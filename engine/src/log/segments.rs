@@ -43,6 +43,8 @@ pub(crate) struct Catalog<V: Vfs> {
     moving: Vec<String>,
     /// Segments without a live entry, and the position that made it so.
     pub dead: BTreeMap<SegmentId, Position>,
+    /// The last record that may have dropped entries.
+    pub dropped: Position,
     /// Owned snapshots that no pointer names any more, and the position that made it so.
     pub retired: Vec<(Position, Digest)>,
     /// What an archive and backups still need.
@@ -112,6 +114,17 @@ impl<V: Vfs> Catalog<V> {
         }
     }
 
+    /// The last of `sources` is now a merged segment with these runs, durably, and the others are needless.
+    pub(super) fn merged(&mut self, sources: &[SegmentId], runs: &[segment::Run], reader: Arc<Readable<V>>) {
+        let (id, others) = sources.split_last().expect("a merge has a source");
+        self.index.merged(sources, runs);
+        self.sealed.insert(*id, reader);
+        self.dead.remove(id);
+        self.note_emptied(self.dropped);
+        self.dead
+            .extend(others.iter().filter(|id| self.sealed.contains_key(id)).map(|id| (*id, Position(0))));
+    }
+
     /// Takes out the segments that are dead by what is durable. The active one stays, and with it all that a
     /// rotation that is under way needs.
     fn take_dead(&mut self, durable: Position) -> Dead<V> {
@@ -163,7 +176,7 @@ impl<V: Vfs> Catalog<V> {
 /// Why a handle that was given up takes nothing.
 pub(crate) const GIVEN_UP: &str = "the host gave the store up";
 
-fn alone(right: &Right) -> Result<Taken<'_>> {
+pub(super) fn alone(right: &Right) -> Result<Taken<'_>> {
     right.take().ok_or_else(|| Error::Poisoned { cause: GIVEN_UP.into() })
 }
 
@@ -178,7 +191,11 @@ pub(crate) struct Segments<V: Vfs> {
     descriptions: u32,
     catalog: Mutex<Catalog<V>>,
     /// Of who prepares or recycles.
-    keeping: Right,
+    pub(super) keeping: Right,
+    /// Of who merges.
+    pub(super) merging: Right,
+    /// Of who puts another file under the name of a sealed segment; taken before `keeping`.
+    pub(super) exchanging: Right,
     /// Of who opens prepared ones.
     opening: Right,
     /// When a step of either was done last.
@@ -204,13 +221,14 @@ impl<V: Vfs> Segments<V> {
             spares: Vec::new(),
             moving: Vec::new(),
             dead: BTreeMap::new(),
+            dropped: Position(0),
             retired: Vec::new(),
             pins: Pins::default(),
         };
         let (vfs, catalog) = (cache.vfs.clone(), Mutex::new(catalog));
-        let (keeping, opening) = Default::default();
+        let (keeping, merging, exchanging, opening) = Default::default();
         let moved = Mutex::new(Instant::now());
-        Ok(Self { vfs, cache, size, descriptions, catalog, keeping, opening, moved })
+        Ok(Self { vfs, cache, size, descriptions, catalog, keeping, merging, exchanging, opening, moved })
     }
 
     /// What is known in memory. Locked for no call of the file system.
@@ -226,6 +244,8 @@ impl<V: Vfs> Segments<V> {
     /// Sends away who waits for somebody that prepares, recycles or opens segments: his call may never return.
     pub(crate) fn give_up(&self) {
         self.keeping.withdraw();
+        self.merging.withdraw();
+        self.exchanging.withdraw();
         self.opening.withdraw();
     }
 
@@ -308,7 +328,11 @@ impl<V: Vfs> Segments<V> {
     /// Turns segments without a live entry into prepared ones, oldest first, if what emptied them is
     /// durable. Removes them when there are enough.
     pub(crate) fn recycle(&self, durable: Position) -> Result<()> {
-        let _alone = alone(&self.keeping)?;
+        self.recycle_with(&alone(&self.keeping)?, durable)
+    }
+
+    /// As [`Segments::recycle`], for who has the right already.
+    pub(super) fn recycle_with(&self, _keeping: &Taken<'_>, durable: Position) -> Result<()> {
         let (dead, mut kept) = {
             let mut catalog = self.catalog();
             (catalog.take_dead(durable), catalog.spares.len())

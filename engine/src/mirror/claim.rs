@@ -69,7 +69,8 @@ pub(super) struct Tree {
 }
 
 pub(super) fn tree<V: Vfs>(vfs: &V) -> io::Result<Tree> {
-    let small = [identity::NAME, highwater::NAME, evidence::NAME, repair::NEW_NAME];
+    let small =
+        [identity::NAME, highwater::NAME, evidence::NAME, repair::NEW_NAME, seawall_format::merged::NEW_NAME];
     let mut tree = Tree::default();
     for name in vfs.list("")? {
         if name == snapshot::DIR || name == quarantine::DIR {

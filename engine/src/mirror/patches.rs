@@ -61,6 +61,11 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], in_ste
     };
     let (sound, trailer) = vouched(&header, headers[0].is_some(), damaged);
     let (mut parts, other_trailer) = vouched(&header, headers[1].is_some(), other);
+    // Under one name an older copy may hold what was there before a merge.
+    let is_shared = |part: &Range<usize>| damaged.get(part.clone()) == other.get(part.clone());
+    if !in_step && !sound.iter().any(is_shared) {
+        return None;
+    }
     let end = match trailer {
         Some(_) if trailer == other_trailer => usize::MAX,
         Some(trailer) => trailer.cut as usize,

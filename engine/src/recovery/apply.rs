@@ -168,6 +168,9 @@ fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: 
     log.segments.catalog().note_emptied(*mark);
     let resealed = reseal_all()?;
     adopt(log, look, &resealed, (0..facts.segments.len()).filter(|at| !unfinished.contains(at)), *mark);
+    if !V::planted(Bug::MergedNameBelieved) {
+        finish_merges(log, facts)?;
+    }
     log.segments.recycle(log.position)?;
     clear_unfinished(log, look, unfinished, reused)?;
     if V::planted(Bug::EvidenceAfterAct) {
@@ -186,6 +189,31 @@ fn pins<V: Vfs>(vfs: &V, most: u32, active: &Header) -> Pins {
         pins.archived(active.segment);
     }
     pins
+}
+
+/// Where sources of a merged segment are still there, its name may be in the cache only: it is given again before they
+/// go (L3). If there is no room for that, they stay until an open has some.
+fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
+    for header in facts.segments.iter().filter_map(SegmentFact::known_header) {
+        let sources = header.previous..header.segment;
+        if !header.is_merged() || header.previous == SegmentId(0) || sources.is_empty() {
+            continue;
+        }
+        let catalog = log.segments.catalog();
+        if !catalog.index.is_live(header.segment) || catalog.dead.range(sources.clone()).next().is_none() {
+            continue;
+        }
+        let reader = catalog.sealed[&header.segment].clone();
+        drop(catalog);
+        match log.exchange(&reader, header.segment, None) {
+            Err(Error::NoSpace { .. }) => {
+                drop(log.segments.vfs.remove(crate::log::repair::NEW_NAME));
+                log.segments.catalog().dead.retain(|id, _| !sources.contains(id));
+            }
+            exchanged => exchanged?,
+        }
+    }
+    Ok(())
 }
 
 fn open_journal<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -> Result<Journal<V>> {

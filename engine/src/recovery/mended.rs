@@ -42,7 +42,8 @@ pub(crate) fn mended(
     let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(SegmentFact::known_header);
     // Of a segment without a header the footer was not looked for. A dead one on its way to be a spare again may
     // have got another length, and its old name back by a crash.
-    let looked = matches!(&fact.header, HeaderFact::Ours(header) if header.size == fact.len);
+    let looked =
+        matches!(&fact.header, HeaderFact::Ours(header) if header.size == fact.len || header.is_merged());
     if looked && fact.footer.is_none() && was_rotated(fact, next) {
         mended.push((u64::from(scan.offset)..fact.len, FOOTER_MENDED));
     }
@@ -62,9 +63,10 @@ pub(crate) fn mended(
 }
 
 /// Whether a segment was ended by a rotation, which syncs the footer before the successor, of the same epoch,
-/// gets its first byte. Any other footer a crash may have torn.
+/// gets its first byte, or by a merge, which syncs it before the name. Any other footer a crash may have torn.
 pub(crate) fn was_rotated(fact: &SegmentFact, next: Option<&Header>) -> bool {
-    next.zip(fact.known_header()).is_some_and(|(next, header)| next.epoch == header.epoch)
+    next.zip(fact.known_header())
+        .is_some_and(|(next, header)| next.epoch == header.epoch || header.is_merged())
 }
 
 /// The last position of a segment that a crash cannot have torn. Above the successor's cut a recovery may

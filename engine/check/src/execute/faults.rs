@@ -57,14 +57,19 @@ impl Host {
     pub(super) fn inject(&mut self, step: Step) {
         self.faulty = true;
         match step.kind {
-            Kind::FailSync => self.fail_sync(step.salt),
+            Kind::FailSync => self.fail_sync(step.salt, |host| host.inner(step.salt >> 5)),
+            Kind::FailMerge if step.salt >= 192 => self.fail_sync(step.salt, |host| host.merge(0)),
+            Kind::FailMerge => self.fail(step.salt.into(), |host| host.merge(0)),
             Kind::Interrupt => self.disturb_write(step.salt, Fault::Errno(EINTR)),
             Kind::ShortWrite => self.disturb_write(step.salt, Fault::ShortWrite(700)),
             Kind::NoSpace => self.no_space(step.salt),
             Kind::ReadError => self.read_error(step.salt),
             Kind::Errno => self.errno = step.salt,
             Kind::SecondErrno => self.second = Some(step.salt),
-            Kind::Fail => self.fail(step.salt),
+            Kind::Fail => {
+                let nth = u64::from(self.errno >> 4) * 32 + u64::from(step.salt >> 3);
+                self.fail(nth, |host| host.failing(step.salt));
+            }
             other => unreachable!("{other:?} injects nothing"),
         }
     }
@@ -98,14 +103,14 @@ impl Host {
     }
 
     /// One sync fails. The handle may then say nothing durable, and the next open settles.
-    fn fail_sync(&mut self, salt: u8) {
+    fn fail_sync(&mut self, salt: u8, during: impl FnOnce(&mut Self)) {
         let behaviour = FAILURES[usize::from(salt & 3)];
         if behaviour == SyncFailure::Late {
             self.event(Event::Lied);
         }
         let kinds = &[CallKind::SyncData, CallKind::SyncAll, CallKind::SyncDir];
         self.arm(u64::from(salt >> 2 & 7), kinds, Fault::FailSync(behaviour));
-        self.inner(salt >> 5);
+        during(self);
         self.go_on();
         if behaviour == SyncFailure::Late {
             // What came back is judged; what a host would do next depends on what it lost.
@@ -231,10 +236,9 @@ impl Host {
     }
 
     /// One call fails, of whatever kind, or that one and all after it. The next open is exact.
-    fn fail(&mut self, salt: u8) {
+    fn fail(&mut self, nth: u64, during: impl FnOnce(&mut Self)) {
         let error = ERRORS[usize::from(self.errno & 7)];
         let sticky = self.errno & 8 != 0 && error != Some(EINTR) && error.is_some();
-        let nth = u64::from(self.errno >> 4) * 32 + u64::from(salt >> 3);
         let second = self.second.take().map(|s| (ERRORS[usize::from(s & 7)], nth + 1 + u64::from(s >> 3)));
         let seen = [AtomicU64::new(0), AtomicU64::new(0)];
         let no_descriptor = error == Some(EMFILE) && second.is_none_or(|(error, _)| error == Some(EMFILE));
@@ -255,6 +259,15 @@ impl Host {
             first.or(second)
         };
         self.disk.0.set_faults(Some(Arc::new(faults)));
+        during(self);
+        if self.engine.is_some() && self.poisoned && no_descriptor {
+            self.fault("P17", "a call found no descriptor free, and the handle failed".into());
+        }
+        self.go_on();
+    }
+
+    /// What runs while a call fails.
+    fn failing(&mut self, salt: u8) {
         match salt & 7 {
             0 => {
                 self.overlap(16);
@@ -271,10 +284,6 @@ impl Host {
             6 => self.planned(Step::new(Kind::Install, 1)),
             _ => self.close(0),
         }
-        if self.engine.is_some() && self.poisoned && no_descriptor {
-            self.fault("P17", "a call found no descriptor free, and the handle failed".into());
-        }
-        self.go_on();
     }
 
     /// Someone copies the store and leaves out what is zero, or all that nobody reads: prepared segments are holes.

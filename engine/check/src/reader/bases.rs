@@ -58,6 +58,7 @@ impl Bases {
         images.push(torn_tail(&known[0]).0);
         images.push(golden()?);
         assert_eq!(images.len(), PLAIN, "those that others follow");
+        images.push(Known::merged().image);
         let mut random = Random::new(seed);
         for _ in 0..SEQUENCES {
             images.push(after_random_steps(&mut random));

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use seawall::{
-    CreateOptions, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Proof, Store, Vote,
-    WriteBatch,
+    CreateOptions, Engine, Entry, Error, GroupId, Index, LogId, MergePolicy, Options, Outcome, Proof, Store,
+    Vote, WriteBatch,
 };
 
 use super::{COUNTED, Row, Size, case};
@@ -19,6 +19,8 @@ use crate::swept::Swept;
 use crate::tally::{Piece, Tally};
 
 const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
+/// A group whose entries live long enough to be merged.
+const SLOW: GroupId = GroupId(4);
 /// Bytes of an entry: three groups turn a segment over in a few rounds.
 const BYTES: usize = 900;
 
@@ -38,8 +40,12 @@ fn watch(length: Duration, jobs: usize, all: &mut Tally) -> Result<()> {
     let dir = swept.path().join("store");
     let create = CreateOptions { segment_bytes: 64 << 10, unit: 512, ..CreateOptions::new(1, 1) };
     Engine::create(&dir, &create)?;
-    let (engine, _) = Engine::open(&dir, Options { chunk_bytes: 2_048, ..Options::default() })?;
+    let (engine, _) = Engine::open(
+        &dir,
+        Options { chunk_bytes: 2_048, merge: Some(MergePolicy::EAGER), ..Options::default() },
+    )?;
     GROUPS.into_iter().try_for_each(|group| engine.create_group(group))?;
+    engine.create_group(SLOW)?;
     let (begun, stop) = (Instant::now(), AtomicBool::new(false));
     let look_on = || {
         let mut looks = Tally::of(COUNTED);
@@ -84,6 +90,11 @@ fn turn(engine: &Engine, group: GroupId, round: u64) -> Result<()> {
     for index in next..next + 12 {
         batch.append(group, Entry::command(index, term, bytes(term)));
     }
+    let slow = engine.group(SLOW)?.last.index.0;
+    if slow == 40 {
+        batch.truncate_suffix(SLOW, Index(1));
+    }
+    batch.append(SLOW, Entry::command(slow % 40 + 1, term, bytes(term)));
     batch.commit(group, Index(next + 3));
     let outcome = engine.write(batch)?.wait();
     ensure!(outcome == Outcome::Durable, "a batch is {outcome:?}");

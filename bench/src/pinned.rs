@@ -1,0 +1,156 @@
+//! `seawall-bench pinned`: the disk and the appends of a store in which a few groups never compact.
+//!
+//! I own the workload: each batch has an entry for every group, and the groups take turns to compact all that they have.
+//! It runs with merging and without, in turns, and again with no slow group. The disk is what `du` says of the whole store.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use seawall::{
+    CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, MergePolicy, Options, WriteBatch,
+};
+use seawall_bench::store::durably;
+use serde::Serialize;
+
+use crate::stats::median;
+use crate::{print, print_head};
+
+const BYTES: u64 = 256;
+const MIB: f64 = (1 << 20) as f64;
+const HEAD: &str = "| slow groups | merging | live MiB | bound | disk at most | at the end | moved | entries/s | p99 ms | worst ms |\n\
+                    |---:|---|---:|---:|---:|---:|---:|---:|---:|---:|";
+
+/// Measure the disk and the appends of a store in which a few groups never compact.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Groups.
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    groups: u64,
+    /// Those of them that never compact.
+    #[arg(long, default_value_t = 10)]
+    slow: u64,
+    /// Entries of 256 bytes, of all groups together.
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..))]
+    entries: u64,
+    /// Each other group compacts after so many entries of its own.
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
+    every: u64,
+    /// Rounds; each figure is their median.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// One JSON object a line instead of a table.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Row {
+    slow: u64,
+    merging: bool,
+    live_mib: f64,
+    /// Twice the live bytes, and three segments.
+    bound_mib: f64,
+    most_mib: f64,
+    end_mib: f64,
+    moved_mib: f64,
+    entries_per_second: f64,
+    p99_ms: f64,
+    worst_ms: f64,
+}
+
+impl Args {
+    /// Measures and prints each row.
+    pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
+        print_head(self.json, HEAD)?;
+        for slow in [self.slow, 0] {
+            let mut runs = [Vec::new(), Vec::new()];
+            for turn in 0..2 * self.rounds {
+                // Off, on, on, off: neither is always the first.
+                let merging = turn.div_ceil(2) % 2 == 1;
+                runs[usize::from(merging)].push(self.measure(
+                    tempfile::tempdir_in(dir)?.path(),
+                    slow,
+                    merging,
+                )?);
+            }
+            for (merging, runs) in [false, true].into_iter().zip(runs) {
+                let [live_mib, bound_mib, most_mib, end_mib, moved_mib, entries_per_second, p99_ms, worst_ms] =
+                    std::array::from_fn(|n| median(&runs.iter().map(|run| run[n]).collect::<Vec<_>>()));
+                let row = Row {
+                    slow,
+                    merging,
+                    live_mib,
+                    bound_mib,
+                    most_mib,
+                    end_mib,
+                    moved_mib,
+                    entries_per_second,
+                    p99_ms,
+                    worst_ms,
+                };
+                let text = format_args!(
+                    "| {slow} | {merging} | {live_mib:.0} | {bound_mib:.0} | {most_mib:.0} | {end_mib:.0} | {moved_mib:.0} | \
+                     {entries_per_second:.0} | {p99_ms:.1} | {worst_ms:.1} |"
+                );
+                print(self.json, &row, text)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The figures of a [`Row`], in its order.
+    fn measure(&self, store: &Path, slow: u64, merging: bool) -> anyhow::Result<[f64; 8]> {
+        let create = CreateOptions::new(1, 1);
+        Engine::create(store, &create)?;
+        let (engine, _) =
+            Engine::open(store, Options { merge: merging.then(MergePolicy::default), ..Options::default() })?;
+        let data: Arc<[u8]> = vec![7; BYTES as usize].into();
+        let (batches, mut waits, mut most) = (self.entries.div_ceil(self.groups), Vec::new(), 0);
+        for index in 1..=batches {
+            let mut batch = WriteBatch::new();
+            for id in (0..self.groups).map(GroupId) {
+                if index == 1 {
+                    batch.create_group(id);
+                }
+                batch.append(id, Entry::command(index, 1, data.clone()));
+            }
+            let begun = Instant::now();
+            durably(&engine, batch)?;
+            waits.push(begun.elapsed());
+            // In a frame of their own: a snapshot pointer would have the entries written twice.
+            let mut batch = WriteBatch::new();
+            for id in (slow..self.groups).filter(|id| (id + index).is_multiple_of(self.every)).map(GroupId) {
+                batch
+                    .external_snapshot(id, LogId::new(index, 1), Digest([0; 32]))
+                    .compact_prefix(id, Index(index));
+            }
+            durably(&engine, batch)?;
+            most = most.max(if index.is_multiple_of(16) { used(store)? } else { 0 });
+        }
+        let (end, status) = (used(store)?, engine.status());
+        let live: u64 = status.groups.values().map(|group| group.last.index.0 - group.purged.index.0).sum();
+        let scrubbed = engine.scrub(u64::MAX)?;
+        ensure!(scrubbed.bytes == live * BYTES && scrubbed.lost.is_empty(), "entries are missing");
+        engine.close()?;
+        let rate = (batches * self.groups) as f64 / waits.iter().sum::<Duration>().as_secs_f64();
+        waits.sort_unstable();
+        let [p99, worst] = [waits.len() * 99 / 100, waits.len() - 1].map(|n| waits[n].as_secs_f64() * 1e3);
+        let bytes = [
+            live * BYTES,
+            2 * live * BYTES + 3 * create.segment_bytes,
+            most.max(end),
+            end,
+            status.merge.moved_bytes,
+        ];
+        let [live, bound, most, end, moved] = bytes.map(|bytes| bytes as f64 / MIB);
+        Ok([live, bound, most, end, moved, rate, p99, worst])
+    }
+}
+
+/// Bytes that the files of a running store take.
+fn used(store: &Path) -> std::io::Result<u64> {
+    Ok(std::fs::read_dir(store)?.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.blocks() * 512)).sum())
+}

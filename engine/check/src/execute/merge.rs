@@ -1,0 +1,106 @@
+//! Steps that leave old segments nearly dead, and merge them.
+//!
+//! I own what happens beside a merge, and the judges of the living handle: readers see no change at any of its calls (P35),
+//! and the files are small when it is done (P36). What a crash leaves is explored like that of any other step.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use seawall::{Index, MergePolicy};
+
+use super::Host;
+use crate::observe::observe;
+use crate::oracle::{Act, What};
+use crate::step::{GROUPS, Kind, Step};
+
+impl Host {
+    /// One to four times: one group appends a little; the other fills the segment, and truncates or compacts that.
+    pub(super) fn scatter(&mut self, salt: u8) {
+        let (slow, fast) = (salt & 1, !salt & 1);
+        for _ in 0..=salt >> 1 & 3 {
+            let from = self.history.now().live().groups[&GROUPS[usize::from(fast)]].last.index.next();
+            self.planned(Step::new(if salt & 8 == 0 { Kind::Append } else { Kind::Overwrite }, slow + 2));
+            // The first change in the directory may be a new spare.
+            let newest =
+                |host: &Self| host.disk.0.image().files.into_keys().rfind(|name| name.ends_with(".seg"));
+            let before = newest(self);
+            self.rotate(fast);
+            if newest(self) == before {
+                self.rotate(fast);
+            }
+            if salt & 16 == 0 {
+                self.batch(vec![Act::new(GROUPS[usize::from(fast)], What::Truncate(from))]);
+            } else {
+                self.planned(Step::new(Kind::CompactExternal, fast + 6));
+            }
+        }
+    }
+
+    /// Merges; with 2 while a truncation is written and not yet durable, with 4 beside a reader.
+    pub(super) fn merge(&mut self, salt: u8) {
+        let mut flush = None;
+        if salt & 2 != 0 {
+            let id = GROUPS[usize::from(salt & 1)];
+            let group = &self.history.now().live().groups[&id];
+            let from = Index::next(group.commit.max(group.purged.index));
+            if from <= group.last.index && self.issue(vec![Act::new(id, What::Truncate(from))]) {
+                let Ok(begun) = self.begin_flush() else { return };
+                flush = begun;
+            }
+        }
+        let merged = if salt & 4 != 0 && !self.is_damaged() && self.works() {
+            self.merge_beside_a_reader()
+        } else {
+            self.engine().merge(&MergePolicy::EAGER)
+        };
+        match merged {
+            Err(e) => self.surprise("merge", &e),
+            Ok(_) if self.faulty || self.is_damaged() || flush.is_some() => {}
+            Ok(status) => self.must_be_small(status.held),
+        }
+        if flush.is_some() {
+            self.end_flush(flush);
+        }
+    }
+
+    /// Reads everything before each call of the merge.
+    fn merge_beside_a_reader(&mut self) -> seawall::Result<seawall::MergeStatus> {
+        let engine = Arc::new(self.engine.take().expect("a handle is open"));
+        let (reader, wanted) = (Arc::downgrade(&engine), self.history.now().live().clone());
+        let (wrong, reads) = (Arc::new(Mutex::new(None)), AtomicBool::new(false));
+        let found = wrong.clone();
+        self.disk.0.set_faults(Some(Arc::new(move |call| {
+            let engine = reader.upgrade().filter(|_| !reads.swap(true, Ordering::Relaxed))?;
+            let seen = observe(&*engine);
+            if !seen.as_ref().is_ok_and(|seen| wanted.admits(seen)) {
+                *found.lock().expect("no panic under the lock") = Some(format!("{call:?}: {:?}", seen.err()));
+            }
+            reads.store(false, Ordering::Relaxed);
+            None
+        })));
+        let merged = engine.merge(&MergePolicy::EAGER);
+        self.disarm();
+        self.engine = Arc::into_inner(engine);
+        if let Some(text) = wrong.lock().expect("no panic under the lock").take() {
+            self.fault("P35", format!("a reader beside a merge, before {text}"));
+        }
+        merged
+    }
+
+    /// (P36) By the model's entries and the lengths of the files.
+    fn must_be_small(&mut self, held: Option<String>) {
+        self.maintain(0);
+        let (image, state) = (self.disk.0.image(), self.history.now().live().clone());
+        let sealed = image.files.iter().filter(|(name, _)| name.ends_with(".seg")).rev().skip(1);
+        let (len, files) = sealed.fold((0, 0), |(len, files), (_, content)| (len + content.len, files + 1));
+        // Each entry here is a run of its own, and in frames as small as these the padding may double it.
+        let entries = state.groups.values().flat_map(|group| group.entries.values());
+        let live: u64 = entries.map(|entry| entry.data.len() as u64 + 211).sum();
+        if len > 2 * live + files * (4_500 + 4 * self.unit) || held.is_some() {
+            self.fault(
+                "P36",
+                format!("after a merge {files} files have {len} bytes for {live}; held: {held:?}"),
+            );
+        }
+    }
+}

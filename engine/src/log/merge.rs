@@ -1,0 +1,285 @@
+//! Moves the live entries of old segments forward, so that one slow group does not keep the disk full.
+//!
+//! I own what the live entries of each sealed segment weigh. (J4) A segment is weighed again only when an eighth of that
+//! may have died: groups that do nothing cost nothing. (J5) A segment that cannot be read stays as it is, and the status
+//! says so. I do not know which segments are chosen (see choose), how they become one (see write), nor when (see commit).
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use seawall_format::layout::Field;
+use seawall_format::merged::{ENTRY_WEIGHT, Merged, RUN_WEIGHT};
+
+use super::readable::{Ahead, Readable};
+use super::segments::{Segments, alone};
+use crate::error::{Error, Result};
+use crate::footer;
+use crate::frame::Place;
+use crate::options::MergePolicy;
+use crate::planted::Bug;
+use crate::segment::{ENTRY_LEN, RUN_LEN, Run, Trailer, TrailerBytes};
+use crate::status::MergeStatus;
+use crate::sync::lock;
+use crate::types::{Position, SegmentId, Shape};
+use crate::vfs::{Vfs, read_checked, tell_misread};
+
+mod choose;
+mod write;
+
+use choose::{Candidate, Choice, choose};
+
+/// A segment that could not be read is tried again after so many rounds, if it does not change before.
+const RETRY: u32 = 60;
+/// Runs that are looked up under one hold of the catalog.
+const RUNS_AT_ONCE: usize = 256;
+
+/// What a merge asks of who runs it. An error ends the merge.
+pub(crate) trait Pace {
+    /// How long ago the newest segment was sealed.
+    fn since_rotation(&self) -> Duration;
+    /// So many bytes were read or written.
+    fn spent(&mut self, bytes: u64) -> Result<()>;
+    /// Whether the stream is durable up to a position that was written.
+    fn is_durable(&mut self, position: Position) -> Result<bool>;
+}
+
+/// A sealed segment with live entries.
+struct Source<V: Vfs> {
+    reader: Arc<Readable<V>>,
+    trailer: Trailer,
+    entries: u64,
+    is_pinned: bool,
+}
+
+/// What is remembered of one.
+struct Weighed<V: Vfs> {
+    /// A repair and a merge bring another.
+    reader: Weak<Readable<V>>,
+    /// How many entries were live then, what they weighed, and the heaviest.
+    entries: u64,
+    weight: u64,
+    heaviest: u64,
+    /// Why it could not be read, and how many rounds ago.
+    failed: Option<(String, u32)>,
+}
+
+impl<V: Vfs> Weighed<V> {
+    /// What the entries that are left weigh at least.
+    fn least(&self, now: &Source<V>) -> u64 {
+        self.weight.saturating_sub((self.entries - now.entries) * self.heaviest)
+    }
+
+    fn still_holds(&self, now: &Source<V>) -> bool {
+        self.reader.as_ptr() == Arc::as_ptr(&now.reader)
+            && match &self.failed {
+                Some((_, rounds)) => self.entries == now.entries && *rounds < RETRY,
+                None => self.least(now) >= self.weight - self.weight / 8,
+            }
+    }
+}
+
+/// Why a merge ended early.
+enum Stop {
+    /// A source cannot be read.
+    Unreadable(SegmentId, Error),
+    Other(Error),
+}
+
+type Attempt<T> = std::result::Result<T, Stop>;
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Other(error)
+    }
+}
+
+/// Merges the segments of a store.
+pub(crate) struct Merger<V: Vfs> {
+    segments: Arc<Segments<V>>,
+    shape: Shape,
+    weighed: Mutex<BTreeMap<SegmentId, Weighed<V>>>,
+    status: Mutex<MergeStatus>,
+}
+
+impl<V: Vfs> Merger<V> {
+    pub(crate) fn new(segments: Arc<Segments<V>>, shape: Shape) -> Self {
+        Self { segments, shape, weighed: Mutex::default(), status: Mutex::default() }
+    }
+
+    pub(crate) fn status(&self) -> MergeStatus {
+        lock(&self.status).clone()
+    }
+
+    fn merged(&self) -> Merged {
+        Merged { size: self.shape.size, unit: self.shape.unit.into() }
+    }
+
+    /// Merges once, if that is due. Says whether more may be. After `Io` the files are in doubt; nothing else changes any.
+    pub(crate) fn step(&self, policy: &MergePolicy, pace: &mut dyn Pace) -> Result<bool> {
+        let _alone = alone(&self.segments.merging)?;
+        let all = self.sources(policy, pace.since_rotation() < policy.age);
+        let weighed = &mut *lock(&self.weighed);
+        let find = |id: &SegmentId| all.binary_search_by_key(id, |source| source.trailer.segment).ok();
+        weighed.retain(|id, known| find(id).is_some_and(|at| known.still_holds(&all[at])));
+        match self.merge_one(&all, weighed, policy, pace) {
+            Ok(true) => Ok(true),
+            Ok(false) => {
+                weighed
+                    .values_mut()
+                    .filter_map(|known| known.failed.as_mut())
+                    .for_each(|(_, rounds)| *rounds += 1);
+                Ok(false)
+            }
+            Err(Stop::Unreadable(id, e)) => {
+                let source = &all[find(&id).expect("sources alone are read")];
+                let (reader, entries) = (Arc::downgrade(&source.reader), source.entries);
+                let weight = weighed.get(&id).map_or(0, |known| known.least(source));
+                let failed = Some((e.to_string(), 0));
+                weighed.insert(id, Weighed { reader, entries, weight, heaviest: 0, failed });
+                Ok(true)
+            }
+            Err(Stop::Other(e)) => {
+                lock(&self.status).held = Some(e.to_string());
+                Err(e)
+            }
+        }
+    }
+
+    /// The live segments that are old enough; none if they are too few bytes to look at.
+    fn sources(&self, policy: &MergePolicy, is_young: bool) -> Vec<Source<V>> {
+        let catalog = self.segments.catalog();
+        let old = catalog.sealed.range(..SegmentId(catalog.active.0.saturating_sub(is_young.into())));
+        let source = |(id, reader): (&SegmentId, &Arc<Readable<V>>)| {
+            Some(Source {
+                entries: catalog.index.live_entries(*id)?,
+                trailer: reader.trailer?,
+                is_pinned: catalog.is_pinned(*id),
+                reader: reader.clone(),
+            })
+        };
+        let all: Vec<_> = old.filter_map(source).collect();
+        if all.iter().map(|source| self.len(source)).sum::<u64>() > policy.dead_bytes {
+            all
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn len(&self, source: &Source<V>) -> u64 {
+        let [.., state] = source.trailer.parts();
+        (state.end + TrailerBytes::LEN as u64).next_multiple_of(self.shape.unit.into())
+    }
+
+    fn merge_one(
+        &self,
+        all: &[Source<V>],
+        weighed: &mut BTreeMap<SegmentId, Weighed<V>>,
+        policy: &MergePolicy,
+        pace: &mut dyn Pace,
+    ) -> Attempt<bool> {
+        let mut candidates = Vec::new();
+        for source in all {
+            let known = match weighed.entry(source.trailer.segment) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => unknown.insert(self.weigh(source, pace)?),
+            };
+            let (least, most) = (known.least(source), known.weight);
+            candidates.push(Candidate {
+                len: self.len(source),
+                least,
+                most,
+                movable: known.failed.is_none() && !source.is_pinned,
+            });
+        }
+        let among = |free| choose(&candidates, policy, self.merged(), free);
+        let choice = match among(u64::MAX) {
+            // Where nobody says how much is free, the write does.
+            Choice::Merge(_) => among(self.segments.vfs.available_space().unwrap_or(u64::MAX)),
+            other => other,
+        };
+        let held = match choice {
+            Choice::Nothing | Choice::Merge(_) => None,
+            Choice::NoRoom(needed) => {
+                Some(format!("the disk is full: free {needed} bytes, and more come back"))
+            }
+            Choice::Held(at) if all[at].is_pinned => {
+                Some(format!("{} waits for a backup or the archive", all[at].reader.path))
+            }
+            Choice::Held(at) => weighed[&all[at].trailer.segment].failed.as_ref().map(|(why, _)| why.clone()),
+        };
+        self.tell(&candidates, held);
+        let Choice::Merge(chosen) = choice else { return Ok(false) };
+        let mut sources: Vec<_> = all[chosen].iter().collect();
+        if V::planted(Bug::MergedPastNeighbour) && sources.len() > 2 {
+            sources.remove(sources.len() - 2);
+        }
+        let Some(moved) = self.merge(&sources, pace)? else { return Ok(false) };
+        metrics::counter!("seawall_moved_bytes").increment(moved);
+        lock(&self.status).moved_bytes += moved;
+        Ok(true)
+    }
+
+    fn tell(&self, all: &[Candidate], held: Option<String>) {
+        let (len, live) = all.iter().fold((0, 0), |(len, live), c| (len + c.len, live + c.least));
+        metrics::gauge!("seawall_space_amplification").set(len.max(1) as f64 / live.max(1) as f64);
+        let before = std::mem::replace(&mut lock(&self.status).held, held.clone());
+        if let (None, Some(why)) = (before, held) {
+            tracing::warn!(why, "segments are not merged");
+        }
+    }
+
+    /// Reads the rows of a segment's live entries.
+    fn weigh(&self, source: &Source<V>, pace: &mut dyn Pace) -> Attempt<Weighed<V>> {
+        let (mut weight, mut heaviest, mut ahead) = (0, 0, Ahead::default());
+        for run in self.live_runs(source)? {
+            for n in 0..run.count {
+                let at = source.reader.table_ahead(run.start + n, &mut ahead).map_err(source.unreadable())?;
+                // A row that rotted is found when its entry is read.
+                let len = if at.end() <= source.trailer.cut.into() { u64::from(at.len) } else { 0 };
+                let own = len + ENTRY_WEIGHT + if n == 0 { RUN_WEIGHT } else { 0 };
+                (weight, heaviest) = (weight + own, own.max(heaviest));
+            }
+        }
+        pace.spent(u64::from(source.trailer.runs) * RUN_LEN as u64 + source.entries * ENTRY_LEN as u64)?;
+        Ok(Weighed {
+            reader: Arc::downgrade(&source.reader),
+            entries: source.entries,
+            weight,
+            heaviest,
+            failed: None,
+        })
+    }
+
+    /// What is live of a segment's runs, and perhaps what dies meanwhile. By its own table: the index would be
+    /// locked while all groups are gone through.
+    fn live_runs(&self, source: &Source<V>) -> Attempt<Vec<Run>> {
+        let Source { reader, trailer, .. } = source;
+        let Trailer { store, segment, epoch, .. } = *trailer;
+        let place = Place { store, segment, epoch, unit: self.shape.unit };
+        let ([_, part, _], mut misread) = (trailer.parts(), Vec::new());
+        let damaged = Error::Damaged {
+            file: reader.path.clone(),
+            offset: part.start,
+            what: "the run table is damaged",
+        };
+        let runs = reader.file().and_then(|file| {
+            let read = || footer::read_runs(&*file, trailer, &place).map_err(Error::io("read", &reader.path));
+            read_checked(&*file, part, &mut misread, Option::is_some, read)?.ok_or(damaged)
+        });
+        tell_misread(&reader.path, &misread);
+        let mut live = Vec::new();
+        for runs in runs.map_err(source.unreadable())?.chunks(RUNS_AT_ONCE) {
+            let catalog = self.segments.catalog();
+            live.extend(runs.iter().filter_map(|run| catalog.index.live_part(segment, run)));
+        }
+        Ok(live)
+    }
+}
+
+impl<V: Vfs> Source<V> {
+    fn unreadable(&self) -> impl Fn(Error) -> Stop {
+        |e| Stop::Unreadable(self.trailer.segment, e)
+    }
+}

@@ -1,0 +1,130 @@
+//! Which segments are merged next. Pure.
+//!
+//! I own the rule. (J1) The sources are neighbours: a higher segment drops what lower ones list from its first index
+//! on, so none that is live may stay between them. (J2) What is live in them fits one segment. (J3) A merged
+//! segment is not sparse until entries in it die, so merging ends. I read no file.
+
+use std::ops::Range;
+
+use seawall_format::merged::Merged;
+
+use crate::options::MergePolicy;
+
+/// So many files are read side by side at most.
+const SOURCES: usize = 64;
+
+/// A sealed segment with live entries.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate {
+    /// Bytes of its file.
+    pub len: u64,
+    /// What its live entries weigh at least, and at most.
+    pub least: u64,
+    pub most: u64,
+    /// Whether it can be read, and nobody needs it as it is.
+    pub movable: bool,
+}
+
+/// What is to be done.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Choice {
+    Nothing,
+    /// These candidates become one.
+    Merge(Range<usize>),
+    /// The smallest merge that would help needs so many bytes.
+    NoRoom(u64),
+    /// This one is sparse, and cannot be moved.
+    Held(usize),
+}
+
+/// Chooses among all live segments from the oldest on, with so many bytes free on the disk.
+pub(super) fn choose(all: &[Candidate], policy: &MergePolicy, merged: Merged, free: u64) -> Choice {
+    let allowed = |live: u64| (live as f64 * policy.amplification) as u64;
+    let (len, live) = all.iter().fold((0, 0), |(len, live), c| (len + c.len, live + c.least));
+    if len <= allowed(live).max(live.saturating_add(policy.dead_bytes)) {
+        return Choice::Nothing;
+    }
+    // (J3)
+    let is_sparse =
+        |c: &Candidate| c.len > allowed(c.least).saturating_add(merged.bound(0)).max(merged.bound(c.most));
+    let fits = |live: u64| merged.bound(live) <= free.min(merged.size - 1);
+    let sparse = || all.iter().enumerate().filter(|(_, c)| is_sparse(c));
+    let movable = || sparse().filter(|(_, c)| c.movable);
+    let Some((at, emptiest)) = movable().filter(|(_, c)| fits(c.most)).max_by_key(|(_, c)| c.len - c.most)
+    else {
+        let needed = movable().map(|(_, c)| merged.bound(c.most)).min();
+        let held = sparse().next().map_or(Choice::Nothing, |(at, _)| Choice::Held(at));
+        return needed.map_or(held, Choice::NoRoom);
+    };
+    let mut live = emptiest.most;
+    // A neighbour comes along if it is nearly as empty. A dense one does so only if the result is half as large again, so
+    // that an entry is not written once for each merge.
+    let mut takes = |c: &&Candidate| {
+        let is_small = c.len < merged.size / 2 && c.most <= 2 * live.max(merged.bound(0));
+        let is_as_empty = is_sparse(c) && c.most <= emptiest.most + merged.size / 8;
+        let takes = c.movable && (is_small || is_as_empty) && fits(live + c.most);
+        live += if takes { c.most } else { 0 };
+        takes
+    };
+    let later = all[at + 1..].iter().take(SOURCES / 2).take_while(&mut takes).count();
+    let earlier = all[..at].iter().rev().take(SOURCES / 2).take_while(&mut takes).count();
+    Choice::Merge(at - earlier..at + 1 + later)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MERGED: Merged = Merged { size: 64 << 20, unit: 4096 };
+
+    fn candidate(len: u64, live: u64) -> Candidate {
+        Candidate { len, least: live, most: live, movable: true }
+    }
+
+    /// Merges until nothing is due; says how many bytes moved.
+    fn settle(all: &mut Vec<Candidate>) -> u64 {
+        let mut moved = 0;
+        while let Choice::Merge(sources) = choose(all, &MergePolicy::default(), MERGED, u64::MAX) {
+            let live = all[sources.clone()].iter().map(|c| c.most).sum();
+            assert!(MERGED.bound(live) < MERGED.size);
+            all.splice(sources, [candidate(MERGED.bound(live), live)]);
+            moved += live;
+        }
+        moved
+    }
+
+    proptest! {
+        #[test]
+        fn merging_ends_within_the_bound(shares in proptest::collection::vec((0..26u32, 1..=100u64), 1..80)) {
+            let lives = shares.iter().map(|(shift, percent)| (MERGED.size >> shift) * percent / 100);
+            let mut all: Vec<_> = lives.clone().map(|live| candidate(MERGED.size, live)).collect();
+            settle(&mut all);
+            let (len, live) = (all.iter().map(|c| c.len).sum::<u64>(), lives.sum::<u64>());
+            let bound = 2 * live + all.len() as u64 * MERGED.bound(0);
+            prop_assert!(len <= bound.max(live + MergePolicy::default().dead_bytes));
+        }
+    }
+
+    #[test]
+    fn a_slow_group_is_moved_a_few_times_into_a_few_files() {
+        let (mut all, mut moved, each) = (Vec::new(), 0, 100_000);
+        for _ in 0..10_000 {
+            all.push(candidate(MERGED.size, each));
+            moved += settle(&mut all);
+        }
+        assert!(moved < 8 * 10_000 * each && all.len() < 100, "{moved} bytes into {} files", all.len());
+    }
+
+    #[test]
+    fn what_cannot_be_moved_is_passed_by_nothing() {
+        let sparse = candidate(MERGED.size, 1000);
+        let held = Candidate { movable: false, ..sparse };
+        let choice = |all: &[Candidate], free| choose(all, &MergePolicy::default(), MERGED, free);
+        assert_eq!(choice(&[sparse, held, sparse, sparse], u64::MAX), Choice::Merge(2..4));
+        assert_eq!(choice(&[held], u64::MAX), Choice::Held(0));
+        assert_eq!(choice(&[sparse, sparse], MERGED.bound(1000)), Choice::Merge(1..2));
+        assert_eq!(choice(&[sparse], 0), Choice::NoRoom(MERGED.bound(1000)));
+    }
+}

@@ -1,0 +1,201 @@
+//! Makes one segment of the live entries of several.
+//!
+//! I own the order. (J6) An entry is left out only if the record that dropped it is durable. (J7) It is written only
+//! after it passed its checksum. (J8) The new file is whole and synced before it takes the name of the highest source, and
+//! that name is durable before another source goes: a crash leaves every live entry once or twice. (J9) Who looks an
+//! entry up gets a file that holds it, at each step. I write nothing into the stream, and acknowledge nothing.
+
+use std::sync::Arc;
+
+use seawall_format::merged::{ENTRY_WEIGHT, NEW_NAME, RECOVERED_TO};
+
+use super::{Attempt, Merger, Pace, Source, Stop};
+use crate::error::{Error, Result};
+use crate::frame::{self, Draft, FrameKind};
+use crate::index::{Index, Location};
+use crate::log::readable::{Ahead, Readable};
+use crate::log::segments::alone;
+use crate::log::{Active, start_segment};
+use crate::planted::Bug;
+use crate::record::Record;
+use crate::segment::{Ending, EntryRef, Footer, Header, Run, Trailer};
+use crate::state::Groups;
+use crate::types::{GroupId, Position, SegmentId};
+use crate::vfs::{File, Vfs, write_all_at};
+
+const DOING: &str = "merging segments";
+
+/// Runs stand by group, so that those of several sources become one.
+fn order(run: &Run) -> (GroupId, u64) {
+    (run.name.group, run.name.id.index.0)
+}
+
+/// A merged segment that is being written.
+struct Output<V: Vfs> {
+    segment: Active<V>,
+    position: Position,
+    index: Index,
+}
+
+impl<V: Vfs> Output<V> {
+    /// Writes a frame and syncs it: an append that is synced meanwhile waits for no more than that. Says its bytes.
+    fn put(&mut self, records: &[Record]) -> Result<u64> {
+        let Active { header, offset, chain, echo, file, .. } = &mut self.segment;
+        let draft = Draft {
+            kind: FrameKind::Batch,
+            records,
+            echo,
+            state: &[],
+            first: self.position.next(),
+            mark: self.position,
+            chain: *chain,
+            offset: *offset,
+            twin: false,
+            apart: usize::MAX,
+        };
+        let encoded = frame::encode(&draft, &header.place());
+        assert!(encoded.header.adds_up(header.unit), "a reader takes what is written");
+        write_all_at::<V>(file, &encoded.bytes, u64::from(*offset)).map_err(Error::space(DOING, NEW_NAME))?;
+        file.sync_data().map_err(Error::space(DOING, NEW_NAME))?;
+        let places = EntryRef::following(&encoded.directory.sizes, encoded.payload_offset());
+        records.iter().zip(places).for_each(|(record, at)| self.index.push(record.name, [at]));
+        (*offset, *chain) = (*offset + encoded.header.span(), encoded.header.chain_after());
+        (self.position, *echo) = (encoded.header.last(), encoded.directory.echo);
+        Ok(encoded.bytes.len() as u64)
+    }
+}
+
+impl<V: Vfs> Merger<V> {
+    /// Merges neighbours, and says how many bytes of frames it wrote; `None` if that must wait or is needless by now.
+    pub(super) fn merge(&self, sources: &[&Source<V>], pace: &mut dyn Pace) -> Attempt<Option<u64>> {
+        let last = sources.last().expect("a merge has a source");
+        let _span =
+            tracing::debug_span!("merge", into = last.trailer.segment.0, of = sources.len()).entered();
+        let mut runs = Vec::new();
+        for source in sources {
+            runs.extend(self.live_runs(source)?.into_iter().map(|run| (*source, run)));
+        }
+        runs.sort_unstable_by_key(|(_, run)| order(run));
+        // (J6)
+        let dropped = self.segments.catalog().dropped;
+        if runs.is_empty() || !(V::planted(Bug::MergedBeforeDurable) || pace.is_durable(dropped)?) {
+            return Ok(None);
+        }
+        let vfs = &self.segments.vfs;
+        let file =
+            self.segments.cache.make_way(|| vfs.create(NEW_NAME)).map_err(Error::space(DOING, NEW_NAME))?;
+        let merged = self.write(file, sources, &runs, pace).and_then(|(trailer, runs)| {
+            pace.spent(0)?;
+            Ok(self.publish(sources, trailer, &runs)?.then_some(trailer.cut.into()))
+        });
+        match merged {
+            Ok(Some(_)) | Err(Stop::Other(Error::Io { .. } | Error::Poisoned { .. })) => {}
+            _ => vfs.remove(NEW_NAME).map_err(Error::io("remove", NEW_NAME))?,
+        }
+        merged
+    }
+
+    /// Writes the whole file, durably, as a segment with the number of the last source that ends where that one does.
+    fn write(
+        &self,
+        file: V::File,
+        sources: &[&Source<V>],
+        runs: &[(&Source<V>, Run)],
+        pace: &mut dyn Pace,
+    ) -> Attempt<(Trailer, Vec<Run>)> {
+        let (last, others) = sources.split_last().expect("a merge has a source");
+        let previous = others.first().map_or(SegmentId(0), |first| first.trailer.segment);
+        let Trailer { seal, segment, epoch, next, position, footer, .. } = last.trailer;
+        let impossible = || {
+            let what = "the tables of this segment and those before it do not add up";
+            last.unreadable()(Error::Damaged { file: last.reader.path.clone(), offset: footer.into(), what })
+        };
+        let count = runs.iter().map(|(_, run)| u64::from(run.count)).sum();
+        let cut = Position(position.0.checked_sub(count).filter(|_| segment.0 > 0).ok_or_else(impossible)?);
+        let header = Header {
+            segment,
+            epoch,
+            previous,
+            cut,
+            recovered_to: RECOVERED_TO,
+            ..Header::first(&self.shape)
+        };
+        let started = start_segment(&self.segments.cache, file.into(), header, &Groups::new());
+        let started = started.map_err(|e| match e {
+            Error::Io { source, .. } => Error::space(DOING, NEW_NAME)(source),
+            other => other,
+        });
+        let mut output = Output { segment: started?, position: cut, index: Index::default() };
+        let (mut records, mut weight, mut ahead) = (Vec::new(), 0, Ahead::default());
+        let mut entries =
+            runs.iter().flat_map(|(source, run)| (0..run.count).map(move |n| (source, run, n))).peekable();
+        while let Some((source, run, n)) = entries.next() {
+            let record = source.record(run, n, &mut ahead).map_err(source.unreadable())?;
+            weight += record.data.len() as u64 + ENTRY_WEIGHT;
+            records.push(record);
+            if u64::from(output.segment.offset) + weight > self.shape.size {
+                return Err(impossible());
+            } else if weight >= self.merged().frame() || entries.peek().is_none() {
+                pace.spent(output.put(&records)?)?;
+                (records, weight) = (Vec::new(), 0);
+            }
+        }
+        assert_eq!(output.position, position, "each entry is written once");
+        let Active { offset, chain, file, .. } = output.segment;
+        let (entries, mut linked) = output.index.tables();
+        for run in &mut linked {
+            let from = runs.binary_search_by_key(&order(run), |(_, from)| order(from));
+            run.step = runs[from.expect("a run begins with one of a source")].1.step;
+        }
+        assert_eq!(entries.len() as u64, count, "no entry took the place of another");
+        let footer = Footer { entries, runs: linked, state: Vec::new() };
+        let ending = Ending { seal, next, position, chain, cut: offset, lost: 0 };
+        let (bytes, trailer) = footer.encode(&header.place(), &ending, offset);
+        if u64::from(offset) + bytes.len() as u64 > self.shape.size {
+            return Err(impossible());
+        }
+        write_all_at::<V>(&file, &bytes, offset.into()).map_err(Error::space(DOING, NEW_NAME))?;
+        file.sync_all().map_err(Error::space(DOING, NEW_NAME))?;
+        Ok((trailer, footer.runs))
+    }
+
+    /// Puts the new file in the place of its sources; `false` if the highest was recycled or pinned meanwhile.
+    fn publish(&self, sources: &[&Source<V>], trailer: Trailer, runs: &[Run]) -> Attempt<bool> {
+        let (segments, id) = (&*self.segments, trailer.segment);
+        // The last to go: to close a file that has no name frees its blocks, and nobody is to wait for that.
+        let (old, open);
+        let _no_repair = alone(&segments.exchanging)?;
+        let keeping = alone(&segments.keeping)?;
+        old = segments.catalog().sealed.get(&id).cloned();
+        let Some(old) = old.as_ref().filter(|_| !segments.catalog().is_pinned(id)) else { return Ok(false) };
+        // (J9) From here on the old file is not opened by its name.
+        open = segments.cache.pin(old.path.clone(), old.file().map_err(|e| Stop::Unreadable(id, e))?);
+        if !V::planted(Bug::MergedUnderReader) {
+            segments.catalog().sealed.insert(id, Readable::new(open.clone(), old.salt, old.trailer).into());
+        }
+        segments.vfs.rename(NEW_NAME, &old.path).map_err(Error::io("rename to", &old.path))?;
+        segments.vfs.sync_dir("").map_err(Error::io("sync the directory for", &old.path))?;
+        let new = Readable::new(segments.cache.hold(old.path.clone()), old.salt, Some(trailer));
+        let ids: Vec<SegmentId> = sources.iter().map(|source| source.trailer.segment).collect();
+        segments.catalog().merged(&ids, runs, Arc::new(new));
+        match segments.recycle_with(&keeping, Position(0)) {
+            Err(e @ Error::Io { .. }) => Err(e.into()),
+            // They are dead, and go with the next that are.
+            _ => Ok(true),
+        }
+    }
+}
+
+impl<V: Vfs> Source<V> {
+    /// Reads an entry of a run, and checks it (J7).
+    fn record(&self, run: &Run, n: u32, ahead: &mut Ahead) -> Result<Record> {
+        let name = run.name.at(n);
+        let location = Location::Sealed(name, self.trailer.segment, run.start + n);
+        let data = match self.reader.read_ahead(&location, ahead) {
+            Err(Error::Damaged { .. }) if V::planted(Bug::MergeLaundersRot) => [].into(),
+            Err(Error::Damaged { .. }) => self.reader.read(&location)?.data,
+            read => read?.1.into(),
+        };
+        Ok(Record { name, data })
+    }
+}

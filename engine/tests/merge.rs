@@ -1,0 +1,231 @@
+//! Merging from outside: beside writers and readers, on a full disk, past damage, and by itself.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+
+use seawall::vfs::mem::{CallKind, Fault, MemVfs};
+use seawall::vfs::{Access, Vfs, write_all_at};
+use seawall::{
+    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, MergePolicy, Options, Store,
+};
+
+const SEGMENT: u64 = 64 << 10;
+const SLOW: GroupId = GroupId(1);
+const FAST: GroupId = GroupId(2);
+
+type Node = Engine<MemVfs>;
+
+fn open(disk: &MemVfs, driver: Driver) -> Node {
+    let options = Options { driver, merge: Some(MergePolicy::EAGER), ..Options::default() };
+    let (engine, report) = Engine::open_in(disk.clone(), options).unwrap();
+    assert!(!report.is_alarm(), "{report}");
+    engine
+}
+
+/// A store in which each segment holds a few entries of the slow group.
+fn scattered(driver: Driver, rounds: u64) -> (MemVfs, Node) {
+    let disk = MemVfs::new();
+    Engine::create_in(
+        &disk,
+        &CreateOptions { segment_bytes: SEGMENT, unit: 512, ..CreateOptions::new(1, 1) },
+    )
+    .unwrap();
+    disk.track();
+    let engine = open(&disk, driver);
+    [SLOW, FAST].into_iter().for_each(|group| engine.create_group(group).unwrap());
+    (1..=rounds).for_each(|index| round(&engine, index).unwrap());
+    (disk, engine)
+}
+
+fn slow(index: u64) -> Entry {
+    Entry::command(index, 1, format!("slow {index:06}").into_bytes())
+}
+
+fn round(engine: &Node, index: u64) -> seawall::Result<()> {
+    engine.append(SLOW, &[slow(index)])?;
+    engine.append(FAST, &[Entry::command(1, 1, vec![7; 10_000])])?;
+    engine.truncate_suffix(FAST, Index(1))
+}
+
+fn compact(engine: &Node, upto: u64) {
+    engine.record_external_snapshot(SLOW, slow(upto).id, Digest([0; 32])).unwrap();
+    engine.compact_prefix(SLOW, Index(upto)).unwrap();
+}
+
+fn all(engine: &Node) -> Vec<Entry> {
+    engine.read_present(SLOW, Index(0)..Index::LAST, u64::MAX).unwrap()
+}
+
+#[test]
+fn a_slow_group_pins_a_few_short_files_and_its_readers_notice_nothing() {
+    let ((disk, engine), done) = (scattered(Driver::Threads, 1), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !done.load(SeqCst) {
+                assert!((1..).zip(all(&engine)).all(|(index, entry)| entry == slow(index)));
+                // The same entry again is compared with what is stored.
+                engine.append(SLOW, &[slow(1)]).unwrap();
+            }
+        });
+        let written = (2..=400).try_for_each(|index| round(&engine, index));
+        done.store(true, SeqCst);
+        written.unwrap();
+    });
+    while engine.pinned_segments(SLOW) > 3 {
+        assert_eq!(engine.status().poison, None);
+        std::thread::yield_now();
+    }
+    engine.close().unwrap();
+    let (store, _) = Store::open_read_only_in(disk.clone()).unwrap();
+    assert_eq!(store.verify().unwrap().damage, []);
+    assert!(store.records().unwrap().filter(|record| record.as_ref().unwrap().moved).count() > 300);
+    assert_eq!(all(&open(&disk, Driver::Caller)), (1..=400).map(slow).collect::<Vec<_>>());
+}
+
+#[test]
+fn entries_that_go_at_any_call_of_a_merge_stay_gone() {
+    let changes: [fn(&Node); 5] = [
+        |engine| compact(engine, 7),
+        |engine| compact(engine, 18),
+        |engine| engine.truncate_suffix(SLOW, Index(8)).unwrap(),
+        |engine| {
+            engine.truncate_suffix(SLOW, Index(14)).unwrap();
+            engine.append(SLOW, &[Entry::command(14, 2, *b"another")]).unwrap();
+        },
+        |engine| {
+            engine.remove_group(SLOW).and_then(|()| engine.create_group(SLOW)).unwrap();
+            engine.append(SLOW, &[Entry::command(1, 1, *b"anew")]).unwrap();
+        },
+    ];
+    for change in changes {
+        let (_, unmerged) = scattered(Driver::Caller, 18);
+        change(&unmerged);
+        for nth in 0.. {
+            let (disk, engine) = scattered(Driver::Caller, 18);
+            let (engine, calls) = (Arc::new(engine), Arc::new(AtomicU64::new(0)));
+            let (weak, seen, is_written) = (Arc::downgrade(&engine), calls.clone(), AtomicBool::new(false));
+            // Up to the file's last sync: after that, who recycles waits for the merge.
+            disk.set_faults(Some(Arc::new(move |call| {
+                if !is_written.fetch_or(call.kind == CallKind::SyncAll, SeqCst)
+                    && seen.fetch_add(1, SeqCst) == nth
+                {
+                    change(&weak.upgrade().unwrap());
+                }
+                None
+            })));
+            assert_eq!(engine.merge(&MergePolicy::EAGER).unwrap().held, None);
+            if calls.load(SeqCst) <= nth {
+                assert!(nth > 10);
+                break;
+            }
+            assert_eq!(all(&engine), all(&unmerged), "call {nth}");
+            assert_eq!(all(&open(&MemVfs::from_image(disk.durable_image()), Driver::Caller)), all(&unmerged));
+            assert!(!disk.image().files.contains_key("merge.new"));
+        }
+    }
+}
+
+#[test]
+fn a_damaged_entry_stays_where_it_is_until_it_is_repaired() {
+    let (disk, engine) = scattered(Driver::Caller, 40);
+    for (name, content) in &disk.image().files {
+        if let Some(at) = content.to_bytes().windows(11).position(|bytes| *bytes == *slow(20).data) {
+            write_all_at::<MemVfs>(&disk.open(name, Access::ReadWrite).unwrap(), b"?", at as u64).unwrap();
+        }
+    }
+    let held = engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap();
+    assert!(held.contains("fails its checksum"), "{held}");
+    assert_eq!(engine.pinned_segments(SLOW), 3, "those before it, itself, and those after it");
+    assert!(engine.repair(SLOW, &slow(20)).unwrap());
+    assert_eq!(engine.merge(&MergePolicy::EAGER).unwrap().held, None);
+    assert_eq!((engine.pinned_segments(SLOW), all(&engine).len()), (1, 40));
+}
+
+#[test]
+fn a_full_disk_says_what_a_merge_needs_and_so_much_is_enough() {
+    let (disk, engine) = scattered(Driver::Caller, 40);
+    disk.set_capacity(Some(1 << 20));
+    let used = (1 << 20) - disk.available_space().unwrap() / 512;
+    disk.set_capacity(Some(used));
+    assert!(matches!((41..100).try_for_each(|index| round(&engine, index)), Err(Error::NoSpace { .. })));
+    let held = engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap();
+    let needed: u64 = held.split(' ').find_map(|word| word.parse().ok()).unwrap();
+    assert!(needed < SEGMENT / 8, "{held}");
+    disk.set_capacity(Some(used + needed.div_ceil(512)));
+    engine.merge(&MergePolicy::EAGER).unwrap();
+    for index in 41..200 {
+        engine.maintain().and_then(|()| round(&engine, index)).unwrap();
+    }
+}
+
+#[test]
+fn a_round_in_which_nothing_died_makes_no_call() {
+    let (disk, engine) = scattered(Driver::Caller, 40);
+    engine.merge(&MergePolicy::EAGER).unwrap();
+    disk.set_faults(Some(Arc::new(|call| panic!("{call:?}"))));
+    engine.merge(&MergePolicy::EAGER).unwrap();
+}
+
+#[test]
+fn each_bound_of_a_policy_holds_a_merge_back() {
+    let (_, engine) = scattered(Driver::Caller, 8);
+    let eager = MergePolicy::EAGER;
+    let age = std::time::Duration::MAX;
+    for policy in [
+        MergePolicy { amplification: 1e3, ..eager },
+        MergePolicy { dead_bytes: SEGMENT, ..eager },
+        MergePolicy { age, ..eager },
+    ] {
+        assert_eq!(engine.merge(&policy).unwrap().moved_bytes, 0, "{policy:?}");
+    }
+    assert!(matches!(
+        engine.merge(&MergePolicy { amplification: f64::NAN, ..eager }),
+        Err(Error::InvalidOption { .. })
+    ));
+    assert!(engine.merge(&eager).unwrap().moved_bytes > 0);
+}
+
+#[test]
+fn a_close_does_not_wait_for_the_rate_of_a_merge() {
+    let (disk, engine) = scattered(Driver::Caller, 40);
+    drop(engine);
+    let merge = Some(MergePolicy { bytes_per_second: 1, ..MergePolicy::EAGER });
+    let (engine, _) = Engine::open_in(disk, Options { merge, ..Options::default() }).unwrap();
+    (41..80).for_each(|index| round(&engine, index).unwrap());
+    assert_eq!(engine.status().merge.moved_bytes, 0);
+    engine.close().unwrap();
+}
+
+#[test]
+fn a_backup_that_begins_during_a_merge_keeps_its_files() {
+    let (disk, engine) = scattered(Driver::Caller, 20);
+    let (engine, backup) = (Arc::new(engine), Arc::new(std::sync::Mutex::new(None)));
+    let (weak, taken) = (Arc::downgrade(&engine), backup.clone());
+    disk.set_faults(Some(Arc::new(move |call| {
+        if call.kind == CallKind::SyncAll {
+            *taken.lock().unwrap() = Some(weak.upgrade().unwrap().backup().unwrap());
+        }
+        None
+    })));
+    assert_eq!(engine.merge(&MergePolicy::EAGER).unwrap().moved_bytes, 0);
+    disk.set_faults(None);
+    assert!(engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap().contains("waits for a backup"));
+    let backup = backup.lock().unwrap().take().unwrap();
+    backup.files().iter().for_each(|(path, file)| backup.check(path, file).unwrap());
+    drop(backup);
+    assert!(engine.merge(&MergePolicy::EAGER).unwrap().moved_bytes > 0);
+}
+
+#[test]
+fn a_merge_that_was_cut_short_is_opened_on_a_full_disk() {
+    let (disk, engine) = scattered(Driver::Caller, 40);
+    disk.set_faults(Some(Arc::new(|call| (call.kind == CallKind::SyncDir).then_some(Fault::Errno(5)))));
+    engine.merge(&MergePolicy::EAGER).unwrap_err();
+    assert_eq!((engine.status().poison.is_some(), all(&engine).len()), (true, 40));
+    drop(engine);
+    disk.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Create).then_some(Fault::Errno(28)))));
+    let with_sources = open(&disk, Driver::Caller).status().segments;
+    disk.set_faults(None);
+    let engine = open(&disk, Driver::Caller);
+    assert!(engine.status().segments + 4 < with_sources && all(&engine).len() == 40);
+}

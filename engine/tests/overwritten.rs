@@ -1,0 +1,68 @@
+//! An old segment still lists entries that were overwritten since. They never stand in for a segment that is missing.
+
+use seawall::vfs::Vfs;
+use seawall::vfs::mem::MemVfs;
+use seawall::{CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, MergePolicy, Options, Vote};
+
+const GROUP: GroupId = GroupId(1);
+
+fn open(disk: &MemVfs) -> seawall::Result<Engine<MemVfs>> {
+    Engine::open_in(disk.clone(), Options { driver: Driver::Caller, ..Options::default() })
+        .map(|(engine, _)| engine)
+}
+
+/// Append, truncate the last entry, vote (which marks what came before), close, die, rotate and merge.
+const STEPS: [u8; 6] = *b"atvcdm";
+
+/// Leaves a store after these steps, and gives its entries.
+fn run(disk: &MemVfs, steps: &[u8]) -> Vec<Entry> {
+    let (mut engine, mut term) = (open(disk).unwrap(), 1);
+    engine.create_group(GROUP).unwrap();
+    for (rank, step) in (1..).zip(steps) {
+        let last = engine.group(GROUP).unwrap().last.index;
+        let vote = |rank| engine.save_vote(GROUP, Vote::new(term, rank, *b"me")).unwrap();
+        match step {
+            b'a' => engine.append(GROUP, &[Entry::command(last.0 + 1, term, *b"entry")]).unwrap(),
+            b't' => term += engine.truncate_suffix(GROUP, last).map(|()| 1).unwrap(),
+            b'v' => vote(10 * rank),
+            b'm' => {
+                (0..3).for_each(|n| vote(10 * rank + n));
+                engine.merge(&MergePolicy::EAGER).unwrap();
+            }
+            _ => {
+                if *step == b'c' {
+                    engine.close().unwrap()
+                } else {
+                    drop(engine)
+                }
+                engine = open(disk).unwrap();
+            }
+        }
+    }
+    engine.read_present(GROUP, Index(1)..Index::LAST, u64::MAX).unwrap()
+}
+
+#[test]
+fn what_a_missing_segment_had_overwritten_does_not_come_back() {
+    for n in 0..STEPS.len().pow(3) {
+        let after = [n % 6, n / 6 % 6, n / 36].map(|digit| STEPS[digit]);
+        let disk = MemVfs::new();
+        Engine::create_in(
+            &disk,
+            &CreateOptions { segment_bytes: 16 << 10, unit: 512, ..CreateOptions::new(1, 1) },
+        )
+        .unwrap();
+        let (entries, image) = (run(&disk, &[b"aaaactttaac", &after[..]].concat()), disk.image());
+        open(&disk).unwrap();
+        for name in image.files.keys().filter(|name| name.ends_with(".seg")) {
+            let lacking = MemVfs::from_image(image.clone());
+            lacking.remove(name).unwrap();
+            match open(&lacking)
+                .and_then(|engine| engine.read_present(GROUP, Index(1)..Index::LAST, u64::MAX))
+            {
+                Err(Error::Corrupt { .. }) => {}
+                found => assert_eq!(found.unwrap(), entries, "{}, without {name}", after.escape_ascii()),
+            }
+        }
+    }
+}
