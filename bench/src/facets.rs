@@ -152,7 +152,7 @@ impl Args {
         Ok(Facet::new("W8", what, "us", "append alone", &pairs))
     }
 
-    /// W9: a snapshot out and in, beside zstd and one file, on as many chunks of the same size.
+    /// W9: a snapshot out and in, beside zstd and one file, in pieces as long as the longest chunk.
     fn snapshots(&self, dir: &Path) -> anyhow::Result<[Facet; 2]> {
         let engine = new_store(&dir.join("snapshots"))?;
         append(&engine, 1..2, &Payloads::new(1024, KIB))?;
@@ -166,7 +166,10 @@ impl Args {
         let mut ins = Vec::new();
         let outs = self.pairs(|| {
             // No chunk is one that the store has already.
-            chunks.iter_mut().for_each(|chunk| random.fill(&mut chunk[..16]));
+            chunks
+                .iter_mut()
+                .flat_map(|chunk| chunk.chunks_mut(64 << 10))
+                .for_each(|part| random.fill(&mut part[..16]));
             let begun = Instant::now();
             let mut writer = engine.snapshot_writer(GROUP, LogId::new(1, 1), b"")?;
             chunks.iter().try_for_each(|chunk| writer.write_all(chunk))?;

@@ -18,6 +18,7 @@ mod plots;
 mod reads;
 mod results;
 mod ring;
+mod snapshots;
 mod stalls;
 mod stats;
 mod syncs;
@@ -55,6 +56,8 @@ enum Command {
     Facets(facets::Args),
     /// Votes, scrubs and looks in stores of many groups, beside one of few.
     Groups(groups::Args),
+    /// A snapshot of real files through the `seawall` command: sent, changed, and killed on its way.
+    Snapshots(snapshots::Args),
     /// The longest waits of callers while a sync stalls, and while segments are recycled.
     Stalls(stalls::Args),
     /// The disk and the appends of a store in which a few groups never compact.
@@ -85,6 +88,7 @@ fn main() -> ExitCode {
         Command::Plots(args) => args.run(),
         Command::Facets(args) => args.run(&dir),
         Command::Groups(args) => args.run(&dir),
+        Command::Snapshots(args) => args.run(&dir),
         Command::Stalls(args) => args.run(&dir),
         Command::Pinned(args) => args.run(&dir),
         Command::Mirror(args) => args.run(&dir),

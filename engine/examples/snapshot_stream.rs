@@ -1,9 +1,9 @@
-//! A snapshot goes from a leader to a follower through a socket, and is never in memory as a whole.
+//! A snapshot goes from a leader to a follower chunk by chunk, and is never in memory as a whole.
 //!
 //! The first transfer breaks off. That leaves the follower as it was: nothing counts before `install`.
+//! The second goes on with what is missing, though the follower has restarted.
 
-use std::io::{self, BufRead, Read, Write};
-use std::os::unix::net::UnixStream;
+use std::io::{self, BufRead, Write};
 use std::path::Path;
 
 use seawall::{CreateOptions, Engine, Entry, GroupId, Index, LogId, Options};
@@ -13,22 +13,20 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 const GROUP: GroupId = GroupId(1);
 const ROWS: u64 = 300_000;
 
-/// Sends the leader's snapshot over a connection that breaks after so many bytes.
-fn transfer(leader: &Engine, follower: &Engine, breaks_after: u64) -> Result<()> {
-    let reader = leader.snapshot_reader(GROUP)?;
-    // What a leader's first message says.
-    let (id, membership, length) = (reader.id(), reader.membership().to_vec(), reader.len());
-    let (mut near, mut far) = UnixStream::pair()?;
-    let sender = std::thread::spawn(move || io::copy(&mut reader.take(breaks_after), &mut near));
-
-    let mut writer = follower.snapshot_writer(GROUP, id, &membership)?;
-    let received = io::copy(&mut far, &mut writer)?;
-    sender.join().map_err(|_| "the sender panicked")??;
-    // The store cannot know where the stream should end: the host checks that.
-    if received != length {
-        return Err(format!("the connection broke after {received} of {length} bytes").into());
+/// Sends the leader's snapshot over a connection that breaks after so many chunks. Only bytes and hashes go between the two.
+fn transfer(leader: &Engine, follower: &Engine, breaks_after: usize) -> Result<()> {
+    let (sender, receiver) = (leader.snapshot_sender(GROUP)?, follower.snapshot_receiver(GROUP));
+    let manifest = sender.manifest();
+    let missing = receiver.offer(&manifest)?;
+    println!(
+        "the follower has {} of {} chunks",
+        sender.chunks().len() - missing.len(),
+        sender.chunks().len()
+    );
+    for part in missing.iter().take(breaks_after) {
+        receiver.put(&sender.chunk(part.hash)?)?;
     }
-    writer.install()?;
+    receiver.install(receiver.finish(&manifest)?)?;
     Ok(())
 }
 
@@ -50,10 +48,12 @@ fn main() -> Result<()> {
     rows().try_for_each(|row| writeln!(writer, "{row}"))?;
     writer.publish()?;
 
-    println!("{}", transfer(&leader, &follower, 2_000_000).expect_err("it is longer"));
+    println!("{}", transfer(&leader, &follower, 2).expect_err("it is longer"));
     assert_eq!(follower.snapshot(GROUP)?, None);
 
-    transfer(&leader, &follower, u64::MAX)?;
+    drop(follower);
+    let (follower, _) = Engine::open(dir.path().join("node-2"), Options::default())?;
+    transfer(&leader, &follower, usize::MAX)?;
     assert!(follower.snapshot_reader(GROUP)?.lines().map_while(io::Result::ok).eq(rows()));
     println!("installed {ROWS} rows; the log goes on at index {}", follower.group(GROUP)?.first);
     leader.close()?;

@@ -231,6 +231,7 @@ impl Backup {
             let holds = match name {
                 FileName::Manifest(digest) => SnapshotReader::open(&alone, identity, digest).map(drop),
                 FileName::Chunk(hash) => verify_chunk(&alone, identity, &self.chunks[&hash]),
+                FileName::Offer(_) => return Err(damaged("a backup holds no offer")),
             };
             return holds.map_err(|fault| Error::Snapshot { fault });
         }

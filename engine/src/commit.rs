@@ -39,6 +39,7 @@ mod flush;
 mod front;
 mod merging;
 mod stall;
+pub(crate) mod throttle;
 mod ticket;
 mod upkeep;
 

@@ -46,12 +46,14 @@ mod replacement;
 mod restore;
 mod snapshots;
 mod submitted;
+mod transfer;
 
 pub use claim::Claim;
 pub use damage::Scrubbed;
 use snapshots::Place;
 pub use snapshots::SnapshotWriter;
 use submitted::Written;
+pub use transfer::{Received, SnapshotReceiver, SnapshotSender};
 
 /// A store, open for writing. Shared by reference between threads.
 pub struct Engine<V: Vfs = OsVfs> {
@@ -62,6 +64,7 @@ pub struct Engine<V: Vfs = OsVfs> {
     scrubbed: Mutex<Option<damage::Scrub>>,
     /// Unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
+    transfers: transfer::Transfers<V>,
     claims: claim::Claims,
     /// If the store replaces a lost one.
     replacement: Option<replacement::Replacement>,
@@ -137,7 +140,11 @@ impl<V: Vfs> Engine<V> {
         report.caveat = caveat.or(report.caveat);
         let (scrubbed, writers, claims) = Default::default();
         let replacement = found.is_replacement.then(Mutex::default);
-        Ok((Self { shared, shape, epoch, scrubbed, writers, claims, replacement, mirror: None }, report))
+        let transfers = transfer::Transfers::new(&shared);
+        Ok((
+            Self { shared, shape, epoch, scrubbed, writers, transfers, claims, replacement, mirror: None },
+            report,
+        ))
     }
 
     /// Whose store it is.
@@ -376,7 +383,7 @@ impl<V: Vfs> Engine<V> {
 
     /// Removes a group. Durable on return.
     pub fn remove_group(&self, group: GroupId) -> Result<()> {
-        self.durably(group, Op::Remove)
+        self.durably(group, Op::Remove).inspect(|()| self.end_stale_offers())
     }
 
     /// Appends entries as one batch. Durable on return.
@@ -458,6 +465,7 @@ impl<V: Vfs> Engine<V> {
         if let (Some(mirror), Driver::Caller) = (&self.mirror, self.shared.options.driver) {
             mirror.maintain();
         }
+        self.end_stale_offers();
         // First, for on a full disk it makes room.
         let policy = self.shared.options.merge.filter(|_| self.shared.options.driver == Driver::Caller);
         let merged = policy.map_or(Ok(false), |policy| self.shared.merge(&policy));
@@ -485,7 +493,7 @@ impl<V: Vfs> Engine<V> {
         let builder = SnapshotBuilder::new(vfs, spec, options.zstd_level, options.chunk_bytes, known);
         let builder = builder.map_err(Error::io("start", SNAPSHOTS))?;
         let builder = builder.on_threads(if threads { options.packing_threads() } else { 0 });
-        Ok(SnapshotWriter { engine: self, builder, group, id, _place: place })
+        Ok(SnapshotWriter { engine: self, builder, group, id, place })
     }
 
     /// The pointer to a group's snapshot.
@@ -610,6 +618,7 @@ impl<V: Vfs> Engine<V> {
 
 impl<V: Vfs> Drop for Engine<V> {
     fn drop(&mut self) {
+        self.transfers.close();
         self.shared.shut();
         self.mirror.as_deref().inspect(|mirror| mirror.end());
     }

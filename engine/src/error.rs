@@ -22,7 +22,7 @@ pub enum OverloadReason {
     Entries,
     /// One group holds its half of the window.
     GroupShare,
-    /// As many snapshots as may be are being written.
+    /// As many snapshots as may be are being written, or received.
     Snapshots,
 }
 
@@ -322,6 +322,14 @@ pub enum Error {
         offered: LogId,
         /// What the store has.
         present: LogId,
+    },
+    /// A step of a snapshot's transfer was refused. Nothing was changed.
+    #[error("group {group}: {refusal}")]
+    Transfer {
+        /// The group.
+        group: GroupId,
+        /// Why.
+        refusal: crate::snapshot::wire::Refusal,
     },
     /// The group has no owned snapshot.
     #[error("group {group} has no snapshot in this store")]

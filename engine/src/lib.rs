@@ -71,7 +71,7 @@ mod transition;
 pub mod vfs;
 
 pub use commit::{Flush, Synced, Ticket, TicketFuture};
-pub use engine::{Claim, Engine, Scrubbed, SnapshotWriter};
+pub use engine::{Claim, Engine, Received, Scrubbed, SnapshotReceiver, SnapshotSender, SnapshotWriter};
 pub use error::{Error, OverloadReason, Result};
 pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store, VerifyReport};
 pub use options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, Witness};
@@ -88,6 +88,7 @@ pub use seawall_format::{
 pub use sides::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
 pub use snapshot::SnapshotFault;
 pub use snapshot::reader::SnapshotReader;
+pub use snapshot::wire::{Refusal, is_manifest};
 pub use status::{GroupStatus, MergeStatus, Status};
 pub use submit::WriteBatch;
 

@@ -191,9 +191,15 @@ pub struct Options {
     pub merge: Option<MergePolicy>,
     /// Level of zstd for snapshot chunks, or `None` to store them as they are. 1 by default.
     pub zstd_level: Option<i32>,
-    /// Bytes in a snapshot chunk before compression. 1 MiB by default. While a snapshot is written there is memory
+    /// The most bytes in a snapshot chunk before compression. 1 MiB by default. The content says where a chunk ends, after a quarter of
+    /// this at least, and after 4 KiB. Give all nodes the same, or their own snapshots share no chunks.
+    /// While a snapshot is written there is memory
     /// for about ten chunks, and for six while one is streamed; with [`Driver::Caller`] for two.
     pub chunk_bytes: u32,
+    /// Bytes, before compression, of all snapshots that are on their way in. 256 GiB by default.
+    pub max_incoming_bytes: u64,
+    /// Bytes of chunks, as they travel, that the store sends and receives in a second. No limit by default.
+    pub transfer_bytes_per_second: Option<std::num::NonZeroU64>,
     /// A second directory that holds the same. `None` by default.
     pub mirror: Option<Mirror>,
 }
@@ -215,6 +221,8 @@ impl Default for Options {
             merge: Some(MergePolicy::default()),
             zstd_level: Some(1),
             chunk_bytes: 1 << 20,
+            max_incoming_bytes: 256 << 30,
+            transfer_bytes_per_second: None,
             mirror: None,
         }
     }

@@ -1,7 +1,7 @@
 //! The files of owned snapshots: content-addressed chunks and one manifest for each snapshot.
 //!
 //! I own the directory `snapshots/`, and the faults that a reader of it may meet. Writing is in [`builder`], reading in [`reader`], who still
-//! needs which file in [`usage`], and removal in [`collect`].
+//! needs which file in [`usage`], and removal in [`collect`]. What a peer sends is checked in [`wire`] and kept by [`incoming`].
 //!
 //! (N1) A pointer record may be written only after [`builder::SnapshotBuilder::finish`] returned:
 //! then every chunk, the manifest and their names are durable. (N2) A file is trusted only if a
@@ -14,8 +14,10 @@
 mod ahead;
 pub(crate) mod builder;
 pub(crate) mod collect;
+pub(crate) mod incoming;
 pub(crate) mod reader;
 pub(crate) mod usage;
+pub(crate) mod wire;
 mod writer;
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The subcommands, one file each.
 //!
-//! I own what they share: opening a store for looking, and the bounds of a read. Only `create` and
+//! I own what they share: opening a store for looking, and the bounds of a read. Only `create`, `snapshot` and
 //! `append` open a store for writing; every other subcommand uses [`look`] or [`ask`], which cannot write.
 
 pub(crate) mod append;
@@ -13,6 +13,7 @@ pub(crate) mod dump;
 pub(crate) mod history;
 pub(crate) mod metrics;
 pub(crate) mod read;
+pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod verify;

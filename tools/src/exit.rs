@@ -18,7 +18,8 @@ Exit codes:
   1  the store is damaged, or the place is not fit for one; the archive is damaged
   2  the command line asks for something that cannot be done
   3  not a store, a place for a new one that is not empty, or the store refuses: it is locked, of another node,
-     or made by a newer program; no monitor runs; the archive is empty, or another store's
+     or made by a newer program; no monitor runs; the archive is empty, or another store's;
+     a snapshot is refused, or has not arrived whole
   4  an input or output error";
 
 /// What the process ends with.
@@ -138,6 +139,10 @@ fn advice(error: &Error) -> (Exit, &'static str) {
             Exit::Refused,
             "check the path; `seawall create` makes a store, and `--replacement` one for a node that lost its own",
         ),
+        Error::Transfer { .. } => {
+            (Exit::Refused, "what has arrived stays; `seawall snapshot cancel` gives its space back")
+        }
+        Error::NoSnapshot { .. } => (Exit::Usage, "`seawall snapshot list` says which groups have one"),
         Error::IsBackup => (Exit::Refused, "`seawall restore` makes a store of it"),
         Error::Recovering { .. } => (Exit::Refused, "start the node: it alone can catch up with the others"),
         _ => (Exit::Refused, "run `seawall status` on the directory to see what is there"),

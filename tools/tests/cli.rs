@@ -15,6 +15,7 @@ mod cli {
     pub(crate) mod dump;
     pub(crate) mod history;
     pub(crate) mod read;
+    pub(crate) mod snapshot;
     pub(crate) mod status;
     pub(crate) mod top;
     pub(crate) mod usage;

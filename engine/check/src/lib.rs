@@ -59,6 +59,7 @@ pub mod step;
 pub mod subject;
 pub mod swept;
 pub mod tally;
+pub mod transfer;
 pub mod truth;
 
 use std::any::Any;

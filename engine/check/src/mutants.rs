@@ -219,6 +219,7 @@ impl Hunter {
             Fault::Bug(bug) if bug.name().starts_with("Merge") => {
                 return self.all(table(MERGES).map(|text| parsed(&text)), 0);
             }
+            Fault::Bug(bug) if bug.name().starts_with("Transfer") => return self.transfer(),
             Fault::Believed => return self.misread(),
             Fault::Bug(bug) if bug.name().starts_with("Mirror") => {
                 return self.mirrored(mirror::cases(mirror::STRIDE));
@@ -250,6 +251,14 @@ impl Hunter {
         (0..).take_while(|_| !self.late()).find_map(|seed| {
             let (_, finding) = with(Some(self.fault), || amnesia::finding(seed))?;
             amnesia::finding(seed).is_none().then(|| self.kill("P31", finding))
+        })
+    }
+
+    /// Sends snapshots between two stores.
+    fn transfer(&self) -> Option<Kill> {
+        (0..).take_while(|_| !self.late()).find_map(|seed| {
+            let wrong = with(Some(self.fault), || crate::transfer::run(seed)).1?;
+            crate::transfer::run(seed).1.is_none().then(|| self.kill(wrong.property, wrong.text))
         })
     }
 

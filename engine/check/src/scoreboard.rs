@@ -152,6 +152,7 @@ pub const ROWS: &[(&str, Make)] = &[
     ("two directories", two_directories),
     ("read wrong once", misreads),
     ("replicas", heal),
+    ("transfer", transfers),
     ("amnesia", lost_stores),
     ("backups", backups::backups),
     ("live copy", backups::live_copy),
@@ -404,6 +405,20 @@ fn heal(row: &mut Row, size: Size, piece: &Piece) {
     row.finished = row.next == three + five;
     let tried = row.next.saturating_sub(three);
     row.what = format!("every damage of the copies of 4 entries in 3 replicas; {tried} of {of} in 5");
+}
+
+fn transfers(row: &mut Row, size: Size, piece: &Piece) {
+    row.what = "snapshots between two stores: chunks lost, doubled, reordered and altered, shared and dropped; calls that \
+                fail; power loss of either side at every step".into();
+    row.run(piece, 0..size.pick(100, 20_000), |_, seed| {
+        let (mut tally, (states, wrong)) = (Tally::of(COUNTED), crate::transfer::run(seed));
+        tally["cases"] = states;
+        if let Some(wrong) = wrong {
+            let again = format!("seawall-check scoreboard {} --row transfer", size.pick("gate", "full"));
+            tally.wrong(mirror::counted_as(&wrong), format!("{}: {}; {again}", wrong.property, wrong.text));
+        }
+        tally
+    });
 }
 
 fn lost_stores(row: &mut Row, size: Size, piece: &Piece) {

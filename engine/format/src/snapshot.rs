@@ -5,7 +5,7 @@
 //! checksum; unpacked by the codec they have the raw length and the raw hash. A manifest is valid if
 //! and only if: magic and version are ours; the header's checksum holds; its length is what the
 //! header's counts say; the last 32 bytes are the BLAKE3 hash of all before; and the chunk lengths
-//! add up as a cut into equal parts with a shorter last one. Everything is little-endian.
+//! are within its bound and add up. Everything is little-endian.
 //!
 //! The stored bytes have a checksum of their own because a flipped bit in a compressed frame can
 //! still unpack to the right bytes: the raw hash alone would not see it.
@@ -39,6 +39,8 @@ pub const MAX_MANIFEST_BYTES: u64 = ManifestBytes::LEN as u64
 pub enum FileName {
     /// By the hash of the file's bytes.
     Manifest(Digest),
+    /// The manifest of a snapshot that is on its way in, by the same hash.
+    Offer(Digest),
     /// By the hash of the raw bytes.
     Chunk(Digest),
 }
@@ -49,6 +51,7 @@ impl FileName {
     pub fn path(self) -> String {
         match self {
             Self::Manifest(digest) => format!("{DIR}/{digest}.manifest"),
+            Self::Offer(digest) => format!("{DIR}/{digest}.offer"),
             Self::Chunk(hash) => format!("{DIR}/{hash}.chunk"),
         }
     }
@@ -66,6 +69,7 @@ impl FileName {
         let hash = Digest::parse(stem)?;
         match kind {
             "manifest" => Some(Self::Manifest(hash)),
+            "offer" => Some(Self::Offer(hash)),
             "chunk" => Some(Self::Chunk(hash)),
             _ => None,
         }
@@ -73,7 +77,8 @@ impl FileName {
 }
 
 const CHUNK_MAGIC: [u8; 8] = *b"SWALLCHK";
-const MANIFEST_MAGIC: [u8; 8] = *b"SWALLMAN";
+/// The first bytes of a manifest.
+pub const MANIFEST_MAGIC: [u8; 8] = *b"SWALLMAN";
 
 layout! {
     /// What a chunk file says of itself.
@@ -117,7 +122,7 @@ layout! {
         /// The last entry that the snapshot covers.
         id: LogId,
         chunk_count: u32,
-        /// The raw length of every chunk but the last.
+        /// No chunk has more raw bytes.
         chunk_bytes: u32,
         /// The snapshot's raw length.
         total_len: u64,
@@ -234,12 +239,35 @@ layout! {
     }
 }
 
+impl ChunkRef {
+    /// The header for its stored bytes, which are packed if they are fewer than the raw ones.
+    #[must_use]
+    pub fn header(&self, store: [u8; 16], stored: &[u8]) -> ChunkHeader {
+        let (raw_len, stored_len) = (u64::from(self.raw_len), stored.len() as u64);
+        let codec = if stored_len < raw_len { Codec::Zstd } else { Codec::Stored };
+        ChunkHeader {
+            codec,
+            store,
+            raw_len,
+            stored_len,
+            hash: self.hash,
+            stored_crc: crc32fast::hash(stored),
+        }
+    }
+
+    /// Its file in a store.
+    #[must_use]
+    pub fn file(&self, store: [u8; 16], stored: &[u8]) -> Vec<u8> {
+        [&self.header(store, stored).encode(), stored].concat()
+    }
+}
+
 /// A whole manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// What the snapshot is of.
     pub spec: SnapshotSpec,
-    /// The raw length of every chunk but the last.
+    /// No chunk has more raw bytes.
     pub chunk_bytes: u32,
     /// The snapshot's raw length.
     pub total: u64,
@@ -251,10 +279,10 @@ impl Manifest {
     /// The file's bytes; their hash is the snapshot's digest.
     ///
     /// # Panics
-    /// If the chunks are not equal but for a shorter last one.
+    /// If the lengths of the chunks do not add up.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        assert!(self.adds_up(), "a builder cuts into equal chunks");
+        assert!(self.adds_up(), "a builder counts what it cuts");
         let SnapshotSpec { identity, group, incarnation, id, ref membership } = self.spec;
         let length = |len: usize| u32::try_from(len).expect("bounded by the builder");
         let header = ManifestHeader {
@@ -320,14 +348,21 @@ impl Manifest {
         Ok(decoded)
     }
 
-    /// Whether every chunk is full but the last, which is not empty, and all make up the total.
+    /// The chunks, each once, ordered by hash.
+    #[must_use]
+    pub fn distinct(&self) -> Vec<ChunkRef> {
+        let mut parts = self.chunks.clone();
+        parts.sort_unstable_by_key(|part| (part.hash, part.raw_len));
+        parts.dedup();
+        parts
+    }
+
+    /// Whether no chunk is empty or too long, and all make up the total.
     fn adds_up(&self) -> bool {
         let full = u64::from(self.chunk_bytes);
         let lens = || self.chunks.iter().map(|c| u64::from(c.raw_len));
         self.chunk_bytes >= 1
             && self.chunk_bytes <= MAX_CHUNK_BYTES
-            && self.chunks.len() as u64 == self.total.div_ceil(full)
-            && lens().rev().skip(1).all(|len| len == full)
             && lens().all(|len| len >= 1 && len <= full)
             && lens().sum::<u64>() == self.total
     }

@@ -12,6 +12,8 @@ pub enum Kind {
     Gauge,
     /// A gauge for each group that a reading lists.
     ByGroup,
+    /// A counter for each of these values of the label `reason`.
+    ByReason(&'static [&'static str]),
     /// Observations, in buckets with these upper bounds and one above them.
     Histogram(&'static [f64]),
 }
@@ -33,6 +35,20 @@ pub struct Metric {
 
 const SECONDS: &[f64] =
     &[1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+const LONG: &[f64] = &[1e-3, 0.01, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1000.0, 3000.0];
+const OF_CHUNKS: &[&str] = &["altered", "foreign", "not_offered", "oversized", "short"];
+const OF_INSTALLS: &[&str] = &[
+    "conflict",
+    "foreign",
+    "incomplete",
+    "malformed",
+    "no_space",
+    "not_offered",
+    "overloaded",
+    "oversized",
+    "stale",
+    "storage",
+];
 const BYTES: &[f64] = &[4096.0, 16384.0, 65536.0, 262144.0, 1048576.0, 4194304.0, 16777216.0];
 
 /// Every metric.
@@ -92,7 +108,31 @@ pub const METRICS: &[Metric] = &[
         Kind::Counter,
         "batches refused because too much was in flight",
     ),
-    process("snapshot_install_failures", Kind::Counter, "snapshots of a leader that were not installed"),
+    process(
+        "seawall_publish_seconds",
+        Kind::Histogram(LONG),
+        "from the beginning of a snapshot until it was published",
+    ),
+    process("seawall_published_bytes", Kind::Counter, "raw bytes of the snapshots that were published"),
+    process(
+        "seawall_transfer_seconds",
+        Kind::Histogram(LONG),
+        "from an offer until its snapshot had arrived whole",
+    ),
+    process("seawall_transfer_sent_bytes", Kind::Counter, "bytes of chunks that were given to peers"),
+    process("seawall_transfer_received_bytes", Kind::Counter, "bytes of sound chunks that came from peers"),
+    process(
+        "seawall_transfer_refused_chunks",
+        Kind::ByReason(OF_CHUNKS),
+        "chunks of peers that were refused, by reason",
+    ),
+    process("seawall_install_seconds", Kind::Histogram(LONG), "how long the install of a snapshot took"),
+    process("seawall_installed_bytes", Kind::Counter, "raw bytes of the snapshots that were installed"),
+    process(
+        "snapshot_install_failures",
+        Kind::ByReason(OF_INSTALLS),
+        "snapshots of a leader that were not installed, by reason",
+    ),
     process("commit_index_monotonic", Kind::Gauge, "1 until the host offers a commit index below the last"),
 ];
 

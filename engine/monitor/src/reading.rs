@@ -164,6 +164,14 @@ impl Reading {
                     head(if *kind == Kind::Counter { "counter" } else { "gauge" })?;
                     writeln!(out, "{name}{{{labels}}} {value}")?;
                 }
+                Kind::ByReason(reasons) => {
+                    let value = |reason| Some((reason, self.values.get(&format!("{name}.{reason}"))?));
+                    let Some(all) = reasons.iter().map(value).collect::<Option<Vec<_>>>() else { continue };
+                    head("counter")?;
+                    for (reason, value) in all {
+                        writeln!(out, "{name}{{{labels},reason=\"{reason}\"}} {value}")?;
+                    }
+                }
                 Kind::ByGroup => {
                     head("gauge")?;
                     for GroupReading { group, pinned_segments, .. } in &self.groups {

@@ -31,12 +31,16 @@ enum Cell {
     /// The bits of a float, which is no number until it is set.
     Gauge(Arc<AtomicU64>),
     Histogram(Arc<Buckets>),
+    ByReason(BTreeMap<&'static str, Arc<AtomicU64>>),
 }
 
 impl Cell {
     fn new(kind: Kind) -> Self {
         match kind {
             Kind::Counter => Self::Counter(Arc::default()),
+            Kind::ByReason(all) => {
+                Self::ByReason(all.iter().map(|reason| (*reason, Arc::default())).collect())
+            }
             Kind::Gauge | Kind::ByGroup => Self::Gauge(Arc::new(f64::NAN.to_bits().into())),
             Kind::Histogram(bounds) => {
                 let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
@@ -75,8 +79,12 @@ impl metrics::Recorder for Recorder {
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
-        let Some(Cell::Counter(cell)) = Cell::of(key) else { return Counter::noop() };
-        Counter::from_arc(cell.clone())
+        let cell = match Cell::of(key) {
+            Some(Cell::Counter(cell)) => Some(cell),
+            Some(Cell::ByReason(cells)) => key.labels().find_map(|label| cells.get(label.value())),
+            _ => None,
+        };
+        cell.cloned().map_or_else(Counter::noop, Counter::from_arc)
     }
 
     fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
@@ -97,6 +105,11 @@ pub(crate) fn add_to(reading: &mut Reading) {
         let name = (*name).to_owned();
         match cell {
             Cell::Counter(count) => _ = reading.values.insert(name, count.load(Relaxed) as f64),
+            Cell::ByReason(cells) => {
+                for (reason, count) in cells {
+                    reading.values.insert(format!("{name}.{reason}"), count.load(Relaxed) as f64);
+                }
+            }
             Cell::Gauge(bits) if float(bits).is_nan() => {}
             Cell::Gauge(bits) => _ = reading.values.insert(name, float(bits)),
             Cell::Histogram(buckets) => {

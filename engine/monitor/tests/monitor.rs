@@ -36,6 +36,8 @@ fn every_metric_is_told_with_what_was_done() {
     assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
     engine.save_vote(GroupId(1), Vote::new(2, 0, *b"b")).unwrap();
     engine.append(GroupId(1), &[Entry::command(1, 2, vec![0; 20_000])]).unwrap();
+    engine.snapshot_receiver(GroupId(1)).offer(b"no manifest").unwrap_err();
+    engine.snapshot_receiver(GroupId(1)).put(b"no chunk").unwrap_err();
     engine.abandon();
 
     let mut text = Vec::new();
@@ -50,6 +52,9 @@ fn every_metric_is_told_with_what_was_done() {
         r#"seawall_frame_bytes_bucket{..,le="16384"} 2"#,
         r#"seawall_frame_bytes_bucket{..,le="65536"} 3"#,
         r#"seawall_frame_bytes_bucket{..,le="+Inf"} 3"#,
+        r#"snapshot_install_failures{..,reason="malformed"} 1"#,
+        r#"snapshot_install_failures{..,reason="stale"} 0"#,
+        r#"seawall_transfer_refused_chunks{..,reason="not_offered"} 1"#,
         "seawall_is_poisoned{..} 1",
         "commit_index_monotonic{..} 1",
     ] {
@@ -120,7 +125,7 @@ fn the_table_has_what_the_engine_counts() {
     let calls = source.split("metrics::").skip(1).filter_map(|call| call.split_once("!(\""));
     let counted: BTreeSet<_> = calls.map(|(kind, rest)| (kind, rest.split('"').next().unwrap())).collect();
     let table = METRICS.iter().filter(|metric| metric.of_process).map(|metric| match metric.kind {
-        Kind::Counter => ("counter", metric.name),
+        Kind::Counter | Kind::ByReason(_) => ("counter", metric.name),
         Kind::Gauge | Kind::ByGroup => ("gauge", metric.name),
         Kind::Histogram(_) => ("histogram", metric.name),
     });

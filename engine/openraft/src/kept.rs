@@ -12,11 +12,16 @@ use crate::group::{Group, Id, io_error};
 
 impl<V: Vfs> Group<V> {
     /// Stores a snapshot; durable on return. `false` if a newer one is there: nothing changed then.
-    pub(crate) fn save_snapshot(&self, last: Option<Id>, meta: &[u8], content: &[u8]) -> io::Result<bool> {
+    pub(crate) fn save_snapshot(
+        &self,
+        last: Option<Id>,
+        meta: &[u8],
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<bool> {
         // The state before any entry has a place of its own below all others.
         let id = last.map_or(LogId::new(1, 0), |id| LogId::new(id.index.saturating_add(2), id.term));
         let mut writer = self.engine.snapshot_writer(self.id, id, meta).map_err(io_error)?;
-        writer.write_all(content)?;
+        write(&mut writer)?;
         match writer.install() {
             Ok(_) => Ok(true),
             Err(Error::StaleSnapshot { .. }) => Ok(false),

@@ -25,6 +25,7 @@
 
 mod group;
 mod kept;
+mod transfer;
 #[cfg(feature = "v0_10")]
 pub mod v0_10;
 #[cfg(feature = "v0_9")]
@@ -40,6 +41,7 @@ use seawall::{CreateOptions, Engine, Error, Identity, Options, RecoveryReport, R
 
 /// The library, whose options, reports and errors this adapter takes and gives.
 pub use seawall;
+pub use transfer::{Parcel, Transfer};
 
 /// The store of one process, shared by all of its groups.
 #[derive(Clone)]

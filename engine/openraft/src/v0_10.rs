@@ -20,8 +20,8 @@ use seawall::vfs::os::OsVfs;
 use seawall::{Entry, Lost};
 use serde::de::DeserializeOwned;
 
-use crate::Node;
 use crate::group::{Ballot, Group, Id, MESSAGE_BYTES, Part, entry, io_error};
+use crate::{Node, Transfer};
 
 /// The leader in a log id: openraft's own two kinds.
 pub trait Leader {
@@ -247,8 +247,26 @@ impl<C: Config, V: Vfs> Snapshots<C, V> {
     /// # Errors
     /// Of writing.
     pub fn save(&self, meta: &SnapshotMetaOf<C>, content: &[u8]) -> io::Result<bool> {
+        self.save_with(meta, |out| out.write_all(content))
+    }
+
+    /// For snapshots that are too large for memory or for one message.
+    #[must_use]
+    pub fn transfer(&self) -> Transfer<SnapshotMetaOf<C>, V> {
+        Transfer::new(&self.group)
+    }
+
+    /// As [`Snapshots::save`], of what `write` writes. It blocks, and the log goes on meanwhile.
+    ///
+    /// # Errors
+    /// Of writing, and those of `write`.
+    pub fn save_with(
+        &self,
+        meta: &SnapshotMetaOf<C>,
+        write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+    ) -> io::Result<bool> {
         let header = rmp_serde::to_vec_named(meta).map_err(io::Error::other)?;
-        self.group.save_snapshot(meta.last_log_id.as_ref().map(numbers::<C>), &header, content)
+        self.group.save_snapshot(meta.last_log_id.as_ref().map(numbers::<C>), &header, write)
     }
 
     /// The stored snapshot, if there is one.

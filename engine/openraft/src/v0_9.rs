@@ -21,8 +21,8 @@ use seawall::{Entry, Lost};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::Node;
 use crate::group::{Ballot, Group, Id, MESSAGE_BYTES, Part, entry, io_error};
+use crate::{Node, Transfer};
 
 /// What this adapter needs of a type configuration: `u64` node ids, openraft's own entry type, and data
 /// that can be serialized.
@@ -224,10 +224,28 @@ impl<C: Config, V: Vfs> Snapshots<C, V> {
     /// # Errors
     /// Of writing.
     pub fn save(&self, meta: &Meta<C>, content: &[u8]) -> Result<bool, Failure> {
+        self.save_with(meta, |out| out.write_all(content))
+    }
+
+    /// For snapshots that are too large for memory or for one message.
+    #[must_use]
+    pub fn transfer(&self) -> Transfer<Meta<C>, V> {
+        Transfer::new(&self.group)
+    }
+
+    /// As [`Snapshots::save`], of what `write` writes. It blocks, and the log goes on meanwhile.
+    ///
+    /// # Errors
+    /// Of writing, and those of `write`.
+    pub fn save_with(
+        &self,
+        meta: &Meta<C>,
+        write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+    ) -> Result<bool, Failure> {
         let failed = |e: io::Error| StorageIOError::write_snapshot(Some(meta.signature()), &e);
         let header = rmp_serde::to_vec_named(meta).map_err(|e| failed(io::Error::other(e)))?;
         let last = meta.last_log_id.as_ref().map(numbers);
-        self.group.save_snapshot(last, &header, content).map_err(|e| failed(e).into())
+        self.group.save_snapshot(last, &header, write).map_err(|e| failed(e).into())
     }
 
     /// The stored snapshot, if there is one.

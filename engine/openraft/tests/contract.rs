@@ -321,6 +321,28 @@ async fn the_snapshot_is_there_after_a_restart_and_an_older_one_changes_nothing(
 }
 
 #[tokio::test]
+async fn a_parcel_arrives_in_chunks_and_an_older_one_is_answered_with_the_stored_one() {
+    let ((_, leader, _log), (_, follower, _other)) = (fresh(), fresh());
+    let leader = Snapshots::<Types, MemVfs>::open(&leader, 1).unwrap();
+    let [older, newer] = [5, 8].map(|index| {
+        let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(2, index)), ..Default::default() };
+        leader.save_with(&meta, |out| write!(out, "up to {index}")).unwrap();
+        leader.transfer().current().unwrap().unwrap().1
+    });
+    let transfer = Snapshots::<Types, MemVfs>::open(&follower, 1).unwrap().transfer();
+    for sent in [newer, older] {
+        for hash in transfer.offer(sent.manifest().unwrap()).await.unwrap() {
+            assert!(transfer.finish(sent.manifest().unwrap()).await.is_err());
+            transfer.put(sent.chunk(hash).await.unwrap()).await.unwrap();
+        }
+        let (meta, parcel) = transfer.finish(sent.manifest().unwrap()).await.unwrap();
+        assert_eq!(meta.last_log_id, Some(id(2, 8)));
+        transfer.install(parcel).await.unwrap();
+        assert_eq!(io::read_to_string(transfer.reader().unwrap().unwrap().1).unwrap(), "up to 8");
+    }
+}
+
+#[tokio::test]
 async fn membership_entries_are_marked_as_such() {
     let (_vfs, node, mut log) = fresh();
     let voters: std::collections::BTreeSet<u64> = [1, 2, 3].into();

@@ -3,20 +3,27 @@
 //! I own [`raft::Storage`] over a group of the engine. The configuration of `initial_state` is that of the
 //! snapshot. What readies say is written by the writer.
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Claim, Engine, GroupId, GroupStatus, Index, LogId, Lost, SnapshotWriter, Vote};
+use seawall::{
+    Claim, Engine, GroupId, GroupStatus, Index, LogId, Lost, SnapshotReader, SnapshotWriter, Vote,
+};
 
 use crate::convert::{failed, found, found_configuration, malformed, stored, stored_configuration};
+use crate::transfer::Held;
 
 /// The storage of one Raft group. A clone is the same group.
 #[derive(Clone)]
 pub struct Group<V: Vfs = OsVfs> {
+    /// Before the engine, which must be there to give the files back.
+    pub(crate) held: Arc<Mutex<Held<V>>>,
+    pub(crate) sends_chunks: bool,
     pub(crate) engine: Arc<Engine<V>>,
     pub(crate) id: GroupId,
     _claim: Arc<Claim>,
@@ -34,7 +41,8 @@ impl<V: Vfs> Group<V> {
             Ok(()) | Err(seawall::Error::GroupExists { .. }) => {}
             Err(e) => return Err(e),
         }
-        Ok(Self { engine: engine.clone(), id, _claim: claim })
+        let held = Arc::new(Mutex::new(Held { senders: BTreeMap::new(), received: BTreeMap::new() }));
+        Ok(Self { held, sends_chunks: false, engine: engine.clone(), id, _claim: claim })
     }
 
     /// Gives a new group its first configuration and its first state, as a snapshot at index 1 and term 1.
@@ -63,9 +71,26 @@ impl<V: Vfs> Group<V> {
     /// # Errors
     /// Of writing; [`StorageError::SnapshotOutOfDate`] if a newer one is there.
     pub fn save_snapshot(&self, applied: u64, conf: &ConfState, data: &[u8]) -> Result<()> {
-        let term = self.engine.term(self.id, Index(applied)).map_err(failed)?;
-        let writer = self.written(LogId { index: Index(applied), term }, conf, data)?;
+        let mut writer = self.snapshot_writer(applied, conf)?;
+        writer.write_all(data)?;
         writer.publish().map(drop).map_err(failed)
+    }
+
+    /// As [`Group::save_snapshot`], for one that is too large for memory: write it, then `publish`.
+    ///
+    /// # Errors
+    /// If the log does not have the entry.
+    pub fn snapshot_writer(&self, applied: u64, conf: &ConfState) -> Result<SnapshotWriter<'_, V>> {
+        let term = self.engine.term(self.id, Index(applied)).map_err(failed)?;
+        self.written(LogId { index: Index(applied), term }, conf, &[])
+    }
+
+    /// The bytes of the stored snapshot.
+    ///
+    /// # Errors
+    /// If there is none, or its manifest is damaged.
+    pub fn snapshot_reader(&self) -> Result<SnapshotReader<V>> {
+        self.engine.snapshot_reader(self.id).map_err(failed)
     }
 
     /// Removes the entries up to an index, which the snapshot must cover.
@@ -120,6 +145,9 @@ impl<V: Vfs> Group<V> {
 
     /// Installs the snapshot of a peer.
     pub(crate) fn restore(&self, snapshot: &Snapshot) -> Result<()> {
+        if seawall::is_manifest(&snapshot.data) {
+            return self.install_received(&snapshot.data);
+        }
         let metadata = snapshot.get_metadata();
         self.install(LogId::new(metadata.index, metadata.term), metadata.get_conf_state(), &snapshot.data)
     }
@@ -129,7 +157,7 @@ impl<V: Vfs> Group<V> {
         self.written(id, conf, data)?.install().map(drop).map_err(failed)
     }
 
-    /// A snapshot that is complete and does not count yet.
+    /// A snapshot that begins with these bytes and does not count yet.
     fn written(&self, id: LogId, conf: &ConfState, data: &[u8]) -> Result<SnapshotWriter<'_, V>> {
         let conf = stored_configuration(conf);
         let mut writer = self.engine.snapshot_writer(self.id, id, &conf).map_err(failed)?;
@@ -191,21 +219,28 @@ impl<V: Vfs> Storage for Group<V> {
         Ok(self.status()?.last.index.0)
     }
 
-    fn snapshot(&self, request_index: u64, _to: u64) -> Result<Snapshot> {
+    fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         let unavailable = || Error::Store(StorageError::SnapshotTemporarilyUnavailable);
         let pointer = self.status()?.snapshot.ok_or_else(unavailable)?;
         if pointer.id.index.0 < request_index {
             return Err(unavailable());
         }
-        let mut reader = self.engine.snapshot_reader(self.id).map_err(failed)?;
-        let mut data = Vec::new();
-        reader.read_to_end(&mut data)?;
+        let (spec, data) = if self.sends_chunks {
+            let sender = self.engine.snapshot_sender(self.id).map_err(failed)?;
+            let named = (sender.spec().clone(), sender.manifest());
+            self.held().senders.insert(to, sender);
+            named
+        } else {
+            let (mut reader, mut data) = (self.snapshot_reader()?, Vec::new());
+            reader.read_to_end(&mut data)?;
+            (reader.spec().clone(), data)
+        };
         let mut snapshot = Snapshot::default();
         snapshot.data = data.into();
         let metadata = snapshot.mut_metadata();
-        metadata.index = reader.id().index.0;
-        metadata.term = reader.id().term.0;
-        metadata.set_conf_state(found_configuration(reader.membership())?);
+        metadata.index = spec.id.index.0;
+        metadata.term = spec.id.term.0;
+        metadata.set_conf_state(found_configuration(&spec.membership)?);
         Ok(snapshot)
     }
 }

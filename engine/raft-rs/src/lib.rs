@@ -36,6 +36,7 @@
 
 mod convert;
 mod group;
+mod transfer;
 mod writer;
 
 pub use group::Group;

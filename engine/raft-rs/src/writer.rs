@@ -54,6 +54,7 @@ impl<V: Vfs> Writer<V> {
         last = self.take(group, ready.entries())?.unwrap_or(last);
         if let Some(hard) = ready.hs() {
             self.raise(group, hard.commit.min(last))?;
+            group.drop_received_below(hard.commit);
         }
         self.end();
         Ok(())

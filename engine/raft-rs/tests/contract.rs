@@ -485,3 +485,33 @@ fn a_node_that_lost_its_store_starts_once_it_has_caught_up() {
     raw.step(append(4, (8, 4), vec![entry(4, 9)], 8)).unwrap();
     assert!(turn(&engine, &mut raw).iter().any(|answer| !answer.reject && answer.index == 9));
 }
+
+#[test]
+fn a_snapshot_in_chunks_is_installed_when_raft_says_so_and_an_older_one_is_answered() {
+    let leader = with_entries(&open(&created())).in_chunks();
+    let [older, newer] = [4, 6].map(|index| {
+        leader.save_snapshot(index, &voters(), format!("up to {index}").as_bytes()).unwrap();
+        (leader.snapshot(0, 1).unwrap(), leader.sender(1).unwrap())
+    });
+    let vfs = created();
+    let engine = open(&vfs);
+    let mut raw = follower(&engine, 1);
+    let group = raw.store().clone();
+    for ((snapshot, sender), before) in [(newer, 1), (older, 6)] {
+        for hash in group.offer(&snapshot).unwrap() {
+            group.finish(&snapshot).unwrap_err();
+            group.put(&sender.chunk(hash).unwrap()).unwrap();
+        }
+        let mut other = snapshot.clone();
+        other.mut_metadata().index = 9;
+        group.finish(&other).unwrap_err();
+        group.finish(&snapshot).unwrap();
+        assert_eq!(group.applied().unwrap(), before);
+        let mut message = append(3, (0, 0), Vec::new(), 0);
+        message.set_msg_type(MessageType::MsgSnapshot);
+        message.set_snapshot(snapshot);
+        raw.step(message).unwrap();
+        assert_eq!(turn(&engine, &mut raw)[0].index, 6);
+        assert_eq!(&after_power_loss(&vfs).snapshot(0, 1).unwrap().data[..], b"up to 6");
+    }
+}

@@ -52,9 +52,7 @@ def manifest(data, digest, shape):
 
 
 def _adds_up(chunk_bytes, total, lengths):
-    if not 1 <= chunk_bytes <= MOST_CHUNK or len(lengths) != -(-total // chunk_bytes):
-        return False
-    if any(length != chunk_bytes for length in lengths[:-1]):
+    if not 1 <= chunk_bytes <= MOST_CHUNK:
         return False
     return all(1 <= length <= chunk_bytes for length in lengths) and sum(lengths) == total
 

@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::commit::throttle::Stopwatch;
 use crate::error::{Error, OverloadReason, Result};
 use crate::evidence::{Act, Event};
 use crate::quarantine;
@@ -31,7 +32,7 @@ pub struct SnapshotWriter<'a, V: Vfs> {
     pub(super) group: GroupId,
     pub(super) id: LogId,
     /// Its place among the unfinished ones.
-    pub(super) _place: Place,
+    pub(super) place: Place,
 }
 
 /// Snapshots that may be written at once.
@@ -39,14 +40,14 @@ const MAX_WRITERS: usize = 64;
 /// Of those, how many have threads of their own; the others are packed by the thread that writes them.
 const MAX_WITH_THREADS: usize = 4;
 
-/// A place among the unfinished writers of an engine, given back when it is dropped.
-pub(super) struct Place(Arc<AtomicUsize>);
+/// A place among the unfinished writers of an engine, and since when. Given back when it is dropped.
+pub(super) struct Place(Arc<AtomicUsize>, Stopwatch);
 
 impl Place {
     /// Takes one; says too whether the writer may have threads.
     pub(super) fn take(unfinished: &Arc<AtomicUsize>) -> Result<(Self, bool)> {
         let before = unfinished.fetch_add(1, Ordering::Relaxed);
-        let place = Self(unfinished.clone());
+        let place = Self(unfinished.clone(), Stopwatch::start());
         if before < MAX_WRITERS {
             return Ok((place, before < MAX_WITH_THREADS));
         }
@@ -64,7 +65,11 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
     /// Publishes a snapshot of our own state machine: `id` must be an entry that we have. Durable on
     /// return; only then may a compaction rely on it.
     pub fn publish(self) -> Result<SnapshotPointer> {
-        self.finish(Op::Snapshot)
+        let (watch, bytes) = (self.place.1, self.builder.len());
+        let pointer = self.finish(Op::Snapshot)?;
+        metrics::histogram!("seawall_publish_seconds").record(watch.elapsed());
+        metrics::counter!("seawall_published_bytes").increment(bytes);
+        Ok(pointer)
     }
 
     /// Installs a snapshot that a leader sent: snapshot and log change in one step. If `id` is an
@@ -72,20 +77,58 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
     /// `id`. Durable on return.
     pub fn install(self) -> Result<SnapshotPointer> {
         let _span = tracing::info_span!("install", group = self.group.0, index = self.id.index.0).entered();
-        self.finish(Op::Install).inspect_err(|_| metrics::counter!("snapshot_install_failures").increment(1))
+        let (watch, bytes) = (Stopwatch::start(), self.builder.len());
+        count_install(self.finish(Op::Install), watch, bytes)
     }
 
     fn finish(self, op: fn(SnapshotPointer) -> Op) -> Result<SnapshotPointer> {
-        let Self { engine, builder, group, id, _place } = self;
-        let shared = &engine.shared;
+        let Self { engine, builder, group, id, place: _place } = self;
         let sealed = builder.finish().inspect_err(|e| engine.doubt(e)).map_err(|e| {
             match crate::error::is_full(&e) {
                 true => Error::NoSpace { doing: "writing a snapshot" },
                 false => Error::io("write", SNAPSHOTS)(e),
             }
         })?;
-        let pointer = SnapshotPointer { id, owner: SnapshotOwner::Owned, digest: sealed.digest };
-        let before = engine.group(group)?.snapshot;
+        engine.point_to(group, id, sealed.digest, op).inspect(|_| engine.end_stale_offers())
+    }
+}
+
+/// Tells operators how an install ended.
+pub(super) fn count_install<T>(installed: Result<T>, watch: Stopwatch, bytes: u64) -> Result<T> {
+    let pointer = installed.inspect_err(count_failure)?;
+    metrics::histogram!("seawall_install_seconds").record(watch.elapsed());
+    metrics::counter!("seawall_installed_bytes").increment(bytes);
+    Ok(pointer)
+}
+
+/// Tells operators why a leader's snapshot was not taken.
+pub(super) fn count_failure(error: &Error) {
+    let reason = match error {
+        Error::Transfer { refusal, .. } => refusal.reason(),
+        Error::OutOfRange { .. } => "malformed",
+        Error::UnknownGroup { .. } => "foreign",
+        Error::StaleSnapshot { .. } => "stale",
+        Error::Committed { .. } => "conflict",
+        Error::Overloaded { .. } => "overloaded",
+        Error::NoSpace { .. } => "no_space",
+        _ => "storage",
+    };
+    metrics::counter!("snapshot_install_failures", "reason" => reason).increment(1);
+}
+
+impl<V: Vfs> Engine<V> {
+    /// Writes the pointer to a sealed snapshot, whose holds it takes over.
+    pub(super) fn point_to(
+        &self,
+        group: GroupId,
+        id: LogId,
+        digest: Digest,
+        op: fn(SnapshotPointer) -> Op,
+    ) -> Result<SnapshotPointer> {
+        let shared = &self.shared;
+        let pointer = SnapshotPointer { id, owner: SnapshotOwner::Owned, digest };
+        let pointing = lock(&self.transfers.pointing);
+        let before = self.snapshot(group).ok().flatten();
         let mut batch = WriteBatch::new();
         batch.push(group, op(pointer));
         let vfs = shared.segments.vfs.clone();
@@ -94,9 +137,11 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
             if shared.front().poison.is_some() {
                 return Ok(());
             }
-            collect::discard(&vfs, &shared.snapshots, sealed.digest).map_err(Error::io("drop", SNAPSHOTS))
+            collect::discard(&vfs, &shared.snapshots, digest).map_err(Error::io("drop", SNAPSHOTS))
         };
-        let ticket = match engine.write(batch) {
+        let submitted = self.write(batch);
+        drop(pointing);
+        let ticket = match submitted {
             Ok(ticket) => ticket,
             Err(e) => {
                 discard()?;
@@ -105,7 +150,7 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
         };
         match ticket.wait() {
             Outcome::Durable if before == Some(pointer) => discard()?,
-            Outcome::Durable => lock(&shared.snapshots).point(sealed.digest),
+            Outcome::Durable => lock(&shared.snapshots).point(digest),
             outcome => {
                 if outcome == Outcome::NotDurable {
                     discard()?;
@@ -114,15 +159,13 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
                 return Err(Error::NotAcknowledged { outcome, cause });
             }
         }
-        engine.tidy();
+        self.tidy();
         Ok(pointer)
     }
-}
 
-impl<V: Vfs> Engine<V> {
     /// Poisons if the file system failed to write or sync a snapshot's file. A full disk does not, nor does a want of
     /// descriptors, nor what the builder itself refuses: that a snapshot is too long, or that it failed before.
-    fn doubt(&self, error: &io::Error) {
+    pub(super) fn doubt(&self, error: &io::Error) {
         let of_disk = error.get_ref().is_some_and(|inner| inner.is::<SnapshotIo>());
         let refused = crate::error::is_full(error) || OutOfDescriptors::carried(error).is_some();
         if of_disk && !refused {

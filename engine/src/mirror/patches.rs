@@ -40,7 +40,7 @@ pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], i
 
 fn holds(name: FileName, shape: &Shape, bytes: &[u8]) -> bool {
     match name {
-        FileName::Manifest(digest) => Manifest::decode(bytes, &digest).is_ok(),
+        FileName::Manifest(digest) | FileName::Offer(digest) => Manifest::decode(bytes, &digest).is_ok(),
         FileName::Chunk(hash) => bytes.split_at_checked(ChunkBytes::LEN).is_some_and(|(head, stored)| {
             let found = (shape.identity.store, hash, stored.len() as u64, crc32fast::hash(stored));
             ChunkHeader::decode(head).is_ok_and(|h| (h.store, h.hash, h.stored_len, h.stored_crc) == found)

@@ -32,7 +32,7 @@ use crate::segment::{
     Ending, Footer, Header, HeaderFact, Seal, Trailer, TrailerBytes, file_name, spare_name,
 };
 use crate::snapshot::usage::ChunkUse;
-use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, collect};
+use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, incoming};
 use crate::types::{Digest, Epoch, Position, SegmentId, Shape};
 use crate::vfs::{Access, File, Vfs, tell_misread, write_all_at};
 
@@ -76,7 +76,16 @@ pub(crate) fn apply<V: Vfs>(
     if let Some(fault) = usage.faults().iter().find(|f| matches!(f, SnapshotFault::Unreadable { .. })) {
         return Err(Error::Snapshot { fault: fault.clone() });
     }
-    collect::sweep(vfs, &mut usage).map_err(Error::io("sweep", SNAPSHOTS))?;
+    let is_wanted = |digest, spec: &SnapshotSpec| {
+        let group = log.groups.get(spec.group).filter(|group| group.incarnation == spec.incarnation);
+        group.is_some_and(|g| {
+            g.snapshot.is_none_or(|(_, p)| p.id.index <= spec.id.index && p.digest != digest)
+        })
+    };
+    collect::sweep(vfs, &mut usage, |listed, usage| {
+        incoming::resume(vfs, &shape.identity, listed, usage, is_wanted)
+    })
+    .map_err(Error::io("sweep", SNAPSHOTS))?;
     if let Some(Misread { file, offset }) = report.misread.first() {
         // One event for all: they must not take the place of what scrubs found.
         let text = format!("{file}: misread once; {} such places", report.misread.len());

@@ -11,19 +11,22 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use mincdc::{MinCdcHash4, SliceChunker};
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{
     ChunkBytes, ChunkRef, FileName, MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_MEMBERSHIP_BYTES, Manifest,
 };
 
-use crate::planted::Bug;
+use crate::snapshot::SnapshotSpec;
 use crate::snapshot::reader::read_manifest;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::writer::{Packer, Writer, Writers};
-use crate::snapshot::{DIR, SnapshotIo, SnapshotSpec};
 use crate::sync::lock;
 use crate::types::Digest;
 use crate::vfs::Vfs;
+
+/// What a file takes of a disk at least. To cut chunks shorter saves nothing.
+pub(crate) const BLOCK: usize = 4096;
 
 /// A snapshot whose files and names are durable, but that no pointer names yet. Its files stay until
 /// the engine says [`ChunkUse::point`] or [`discard`](super::collect::discard), or the next open
@@ -96,6 +99,14 @@ impl<V: Vfs> SnapshotBuilder<V> {
         }
     }
 
+    /// A builder that has all chunks of a manifest. They must be synced, and held by somebody until this returns.
+    pub(crate) fn of_synced(vfs: V, manifest: &Manifest, known: Arc<Mutex<ChunkUse>>) -> io::Result<Self> {
+        let mut builder = Self::new(vfs, manifest.spec.clone(), None, manifest.chunk_bytes, known)?;
+        manifest.chunks.iter().for_each(|part| builder.writer.share(FileName::Chunk(part.hash)));
+        (builder.chunks, builder.total) = (manifest.chunks.clone(), manifest.total);
+        Ok(builder)
+    }
+
     /// Packs, writes and syncs full chunks on so many threads of its own, each with memory for two chunks;
     /// as many wait for them as there are threads. Without any, the caller's thread does it.
     #[must_use]
@@ -122,14 +133,14 @@ impl<V: Vfs> SnapshotBuilder<V> {
     /// Of writing, syncing or naming the file.
     pub(crate) fn restore(mut self, raw: &[u8]) -> io::Result<()> {
         self.buffer.extend_from_slice(raw);
-        self.cut()?;
-        self.sync_names()
+        self.cut(self.buffered())?;
+        self.writer.sync_names()
     }
 
     fn seal(&mut self) -> io::Result<SealedSnapshot> {
         self.check_unspent()?;
         if self.buffered() > 0 {
-            self.cut()?;
+            self.cut(self.buffered())?;
         }
         self.others.take().map_or(Ok(()), Writers::finish)?;
         let manifest = Manifest {
@@ -141,9 +152,12 @@ impl<V: Vfs> SnapshotBuilder<V> {
         let bytes = manifest.encode();
         let digest = Digest::of(&bytes);
         let identity = self.spec.identity;
-        self.writer
-            .place(FileName::Manifest(digest), &bytes, |vfs| read_manifest(vfs, &identity, digest).is_ok())?;
-        self.sync_names()?;
+        self.writer.place(
+            FileName::Manifest(digest),
+            || Ok(&bytes),
+            |vfs| read_manifest(vfs, &identity, digest).is_ok(),
+        )?;
+        self.writer.sync_names()?;
 
         lock(&self.known).sealed(digest, &manifest);
         self.spent = true;
@@ -155,20 +169,9 @@ impl<V: Vfs> SnapshotBuilder<V> {
         })
     }
 
-    /// Makes all names durable. A failed sync of the directory, by whomever, leaves names in doubt
-    /// for good, so no snapshot is sealed after it until the store is opened again.
-    fn sync_names(&self) -> io::Result<()> {
-        if !V::planted(Bug::SnapshotDirNotSynced)
-            && let Err(error) = self.writer.vfs.sync_dir(DIR)
-        {
-            lock(&self.known).doubt_names(&error);
-            return Err(SnapshotIo::named(DIR, error));
-        }
-        if lock(&self.known).names_in_doubt() {
-            let error = io::Error::other("an earlier sync of the directory failed; open the store again");
-            return Err(SnapshotIo::named(DIR, error));
-        }
-        Ok(())
+    /// The raw bytes that it was given.
+    pub(crate) fn len(&self) -> u64 {
+        self.total + self.buffered() as u64
     }
 
     fn buffered(&self) -> usize {
@@ -179,35 +182,38 @@ impl<V: Vfs> SnapshotBuilder<V> {
         if self.spent { Err(io::Error::other("the snapshot writer failed earlier")) } else { Ok(()) }
     }
 
-    /// Makes a chunk of what is buffered.
-    fn cut(&mut self) -> io::Result<()> {
+    /// Where the first chunk of a full buffer ends. The content says it, so that an insertion moves no later boundary.
+    fn boundary(&self) -> usize {
+        let least = (self.chunk_bytes / 4).max(BLOCK).min(self.chunk_bytes);
+        let mut chunks =
+            SliceChunker::new(&self.buffer[ChunkBytes::LEN..], least, self.chunk_bytes, MinCdcHash4::new());
+        chunks.next().expect("the buffer is full").len()
+    }
+
+    /// Makes a chunk of the first bytes that are buffered.
+    fn cut(&mut self, len: usize) -> io::Result<()> {
         if self.chunks.len() >= usize::try_from(MAX_CHUNKS).expect("at least 32-bit") {
             return Err(io::Error::new(
                 io::ErrorKind::FileTooLarge,
                 "more than 2^20 chunks: use larger ones",
             ));
         }
-        let raw_len = u32::try_from(self.buffered()).expect("bounded by the chunk size");
-        let part = ChunkRef { hash: Digest::of(&self.buffer[ChunkBytes::LEN..]), raw_len };
+        let raw_len = u32::try_from(len).expect("bounded by the chunk size");
+        let part = ChunkRef { hash: Digest::of(&self.buffer[ChunkBytes::LEN..][..len]), raw_len };
         self.chunks.push(part);
         self.total += u64::from(raw_len);
         if self.given.insert(part.hash) {
-            self.give(part)?;
+            let full = self.buffered() == self.chunk_bytes;
+            if full && self.threads > 0 && self.others.is_none() {
+                self.others = Writers::start(self.threads, &self.writer, self.packer.level());
+            }
+            if full && let Some(others) = &self.others {
+                return others.give(part, &mut self.buffer);
+            }
+            self.writer.place_chunk(&part, &mut self.buffer, &mut self.packer)?;
         }
-        self.buffer.truncate(ChunkBytes::LEN);
+        self.buffer.drain(ChunkBytes::LEN..ChunkBytes::LEN + len);
         Ok(())
-    }
-
-    /// Gives the buffered chunk to another thread, or writes it on this one.
-    fn give(&mut self, part: ChunkRef) -> io::Result<()> {
-        let full = self.buffered() == self.chunk_bytes;
-        if full && self.threads > 0 && self.others.is_none() {
-            self.others = Writers::start(self.threads, &self.writer, self.packer.level());
-        }
-        if full && let Some(others) = &self.others {
-            return others.give(part, &mut self.buffer);
-        }
-        self.writer.place_chunk(&part, &mut self.buffer, &mut self.packer)
     }
 
     /// Gives all holds back and removes the files that nobody else needs.
@@ -227,7 +233,7 @@ impl<V: Vfs> io::Write for SnapshotBuilder<V> {
         let taken = bytes.len().min(self.chunk_bytes - self.buffered());
         self.buffer.extend_from_slice(&bytes[..taken]);
         if self.buffered() == self.chunk_bytes
-            && let Err(error) = self.cut()
+            && let Err(error) = self.cut(self.boundary())
         {
             self.abandon();
             return Err(error);

@@ -50,14 +50,20 @@ pub(crate) fn load<V: Vfs>(vfs: &V, identity: &Identity, live: &[Digest]) -> Chu
 }
 
 /// Removes what no live manifest names, at open, before any builder exists. If a live manifest could
-/// not be read, chunks stay, for they may be its own.
+/// not be read, chunks stay, for they may be its own. So does what `hold` holds, which sees the names first.
 ///
 /// # Errors
 /// Of listing or removing, with the name.
-pub(crate) fn sweep<V: Vfs>(vfs: &V, table: &mut ChunkUse) -> io::Result<Swept> {
+pub(crate) fn sweep<V: Vfs>(
+    vfs: &V,
+    table: &mut ChunkUse,
+    hold: impl FnOnce(&[String], &mut ChunkUse),
+) -> io::Result<Swept> {
+    let listed = vfs.list(DIR).map_err(|error| SnapshotIo::named(DIR, error))?;
+    hold(&listed, table);
     let mut swept = Swept::default();
     let mut present = BTreeSet::new();
-    for entry in vfs.list(DIR).map_err(|error| SnapshotIo::named(DIR, error))? {
+    for entry in listed {
         let whole = entry.strip_suffix(PART);
         let Some(name) = FileName::parse(whole.unwrap_or(&entry)) else {
             swept.unknown.push(entry);

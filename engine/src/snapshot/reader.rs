@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use seawall_format::layout::Field;
@@ -26,10 +27,11 @@ use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, tell_misread};
 /// reader stays where it was.
 pub struct SnapshotReader<V: Vfs> {
     vfs: V,
-    manifest: Manifest,
+    pub(crate) manifest: Manifest,
     /// Threads to load chunks ahead on, once there are any.
     threads: usize,
-    ahead: Option<Ahead>,
+    /// Behind a lock so that threads can share a sender.
+    ahead: Option<Mutex<Ahead>>,
     scratch: Scratch,
     /// The next chunk to load, and how much of the loaded one is given.
     next: usize,
@@ -148,6 +150,13 @@ impl<V: Vfs> SnapshotReader<V> {
         Ok(scratch.raw)
     }
 
+    /// The verified bytes of a chunk's file.
+    pub(crate) fn chunk_file(&self, part: &ChunkRef) -> Result<Vec<u8>, SnapshotFault> {
+        let (mut scratch, store) = (Scratch::default(), self.manifest.spec.identity.store);
+        load_chunk(&self.vfs, &store, part, &mut scratch)?;
+        Ok(part.file(store, &scratch.stored))
+    }
+
     /// Reads every chunk and lists those that are damaged.
     #[must_use]
     pub fn damaged_chunks(&self) -> Vec<(ChunkRef, SnapshotFault)> {
@@ -157,9 +166,7 @@ impl<V: Vfs> SnapshotReader<V> {
     /// As [`damaged_chunks`](Self::damaged_chunks), but reads no chunk of which it is known whether it holds.
     fn damaged_of(&self, known: &mut Known) -> Vec<(ChunkRef, SnapshotFault)> {
         let mut scratch = Scratch::default();
-        let mut parts = self.manifest.chunks.clone();
-        parts.sort_unstable_by_key(|part| part.hash);
-        parts.dedup();
+        let parts = self.manifest.distinct();
         let store = &self.manifest.spec.identity.store;
         let mut fault = |part: &ChunkRef| {
             let load = || load_chunk(&self.vfs, store, part, &mut scratch).err();
@@ -184,9 +191,9 @@ impl<V: Vfs> SnapshotReader<V> {
                     Ok(std::mem::take(&mut scratch.raw))
                 }
             };
-            self.ahead = Ahead::start(threads, chunks, load);
+            self.ahead = Ahead::start(threads, chunks, load).map(Mutex::new);
         }
-        if let Some(loaded) = self.ahead.as_mut().and_then(|ahead| ahead.next(&mut self.scratch.raw)) {
+        if let Some(loaded) = self.ahead.as_ref().and_then(|ahead| lock(ahead).next(&mut self.scratch.raw)) {
             return loaded.inspect_err(|_| {
                 // Who tries again reads again.
                 self.ahead = None;
@@ -275,7 +282,16 @@ pub(super) fn read_manifest<V: Vfs>(
     identity: &Identity,
     digest: Digest,
 ) -> Result<(Manifest, Vec<u64>), SnapshotFault> {
-    in_any_copy(vfs, FileName::Manifest(digest), |vfs| read_manifest_in(vfs, identity, digest))
+    read_manifest_as(vfs, identity, FileName::Manifest(digest))
+}
+
+/// As [`read_manifest`], of a manifest or an offer.
+pub(super) fn read_manifest_as<V: Vfs>(
+    vfs: &V,
+    identity: &Identity,
+    name: FileName,
+) -> Result<(Manifest, Vec<u64>), SnapshotFault> {
+    in_any_copy(vfs, name, |vfs| read_manifest_in(vfs, identity, name))
 }
 
 /// Reads a file; one that does not hold, on each side of a mirror.
@@ -290,9 +306,10 @@ fn in_any_copy<V: Vfs, T>(
 fn read_manifest_in<V: Vfs>(
     vfs: &V,
     identity: &Identity,
-    digest: Digest,
+    name: FileName,
 ) -> Result<(Manifest, Vec<u64>), SnapshotFault> {
-    let path = FileName::Manifest(digest).path();
+    let (FileName::Manifest(digest) | FileName::Offer(digest) | FileName::Chunk(digest)) = name;
+    let path = name.path();
     let unreadable = |error: io::Error| SnapshotFault::unreadable(&path, &error);
     let file = vfs.open(&path, Access::Read).map_err(unreadable)?;
     let len = file.len().map_err(unreadable)?;
@@ -315,7 +332,7 @@ fn read_manifest_in<V: Vfs>(
 /// Buffers that are used again for each chunk.
 #[derive(Default)]
 pub(super) struct Scratch {
-    stored: Vec<u8>,
+    pub(super) stored: Vec<u8>,
     /// The verified bytes of the last chunk; empty after an error.
     raw: Vec<u8>,
     zstd: Option<zstd::bulk::Decompressor<'static>>,
@@ -390,7 +407,7 @@ fn examine<V: Vfs>(bytes: &[u8], len: u64, store: &[u8; 16], part: &ChunkRef) ->
 }
 
 /// Unpacks and verifies the stored bytes. No allocation is larger than the manifest's chunk length.
-fn unpack<V: Vfs>(
+pub(super) fn unpack<V: Vfs>(
     header: &ChunkHeader,
     stored: &[u8],
     raw: &mut Vec<u8>,
@@ -447,7 +464,10 @@ impl<V: Vfs> Pin<V> {
 
 impl<V: Vfs> Drop for Pin<V> {
     fn drop(&mut self) {
-        // Best effort: what stays is swept by the next open.
-        let _ = release_all(&self.vfs, &mut lock(&self.known), &self.names);
+        let mut table = lock(&self.known);
+        if !table.closed.load(Ordering::Acquire) {
+            // Best effort: what stays is swept by the next open.
+            let _ = release_all(&self.vfs, &mut table, &self.names);
+        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! I own the counts. (U1) `live` of a manifest is the number of durable pointers that name it;
 //! `live` of a chunk the number of live manifests that name the chunk. (U2) `held` is the number of
-//! builders, sealed but not yet pointed snapshots and readers that need the file; a name is held
+//! builders, offers, sealed but not yet pointed snapshots and readers that need the file; a name is held
 //! before the file is created. (U3) A name with neither is not in the table, and its file is nobody's.
 //! (U4) At most one builder writes a file at a time; the others wait for it.
 //!
@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex};
 
 use seawall_format::snapshot::{FileName, Manifest};
@@ -26,7 +27,7 @@ enum Content {
     Synced,
     /// A builder is about to write it, or does.
     Writing,
-    /// Needed, but found missing or bad.
+    /// Needed, but found missing or bad, or yet to arrive.
     Damaged,
 }
 
@@ -57,6 +58,10 @@ pub struct ChunkUse {
     faults: Vec<SnapshotFault>,
     names_in_doubt: bool,
     changed: Arc<Condvar>,
+    /// The offers whose files the open holds, until the handle takes them over.
+    pub(super) resumed: Vec<(Digest, Manifest)>,
+    /// The handle is gone, and these counts say nothing about the files any more.
+    pub(crate) closed: Arc<AtomicBool>,
 }
 
 /// What the builder that claims a name has to do.
@@ -182,6 +187,16 @@ impl ChunkUse {
         Some(claim)
     }
 
+    /// Holds a name, whether or not there is a file.
+    pub(super) fn want(&mut self, name: FileName) {
+        self.files.entry(name).or_insert(Usage { live: 0, held: 0, content: Content::Damaged }).held += 1;
+    }
+
+    /// Whether the file's content is durable.
+    pub(super) fn is_synced(&self, name: FileName) -> bool {
+        self.files.get(&name).is_some_and(|usage| usage.content == Content::Synced)
+    }
+
     /// The claimed file is written and synced.
     pub(super) fn written(&mut self, name: FileName) {
         let usage = self.usage(name);
@@ -216,11 +231,13 @@ impl ChunkUse {
 
     /// A builder has sealed a snapshot; its holds are now the sealed snapshot's.
     pub(super) fn sealed(&mut self, digest: Digest, manifest: &Manifest) {
-        self.manifests.entry(digest).or_insert_with(|| ChunkList {
-            chunks: distinct(manifest),
-            counted: false,
-            overtaken: 0,
-        });
+        if self.manifests.contains_key(&digest) {
+            return;
+        }
+        // A pointer names it already if the open could not read it. Now its chunks are known.
+        let (chunks, counted) = (distinct(manifest), self.pointers(digest) > 0);
+        chunks.iter().for_each(|hash| self.usage(FileName::Chunk(*hash)).live += u32::from(counted));
+        self.manifests.insert(digest, ChunkList { chunks, counted, overtaken: 0 });
     }
 
     /// The manifest's name and those of its chunks.
@@ -232,7 +249,7 @@ impl ChunkUse {
     }
 
     /// Holds a live snapshot for a reader; `false` if it is not (wholly) known.
-    pub(super) fn hold(&mut self, digest: Digest) -> bool {
+    pub(crate) fn hold(&mut self, digest: Digest) -> bool {
         let names = self.names_of(digest);
         let known = self.manifests.contains_key(&digest) && names.iter().all(|name| self.needs(*name));
         if known {
@@ -290,6 +307,7 @@ impl ChunkUse {
                 self.manifests.remove(&digest);
                 Some(name)
             }
+            FileName::Offer(_) => Some(name),
             FileName::Chunk(_) => (!self.is_incomplete()).then_some(name),
         }
     }

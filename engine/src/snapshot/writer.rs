@@ -12,18 +12,18 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 
 use seawall_format::layout::Field;
-use seawall_format::snapshot::{ChunkBytes, ChunkHeader, ChunkRef, Codec, FileName};
+use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName};
 
 use crate::planted::Bug;
-use crate::snapshot::SnapshotIo;
 use crate::snapshot::reader::{Scratch, load_chunk};
 use crate::snapshot::usage::{self, ChunkUse, Claim};
+use crate::snapshot::{DIR, SnapshotIo};
 use crate::sync::{Worker, lock};
 use crate::vfs::{File, Vfs, write_all_at};
 
 /// Writes the files of one snapshot.
 pub(super) struct Writer<V: Vfs> {
-    pub(super) vfs: V,
+    vfs: V,
     store: [u8; 16],
     known: Arc<Mutex<ChunkUse>>,
     placed: Mutex<Placed>,
@@ -44,24 +44,26 @@ impl<V: Vfs> Writer<V> {
     }
 
     /// Sees to it that a chunk's file is there, synced and held. `buffer` has room for the header, then the
-    /// raw bytes.
+    /// raw bytes; more may follow.
     pub(super) fn place_chunk(
         &self,
         part: &ChunkRef,
         buffer: &mut [u8],
         packer: &mut Packer,
     ) -> io::Result<()> {
-        let bytes = packer.pack(self.store, part, buffer)?;
-        self.place(FileName::Chunk(part.hash), bytes, |vfs| {
-            load_chunk(vfs, &self.store, part, &mut Scratch::default()).is_ok()
-        })
+        let buffer = &mut buffer[..ChunkBytes::LEN + part.raw_len as usize];
+        self.place(
+            FileName::Chunk(part.hash),
+            || packer.pack(self.store, part, buffer),
+            |vfs| load_chunk(vfs, &self.store, part, &mut Scratch::default()).is_ok(),
+        )
     }
 
-    /// Sees to it that the file is there, synced and held.
-    pub(super) fn place(
+    /// Sees to it that the file is there, synced and held. Its bytes are made only if it is not.
+    pub(super) fn place<'a>(
         &self,
         name: FileName,
-        bytes: &[u8],
+        bytes: impl FnOnce() -> io::Result<&'a [u8]>,
         is_sound: impl Fn(&V) -> bool,
     ) -> io::Result<()> {
         loop {
@@ -76,7 +78,8 @@ impl<V: Vfs> Writer<V> {
                     placed.held.insert(name);
                     placed.writing.insert(name);
                     drop(placed);
-                    self.write_file(name, bytes, replace).inspect_err(|_| self.give_up(name))?;
+                    let written = bytes().and_then(|bytes| self.write_file(name, bytes, replace));
+                    written.inspect_err(|_| self.give_up(name))?;
                     lock(&self.known).written(name);
                     let mut placed = lock(&self.placed);
                     placed.writing.remove(&name);
@@ -107,6 +110,7 @@ impl<V: Vfs> Writer<V> {
         write_all_at::<V>(&file, bytes, 0).map_err(named)?;
         let skipped = match name {
             FileName::Chunk(_) => V::planted(Bug::SnapshotDataNotSynced),
+            FileName::Offer(_) => V::planted(Bug::TransferOfferNotSynced),
             FileName::Manifest(_) => V::planted(Bug::ManifestNotSynced),
         };
         if !skipped {
@@ -116,6 +120,29 @@ impl<V: Vfs> Writer<V> {
             self.vfs.rename(&path, &name.path()).map_err(named)?;
         }
         Ok(())
+    }
+
+    /// Makes all names durable. A failed sync of the directory, by whomever, leaves names in doubt
+    /// for good, so no snapshot is sealed after it until the store is opened again.
+    pub(super) fn sync_names(&self) -> io::Result<()> {
+        if !V::planted(Bug::SnapshotDirNotSynced)
+            && let Err(error) = self.vfs.sync_dir(DIR)
+        {
+            lock(&self.known).doubt_names(&error);
+            return Err(SnapshotIo::named(DIR, error));
+        }
+        if lock(&self.known).names_in_doubt() {
+            let error = io::Error::other("an earlier sync of the directory failed; open the store again");
+            return Err(SnapshotIo::named(DIR, error));
+        }
+        Ok(())
+    }
+
+    /// Holds a file that somebody else has synced.
+    pub(super) fn share(&self, name: FileName) {
+        if lock(&self.placed).held.insert(name) {
+            lock(&self.known).want(name);
+        }
     }
 
     /// The holds are now the sealed snapshot's. Names the files that were repaired.
@@ -178,26 +205,13 @@ impl Packer {
     ) -> io::Result<&'a [u8]> {
         let Self { zstd, packed } = self;
         let raw = &buffer[ChunkBytes::LEN..];
-        let mut stored_len = u64::from(part.raw_len);
-        let mut codec = Codec::Stored;
+        let mut len = raw.len();
         if let Some((_, zstd)) = zstd {
-            packed.resize(ChunkBytes::LEN + zstd::zstd_safe::compress_bound(raw.len()), 0);
-            let len = zstd.compress_to_buffer(raw, &mut packed[ChunkBytes::LEN..])?;
-            if len < raw.len() {
-                packed.truncate(ChunkBytes::LEN + len);
-                stored_len = len as u64;
-                codec = Codec::Zstd;
-            }
+            packed.resize(packed.len().max(ChunkBytes::LEN + zstd::zstd_safe::compress_bound(len)), 0);
+            len = zstd.compress_to_buffer(raw, &mut packed[ChunkBytes::LEN..])?;
         }
-        let file: &mut [u8] = if codec == Codec::Zstd { packed } else { buffer };
-        let header = ChunkHeader {
-            codec,
-            store,
-            raw_len: u64::from(part.raw_len),
-            stored_len,
-            hash: part.hash,
-            stored_crc: crc32fast::hash(&file[ChunkBytes::LEN..]),
-        };
+        let file = if len < raw.len() { &mut packed[..ChunkBytes::LEN + len] } else { buffer };
+        let header = part.header(store, &file[ChunkBytes::LEN..]);
         file[..ChunkBytes::LEN].copy_from_slice(&header.encode());
         Ok(file)
     }
@@ -239,7 +253,7 @@ impl Writers {
         (!threads.is_empty()).then_some(Self { jobs, common, threads })
     }
 
-    /// Takes the chunk in `buffer`, in place of which there is an empty one then; waits while as many wait as
+    /// Takes the chunk at the start of `buffer`, which then holds what followed it; waits while as many wait as
     /// there are threads.
     ///
     /// # Errors
@@ -254,7 +268,9 @@ impl Writers {
         }
         let mut empty = common.free.pop().unwrap_or_default();
         drop(common);
+        empty.reserve_exact(buffer.len());
         empty.resize(ChunkBytes::LEN, 0);
+        empty.extend_from_slice(&buffer[ChunkBytes::LEN + part.raw_len as usize..]);
         let job = Job { part, buffer: std::mem::replace(buffer, empty) };
         self.jobs.send(job).map_err(|_| panicked())
     }

@@ -176,7 +176,7 @@ fn a_left_over_is_written_anew() {
         // The same kernel, another process.
         let mut table = load(&vfs, &WHO, &[]);
         if swept {
-            assert_eq!(sweep(&vfs, &mut table).unwrap().removed, 3);
+            assert_eq!(sweep(&vfs, &mut table, |_, _| ()).unwrap().removed, 3);
             assert_eq!(files(&vfs.image()), [""; 0]);
         }
         let known = Arc::new(Mutex::new(table));

@@ -1,0 +1,292 @@
+//! `seawall-bench snapshots`: a snapshot of real files, written, sent, changed, sent again, and killed on its way.
+//!
+//! I own the objectives and their plot. The files are those of the Rust toolchain, as a tar. An objective that is missed fails
+//! the command, unless it is a time. How the `seawall` command is driven is in [`stores`].
+
+mod stores;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::resource::{UsageWho, getrusage};
+use plotters::prelude::*;
+use seawall::{ChunkRef, CreateOptions, Digest, Entry, GroupId, LogId};
+use serde::Serialize;
+
+use crate::stats::median;
+use stores::Stores;
+
+const MIB: f64 = 1_048_576.0;
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// The size of the snapshot.
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..1 << 20))]
+    mib: u64,
+    /// In how many places 1 % of it is changed.
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    places: u64,
+    /// How often sender and receiver are killed, in turn.
+    #[arg(long, default_value_t = 50)]
+    kills: usize,
+    /// How often the writing is timed.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
+    rounds: u64,
+    /// Chooses the places and the kills.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Draw the objectives into this SVG file.
+    #[arg(long)]
+    plot: Option<PathBuf>,
+    /// A JSON object a line instead of a table.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Objective {
+    None,
+    AtMost(f64),
+    /// Of a speed.
+    AtLeast(f64),
+}
+
+#[derive(Serialize)]
+struct Figure {
+    what: String,
+    value: f64,
+    objective: Objective,
+}
+
+impl Figure {
+    /// How much of what the objective allows is used.
+    fn share(&self) -> Option<f64> {
+        match self.objective {
+            Objective::None => None,
+            Objective::AtMost(most) => Some(self.value / most),
+            Objective::AtLeast(least) => Some(least / self.value),
+        }
+    }
+}
+
+struct Run<'a> {
+    args: &'a Args,
+    stores: Stores,
+    random: fastrand::Rng,
+    figures: Vec<Figure>,
+    /// What the snapshot holds.
+    file: PathBuf,
+}
+
+impl Args {
+    pub(crate) fn run(&self, dir: &Path) -> Result<()> {
+        let Self { mib, places, kills, seed, .. } = self;
+        let again =
+            format!("seawall-bench snapshots --mib {mib} --places {places} --kills {kills} --seed {seed}");
+        crate::print_head(self.json, &format!("{again}\n\n| what | | objective |\n|---|---:|---|"))?;
+        let (stores, random) = (Stores::new(dir)?, fastrand::Rng::with_seed(*seed));
+        let mut run = Run { args: self, file: stores.path("files.tar"), stores, random, figures: Vec::new() };
+        toolchain(&run.file, mib << 20)?;
+        let whole = run.first()?;
+        run.killed(whole)?;
+        run.changed("overwritten", *places, whole, Objective::AtMost(5.0))?;
+        run.changed("inserted", *places, whole, Objective::AtMost(5.0))?;
+        run.changed("overwritten", 16 * places, whole, Objective::None)?;
+        let peak = getrusage(UsageWho::RUSAGE_CHILDREN)?.max_rss() as f64 / 1024.0;
+        run.say("peak memory of any command, MiB", peak, Objective::AtMost(64.0))?;
+        run.writing()?;
+        if let Some(path) = &self.plot {
+            plot(path, &run.figures).with_context(|| format!("drawing {}", path.display()))?;
+        }
+        let missed =
+            run.figures.iter().find(|f| matches!(f.objective, Objective::AtMost(most) if f.value > most));
+        missed.map_or(Ok(()), |figure| anyhow::bail!("missed: {}; {again}", figure.what))
+    }
+}
+
+impl Run<'_> {
+    fn say(&mut self, what: &str, value: f64, objective: Objective) -> Result<()> {
+        let figure = Figure { what: what.into(), value, objective };
+        let verdict = if figure.share() > Some(1.0) { "MISSED" } else { "reached" };
+        let objective = match objective {
+            Objective::None => String::new(),
+            Objective::AtMost(most) => format!("at most {most}: {verdict}"),
+            Objective::AtLeast(least) => format!("at least {least}: {verdict}"),
+        };
+        crate::print(self.args.json, &figure, format_args!("| {what} | {value:.2} | {objective} |"))?;
+        self.figures.push(figure);
+        Ok(())
+    }
+
+    /// The whole way once. Says how many bytes travel.
+    fn first(&mut self) -> Result<u64> {
+        let (mib, begun) = (self.args.mib as f64, Instant::now());
+        self.stores.publish(&self.file)?;
+        self.say("write and publish, MiB/s", mib / begun.elapsed().as_secs_f64(), Objective::None)?;
+        let begun = Instant::now();
+        let (whole, _) = self.stores.transfer("2")?;
+        // What a link of 1 Gbit/s carries.
+        self.say(
+            "transfer and install, MiB/s",
+            mib / begun.elapsed().as_secs_f64(),
+            Objective::AtLeast(120.0),
+        )?;
+        self.stores.compare("2", &self.file)?;
+        self.say("sent, compressed, MiB", whole as f64 / MIB, Objective::None).map(|()| whole)
+    }
+
+    fn killed(&mut self, whole: u64) -> Result<()> {
+        let mut points: Vec<u64> = (0..self.args.kills).map(|_| self.random.u64(1..whole)).collect();
+        points.sort_unstable();
+        let mut arrived = 0;
+        for (n, point) in points.into_iter().enumerate() {
+            self.stores.kill_after("3", point - arrived, n % 2)?;
+            arrived = point;
+        }
+        let again = arrived + self.stores.transfer("3")?.0 - whole;
+        self.stores.compare("3", &self.file)?;
+        let what = format!("sent again over {} kills, % of what had arrived", self.args.kills);
+        self.say(&what, percent(again, arrived.max(1)), Objective::AtMost(10.0))
+    }
+
+    fn changed(&mut self, how: &str, places: u64, whole: u64, objective: Objective) -> Result<()> {
+        let (fixed, had) = (fixed_chunks(&self.file)?, self.stores.chunks()?);
+        self.change(places, how == "inserted")?;
+        self.stores.publish(&self.file)?;
+        let (sent, count) = self.stores.transfer("2")?;
+        self.stores.compare("2", &self.file)?;
+        let (new, len) = (lacking(&had, &self.stores.chunks()?), fs::metadata(&self.file)?.len());
+        ensure!(count == new.len(), "{count} chunks were asked for, and {} are new", new.len());
+        let what = format!("1 % {how} in {places} places: sent, %");
+        self.say(&what, percent(new.iter().sum(), len), objective)?;
+        self.say("the same, of the compressed bytes", percent(sent, whole), Objective::None)?;
+        let fixed = lacking(&fixed, &fixed_chunks(&self.file)?).iter().sum();
+        self.say("the same, if chunks were 1 MiB each", percent(fixed, len), Objective::None)
+    }
+
+    /// The new bytes are the old ones plus one, so that they compress alike.
+    fn change(&mut self, places: u64, inserts: bool) -> Result<()> {
+        let old = File::open(&self.file)?;
+        fs::remove_file(&self.file)?;
+        let (mut new, stretch) = (File::create(&self.file)?, old.metadata()?.len() / places);
+        let mut bytes = vec![0; usize::try_from(stretch / 100)?];
+        for _ in 0..places {
+            let before = io::copy(&mut (&old).take(self.random.u64(..stretch - stretch / 100)), &mut new)?;
+            (&old).read_exact(&mut bytes)?;
+            if inserts {
+                new.write_all(&bytes)?;
+            }
+            bytes.iter_mut().for_each(|byte| *byte = byte.wrapping_add(1));
+            new.write_all(&bytes)?;
+            io::copy(&mut (&old).take(stretch - stretch / 100 - before), &mut new)?;
+        }
+        Ok(io::copy(&mut &old, &mut new).map(drop)?)
+    }
+
+    fn writing(&mut self) -> Result<()> {
+        let (chunks, group, mut ratios) = (self.stores.chunks()?, GroupId(1), Vec::new());
+        for _ in 0..self.args.rounds {
+            let dir = tempfile::tempdir_in(self.stores.path(""))?;
+            let create = CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) };
+            let engine = seawall_bench::store::create(&dir.path().join("store"), &create)?;
+            engine.create_group(group)?;
+            engine.append(group, &[Entry::command(1, 1, *b"")])?;
+            // Nothing of the round before is left for the disk to do.
+            nix::unistd::syncfs(File::open(dir.path())?)?;
+            let (begun, mut writer) = (Instant::now(), engine.snapshot_writer(group, LogId::new(1, 1), b"")?);
+            io::copy(&mut BufReader::with_capacity(128 << 10, File::open(&self.file)?), &mut writer)?;
+            writer.publish()?;
+            let (ours, begun) = (begun.elapsed(), Instant::now());
+            zstd_alone(&File::open(&self.file)?, &chunks, dir.path())?;
+            ratios.push(begun.elapsed().div_duration_f64(ours));
+        }
+        self.say("writing, of the speed of zstd alone", median(&ratios), Objective::AtLeast(0.9))
+    }
+}
+
+fn percent(part: u64, whole: u64) -> f64 {
+    100.0 * part as f64 / whole as f64
+}
+
+/// The first bytes of a tar of the toolchain.
+fn toolchain(file: &Path, bytes: u64) -> Result<()> {
+    // Through a shell that does not wait for it, so that the compiler's memory is not counted as a command's.
+    let root = Command::new("sh").args(["-c", "rustc --print sysroot &"]).output()?.stdout;
+    let mut tar = Command::new("tar");
+    tar.args(["--sort=name", "--mtime=@0", "-c", "-C", str::from_utf8(&root)?.trim(), "."]);
+    let mut tar = tar.stdout(Stdio::piped()).spawn().context("starting tar")?;
+    let found = io::copy(&mut tar.stdout.as_mut().context("a pipe")?.take(bytes), &mut File::create(file)?)?;
+    tar.kill().and_then(|()| tar.wait())?;
+    ensure!(found == bytes, "the files under `rustc --print sysroot` are {} MiB: lower --mib", found >> 20);
+    Ok(())
+}
+
+fn fixed_chunks(file: &Path) -> Result<Vec<ChunkRef>> {
+    let (file, mut bytes, mut all) = (File::open(file)?, Vec::new(), Vec::new());
+    while (&file).take(1 << 20).read_to_end(&mut bytes)? > 0 {
+        all.push(ChunkRef { hash: Digest::of(&bytes), raw_len: bytes.len().try_into()? });
+        bytes.clear();
+    }
+    Ok(all)
+}
+
+/// The lengths of the chunks that a store with `had` needs for `wanted`.
+fn lacking(had: &[ChunkRef], wanted: &[ChunkRef]) -> Vec<u64> {
+    let mut had: BTreeSet<_> = had.iter().map(|part| part.hash).collect();
+    wanted.iter().filter(|part| had.insert(part.hash)).map(|part| part.raw_len.into()).collect()
+}
+
+/// The same pieces at the same level on as many threads, a synced file for each. Nothing is cut, hashed or copied.
+fn zstd_alone(file: &File, chunks: &[ChunkRef], dir: &Path) -> io::Result<()> {
+    let lengths = chunks.iter().map(|part| part.raw_len);
+    let pieces =
+        Mutex::new(lengths.scan(0, |at, len| Some((std::mem::replace(at, *at + u64::from(len)), len))));
+    let work = || {
+        let (mut zstd, mut raw, mut packed) =
+            (zstd::bulk::Compressor::new(1)?, vec![0; 1 << 20], vec![0; 2 << 20]);
+        loop {
+            let Some((at, len)) = seawall_bench::lock(&pieces).next() else { return io::Result::Ok(()) };
+            file.read_exact_at(&mut raw[..len as usize], at)?;
+            let len = zstd.compress_to_buffer(&raw[..len as usize], &mut packed[..])?;
+            let mut out = File::create(dir.join(at.to_string()))?;
+            out.write_all(&packed[..len])?;
+            out.sync_data()?;
+        }
+    };
+    std::thread::scope(|scope| {
+        [(); 3]
+            .map(|()| scope.spawn(work))
+            .into_iter()
+            .try_for_each(|thread| thread.join().expect("no panic"))
+    })?;
+    File::open(dir)?.sync_all()
+}
+
+/// A bar for each objective, which is reached if the bar ends before the line.
+fn plot(path: &Path, figures: &[Figure]) -> Result<()> {
+    const LEFT: i32 = 440;
+    const LINE: i32 = 300;
+    let bars: Vec<_> = figures.iter().filter_map(|figure| Some((figure, figure.share()?))).collect();
+    let height = 50 + 28 * i32::try_from(bars.len())?;
+    let root = SVGBackend::new(path, (900, height.try_into()?)).into_drawing_area();
+    let text = |text: String, at| root.draw(&Text::new(text, at, ("sans-serif", 16)));
+    root.fill(&WHITE)?;
+    text("Snapshots: how much of each objective's allowance is used".into(), (10, 10))?;
+    for ((figure, share), y) in bars.into_iter().zip((40..).step_by(28)) {
+        let color = if share > 1.0 { RGBColor(0xc0, 0x1f, 0x2e) } else { RGBColor(0x2c, 0x8c, 0x3c) };
+        let end = LEFT + (share.min(1.5) * f64::from(LINE)) as i32;
+        text(format!("{}: {:.2}", figure.what, figure.value), (10, y + 3))?;
+        root.draw(&Rectangle::new([(LEFT, y), (end, y + 18)], color.filled()))?;
+    }
+    text("objective".into(), (LEFT + LINE - 26, 10))?;
+    root.draw(&PathElement::new([(LEFT + LINE, 30), (LEFT + LINE, height - 10)], BLACK))?;
+    Ok(root.present()?)
+}

@@ -1,0 +1,188 @@
+//! A snapshot of any size between two nodes, chunk by chunk, the same for both lines of openraft.
+//!
+//! I own what openraft carries in the place of a snapshot's bytes, and that no task waits for the disk on the runtime's
+//! threads. The transfer itself is the engine's. I know no transport, and of openraft only that a snapshot has a description.
+
+use std::io;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use seawall::vfs::Vfs;
+use seawall::vfs::os::OsVfs;
+use seawall::{Digest, Error, Received, SnapshotReader, SnapshotReceiver, SnapshotSender};
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
+
+use crate::group::{Group, io_error};
+
+/// The `SnapshotData` of a state machine whose snapshots stay on disk. It keeps their files while it lives.
+pub struct Parcel<V: Vfs = OsVfs>(Held<V>);
+
+enum Held<V: Vfs> {
+    Stored(Arc<SnapshotSender<V>>),
+    Received(Box<Received<V>>),
+}
+
+impl<V: Vfs> Parcel<V> {
+    /// For the peer's [`Transfer::offer`] and [`Transfer::finish`].
+    ///
+    /// # Errors
+    /// If it is not of [`Transfer::current`].
+    pub fn manifest(&self) -> io::Result<Vec<u8>> {
+        self.sender().map(|sender| sender.manifest())
+    }
+
+    /// For the peer's [`Transfer::put`].
+    ///
+    /// # Errors
+    /// As [`SnapshotSender::chunk`].
+    pub async fn chunk(&self, hash: [u8; 32]) -> io::Result<Vec<u8>> {
+        let sender = self.sender()?;
+        tokio::task::spawn_blocking(move || sender.chunk(Digest(hash))).await?.map_err(io_error)
+    }
+
+    fn sender(&self) -> io::Result<Arc<SnapshotSender<V>>> {
+        match &self.0 {
+            Held::Stored(sender) => Ok(sender.clone()),
+            Held::Received(_) => Err(io::Error::other("a snapshot is sent on once it is installed")),
+        }
+    }
+}
+
+/// The snapshots of one state machine, for its network and for itself. `M` is openraft's `SnapshotMeta`.
+///
+/// The leader's `full_snapshot` makes three kinds of calls to the follower: [`offer`](Self::offer), [`put`](Self::put) for each
+/// missing chunk, [`finish`](Self::finish). After any error openraft calls it again, and it goes on where it was.
+#[derive(Clone)]
+pub struct Transfer<M, V: Vfs = OsVfs> {
+    group: Arc<Group<V>>,
+    meta: PhantomData<fn() -> M>,
+}
+
+impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
+    pub(crate) fn new(group: &Arc<Group<V>>) -> Self {
+        Self { group: group.clone(), meta: PhantomData }
+    }
+
+    /// The stored snapshot, for `build_snapshot` and `get_current_snapshot`. Reads the manifest alone.
+    ///
+    /// # Errors
+    /// Of reading.
+    pub fn current(&self) -> io::Result<Option<(M, Parcel<V>)>> {
+        let Some(sender) = if_any(self.group.engine.snapshot_sender(self.group.id))? else { return Ok(None) };
+        Ok(Some((parse(&sender.spec().membership)?, Parcel(Held::Stored(Arc::new(sender))))))
+    }
+
+    /// The bytes of the stored snapshot, for the state machine: at its start, and after an install. Its reads block.
+    ///
+    /// # Errors
+    /// Of reading.
+    pub fn reader(&self) -> io::Result<Option<(M, SnapshotReader<V>)>> {
+        let Some(reader) = if_any(self.group.engine.snapshot_reader(self.group.id))? else { return Ok(None) };
+        Ok(Some((parse(reader.membership())?, reader)))
+    }
+
+    /// The hashes of the chunks that this node lacks; none if it has a newer snapshot.
+    ///
+    /// # Errors
+    /// As [`SnapshotReceiver::offer`].
+    pub async fn offer(&self, manifest: Vec<u8>) -> io::Result<Vec<[u8; 32]>> {
+        let missing = self.receive(move |receiver| receiver.offer(&manifest)).await?;
+        Ok(missing.iter().flatten().map(|part| part.hash.0).collect())
+    }
+
+    /// Stores a chunk. Durable on return.
+    ///
+    /// # Errors
+    /// As [`SnapshotReceiver::put`].
+    pub async fn put(&self, chunk: Vec<u8>) -> io::Result<()> {
+        self.receive(move |receiver| receiver.put(&chunk)).await.map(drop)
+    }
+
+    /// What to give `Raft::install_full_snapshot`. If this node has a newer snapshot it is that one: openraft installs
+    /// nothing then, and the leader has its answer.
+    ///
+    /// # Errors
+    /// As [`SnapshotReceiver::finish`].
+    pub async fn finish(&self, manifest: Vec<u8>) -> io::Result<(M, Parcel<V>)> {
+        match self.receive(move |receiver| receiver.finish(&manifest)).await? {
+            Some(received) => {
+                Ok((parse(&received.spec().membership)?, Parcel(Held::Received(Box::new(received)))))
+            }
+            None => self.current()?.ok_or_else(|| io_error(Error::NoSnapshot { group: self.group.id })),
+        }
+    }
+
+    /// For `install_snapshot`: makes it the stored snapshot, unless that is newer. Durable on return.
+    ///
+    /// # Errors
+    /// As [`SnapshotReceiver::install`]; if it is not of this node's [`finish`](Self::finish).
+    pub async fn install(&self, parcel: Parcel<V>) -> io::Result<()> {
+        let own = (self.group.engine.identity(), self.group.id);
+        match parcel.0 {
+            Held::Received(received) => self.receive(|receiver| receiver.install(*received)).await.map(drop),
+            Held::Stored(sender) if (sender.spec().identity, sender.spec().group) == own => Ok(()),
+            Held::Stored(_) => Err(not_streamed()),
+        }
+    }
+
+    /// `None` if a newer snapshot is stored.
+    async fn receive<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(SnapshotReceiver<'_, V>) -> seawall::Result<T> + Send + 'static,
+    ) -> io::Result<Option<T>> {
+        let group = self.group.clone();
+        if_any(tokio::task::spawn_blocking(move || step(group.engine.snapshot_receiver(group.id))).await?)
+    }
+}
+
+fn if_any<T>(result: seawall::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(Error::NoSnapshot { .. } | Error::StaleSnapshot { .. }) => Ok(None),
+        other => other.map(Some).map_err(io_error),
+    }
+}
+
+fn parse<M: DeserializeOwned>(bytes: &[u8]) -> io::Result<M> {
+    rmp_serde::from_slice(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+}
+
+fn not_streamed() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::Unsupported,
+        "a parcel travels by offer, put and finish: implement `full_snapshot` so",
+    )
+}
+
+/// Always an error. openraft 0.9 asks these three traits of any `SnapshotData`, for a transport that `full_snapshot` replaces.
+impl<V: Vfs> AsyncRead for Parcel<V> {
+    fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Err(not_streamed()))
+    }
+}
+
+impl<V: Vfs> AsyncWrite for Parcel<V> {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, _: &[u8]) -> Poll<io::Result<usize>> {
+        Poll::Ready(Err(not_streamed()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Err(not_streamed()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Err(not_streamed()))
+    }
+}
+
+impl<V: Vfs> AsyncSeek for Parcel<V> {
+    fn start_seek(self: Pin<&mut Self>, _: io::SeekFrom) -> io::Result<()> {
+        Err(not_streamed())
+    }
+
+    fn poll_complete(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<u64>> {
+        Poll::Ready(Err(not_streamed()))
+    }
+}

@@ -1,0 +1,385 @@
+//! A snapshot from one store to another, over whatever carries bytes (P39, P40).
+//!
+//! I own which offers are taken and for how long. (T1) A group has one offer, the last that came; it holds its chunks before
+//! the one before it lets go. (T2) Offers are bounded in number, in chunks and in bytes. (T3) Nothing changes for the group
+//! before [`Received`] is installed, and no later offer takes its files away. I know no transport, and no file (see
+//! snapshot).
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use seawall_format::layout::Field;
+use seawall_format::snapshot::{ChunkBytes, ChunkRef, MAX_CHUNKS, Manifest};
+
+use super::Engine;
+use super::snapshots::{count_failure, count_install};
+use crate::commit::Shared;
+use crate::commit::throttle::{Stopwatch, Throttle};
+use crate::error::{Error, OverloadReason, Result};
+use crate::planted::Bug;
+use crate::snapshot::builder::{BLOCK, SnapshotBuilder};
+use crate::snapshot::incoming::Incoming;
+use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::wire::{self, Refusal};
+use crate::snapshot::{DIR as SNAPSHOTS, SnapshotSpec, collect};
+use crate::submit::Op;
+use crate::sync::lock;
+use crate::types::{Digest, GroupId, Index, SnapshotPointer};
+use crate::vfs::Vfs;
+use crate::vfs::os::OsVfs;
+
+/// Snapshots that may be on their way in at once.
+const MAX_OFFERS: usize = 64;
+
+/// Gives a peer the manifest of a snapshot, and the chunks that it asks for. It remembers nothing of the peer: after a restart
+/// a new one goes on. Any number of threads may use it.
+#[derive(Debug)]
+pub struct SnapshotSender<V: Vfs = OsVfs> {
+    reader: SnapshotReader<V>,
+    parts: Vec<ChunkRef>,
+    throttle: Option<Arc<Throttle>>,
+}
+
+/// Without a rate limit. For a reader of a read-only [`Store`](crate::Store).
+impl<V: Vfs> From<SnapshotReader<V>> for SnapshotSender<V> {
+    fn from(reader: SnapshotReader<V>) -> Self {
+        Self { parts: reader.manifest.distinct(), reader, throttle: None }
+    }
+}
+
+impl<V: Vfs> SnapshotSender<V> {
+    /// What the snapshot is of.
+    #[must_use]
+    pub fn spec(&self) -> &SnapshotSpec {
+        self.reader.spec()
+    }
+
+    /// The chunks, each once, ordered by hash.
+    #[must_use]
+    pub fn chunks(&self) -> &[ChunkRef] {
+        &self.parts
+    }
+
+    /// The bytes for [`SnapshotReceiver::offer`]: 36 for each chunk, and the membership.
+    #[must_use]
+    pub fn manifest(&self) -> Vec<u8> {
+        self.reader.manifest.encode()
+    }
+
+    /// The bytes for [`SnapshotReceiver::put`]: verified, and compressed as they are stored. Waits for the rate limit.
+    ///
+    /// # Errors
+    /// [`Refusal::ForeignChunk`] if the snapshot has no such chunk; [`Error::Snapshot`] if it is damaged here.
+    pub fn chunk(&self, hash: Digest) -> Result<Vec<u8>> {
+        let at = self.parts.binary_search_by_key(&hash, |part| part.hash);
+        let at =
+            at.map_err(|_| Error::Transfer { group: self.reader.group(), refusal: Refusal::ForeignChunk })?;
+        let bytes = self.reader.chunk_file(&self.parts[at]).map_err(|fault| Error::Snapshot { fault })?;
+        self.throttle.as_ref().inspect(|throttle| throttle.pass(bytes.len()));
+        metrics::counter!("seawall_transfer_sent_bytes").increment(bytes.len() as u64);
+        Ok(bytes)
+    }
+}
+
+/// Takes a peer's snapshot for one group. The store remembers the transfer, over restarts too; this is only a way to it, and
+/// may be made anew for each message, on any thread. Every call blocks.
+pub struct SnapshotReceiver<'a, V: Vfs = OsVfs> {
+    engine: &'a Engine<V>,
+    group: GroupId,
+}
+
+/// A snapshot that has arrived whole and does not count yet. It can be installed whatever is offered meanwhile.
+#[derive(Debug)]
+#[must_use = "nothing changes before it is installed"]
+pub struct Received<V: Vfs = OsVfs> {
+    reader: SnapshotReader<V>,
+    digest: Digest,
+}
+
+impl<V: Vfs> Received<V> {
+    /// What the snapshot is of.
+    #[must_use]
+    pub fn spec(&self) -> &SnapshotSpec {
+        self.reader.spec()
+    }
+}
+
+impl<V: Vfs> SnapshotReceiver<'_, V> {
+    /// Begins a transfer or goes on with it, and names the chunks that the store lacks. Durable on return. Another manifest
+    /// takes the place of the last one, and keeps the chunks that both name. Chunks that are here are read and verified,
+    /// once for each manifest and open.
+    ///
+    /// # Errors
+    /// [`Error::Transfer`], [`Error::StaleSnapshot`]; [`Error::Overloaded`] while too much else is on its way in.
+    pub fn offer(&self, manifest: &[u8]) -> Result<Vec<ChunkRef>> {
+        let offered = self.examine(manifest).and_then(|(digest, manifest)| self.begin(digest, manifest));
+        let missing = offered.and_then(|incoming| incoming.missing().map_err(|e| self.failed(e)));
+        missing.inspect_err(count_failure)
+    }
+
+    /// Verifies and stores a chunk; `false` if it was there. Durable on return. Waits for the rate limit.
+    ///
+    /// # Errors
+    /// [`Error::Transfer`]; the transfer goes on. After [`Error::NoSpace`] it is given up, so that the log has the room.
+    pub fn put(&self, chunk: &[u8]) -> Result<bool> {
+        self.engine.check_unpoisoned()?;
+        let checked = self.offered().and_then(|(incoming, _)| {
+            wire::chunk::<V>(chunk, |hash| incoming.part(hash)).map(|checked| (incoming, checked))
+        });
+        let (incoming, (part, stored)) = checked.map_err(|refusal| {
+            metrics::counter!("seawall_transfer_refused_chunks", "reason" => refusal.reason()).increment(1);
+            self.refuse(refusal)
+        })?;
+        self.engine.transfers.throttle.as_ref().inspect(|throttle| throttle.pass(chunk.len()));
+        let is_new = incoming.put(&part, stored).map_err(|e| self.failed(e)).inspect_err(count_failure)?;
+        metrics::counter!("seawall_transfer_received_bytes").increment(chunk.len() as u64);
+        Ok(is_new)
+    }
+
+    /// Makes all files of the offered snapshot durable. Consensus may then decide whether to [install](Self::install) it.
+    ///
+    /// # Errors
+    /// [`Refusal::Incomplete`]; [`Refusal::NotOffered`] if this is not the manifest that was offered last.
+    pub fn finish(&self, manifest: &[u8]) -> Result<Received<V>> {
+        self.examine(manifest).and_then(|(digest, _)| self.seal(digest)).inspect_err(count_failure)
+    }
+
+    /// Switches snapshot, log and membership in one step, as [`SnapshotWriter::install`](crate::SnapshotWriter::install) does,
+    /// with one record. Durable on return.
+    ///
+    /// # Errors
+    /// [`Error::StaleSnapshot`] and [`Error::Committed`] end the transfer, and change nothing else.
+    pub fn install(&self, received: Received<V>) -> Result<SnapshotPointer> {
+        let (&Self { engine, group }, id, watch) = (self, received.spec().id, Stopwatch::start());
+        let _span = tracing::info_span!("install", group = group.0, index = id.index.0).entered();
+        let point = || {
+            if received.spec().group != group {
+                return Err(self.refuse(Refusal::OtherGroup(received.spec().group)));
+            }
+            engine.check_current(received.spec())?;
+            // It may be of another handle.
+            if !lock(&engine.shared.snapshots).hold(received.digest) {
+                return Err(self.refuse(Refusal::NotOffered));
+            }
+            engine.point_to(group, id, received.digest, Op::Install)
+        };
+        let installed = point();
+        let is_over = matches!(installed, Ok(_) | Err(Error::Committed { .. }));
+        engine.end_offers(|incoming| is_over && incoming.digest == received.digest);
+        count_install(installed, watch, received.reader.len())
+    }
+
+    /// Gives the transfer up, if there is one, and its space back: for a peer that will not return. A crash may bring it back.
+    pub fn cancel(&self) {
+        self.engine.end_offers(|incoming| incoming.manifest.spec.group == self.group);
+    }
+
+    /// A peer's manifest as this store would keep it, and its digest then.
+    fn examine(&self, bytes: &[u8]) -> Result<(Digest, Manifest)> {
+        self.engine.check_unpoisoned()?;
+        let mut manifest = wire::manifest(bytes).map_err(|refusal| self.refuse(refusal))?;
+        let (spec, identity) = (&mut manifest.spec, self.engine.identity());
+        if spec.identity.cluster != identity.cluster && !V::planted(Bug::TransferOfAnyCluster) {
+            return Err(self.refuse(Refusal::OtherCluster(spec.identity.cluster)));
+        } else if spec.group != self.group {
+            return Err(self.refuse(Refusal::OtherGroup(spec.group)));
+        } else if spec.id.index > Index::LAST {
+            return Err(Error::OutOfRange { group: self.group, index: spec.id.index });
+        }
+        // An incarnation is a position in one store's log. That of another store says nothing here.
+        if spec.identity != identity {
+            (spec.identity, spec.incarnation) = (identity, self.engine.group(self.group)?.incarnation);
+        }
+        self.engine.check_current(spec)?;
+        Ok((Digest::of(&manifest.encode()), manifest))
+    }
+
+    fn begin(&self, digest: Digest, manifest: Manifest) -> Result<Arc<Incoming<V>>> {
+        let Engine { shared, transfers, .. } = self.engine;
+        let is_replaced = |old: &Incoming<V>| old.manifest.spec.group == self.group && old.digest != digest;
+        self.engine.end_offers(|old| V::planted(Bug::TransferBeginsAnew) && is_replaced(old));
+        let mut offers = lock(&transfers.offers);
+        let mut replaced = None;
+        if offers.get(&self.group).is_none_or(|offer| is_replaced(&offer.incoming)) {
+            self.admit(&offers, &manifest)?;
+            let incoming = Incoming::begin(&shared.segments.vfs, &shared.snapshots, digest, manifest);
+            replaced = offers.insert(self.group, Offer::new(incoming));
+        }
+        let offer = offers.get_mut(&self.group).expect("found or inserted");
+        let incoming = offer.incoming.clone();
+        let mut noted = if offer.since.is_none() { incoming.note() } else { Ok(()) };
+        if let Some(old) = replaced.filter(|_| !V::planted(Bug::TransferKeepsReplaced)) {
+            // Synced, or the next open might take the old offer for the last one.
+            noted = noted.and(old.incoming.end()).and_then(|()| incoming.sync_names());
+        }
+        offer.since = offer.since.or(noted.is_ok().then(Stopwatch::start));
+        drop(offers);
+        noted.map(|()| incoming).map_err(|e| self.failed(e))
+    }
+
+    /// Whether there is room for an offer beside those of the other groups.
+    fn admit(&self, offers: &BTreeMap<GroupId, Offer<V>>, manifest: &Manifest) -> Result<()> {
+        let (size, limit) = (most_bytes(manifest), self.engine.shared.options.max_incoming_bytes);
+        if size > limit {
+            return Err(self.refuse(Refusal::TooLarge { size, limit }));
+        }
+        let others =
+            || offers.iter().filter(|(group, _)| **group != self.group).map(|(_, o)| &o.incoming.manifest);
+        let in_flight: u64 = others().map(most_bytes).sum();
+        let chunks: usize = others().chain([manifest]).map(|manifest| manifest.chunks.len()).sum();
+        if others().count() < MAX_OFFERS && chunks <= MAX_CHUNKS as usize && in_flight + size <= limit {
+            return Ok(());
+        }
+        let until_admission = (in_flight + size).saturating_sub(limit).max(1);
+        Err(Error::Overloaded { reason: OverloadReason::Snapshots, in_flight, until_admission })
+    }
+
+    fn seal(&self, digest: Digest) -> Result<Received<V>> {
+        let Engine { shared, transfers, .. } = self.engine;
+        let (vfs, known) = (&shared.segments.vfs, &shared.snapshots);
+        let offered = self.offered().ok().filter(|(incoming, _)| incoming.digest == digest);
+        let (incoming, since) = offered.ok_or(self.refuse(Refusal::NotOffered))?;
+        let missing = incoming.missing().map_err(|e| self.failed(e))?.len();
+        if incoming.unsettled() > 0 && !V::planted(Bug::TransferEndsEarly) {
+            return Err(self.refuse(Refusal::Incomplete(missing)));
+        }
+        // Under the lock: the chunks are there for as long as the offer is.
+        let builder = match lock(&transfers.offers).get(&self.group) {
+            Some(offer) if Arc::ptr_eq(&offer.incoming, &incoming) => {
+                SnapshotBuilder::of_synced(vfs.clone(), &incoming.manifest, known.clone())
+            }
+            _ => return Err(self.refuse(Refusal::NotOffered)),
+        };
+        let sealed = builder.and_then(SnapshotBuilder::finish).map_err(|e| self.failed(e))?;
+        assert_eq!(sealed.digest, digest, "the offer is the manifest");
+        let reader = SnapshotReader::open_pinned(vfs, &self.engine.identity(), digest, known);
+        collect::discard(vfs, known, digest).map_err(Error::io("drop", SNAPSHOTS))?;
+        metrics::histogram!("seawall_transfer_seconds").record(since.elapsed());
+        Ok(Received { reader: reader.map_err(|fault| Error::Snapshot { fault })?, digest })
+    }
+
+    fn offered(&self) -> std::result::Result<(Arc<Incoming<V>>, Stopwatch), Refusal> {
+        let offers = lock(&self.engine.transfers.offers);
+        offers
+            .get(&self.group)
+            .and_then(|offer| Some((offer.incoming.clone(), offer.since?)))
+            .ok_or(Refusal::NotOffered)
+    }
+
+    fn refuse(&self, refusal: Refusal) -> Error {
+        Error::Transfer { group: self.group, refusal }
+    }
+
+    fn failed(&self, error: io::Error) -> Error {
+        self.engine.doubt(&error);
+        if crate::error::is_full(&error) {
+            self.cancel();
+        }
+        Error::space("receiving a snapshot", SNAPSHOTS)(error)
+    }
+}
+
+/// What the chunks of a snapshot take of a disk, if none is shared or compressed.
+fn most_bytes(manifest: &Manifest) -> u64 {
+    let file = |part: &ChunkRef| (ChunkBytes::LEN + part.raw_len as usize).next_multiple_of(BLOCK) as u64;
+    manifest.chunks.iter().map(file).sum()
+}
+
+struct Offer<V: Vfs> {
+    incoming: Arc<Incoming<V>>,
+    /// Since this handle made it durable.
+    since: Option<Stopwatch>,
+}
+
+impl<V: Vfs> Offer<V> {
+    fn new(incoming: Incoming<V>) -> Self {
+        Self { incoming: Arc::new(incoming), since: None }
+    }
+}
+
+/// The transfers of one handle.
+pub(super) struct Transfers<V: Vfs> {
+    /// Taken before the front's lock and the table's. No append takes it.
+    offers: Mutex<BTreeMap<GroupId, Offer<V>>>,
+    throttle: Option<Arc<Throttle>>,
+    closed: Arc<AtomicBool>,
+    /// Held from the look at a group's pointer until the next is submitted: a pointer that comes twice is counted once.
+    pub(super) pointing: Mutex<()>,
+}
+
+impl<V: Vfs> Transfers<V> {
+    pub(super) fn new(shared: &Shared<V>) -> Self {
+        let resumed = Incoming::resumed(&shared.segments.vfs, &shared.snapshots);
+        let offers = resumed.map(|incoming| (incoming.manifest.spec.group, Offer::new(incoming))).collect();
+        let throttle = shared.options.transfer_bytes_per_second.map(|rate| Arc::new(Throttle::new(rate)));
+        Self {
+            pointing: Mutex::default(),
+            offers: Mutex::new(offers),
+            throttle,
+            closed: lock(&shared.snapshots).closed.clone(),
+        }
+    }
+
+    /// What outlives the handle removes no file: the next handle may need it.
+    pub(super) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+    }
+}
+
+impl<V: Vfs> Engine<V> {
+    /// A sender of a group's owned snapshot. The files stay while it lives, also if a newer snapshot is published.
+    pub fn snapshot_sender(&self, group: GroupId) -> Result<SnapshotSender<V>> {
+        Ok(SnapshotSender {
+            throttle: self.transfers.throttle.clone(),
+            ..self.snapshot_reader(group)?.into()
+        })
+    }
+
+    /// The receiver of a peer's snapshot for a group.
+    #[must_use]
+    pub fn snapshot_receiver(&self, group: GroupId) -> SnapshotReceiver<'_, V> {
+        SnapshotReceiver { engine: self, group }
+    }
+
+    /// The snapshots that were offered, and neither installed nor given up; by group.
+    #[must_use]
+    pub fn incoming_snapshots(&self) -> Vec<SnapshotSpec> {
+        lock(&self.transfers.offers).values().map(|offer| offer.incoming.manifest.spec.clone()).collect()
+    }
+
+    /// Ends the offers that can be installed no more.
+    pub(super) fn end_stale_offers(&self) {
+        self.end_offers(|_| false);
+    }
+
+    /// Ends these offers, and the stale ones. A poisoned handle leaves them to the next open: its disk may not answer.
+    fn end_offers(&self, is_meant: impl Fn(&Incoming<V>) -> bool) {
+        if self.check_unpoisoned().is_err() {
+            return;
+        }
+        lock(&self.transfers.offers).retain(|_, Offer { incoming, .. }| {
+            let ends = is_meant(incoming) || self.check_current(&incoming.manifest.spec).is_err();
+            if ends && let Err(e) = incoming.end() {
+                metrics::counter!("seawall_reclaim_failures").increment(1);
+                tracing::warn!(%e, "space was not reclaimed");
+            }
+            !ends
+        });
+    }
+
+    /// Whether the group is still the one that a snapshot is for, and has no newer one.
+    fn check_current(&self, spec: &SnapshotSpec) -> Result<()> {
+        let (group, status) = (spec.group, self.group(spec.group)?);
+        if status.incarnation != spec.incarnation {
+            return Err(Error::Transfer { group, refusal: Refusal::OtherIncarnation });
+        }
+        let newer = status.snapshot.map(|pointer| pointer.id).filter(|present| present.index > spec.id.index);
+        newer.map_or(Ok(()), |present| Err(Error::StaleSnapshot { group, offered: spec.id, present }))
+    }
+
+    fn check_unpoisoned(&self) -> Result<()> {
+        self.shared.front().poison.clone().map_or(Ok(()), |cause| Err(Error::Poisoned { cause }))
+    }
+}

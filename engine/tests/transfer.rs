@@ -1,0 +1,325 @@
+//! Transfers of snapshots: bad input, bounds, threads, and where chunks end. Crashes are in the checker's row "transfer".
+
+use std::io::{Read, Write};
+
+use seawall::vfs::mem::MemVfs;
+use seawall::{
+    ChunkRef, CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Received,
+    Refusal, SnapshotSender,
+};
+use seawall_format::layout::Field;
+use seawall_format::mend;
+use seawall_format::snapshot::{FileName, Manifest, ManifestBytes};
+
+const GROUP: GroupId = GroupId(1);
+
+type Sender = SnapshotSender<MemVfs>;
+
+fn options() -> Options {
+    Options { driver: Driver::Caller, chunk_bytes: 512, ..Options::default() }
+}
+
+fn node(id: u8, options: Options) -> (Engine<MemVfs>, MemVfs) {
+    let (vfs, seed) = (MemVfs::new(), Some([id; 16]));
+    let create =
+        CreateOptions { segment_bytes: 256 << 10, unit: 512, seed, ..CreateOptions::new(7, id.into()) };
+    Engine::create_in(&vfs, &create).unwrap();
+    let engine = Engine::open_in(vfs.clone(), options).unwrap().0;
+    engine.create_group(GROUP).unwrap();
+    (engine, vfs)
+}
+
+fn open(vfs: &MemVfs) -> Engine<MemVfs> {
+    Engine::open_in(vfs.clone(), options()).unwrap().0
+}
+
+fn noise(seed: u8, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+fn store(engine: &Engine<MemVfs>, index: u64, content: &[u8]) -> Sender {
+    let mut writer = engine.snapshot_writer(GROUP, LogId::new(index, 2), b"members").unwrap();
+    writer.write_all(content).unwrap();
+    writer.install().unwrap();
+    engine.snapshot_sender(GROUP).unwrap()
+}
+
+/// A peer's snapshot of four chunks.
+fn peer(index: u8) -> Sender {
+    store(&node(1, options()).0, index.into(), &noise(index, 2048))
+}
+
+fn receive(engine: &Engine<MemVfs>, sender: &Sender) -> seawall::Result<Received<MemVfs>> {
+    let receiver = engine.snapshot_receiver(GROUP);
+    for part in receiver.offer(&sender.manifest())? {
+        receiver.put(&sender.chunk(part.hash)?)?;
+    }
+    receiver.finish(&sender.manifest())
+}
+
+fn install(engine: &Engine<MemVfs>, sender: &Sender) -> seawall::Result<()> {
+    engine.snapshot_receiver(GROUP).install(receive(engine, sender)?).map(drop)
+}
+
+fn content(engine: &Engine<MemVfs>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    engine.snapshot_reader(GROUP).unwrap().read_to_end(&mut bytes).unwrap();
+    bytes
+}
+
+fn files(vfs: &MemVfs) -> usize {
+    vfs.list("snapshots").unwrap().len()
+}
+
+#[track_caller]
+fn refusal<T>(result: seawall::Result<T>) -> Refusal {
+    match result.map(drop) {
+        Err(Error::Transfer { refusal, .. }) => refusal,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn forged(sender: &Sender, change: impl FnOnce(&mut Manifest)) -> Vec<u8> {
+    let mut manifest = Manifest::decode(&sender.manifest(), &Digest::of(&sender.manifest())).unwrap();
+    change(&mut manifest);
+    manifest.total = manifest.chunks.iter().map(|part| u64::from(part.raw_len)).sum();
+    manifest.encode()
+}
+
+#[test]
+fn a_wrong_manifest_leaves_the_transfer_as_it_was() {
+    let ((engine, vfs), sender) = (node(2, options()), peer(5));
+    let (receiver, manifest) = (engine.snapshot_receiver(GROUP), sender.manifest());
+    install(&engine, &peer(4)).unwrap();
+    drop(receive(&engine, &sender).unwrap());
+    let before = vfs.image().hash();
+    for at in 0..manifest.len() {
+        let mut flipped = manifest.clone();
+        flipped[at] ^= 1;
+        assert!(matches!(refusal(receiver.offer(&flipped)), Refusal::Malformed(_) | Refusal::Newer(_)));
+        assert!(matches!(refusal(receiver.offer(&manifest[..at])), Refusal::Malformed(_)));
+    }
+    for field in ["chunk_count", "chunk_bytes", "total_len", "membership_len"].map(ManifestBytes::at) {
+        let mut lie = manifest.clone();
+        lie[field].fill(0xff);
+        mend::manifest(&mut lie);
+        assert!(matches!(refusal(receiver.offer(&lie)), Refusal::Malformed(_)));
+    }
+    let offer = |change: fn(&mut Manifest)| receiver.offer(&forged(&sender, change));
+    assert_eq!(refusal(offer(|m| m.spec.identity.cluster = 8)), Refusal::OtherCluster(8));
+    assert_eq!(refusal(offer(|m| m.spec.group = GroupId(9))), Refusal::OtherGroup(GroupId(9)));
+    assert!(matches!(
+        refusal(offer(|m| m.chunks[1] = ChunkRef { raw_len: 7, ..m.chunks[0] })),
+        Refusal::Malformed(_)
+    ));
+    let huge = offer(|m| {
+        m.chunk_bytes = 64 << 20;
+        m.chunks = vec![ChunkRef { raw_len: 64 << 20, ..m.chunks[0] }; 5000];
+    });
+    assert!(matches!(refusal(huge), Refusal::TooLarge { .. }));
+    assert!(matches!(offer(|m| m.spec.id.index = Index(3)), Err(Error::StaleSnapshot { .. })));
+    assert!(matches!(offer(|m| m.spec.id.index = Index(u64::MAX)), Err(Error::OutOfRange { .. })));
+    assert_eq!((vfs.image().hash(), receiver.offer(&manifest).unwrap()), (before, vec![]));
+}
+
+#[test]
+fn a_lie_about_the_length_of_a_chunk_that_is_here_harms_nothing() {
+    let ((engine, _), sender) = (node(2, options()), peer(5));
+    install(&engine, &sender).unwrap();
+    let (receiver, lie) = (engine.snapshot_receiver(GROUP), forged(&sender, |m| m.chunks[0].raw_len = 100));
+    let [part] = receiver.offer(&lie).unwrap()[..] else { panic!("one is missing") };
+    assert_eq!(refusal(receiver.put(&sender.chunk(part.hash).unwrap())), Refusal::OversizedChunk);
+    assert_eq!(refusal(receiver.put(&part.file([1; 16], &noise(5, 100)))), Refusal::AlteredChunk);
+    assert_eq!(refusal(receiver.finish(&lie)), Refusal::Incomplete(1));
+    receiver.cancel();
+    assert_eq!(content(&engine), noise(5, 2048));
+}
+
+#[test]
+fn each_wrong_chunk_is_refused_by_name() {
+    let ((engine, vfs), sender, other) = (node(2, options()), peer(5), peer(6));
+    let (receiver, part, foreign) =
+        (engine.snapshot_receiver(GROUP), sender.chunks()[0], other.chunks()[0].hash);
+    let chunk = sender.chunk(part.hash).unwrap();
+    assert_eq!(refusal(receiver.put(&chunk)), Refusal::NotOffered);
+    receiver.offer(&sender.manifest()).unwrap();
+    for at in 0..chunk.len() {
+        let mut flipped = chunk.clone();
+        flipped[at] ^= 1;
+        assert_eq!(refusal(receiver.put(&flipped)), Refusal::AlteredChunk);
+        assert_eq!(refusal(receiver.put(&chunk[..at])), Refusal::ShortChunk);
+    }
+    assert_eq!(refusal(receiver.put(&[&chunk[..], b"+"].concat())), Refusal::OversizedChunk);
+    assert_eq!(refusal(receiver.put(&other.chunk(foreign).unwrap())), Refusal::ForeignChunk);
+    assert_eq!(refusal(sender.chunk(foreign)), Refusal::ForeignChunk);
+    let bomb = zstd::bulk::compress(&vec![0; 8 << 20], 1).unwrap();
+    assert!(bomb.len() < 512);
+    assert_eq!(refusal(receiver.put(&part.file([1; 16], &bomb))), Refusal::AlteredChunk);
+    let open_bomb = ChunkRef { raw_len: 8 << 20, ..part }.file([1; 16], &bomb);
+    assert_eq!(refusal(receiver.put(&open_bomb)), Refusal::OversizedChunk);
+    assert_eq!(files(&vfs), 1, "the offer alone");
+}
+
+#[test]
+fn a_snapshot_of_an_earlier_incarnation_is_refused() {
+    let (engine, vfs) = node(2, options());
+    let (own, received) = (store(&engine, 1, b"own").manifest(), receive(&engine, &peer(5)).unwrap());
+    engine.remove_group(GROUP).unwrap();
+    engine.create_group(GROUP).unwrap();
+    assert_eq!(refusal(engine.snapshot_receiver(GROUP).offer(&own)), Refusal::OtherIncarnation);
+    assert_eq!(refusal(engine.snapshot_receiver(GROUP).install(received)), Refusal::OtherIncarnation);
+    assert_eq!(files(&vfs), 0);
+}
+
+#[test]
+fn a_full_disk_ends_the_transfer_and_nothing_else() {
+    let (old, new) = (peer(4), peer(5));
+    for blocks in 0..10 {
+        let (engine, vfs) = node(2, options());
+        install(&engine, &old).unwrap();
+        vfs.set_capacity(Some(1 << 30));
+        vfs.set_capacity(Some((1 << 30) - vfs.available_space().unwrap() / 512 + blocks));
+        assert!(matches!(install(&engine, &new), Err(Error::NoSpace { .. })), "{blocks}");
+        assert_eq!((vfs.available_space().unwrap(), content(&engine)), (blocks * 512, noise(4, 2048)));
+        vfs.set_capacity(None);
+        install(&engine, &new).unwrap();
+    }
+}
+
+#[test]
+fn the_space_for_a_peer_that_vanished_comes_back() {
+    let ways: [fn(&Engine<MemVfs>); 3] = [
+        |e| e.snapshot_receiver(GROUP).cancel(),
+        |e| e.remove_group(GROUP).unwrap(),
+        |e| drop(store(e, 6, b"")),
+    ];
+    for (way, left) in ways.into_iter().zip([0, 0, 1]) {
+        let (engine, vfs) = node(2, options());
+        drop((receive(&engine, &peer(5)).unwrap(), engine));
+        let engine = open(&vfs);
+        assert_eq!((files(&vfs), engine.incoming_snapshots().len()), (5, 1));
+        way(&engine);
+        assert_eq!((files(&vfs), engine.incoming_snapshots().len()), (left, 0));
+    }
+}
+
+#[test]
+fn offers_are_bounded_in_number_and_in_bytes() {
+    for (max_incoming_bytes, most) in [(u64::MAX, 64), (40 << 10, 2)] {
+        let ((engine, _), sender) = (node(2, Options { max_incoming_bytes, ..options() }), peer(5));
+        let offer =
+            |n| engine.snapshot_receiver(GroupId(n)).offer(&forged(&sender, |m| m.spec.group = GroupId(n)));
+        (2..=most + 1).for_each(|n| engine.create_group(GroupId(n)).unwrap());
+        (1..=most).for_each(|n| drop(offer(n).unwrap()));
+        assert!(matches!(offer(most + 1), Err(Error::Overloaded { .. })));
+        install(&engine, &peer(6)).unwrap();
+        offer(most + 1).unwrap();
+    }
+}
+
+#[test]
+fn a_snapshot_that_contradicts_committed_entries_is_dropped() {
+    let (engine, vfs) = node(2, options());
+    engine.append(GROUP, &[Entry::command(1, 1, *b"of another term")]).unwrap();
+    engine.commit(GROUP, Index(1)).unwrap();
+    assert!(matches!(install(&engine, &peer(1)), Err(Error::Committed { .. })));
+    assert_eq!(files(&vfs), 0);
+}
+
+#[test]
+fn neither_side_loses_a_snapshot_to_a_newer_one() {
+    let ((leader, _), (engine, _)) = (node(1, options()), node(2, options()));
+    let (old, new) = (store(&leader, 5, &noise(5, 2048)), store(&leader, 6, &noise(6, 2048)));
+    let (receiver, received) = (engine.snapshot_receiver(GROUP), receive(&engine, &old).unwrap());
+    receiver.offer(&new.manifest()).unwrap();
+    assert_eq!(refusal(receiver.finish(&old.manifest())), Refusal::NotOffered);
+    receiver.install(received).unwrap();
+    assert_eq!((content(&engine), engine.incoming_snapshots().len()), (noise(5, 2048), 1));
+}
+
+#[test]
+fn what_outlives_its_handle_removes_no_file_of_the_next() {
+    let (engine, vfs) = node(2, options());
+    let late = receive(&engine, &peer(5)).unwrap();
+    engine.close().unwrap();
+    let engine = open(&vfs);
+    install(&engine, &peer(5)).unwrap();
+    drop(late);
+    assert_eq!(content(&engine), noise(5, 2048));
+}
+
+#[test]
+fn the_same_snapshot_again_heals_a_lost_manifest_or_chunk() {
+    for lost_chunks in [0, 1] {
+        let ((engine, vfs), sender) = (node(2, options()), peer(5));
+        install(&engine, &sender).unwrap();
+        let manifest = FileName::Manifest(engine.snapshot(GROUP).unwrap().unwrap().digest);
+        engine.close().unwrap();
+        vfs.remove(&[manifest, FileName::Chunk(sender.chunks()[0].hash)][lost_chunks].path()).unwrap();
+        let engine = open(&vfs);
+        assert_eq!(engine.lost().len(), 1);
+        assert_eq!(engine.snapshot_receiver(GROUP).offer(&sender.manifest()).unwrap().len(), lost_chunks);
+        install(&engine, &sender).unwrap();
+        assert_eq!((engine.lost().len(), content(&engine)), (0, noise(5, 2048)));
+    }
+}
+
+#[test]
+fn leaders_that_send_at_once_leave_one_whole_snapshot() {
+    let bytes = |index: u8| [noise(0, 2048), noise(index, 2048)].concat();
+    let senders = [1, 2, 3, 3].map(|index| store(&node(1, options()).0, index.into(), &bytes(index)));
+    for _ in 0..30 {
+        let (engine, vfs) = node(2, Options { driver: Driver::Threads, ..options() });
+        let send = |sender| loop {
+            match install(&engine, sender) {
+                Err(Error::Transfer { .. }) => std::thread::yield_now(),
+                Err(Error::StaleSnapshot { .. }) => return,
+                done => return done.unwrap(),
+            }
+        };
+        std::thread::scope(|scope| senders.iter().for_each(|sender| drop(scope.spawn(move || send(sender)))));
+        assert_eq!(content(&engine), bytes(3));
+        drop(engine);
+        assert_eq!((content(&open(&vfs)), files(&vfs)), (bytes(3), 9));
+    }
+}
+
+#[test]
+fn an_insertion_moves_no_later_boundary() {
+    for driver in [Driver::Caller, Driver::Threads] {
+        let ((leader, _), (engine, _)) =
+            (node(1, Options { driver, chunk_bytes: 16 << 10, ..options() }), node(2, options()));
+        let mut bytes = noise(1, 1 << 20);
+        install(&engine, &store(&leader, 1, &bytes)).unwrap();
+        let lengths: Vec<_> =
+            engine.snapshot_reader(GROUP).unwrap().chunks().iter().map(|part| part.raw_len).collect();
+        lengths[..20].iter().fold(&bytes[..], |rest, len| {
+            let word = |at: &usize| u32::from_le_bytes(rest[at - 4..*at].try_into().unwrap());
+            let least = (4096..=16 << 10)
+                .min_by_key(|at| word(at).wrapping_mul(0x915f_77f5).wrapping_add(0x3463_6463));
+            assert_eq!(least, Some(*len as usize), "as FORMAT.md says, or versions share no chunks");
+            &rest[*len as usize..]
+        });
+        bytes.insert(30_000, 7);
+        let sender = store(&leader, 2, &bytes);
+        assert_eq!(engine.snapshot_receiver(GROUP).offer(&sender.manifest()).unwrap().len(), 1);
+        install(&engine, &sender).unwrap();
+        assert!(content(&engine) == bytes);
+    }
+}
+
+#[test]
+fn one_snapshot_that_many_install_at_once_is_counted_once() {
+    let (engine, vfs) = node(2, options());
+    for sender in (1..60).map(peer) {
+        let (all, start) = ([(); 4].map(|()| receive(&engine, &sender).unwrap()), std::sync::Barrier::new(4));
+        std::thread::scope(|scope| {
+            for received in all {
+                scope.spawn(|| (start.wait(), engine.snapshot_receiver(GROUP).install(received).unwrap()));
+            }
+        });
+        assert_eq!(files(&vfs), 5);
+    }
+}

@@ -1,0 +1,327 @@
+//! `seawall snapshot`: the snapshots of a store, and their way in and out.
+//!
+//! I own the command line, and what looks at a snapshot or copies its raw bytes. How one travels is in [`stream`].
+
+mod stream;
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+
+use crashcheck_console::escape::word;
+use indicatif::{ProgressBar, ProgressStyle};
+use seawall::vfs::os::OsVfs;
+use seawall::{Engine, Error, GroupId, Index, LogId, Options, SnapshotFault, SnapshotOwner, SnapshotReader};
+use serde_json::json;
+
+use super::{group_of, look};
+use crate::exit::{Exit, Failure};
+use crate::print::{self, Data};
+
+/// List, check, read and write snapshots, and move them between stores.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// The snapshot of each group (writes nothing).
+    List {
+        /// The store's directory.
+        dir: PathBuf,
+        /// A JSON object a line instead of text.
+        #[arg(long)]
+        json: bool,
+    },
+    /// The membership and the chunks of a group's snapshot (writes nothing).
+    Show(Report),
+    /// Check every chunk of a group's snapshot, and name the damaged ones (writes nothing).
+    Verify(Report),
+    /// Print the bytes of a group's snapshot (writes nothing).
+    Read(Place),
+    /// Publish FILE or standard input as a group's snapshot (writes).
+    Write(Publish),
+    /// Print a group's snapshot as `import` takes it: the manifest, then compressed chunks (writes nothing).
+    Export {
+        #[command(flatten)]
+        place: Place,
+        /// Only the chunks whose hashes are the lines of this file or pipe, as `import --ask` writes them.
+        #[arg(long, value_name = "FILE")]
+        only: Option<PathBuf>,
+    },
+    /// Receive what `export` printed, and install it: the log then begins after it (writes).
+    Import {
+        #[command(flatten)]
+        place: Place,
+        /// What `export` printed [default: standard input].
+        file: Option<PathBuf>,
+        /// Write the hashes of the missing chunks to this file or pipe, for `export --only`.
+        #[arg(long, value_name = "FILE")]
+        ask: Option<PathBuf>,
+        /// Take no more bytes a second.
+        #[arg(long, value_name = "BYTES")]
+        rate: Option<NonZeroU64>,
+    },
+    /// Give up an import that broke off, and free its space (writes).
+    Cancel(Place),
+}
+
+#[derive(clap::Args)]
+struct Place {
+    /// The store's directory.
+    dir: PathBuf,
+    /// The group.
+    #[arg(long, default_value_t = 1)]
+    group: u64,
+    /// No progress on a terminal.
+    #[arg(long)]
+    quiet: bool,
+}
+
+#[derive(clap::Args)]
+struct Report {
+    #[command(flatten)]
+    place: Place,
+    /// One JSON object instead of text.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(clap::Args)]
+struct Publish {
+    #[command(flatten)]
+    place: Place,
+    /// The bytes [default: standard input].
+    file: Option<PathBuf>,
+    /// The last entry that the snapshot covers [default: the group's last].
+    #[arg(long)]
+    index: Option<u64>,
+    /// The membership at that entry [default: that of the present snapshot].
+    #[arg(long)]
+    membership: Option<String>,
+    /// The level of zstd; 0 for no compression.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(0..=22))]
+    level: i32,
+}
+
+impl Args {
+    /// Does what the subcommand says.
+    pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
+        match &self.command {
+            Command::List { dir, json } => return list(dir, *json, out),
+            Command::Verify(report) => return report.verify(out),
+            Command::Show(report) => report.show(out)?,
+            Command::Read(place) => place.read(out)?,
+            Command::Write(publish) => publish.run(out)?,
+            Command::Export { place, only } => stream::export(place, only.as_deref(), out)?,
+            Command::Import { place, file, ask, rate } => {
+                stream::import(place, file.as_deref(), ask.as_deref(), *rate, out)?
+            }
+            Command::Cancel(place) => place.change(Options::default(), |engine| {
+                engine.snapshot_receiver(place.group()).cancel();
+                place.said(engine.group(place.group())).map(drop)
+            })?,
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+fn list(dir: &Path, as_json: bool, out: &mut impl Write) -> Result<Exit, Failure> {
+    let ((store, _), mut exit) = (look(dir)?, Exit::Ok);
+    for group in store.groups() {
+        let Some(pointer) = store.group(group).map_err(|e| Failure::store(dir, e))?.snapshot else {
+            continue;
+        };
+        let mut view = json!({ "group": group.0, "snapshot": pointer });
+        let text = match (pointer.owner == SnapshotOwner::Owned).then(|| store.snapshot_reader(group)) {
+            None => "kept by the host".to_owned(),
+            Some(Ok(reader)) => {
+                (view["bytes"], view["chunks"]) = (reader.len().into(), reader.chunks().len().into());
+                format!("{} bytes in {} chunks", reader.len(), reader.chunks().len())
+            }
+            Some(Err(e)) => {
+                (view["damage"], exit) = (e.to_string().into(), Exit::Damage);
+                format!("DAMAGED: {e}")
+            }
+        };
+        if as_json {
+            print::json(out, &view)?;
+        } else {
+            writeln!(out, "group {group}: snapshot {}, {}", pointer.id, word(&text))?;
+        }
+    }
+    Ok(exit)
+}
+
+impl Report {
+    fn show(&self, out: &mut impl Write) -> Result<(), Failure> {
+        let reader = self.place.reader()?;
+        let (id, bytes, membership) = (reader.id(), reader.len(), Data::new(reader.membership()));
+        if self.json {
+            let chunks: Vec<_> =
+                reader.chunks().iter().map(|c| json!({ "hash": c.hash, "bytes": c.raw_len })).collect();
+            let view = json!({ "id": id, "bytes": bytes, "membership": membership, "chunks": chunks });
+            return Ok(print::json(out, &view)?);
+        }
+        writeln!(out, "group {}: snapshot {id}, {bytes} bytes\nmembership: {membership}", reader.group())?;
+        Ok(reader.chunks().iter().try_for_each(|part| writeln!(out, "{} {}", part.hash, part.raw_len))?)
+    }
+
+    fn verify(&self, out: &mut impl Write) -> Result<Exit, Failure> {
+        let reader = self.place.reader()?;
+        let mut parts = reader.chunks().to_vec();
+        parts.sort_unstable_by_key(|part| part.hash);
+        parts.dedup();
+        let bar = self.place.bar(Some(stream::raw_bytes(&parts)));
+        let read =
+            parts.iter().inspect(|part| bar.inc(part.raw_len.into())).map(|part| reader.read_chunk(part));
+        let damage: Vec<_> = read.filter_map(Result::err).collect();
+        drop(bar);
+        let ok = damage.is_empty();
+        if !ok {
+            self.place.check_unreplaced(reader.id())?;
+        }
+        if self.json {
+            print::json(out, &json!({ "ok": ok, "chunks": parts.len(), "damage": damage }))?;
+        } else if ok {
+            writeln!(out, "ok: {} chunks, {} bytes", parts.len(), reader.len())?;
+        } else {
+            damage.iter().try_for_each(|fault| writeln!(out, "{}", word(&fault.to_string())))?;
+            writeln!(
+                out,
+                "DAMAGED: {} of {} chunks\nnext: import a peer's snapshot",
+                damage.len(),
+                parts.len()
+            )?;
+        }
+        Ok(if ok { Exit::Ok } else { Exit::Damage })
+    }
+}
+
+impl Publish {
+    fn run(&self, out: &mut impl Write) -> Result<(), Failure> {
+        let (place, group, mut input) = (&self.place, self.place.group(), Input::open(self.file.as_deref())?);
+        let options = Options { zstd_level: (self.level > 0).then_some(self.level), ..Options::default() };
+        let (id, bytes) = place.change(options, |engine| {
+            let index = self.index.map_or(place.said(engine.group(group))?.last.index, Index);
+            if index == Index(0) {
+                return Err(Failure::usage(
+                    "a snapshot covers one entry at least",
+                    "`seawall append` adds one",
+                ));
+            }
+            let id = LogId { index, term: place.said(engine.term(group, index))? };
+            let membership = match (&self.membership, engine.snapshot_reader(group)) {
+                (Some(text), _) => text.clone().into_bytes(),
+                (None, Err(Error::NoSnapshot { .. })) => Vec::new(),
+                (None, present) => place.said(present)?.membership().to_vec(),
+            };
+            let (mut writer, bar) =
+                (place.said(engine.snapshot_writer(group, id, &membership))?, place.bar(input.len));
+            while let piece @ [_, ..] = input.bytes.fill_buf().map_err(|e| Failure::input(&input.name, &e))? {
+                let taken = writer.write(piece).map_err(|e| place.failed("writing", e))?;
+                input.bytes.consume(taken);
+                bar.inc(taken as u64);
+            }
+            place.said(writer.publish()).map(|_| (id, bar.position()))
+        })?;
+        Ok(writeln!(out, "published snapshot {id} of group {group}: {bytes} bytes")?)
+    }
+}
+
+impl Place {
+    fn read(&self, out: &mut impl Write) -> Result<(), Failure> {
+        let mut reader = self.reader()?.on_threads(2);
+        let (id, bar) = (reader.id(), self.bar(Some(reader.len())));
+        let failed = |e| self.check_unreplaced(id).err().unwrap_or_else(|| self.failed("reading", e));
+        while let piece @ [_, ..] = reader.fill_buf().map_err(failed)? {
+            let len = piece.len();
+            out.write_all(piece)?;
+            reader.consume(len);
+            bar.inc(len as u64);
+        }
+        Ok(())
+    }
+
+    fn group(&self) -> GroupId {
+        GroupId(self.group)
+    }
+
+    fn reader(&self) -> Result<SnapshotReader<OsVfs>, Failure> {
+        let (store, _) = look(&self.dir)?;
+        group_of(&store, &self.dir, self.group())?;
+        self.said(store.snapshot_reader(self.group()))
+    }
+
+    /// A node that runs removes the files of a snapshot when it has a newer one. That is no damage.
+    fn check_unreplaced(&self, id: LogId) -> Result<(), Failure> {
+        let what = format!("{}: snapshot {id} was replaced meanwhile", self.dir.display());
+        if self.reader()?.id() == id {
+            Ok(())
+        } else {
+            Err(Failure::new(Exit::Refused, what, "run it again"))
+        }
+    }
+
+    /// Opens the store for writing, and closes it also if the change fails.
+    fn change<T>(
+        &self,
+        options: Options,
+        change: impl FnOnce(&Engine) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let (engine, report) = self.said(Engine::open(&self.dir, options))?;
+        // No reason to stop: a snapshot may be the cure.
+        if report.is_alarm() {
+            eprintln!("seawall: recovery reports: {}", word(&report.to_string()));
+        }
+        let (changed, closed) = (change(&engine), self.said(engine.close()));
+        changed.and_then(|value| closed.map(|()| value))
+    }
+
+    fn said<T>(&self, result: seawall::Result<T>) -> Result<T, Failure> {
+        result.map_err(|e| Failure::store(&self.dir, e))
+    }
+
+    /// An error of a snapshot's reader or writer.
+    fn failed(&self, doing: &'static str, error: io::Error) -> Failure {
+        let error = match error.downcast::<SnapshotFault>() {
+            Ok(fault) => Error::Snapshot { fault },
+            Err(e) if e.kind() == io::ErrorKind::StorageFull => Error::NoSpace { doing },
+            Err(source) => Error::Io { doing, path: "the snapshot".into(), source },
+        };
+        Failure::store(&self.dir, error)
+    }
+
+    /// Drawn on a terminal alone, and cleared when it is dropped.
+    fn bar(&self, bytes: Option<u64>) -> ProgressBar {
+        let (bar, template) = match bytes {
+            _ if self.quiet => return ProgressBar::hidden(),
+            Some(bytes) => {
+                (ProgressBar::new(bytes), "{bar:30} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left")
+            }
+            None => (ProgressBar::no_length(), "{spinner} {bytes}, {bytes_per_sec}"),
+        };
+        bar.with_style(ProgressStyle::with_template(template).expect("the template is well-formed"))
+    }
+}
+
+/// A file, or standard input.
+struct Input {
+    name: String,
+    bytes: BufReader<Box<dyn Read>>,
+    len: Option<u64>,
+}
+
+impl Input {
+    fn open(path: Option<&Path>) -> Result<Self, Failure> {
+        let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());
+        let file = path.map(File::open).transpose().map_err(|e| Failure::input(&name, &e))?;
+        let len =
+            file.as_ref().and_then(|file| file.metadata().ok()).filter(|m| m.is_file()).map(|m| m.len());
+        let bytes: Box<dyn Read> = if let Some(file) = file { Box::new(file) } else { Box::new(io::stdin()) };
+        Ok(Self { name, bytes: BufReader::with_capacity(128 << 10, bytes), len })
+    }
+}

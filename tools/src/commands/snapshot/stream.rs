@@ -1,0 +1,132 @@
+//! `seawall snapshot export` and `import`: a transfer through a file or a pipe.
+//!
+//! I own the stream: messages, each after its length in four bytes, little-endian. The first is the manifest, the others are
+//! chunks. The way back, if there is one, is a hash a line. The library checks every message.
+
+use std::fs::File;
+use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::num::NonZeroU64;
+use std::path::Path;
+
+use seawall::{ChunkRef, Digest, Engine, Error, Options, SnapshotSender};
+
+use super::{Input, Place};
+use crate::exit::{Exit, Failure};
+
+/// More than any manifest or chunk has.
+const LONGEST: u32 = 65 << 20;
+
+pub(super) fn raw_bytes(parts: &[ChunkRef]) -> u64 {
+    parts.iter().map(|part| u64::from(part.raw_len)).sum()
+}
+
+pub(super) fn export(place: &Place, only: Option<&Path>, out: &mut impl Write) -> Result<(), Failure> {
+    // First of all: the other end of a pipe waits for it.
+    let only = only.map(|path| Input::open(Some(path))).transpose()?;
+    if io::stdout().is_terminal() {
+        return Err(Failure::usage(
+            "an export is not text",
+            "redirect it to a file, or to `seawall snapshot import`",
+        ));
+    }
+    let sender = SnapshotSender::from(place.reader()?);
+    send(out, &sender.manifest())?;
+    let parts = only.map_or_else(|| Ok(sender.chunks().to_vec()), |only| asked(only, sender.chunks()))?;
+    let bar = place.bar(Some(raw_bytes(&parts)));
+    for part in parts {
+        let chunk = place.said(sender.chunk(part.hash));
+        send(out, &chunk.or_else(|failure| place.check_unreplaced(sender.spec().id).and(Err(failure)))?)?;
+        bar.inc(part.raw_len.into());
+    }
+    Ok(())
+}
+
+/// Those of the chunks that the lines name.
+fn asked(Input { name, bytes, .. }: Input, all: &[ChunkRef]) -> Result<Vec<ChunkRef>, Failure> {
+    let one = |line: io::Result<String>| {
+        let hash = Digest::parse(&line.map_err(|e| Failure::input(&name, &e))?);
+        let at = hash.and_then(|hash| all.binary_search_by_key(&hash, |part| part.hash).ok());
+        let wrong = || format!("{name}: a line names no chunk of this snapshot");
+        at.map(|at| all[at]).ok_or_else(|| Failure::usage(wrong(), "let `import --ask` write it anew"))
+    };
+    // One byte more than the longest list, so that a longer one ends in a wrong line.
+    bytes.take(65 * all.len() as u64 + 1).lines().map(one).collect()
+}
+
+fn send(out: &mut impl Write, message: &[u8]) -> io::Result<()> {
+    out.write_all(&u32::try_from(message.len()).expect("bounded by the format").to_le_bytes())?;
+    out.write_all(message)?;
+    out.flush()
+}
+
+pub(super) fn import(
+    place: &Place,
+    file: Option<&Path>,
+    ask: Option<&Path>,
+    rate: Option<NonZeroU64>,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let unasked =
+        |e| Failure::new(Exit::Io, format!("--ask: {e}"), "check the path, and that the export runs");
+    // First of all: the other end of a pipe waits for it.
+    let (ask, mut input) = (ask.map(File::create).transpose().map_err(unasked)?, Input::open(file)?);
+    let manifest =
+        input.message()?.filter(|bytes| seawall::is_manifest(bytes)).ok_or_else(|| input.is_no_export())?;
+    let (mut chunks, mut bytes) = (0, manifest.len());
+    let pointer =
+        place.change(Options { transfer_bytes_per_second: rate, ..Options::default() }, |engine| {
+            let (receiver, missing) =
+                (engine.snapshot_receiver(place.group()), place.said(offer(engine, place, &manifest))?);
+            if let Some(mut ask) = ask {
+                let lines: Vec<_> = missing.iter().map(|part| format!("{}\n", part.hash)).collect();
+                ask.write_all(lines.concat().as_bytes()).map_err(unasked)?;
+            }
+            let bar = place.bar(Some(raw_bytes(&missing)));
+            while let Some(chunk) = input.message()? {
+                bytes += chunk.len();
+                if place.said(receiver.put(&chunk))? {
+                    // An export sends them in this order.
+                    bar.inc(missing[chunks].raw_len.into());
+                    chunks += 1;
+                }
+            }
+            place.said(receiver.finish(&manifest).and_then(|received| receiver.install(received)))
+        })?;
+    let (id, group) = (pointer.id, place.group);
+    Ok(writeln!(
+        out,
+        "installed snapshot {id} of group {group}: {chunks} new chunks, {bytes} bytes received"
+    )?)
+}
+
+/// The group is created only for a manifest that is sound, and of this cluster and group.
+fn offer(engine: &Engine, place: &Place, manifest: &[u8]) -> seawall::Result<Vec<ChunkRef>> {
+    let receiver = engine.snapshot_receiver(place.group());
+    match receiver.offer(manifest) {
+        Err(Error::UnknownGroup { group }) => {
+            engine.create_group(group).and_then(|()| receiver.offer(manifest))
+        }
+        offered => offered,
+    }
+}
+
+impl Input {
+    /// The next message; `None` if the stream ends before it or within it.
+    fn message(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        let Some(head) = self.exactly(4)? else { return Ok(None) };
+        let len = u32::from_le_bytes(head.try_into().expect("four bytes"));
+        if len > LONGEST { Err(self.is_no_export()) } else { self.exactly(len) }
+    }
+
+    /// Takes memory for the bytes that come, not for those that are announced.
+    fn exactly(&mut self, len: u32) -> Result<Option<Vec<u8>>, Failure> {
+        let mut bytes = Vec::new();
+        let read = self.bytes.by_ref().take(len.into()).read_to_end(&mut bytes);
+        Ok((read.map_err(|e| Failure::input(&self.name, &e))? == len as usize).then_some(bytes))
+    }
+
+    fn is_no_export(&self) -> Failure {
+        let next = "give it what `seawall snapshot export` prints; `snapshot write` takes raw bytes";
+        Failure::new(Exit::Refused, format!("{}: no export of a snapshot, or a damaged one", self.name), next)
+    }
+}

@@ -1,0 +1,61 @@
+//! `seawall snapshot`.
+
+use crate::{Bench, Ran, run};
+
+fn snapshot(bench: &Bench, args: &[&str], input: &[u8]) -> Ran {
+    let store = bench.store();
+    run(&[&["snapshot", args[0], store.to_str().expect("a plain path")], &args[1..]].concat(), input)
+}
+
+/// A store with a snapshot of several chunks, its bytes, and its export.
+fn leader() -> (Bench, String, Vec<u8>) {
+    let bench = Bench::with_lines("one\ntwo\n");
+    let rows = (0..250_000).map(|row| format!("row {row}\n")).collect::<Vec<_>>().concat();
+    snapshot(&bench, &["write", "--level", "0", "--membership", "a b"], rows.as_bytes()).expect_code(0);
+    let export = snapshot(&bench, &["export"], b"").expect_code(0).output.stdout;
+    (bench, rows, export)
+}
+
+#[test]
+fn an_import_that_broke_off_goes_on_with_what_is_missing() {
+    let ((leader, rows, export), peer) = (leader(), Bench::with_lines("one\n"));
+    let cut = snapshot(&peer, &["import"], &export[..export.len() - 1]).expect_code(3);
+    assert!(cut.err().contains("1 chunks are missing"), "{}", cut.all());
+    assert_eq!(snapshot(&peer, &["list"], b"").expect_code(0).out(), "");
+    let asked = peer.file("asked", b"");
+    for code in [3, 0] {
+        let rest = snapshot(&leader, &["export", "--only", &asked], b"").expect_code(0).output.stdout;
+        assert!(rest.len() < export.len() / 2);
+        snapshot(&peer, &["import", "--ask", &asked, "--rate", "100000000"], &rest).expect_code(code);
+    }
+    assert!(snapshot(&peer, &["read"], b"").expect_code(0).out() == rows);
+    assert_eq!(snapshot(&peer, &["list", "--json"], b"").json()[0]["bytes"], rows.len());
+    assert_eq!(snapshot(&peer, &["show", "--json"], b"").json()[0]["membership"]["data"], "a b");
+}
+
+#[test]
+fn damage_is_named_never_exported_and_healed_by_an_import() {
+    let (bench, _, export) = leader();
+    bench.damage(b"row 77\n");
+    for command in ["verify", "read", "export"] {
+        assert!(snapshot(&bench, &[command], b"").expect_code(1).all().contains(".chunk is corrupt"));
+    }
+    assert!(snapshot(&bench, &["import"], &export).expect_code(0).out().contains(" 1 new chunks"));
+    snapshot(&bench, &["verify"], b"").expect_code(0);
+}
+
+#[test]
+fn what_is_no_sound_export_is_refused_and_its_space_comes_back() {
+    let ((leader, rows, mut export), peer) = (leader(), Bench::with_lines("one\n"));
+    snapshot(&peer, &["import", "--group", "2"], &export).expect_code(3);
+    *export.last_mut().expect("a byte") ^= 1;
+    for input in [b"", rows.as_bytes(), &[0; 8], &export] {
+        snapshot(&peer, &["import"], input).expect_code(3);
+    }
+    snapshot(&peer, &["read"], b"").expect_code(2);
+    snapshot(&leader, &["export", "--only", "/dev/zero"], b"").expect_code(2);
+    let files = || crate::files(&peer.store().join("snapshots")).len();
+    assert!(files() > 1);
+    snapshot(&peer, &["cancel"], b"").expect_code(0);
+    assert_eq!(files(), 0);
+}
