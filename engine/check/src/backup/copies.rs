@@ -80,7 +80,8 @@ fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged
 pub(super) fn written(purpose: Purpose, after: usize) -> Judged<u64> {
     let (mut life, disk) = (Life::after(after)?, MemVfs::new());
     let backup = must("backup", life.engine().backup())?;
-    life.stays_open = true;
+    // A restart ends the pins of a backup.
+    life.skips = b"dk";
     life.run_to(OPERATIONS)?;
     disk.record();
     let position = must("write", write(&backup, &disk, purpose))?;

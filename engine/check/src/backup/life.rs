@@ -11,7 +11,7 @@ use crashcheck_core::explore::{Sink, explore};
 use crashcheck_core::subject::{Checked, Subject};
 use crashcheck_core::trace::{Cut, Trace};
 use seawall::vfs::mem::{Image, MemVfs};
-use seawall::{Engine, Entry, GroupId, Index, LogId, Options, Position, Vote};
+use seawall::{Engine, Entry, GroupId, Index, LogId, MergePolicy, Options, Position, Vote};
 
 use crate::execute::{create_options, open_options};
 pub(super) use crate::mirror::host::{Judged, ensure, holds, must};
@@ -24,7 +24,7 @@ pub(super) const GROUP: GroupId = GroupId(1);
 const SLOW: GroupId = GroupId(2);
 
 /// One letter for each operation: see [`Life::operate`].
-const SCRIPT: &[u8] = b"gGvbaastvasasacpaxaabdaacpxatvadaacpxabkaa";
+const SCRIPT: &[u8] = b"gGvbaastvasasacpaxaabdaacpxmatvadaacpxabmkaa";
 pub(super) const OPERATIONS: usize = SCRIPT.len();
 
 /// The position and the state before each operation, and after the last.
@@ -44,8 +44,8 @@ pub(super) struct Life {
     pub disk: MemVfs,
     engine: Option<Engine<PlantedVfs>>,
     pinned: u32,
-    /// Whether restarts are left out, which end the pins of a backup.
-    pub stays_open: bool,
+    /// The letters of operations that change no state, and are left out.
+    pub skips: &'static [u8],
     done: usize,
 }
 
@@ -60,7 +60,7 @@ impl Life {
     pub(super) fn new(pinned: u32) -> Judged<Self> {
         let disk = MemVfs::new();
         must("create", Engine::create_in(&PlantedVfs(disk.clone()), &create_options(512)))?;
-        Ok(Self { engine: Some(open(&disk, pinned)?), disk, pinned, stays_open: false, done: 0 })
+        Ok(Self { engine: Some(open(&disk, pinned)?), disk, pinned, skips: &[], done: 0 })
     }
 
     pub(super) fn after(operations: usize) -> Judged<Self> {
@@ -75,7 +75,7 @@ impl Life {
     pub(super) fn run_to(&mut self, end: usize) -> Judged {
         for (n, letter) in SCRIPT[..end].iter().enumerate().skip(std::mem::replace(&mut self.done, end)) {
             match *letter {
-                b'd' | b'k' if self.stays_open => {}
+                _ if self.skips.contains(letter) => {}
                 letter @ (b'd' | b'k') => self.restart(letter == b'k')?,
                 _ => must(&format!("operation {n}"), self.operate(n))?,
             }
@@ -99,6 +99,7 @@ impl Life {
             b'v' => engine.save_vote(id, Vote::new(term + 1, 0, [salt])),
             b't' => engine.truncate_suffix(id, last.index),
             b'c' => engine.commit(id, last.index),
+            b'm' => engine.merge(&MergePolicy::EAGER).map(drop),
             b's' => engine.seal_now().map(drop),
             b'x' => engine.compact_prefix(id, group.snapshot.expect("one was published").id.index),
             b'p' => {

@@ -82,6 +82,8 @@ pub(super) fn crashed(operation: usize) -> Judged<u64> {
 
 pub(super) fn bounded() -> Judged<u64> {
     let (mut pinned, mut free) = (Life::new(2)?, Life::new(0)?);
+    // They would merge different segments.
+    (pinned.skips, free.skips) = (b"m", b"m");
     let (_, bookmark) = archive(&pinned)?;
     for n in 1..=OPERATIONS {
         let segments = |life: &mut Life| {
