@@ -131,6 +131,7 @@ impl<V: Vfs> Group<V> {
         let claim = engine.claim(id)?;
         // Snapshots promise nothing.
         match if part == Part::Snapshots { engine.create_new_group(id) } else { engine.create_group(id) } {
+            Err(Error::GroupExists { .. }) if part == Part::Snapshots => engine.never_votes(id)?,
             Ok(()) | Err(Error::GroupExists { .. }) => {}
             Err(e) => return Err(e),
         }

@@ -574,3 +574,23 @@ async fn a_node_that_lost_its_store_catches_up_from_a_snapshot_and_has_the_vote_
     assert_eq!(log.read_committed().await.unwrap(), Some(id(3, 52)));
     assert!(node.engine().status().groups.values().all(|group| !group.recovering));
 }
+
+#[tokio::test]
+async fn a_restored_node_has_its_snapshot_and_no_group_stays_recovering() {
+    let ((_, old, mut log), vfs) = (fresh(), MemVfs::new());
+    let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(2, 50)), ..Default::default() };
+    log.save_vote(&VoteOf::<Types>::new(2, 7)).await.unwrap();
+    Snapshots::<Types, _>::open(&old, 1).unwrap().save(&meta, b"its own").unwrap();
+    log.purge(id(2, 50)).await.unwrap();
+    old.engine().backup().unwrap().write_in(&vfs, seawall::backup::Purpose::Replacement, &|_, _| ()).unwrap();
+    let (node, _) = open(&vfs);
+    let mut log = Log::<Types, _>::open(&node, 1).unwrap();
+    assert_eq!(Snapshots::<Types, _>::open(&node, 1).unwrap().load().unwrap().unwrap().1, b"its own");
+    for index in 51..=52 {
+        assert!(matches!(engine_error(&log.read_vote().await.unwrap_err()), Error::Recovering { .. }));
+        let token = log.rejoin_token().unwrap().unwrap();
+        log.catch_up(&[EntryOf::<Types>::new_normal(id(3, index), token)]).unwrap();
+    }
+    assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, Some(id(2, 50)));
+    assert!(node.engine().status().groups.values().all(|group| !group.recovering));
+}

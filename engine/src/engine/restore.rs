@@ -19,7 +19,7 @@ use crate::planted::Bug;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::status::GroupStatus;
 use crate::submit::{Op, WriteBatch};
-use crate::types::{Digest, GroupId, Identity, Index, Position, Shape, SnapshotOwner};
+use crate::types::{Digest, GroupId, Identity, Index, Position, Shape, SnapshotOwner, Vote};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
@@ -101,6 +101,20 @@ fn covered(group: &GroupStatus) -> Index {
 const AT_ONCE: u64 = 4 << 20;
 
 impl<V: Vfs> Engine<V> {
+    /// Says of a group that no consensus runs on it, as on one that only keeps snapshots. A [restore](Purpose::Replacement)
+    /// leaves it recovering, and no peer would end that. It is then as after [`Engine::create_new_group`]. Durable on return.
+    ///
+    /// # Errors
+    /// [`Error::UnknownGroup`], or of writing.
+    pub fn never_votes(&self, group: GroupId) -> Result<()> {
+        if !self.group(group)?.recovering {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::new();
+        batch.push(group, Op::Vouch).vote(group, Vote::new(0, 0, []));
+        self.commit_batch(batch)
+    }
+
     /// Gives a replacement a group's snapshot, and the committed entries after it.
     fn take(
         &self,
