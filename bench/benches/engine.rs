@@ -7,13 +7,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use seawall::{CreateOptions, Engine, Entry, GroupId, Index, Options, Outcome, WriteBatch};
+use seawall::{Engine, Entry, GroupId, Index, Options, Outcome, WriteBatch};
+use seawall_bench::store::at_full_size;
 
 const GROUP: GroupId = GroupId(1);
 
 fn open(dir: &Path) -> Engine {
     if !dir.exists() {
-        Engine::create(dir, &CreateOptions::new(1, 1)).expect("a new store");
+        Engine::create(dir, &at_full_size()).expect("a new store");
     }
     let (engine, _) = Engine::open(dir, Options::default()).expect("a store");
     if engine.groups().is_empty() {

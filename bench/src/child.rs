@@ -61,6 +61,11 @@ impl<'a> Home<'a> {
         Ok(Self { executable, arguments, dir: Rc::new(dir) })
     }
 
+    /// The directory.
+    pub(crate) fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
     /// The program in a role (see `seawall_bench::role`).
     pub(crate) fn command(&self, role: &str, slow: Option<u32>) -> Command {
         let mut command = slowed(self.executable, slow);

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use seawall::{CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, Options, WriteBatch};
+use seawall::{Digest, Engine, Entry, GroupId, Index, LogId, Options, WriteBatch};
 use seawall_bench::sample::per_second;
-use seawall_bench::store::{create, durably};
+use seawall_bench::store::{at_full_size, create, durably};
 use seawall_bench::workload::Payloads;
 use serde::Serialize;
 
@@ -210,7 +210,7 @@ impl Args {
 }
 
 fn new_store(store: &Path) -> anyhow::Result<Engine> {
-    let engine = create(store, &CreateOptions::new(1, 1))?;
+    let engine = create(store, &at_full_size())?;
     engine.create_group(GROUP)?;
     engine.maintain()?;
     Ok(engine)

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::ensure;
-use seawall::{CreateOptions, Entry, GroupId, Outcome, Vote, WriteBatch};
-use seawall_bench::store::{create, durably};
+use seawall::{Entry, GroupId, Outcome, Vote, WriteBatch};
+use seawall_bench::store::{at_full_size, create, durably};
 use serde::Serialize;
 
 use crate::stats::median;
@@ -68,7 +68,7 @@ impl Args {
 
 /// A store of so many groups with an entry each; then each call, and its microseconds a group.
 fn measure(store: &Path, groups: u64) -> anyhow::Result<Costs> {
-    let engine = create(store, &CreateOptions::new(1, 1))?;
+    let engine = create(store, &at_full_size())?;
     let ids: Vec<u64> = (1..=groups).collect();
     for some in ids.chunks(500) {
         let mut batch = WriteBatch::new();

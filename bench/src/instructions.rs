@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use seawall::{CreateOptions, Engine, Entry, GroupId, Index, Options, Outcome, Store, WriteBatch};
-use seawall_bench::store::{create, durably};
+use seawall_bench::store::{at_full_size, create, durably};
 
 const GROUP: GroupId = GroupId(1);
 const BYTES: usize = 256;
@@ -115,7 +115,7 @@ impl One {
     /// Runs the path once.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let store = dir.join("store");
-        let engine = create(&store, &CreateOptions::new(1, 1))?;
+        let engine = create(&store, &at_full_size())?;
         match self.path.as_str() {
             "append-64" => append(&engine, self.units, 64),
             "append-1" => append(&engine, self.units, 1),
@@ -198,7 +198,7 @@ fn read(store: &Path, engine: Engine, units: u64, each: u64) -> anyhow::Result<(
 fn decode(dir: &Path, units: u64) -> anyhow::Result<()> {
     let each = PATHS[6].units;
     let store = dir.join("small-segments");
-    let engine = create(&store, &CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) })?;
+    let engine = create(&store, &CreateOptions { segment_bytes: 1 << 20, ..at_full_size() })?;
     append(&engine, each, 64)?;
     engine.close()?;
     let (store, _) = Store::open_read_only(store)?;

@@ -6,6 +6,7 @@
 mod backends;
 mod child;
 mod compare;
+mod crowd;
 mod engines;
 mod environment;
 mod facets;
@@ -18,6 +19,7 @@ mod plots;
 mod reads;
 mod results;
 mod ring;
+mod small;
 mod snapshots;
 mod stalls;
 mod stats;
@@ -58,6 +60,10 @@ enum Command {
     Groups(groups::Args),
     /// A snapshot of real files through the `seawall` command: sent, changed, and killed on its way.
     Snapshots(snapshots::Args),
+    /// An open, a rotation and the memory of a group, with up to 100,000 groups.
+    Crowd(crowd::Args),
+    /// The time and the space of a new store, and of one with a few entries, beside other engines.
+    Small(small::Args),
     /// The longest waits of callers while a sync stalls, and while segments are recycled.
     Stalls(stalls::Args),
     /// The disk and the appends of a store in which a few groups never compact.
@@ -89,6 +95,8 @@ fn main() -> ExitCode {
         Command::Facets(args) => args.run(&dir),
         Command::Groups(args) => args.run(&dir),
         Command::Snapshots(args) => args.run(&dir),
+        Command::Crowd(args) => args.run(&dir),
+        Command::Small(args) => args.run(&dir),
         Command::Stalls(args) => args.run(&dir),
         Command::Pinned(args) => args.run(&dir),
         Command::Mirror(args) => args.run(&dir),

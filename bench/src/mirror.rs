@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{CreateOptions, Engine, Entry, GroupId, Index, Mirror, MirrorMode, Options, Store};
+use seawall_bench::store::at_full_size;
 use serde::Serialize;
 
 use crate::{print, print_head};
@@ -109,7 +110,7 @@ impl Args {
     fn measure(&self, dir: &Path, mode: Option<MirrorMode>, trouble: Trouble) -> anyhow::Result<Row> {
         let dirs = [tempfile::tempdir_in(dir)?, tempfile::tempdir_in(self.second.as_deref().unwrap_or(dir))?];
         let disks = dirs.each_ref().map(|dir| Troubled::new(OsVfs::at(dir)));
-        Engine::create(&dirs[0], &CreateOptions { segment_bytes: SEGMENT, ..CreateOptions::new(1, 1) })?;
+        Engine::create(&dirs[0], &CreateOptions { segment_bytes: SEGMENT, ..at_full_size() })?;
         let mut row = Row { mode, trouble, ..Row::default() };
         if let Some(mode) = mode {
             let mirror = Mirror {

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use seawall::CreateOptions;
 
 use crate::drive::Run;
+use crate::fresh::Fresh;
 use crate::raw::Raw;
 use crate::reopen::{Fill, Of};
 use crate::serve::{Open, answer};
-use crate::store::{Batched, Store};
+use crate::store::{Batched, Store, at_full_size};
 use crate::subject::Subject;
 use crate::workload::Workload;
 
@@ -22,6 +24,9 @@ pub enum Role {
     /// Serves measurements of one engine on one workload.
     #[command(hide = true)]
     Serve(Serve),
+    /// Makes a store, appends a little, and says what that cost.
+    #[command(hide = true)]
+    Fresh(Fresh),
     /// Fills a store.
     #[command(hide = true)]
     Fill(Fill),
@@ -50,6 +55,7 @@ impl Role {
                 let run = Run::new(open(engine, dir, workload.all_groups())?, *workload);
                 answer(&(), |milliseconds| run.go(Duration::from_millis(milliseconds)))
             }
+            Self::Fresh(fresh) => fresh.run(open),
             Self::Fill(fill) => fill.run(open),
             Self::Reopen(of) => of.serve(open),
         }
@@ -57,15 +63,16 @@ impl Role {
 }
 
 /// The engines of this package: the raw limit with one and with eight syncs, and seawall with both
-/// alignment units, or a host that batches.
+/// alignment units, a host that batches, or segments that grow as they do by default.
 pub fn open(engine: &str, dir: &Path, groups: u64) -> anyhow::Result<Arc<dyn Subject>> {
-    let store = |unit| Store::open(&dir.join("store"), groups, unit);
+    let store = |unit| Store::open(&dir.join("store"), groups, &CreateOptions { unit, ..at_full_size() });
     Ok(match engine {
         "raw" => Arc::new(Raw::new(dir, 1)?),
         "raw-8" => Arc::new(Raw::new(dir, 8)?),
         "seawall" => Arc::new(store(4096)?),
         "seawall-batched" => Arc::new(Batched::new(store(4096)?)),
         "seawall-512" => Arc::new(store(512)?),
+        "seawall-growing" => Arc::new(Store::open(&dir.join("store"), groups, &CreateOptions::new(1, 1))?),
         _ => anyhow::bail!("no engine {engine:?}"),
     })
 }

@@ -17,6 +17,7 @@ use seawall::vfs::os::{OsFile, OsVfs};
 use seawall::vfs::{Access, File, Vfs};
 use seawall::{CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, Options, WriteBatch};
 use seawall_bench::lock;
+use seawall_bench::store::at_full_size;
 use serde::Serialize;
 
 use crate::{print, print_head};
@@ -83,7 +84,7 @@ impl Args {
     /// How long the situation lasted, and for each caller the longest wait then and before.
     fn measure(&self, store: &Path, situation: &str) -> anyhow::Result<(Duration, [[Duration; 2]; 3])> {
         let vfs = StallingVfs { inner: OsVfs::at(store), next: Arc::default() };
-        let create = CreateOptions { segment_bytes: SEGMENT, ..CreateOptions::new(1, 1) };
+        let create = CreateOptions { segment_bytes: SEGMENT, ..at_full_size() };
         Engine::create_in(&vfs, &create)?;
         let (engine, _) = Engine::open_in(vfs.clone(), Options::default())?;
         engine.create_group(TAKEN)?;

@@ -26,13 +26,13 @@ impl Drop for Store {
 }
 
 impl Store {
-    /// The store in a directory; a new one has groups 0 to `groups`, and alignment units of `unit` bytes.
-    pub fn open(dir: &Path, groups: u64, unit: u32) -> anyhow::Result<Self> {
+    /// The store in a directory; a new one has groups 0 to `groups`, and these options.
+    pub fn open(dir: &Path, groups: u64, options: &CreateOptions) -> anyhow::Result<Self> {
         if dir.exists() {
             let (engine, _) = Engine::open(dir, Options::default())?;
             return Ok(Self { engine: Some(engine) });
         }
-        let engine = create(dir, &CreateOptions { unit, ..CreateOptions::new(1, 1) })?;
+        let engine = create(dir, options)?;
         let mut batch = WriteBatch::new();
         for group in 0..groups {
             batch.create_group(GroupId(group));
@@ -46,6 +46,12 @@ impl Store {
     fn engine(&self) -> &Engine {
         self.engine.as_ref().expect("it is open until it is dropped")
     }
+}
+
+/// The defaults, but that every segment has the full size from the start: no measurement sees a store grow.
+#[must_use]
+pub fn at_full_size() -> CreateOptions {
+    CreateOptions { first_segment_bytes: u64::MAX, ..CreateOptions::new(1, 1) }
 }
 
 /// A new store, open with the options that a user gets by default.

@@ -47,12 +47,12 @@ impl<T> ByGroup<T> {
     }
 
     /// Everything, by the groups' numbers.
-    pub(crate) fn ascending(&self) -> impl Iterator<Item = (GroupId, &T)> {
+    pub(crate) fn ascending(&self) -> impl ExactSizeIterator<Item = (GroupId, &T)> {
         sorted(self.0.iter().map(|(group, t)| (*group, t)))
     }
 }
 
-fn sorted<T>(all: impl Iterator<Item = (GroupId, T)>) -> impl Iterator<Item = (GroupId, T)> {
+fn sorted<T>(all: impl Iterator<Item = (GroupId, T)>) -> impl ExactSizeIterator<Item = (GroupId, T)> {
     let mut all: Vec<_> = all.collect();
     all.sort_unstable_by_key(|(group, _)| *group);
     all.into_iter()

@@ -38,6 +38,7 @@ mod delivery;
 mod flush;
 mod front;
 mod merging;
+mod room;
 mod stall;
 pub(crate) mod throttle;
 mod ticket;
@@ -49,6 +50,7 @@ use flush::Written;
 pub use flush::{Flush, Synced};
 use front::{Flight, Forming, Frame, Gate, Settled};
 pub(crate) use front::{Frames, Front};
+pub(crate) use room::Lack;
 pub use ticket::Ticket;
 
 type Callback = Box<dyn FnOnce(Outcome) + Send>;
@@ -59,6 +61,7 @@ struct Taken {
     last: Position,
     mark: Position,
     control: bool,
+    largest_state: u64,
     records: Arc<Vec<Record>>,
 }
 
@@ -83,6 +86,7 @@ pub(crate) struct Shared<V: Vfs> {
     high: Arc<highwater::HighWaterFile<V>>,
     epoch: Epoch,
     pub(crate) options: Options,
+    /// What the longest segments hold.
     pub(crate) space: Space,
     pub(crate) snapshots: Arc<Mutex<ChunkUse>>,
     threads: Mutex<Threads>,
@@ -181,9 +185,8 @@ impl<V: Vfs> Shared<V> {
 
     /// Takes the batch that was examined into the queue.
     pub(crate) fn accept(&self, front: &mut Front) {
-        front.accept(&self.space);
-        if front.paused > 0 && front.may_write(self.options.max_syncs_in_flight as usize, &self.space, false)
-        {
+        front.accept();
+        if front.paused > 0 && front.may_write(self.options.max_syncs_in_flight as usize, false) {
             self.changed.notify_all();
         }
     }
@@ -278,10 +281,10 @@ impl<V: Vfs> Shared<V> {
 
     /// Takes the first frame of the queue, if somebody may write now.
     fn take(&self, front: &mut Front, by_host: bool) -> Option<Taken> {
-        if !front.may_write(self.options.max_syncs_in_flight as usize, &self.space, by_host) {
+        if !front.may_write(self.options.max_syncs_in_flight as usize, by_host) {
             return None;
         }
-        let Forming { frame, control } = front.frames.queue.pop_front()?;
+        let Forming { frame, control, largest_state } = front.frames.queue.pop_front()?;
         if front.frames.queue.is_empty() {
             front.unattended = false;
         }
@@ -296,7 +299,7 @@ impl<V: Vfs> Shared<V> {
         frame.gate.lead();
         let begun = Some(front.begin());
         front.frames.flights.push_back(Flight { frame, span: 0, synced: false, by_host, begun });
-        Some(Taken { content, last, mark, control, records })
+        Some(Taken { content, last, mark, control, largest_state, records })
     }
 
     fn write(self: &Arc<Self>, taken: Taken) -> Result<Option<Flush<V>>> {
@@ -309,7 +312,7 @@ impl<V: Vfs> Shared<V> {
                 if std::mem::replace(&mut front.tail, tail).segment != tail.segment {
                     self.note_rotation();
                 }
-                self.look_ahead(&mut front, &tail);
+                self.look_ahead(&mut front);
                 (file, tail.segment, span)
             }
             Err(e) => {
@@ -341,12 +344,14 @@ impl<V: Vfs> Shared<V> {
     }
 
     fn write_frame(&self, taken: &Taken) -> Result<(Arc<V::File>, u64, LogTail)> {
-        let Taken { content, last, mark, control, ref records } = *taken;
+        let Taken { content, last, mark, control, largest_state, ref records } = *taken;
         let mut log = self.log();
         let mut encoded = log.encode(records, FrameKind::Batch, mark);
         let before = log.active.reader.clone();
+        log.active.largest_state = largest_state;
         if !log.has_room(&encoded, records) {
             log.rotate(control)?;
+            log.active.largest_state = largest_state;
             encoded = log.encode(records, FrameKind::Batch, mark);
             assert!(log.has_room(&encoded, records), "a batch that was let through fits a fresh segment");
         }

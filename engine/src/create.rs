@@ -18,8 +18,8 @@ use crate::options::{CreateOptions, RESERVED_SEGMENTS};
 use crate::planted::Bug;
 use crate::segment::{Header, Seal, file_name, spare_name};
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::state::Groups;
-use crate::types::{Identity, SegmentId, Shape};
+use crate::state::{self, Groups};
+use crate::types::{Identity, SegmentId};
 use crate::vfs::os::{FileSystemKind, file_system_kind};
 use crate::vfs::{File, Vfs, write_all_at};
 
@@ -38,8 +38,8 @@ pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<Identit
         Some(seed) => seed,
         None => vfs.entropy().map_err(Error::io("read", "entropy"))?,
     };
-    let identity = Identity { cluster: options.cluster, node: options.node, store };
-    let shape = Shape { identity, unit: options.unit, size: options.segment_bytes };
+    let shape = options.shape(store);
+    let (identity, first) = (shape.identity, Header::first(&shape));
     let sync_names = || vfs.sync_dir("").map_err(Error::io("sync", "the directory"));
     let doing = "creating a store";
     let file = match vfs.create(identity::NEW_NAME) {
@@ -56,10 +56,9 @@ pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<Identit
 
     vfs.create_dir(SNAPSHOTS).map_err(Error::space(doing, SNAPSHOTS))?;
     for n in 1..=RESERVED_SEGMENTS as u64 {
-        zero_fill(vfs, &spare_name(n), shape.size, &|| ())?;
+        zero_fill(vfs, &spare_name(n), first.size, &|| ())?;
     }
-    let first = Header::first(&shape);
-    zero_fill(vfs, &file_name(first.segment), shape.size, &|| ())?;
+    zero_fill(vfs, &file_name(first.segment), first.size, &|| ())?;
     let journal = Journal::create(vfs, &identity.store, first.epoch);
     let journal = journal.map_err(Error::space(doing, evidence::NAME))?;
     let what = if options.replacement { " as a replacement" } else { "" };
@@ -72,8 +71,8 @@ pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<Identit
     sync_names()?;
     let cache = FileCache::new(vfs);
     let file = description(&cache, &file_name(first.segment))?;
-    let active = start_segment(&cache, file, first, &Groups::new())?;
-    Log::new(cache, active, 0, high, journal)?.seal(Seal::Closed, SegmentId(0))?;
+    let active = start_segment(&cache, file, first, &state::encode(&Groups::new()), 0)?;
+    Log::new(shape, cache, active, 0, high, journal)?.seal(Seal::Closed, SegmentId(0))?;
 
     vfs.rename(identity::NEW_NAME, identity::NAME).map_err(Error::io("rename", identity::NAME))?;
     if !V::planted(Bug::CreateNamesNotSynced) {

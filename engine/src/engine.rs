@@ -11,11 +11,10 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use crate::commit::{Flush, Front, Shared, Ticket};
+use crate::commit::{Flush, Front, Lack, Shared, Ticket};
 use crate::error::{Error, OverloadReason, Result};
 use crate::facts::gather;
 use crate::identity;
-use crate::log::{Log, LogTail};
 use crate::mirror::Tended;
 use crate::options::{CreateOptions, Driver, Options};
 use crate::planted::Bug;
@@ -109,7 +108,7 @@ impl<V: Vfs> Engine<V> {
         let (lock, found) = identity::lock(&vfs)?;
         let shape = found.shape;
         options.check_expected(&shape.identity)?;
-        let space = Space::new(shape.size, shape.unit, u64::from(options.max_batch_bytes));
+        let space = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes));
         let Recovered { log, mut report, blocking, usage } = recovery::again_if_vanished(|| {
             let look = gather(&vfs, &shape)?;
             if look.facts.is_side {
@@ -132,7 +131,7 @@ impl<V: Vfs> Engine<V> {
         metrics::counter!("seawall_invariant_violations").absolute(0);
         tracing::info!(epoch = report.epoch.0, position = report.position.0, "opened");
         let epoch = report.epoch;
-        let mut front = Front::new(&log.groups, log.position, log.tail());
+        let mut front = Front::new(&log, &space);
         front.blocked = blocking;
         let shared = Arc::new(Shared::new(front, log, options, space, usage, lock));
         shared.attend_reserve().inspect_err(|_| shared.shut())?;
@@ -262,16 +261,20 @@ impl<V: Vfs> Engine<V> {
 
     /// Waits for no place in the window, but for room on disk; that is made while others go on.
     fn admitted(&self, group: GroupId, weight: &Weight) -> Result<MutexGuard<'_, Front>> {
+        let mut weight = *weight;
         loop {
             let mut front = self.shared.front();
-            let Some((most, open)) = self.admit(&mut front, group, weight)? else { return Ok(front) };
-            self.shared.make_room(front, most, open)?;
+            let Some(lack) = self.admit(&mut front, group, &weight)? else { return Ok(front) };
+            match (self.shared.make_room(front, lack), lack) {
+                // It may add less than it seems: a long vote in place of another.
+                (Err(Error::NoSpace { .. }), Lack::Floor(_)) if weight.growth > 0 => weight.growth = 0,
+                (made, _) => made?,
+            }
         }
     }
 
-    /// Admission: handle alive, window, and room on disk, in this order. Says how many prepared segments it takes,
-    /// and how many of them open, if there are too few.
-    fn admit(&self, front: &mut Front, group: GroupId, weight: &Weight) -> Result<Option<(usize, usize)>> {
+    /// Admission: handle alive, window, and room on disk, in this order. Says what is missing of that room.
+    fn admit(&self, front: &mut Front, group: GroupId, weight: &Weight) -> Result<Option<Lack>> {
         if let Some(cause) = &front.poison {
             return Err(Error::Poisoned { cause: cause.clone() });
         }
@@ -299,33 +302,7 @@ impl<V: Vfs> Engine<V> {
         if several && share > 0 && share + bytes > options.max_in_flight_bytes / 2 {
             return overloaded(OverloadReason::GroupShare, share + bytes - options.max_in_flight_bytes / 2);
         }
-        Ok(self.missing_room(front, &weight.content))
-    }
-
-    /// How many segments must be prepared for what is queued and this batch, and how many of them open, if there are
-    /// not as many.
-    fn missing_room(&self, front: &mut Front, batch: &Content) -> Option<(usize, usize)> {
-        let control = batch.is_control();
-        let content = front.unwritten().and(batch);
-        let need = self.shared.space.taken(&content, 1 + front.frames.queue.len() as u64);
-        let keep = Log::<V>::reserve(control);
-        // The frame that fits the active segment needs no other, but an entry there keeps the segment from
-        // being used again: the whole reserve must be behind it.
-        let behind =
-            |tail: &LogTail| control || V::planted(Bug::ReserveNotBehindEntries) || tail.spares >= keep;
-        let tail = &mut front.tail;
-        let fits = need + tail.taken <= tail.size;
-        if fits && behind(tail) {
-            return None;
-        }
-        // There may be more by now.
-        let (spares, open) = self.shared.segments.catalog().prepared();
-        tail.spares = spares;
-        let more = self.shared.space.segments(need) + u64::from(!front.frames.queue.is_empty());
-        let fresh = if fits { 0 } else { usize::try_from(more).expect("a batch is in memory") };
-        let are_open = open >= fresh || V::planted(Bug::OpenedWhenWritten);
-        let enough = if fits { behind(tail) } else { spares >= keep + fresh && are_open };
-        (!enough).then_some((keep + fresh, fresh))
+        Ok(self.shared.missing_room(front, &weight.content, weight.growth))
     }
 
     /// The state of all groups must fit a checkpoint.
@@ -333,7 +310,12 @@ impl<V: Vfs> Engine<V> {
         if front.draft.growth <= 0 {
             return Ok(());
         }
-        check_state(front.state.saturating_add_signed(front.draft.growth), &self.shared.space)
+        let state = front.state.saturating_add_signed(front.draft.growth);
+        check_state(state, &self.shared.space)?;
+        if state > front.space.state() && !V::planted(Bug::StateOutgrowsReserve) {
+            return Err(Error::NoSpace { doing: "making the reserve as long as the state needs" });
+        }
+        Ok(())
     }
 
     fn durably(&self, group: GroupId, op: Op) -> Result<()> {

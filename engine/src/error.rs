@@ -198,7 +198,7 @@ pub enum Error {
     StateFull {
         /// Its bytes.
         size: u64,
-        /// An eighth of a segment.
+        /// What the longest segment of the store has for it.
         limit: u64,
     },
     /// An entry or a batch is over the limit: of the options, or of the size of a segment.

@@ -75,6 +75,29 @@ impl SegmentFact {
         }
     }
 
+    /// The most bytes that its file may have.
+    #[must_use]
+    pub(crate) fn most(&self, shape: &Shape) -> u64 {
+        if let HeaderFact::Ours(header) = &self.header {
+            header.size.max(shape.size)
+        } else {
+            shape.longest()
+        }
+    }
+
+    /// Whether its file is longer than it ever is. An open sets the length of an unfinished one anew, by way of one
+    /// byte more.
+    #[must_use]
+    pub(crate) fn is_overlong(&self, shape: &Shape) -> bool {
+        self.len > self.most(shape) + 1
+    }
+
+    /// Whether it is whole with so many bytes.
+    #[must_use]
+    pub(crate) fn is_whole_at(&self, len: u64, shape: &Shape) -> bool {
+        if let HeaderFact::Ours(header) = &self.header { header.size == len } else { shape.has_length(len) }
+    }
+
     /// The trailer, whether the tables before it hold or not.
     #[must_use]
     pub fn trailer(&self) -> Option<&Trailer> {
@@ -104,8 +127,10 @@ impl SegmentFact {
 
     /// Walks the segment, whatever its footer says.
     pub fn walk<V: Vfs>(&self, file: &V::File, shape: &Shape) -> Result<Option<Scan>> {
-        let template = Header { segment: self.id, ..Header::first(shape) };
-        let mut window = Window::up_to(file, shape.size).map_err(Error::io("read", file_name(self.id)))?;
+        let size = shape.at_least(self.len.saturating_sub(1));
+        let template = Header { segment: self.id, size, ..Header::first(shape) };
+        let mut window =
+            Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
         match scan::<V>(&mut window, &self.header, &template, self.floor) {
             Err(_) if V::planted(Bug::ReadErrorIsEnd) => Ok(None),
             walked => walked.map_err(Error::io("read", file_name(self.id))),
@@ -117,12 +142,12 @@ impl SegmentFact {
 pub(crate) struct Facts {
     /// The segments, ascending.
     pub segments: Vec<SegmentFact>,
-    /// Names of prepared segments of the right length.
-    pub spares: Vec<String>,
+    /// Names of prepared segments of a right length, with that.
+    pub spares: Vec<(String, u64)>,
     /// Names of prepared segments of another length, and of a repaired or merged one: their making was cut short.
     pub stunted: Vec<String>,
-    /// Names of prepared segments of the right length that have holes: sparse copies, which are no reserve.
-    pub sparse: Vec<String>,
+    /// The same of those that have holes: sparse copies, which are no reserve.
+    pub sparse: Vec<(String, u64)>,
     /// The highest segment whose header stands in a spare, or in the file of a lower one; 0 for none.
     pub stray: SegmentId,
     /// Names that are not ours.
@@ -294,12 +319,11 @@ fn look_at_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts
         facts.stray = facts.stray.max(from);
     }
     let has_hole = file.has_hole().map_err(Error::io("stat", &name))? && !V::planted(Bug::HolesBelieved);
-    let list = match (len == shape.size, has_hole) {
-        (true, false) => &mut facts.spares,
-        (true, true) => &mut facts.sparse,
-        (false, _) => &mut facts.stunted,
-    };
-    list.push(name);
+    match (shape.has_length(len), has_hole) {
+        (true, false) => facts.spares.push((name, len)),
+        (true, true) => facts.sparse.push((name, len)),
+        (false, _) => facts.stunted.push(name),
+    }
     Ok(())
 }
 
@@ -342,7 +366,7 @@ pub fn look<V: Vfs>(
         misread,
     };
     if let HeaderFact::Ours(header) = header
-        && !is_overlong(len, shape)
+        && !fact.is_overlong(shape)
     {
         read_footer(&mut fact, file, &header, suspect).map_err(Error::io("read", &name))?;
     }
@@ -357,7 +381,7 @@ fn read_header<F: File>(file: &F, name: &str, len: u64, id: SegmentId, shape: &S
     read_exact_at(file, &mut raw, 0).map_err(Error::io("read", name))?;
     Ok(match Header::decode(&raw, id, &shape.identity) {
         // The identity says how the store is cut; a header that says otherwise was not written by it.
-        HeaderFact::Ours(h) if (h.unit, h.size) != (shape.unit, shape.size) => HeaderFact::Damaged,
+        HeaderFact::Ours(h) if h.unit != shape.unit || !shape.has_length(h.size) => HeaderFact::Damaged,
         fact => fact,
     })
 }
@@ -389,13 +413,6 @@ fn read_footer<F: File>(fact: &mut SegmentFact, file: &F, header: &Header, suspe
     fact.bad_footer = None;
     fact.footer = Some(FooterFact { trailer, runs });
     Ok(())
-}
-
-/// Whether a file is longer than a segment ever is. An open sets the length of an unfinished one anew, by way
-/// of one byte more.
-#[must_use]
-pub(crate) fn is_overlong(len: u64, shape: &Shape) -> bool {
-    len > shape.size.saturating_add(1)
 }
 
 /// Reads a part of a footer.

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::error::{Error, Result};
 use crate::evidence;
-use crate::facts::{self, Look, gather, is_overlong};
+use crate::facts::{self, Look, gather};
 use crate::frame::Frame;
 use crate::identity::{self, Identified};
 use crate::index::{Index as EntryIndex, Location};
@@ -450,8 +450,8 @@ fn verify_segment<V: Vfs>(
         let (from, to) = (range.start, range.end);
         out.damage.push(Damage { file: path.clone(), from, to, what: what.to_owned() });
     };
-    if is_overlong(fact.len, shape) {
-        damage(shape.size..fact.len, "the file is longer than a segment");
+    if fact.is_overlong(shape) {
+        damage(fact.most(shape)..fact.len, "the file is longer than a segment");
     }
     let scan = match &fact.scan {
         Some(scan) => Some(scan.clone()),

@@ -23,7 +23,7 @@ use crate::planted::Bug;
 use crate::record::{Kind, Record};
 use crate::segment::{self, Ending, EntryRef, Footer, Header, HeaderFact, Seal, Trailer, TrailerBytes};
 use crate::space::{self, FooterBound, Space};
-use crate::state::{self, Checkpoint, Group, Groups};
+use crate::state::{self, Checkpoint, Group};
 use crate::transition;
 use crate::types::{Digest, Epoch, Position, SegmentId, Shape, SnapshotOwner};
 use crate::vfs::{File, Vfs, write_all_at, write_parts_at};
@@ -59,8 +59,8 @@ pub(crate) struct Active<V: Vfs> {
     space: Space,
     /// What its footer holds at most, with all that was dropped since.
     footer: FooterBound,
-    /// What no state is larger than: admission sees to it.
-    largest_state: u64,
+    /// What no state up to the end of the next frame is larger than: admission sees to it.
+    pub largest_state: u64,
 }
 
 impl<V: Vfs> Active<V> {
@@ -82,7 +82,7 @@ pub(crate) struct LogTail {
     pub segment: SegmentId,
     /// Bytes taken of it, as [`Log::tail_bound`] says.
     pub taken: u64,
-    /// Bytes in a segment.
+    /// Its length.
     pub size: u64,
     /// Prepared segments.
     pub spares: usize,
@@ -115,17 +115,18 @@ pub(crate) struct Log<V: Vfs> {
 impl<V: Vfs> Log<V> {
     /// A log of nothing but its active segment, and without a group.
     pub(crate) fn new(
+        shape: Shape,
         cache: Arc<FileCache<V>>,
         active: Active<V>,
         descriptions: u32,
         high: HighWaterFile<V>,
         journal: Journal<V>,
     ) -> Result<Self> {
-        let Header { identity, size, segment, cut, unit, .. } = active.header;
-        let segments = Segments::new(cache, size, segment, active.reader.clone(), descriptions)?;
+        let Header { segment, cut, .. } = active.header;
+        let segments = Segments::new(cache, shape, segment, active.reader.clone(), descriptions)?;
         Ok(Self {
             segments: segments.into(),
-            shape: Shape { identity, unit, size },
+            shape,
             groups: ByGroup::default(),
             position: cut,
             newest: segment,
@@ -165,7 +166,7 @@ impl<V: Vfs> Log<V> {
         if V::planted(Bug::StateBoundOfFrame) {
             footer += (more.state * records.len()) as u64;
         }
-        u64::from(self.active.offset) + u64::from(encoded.header.span()) + footer <= self.shape.size
+        u64::from(self.active.offset) + u64::from(encoded.header.span()) + footer <= self.active.header.size
     }
 
     /// Writes a frame through `file` and takes its records into state and index. Not durable until
@@ -190,7 +191,7 @@ impl<V: Vfs> Log<V> {
         self.active.chain = header.chain_after();
         self.active.footer = self.active.footer.and(&FooterBound::of(records, &encoded.directory));
         let end = u64::from(self.active.offset) + self.active.footer_bound(&FooterBound::default());
-        assert!(end <= self.shape.size, "the room of the footer stays free");
+        assert!(end <= self.active.header.size, "the room of the footer stays free");
         let mut offset = encoded.payload_offset();
         let (mut records, mut sizes) = (records, &encoded.directory.sizes[..]);
         let Self { segments, groups, position, .. } = self;
@@ -208,12 +209,6 @@ impl<V: Vfs> Log<V> {
         std::mem::swap(&mut self.active.echo, &mut encoded.directory.echo);
         self.room = encoded.into_room();
         Ok(())
-    }
-
-    /// The state as of the last record written, in the order of the groups.
-    #[must_use]
-    pub(crate) fn states(&self) -> Groups {
-        self.groups.ascending().map(|(id, group)| (id, group.clone())).collect()
     }
 
     /// An open description for a flush, opened before the writes that it will cover.
@@ -238,7 +233,7 @@ impl<V: Vfs> Log<V> {
 
     /// Takes a prepared segment that is open: entries leave the reserve alone, control records all but the last.
     /// Admission has seen to it that there is one; who comes without it makes one here.
-    fn take_spare(&self, control: bool) -> Result<(String, Opened<V>)> {
+    fn take_spare(&self, control: bool) -> Result<(String, u64, Opened<V>)> {
         let keep = Self::reserve(control);
         let segments = &self.segments;
         let (spares, open) = segments.catalog().prepared();
@@ -253,7 +248,11 @@ impl<V: Vfs> Log<V> {
     /// files in doubt.
     pub(crate) fn rotate(&mut self, control: bool) -> Result<()> {
         let _span = tracing::debug_span!("rotate", from = self.active.header.segment.0).entered();
-        let (spare, Opened { file, free }) = self.take_spare(control)?;
+        let (spare, size, Opened { file, free }) = self.take_spare(control)?;
+        // Not for one that is left early.
+        if !control && self.tail_bound() > self.active.header.size / 2 {
+            self.segments.catalog().lengths.ask_for(size + 1);
+        }
         let old = self.active.header.segment;
         self.in_doubt = true;
         if V::planted(Bug::HighWaterTooEarly) {
@@ -263,8 +262,9 @@ impl<V: Vfs> Log<V> {
         let next = if V::planted(Bug::SegmentIdReused) { SegmentId(old.0 ^ 1) } else { self.newest.next() };
         // The name first: a durable seal then proves that the successor must be there.
         self.place_segment(&spare, next)?;
-        self.seal(Seal::Rotated, next)?;
+        let state = self.seal(Seal::Rotated, next)?;
         let header = Header {
+            size,
             segment: next,
             previous: old,
             cut: self.position,
@@ -273,7 +273,7 @@ impl<V: Vfs> Log<V> {
             ..self.active.header
         };
         let segments = &self.segments;
-        self.active = start_segment(&segments.cache, file, header, &self.states())?;
+        self.active = start_segment(&segments.cache, file, header, &state, self.groups.len())?;
         let reader = self.active.reader.clone();
         if !V::planted(Bug::HeaderNotSynced) {
             self.active.sync()?;
@@ -332,19 +332,23 @@ impl<V: Vfs> Log<V> {
     /// and syncs that. The footer of a segment that is left for good ends it: a close shortens the file, so that a
     /// restart costs no more space than what was written. One that no live entry needs keeps its length: the next
     /// open uses it again, and restarts on a full disk do not eat the reserve. So does one that a rotation ends, for
-    /// a sync of the length would cost more, and it will be used again.
-    pub(crate) fn seal(&mut self, seal: Seal, next: SegmentId) -> Result<()> {
+    /// a sync of the length would cost more, and it will be used again. Gives the coded state.
+    pub(crate) fn seal(&mut self, seal: Seal, next: SegmentId) -> Result<Vec<u8>> {
         assert_eq!(seal == Seal::Closed, next == SegmentId(0), "a close alone names no successor");
         let (file, reader) = (self.active.file.clone(), self.active.reader.clone());
         let sync = || file.sync_data().map_err(Error::io("sync", &reader.path));
         let id = self.active.header.segment;
         let (entries, runs) = self.segments.catalog().index.tables();
-        let footer = Footer { entries, runs, state: state::encode(&self.states()) };
+        let footer = Footer { entries, runs, state: state::encode_each(self.groups.ascending()) };
+        assert!(
+            footer.state.len() as u64 <= self.active.largest_state,
+            "a state takes no more than was let through"
+        );
         assert!(footer.adds_up(), "a reader takes what is written");
         let (position, chain, cut) = (self.position, self.active.chain, self.active.offset);
         let ending = Ending { seal, next, position, chain, cut, lost: 0 };
         let place = self.active.header.place();
-        let size = self.shape.size;
+        let size = self.active.header.size;
         let (mut bytes, mut trailer) = footer.encode(&place, &ending, ending.cut);
         let bound = self.active.footer_bound(&FooterBound::default());
         assert!(bytes.len() as u64 <= bound, "a footer is within what was promised of it");
@@ -383,21 +387,20 @@ impl<V: Vfs> Log<V> {
         let before = catalog.sealed.insert(id, Arc::new(sealed));
         assert!(before.is_none() || V::planted(Bug::SegmentIdReused), "a segment is sealed once");
         catalog.note_emptied(self.position);
-        Ok(())
+        Ok(footer.state)
     }
 
     /// Bytes of the active segment that are taken, with the footer that it needs as it stands.
     #[must_use]
     pub(crate) fn tail_bound(&self) -> u64 {
         let footer = self.active.footer_bound(&FooterBound::default());
-        // With room for what the next batches add to the state.
-        u64::from(self.active.offset) + self.active.echo.len() as u64 + footer + self.active.space.state()
+        u64::from(self.active.offset) + self.active.echo.len() as u64 + footer
     }
 
     /// What the next frames find.
     #[must_use]
     pub(crate) fn tail(&self) -> LogTail {
-        let (segment, size) = (self.active.header.segment, self.shape.size);
+        let (segment, size) = (self.active.header.segment, self.active.header.size);
         LogTail { segment, taken: self.tail_bound(), size, spares: self.segments.catalog().prepared().0 }
     }
 }
@@ -450,11 +453,13 @@ fn retired(groups: &ByGroup<Group>, record: &Record) -> Option<Digest> {
 }
 
 /// Writes header and checkpoint of a segment whose name is durable, through a description that stays. Not synced.
+/// `state` is the coded state of so many groups.
 pub(crate) fn start_segment<V: Vfs>(
     cache: &Arc<FileCache<V>>,
     file: Arc<V::File>,
     header: Header,
-    groups: &Groups,
+    state: &[u8],
+    groups: usize,
 ) -> Result<Active<V>> {
     assert_eq!(space::fault(header.size, header.unit), None, "the format has such segments");
     assert!(header.cut <= header.recovered_to, "what is written again is above the cut");
@@ -463,11 +468,8 @@ pub(crate) fn start_segment<V: Vfs>(
     let path = segment::file_name(header.segment);
     let fail = |e| Error::Io { doing: "write the start of", path: path.clone(), source: e };
     let place = header.place();
-    let weight: u64 = groups.values().map(Group::weight).sum();
     let space = Space::new(header.size, header.unit, u64::MAX);
-    let largest_state = space.largest_state(weight);
-    let payload = Checkpoint::encode(header.previous, header.recovered_to, &carried::<V>(groups));
-    assert!(payload.len() as u64 <= largest_state, "a state takes no more than was let through");
+    let payload = Checkpoint::around(header.previous, header.recovered_to, &carried::<V>(state));
     let draft = Draft {
         kind: FrameKind::Checkpoint,
         records: &[],
@@ -500,26 +502,27 @@ pub(crate) fn start_segment<V: Vfs>(
         reader: Arc::new(Readable::new(cache.pin(path, file.clone()), place.salt(), None)),
         file,
         space,
-        footer: FooterBound::fresh(payload.len(), groups.len()),
-        largest_state,
+        footer: FooterBound::fresh(payload.len(), groups),
+        largest_state: payload.len() as u64,
     })
 }
 
 /// The state that a checkpoint carries: all of it.
-fn carried<V: Vfs>(groups: &Groups) -> Cow<'_, Groups> {
+fn carried<V: Vfs>(coded: &[u8]) -> Cow<'_, [u8]> {
     let forgets = [
         V::planted(Bug::CarryForgetsVote),
         V::planted(Bug::CarryForgetsCommit),
         V::planted(Bug::CarryForgetsSnapshot),
     ];
-    let mut carried = Cow::Borrowed(groups);
     if forgets.contains(&true) {
-        for group in carried.to_mut().values_mut() {
+        let mut groups = state::decode(coded).expect("a reader takes what is written");
+        for group in groups.values_mut() {
             let [vote, commit, snapshot] = forgets;
             group.vote.take_if(|_| vote);
             group.snapshot.take_if(|_| snapshot);
             group.commit = if commit { group.purged.index } else { group.commit };
         }
+        return state::encode(&groups).into();
     }
-    carried
+    coded.into()
 }

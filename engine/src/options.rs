@@ -5,15 +5,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use seawall_format::lengths::halved;
+
 use crate::error::{Error, Result};
 use crate::sides::Mirror;
 use crate::space::{self, Space};
-use crate::types::{Epoch, GroupId, Identity, Index};
+use crate::types::{Epoch, GroupId, Identity, Index, Shape};
 
 /// Prepared segments that stand behind every entry: one for the next recovery, one that it may fill with
 /// entries of an unfinished frame, two that control records use in turn on a full disk.
 pub(crate) const RESERVED_SEGMENTS: usize = 4;
-/// Segments prepared before a batch needs them, beside the reserve.
+/// Segments prepared before a batch needs them, beside the reserve. Where segments grow it is one, and no more is kept.
 pub(crate) const SEGMENTS_AHEAD: usize = 2;
 /// So many prepared segments are kept when others are dead. More than are prepared ahead: a log that is
 /// compacted as it grows then neither fills segments nor removes any, whichever comes first.
@@ -29,8 +31,15 @@ pub struct CreateOptions {
     pub cluster: u64,
     /// The node within the cluster.
     pub node: u64,
-    /// Bytes in a segment file. 64 MiB by default.
+    /// Bytes in a segment file of full size. 64 MiB by default.
     pub segment_bytes: u64,
+    /// Bytes in the first segments at least. 256 KiB by default. Segments double with use up to `segment_bytes`, and up
+    /// to four times that where the state of all groups needs it.
+    ///
+    /// With `segment_bytes` here, or more, nothing grows: every segment has the full size, those of the reserve too, and
+    /// more are kept for reuse. No batch then waits for a longer reserve, and the store holds five to nine segments
+    /// beside its sealed ones.
+    pub first_segment_bytes: u64,
     /// The alignment unit in bytes, 4096 or 512: a batch starts on a fresh one, and it is what a
     /// power loss is assumed to write whole. 512 writes less, and trusts the disk's sectors more.
     pub unit: u32,
@@ -53,6 +62,7 @@ impl CreateOptions {
             cluster,
             node,
             segment_bytes: 64 << 20,
+            first_segment_bytes: 256 << 10,
             unit: 4096,
             seed: None,
             allow_any_file_system: false,
@@ -63,7 +73,19 @@ impl CreateOptions {
     /// Bytes that a new store takes on disk: its first segment and the reserve.
     #[must_use]
     pub fn initial_bytes(&self) -> u64 {
-        self.segment_bytes.saturating_mul(1 + RESERVED_SEGMENTS as u64)
+        let first = self.check().map_or(self.segment_bytes, |()| self.shape([0; 16]).at_least(0));
+        first.saturating_mul(1 + RESERVED_SEGMENTS as u64)
+    }
+
+    /// The shape of a store with these options, which were checked.
+    pub(crate) fn shape(&self, store: [u8; 16]) -> Shape {
+        let identity = Identity { cluster: self.cluster, node: self.node, store };
+        let shape = |halvings| Shape { identity, unit: self.unit, size: self.segment_bytes, halvings };
+        let is_enough = |shape: &Shape| {
+            let first = halved(shape.size, shape.halvings).filter(|len| *len >= self.first_segment_bytes);
+            first.is_some_and(|len| Space::of(shape, len, u64::MAX).is_usable())
+        };
+        (1..).map(shape).take_while(is_enough).last().unwrap_or(shape(0))
     }
 
     pub(crate) fn check(&self) -> Result<()> {

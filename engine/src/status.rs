@@ -57,7 +57,7 @@ pub struct Status {
     pub format: u32,
     /// The alignment unit in bytes.
     pub unit: u32,
-    /// Bytes in a segment.
+    /// Bytes in a segment of full size.
     pub segment_bytes: u64,
     /// Segments with records, the active one included.
     pub segments: usize,

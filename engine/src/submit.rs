@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::planted::Bug;
 use crate::record::{Kind, Name, Record};
 use crate::space::Content;
-use crate::state::Group;
+use crate::state::{GROUP_WEIGHT, Group, VOTE_ROOM};
 use crate::transition;
 use crate::types::{
     Digest, Entry, GroupId, Incarnation, Index, LeaderTag, LogId, Position, SnapshotOwner, SnapshotPointer,
@@ -151,7 +151,12 @@ impl WriteBatch {
             let bytes = op.payload() as u64;
             weight.content.payload += bytes;
             weight.largest = weight.largest.max(bytes);
-            weight.content.entries += u64::from(matches!(op, Op::Append(_)));
+            match op {
+                Op::Append(_) => weight.content.entries += 1,
+                Op::Create => weight.growth += GROUP_WEIGHT,
+                Op::Vote(vote) => weight.growth += vote.data.len().saturating_sub(VOTE_ROOM) as u64,
+                _ => {}
+            }
         }
         weight
     }
@@ -172,6 +177,8 @@ impl WriteBatch {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Weight {
     pub(crate) content: Content,
+    /// What it adds to the weight of the state at most.
+    pub(crate) growth: u64,
     /// Payload bytes of the largest record.
     pub(crate) largest: u64,
 }

@@ -806,7 +806,7 @@ fn names_that_rot_are_told_by_their_echo() {
     ];
     let name = vfs.list("").unwrap().into_iter().rfind(|name| name.ends_with(".seg")).unwrap();
     let file = vfs.open(&name, seawall::vfs::Access::Read).unwrap();
-    let shape = Shape { identity, unit: 512, size: create.segment_bytes };
+    let shape = Shape { identity, unit: 512, size: create.segment_bytes, halvings: 0 };
     let id = segment::parse_name(&name).unwrap();
     let frames = look::<MemVfs>(&file, id, &shape, Position(0), false).unwrap().scan.unwrap().frames;
     assert_eq!(frames.len(), expected.len() + 1);

@@ -167,7 +167,8 @@ fn a_segment_is_kept_until_what_emptied_it_is_durable() {
 #[test]
 fn segments_name_one_another() {
     let (vfs, mut engine) = fresh();
-    let shape = Shape { identity: engine.identity(), unit: small().unit, size: small().segment_bytes };
+    let shape =
+        Shape { identity: engine.identity(), unit: small().unit, size: small().segment_bytes, halvings: 0 };
     for index in 1..=300 {
         engine.append(G, &[entry(index, 1)]).unwrap();
         if index % 50 == 0 {
@@ -202,7 +203,12 @@ fn a_vote_is_taken_from_its_twin() {
         if marked {
             engine.maintain().unwrap();
         }
-        let shape = Shape { identity: engine.identity(), unit: small().unit, size: small().segment_bytes };
+        let shape = Shape {
+            identity: engine.identity(),
+            unit: small().unit,
+            size: small().segment_bytes,
+            halvings: 0,
+        };
         drop(engine);
         let name = vfs.list("").unwrap().into_iter().rfind(|name| name.ends_with(".seg")).unwrap();
         let file = vfs.open(&name, Access::ReadWrite).unwrap();

@@ -28,7 +28,7 @@ fn created() -> (MemVfs, Shape) {
     let create =
         CreateOptions { segment_bytes: 64 << 10, unit: 512, seed: Some([4; 16]), ..CreateOptions::new(1, 1) };
     let identity = Engine::create_in(&vfs, &create).unwrap();
-    (vfs, Shape { identity, unit: 512, size: 64 << 10 })
+    (vfs, Shape { identity, unit: 512, size: 64 << 10, halvings: 0 })
 }
 
 /// A store that was not closed: entries 1 to 5 of term 2, the commit index 2, a vote.

@@ -30,7 +30,12 @@ pub fn scanned(bytes: &mut [u8]) {
     if bytes.len() < segment::HeaderBytes::LEN {
         return;
     }
-    let shape = Shape { identity: Identity { cluster: 1, node: 1, store: STORE }, unit: UNIT, size: SIZE };
+    let shape = Shape {
+        identity: Identity { cluster: 1, node: 1, store: STORE },
+        unit: UNIT,
+        size: SIZE,
+        halvings: 0,
+    };
     let header = segment::Header::first(&shape).encode();
     // What the segment says of its epoch, its predecessor and its cut may be anything.
     let free = segment::HeaderBytes::at("epoch").start..segment::HeaderBytes::at("recovered_to").end;

@@ -76,7 +76,8 @@ async fn run(store: &str, dir: &Path, load: Load) -> Result<Sample> {
         "redb" => cluster::run(dir, load, of_kit(&Redb { syncs: true })).await,
         _ => {
             let open = |id, dir: &Path| {
-                Node::create(dir, &CreateOptions::new(1, id))?;
+                let create = CreateOptions { first_segment_bytes: u64::MAX, ..CreateOptions::new(1, id) };
+                Node::create(dir, &create)?;
                 let (node, _) = Node::open(dir, 1, id, Options::default())?;
                 Ok(v0_10::Log::<Types>::open(&node, 1)?)
             };

@@ -7,6 +7,7 @@
 //! after one (see judge).
 
 mod faults;
+mod growth;
 mod merge;
 mod options;
 mod overlap;
@@ -99,7 +100,7 @@ pub fn refusal(error: &Error) -> Option<Refusal> {
 
 /// Runs a sequence.
 pub fn execute(sequence: &Sequence) -> Run {
-    let mut host = Host::create(sequence, &create_options(sequence.unit));
+    let mut host = Host::create(sequence, &options::of(sequence));
     let mut last_step_at = 0;
     for step in &sequence.steps {
         if host.engine.is_none() {
@@ -118,6 +119,8 @@ pub fn execute(sequence: &Sequence) -> Run {
 pub(super) struct Host {
     pub(super) disk: PlantedVfs,
     segment_bytes: u64,
+    /// How many of the shortest segments the longest is, in a sequence.
+    stretch: u64,
     unit: u64,
     pub(super) engine: Option<Engine<PlantedVfs>>,
     history: History,
@@ -151,6 +154,7 @@ impl Host {
         let from_nothing = sequence.from_nothing;
         let mut host = Self {
             segment_bytes: options.segment_bytes,
+            stretch: if options.first_segment_bytes < options.segment_bytes { 4 } else { 1 },
             unit: options.unit.into(),
             recording: from_nothing,
             ..Self::default()
@@ -296,6 +300,7 @@ impl Host {
             Kind::Overlap => self.overlap(step.salt),
             Kind::Stall => self.stall(step.salt),
             Kind::Crowd => self.crowd(step.salt),
+            Kind::Grow => self.grow(step.salt),
             Kind::Rot => self.rot(step.salt),
             Kind::Maintain => self.maintain(step.salt),
             Kind::Scatter => self.scatter(step.salt),
@@ -306,6 +311,10 @@ impl Host {
         // What is damaged the next open finds.
         if self.works() && !self.is_damaged() {
             self.compare();
+            // After an error a file may be left that counts no more.
+            if self.stretch > 1 && !self.faulty {
+                self.measure_spares();
+            }
         }
     }
 
@@ -371,7 +380,8 @@ impl Host {
     /// Commits what is queued, until every outcome is there or the handle has failed. With an error
     /// armed the host drives the flushes itself, so that a handle that loses count cannot hang it.
     fn settle(&mut self) {
-        if !self.faulty {
+        // A batch with a callback has no ticket to wait for.
+        if !self.faulty && (self.uncalled == 0 || !self.tickets.is_empty()) {
             if let Some((_, ticket)) = self.tickets.last() {
                 // `poll` asks every ticket.
                 let _ = ticket.wait();
@@ -538,7 +548,7 @@ impl Host {
     pub(super) fn rotate(&mut self, salt: u8) {
         let names = |host: &Self| host.disk.0.image().files.into_keys().collect::<Vec<_>>();
         let before = names(self);
-        for _ in 0..8 {
+        for _ in 0..8 * self.stretch {
             let acts = self.plan(salt, |planner| planner.filler());
             if !self.batch(acts) || names(self) != before {
                 return;
@@ -546,7 +556,11 @@ impl Host {
         }
         self.fault(
             "P17",
-            format!("eight batches of 1,900 bytes fit into a segment of {}", self.segment_bytes),
+            format!(
+                "{} batches of 1,900 bytes fit into a segment of {}",
+                8 * self.stretch,
+                self.segment_bytes
+            ),
         );
     }
 

@@ -185,6 +185,7 @@ impl Plan {
         let mut random = Random::new(self.seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ number);
         let off = random.next() & random.next();
         let mut all = Kind::ALL.to_vec();
+        all.retain(|kind| *kind != Kind::Grow);
         // The numbers of a seed know these two behind `Storm`.
         all.sort_by_key(|kind| if matches!(kind, Kind::Stall | Kind::Crowd) { Kind::Storm } else { *kind });
         let on = all.iter().enumerate().filter(|(i, _)| off >> i & 1 == 0);
@@ -193,9 +194,14 @@ impl Plan {
             on = all;
         }
         let length = 3 + random.below(8);
-        let steps = (0..length).map(|_| draw(&mut random, &on)).collect();
+        let mut steps: Vec<_> = (0..length).map(|_| draw(&mut random, &on)).collect();
         let from_nothing = random.below(16) == 0;
         let unit = if random.below(8) == 0 { 4096 } else { 512 };
+        // One store in six can grow.
+        if random.below(6) == 0 {
+            let at = random.index(steps.len());
+            steps[at].kind = Kind::Grow;
+        }
         Sequence { from_nothing, unit, ..Sequence::of(steps) }
     }
 }

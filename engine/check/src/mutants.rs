@@ -55,6 +55,15 @@ const LIVES: &str = "
 const MERGES: &str =
     "scatter.6,merge.0 scatter.2,merge.2 scatter.6,merge.4 scatter.2,rot.141,merge.0,reopen.0
     scatter.2,fail-merge.200 scatter.2,fail-merge.204 scatter.2,fail-merge.208";
+/// Sequences in which the reserve grows, and the bugs of that.
+const GROWTH: &str = "grow.66 grow.1 grow.3 install.0,install.1,grow.2,vote.1,vote.1,vote.1,maintain.0";
+const OF_GROWTH: &[Bug] = &[
+    Bug::FloorBeforeReserve,
+    Bug::ReserveGivenUpFirst,
+    Bug::ShortSegmentKept,
+    Bug::StateOutgrowsReserve,
+    Bug::RecoveryTakesShortest,
+];
 /// Sequences whose writes are torn.
 const TORN: &str = "reopen.0 rotate.0";
 
@@ -220,6 +229,7 @@ impl Hunter {
                 return self.all(table(MERGES).map(|text| parsed(&text)), 0);
             }
             Fault::Bug(bug) if bug.name().starts_with("Transfer") => return self.transfer(),
+            Fault::Bug(bug) if OF_GROWTH.contains(&bug) => return self.all(GROWTH.split(' ').map(parsed), 0),
             Fault::Believed => return self.misread(),
             Fault::Bug(bug) if bug.name().starts_with("Mirror") => {
                 return self.mirrored(mirror::cases(mirror::STRIDE));

@@ -68,6 +68,8 @@ table! {
         /// In a copy of the store, on a full disk, a header rots, and it is opened again and again. From 128 on something
         /// of the store itself rots beneath the open handle, and the next open makes it good.
         Rot = ("rot", 4),
+        /// Segments grow by entries, or the reserve by the state or a batch. A sequence with it has a store that can.
+        Grow = ("grow", 0),
         /// A sync fails in one of four ways; then the handle goes on, and the store is opened again.
         FailSync = ("fail-sync", 4),
         /// A write is interrupted.

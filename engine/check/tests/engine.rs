@@ -34,6 +34,13 @@ fn every_kind_is_produced_and_a_third_is_structural() {
     assert!(structural * 100 >= all * 30);
 }
 
+/// In units of 4,096 the second frame does not fit beside the first, and is written after it.
+#[test]
+fn an_overlap_leaves_nothing_queued() {
+    let run = execute(&parse_replay("4096:stall.182,overlap.160,reopen.31").unwrap().0);
+    assert!(run.wrong.is_empty(), "{:?}", run.wrong);
+}
+
 #[test]
 fn sequences_have_a_text_form() {
     let others = ["4096:append.0", "4096:3:!vote.1"].map(str::to_owned);

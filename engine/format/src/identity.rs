@@ -6,6 +6,7 @@
 use crate::FORMAT_VERSION;
 use crate::checksum::{holds, seal};
 use crate::layout::{Field, layout};
+use crate::lengths::halved;
 use crate::space;
 use crate::types::{Identity, Shape};
 
@@ -40,8 +41,10 @@ layout! {
         refuse: u32,
         /// The alignment unit in bytes.
         unit: u32,
-        /// Bytes in a segment.
-        size: u64,
+        /// Bytes in a segment of full size.
+        size: u32,
+        /// How often the size is halved for the shortest segments.
+        halvings: u32,
         /// The cluster.
         cluster: u64,
         /// The node.
@@ -56,7 +59,7 @@ layout! {
 /// The file's bytes, with the feature bits that a writer must know.
 #[must_use]
 pub fn encode(shape: &Shape, read_only: u32) -> Vec<u8> {
-    let Shape { identity: Identity { cluster, node, store }, unit, size } = *shape;
+    let Shape { identity: Identity { cluster, node, store }, unit, size, halvings } = *shape;
     let mut raw = [0; CopyBytes::LEN];
     let copy = CopyBytes {
         magic: MAGIC,
@@ -66,7 +69,8 @@ pub fn encode(shape: &Shape, read_only: u32) -> Vec<u8> {
         read_only,
         refuse: 0,
         unit,
-        size,
+        size: u32::try_from(size).expect("a segment has 32-bit offsets"),
+        halvings,
         cluster,
         node,
         store,
@@ -123,12 +127,13 @@ pub fn decode(raw: &[u8]) -> Copy {
     if copy.refuse != 0 {
         return Copy::Features(copy.refuse);
     }
-    let CopyBytes { unit, size, cluster, node, store, read_only, .. } = copy;
-    if space::fault(size, unit).is_some() {
+    let CopyBytes { unit, halvings, cluster, node, store, read_only, .. } = copy;
+    let size = u64::from(copy.size);
+    if space::fault(size, unit).is_some() || halved(size, halvings).is_none() {
         return Copy::Damaged;
     }
     Copy::Good {
-        shape: Shape { identity: Identity { cluster, node, store }, unit, size },
+        shape: Shape { identity: Identity { cluster, node, store }, unit, size, halvings },
         read_only,
         file: twice(body),
     }
@@ -141,7 +146,7 @@ mod tests {
     #[test]
     fn three_different_answers() {
         let identity = Identity { cluster: 1, node: 2, store: [3; 16] };
-        let file = encode(&Shape { identity, unit: 512, size: 16 << 10 }, 0);
+        let file = encode(&Shape { identity, unit: 512, size: 16 << 10, halvings: 0 }, 0);
         let copy = &file[..4096];
         assert!(matches!(decode(copy), Copy::Good { shape, .. } if shape.identity == identity));
         assert_eq!(decode(&[0; 4096]), Copy::NotOurs);

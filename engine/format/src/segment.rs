@@ -58,7 +58,7 @@ layout! {
     pub struct Header {
         /// Whose it is.
         pub identity: Identity,
-        /// Bytes in a whole segment.
+        /// Bytes in this segment while it is whole.
         pub size: u64,
         /// Which segment.
         pub segment: SegmentId,
@@ -128,7 +128,7 @@ impl Header {
     pub fn first(shape: &Shape) -> Self {
         Self {
             identity: shape.identity,
-            size: shape.size,
+            size: shape.at_least(0),
             segment: SegmentId(1),
             epoch: Epoch(1),
             previous: SegmentId(0),

@@ -10,6 +10,7 @@ use crate::layout::Field;
 use crate::record::{Directory, Kind, Record};
 use crate::segment::{ENTRY_LEN, RUN_LEN, TrailerBytes};
 use crate::state::STATE_OVERHEAD;
+use crate::types::Shape;
 
 /// The smallest segment: a header, a checkpoint with its twin 4 KiB further, and some batches.
 pub const MIN_SEGMENT_BYTES: u64 = 16 << 10;
@@ -18,6 +19,8 @@ pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
 /// The part of a segment that the state of all groups may take.
 const STATE_SHARE: u64 = 8;
+/// The same where segments grow with the state: it stands there three times, and a vote of each group twice.
+const GROWING_STATE_SHARE: u64 = 5;
 /// The part of a segment that a frame, and a record in it, may take.
 const FRAME_SHARE: u64 = 4;
 /// What the numbers of a group may add to its state while a segment is active.
@@ -137,6 +140,8 @@ impl FooterBound {
 pub struct Space {
     size: u64,
     unit: u64,
+    state: u64,
+    record: u64,
     /// What the header and the largest checkpoint leave of a fresh segment, if they fit.
     started: Option<u64>,
     /// The largest content of a frame that admission forms.
@@ -147,28 +152,41 @@ impl Space {
     /// Of segments of so many bytes; no batch is larger than `batch`.
     #[must_use]
     pub fn new(size: u64, unit: u32, batch: u64) -> Self {
-        let space = Self { size, unit: u64::from(unit), started: None, frame: batch.min(size / FRAME_SHARE) };
-        let start = space.unit + space.span(space.state() + STATE_OVERHEAD, true);
-        Self { started: size.checked_sub(start), ..space }
+        let (unit, record) = (u64::from(unit), size / FRAME_SHARE);
+        Self { size, unit, state: 0, record, started: None, frame: batch.min(record) }
+            .with_state(size / STATE_SHARE)
+    }
+
+    /// Of those segments of a store that have `len` bytes; no batch is larger than `batch`.
+    #[must_use]
+    pub fn of(shape: &Shape, len: u64, batch: u64) -> Self {
+        let share = if shape.grows() { GROWING_STATE_SHARE } else { STATE_SHARE };
+        Self { size: len, ..Self::new(shape.size, shape.unit, batch) }.with_state(len / share)
+    }
+
+    /// The same segments, where the state of all groups takes so many bytes at most.
+    #[must_use]
+    pub fn with_state(&self, state: u64) -> Self {
+        let start = self.unit + self.span(state + STATE_OVERHEAD, true);
+        Self { state, started: self.size.checked_sub(start), ..*self }
     }
 
     /// Bytes that a record may have where the host allows so many.
     #[must_use]
     pub fn record(&self, most: u64) -> u64 {
-        most.min(self.size / FRAME_SHARE)
+        most.min(self.record)
     }
 
     /// Bytes that the state of all groups may take.
     #[must_use]
     pub fn state(&self) -> u64 {
-        self.size / STATE_SHARE
+        self.state
     }
 
-    /// What no coded state is larger than where the groups weigh so much: they may have been let through when more
-    /// was, and admission lets none through above [`Space::state`].
+    /// What no coded state is larger than.
     #[must_use]
-    pub fn largest_state(&self, weight: u64) -> u64 {
-        weight.max(self.state()) + STATE_OVERHEAD
+    pub fn largest_state(&self) -> u64 {
+        self.state + STATE_OVERHEAD
     }
 
     /// Bytes of a footer within a bound, with a state that is not larger than `largest`.
@@ -233,13 +251,41 @@ impl Space {
         (2 * taken).div_ceil(self.fresh())
     }
 
+    /// What is left at most of frames that take so many bytes when a fresh segment of `len` bytes is full; `None` if
+    /// it holds them all.
+    #[must_use]
+    pub fn beyond(&self, taken: u64, len: u64) -> Option<u64> {
+        let room = (self.fresh() + len).saturating_sub(self.size + self.unit);
+        // What stays free is less than the frame that does not fit, with the echo of another.
+        (taken > room).then(|| taken - room.saturating_sub(2 * self.fresh()))
+    }
+
+    /// Whether a fresh segment holds these frames when a recovery writes them again.
+    #[must_use]
+    pub fn holds_again(&self, frames: &[frame::Frame]) -> bool {
+        let span = |(n, frame): (usize, &frame::Frame)| {
+            let frame::Header { directory_len, echo_len, payload_len, twin, .. } = frame.header;
+            let parts = [directory_len, if n == 0 { 0 } else { echo_len }, payload_len];
+            self.span(parts.into_iter().map(u64::from).sum(), twin > 0)
+        };
+        let spans: u64 = frames.iter().enumerate().map(span).sum();
+        let runs = frames.iter().flat_map(|frame| &frame.items).filter(|item| item.name.kind.is_entry());
+        let entries = Content { entries: runs.map(|run| u64::from(run.count)).sum(), ..Content::default() };
+        self.started >= Some(spans + self.whole_footer(entries.tables(), self.largest_state()))
+    }
+
     /// Whether segments of this shape hold a group, its vote, and an entry of a unit.
     #[must_use]
     pub fn is_enough(size: u64, unit: u32) -> bool {
-        let space = Self::new(size, unit, u64::MAX);
+        Self::new(size, unit, u64::MAX).is_usable()
+    }
+
+    /// Whether a segment holds a group, its vote, and an entry of a unit.
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
         let vote = Content { records: 1, entries: 0, payload: 80 };
-        let entry = Content { records: 1, entries: 1, payload: u64::from(unit) / 2 };
-        space.fits(&vote) && space.fits(&entry)
+        let entry = Content { records: 1, entries: 1, payload: self.unit / 2 };
+        self.fits(&vote) && self.fits(&entry)
     }
 }
 

@@ -16,6 +16,8 @@ use crate::types::{
 const GROUP_MOST: usize = 176;
 /// Bytes of a vote that each group has room for.
 pub const VOTE_ROOM: usize = 64;
+/// What a group weighs whose vote has no more.
+pub const GROUP_WEIGHT: u64 = (GROUP_MOST + VOTE_ROOM) as u64;
 /// What a coded state takes besides its groups, in a checkpoint or a footer.
 pub const STATE_OVERHEAD: u64 = 32;
 
@@ -72,6 +74,12 @@ pub type Groups = BTreeMap<GroupId, Group>;
 /// Codes the state of every group.
 #[must_use]
 pub fn encode(groups: &Groups) -> Vec<u8> {
+    encode_each(groups.iter().map(|(id, group)| (*id, group)))
+}
+
+/// The same of groups that ascend, wherever they are kept.
+#[must_use]
+pub fn encode_each<'a>(groups: impl ExactSizeIterator<Item = (GroupId, &'a Group)>) -> Vec<u8> {
     let mut out = Vec::with_capacity(16 + groups.len() * 64);
     put_varint(&mut out, groups.len() as u64);
     for (id, g) in groups {
@@ -132,10 +140,16 @@ impl Checkpoint {
     /// The payload of a checkpoint frame.
     #[must_use]
     pub fn encode(previous: SegmentId, recovered_to: Position, groups: &Groups) -> Vec<u8> {
+        Self::around(previous, recovered_to, &encode(groups))
+    }
+
+    /// The same of a state that is coded.
+    #[must_use]
+    pub fn around(previous: SegmentId, recovered_to: Position, state: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(&mut out, previous.0);
         put_varint(&mut out, recovered_to.0);
-        out.extend_from_slice(&encode(groups));
+        out.extend_from_slice(state);
         out
     }
 

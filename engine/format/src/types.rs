@@ -376,8 +376,10 @@ pub struct Shape {
     pub identity: Identity,
     /// The alignment unit.
     pub unit: u32,
-    /// Bytes in a segment.
+    /// Bytes in a segment of full size.
     pub size: u64,
+    /// How often the size is halved for the shortest segments; with 0 all have the full size.
+    pub halvings: u32,
 }
 
 fn hex<S: serde::Serializer>(bytes: &[u8; 16], s: S) -> Result<S::Ok, S::Error> {

@@ -6,6 +6,7 @@ did not change may be kept.
 
 from copy import copy
 
+import files
 import segments
 import walk
 from coding import END
@@ -26,6 +27,9 @@ class Segment:
         # A position in it that the high-water file calls durable; 0 for none.
         self.floor = floor
         self.kind, self.header = segments.header(data, id_, shape)
+        # The lengths at which it is whole, and the most that its file may have.
+        self.whole = [self.header.size] if self.kind == OURS else files.lengths(shape)
+        self.most = max(shape.size, *self.whole)
         # (trailer, runs), or the reason of a seal whose footer does not hold.
         self.footer = self.bad_footer = None
         self.place = None
@@ -40,7 +44,7 @@ class Segment:
 
     def _read_footer(self):
         # An open sets the length of an unfinished segment by way of one byte more.
-        if len(self.data) > self.shape.size + 1:
+        if len(self.data) > self.most + 1:
             return
         found = segments.trailer(self.data, self.place)
         if found is None:
@@ -56,7 +60,7 @@ class Segment:
         if self._walk is None:
             header = self.header if self.kind == OURS else None
             try:
-                self._walk = (walk.walk(self.data[: self.shape.size], self.id, self.kind, header, self.shape, self.floor),)
+                self._walk = (walk.walk(self.data[: self.most], self.id, self.kind, header, self.shape, self.floor),)
             except walk.Unparsed:
                 raise Refused("unparsed") from None
         return self._walk[0]

@@ -9,14 +9,14 @@ from coding import END, crc, fields, u32
 
 LENGTH = 8192
 SECOND = 4096
-IDENTITY = fields("8sIIIIIIQQQ16sI")
+IDENTITY = fields("8sIIIIIIIIQQ16sI")
 HIGHWATER = fields("8s16sQQQQI")
 assert IDENTITY.size == 76 and HIGHWATER.size == 60
 VERSION = 1
 SMALLEST, LARGEST = 16 << 10, 1 << 30
 
 # What never changes about a store.
-Shape = namedtuple("Shape", "unit size cluster node store")
+Shape = namedtuple("Shape", "unit size cluster node store halvings", defaults=[0])
 
 NEWER, FEATURES, FOREIGN, DAMAGED = "newer", "features", "foreign", "damaged"
 
@@ -30,12 +30,19 @@ def identity_copy(copy):
         return DAMAGED
     if u32(copy, 8) != VERSION:
         return NEWER
-    _, _, _, _, _, refuse, unit, size, cluster, node, store, _ = IDENTITY.unpack_from(copy)
+    _, _, _, _, _, refuse, unit, size, halvings, cluster, node, store, _ = IDENTITY.unpack_from(copy)
     if refuse:
         return FEATURES
-    if unit not in (512, 4096) or size % 4096 or not SMALLEST <= size <= LARGEST:
+    if unit not in (512, 4096) or size % 4096 or size > LARGEST or size >> halvings < SMALLEST:
         return DAMAGED
-    return Shape(unit, size, cluster, node, store)
+    return Shape(unit, size, cluster, node, store, halvings)
+
+
+def lengths(shape):
+    """What a whole segment may measure."""
+    shorter = [-(-(shape.size >> n) // 4096) * 4096 for n in range(1, shape.halvings + 1)]
+    longer = [shape.size * n for n in (2, 4) if shape.halvings and shape.size * n <= LARGEST]
+    return [shape.size, *shorter, *longer]
 
 
 def identity(data):

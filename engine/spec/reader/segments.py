@@ -6,6 +6,7 @@ I own what each of them is when it holds. I do not know what stands between (see
 from collections import namedtuple
 
 from coding import END, LOW, Bad, crc, fields, is_zero, u32
+from files import lengths
 from files import DAMAGED, FOREIGN, NEWER, VERSION
 from records import MEMBERSHIP, state
 
@@ -17,7 +18,7 @@ assert HEADER.size == 112 and TRAILER.size == 112 and RUN.size == 64 and ENTRY.s
 ROTATED, CLOSED, RECOVERED = 1, 2, 3
 OURS, RECYCLED, BLANK = "ours", "recycled", "blank"
 
-Header = namedtuple("Header", "segment epoch previous cut chain recovered_to")
+Header = namedtuple("Header", "segment epoch previous cut chain recovered_to size", defaults=[None])
 Trailer = namedtuple("Trailer", "seal next position chain cut footer entries runs state_len checks lost")
 Run = namedtuple("Run", "kind group incarnation index term leader count start step")
 
@@ -44,9 +45,9 @@ def header(data, segment, shape):
         return FOREIGN, None
     if number != segment:
         return RECYCLED, number
-    if (unit, size) != (shape.unit, shape.size):
+    if unit != shape.unit or size not in lengths(shape):
         return DAMAGED, None
-    return OURS, Header(number, epoch, previous, cut, chain, recovered_to)
+    return OURS, Header(number, epoch, previous, cut, chain, recovered_to, size)
 
 
 def trailer(data, place):

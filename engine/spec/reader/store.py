@@ -154,7 +154,7 @@ class Look:
         exposed = (
             named or misplaced or segment.bad_footer is not None
             # An open sets the length of an unfinished one anew, by way of one byte more.
-            or len(segment.data) not in (self.shape.size, self.shape.size + 1)
+            or all(len(segment.data) - size not in (0, 1) for size in segment.whole)
             or (found is not None and found.was_live())
             or (self.high is not None and self.high[1] >= segment.id)
         )  # fmt: skip
@@ -340,7 +340,7 @@ class Look:
     def _note_repairs(self):
         for at, segment in enumerate(self.segments):
             head, after = segment.known_header(), self._next_header(at)
-            rotated = head and after and head.epoch == after.epoch and len(segment.data) == self.shape.size
+            rotated = head and after and head.epoch == after.epoch and len(segment.data) in segment.whole
             if segment.kind == OURS and segment.footer is None and (rotated or after and head.recovered_to == MERGED):
                 self.repaired.append((segment.id, FOOTER))
             found = segment.walk() if segment.footer is None and at <= self.newest else None

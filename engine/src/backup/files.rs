@@ -171,7 +171,7 @@ impl Files {
     /// Leaves out of a segment what is not its own, and tags a sealed one.
     pub(super) fn settle(&mut self, fact: &SegmentFact, shape: &Shape) {
         let file = Arc::make_mut(&mut self.0).get_mut(&file_name(fact.id)).expect("it was looked at");
-        file.len = file.len.min(shape.size + 1);
+        file.len = file.len.min(fact.most(shape) + 1);
         if let Some(trailer) = fact.footer.as_ref().map(|footer| footer.trailer) {
             file.blank = trailer.cut.into()..trailer.footer.into();
             file.tag = Some(Digest::of(&trailer.encode(0)));

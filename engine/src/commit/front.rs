@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 
 use super::Callback;
-use crate::by_group::ByGroup;
-use crate::log::LogTail;
+use crate::log::{Log, LogTail};
 use crate::record::Record;
 use crate::report::Lost;
 use crate::space::{Content, Space};
-use crate::state::{Group, Groups};
+use crate::state::Groups;
 use crate::submit::{Draft, SubmittedGroup, SubmittedGroups};
 use crate::types::{GroupId, Outcome, Position, SegmentId};
+use crate::vfs::Vfs;
 
 /// Opens when a frame is settled, for all who wait for it at once.
 #[derive(Default)]
@@ -135,6 +135,8 @@ pub(crate) struct Forming {
     pub(crate) frame: Box<Frame>,
     /// Whether it holds no entry.
     pub(super) control: bool,
+    /// What no state up to its end is larger than.
+    pub(super) largest_state: u64,
 }
 
 /// A frame that was taken to be written and is not acknowledged.
@@ -226,6 +228,12 @@ pub(crate) struct Front {
     pub(crate) load: Load,
     /// What the state of all groups weighs.
     pub(crate) state: u64,
+    /// The most that it has weighed under this handle, where a recovery chooses its segment by that.
+    peak: Option<u64>,
+    /// What each prepared segment holds.
+    pub(crate) space: Space,
+    /// The batch that is examined may need a segment of the reserve: it shares no frame with entries.
+    pub(super) is_of_reserve: bool,
     /// Memory for the next frames.
     spare: SmallVec<[Box<Frame>; KEPT_FRAMES]>,
     /// What the next frames find, as of the last one that was written; there may be more spares by now.
@@ -249,7 +257,9 @@ pub(crate) struct Front {
 }
 
 impl Front {
-    pub(crate) fn new(groups: &ByGroup<Group>, position: Position, tail: LogTail) -> Self {
+    pub(crate) fn new<V: Vfs>(log: &Log<V>, limits: &Space) -> Self {
+        let (groups, position, tail) = (&log.groups, log.position, log.tail());
+        let state = groups.iter().map(|(_, group)| group.weight()).sum();
         Self {
             groups: groups.iter().map(|(id, group)| (*id, SubmittedGroup::new(group.clone()))).collect(),
             draft: Draft::default(),
@@ -262,7 +272,10 @@ impl Front {
             closed: false,
             abandoned: false,
             load: Load::default(),
-            state: groups.iter().map(|(_, group)| group.weight()).sum(),
+            state,
+            peak: log.shape.grows().then_some(state),
+            space: Space::of(&log.shape, log.segments.catalog().lengths.floor, limits.frame),
+            is_of_reserve: false,
             spare: SmallVec::new(),
             tail,
             paused: 0,
@@ -305,6 +318,11 @@ impl Front {
         self.frames.unwritten
     }
 
+    /// Bytes of the active segment that are taken, with room for what the next batches add to the state.
+    pub(super) fn taken(&self) -> u64 {
+        self.tail.taken + self.space.state()
+    }
+
     /// Takes the right to write (C2).
     pub(super) fn begin_writing(&mut self) {
         assert!(!self.writing, "one thread writes at a time");
@@ -313,7 +331,7 @@ impl Front {
 
     /// Whether the first frame of the queue may be written now. Unless the host says when, one that is
     /// smaller than the one before it, or small at all, waits while that is synced: others will join it.
-    pub(super) fn may_write(&self, syncs: usize, space: &Space, by_host: bool) -> bool {
+    pub(super) fn may_write(&self, syncs: usize, by_host: bool) -> bool {
         let Frames { queue, flights, .. } = &self.frames;
         let Some(Forming { frame: next, .. }) = queue.front().filter(|_| !self.writing) else { return false };
         let Some(before) = flights.back() else { return true };
@@ -321,6 +339,7 @@ impl Front {
         let spans: u64 = flights.iter().map(|flight| flight.span).sum();
         let tables: u64 = flights.iter().map(|flight| flight.frame.content.tables()).sum();
         let spanned = spans + tables + before.frame.content.echo();
+        let space = self.peak.map_or(self.space, |peak| self.space.with_state(peak));
         flights.len() < syncs
             && space.spare(&next.content, spanned).is_some()
             && (by_host || next.content.bytes() >= before.frame.content.bytes().max(WORTH_A_SYNC))
@@ -328,26 +347,33 @@ impl Front {
 
     /// Takes the batch that was examined into the queue; no frame that forms outgrows a fresh
     /// segment.
-    pub(crate) fn accept(&mut self, space: &Space) {
-        let Self { draft, frames: Frames { queue, unwritten, .. }, .. } = self;
+    pub(crate) fn accept(&mut self) {
+        let Self { draft, space, frames: Frames { queue, unwritten, .. }, .. } = self;
         let Some(first) = draft.records.first() else { return draft.clear() };
         let (group, control) = (first.name.group, draft.entries == 0);
         assert!(self.written <= self.submitted, "nothing is written before it is submitted");
         self.submitted = Position(self.submitted.0 + draft.records.len() as u64);
         let content = draft.content();
         self.state = self.state.checked_add_signed(draft.growth).expect("no group weighs less than nothing");
+        self.peak = self.peak.map(|peak| peak.max(self.state));
         self.load.add(&Load { bytes: draft.bytes, entries: draft.entries });
         // The batch may have removed its first group.
         if let Some(line) = self.groups.get_mut(group) {
             line.share += draft.bytes;
         }
-        if queue.back().is_none_or(|forming| !space.fits(&forming.frame.content.and(&content))) {
+        let may_join = |forming: &&Forming| forming.control || !self.is_of_reserve;
+        if queue
+            .back()
+            .filter(may_join)
+            .is_none_or(|forming| !space.fits(&forming.frame.content.and(&content)))
+        {
             let frame = self.spare.pop().unwrap_or_default();
-            queue.push_back(Forming { frame, control: true });
+            queue.push_back(Forming { frame, control: true, largest_state: 0 });
         }
         *unwritten = unwritten.and(&content);
         let forming = queue.back_mut().expect("just seen to");
         forming.control &= control;
+        forming.largest_state = space.largest_state();
         forming.frame.take(draft, group, self.submitted);
         assert!(forming.frame.content.bytes() <= space.frame, "admission forms no larger frame");
         draft.clear();

@@ -7,7 +7,7 @@
 use std::sync::{Arc, MutexGuard, mpsc};
 use std::time::{Duration, Instant};
 
-use super::{Front, Shared};
+use super::{Front, Lack, Shared};
 use crate::error::{Error, Result};
 use crate::log::GIVEN_UP;
 use crate::options::Driver;
@@ -46,20 +46,15 @@ impl<V: Vfs> Shared<V> {
         front.under_way(self.segments.moved()).map(|(_, since)| since.elapsed()).max()
     }
 
-    /// Makes room for a batch, which waits for it: so many prepared segments, and so many of them open. A thread of its
-    /// own makes the calls, which may hang, if there are to be threads: whoever submits is then answered all the same.
-    pub(crate) fn make_room(
-        self: &Arc<Self>,
-        mut front: MutexGuard<'_, Front>,
-        most: usize,
-        open: usize,
-    ) -> Result<()> {
+    /// Makes room for a batch, which waits for it. A thread of its own makes the calls, which may hang,
+    /// if there are to be threads: whoever submits is then answered all the same.
+    pub(crate) fn make_room(self: &Arc<Self>, mut front: MutexGuard<'_, Front>, lack: Lack) -> Result<()> {
         let (durable, begun) = (front.durable, front.begin());
         front.without_room.push(begun);
         drop(front);
         let ((tell, made), shared) = (mpsc::channel(), self.clone());
         let make = Arc::new(move || {
-            let made = unwound(|| shared.segments.provide(most, open, durable));
+            let made = unwound(|| shared.supply(lack, durable));
             // Nobody listens any more if the store was given up.
             let _ = tell.send(made.unwrap_or_else(|e| Err(Error::io("prepare", "a segment")(e))));
             let mut front = shared.front();

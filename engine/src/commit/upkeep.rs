@@ -10,7 +10,6 @@ use std::time::Duration;
 use super::{Front, Shared};
 use crate::error::{Error, Result};
 use crate::highwater::{self, HighWater};
-use crate::log::LogTail;
 use crate::options::{Driver, RESERVED_SEGMENTS, SEGMENTS_AHEAD};
 use crate::planted::Bug;
 use crate::snapshot::{self, collect};
@@ -37,12 +36,15 @@ impl<V: Vfs> Shared<V> {
     /// Prepares segments, and opens the one that is needed next.
     fn prepare(&self, most: usize) -> Result<()> {
         while !self.segments.add_spare(most)? {}
+        self.segments.follow_entries()?;
+        self.take_floor();
         self.segments.open_ahead(1)
     }
 
     /// Asks for the successors of a segment when half of it is written.
-    pub(super) fn look_ahead(&self, front: &mut Front, tail: &LogTail) {
-        let due = tail.taken > tail.size / 2 && tail.spares < RESERVED_SEGMENTS + SEGMENTS_AHEAD;
+    pub(super) fn look_ahead(&self, front: &mut Front) {
+        let tail = front.tail;
+        let due = front.taken() > tail.size / 2 && tail.spares < RESERVED_SEGMENTS + SEGMENTS_AHEAD;
         if due && front.provided != tail.segment && self.options.driver == Driver::Threads {
             (front.provided, front.upkeep) = (tail.segment, true);
             self.upkeep.notify_one();
@@ -149,7 +151,11 @@ impl<V: Vfs> Shared<V> {
                 continue;
             }
             front.upkeep = false;
-            let ahead = if front.provided > SegmentId(0) { SEGMENTS_AHEAD } else { 0 };
+            let ahead = match self.segments.shape.grows() {
+                // Until then a dead one may come.
+                true => usize::from(front.provided == front.tail.segment),
+                false => usize::from(front.provided > SegmentId(0)) * SEGMENTS_AHEAD,
+            };
             drop(front);
             match unwound(|| self.provide(RESERVED_SEGMENTS + ahead)) {
                 Ok(Ok(())) => {}

@@ -11,6 +11,7 @@ use super::Engine;
 use crate::backup::copy::Target;
 use crate::backup::files::Source;
 use crate::backup::{Backup, Bookmark, End};
+use crate::commit::Lack;
 use crate::error::{Error, Result};
 use crate::log::Log;
 use crate::planted::Bug;
@@ -93,7 +94,7 @@ impl<V: Vfs> Engine<V> {
         let shared = &self.shared;
         let submitted = shared.front().submitted;
         self.await_position(submitted)?;
-        shared.make_room(shared.front(), Log::<V>::reserve(false) + 1, 1)?;
+        shared.make_room(shared.front(), Lack::Spares { most: Log::<V>::reserve(false) + 1, open: 1 })?;
         let sealed = shared.turn()?.change("seal", |log| {
             if log.position > log.active.header.cut {
                 log.rotate(false)?;

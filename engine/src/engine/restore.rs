@@ -56,12 +56,15 @@ impl Backup {
 
     fn replace<V: Vfs>(&self, vfs: &V, progress: &dyn Fn(u64, u64)) -> Result<()> {
         let (old, _) = Store::open_read_only_in(self.files.clone())?;
-        let Shape { identity: Identity { cluster, node, store }, unit, size } = self.shape;
+        let Shape { identity: Identity { cluster, node, store }, unit, size, .. } = self.shape;
         // Not the old one's, also where entropy is simulated.
         let fresh = Digest::of(&[store, vfs.entropy().map_err(Error::io("read", "entropy"))?].concat());
         let seed =
             if V::planted(Bug::BackupKeepsTokens) { Some(store) } else { fresh.0.first_chunk().copied() };
-        let usual = CreateOptions::new(cluster, node);
+        let usual = CreateOptions {
+            first_segment_bytes: self.shape.at_least(0),
+            ..CreateOptions::new(cluster, node)
+        };
         Engine::create_in(
             vfs,
             &CreateOptions { segment_bytes: size, unit, seed, replacement: true, ..usual },

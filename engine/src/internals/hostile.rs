@@ -38,7 +38,7 @@ pub fn decode_frame(bytes: &[u8]) {
 /// Opens a store whose only segment holds these bytes.
 pub fn scan_segment(bytes: &[u8]) {
     let store = crate::types::Identity { cluster: 1, node: 1, store: [7; 16] };
-    let shape = crate::types::Shape { identity: store, unit: 512, size: 16 << 10 };
+    let shape = crate::types::Shape { identity: store, unit: 512, size: 16 << 10, halvings: 0 };
     let identity = crate::identity::encode(&shape, 0);
     open_directory(&[(crate::identity::NAME, &identity), ("0000000000000001.seg", bytes)]);
 }

@@ -12,15 +12,18 @@ use std::time::Instant;
 use super::file_cache::FileCache;
 use super::pins::Pins;
 use super::readable::Readable;
-use super::spares::{Opened, Spare, free_name, prepare, settle};
+use super::spares::{Opened, Spare, free_name, settle};
 use crate::error::{Error, Result};
 use crate::index::{Index, Location};
-use crate::options::SEGMENTS_KEPT;
 use crate::planted::Bug;
-use crate::segment;
+use crate::segment::{self, Seal};
 use crate::sync::{Right, Taken, lock};
-use crate::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId};
+use crate::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Shape};
 use crate::vfs::{File, Vfs};
+
+mod reserve;
+
+use reserve::Lengths;
 
 /// Segments that no live entry needs, and the positions that made it so.
 type Dead<V> = Vec<(SegmentId, Position, Arc<Readable<V>>)>;
@@ -37,8 +40,10 @@ pub(crate) struct Catalog<V: Vfs> {
     pub free: Vec<Arc<V::File>>,
     /// Sealed segments, and one that is being sealed.
     pub sealed: BTreeMap<SegmentId, Arc<Readable<V>>>,
-    /// Prepared segments.
+    /// Prepared segments, the shortest first.
     spares: Vec<Spare<V>>,
+    /// How long they are.
+    pub lengths: Lengths,
     /// Names of prepared segments that come or go.
     moving: Vec<String>,
     /// Segments without a live entry, and the position that made it so.
@@ -53,11 +58,14 @@ pub(crate) struct Catalog<V: Vfs> {
 
 impl<V: Vfs> Catalog<V> {
     /// Goes on from what a recovery found: the entries of other segments, and prepared segments.
-    pub(crate) fn begin(&mut self, index: Index, spares: Vec<String>) {
+    pub(crate) fn begin(&mut self, index: Index, spares: Vec<(String, u64)>, floor: u64) {
         assert!(self.spares.is_empty(), "a recovery is taken over once");
         assert!(self.dead.is_empty(), "nothing is recycled before a recovery is taken over");
         self.index = index;
-        self.spares = spares.into_iter().map(|name| Spare { name, settled: false, opened: None }).collect();
+        self.spares = spares.into_iter().map(|(name, len)| Spare::found(name, len)).collect();
+        self.spares.sort_by_key(|spare| spare.len);
+        self.lengths.floor = floor;
+        self.lengths.ask_for(self.spares.last().map_or(0, |spare| spare.len));
     }
 
     /// How many segments are prepared, and how many of them are open.
@@ -149,20 +157,21 @@ impl<V: Vfs> Catalog<V> {
         path
     }
 
-    /// Takes a prepared segment that is open; nobody else gets its name until it is given back.
-    pub(crate) fn take_spare(&mut self) -> Option<(String, Opened<V>)> {
+    /// Takes the longest prepared segment that is open; nobody else gets its name until it is given back.
+    pub(crate) fn take_spare(&mut self) -> Option<(String, u64, Opened<V>)> {
         let at = self.spares.iter().rposition(|spare| spare.opened.is_some())?;
-        let Spare { name, settled, opened } = self.spares.remove(at);
+        let Spare { name, len, settled, opened } = self.spares.remove(at);
         assert!(settled, "a length is durable before a byte is written");
         self.moving.push(name.clone());
-        Some((name, opened?))
+        self.lengths.taken = Some((self.active, len));
+        Some((name, len, opened?))
     }
 
-    /// Takes a prepared segment in, whose name is durable now; its length may not be if it is not `settled`.
-    pub(crate) fn add(&mut self, name: String, settled: bool) {
-        self.give_back(&name);
-        assert!(self.spares.iter().all(|spare| spare.name != name), "a name is one segment's");
-        self.spares.push(Spare { name, settled, opened: None });
+    /// Takes a prepared segment in, whose name is durable now.
+    pub(crate) fn add(&mut self, spare: Spare<V>) {
+        self.give_back(&spare.name);
+        assert!(self.spares.iter().all(|other| other.name != spare.name), "a name is one segment's");
+        self.spares.insert(self.spares.partition_point(|other| other.len <= spare.len), spare);
     }
 
     /// A name of a prepared segment is free again.
@@ -186,7 +195,8 @@ pub(crate) struct Segments<V: Vfs> {
     pub vfs: V,
     /// The segments that are open to be read.
     pub cache: Arc<FileCache<V>>,
-    size: u64,
+    /// What never changes.
+    pub shape: Shape,
     /// Descriptions to have ready in each segment.
     descriptions: u32,
     catalog: Mutex<Catalog<V>>,
@@ -206,7 +216,7 @@ impl<V: Vfs> Segments<V> {
     /// Nothing but an active segment.
     pub(crate) fn new(
         cache: Arc<FileCache<V>>,
-        size: u64,
+        shape: Shape,
         active: SegmentId,
         reader: Arc<Readable<V>>,
         descriptions: u32,
@@ -219,6 +229,7 @@ impl<V: Vfs> Segments<V> {
             free,
             sealed: BTreeMap::new(),
             spares: Vec::new(),
+            lengths: Lengths::new(shape),
             moving: Vec::new(),
             dead: BTreeMap::new(),
             dropped: Position(0),
@@ -228,7 +239,7 @@ impl<V: Vfs> Segments<V> {
         let (vfs, catalog) = (cache.vfs.clone(), Mutex::new(catalog));
         let (keeping, merging, exchanging, opening) = Default::default();
         let moved = Mutex::new(Instant::now());
-        Ok(Self { vfs, cache, size, descriptions, catalog, keeping, merging, exchanging, opening, moved })
+        Ok(Self { vfs, cache, shape, descriptions, catalog, keeping, merging, exchanging, opening, moved })
     }
 
     /// What is known in memory. Locked for no call of the file system.
@@ -261,21 +272,19 @@ impl<V: Vfs> Segments<V> {
     /// Prepares one more segment, unless there are as many, and makes its name durable. Says whether there are.
     pub(crate) fn add_spare(&self, most: usize) -> Result<bool> {
         let _alone = alone(&self.keeping)?;
-        let path = {
-            let mut catalog = self.catalog();
+        let (len, floor) = {
+            let catalog = self.catalog();
             if catalog.spares.len() >= most {
                 return Ok(true);
             }
-            catalog.name_spare()
+            (catalog.next_length(&[]), catalog.lengths.floor)
         };
-        let prepared = prepare(&self.vfs, &path, self.size, &|| self.note_move());
-        self.note_move();
+        let spare = match self.make_spare(len) {
+            Err(Error::NoSpace { .. }) if len > floor => self.make_spare(floor),
+            made => made,
+        }?;
         let mut catalog = self.catalog();
-        if prepared.is_err() {
-            catalog.give_back(&path);
-        }
-        prepared?;
-        catalog.add(path, true);
+        catalog.add(spare);
         Ok(catalog.spares.len() >= most)
     }
 
@@ -287,13 +296,13 @@ impl<V: Vfs> Segments<V> {
                 let catalog = self.catalog();
                 let closed = catalog.spares.iter().rfind(|spare| spare.opened.is_none());
                 closed
-                    .filter(|_| catalog.prepared().1 < most)
-                    .map(|spare| (spare.name.clone(), spare.settled))
+                    .filter(|_| catalog.open_in_turn() < most)
+                    .map(|spare| (spare.name.clone(), spare.len, spare.settled))
             };
-            let Some((path, settled)) = next else { return Ok(()) };
+            let Some((path, len, settled)) = next else { return Ok(()) };
             let opened = Opened::of(&self.cache, &path, self.descriptions)?;
             if !settled {
-                settle::<V>(&opened.file, &path, self.size)?;
+                settle::<V>(&opened.file, &path, len)?;
             }
             self.note_move();
             let mut catalog = self.catalog();
@@ -333,18 +342,12 @@ impl<V: Vfs> Segments<V> {
 
     /// As [`Segments::recycle`], for who has the right already.
     pub(super) fn recycle_with(&self, _keeping: &Taken<'_>, durable: Position) -> Result<()> {
-        let (dead, mut kept) = {
-            let mut catalog = self.catalog();
-            (catalog.take_dead(durable), catalog.spares.len())
-        };
+        let dead = self.catalog().take_dead(durable);
         let mut renamed = Vec::new();
         let mut result = Ok(());
         let mut dead = dead.into_iter();
         for (id, at, sealed) in dead.by_ref() {
-            result = self.retire(id, &sealed, kept < SEGMENTS_KEPT).map(|spare| {
-                kept += usize::from(spare.is_some());
-                renamed.extend(spare);
-            });
+            result = self.retire(id, &sealed, &renamed).map(|spare| renamed.extend(spare));
             self.note_move();
             if result.is_err() {
                 let mut catalog = self.catalog();
@@ -362,24 +365,27 @@ impl<V: Vfs> Segments<V> {
             catalog.sealed.insert(id, sealed);
         }
         synced.map_err(Error::io("sync", "the directory"))?;
-        renamed.into_iter().for_each(|path| catalog.add(path, true));
+        renamed.into_iter().for_each(|spare| catalog.add(spare));
         result
     }
 
     /// Gives a dead segment the name of a prepared one, or removes it. The name is not durable yet.
-    fn retire(&self, id: SegmentId, sealed: &Readable<V>, keep: bool) -> Result<Option<String>> {
+    fn retire(&self, id: SegmentId, sealed: &Readable<V>, coming: &[Spare<V>]) -> Result<Option<Spare<V>>> {
         assert_ne!(id, self.catalog().active, "what is written is still needed");
         let path = segment::file_name(id);
         // Others see through a second name what is written into a file.
         let file = sealed.file()?;
-        let whole =
-            file.len().and_then(|len| Ok(len == self.size && !file.is_shared()? && !file.has_hole()?));
+        let len = file.len().map_err(Error::io("stat", &path))?;
+        let keep = self.catalog().wants(len, coming);
+        let whole = file.is_shared().and_then(|shared| Ok(!shared && !file.has_hole()?));
         if !whole.map_err(Error::io("stat", &path))? || !keep {
             self.vfs.remove(&path).map_err(Error::io("remove", &path))?;
             return Ok(None);
         }
         let spare = self.catalog().name_spare();
         self.vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;
-        Ok(Some(spare))
+        // A close or a recovery may have shortened it to this length, in the cache alone.
+        let settled = len == self.shape.longest() || sealed.trailer.is_some_and(|t| t.seal == Seal::Rotated);
+        Ok(Some(Spare { name: spare, len, settled, opened: None }))
     }
 }

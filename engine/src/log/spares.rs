@@ -18,10 +18,19 @@ use crate::vfs::{Access, File, Vfs, write_all_at};
 pub(crate) struct Spare<V: Vfs> {
     /// Its name.
     pub name: String,
+    /// Its length.
+    pub len: u64,
     /// Whether its length is durable: of one that was there at open it may be in the cache only.
     pub settled: bool,
     /// What it is written through, if it is open.
     pub opened: Option<Opened<V>>,
+}
+
+impl<V: Vfs> Spare<V> {
+    /// One that an open found.
+    pub(crate) fn found(name: String, len: u64) -> Self {
+        Self { name, len, settled: false, opened: None }
+    }
 }
 
 /// A segment that is open before it is written.

@@ -63,7 +63,7 @@ pub(super) fn read_up_to(file: &impl File, offset: u64, len: usize) -> io::Resul
 /// A file and its bytes; no bytes of a kind that is not healed here.
 fn read<V: Vfs>(vfs: &V, path: &str, shape: &Shape, past_the_cache: bool) -> io::Result<(V::File, Vec<u8>)> {
     let most = match (parse_name(path), of_snapshot(path)) {
-        (Some(_), _) => shape.size + 1,
+        (Some(_), _) => shape.longest() + 1,
         (_, Some(_)) => CHUNK_FILE_BYTES.max(MAX_MANIFEST_BYTES),
         _ => 0,
     };

@@ -38,7 +38,7 @@ struct Looked {
     shape: Shape,
     reach: Option<Reach>,
     /// Its files, and which of them are prepared segments.
-    files: (BTreeSet<String>, Vec<String>),
+    files: (BTreeSet<String>, Vec<(String, u64)>),
     accepted: Result<()>,
 }
 

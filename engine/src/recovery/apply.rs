@@ -21,9 +21,9 @@ use crate::frame::FrameKind;
 use crate::highwater::{self, HighWater};
 use crate::identity::{self, Identified};
 use crate::log::pins::Pins;
-use crate::log::spares::{description, fill_holes, prepare, settle, zero_fill};
+use crate::log::spares::{Spare, description, fill_holes, prepare, settle, zero_fill};
 use crate::log::{Log, Readable, Segments, start_segment};
-use crate::options::{Options, SEGMENTS_KEPT};
+use crate::options::Options;
 use crate::planted::Bug;
 use crate::quarantine;
 use crate::report::{Lost, Misread, RecoveryReport, Repair, Tail};
@@ -33,6 +33,8 @@ use crate::segment::{
 };
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, incoming};
+use crate::space::Space;
+use crate::state::{self, STATE_OVERHEAD};
 use crate::types::{Digest, Epoch, Position, SegmentId, Shape};
 use crate::vfs::{Access, File, Vfs, tell_misread, write_all_at};
 
@@ -127,18 +129,26 @@ fn carry<V: Vfs>(
     if !V::planted(Bug::EvidenceAfterAct) && !V::planted(Bug::ReserveBeforeRepair) {
         set_aside(vfs, &journal, look, &verdict.unsealed, &mut verdict.report)?;
     }
-    let mut spares = facts.spares.clone();
+    let weight = verdict.state_weight();
+    let space = |len| Space::of(shape, len, u64::MAX);
+    let floor = shape.shortest(|len| space(len).state() >= weight);
+    let above = if V::planted(Bug::RecoveryTakesShortest) { &[] } else { &verdict.above[..] };
+    let least = shape.shortest(|len| len >= floor && space(len).with_state(weight).holds_again(above));
+    let mut spares: Vec<_> = facts.spares.iter().filter(|(_, len)| *len >= floor).cloned().collect();
     let segment = facts.segments.last().expect("there is a newest").id.next();
-    let reused = place_fresh(vfs, look, &verdict.unfinished, &mut spares, segment, shape)?;
+    let (reused, size) = place_fresh(vfs, look, &verdict.unfinished, &mut spares, (segment, least), shape)?;
     let Verdict { mark: cut, chain, .. } = verdict;
     let recovered_to = verdict.above.last().map_or(cut, |f| f.header.last());
     let header =
-        Header { segment, epoch, previous: old.id, cut, chain, recovered_to, ..Header::first(shape) };
+        Header { size, segment, epoch, previous: old.id, cut, chain, recovered_to, ..Header::first(shape) };
     let file = description(&look.cache, &file_name(segment))?;
-    let active = start_segment(&look.cache, file, header, &verdict.groups)?;
-    let mut log = Log::new(look.cache.clone(), active, options.max_syncs_in_flight, high, journal)?;
+    let active =
+        start_segment(&look.cache, file, header, &state::encode(&verdict.groups), verdict.groups.len())?;
+    let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, journal)?;
     log.groups = std::mem::take(&mut verdict.groups).into_iter().collect();
-    log.segments.catalog().begin(std::mem::take(&mut verdict.index), spares);
+    log.segments.catalog().begin(std::mem::take(&mut verdict.index), spares, floor);
+    log.segments.catalog().lengths.ask_for(old.known_header().map_or(0, |old| old.size).max(size + 1));
+    log.active.largest_state = weight + STATE_OVERHEAD;
     let pins = pins(vfs, options.unarchived_segments, &header);
     log.segments.catalog().pins = pins;
     rewrite(&mut log, look, &mut verdict)?;
@@ -173,7 +183,8 @@ fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: 
         set_aside(vfs, &log.journal, look, unsealed, report)?;
     }
     // From here on the new segment alone carries the state; what it replaces may go.
-    remove_sparse(vfs, facts)?;
+    let floor = log.segments.catalog().lengths.floor;
+    remove_sparse(vfs, facts, floor)?;
     log.segments.catalog().note_emptied(*mark);
     let resealed = reseal_all()?;
     adopt(log, look, &resealed, (0..facts.segments.len()).filter(|at| !unfinished.contains(at)), *mark);
@@ -299,47 +310,48 @@ fn damaged_part(fact: &SegmentFact, old: &Unsealed, footer: bool) -> Range<u64> 
 }
 
 /// Gives a file without meaning the new segment's name, durably: what an interrupted start left, or
-/// a spare, or a new file. Says which unfinished one it took.
+/// the shortest spare, or a new file, of `least` bytes or more. Says which unfinished one it took, and the length.
 fn place_fresh<V: Vfs>(
     vfs: &V,
     look: &Look<V>,
     unfinished: &[usize],
-    spares: &mut Vec<String>,
-    id: SegmentId,
+    spares: &mut Vec<(String, u64)>,
+    (id, least): (SegmentId, u64),
     shape: &Shape,
-) -> Result<Option<usize>> {
+) -> Result<(Option<usize>, u64)> {
     let facts = &look.facts;
     assert!(facts.segments.last().is_none_or(|last| last.id < id), "a number is given once");
     let mut whole = None;
     for &at in unfinished {
-        if is_whole(look, at, shape)? {
+        if facts.segments[at].len >= least && is_whole(look, at, shape)? {
             whole = Some(at);
             break;
         }
     }
-    let from = match (whole, spares.pop()) {
-        (Some(at), spare) => {
-            spares.extend(spare);
-            file_name(facts.segments[at].id)
-        }
-        (None, Some(spare)) => spare,
-        (None, None) => match facts.sparse.first() {
-            Some(path) => {
-                fill_holes(vfs, path, shape.size)?;
-                path.clone()
+    let spare = (0..spares.len()).rev().filter(|at| spares[*at].1 >= least).min_by_key(|at| spares[*at].1);
+    let (from, size) = match (whole, spare) {
+        (Some(at), _) => (file_name(facts.segments[at].id), facts.segments[at].len),
+        (None, Some(at)) => spares.remove(at),
+        (None, None) => match facts.sparse.iter().filter(|(_, len)| *len >= least).min_by_key(|(_, len)| len)
+        {
+            Some((path, len)) => {
+                fill_holes(vfs, path, *len)?;
+                (path.clone(), *len)
             }
             None => {
-                let path = spare_name(0);
-                zero_fill(vfs, &path, shape.size, &|| ())?;
-                path
+                let is_free =
+                    |name: &String| facts.spares.iter().chain(&facts.sparse).all(|(n, _)| n != name);
+                let path = (0..).map(spare_name).find(is_free).expect("few spares");
+                zero_fill(vfs, &path, least, &|| ())?;
+                (path, least)
             }
         },
     };
     let open = || vfs.open(&from, Access::ReadWrite).map_err(Error::io("open", &from));
-    match open().and_then(|file| settle::<V>(&file, &from, shape.size)) {
+    match open().and_then(|file| settle::<V>(&file, &from, size)) {
         // Another user made it, who ran a command on the store: it holds nothing, and is made anew.
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
-            prepare(vfs, &from, shape.size, &|| ())?;
+            prepare(vfs, &from, size, &|| ())?;
         }
         settled => settled?,
     }
@@ -347,7 +359,7 @@ fn place_fresh<V: Vfs>(
     vfs.rename(&from, &path).map_err(Error::io("rename to", &path))?;
     // L11: no byte goes to the file before its name is durable.
     vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
-    Ok(whole)
+    Ok((whole, size))
 }
 
 /// Writes the frames above the mark again, with their positions.
@@ -425,7 +437,7 @@ fn reseal<V: Vfs>(
 fn is_whole<V: Vfs>(look: &Look<V>, at: usize, shape: &Shape) -> Result<bool> {
     let SegmentFact { id, len, .. } = look.facts.segments[at];
     let has_hole = || look.file(at)?.has_hole().map_err(Error::io("stat", file_name(id)));
-    Ok(len == shape.size && !has_hole()?)
+    Ok(shape.has_length(len) && !has_hole()?)
 }
 
 /// Takes the segments that hold live entries as sealed ones; the others are dead.
@@ -453,8 +465,9 @@ fn adopt<V: Vfs>(
 }
 
 /// Removes prepared segments with holes, now that the open holds: one that is refused says again that there are any.
-fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts) -> Result<()> {
-    for name in &facts.sparse {
+/// Those below the floor go too.
+fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts, floor: u64) -> Result<()> {
+    for (name, _) in facts.sparse.iter().chain(facts.spares.iter().filter(|(_, len)| *len < floor)) {
         match vfs.remove(name) {
             // It was filled, and is the new segment.
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
@@ -475,11 +488,12 @@ fn clear_unfinished<V: Vfs>(
     let mut renamed = Vec::new();
     for at in unfinished.iter().filter(|at| Some(**at) != reused) {
         let path = file_name(look.facts.segments[*at].id);
-        let kept = log.segments.catalog().prepared().0 + renamed.len();
-        if kept < SEGMENTS_KEPT && is_whole(look, *at, &log.shape)? {
+        let len = look.facts.segments[*at].len;
+        let keep = log.segments.catalog().wants(len, &renamed);
+        if keep && is_whole(look, *at, &log.shape)? {
             let spare = log.segments.catalog().name_spare();
             vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;
-            renamed.push(spare);
+            renamed.push(Spare::found(spare, len));
         } else {
             vfs.remove(&path).map_err(Error::io("remove", &path))?;
         }
@@ -488,6 +502,6 @@ fn clear_unfinished<V: Vfs>(
         vfs.sync_dir("").map_err(Error::io("sync", "the directory"))?;
     }
     let mut catalog = log.segments.catalog();
-    renamed.into_iter().for_each(|spare| catalog.add(spare, false));
+    renamed.into_iter().for_each(|spare| catalog.add(spare));
     Ok(())
 }

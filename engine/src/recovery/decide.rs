@@ -226,7 +226,7 @@ fn candidate<V: Vfs>(facts: &Facts, at: usize, shape: &Shape) -> Candidate {
         .is_some_and(|trailer| trailer.seal == Seal::Recovered && trailer.next == fact.id);
     // A segment's file is whole, durably, before it gets its name. An open sets the length of an unfinished one
     // anew, by way of one byte more.
-    let whole = (shape.size..=shape.size + 1).contains(&fact.len);
+    let whole = [fact.len, fact.len.saturating_sub(1)].into_iter().any(|len| fact.is_whole_at(len, shape));
     // A number is given once, and never to a file of a higher one.
     let misplaced = matches!(fact.header, HeaderFact::Recycled(from) if from > fact.id);
     // The high-water file is raised to a segment before anything is exposed in it.

@@ -6,7 +6,7 @@ use super::*;
 #[test]
 fn a_trailer_counts_the_entries_that_are_left_to_repair() {
     let (vfs, engine, _) = open(&rotten());
-    let shape = Shape { identity: engine.identity(), unit: 512, size: 32 << 10 };
+    let shape = Shape { identity: engine.identity(), unit: 512, size: 32 << 10, halvings: 0 };
     let sealed = vfs.list("").unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap();
     let left = || {
         let (file, id) = (vfs.open(&sealed, Access::Read).unwrap(), segment::parse_name(&sealed).unwrap());

@@ -26,6 +26,9 @@ pub(crate) struct Args {
     /// The size of a segment file in bytes [default: the library's, 67108864].
     #[arg(long)]
     segment_bytes: Option<u64>,
+    /// The size that segments begin with; with that of --segment-bytes none grows [default: the library's, 262144].
+    #[arg(long)]
+    first_segment_bytes: Option<u64>,
     /// The alignment unit in bytes, 512 or 4096 [default: the library's, 4096].
     #[arg(long)]
     unit: Option<u32>,
@@ -39,6 +42,7 @@ impl Args {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         let mut options = CreateOptions::new(self.cluster, self.node);
         options.segment_bytes = self.segment_bytes.unwrap_or(options.segment_bytes);
+        options.first_segment_bytes = self.first_segment_bytes.unwrap_or(options.first_segment_bytes);
         options.unit = self.unit.unwrap_or(options.unit);
         options.replacement = self.replacement;
         let identity = Engine::create(&self.dir, &options).map_err(|e| Failure::store(&self.dir, e))?;

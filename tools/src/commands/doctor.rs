@@ -199,9 +199,8 @@ fn lock(lock: &Lock) -> (Level, String) {
 
 fn space(free: u64) -> (Level, String) {
     let needed = CreateOptions::new(0, 0).initial_bytes();
-    let mib = |bytes| bytes >> 20;
     let level = if free < needed { Level::Unfit } else { Level::Ok };
-    (level, format!("{} MiB are free; a new store takes {} MiB", mib(free), mib(needed)))
+    (level, format!("{} MiB are free; a new store takes {} MiB", free >> 20, needed.div_ceil(1 << 20)))
 }
 
 /// Since 4.13 each open file hears of a write-back that failed (errseq_t; lwn.net/Articles/724307).

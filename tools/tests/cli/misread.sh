@@ -6,7 +6,7 @@ mkdir mnt
 mkfs.ext4 -q -b 4096 image 64M
 mount -o loop image mnt
 touch mounted
-"$seawall" create mnt/store --cluster 1 --node 1 --segment-bytes 4194304 --unit "$2"
+"$seawall" create mnt/store --cluster 1 --node 1 --segment-bytes 4194304 --first-segment-bytes 4194304 --unit "$2"
 seq --format 'entry %04.0f' 300 >lines
 "$seawall" append mnt/store lines --batch 1 --quiet
 umount mnt

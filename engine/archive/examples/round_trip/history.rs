@@ -18,7 +18,12 @@ pub(crate) struct History {
 
 impl History {
     pub(crate) fn create_options(self, node: u64) -> CreateOptions {
-        CreateOptions { segment_bytes: self.segment_bytes, unit: 512, ..CreateOptions::new(1, node) }
+        CreateOptions {
+            segment_bytes: self.segment_bytes,
+            first_segment_bytes: self.segment_bytes,
+            unit: 512,
+            ..CreateOptions::new(1, node)
+        }
     }
 
     /// Writes the records up to a position.

@@ -75,7 +75,7 @@ impl Host {
     }
 
     /// Lets the `n`-th call of some kinds from now on fail, once.
-    fn arm(&self, n: u64, kinds: &'static [CallKind], fault: Fault) {
+    pub(super) fn arm(&self, n: u64, kinds: &'static [CallKind], fault: Fault) {
         let seen = AtomicU64::new(0);
         let faults = move |call: &Call| {
             (kinds.contains(&call.kind) && seen.fetch_add(1, Ordering::Relaxed) == n).then_some(fault)
@@ -119,7 +119,7 @@ impl Host {
     }
 
     /// Goes on while the error is still armed: a handle that has failed must refuse. Then the store is opened again.
-    fn go_on(&mut self) {
+    pub(super) fn go_on(&mut self) {
         if self.engine.is_some() && self.poisoned {
             self.vote();
             self.vote();
@@ -188,8 +188,8 @@ impl Host {
     }
 
     /// More votes than the active segment takes: the reserve is needed.
-    fn votes_on_full_disk(&mut self) {
-        for _ in 0..4 {
+    pub(super) fn votes_on_full_disk(&mut self) {
+        for _ in 0..4 * self.stretch {
             if self.works() && !self.vote() {
                 return self.fault("P17", "a vote was refused on a full disk".into());
             }

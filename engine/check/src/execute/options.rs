@@ -7,7 +7,9 @@ use seawall::{CreateOptions, Driver, Engine, Options, RecoveryReport};
 use seawall_format::space::{self, Space};
 
 use super::CHUNK;
+use crate::generate::Sequence;
 use crate::planted::PlantedVfs;
+use crate::step::Kind;
 
 /// The creation options of a store under test: everything fixed, and the smallest segments that this unit allows.
 #[must_use]
@@ -18,6 +20,16 @@ pub fn create_options(unit: u32) -> CreateOptions {
         seed: Some(*b"crashcheck seed!"),
         ..CreateOptions::new(11, 3)
     }
+}
+
+/// Those of a sequence. Where it has a step for that, segments begin at half of their size.
+pub(super) fn of(sequence: &Sequence) -> CreateOptions {
+    let fixed = create_options(sequence.unit);
+    if sequence.steps.iter().all(|step| step.kind != Kind::Grow) {
+        return fixed;
+    }
+    let first_segment_bytes = if sequence.unit == 512 { 16 << 10 } else { 36 << 10 };
+    CreateOptions { first_segment_bytes, segment_bytes: 2 * first_segment_bytes, ..fixed }
 }
 
 /// Bytes in the smallest segment that the engine takes with this unit.

@@ -93,7 +93,8 @@ impl Host {
     /// Two thousand groups vote in one frame. The store is another, of segments that hold the state of so many; the
     /// power goes, and then its process dies.
     pub(crate) fn crowd(&mut self, salt: u8) {
-        let options = CreateOptions { segment_bytes: 4 << 20, ..create_options(512) };
+        let options =
+            CreateOptions { segment_bytes: 4 << 20, first_segment_bytes: 4 << 20, ..create_options(512) };
         let mut other = Self::create(&Sequence::of(Vec::new()), &options);
         let groups: Vec<GroupId> = (0..2_000).map(|n| GroupId(1_000 + n)).collect();
         other.batch(groups.iter().map(|id| Act::new(*id, What::Create(None))).collect());

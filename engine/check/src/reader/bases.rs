@@ -63,6 +63,9 @@ impl Bases {
         for _ in 0..SEQUENCES {
             images.push(after_random_steps(&mut random));
         }
+        let grown =
+            [0, 2, 0].map(|salt| Step::new(Kind::Grow, salt)).into_iter().chain([Step::new(Kind::Reopen, 0)]);
+        images.push(execute(&Sequence::of(grown.collect())).image);
         for image in [images[0].clone(), images[2].clone(), images[PLAIN].clone()] {
             interrupted(&image, &mut images);
         }

@@ -28,7 +28,7 @@ fn a_name_is_read_as_it_is_written() {
 /// What a header is to who looks for another one, and which numbers no writer gives.
 #[test]
 fn a_header_is_what_its_bytes_say() {
-    let shape = Shape { identity: identity(), unit: 512, size: 16 << 10 };
+    let shape = Shape { identity: identity(), unit: 512, size: 16 << 10, halvings: 0 };
     let header = Header { segment: PLACE.segment, epoch: PLACE.epoch, ..Header::first(&shape) };
     let (whole, ours) = (header.encode(), |raw: &[u8]| Header::decode(raw, PLACE.segment, &identity()));
     assert_eq!((whole.len(), header.place()), (512, PLACE));

@@ -98,7 +98,11 @@ fn watch() -> Result<()> {
     };
     for id in NODES {
         // After 100 values a segment is nearly full: what is submitted to a disk that stalls then needs room, too.
-        let create = CreateOptions { segment_bytes: 512 << 10, ..CreateOptions::new(1, id) };
+        let create = CreateOptions {
+            segment_bytes: 512 << 10,
+            first_segment_bytes: 512 << 10,
+            ..CreateOptions::new(1, id)
+        };
         Node::create(node::store(dir.path(), id), &create)?;
     }
     let start = |id: &u64| {

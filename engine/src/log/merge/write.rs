@@ -19,7 +19,7 @@ use crate::log::{Active, start_segment};
 use crate::planted::Bug;
 use crate::record::Record;
 use crate::segment::{Ending, EntryRef, Footer, Header, Run, Trailer};
-use crate::state::Groups;
+use crate::state::{self, Groups};
 use crate::types::{GroupId, Position, SegmentId};
 use crate::vfs::{File, Vfs, write_all_at};
 
@@ -118,9 +118,11 @@ impl<V: Vfs> Merger<V> {
             previous,
             cut,
             recovered_to: RECOVERED_TO,
+            size: self.shape.size,
             ..Header::first(&self.shape)
         };
-        let started = start_segment(&self.segments.cache, file.into(), header, &Groups::new());
+        let started =
+            start_segment(&self.segments.cache, file.into(), header, &state::encode(&Groups::new()), 0);
         let started = started.map_err(|e| match e {
             Error::Io { source, .. } => Error::space(DOING, NEW_NAME)(source),
             other => other,

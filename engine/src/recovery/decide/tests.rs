@@ -11,8 +11,12 @@ use crate::state::Checkpoint;
 use crate::types::{Epoch, Identity};
 use crate::vfs::os::OsVfs;
 
-const SHAPE: Shape =
-    Shape { identity: Identity { cluster: 1, node: 1, store: [7; 16] }, unit: 512, size: 64 << 10 };
+const SHAPE: Shape = Shape {
+    identity: Identity { cluster: 1, node: 1, store: [7; 16] },
+    unit: 512,
+    size: 64 << 10,
+    halvings: 0,
+};
 
 /// How a segment may be found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,0 +1,130 @@
+//! `seawall-bench crowd`: an open, a rotation and the memory of a group, by the number of groups.
+//!
+//! I own the store: default options, and in each group a vote, a snapshot pointer and an entry. Each open is a process
+//! of its own (see `seawall_bench::reopen`). A rotation is the wait for the append that begins a segment.
+
+use std::path::Path;
+
+use anyhow::ensure;
+use seawall::{
+    CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, Options, Outcome, Vote, WriteBatch,
+};
+use seawall_bench::fresh::disk_kib;
+use seawall_bench::reopen::Cost;
+use seawall_bench::store::{create, durably};
+use seawall_bench::workload::Payloads;
+use serde::Serialize;
+
+use crate::child::Home;
+use crate::small::milliseconds;
+use crate::stats::median;
+use crate::{print, print_head};
+
+/// Measure opens, rotations and memory by the number of groups.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Groups.
+    #[arg(long, value_delimiter = ',', default_value = "1000,10000,100000", value_parser = clap::value_parser!(u64).range(1..))]
+    groups: Vec<u64>,
+    /// Rotations, and opens of the closed store; the median counts.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// One JSON object a line instead of a table.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Row {
+    groups: u64,
+    closed_ms: f64,
+    unclosed_ms: f64,
+    rotation_ms: f64,
+    bytes_a_group: u64,
+    disk_mib: u64,
+}
+
+impl Args {
+    /// Measures and prints each size.
+    pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
+        let head =
+            "| groups | open, ms | open without a close, ms | rotation, ms | memory a group, B | disk, MiB |";
+        print_head(self.json, &format!("{head}\n|---:|---:|---:|---:|---:|---:|"))?;
+        for groups in &self.groups {
+            let row = self.measure(dir, *groups)?;
+            let Row { closed_ms, unclosed_ms, rotation_ms, bytes_a_group, disk_mib, .. } = row;
+            let times = format!("{closed_ms:.1} | {unclosed_ms:.1} | {rotation_ms:.1}");
+            print(self.json, &row, format_args!("| {groups} | {times} | {bytes_a_group} | {disk_mib} |"))?;
+        }
+        Ok(())
+    }
+
+    fn measure(&self, dir: &Path, groups: u64) -> anyhow::Result<Row> {
+        let executable = std::env::current_exe()?;
+        let home = Home::new(&executable, dir, &["--engine", "seawall-growing", "--mib", "0"])?;
+        let store = home.path().join("store");
+        fill(&create(&store, &CreateOptions::new(1, 1))?, groups)?;
+        let disk_mib = disk_kib(&store)? >> 10;
+        // The first finds no close; each ends with one.
+        let open = |_| Ok(home.serve("reopen", None)?.1);
+        let opens = (0..=self.rounds).map(open).collect::<anyhow::Result<Vec<Cost>>>()?;
+        let ms: Vec<_> = opens.iter().map(|cost| cost.seconds * 1e3).collect();
+        let (engine, _) = Engine::open(&store, Options::default())?;
+        let rotations =
+            (0..self.rounds).map(|_| rotate(&engine, &store)).collect::<anyhow::Result<Vec<_>>>()?;
+        drop(engine);
+        let (engine, report) = Engine::open(&store, Options::default())?;
+        ensure!(!report.is_alarm(), "{report}");
+        for id in (0..groups).map(GroupId) {
+            let entries = engine.read(id, Index(1)..Index(2), u64::MAX)?;
+            ensure!(
+                engine.group(id)?.vote == Some(vote(id)) && entries == [entry(id)],
+                "group {id} is not as it was"
+            );
+        }
+        let bytes_a_group = (opens[1].anonymous_kib << 10) / groups;
+        let (closed_ms, rotation_ms) = (median(&ms[1..]), median(&rotations));
+        Ok(Row { groups, closed_ms, unclosed_ms: ms[0], rotation_ms, bytes_a_group, disk_mib })
+    }
+}
+
+fn vote(id: GroupId) -> Vote {
+    Vote::new(1, 0, id.0.to_le_bytes())
+}
+
+fn entry(id: GroupId) -> Entry {
+    Entry::command(1, 1, id.0.to_le_bytes().repeat(8))
+}
+
+fn fill(engine: &Engine, groups: u64) -> anyhow::Result<()> {
+    for first in (0..groups).step_by(250) {
+        let mut batch = WriteBatch::new();
+        for id in (first..groups.min(first + 250)).map(GroupId) {
+            batch.create_group(id).vote(id, vote(id)).append(id, entry(id));
+            batch.external_snapshot(id, LogId::new(1, 1), Digest([1; 32]));
+        }
+        durably(engine, batch)?;
+    }
+    Ok(())
+}
+
+/// Appends until another segment is begun; milliseconds of the append that began it, from when it was taken.
+fn rotate(engine: &Engine, store: &Path) -> anyhow::Result<f64> {
+    let newest = || -> anyhow::Result<_> {
+        let paths = std::fs::read_dir(store)?.flatten().map(|entry| entry.path());
+        Ok(paths.filter(|path| path.extension().is_some_and(|end| end == "seg")).max())
+    };
+    let (group, before, data) = (GroupId(0), newest()?, Payloads::new(1, 64 << 10));
+    loop {
+        let mut batch = WriteBatch::new();
+        batch.append(group, Entry::command(engine.group(group)?.last.index.0 + 1, 1, data.get(0)));
+        let ticket = engine.write(batch)?;
+        let ms = milliseconds(|| {
+            ensure!(ticket.wait() == Outcome::Durable, "the store failed");
+            Ok(())
+        })?;
+        if newest()? != before {
+            return Ok(ms);
+        }
+    }
+}

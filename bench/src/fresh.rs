@@ -1,0 +1,71 @@
+//! A store that is made and takes a few entries, in a process of its own.
+//!
+//! I own what that costs: the time until it takes entries, and its blocks as du(1) counts them while it is open. I do
+//! not know who asks.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use crate::serve::{Open, answer};
+use crate::subject::Item;
+use crate::workload::Payloads;
+
+/// Bytes in an entry.
+pub const ENTRY_BYTES: usize = 100;
+/// For what an engine prepares in the background.
+const REST: Duration = Duration::from_millis(300);
+
+/// Makes a store and appends to it.
+#[derive(clap::Args)]
+pub struct Fresh {
+    #[arg(long)]
+    engine: String,
+    #[arg(long)]
+    dir: PathBuf,
+    #[arg(long)]
+    entries: u64,
+    #[arg(long)]
+    batch: usize,
+}
+
+/// What it cost.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Cost {
+    /// Until it was made, open and had a group.
+    pub ready_ms: f64,
+    /// On disk then.
+    pub new_kib: u64,
+    /// On disk with the entries.
+    pub filled_kib: u64,
+}
+
+impl Fresh {
+    pub(crate) fn run(&self, open: Open) -> anyhow::Result<()> {
+        let rested = || {
+            std::thread::sleep(REST);
+            disk_kib(&self.dir)
+        };
+        let begun = Instant::now();
+        let subject = open(&self.engine, &self.dir, 1)?;
+        let ready_ms = begun.elapsed().as_secs_f64() * 1e3;
+        let new_kib = rested()?;
+        let data = Payloads::new(1024, ENTRY_BYTES);
+        let items: Vec<_> =
+            (1..=self.entries).map(|index| Item { group: 0, index, data: data.get(index) }).collect();
+        items.chunks(self.batch).try_for_each(|batch| subject.append(batch))?;
+        answer(&Cost { ready_ms, new_kib, filled_kib: rested()? }, |()| Ok(()))
+    }
+}
+
+/// KiB of the blocks of a file, or of a directory and all in it.
+pub fn disk_kib(path: &Path) -> std::io::Result<u64> {
+    let found = std::fs::symlink_metadata(path)?;
+    let within = found.is_dir().then(|| std::fs::read_dir(path)).transpose()?;
+    within
+        .into_iter()
+        .flatten()
+        .try_fold(found.blocks() / 2, |sum, entry| Ok(sum + disk_kib(&entry?.path())?))
+}

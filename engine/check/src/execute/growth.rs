@@ -1,0 +1,109 @@
+//! Steps that make segments and the reserve grow.
+//!
+//! I own what a store must bear after each, also after one that failed (P37): a restart and votes, with no block free.
+//! I do not explore crashes (see the core).
+
+use seawall::vfs::mem::{CallKind, Fault, MemVfs};
+use seawall::{Entry, GroupId, Vote};
+use seawall_format::segment::{is_spare, parse_name};
+
+use super::faults::{EIO, leave_free};
+use super::{Host, open};
+use crate::oracle::{Act, What};
+use crate::step::{GROUPS, payload, term_of};
+
+/// The calls by which prepared segments come and go.
+const CHANGING: &[CallKind] =
+    &[CallKind::Create, CallKind::Write, CallKind::SyncAll, CallKind::SyncDir, CallKind::Remove];
+
+impl Host {
+    /// The two low bits say what grows. From 64 on few blocks are free; from 128 on a call fails instead.
+    pub(super) fn grow(&mut self, salt: u8) {
+        let is_tried = !self.is_damaged();
+        if salt >= 128 {
+            self.faulty = true;
+            self.arm(u64::from(salt >> 2 & 31), CHANGING, Fault::Errno(EIO));
+        } else if salt >= 64 && is_tried {
+            self.faulty = true;
+            self.maintain(0);
+            leave_free(&self.disk.0, (salt >> 2 & 15) * 16);
+        }
+        match salt & 3 {
+            0 => self.lengthen(),
+            // The state by two votes and by one; then a frame.
+            1 => GROUPS[..2].iter().for_each(|id| self.vote_and_append(*id, 4000, None)),
+            2 => self.vote_and_append(GROUPS[0], 6500, None),
+            _ => self.vote_and_append(GROUPS[0], 8, Some(6000)),
+        }
+        if (64..128).contains(&salt) && is_tried {
+            self.votes_on_full_disk();
+            self.disk.0.set_capacity(None);
+        }
+        if salt < 128 && is_tried && self.works() {
+            self.restart_a_full_copy();
+            self.open_without_spares();
+        }
+        self.go_on();
+    }
+
+    /// Appends until a segment of the full size is written.
+    fn lengthen(&mut self) {
+        for _ in 0..40 {
+            let mut segments =
+                self.disk.0.image().files.into_iter().filter(|(name, _)| parse_name(name).is_some());
+            if segments.next_back().is_some_and(|(_, newest)| newest.len >= self.segment_bytes) {
+                return;
+            }
+            let acts = self.plan(0, |planner| planner.filler());
+            if !self.batch(acts) {
+                return;
+            }
+        }
+        if !self.faulty {
+            self.fault("P37", "segments do not grow with use".into());
+        }
+    }
+
+    /// One batch of a vote and perhaps an entry, of so many bytes each.
+    fn vote_and_append(&mut self, id: GroupId, vote: usize, entry: Option<usize>) {
+        let group = &self.history.now().live().groups[&id];
+        let (term, index) = (term_of(group) + 1, group.last.index.0 + 1);
+        self.serial += 1;
+        let vote = What::Vote(Vote::new(term, 0, payload(self.serial, vote)));
+        let entry = entry.map(|bytes| What::Append(Entry::command(index, term, payload(self.serial, bytes))));
+        self.batch([vote].into_iter().chain(entry).map(|what| Act::new(id, what)).collect());
+    }
+
+    /// Each spare has five times what the state weighs.
+    pub(super) fn measure_spares(&mut self) {
+        let groups = self.history.now().live().groups.values();
+        let votes = groups.map(|group| group.vote.as_ref().map_or(0, |vote| vote.data.len() as u64));
+        let least = 5 * votes.map(|bytes| 176 + bytes.max(64)).sum::<u64>();
+        let mut files = self.disk.0.image().files.into_iter();
+        if let Some((name, file)) = files.find(|(name, file)| is_spare(name) && file.len < least) {
+            self.fault("P37", format!("{name} has {} bytes, and the state needs {least}", file.len));
+        }
+    }
+
+    /// An open makes a segment that is long enough if there is none.
+    fn open_without_spares(&mut self) {
+        let mut image = self.disk.0.image();
+        image.files.retain(|name, _| !is_spare(name));
+        if let Err(e) = open(&MemVfs::from_image(image)) {
+            self.fault("P37", format!("a store that has grown does not open without its spares: {e}"));
+        }
+    }
+
+    /// The process dies, and its disk has no block left.
+    fn restart_a_full_copy(&mut self) {
+        let (mem, term) = (MemVfs::from_image(self.disk.0.image()), self.live_term());
+        let lived = (0..3).try_for_each(|life| {
+            leave_free(&mem, 0);
+            let (engine, _) = open(&mem)?;
+            (1..=30).try_for_each(|n| engine.save_vote(GROUPS[1], Vote::new(term + 30 * life + n, 0, [7; 6])))
+        });
+        if let Err(e) = lived {
+            self.fault("P37", format!("a store that has grown does not go on when its disk is full: {e}"));
+        }
+    }
+}

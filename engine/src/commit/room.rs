@@ -1,0 +1,129 @@
+//! Whether a batch has room on disk.
+//!
+//! I own the count. (C15) A batch is taken when it fits a segment of the reserve, with the state that it leaves, and
+//! when each segment that the queue may need is prepared and open. I make no call of the file system under the front's
+//! lock, and do not know how a segment is prepared (see log).
+
+use super::{Front, Shared};
+use crate::error::Result;
+use crate::log::{Catalog, Log, LogTail};
+use crate::options::{Driver, RESERVED_SEGMENTS};
+use crate::planted::Bug;
+use crate::space::{Content, Space};
+use crate::types::Position;
+use crate::vfs::Vfs;
+
+/// What a batch waits for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Lack {
+    /// Every prepared segment must be so long.
+    Floor(u64),
+    /// So many segments must be prepared, and so many of them open.
+    Spares { most: usize, open: usize },
+}
+
+impl<V: Vfs> Shared<V> {
+    /// What is missing for what is queued and this batch, which adds up to `growth` to the state.
+    pub(crate) fn missing_room(&self, front: &mut Front, batch: &Content, growth: u64) -> Option<Lack> {
+        let shape = &self.segments.shape;
+        if shape.grows() {
+            // More than any segment holds is refused when it is known.
+            let state = Some(front.state + growth).filter(|_| !V::planted(Bug::StateOutgrowsReserve));
+            let state = state.unwrap_or(0).min(self.space.state());
+            let holds = |space: &Space| space.fits(batch) && state <= space.state();
+            if !holds(&front.space) {
+                let is_enough = |space: Space| space.state() > front.space.state() && holds(&space);
+                return Some(Lack::Floor(shape.shortest(|len| is_enough(self.space_of(len)))));
+            }
+        }
+        front.is_of_reserve = false;
+        let control = batch.is_control();
+        let content = front.unwritten().and(batch);
+        let need = front.space.taken(&content, 1 + front.frames.queue.len() as u64);
+        let keep = Log::<V>::reserve(control);
+        // The frame that fits the active segment needs no other, but an entry there keeps the segment from
+        // being used again: the whole reserve must be behind it.
+        let behind =
+            |tail: &LogTail| control || V::planted(Bug::ReserveNotBehindEntries) || tail.spares >= keep;
+        let fits = need + front.taken() <= front.tail.size;
+        if fits && behind(&front.tail) {
+            return None;
+        }
+        // There may be more by now.
+        let mut catalog = self.segments.catalog();
+        let spares = catalog.prepared().0;
+        front.tail.spares = spares;
+        if fits {
+            return (!behind(&front.tail)).then_some(Lack::Spares { most: keep, open: 0 });
+        }
+        if !control {
+            catalog.lengths.ask_for(2 * need);
+        }
+        let fresh =
+            if shape.grows() { longest_first(front, &content, &catalog) } else { of_the_floor(front, need) };
+        front.is_of_reserve = spares < Log::<V>::reserve(false) + fresh;
+        // Entries that are queued leave the whole reserve, however many they are.
+        let after_entries = front.frames.queue.iter().rev().take_while(|forming| forming.control).count();
+        let is_covered = control && !content.is_control() && keep + after_entries < RESERVED_SEGMENTS;
+        let fresh = if is_covered { fresh.min(spares.max(RESERVED_SEGMENTS) - keep) } else { fresh };
+        let are_open = catalog.open_in_turn() >= fresh || V::planted(Bug::OpenedWhenWritten);
+        // The next one may be long enough for all.
+        let most = if shape.grows() { (keep + fresh).min(spares + 1) } else { keep + fresh };
+        let open = most.saturating_sub(keep);
+        (spares < keep + fresh || !are_open).then_some(Lack::Spares { most, open })
+    }
+
+    /// Makes what is missing.
+    pub(super) fn supply(&self, lack: Lack, durable: Position) -> Result<()> {
+        match lack {
+            Lack::Floor(floor) => {
+                self.segments.recycle(durable)?;
+                self.segments.raise_floor(floor)?;
+            }
+            Lack::Spares { most, open } => {
+                self.segments.provide(most, open, durable)?;
+                // Nobody else may do it.
+                if self.options.driver == Driver::Caller {
+                    self.segments.follow_entries()?;
+                }
+            }
+        }
+        self.take_floor();
+        Ok(())
+    }
+
+    /// Lets through from now on what the reserve holds by now.
+    pub(super) fn take_floor(&self) {
+        let mut front = self.front();
+        front.space = self.space_of(self.segments.catalog().lengths.floor);
+    }
+
+    fn space_of(&self, len: u64) -> Space {
+        Space::of(&self.segments.shape, len, self.space.frame)
+    }
+}
+
+/// How many fresh segments frames of so many bytes need at most, if none is longer than the floor.
+fn of_the_floor(front: &Front, need: u64) -> usize {
+    let fresh = front.space.segments(need) + u64::from(!front.frames.queue.is_empty());
+    usize::try_from(fresh).expect("a batch is in memory")
+}
+
+/// How many more prepared segments what is not written yet needs at most (G13).
+fn longest_first<V: Vfs>(front: &Front, content: &Content, catalog: &Catalog<V>) -> usize {
+    let frames = 1 + front.frames.queue.len() + usize::from(front.writing);
+    let mut left = front.space.taken(content, frames as u64);
+    // A rotation that is under way has taken its segment.
+    let taken =
+        catalog.lengths.taken.filter(|(from, _)| *from == front.tail.segment).map(|(_, len)| (0, len));
+    // Each frame fits one.
+    let mut fewest = frames.min(of_the_floor(front, left));
+    for (count, len) in taken.into_iter().chain((1..).zip(catalog.spare_lengths())) {
+        match front.space.beyond(left, len) {
+            Some(more) => left = more,
+            None => return fewest.min(count),
+        }
+        fewest = fewest.min(count + of_the_floor(front, left));
+    }
+    fewest
+}

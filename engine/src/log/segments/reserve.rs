@@ -1,0 +1,153 @@
+//! How long prepared segments are, and how many.
+//!
+//! I own the floor. (G11) No prepared segment is shorter than the floor, and admission lets through only what fits a
+//! segment of that length: so any of them serves a rotation or a recovery. (G12) The floor rises when the whole
+//! reserve is as long. A prepared segment gives way to a longer one when that is there, and open if it was: a batch
+//! that was taken keeps its room. (G13) A rotation takes the longest. I do not know what is queued (see commit).
+
+use super::{Catalog, Segments, alone};
+use crate::error::{Error, Result};
+use crate::log::spares::{Opened, Spare, prepare};
+use crate::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
+use crate::planted::Bug;
+use crate::types::{SegmentId, Shape};
+use crate::vfs::Vfs;
+
+/// The part of a segment for entries that each of the reserve has at least. It bounds what is in flight, for a recovery
+/// writes that again.
+const RESERVE_SHARE: u64 = 8;
+
+/// The lengths that prepared segments have and get.
+pub(crate) struct Lengths {
+    shape: Shape,
+    /// None is shorter.
+    pub floor: u64,
+    /// What the entries ask for.
+    ahead: u64,
+    /// The segment that the last rotation left, and the length of the one that it took.
+    pub taken: Option<(SegmentId, u64)>,
+}
+
+impl Lengths {
+    pub(super) fn new(shape: Shape) -> Self {
+        let floor = shape.at_least(0);
+        Self { shape, floor, ahead: floor, taken: None }
+    }
+
+    /// The next segments for entries are to have so many bytes, or their full size.
+    pub(crate) fn ask_for(&mut self, bytes: u64) {
+        self.ahead = self.ahead.max(self.shape.at_least(bytes.min(self.shape.size)));
+    }
+
+    /// What the floor is to be.
+    #[must_use]
+    pub(crate) fn reserve(&self) -> u64 {
+        self.floor.max(self.shape.at_least(self.ahead / RESERVE_SHARE))
+    }
+}
+
+impl<V: Vfs> Catalog<V> {
+    /// The lengths of the prepared segments, in the order in which they are taken.
+    pub(crate) fn spare_lengths(&self) -> impl Iterator<Item = u64> {
+        self.spares.iter().rev().map(|spare| spare.len)
+    }
+
+    /// How many of the longest prepared segments are open.
+    #[must_use]
+    pub(crate) fn open_in_turn(&self) -> usize {
+        let closed = self.spares.iter().rfind(|spare| spare.opened.is_none()).map_or(0, |spare| spare.len);
+        self.spares.iter().filter(|spare| spare.opened.is_some() && spare.len >= closed).count()
+    }
+
+    /// The length of the next prepared segment, after those that are `coming`: the reserve first, then one for entries.
+    pub(super) fn next_length(&self, coming: &[Spare<V>]) -> u64 {
+        let reserve = self.lengths.reserve();
+        let has_longer = self.spares.iter().chain(coming).any(|spare| spare.len > reserve);
+        let is_reserve = self.spares.len() + coming.len() < RESERVED_SEGMENTS + usize::from(has_longer);
+        if is_reserve { reserve } else { reserve.max(self.lengths.ahead) }
+    }
+
+    /// Whether a file of this length that nobody needs is to become a prepared segment, after those that are `coming`.
+    #[must_use]
+    pub(crate) fn wants(&self, len: u64, coming: &[Spare<V>]) -> bool {
+        let (Lengths { shape, floor, .. }, count) = (&self.lengths, self.spares.len() + coming.len());
+        let is_next = count == RESERVED_SEGMENTS && len == self.next_length(coming);
+        let is_needed =
+            if shape.grows() { count < RESERVED_SEGMENTS || is_next } else { count < SEGMENTS_KEPT };
+        is_needed && shape.has_length(len) && (len >= *floor || V::planted(Bug::ShortSegmentKept))
+    }
+}
+
+impl<V: Vfs> Segments<V> {
+    /// Prepares a segment, whose name is taken until it is added. For who has the right to.
+    pub(super) fn make_spare(&self, len: u64) -> Result<Spare<V>> {
+        let name = self.catalog().name_spare();
+        let prepared = prepare(&self.vfs, &name, len, &|| self.note_move());
+        self.note_move();
+        prepared.inspect_err(|_| self.catalog().give_back(&name))?;
+        Ok(Spare { name, len, settled: true, opened: None })
+    }
+
+    /// Makes the reserve as long as the entries ask for, if there is room.
+    pub(crate) fn follow_entries(&self) -> Result<()> {
+        let reserve = self.catalog().lengths.reserve();
+        match self.raise_floor(reserve) {
+            Err(Error::NoSpace { .. } | Error::OutOfDescriptors { .. }) => Ok(()),
+            raised => raised,
+        }
+    }
+
+    /// Makes every prepared segment so long at least. After an error the floor is as it was, and no segment is missing.
+    pub(crate) fn raise_floor(&self, floor: u64) -> Result<()> {
+        if self.catalog().lengths.floor >= floor {
+            return Ok(());
+        }
+        let _alone = alone(&self.keeping)?;
+        loop {
+            let mut catalog = self.catalog();
+            let shortest = if V::planted(Bug::FloorBeforeReserve) {
+                catalog.spares.last()
+            } else {
+                catalog.spares.first()
+            };
+            let has_short = shortest.is_some_and(|spare| spare.len < floor);
+            // The active segment may be too short to be used again.
+            let is_whole = !has_short && catalog.spares.len() >= RESERVED_SEGMENTS;
+            if is_whole || catalog.lengths.floor >= floor {
+                catalog.lengths.floor = catalog.lengths.floor.max(floor);
+                return Ok(());
+            }
+            if V::planted(Bug::ReserveGivenUpFirst) {
+                catalog.spares.retain(|spare| spare.len >= floor);
+            }
+            drop(catalog);
+            self.exchange(self.make_spare(floor)?)?;
+        }
+    }
+
+    /// Takes a prepared segment in place of the shortest, if that is shorter and the reserve is whole.
+    fn exchange(&self, mut longer: Spare<V>) -> Result<()> {
+        let opening = alone(&self.opening)?;
+        let len = longer.len;
+        // Meanwhile a rotation may take one, but nobody opens any.
+        let is_open = self.catalog().spares.first().is_some_and(|spare| spare.opened.is_some());
+        let opened = is_open.then(|| Opened::of(&self.cache, &longer.name, self.descriptions)).transpose();
+        let opened = opened.map(|opened| longer.opened = opened);
+        let mut catalog = self.catalog();
+        let is_surplus = catalog.spares.len() >= RESERVED_SEGMENTS && catalog.spares[0].len < len;
+        let gone = if opened.is_ok() {
+            catalog.add(longer);
+            if !is_surplus {
+                return Ok(());
+            }
+            catalog.spares.remove(0)
+        } else {
+            catalog.give_back(&longer.name);
+            longer
+        };
+        // Nobody else takes a name: the caller alone prepares and recycles.
+        drop((catalog, opening));
+        self.vfs.remove(&gone.name).map_err(Error::io("remove", &gone.name))?;
+        opened
+    }
+}

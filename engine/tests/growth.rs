@@ -1,0 +1,248 @@
+//! Stores that begin small: what they hold on disk as they grow, and that nothing is let through that has no room.
+
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use seawall::vfs::Vfs;
+use seawall::vfs::mem::{CallKind, Fault, MemVfs};
+use seawall::{
+    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Vote,
+    WriteBatch,
+};
+
+const G: GroupId = GroupId(0);
+const KIB: u64 = 1024;
+
+fn open(vfs: &MemVfs, driver: Driver) -> Engine<MemVfs> {
+    let (engine, report) = Engine::open_in(vfs.clone(), Options { driver, ..Options::default() }).unwrap();
+    assert!(!report.is_alarm(), "{report:?}");
+    engine
+}
+
+/// A store with a group, whose segments grow from so many KiB to so many.
+fn fresh(first: u64, full: u64, unit: u32) -> (MemVfs, Engine<MemVfs>) {
+    let (vfs, first_segment_bytes, segment_bytes) = (MemVfs::new(), first * KIB, full * KIB);
+    let create = CreateOptions { first_segment_bytes, segment_bytes, unit, ..CreateOptions::new(1, 1) };
+    Engine::create_in(&vfs, &create).unwrap();
+    let engine = open(&vfs, Driver::Caller);
+    engine.create_group(G).unwrap();
+    (vfs, engine)
+}
+
+/// KiB of the files whose names hold this.
+fn lengths(vfs: &MemVfs, part: &str) -> Vec<u64> {
+    let files = vfs.image().files.into_iter();
+    files.filter(|(name, _)| name.contains(part)).map(|(_, file)| file.len / KIB).collect()
+}
+
+fn leave_free(vfs: &MemVfs, bytes: u64) {
+    vfs.set_capacity(Some(1 << 30));
+    vfs.set_capacity(Some((1 << 30) - vfs.available_space().unwrap() / 512 + bytes / 512));
+}
+
+fn entries(engine: &Engine<MemVfs>, count: u64, bytes: usize) -> WriteBatch {
+    let (mut batch, last) = (WriteBatch::new(), engine.group(G).unwrap().last.index.0);
+    for index in last + 1..=last + count {
+        batch.append(G, Entry::command(index, 1, vec![7; bytes]));
+    }
+    batch
+}
+
+fn vote(engine: &Engine<MemVfs>, bytes: usize) -> WriteBatch {
+    let term = engine.group(G).unwrap().vote.map_or(1, |vote| vote.key.term.0 + 1);
+    WriteBatch::new().vote(G, Vote::new(term, 0, vec![7; bytes])).clone()
+}
+
+fn compaction(engine: &Engine<MemVfs>) -> WriteBatch {
+    let last = engine.group(G).unwrap().last;
+    WriteBatch::new().external_snapshot(G, last, Digest([1; 32])).compact_prefix(G, last.index).clone()
+}
+
+fn durably(engine: &Engine<MemVfs>, batch: WriteBatch) {
+    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable, "{:?}", engine.status().poison);
+}
+
+#[test]
+fn a_store_that_votes_and_restarts_stays_as_small_as_it_was_made() {
+    let (vfs, create) = (MemVfs::new(), CreateOptions::new(1, 1));
+    Engine::create_in(&vfs, &create).unwrap();
+    assert_eq!((create.initial_bytes(), lengths(&vfs, "").iter().sum()), (1280 * KIB, 1280 + 80));
+    open(&vfs, Driver::Caller).create_group(G).unwrap();
+    for term in 0..5 {
+        let engine = open(&vfs, Driver::Caller);
+        (0..100).for_each(|rank| engine.save_vote(G, Vote::new(term, rank, *b"me")).unwrap());
+        assert_eq!(lengths(&vfs, "").iter().sum::<u64>(), 1280 + 80);
+    }
+}
+
+#[test]
+fn segments_double_and_the_rest_is_two_and_a_half() {
+    let (vfs, engine) = fresh(32, 512, 512);
+    (0..800).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
+    assert_eq!(lengths(&vfs, ".seg"), [32, 64, 128, 256, 512, 512, 512, 512]);
+    durably(&engine, compaction(&engine));
+    engine.maintain().unwrap();
+    // From now on dead segments are enough.
+    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Create).then_some(Fault::Errno(5)))));
+    for _ in 0..40 {
+        (0..20).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
+        durably(&engine, compaction(&engine));
+        engine.maintain().unwrap();
+        assert_eq!((lengths(&vfs, ".seg"), lengths(&vfs, "spare").iter().sum()), (vec![512], 512 + 4 * 64));
+    }
+}
+
+#[test]
+fn the_state_may_outgrow_a_segment_and_all_groups_vote_on_a_full_disk() {
+    let (vfs, mut engine) = fresh(16, 128, 512);
+    let (groups, refused) = (1..).find_map(|n| Some((n, engine.create_group(GroupId(n)).err()?))).unwrap();
+    assert!(matches!(refused, Error::StateFull { .. }), "{refused:?}");
+    assert_eq!(groups, 512 * KIB / 5 / 240);
+    leave_free(&vfs, 0);
+    for term in 1..=20 {
+        let vote = |n| WriteBatch::new().vote(GroupId(n), Vote::new(term, 0, [7; 64])).clone();
+        let tickets: Vec<_> = (0..groups).map(|n| engine.write(vote(n)).unwrap()).collect();
+        assert!(tickets.iter().all(|ticket| ticket.wait() == Outcome::Durable));
+        if term % 7 == 0 {
+            drop(engine);
+            engine = open(&vfs, Driver::Caller);
+        }
+    }
+}
+
+#[test]
+fn on_a_full_disk_a_long_vote_replaces_another_and_a_longer_one_is_refused() {
+    let (vfs, engine) = fresh(64, 256, 512);
+    durably(&engine, vote(&engine, 9000));
+    engine.create_group(GroupId(1)).unwrap();
+    leave_free(&vfs, 0);
+    (0..10).for_each(|_| durably(&engine, vote(&engine, 9000)));
+    let another = || engine.save_vote(GroupId(1), Vote::new(1, 0, vec![7; 9000]));
+    assert!(matches!(another(), Err(Error::NoSpace { .. })));
+    assert_eq!(engine.group(GroupId(1)).unwrap().vote, None);
+    vfs.set_capacity(None);
+    another().unwrap();
+}
+
+/// In one frame with the entry they would need a fresh segment, which the entry may not take of the reserve.
+#[test]
+fn votes_behind_a_queued_entry_do_not_take_it_into_the_reserve() {
+    for (first, before) in [64, 256].into_iter().flat_map(|first| (0..12).map(move |n| (first, n))) {
+        let (vfs, engine) = fresh(first, 256, 512);
+        leave_free(&vfs, 0);
+        let bytes = usize::try_from(first * KIB / 16).unwrap();
+        (0..before).for_each(|_| drop(engine.write(entries(&engine, 1, bytes)).map(|ticket| ticket.wait())));
+        drop(engine.write(entries(&engine, 2, bytes)));
+        (0..first / 2).for_each(|_| drop(engine.write(vote(&engine, 8)).unwrap()));
+        durably(&engine, vote(&engine, 8));
+    }
+}
+
+/// The queue is several times what the reserve holds.
+#[test]
+fn votes_are_taken_behind_entries_that_fill_a_long_segment_of_a_full_disk() {
+    let (vfs, engine) = fresh(64, 512, 512);
+    while lengths(&vfs, ".seg").last() != Some(&512) {
+        durably(&engine, entries(&engine, 1, 4000));
+    }
+    leave_free(&vfs, 0);
+    while engine.write(entries(&engine, 1, 4000)).is_ok() {}
+    (0..100).for_each(|_| drop(engine.write(vote(&engine, 8)).unwrap()));
+    write_all(&vfs, &engine);
+}
+
+#[test]
+fn a_segment_that_is_cut_to_a_shorter_length_of_the_store_is_named() {
+    let (vfs, engine) = fresh(16, 64, 512);
+    (0..50).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
+    engine.maintain().unwrap();
+    let mut long = vfs.image().files;
+    long.retain(|name, file| name.ends_with(".seg") && file.len > 16 * KIB);
+    assert_eq!(long.len(), 3);
+    for (name, file) in long {
+        let mut image = vfs.image();
+        image.put(&name, &file.to_bytes()[..16 << 10]);
+        let opened = Engine::open_in(MemVfs::from_image(image), Options::default()).map(|(_, report)| report);
+        assert!(matches!(opened, Err(Error::Corrupt { .. })), "{name}: {opened:?}");
+    }
+}
+
+#[test]
+fn writers_go_on_while_the_reserve_is_exchanged() {
+    for _ in 0..10 {
+        let (vfs, _) = fresh(16, 1024, 512);
+        let engine = open(&vfs, Driver::Threads);
+        let write = |group| {
+            engine.create_group(group).unwrap();
+            for index in 1..=60 {
+                let data = vec![7; usize::try_from(index * index * group.0 * 2).unwrap()];
+                engine.append(group, &[Entry::command(index, 1, data)]).unwrap();
+            }
+        };
+        std::thread::scope(|scope| (1..=4).for_each(|n| drop(scope.spawn(move || write(GroupId(n))))));
+        drop(engine);
+        leave_free(&vfs, 0);
+        let engine = open(&vfs, Driver::Caller);
+        for group in (1..=4).map(GroupId) {
+            assert_eq!(engine.read(group, Index(1)..Index(61), u64::MAX).unwrap().len(), 60);
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
+    /// Whatever is queued is written without a file being made or opened, and whatever is in flight is recovered
+    /// with no block free.
+    #[test]
+    fn what_is_let_through_has_room_at_every_length(
+        shape in prop_oneof![Just((16u64, 256u64, 512u32)), Just((16, 100, 512)), Just((64, 512, 4096))],
+        steps in proptest::collection::vec((0..16u8, prop_oneof![3 => 0..3_000usize, 1 => 0..25_000usize]), 1..120),
+    ) {
+        let (vfs, mut engine) = fresh(shape.0, shape.1, shape.2);
+        for (n, (step, bytes)) in (1..).zip(steps) {
+            let batch = match step {
+                0..=5 => entries(&engine, 1, bytes),
+                6 => entries(&engine, bytes as u64 / 100, 1),
+                7 => vote(&engine, 8),
+                8 => vote(&engine, bytes / 2),
+                9 => WriteBatch::new().create_group(GroupId(n)).clone(),
+                10 if engine.group(G).unwrap().last != LogId::default() => compaction(&engine),
+                11 => {
+                    leave_free(&vfs, if bytes % 2 == 0 { 10 * bytes as u64 } else { 1 << 30 });
+                    drop(engine.maintain());
+                    continue;
+                }
+                _ => {
+                    write_all(&vfs, &engine);
+                    if step == 15 {
+                        drop(engine);
+                        engine = open(&vfs, Driver::Caller);
+                    }
+                    durably(&engine, vote(&engine, 8));
+                    continue;
+                }
+            };
+            if let Err(e @ (Error::Io { .. } | Error::Poisoned { .. })) = engine.write(batch) {
+                prop_assert!(false, "{}", e);
+            }
+        }
+        write_all(&vfs, &engine);
+    }
+}
+
+/// Writes what is queued, as many frames at once as may be; a full copy of the disk opens each time.
+fn write_all(vfs: &MemVfs, engine: &Engine<MemVfs>) {
+    let opening = [CallKind::Create, CallKind::Open];
+    vfs.set_faults(Some(Arc::new(move |call| opening.contains(&call.kind).then_some(Fault::Errno(5)))));
+    loop {
+        let flushes: Vec<_> = std::iter::from_fn(|| engine.begin_flush().unwrap()).collect();
+        if flushes.is_empty() {
+            return vfs.set_faults(None);
+        }
+        let copy = MemVfs::from_image(vfs.image());
+        leave_free(&copy, 0);
+        open(&copy, Driver::Caller);
+        flushes.into_iter().for_each(|flush| flush.sync().acknowledge().unwrap());
+    }
+}
