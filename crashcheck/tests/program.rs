@@ -28,6 +28,7 @@ mod program {
     pub(crate) mod roles;
     mod talk;
     mod tool;
+    mod unmapping;
     mod words;
 }
 

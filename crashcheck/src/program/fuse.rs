@@ -30,7 +30,7 @@ use rustix::io::Errno;
 
 use crate::program::holes;
 use crate::program::recording::Note;
-use crate::program::trace_writer::{SharedTrace, TraceWriter};
+use crate::program::trace_writer::{SharedTrace, TraceWriter, Who};
 use crashcheck_console::names;
 
 mod changes;
@@ -140,6 +140,7 @@ impl Recorder {
         let node = self.nodes.get(ino)?;
         let of = node.fd.metadata()?;
         let who = self.trace.lock().who(call, req.pid());
+        let who = Who { site: self.trace.site(who.tid), ..who };
         let is_data = call == "fdatasync";
         let done = self.fail(call).and_then(|()| match &*self.nodes.handle(fh)? {
             Handle::File(file) if is_data => file.sync_data(),

@@ -29,6 +29,8 @@ use crate::program::present::StateDir;
 use crate::program::recording::{Gap, Origin, Recording};
 use crate::program::rights::{self, Rights};
 use crate::program::sandbox::{self, Supervised, Supervision};
+use crate::program::sites::Sites;
+use crate::program::sites::walker::Walker;
 use crate::program::temp_dirs::{at, named};
 use crate::program::trace_writer::{Onward, Pipe, SharedTrace, Start};
 use crate::program::tracer::{self, Stops};
@@ -108,8 +110,8 @@ pub fn record(options: &Options, stop: &AtomicBool) -> anyhow::Result<Recorded> 
     // What is looked at in the end, whatever is mounted over its path by then or not any more.
     let under = at(&dir).with_context(|| dir.display().to_string())?;
     let start = read_start(&dir, options.limit)?;
-    let sites = if options.stacks { Some((dir.clone(), under.try_clone()?)) } else { None };
-    let trace = Arc::new(SharedTrace::new(start, options.limit, sites));
+    let walker = options.stacks.then(|| Walker::start(Sites::new((dir.clone(), under.try_clone()?))));
+    let trace = Arc::new(SharedTrace::new(start, options.limit, walker.transpose()?));
     let (end, exit) = match options.calls() {
         None => on_file_system(options, &dir, &trace, stop)?,
         Some(stops) => run(options, &trace, stop, |prepare| {
@@ -302,7 +304,7 @@ fn wait(
         if stop.load(Ordering::Relaxed) {
             return Ok((End::Interrupted, 0));
         }
-        if trace.lock().is_full() {
+        if trace.looks_full() {
             return Ok((End::Full, 0));
         }
         if options.patience.is_some_and(|limit| started.elapsed() > limit) {

@@ -16,6 +16,7 @@ use crate::program::recording::{Frame, Module};
 
 mod modules;
 mod process;
+pub mod walker;
 
 use modules::Modules;
 pub(super) use process::Mapping;
@@ -31,7 +32,6 @@ const MOST_THREADS: usize = 256;
 /// The sites that were met.
 #[derive(Debug)]
 pub struct Sites {
-    looked_for: bool,
     met: HashMap<Vec<Frame>, u32>,
     modules: Modules,
     threads: HashMap<u32, Thread>,
@@ -85,13 +85,11 @@ pub struct Registers {
 }
 
 impl Sites {
-    /// With the site that is not known, which is the first, and the only one unless they are looked for: then `recorded`
-    /// is the recorded directory, and its place beneath what is mounted over it.
+    /// With the site that is not known, which is the first. `recorded` is the recorded directory, and its place
+    /// beneath what is mounted over it.
     #[must_use]
-    pub fn new(recorded: Option<(PathBuf, File)>) -> Self {
-        let is_known_machine = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
+    pub fn new(recorded: (PathBuf, File)) -> Self {
         Self {
-            looked_for: recorded.is_some() && is_known_machine,
             met: HashMap::from([(Vec::new(), 0)]),
             modules: Modules::new(recorded),
             threads: HashMap::new(),
@@ -99,9 +97,9 @@ impl Sites {
         }
     }
 
-    /// The site of the call that a thread waits in; 0 if it is not known.
-    pub fn of(&mut self, tid: u32) -> u32 {
-        if tid == 0 || !self.looked_for {
+    /// The site of the call that a thread waits in; 0 if it is not known. May wait for the recorder.
+    fn of(&mut self, tid: u32) -> u32 {
+        if !cfg!(any(target_arch = "x86_64", target_arch = "aarch64")) {
             return 0;
         }
         self.registers(tid).map_or(0, |registers| self.walk(tid, registers))

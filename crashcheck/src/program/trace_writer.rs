@@ -5,17 +5,16 @@
 //! operation began is noted before it: the pipes are drained whenever the lock is taken. (T2) A sync is
 //! noted where it returned, with the number of steps when it began. (T3) Files go by the host's inode
 //! numbers, which become [`Ino`]s that are never used twice. (T4) A trace that is full says so and takes
-//! nothing more.
+//! nothing more. (T5) No stack is read under the lock: who holds a program's memory may wait for it.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use crate::program::recording::{Gap, Meta, Note, Recording, Task, names};
-use crate::program::sites::Sites;
+use crate::program::sites::walker::Walker;
 use crate::program::stream::{Lines, MOST_LINE, read_present, unwaiting};
 use crashcheck_core::trace::{Ino, Op, Step};
 
@@ -38,6 +37,7 @@ const STEP: u64 = 128;
 pub struct SharedTrace {
     inner: Mutex<TraceWriter>,
     pipes: Mutex<Vec<Pipe>>,
+    walker: Option<Walker>,
 }
 
 /// Writes a trace; held under its lock.
@@ -52,7 +52,6 @@ pub struct TraceWriter {
     next: u32,
     calls: HashMap<&'static str, u32>,
     tasks: HashMap<u32, u32>,
-    sites: Sites,
     written: Written,
     bytes: u64,
     limit: u64,
@@ -69,6 +68,8 @@ pub struct Who {
     pub tid: u32,
     /// How many steps there were when the call began.
     pub entered: usize,
+    /// Where it is made: what [`SharedTrace::site`] said, or 0.
+    pub site: u32,
 }
 
 /// A stream of the program's output: passed on, and read for what the program says of itself.
@@ -132,10 +133,10 @@ fn says(line: &str) -> Option<Note> {
 }
 
 impl SharedTrace {
-    /// A trace that begins with a recording's initial tree, and takes so many bytes; `sites` is for
-    /// [`Sites::new`].
+    /// A trace that begins with a recording's initial tree, and takes so many bytes. Without a walker no call has a
+    /// site.
     #[must_use]
-    pub fn new(start: Start, limit: u64, sites: Option<(PathBuf, File)>) -> Self {
+    pub fn new(start: Start, limit: u64, walker: Option<Walker>) -> Self {
         let Start { recording, inos, dirs, root, bytes } = start;
         let writer = TraceWriter {
             recording,
@@ -145,14 +146,23 @@ impl SharedTrace {
             root,
             calls: HashMap::new(),
             tasks: HashMap::new(),
-            sites: Sites::new(sites),
             written: Written::default(),
             bytes,
             limit,
             full: false,
             started: Instant::now(),
         };
-        Self { inner: Mutex::new(writer), pipes: Mutex::default() }
+        Self { inner: Mutex::new(writer), pipes: Mutex::default(), walker }
+    }
+
+    /// The site of the call that a thread waits in; 0 if it is not known. Not for who holds the lock (T5).
+    pub fn site(&self, tid: u32) -> u32 {
+        self.walker.as_ref().filter(|_| tid != 0).map_or(0, |walker| walker.site(tid))
+    }
+
+    /// Whether the trace is seen to be full, without waiting for who writes it.
+    pub fn looks_full(&self) -> bool {
+        self.inner.try_lock().is_ok_and(|writer| writer.full)
     }
 
     /// Adds a stream to read for what the program says.
@@ -192,10 +202,10 @@ impl SharedTrace {
 
     /// The recording so far.
     pub fn take(&self) -> Recording {
+        let (sites, modules) = self.walker.as_ref().map_or((vec![Vec::new()], Vec::new()), Walker::list);
         let mut writer = self.lock();
-        let TraceWriter { sites, written, recording, .. } = &mut *writer;
+        let TraceWriter { written, recording, .. } = &mut *writer;
         written.give_to(&mut recording.trace.steps);
-        let (sites, modules) = sites.list();
         Recording { sites, modules, ..std::mem::take(recording) }
     }
 }
@@ -235,7 +245,7 @@ impl TraceWriter {
     /// A thread that begins a call now.
     #[must_use]
     pub fn who(&self, call: &'static str, tid: u32) -> Who {
-        Who { call, tid, entered: self.steps() }
+        Who { call, tid, entered: self.steps(), site: 0 }
     }
 
     /// Notes an operation that was done, other than a write.
@@ -276,9 +286,7 @@ impl TraceWriter {
         }
         let micros = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let (call, task) = (self.call(who.call), self.task(who.tid));
-        // It waits in its call until this is noted.
-        let site = self.sites.of(who.tid);
-        self.recording.metas.push(Meta { call, task, entered: who.entered as u64, micros, site });
+        self.recording.metas.push(Meta { call, task, entered: who.entered as u64, micros, site: who.site });
         self.recording.trace.steps.push(step);
     }
 
@@ -372,7 +380,7 @@ fn names_of(op: &Op) -> usize {
     names(op).iter().map(|name| name.len()).sum::<usize>() + more
 }
 
-/// What is known of a thread.
+/// What is known of a thread. Neither file takes the lock of its memory.
 fn task(tid: u32) -> Task {
     if tid == 0 {
         return Task::default();

@@ -10,7 +10,8 @@ use serde_json::Value;
 
 use super::tool::{Bench, me, play, signal, traces_of, until};
 use super::{
-    alone, apart, attacks, causes, holes, hostile, killed, others, pages, promises, quick, talk, words,
+    alone, apart, attacks, causes, holes, hostile, killed, others, pages, promises, quick, talk, unmapping,
+    words,
 };
 
 /// The cases by name.
@@ -19,6 +20,8 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("a_file_sync_alone_leaves_the_name_in_doubt", rename_with_file_sync),
     ("a_rename_with_both_syncs_passes", rename_with_syncs),
     ("stores_into_a_mapping_are_recorded", mapping),
+    ("threads_that_unmap_beside_calls_are_recorded", unmapping::is_recorded),
+    ("threads_that_unmap_for_ever_end_at_the_time_limit", unmapping::is_ended),
     ("calls_of_an_io_uring_are_recorded", ring),
     ("a_write_that_came_too_late_for_a_sync_of_another_thread_is_found", threads),
     ("every_operation_is_recorded", everything),

@@ -42,6 +42,8 @@ pub(crate) fn play(role: &str) -> ExitCode {
         "write-far" => super::holes::write_far(&dir),
         "check-far" => super::holes::check_far(&dir),
         "store-much" => super::holes::store_much(&dir),
+        "write-and-unmap" => super::unmapping::write_and_unmap(&dir, super::unmapping::ROUNDS),
+        "write-and-unmap-for-ever" => super::unmapping::write_and_unmap(&dir, usize::MAX),
         "sleep" => sleep(&dir),
         "fail" => File::create(dir.join("f")).and_then(|_| Err(io::Error::other("on purpose"))),
         "spawn" => spawn(&dir),

@@ -133,7 +133,8 @@ impl Calls {
     /// Notes what a call did that gave `result`.
     pub(super) fn note(&mut self, pid: Pid, change: Change, result: i64) {
         let trace = Arc::clone(&self.trace);
-        let who = Who { call: change.call, tid: pid.as_raw().cast_unsigned(), entered: change.entered };
+        let tid = pid.as_raw().cast_unsigned();
+        let who = Who { call: change.call, tid, entered: change.entered, site: trace.site(tid) };
         (change.note)(self, &mut trace.lock(), who, result);
     }
 

@@ -25,10 +25,16 @@ use crashcheck_console::names;
 impl Recorder {
     /// The trace, for a change that is made now; the error, if it is to fail.
     fn begin(&self, req: &Request, call: &'static str) -> io::Result<(MutexGuard<'_, TraceWriter>, Who)> {
-        let writer = self.trace.lock();
-        let who = writer.who(call, req.pid());
+        let begun = self.lock_for(call, req.pid());
         self.fail(call)?;
-        Ok((writer, who))
+        Ok(begun)
+    }
+
+    fn lock_for(&self, call: &'static str, tid: u32) -> (MutexGuard<'_, TraceWriter>, Who) {
+        let site = self.trace.site(tid);
+        let writer = self.trace.lock();
+        let who = Who { site, ..writer.who(call, tid) };
+        (writer, who)
     }
 
     pub(super) fn write_at(
@@ -42,10 +48,8 @@ impl Recorder {
     ) -> io::Result<u32> {
         let handle = self.nodes.handle(fh)?;
         let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
-        let mut writer = self.trace.lock();
-        // Who has a page written back did not store into it. And in munmap(2) it holds the lock of its memory until it is
-        // answered: a look at its stack would wait for ever.
-        let who = writer.who(call, if call == "store" { 0 } else { req.pid() });
+        // Who has a page written back did not store into it.
+        let (mut writer, who) = self.lock_for(call, if call == "store" { 0 } else { req.pid() });
         let bytes = match self.meet(call) {
             None => bytes,
             Some(0) => &bytes[..bytes.len().div_ceil(2)],

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use crate::program::recording::Module;
 use crate::program::temp_dirs::named;
 
 /// The files that were met.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Modules {
     /// The recorded directory, and its place beneath what is mounted over it.
-    recorded: Option<(PathBuf, File)>,
+    recorded: (PathBuf, File),
     list: Vec<Module>,
     /// Each by its device, inode number and length.
     known: HashMap<(u64, u64, u64), Option<Arc<Code>>>,
@@ -63,14 +63,14 @@ impl Code {
 }
 
 impl Modules {
-    pub(super) fn new(recorded: Option<(PathBuf, File)>) -> Self {
-        Self { recorded, ..Self::default() }
+    pub(super) fn new(recorded: (PathBuf, File)) -> Self {
+        Self { recorded, list: Vec::new(), known: HashMap::new() }
     }
 
     /// Where a file of the recorded directory can be opened without the mount over it: all who serve that may wait for
-    /// the trace, which is held during a walk.
+    /// this walk.
     pub(super) fn beneath(&self, path: &str) -> Option<PathBuf> {
-        let (dir, under) = self.recorded.as_ref()?;
+        let (dir, under) = &self.recorded;
         Some(named(under).join(Path::new(path).strip_prefix(dir).ok()?))
     }
 
@@ -81,7 +81,8 @@ impl Modules {
 
     /// What a mapped file holds; `path` is its name there, `at` where it can be opened.
     pub(super) fn get(&mut self, path: &str, at: &Path) -> Option<Arc<Code>> {
-        let file = File::open(at).ok()?;
+        // A pipe may have the name by now.
+        let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(at).ok()?;
         let meta = file.metadata().ok()?;
         let key = (meta.dev(), meta.ino(), meta.len());
         if let Some(known) = self.known.get(&key) {

@@ -1,0 +1,59 @@
+//! Threads that hold the lock of their memory while they wait for the recorder, beside threads that make calls.
+//!
+//! I own that program. It has more threads than the recorder, and they share a file: one that unmaps waits for one
+//! that writes or truncates.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+
+use crashcheck::program::file;
+
+use super::roles::mapped;
+use super::tool::{Bench, Ran, me};
+
+const THREADS: usize = 8;
+pub(crate) const ROUNDS: usize = 40;
+
+/// Each thread writes, truncates, maps, stores and unmaps, so many times.
+pub(crate) fn write_and_unmap(dir: &Path, rounds: usize) -> io::Result<()> {
+    let work = |thread: usize| {
+        let name = dir.join((thread % 6).to_string());
+        let file = File::options().read(true).write(true).create(true).truncate(false).open(name)?;
+        (0..rounds).try_for_each(|round| {
+            file.write_all_at(b"written", 0)?;
+            file.set_len(8192)?;
+            mapped(&file)?[4096 + 8 * thread..][..8].copy_from_slice(&(round as u64).to_le_bytes());
+            Ok(())
+        })
+    };
+    thread::scope(|scope| {
+        let threads: Vec<_> = (0..THREADS).map(|thread| scope.spawn(move || work(thread))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().unwrap())
+    })
+}
+
+/// Records a role. A recorder that hangs is killed.
+fn record(bench: &Bench, options: &[&str], role: &str) -> Ran {
+    let mut command = Command::new("timeout");
+    command.args(["-s", "KILL", "120", env!("CARGO_BIN_EXE_crashcheck")]);
+    command.args(["record", "--json", "--dir", "data", "-o", "run.trace"]).args(options);
+    command.args(["--", &me(), role, "data"]).current_dir(bench.home.path()).env(crate::ROLE, "1");
+    command.output().unwrap().into()
+}
+
+pub(crate) fn is_recorded() {
+    let bench = Bench::new();
+    assert_eq!(record(&bench, &[], "write-and-unmap").ends(0).json()["gaps"], 0);
+    let recording = file::read(&bench.trace()).unwrap();
+    let mut writes = recording.metas.iter().filter(|meta| recording.calls[meta.call as usize] == "write");
+    assert_eq!(writes.clone().count(), THREADS * ROUNDS);
+    assert!(writes.any(|meta| meta.site != 0));
+}
+
+pub(crate) fn is_ended() {
+    record(&Bench::new(), &["--time-limit", "1"], "write-and-unmap-for-ever").ends(4);
+}
