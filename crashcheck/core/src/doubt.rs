@@ -8,8 +8,10 @@
 //! pending ones are tried (see `choices`).
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
-use crate::body::{Dir, Tree};
+use crate::body::{Dir, Entry, Tree};
+use crate::image::PAGE;
 use crate::micro::{Effect, Micro, MicroOp};
 use crate::trace::{Ino, Op, Step};
 
@@ -72,10 +74,20 @@ impl<'a> Doubt<'a> {
             let dirs = self.micro.ops[id].effect.dirs();
             self.pending.push(Pending { id, forced: false, stuck: false, dirs });
         }
+        // A sync that fails leaves the same in doubt under every profile.
+        let commits = self.micro.profile.journals_metadata() && !step.failed;
         let settled = match &step.op {
-            // fdatasync writes a length back only if the data could not be read without it.
-            Op::SyncData { ino } => self.sync(step, |_, e| e.file() == Some(*ino) && !e.shrinks()),
-            Op::SyncAll { ino } => self.sync(step, |_, effect| effect.file() == Some(*ino)),
+            // Without a journal fdatasync writes a length back only if the data could not be read without it.
+            Op::SyncData { ino } => {
+                self.sync(step, |_, e| e.file() == Some(*ino) && (commits || !e.shrinks()))
+            }
+            Op::SyncAll { ino } => {
+                self.sync(step, |_, e| e.file() == Some(*ino) || (commits && e.names(*ino)))
+            }
+            Op::SyncRange { ino, offset, len } => {
+                let range = *offset..offset.saturating_add(*len);
+                self.sync(step, |_, e| e.file() == Some(*ino) && e.is_needed_for(&range))
+            }
             Op::SyncDir { .. } => {
                 let synced = self.micro.synced[&(self.at - 1)];
                 self.sync(step, |pending, _| pending.dirs.contains(&synced))
@@ -93,6 +105,8 @@ impl<'a> Doubt<'a> {
     fn sync(&mut self, step: &Step, covers: impl Fn(&Pending, &Effect) -> bool) -> bool {
         let until = self.micro.starts[step.since.unwrap_or(self.at).min(self.at)];
         let synced = self.micro.synced.get(&(self.at - 1));
+        // In a journal a change of names is one record, which any sync that covers it commits.
+        let is_one = self.micro.profile.journals_metadata();
         let mut settled = false;
         for pending in self.pending.iter_mut().take_while(|pending| pending.id < until) {
             let settles = !pending.stuck && !pending.forced;
@@ -101,7 +115,7 @@ impl<'a> Doubt<'a> {
             }
             pending.stuck = step.failed;
             if !step.failed {
-                pending.dirs.retain(|dir| Some(dir) != synced);
+                pending.dirs.retain(|dir| !is_one && Some(dir) != synced);
                 pending.forced = pending.dirs.is_empty();
                 settled |= pending.forced;
             }
@@ -151,6 +165,25 @@ impl<'a> Doubt<'a> {
 }
 
 impl Effect {
+    /// Whether it gives a file a name, other than by an exchange.
+    fn names(&self, ino: Ino) -> bool {
+        let Self::Names(names) = self else { return false };
+        matches!(&names[..], [(_, new)] | [(_, None), (_, new)] if *new == Some(Entry::File(ino)))
+    }
+
+    /// Whether a range of its file cannot be read without it.
+    fn is_needed_for(&self, range: &Range<u64>) -> bool {
+        let within = range.start / PAGE as u64..range.end.div_ceil(PAGE as u64);
+        match self {
+            // The same bytes once more, after a failed sync, have no place.
+            Self::Data { pages, .. } => {
+                pages.is_empty() || pages.iter().any(|page| within.contains(&(page.index as u64)))
+            }
+            Self::Size { from, to, .. } => from < to && *from < range.end,
+            Self::Names(_) => false,
+        }
+    }
+
     /// The directories that must be synced before a change of names is durable.
     fn dirs(&self) -> Vec<Dir> {
         let Self::Names(names) = self else { return Vec::new() };

@@ -188,6 +188,7 @@ pub struct Micro {
     pub synced: BTreeMap<usize, Dir>,
     /// The tree after the last step, with nothing lost.
     pub last: Tree,
+    pub(crate) profile: Profile,
 }
 
 /// Splits the steps of a trace that begins on `tree`.
@@ -203,7 +204,13 @@ pub fn split(tree: &Tree, steps: &[Step], profile: Profile, unit: Unit) -> Micro
         splitter.take(step);
     }
     splitter.starts.push(splitter.ops.len());
-    Micro { ops: splitter.ops, starts: splitter.starts, synced: splitter.synced, last: splitter.tree }
+    Micro {
+        ops: splitter.ops,
+        starts: splitter.starts,
+        synced: splitter.synced,
+        last: splitter.tree,
+        profile,
+    }
 }
 
 /// The tree with nothing lost so far, and the last micro-operation that touched each thing.
@@ -268,7 +275,7 @@ impl Splitter {
             Op::Zero { ino, offset, len } => self.zero(*ino, *offset, *len),
             Op::SetLen { ino, len } if self.body(*ino).len == *len => {}
             Op::SetLen { ino, len } => self.resize(*ino, *len, true),
-            Op::SyncData { ino } | Op::SyncAll { ino } if step.failed => {
+            Op::SyncData { ino } | Op::SyncAll { ino } | Op::SyncRange { ino, .. } if step.failed => {
                 let covered = step.since.map_or(self.ops.len(), |since| self.starts[since]);
                 self.suspect.insert(*ino, covered);
             }
@@ -276,7 +283,7 @@ impl Splitter {
                 let dir = self.tree.dir(path).unwrap_or_else(|| panic!("{path} is synced and not there"));
                 self.synced.insert(self.step(), dir);
             }
-            Op::SyncData { .. } | Op::SyncAll { .. } | Op::Mark(_) => {}
+            Op::SyncData { .. } | Op::SyncAll { .. } | Op::SyncRange { .. } | Op::Mark(_) => {}
         }
     }
 
@@ -296,7 +303,6 @@ impl Splitter {
         let mut after = self.emptied(&to);
         let replaces = self.profile.orders_renames() && self.tree.names.contains_key(&to);
         if let (Entry::File(ino), true) = (&entry, replaces) {
-            after.extend(self.units.range((*ino, 0)..=(*ino, usize::MAX)).map(|(_, op)| *op));
             after.extend(self.growths.get(ino).into_iter().flatten().chain(self.sizes.get(ino)));
         }
         let is_dir = matches!(entry, Entry::Dir(_));

@@ -3,15 +3,26 @@
 //! I own the profiles. A profile only *adds* order to `posix-strict`: each of its crash states is one of
 //! `posix-strict` as well. I do not know micro-operations; `micro` asks me and draws the edges.
 //!
-//! What a sync makes durable is the same in all: `sync_data` the file's data and a length that grew,
+//! In all of them a sync makes this durable: `sync_data` the file's data and a length that grew,
 //! `sync_all` any length too, `sync_dir` the names in that directory; with each of them all that must
 //! not be lost before it. A failed sync makes nothing durable and leaves what it covered in doubt for
 //! good: only a later write of the same page, a later length of the same file or a later use of the
 //! same name, durable by a sync of its own, settles it.
 //!
+//! On ext4 and XFS a sync commits the one journal as far as the last change of its inode, which gives three rules more:
+//!
+//! | this sync | also makes durable | ext4 | XFS |
+//! | --- | --- | --- | --- |
+//! | fsync of a file | its creation, links and renames | `i_sync_tid`, set by `ext4_update_inode_fsync_trans` | `xfs_fsync_flush_log`; `xfs_rename` and `xfs_link` log the inode |
+//! | fdatasync | a shorter length | `i_datasync_tid`, set when `i_disksize` changes | the same function: only times are left out |
+//! | fsync of a directory | a rename from it or into it, whole | one handle in `ext4_rename` | one transaction in `xfs_rename` |
+//!
+//! An fdatasync does not cover a rename, nor an fsync an exchange. ext4 with `fast_commit`, or without a journal, is none
+//! of these profiles: take `posix-strict`.
+//!
 //! What a document promises and what a kernel does are two things. `crashcheck calibrate` does small
 //! programs on the real file systems, mounts what crashes leave, and fails if one of the outcomes is not
-//! among those that the profile has. Where it found a documented order broken (Linux 6.18), the order is
+//! among those that the profile has. Where it found a documented order broken (Linux 6.18, 7.3), the order is
 //! not in the profile, and the variant below says so.
 //!
 //! The persistence properties that tell file systems apart are those of T. S. Pillai et al., "All File
@@ -43,13 +54,15 @@ pub enum Profile {
     ///   prefix of them in the order in which they were done;
     /// - a growth by a write is written back when the data is ("delayed allocation"), so it comes after the
     ///   names before it and waits for no later one;
-    /// - a rename over an existing file is kept only with the data and the length of the file renamed ("the
-    ///   data blocks of the new file are forced to disk before the `rename()` operation is committed").
+    /// - a rename over an existing file is kept only with the length of the file renamed: `ext4_alloc_da_blocks`
+    ///   begins to write it back.
     ///
     /// Sources: the kernel's Documentation/admin-guide/ext4.rst, `data=ordered`, `delalloc` and
     /// `auto_da_alloc`; Documentation/filesystems/ext4/journal.rst. Not in the profile, because calibration
     /// saw it broken: that a length that grew is kept only with its data. A tail within a block that is
     /// allocated, and blocks allocated as unwritten extents (`dioread_nolock`, the default), grow with zeros.
+    /// Nor that "the data blocks of the new file are forced to disk before the `rename()` operation is committed":
+    /// a commit does not wait for unwritten extents, and on Linux 7.3 the file renamed was seen to hold zeros.
     /// What is said of replace-by-truncate takes hold when the file is closed, which a trace does not show,
     /// and is left out: a state more, never one less. Data written over data is not ordered at all.
     Ext4,
@@ -119,7 +132,7 @@ impl Profile {
         self == Self::Xfs
     }
 
-    /// Whether a rename over a file is kept only with the data and the growth of the file renamed.
+    /// Whether a rename over a file is kept only with the growth of the file renamed.
     pub(crate) fn orders_renames(self) -> bool {
         self == Self::Ext4
     }

@@ -227,6 +227,9 @@ pub fn step_text(step: &Step, paths: &Paths) -> String {
         Op::Rename { from, to } => format!("the rename of {from} to {to}"),
         Op::Exchange { one, other } => format!("the exchange of {one} and {other}"),
         Op::Remove { path } => format!("the removal of {path}"),
+        Op::SyncRange { ino, offset, len } => {
+            format!("msync of {len} bytes at {offset} of {}", paths.of(*ino))
+        }
         Op::SyncData { ino } => format!("fdatasync of {}", paths.of(*ino)),
         Op::SyncAll { ino } => format!("fsync of {}", paths.of(*ino)),
         Op::SyncDir { path } => format!("fsync of the directory \"{path}\""),

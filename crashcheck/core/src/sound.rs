@@ -121,7 +121,7 @@ impl<'t> Walk<'t> {
                 self.names.remove(&at);
                 Ok(())
             }
-            Op::SyncData { ino } | Op::SyncAll { ino } => self.file(*ino),
+            Op::SyncData { ino } | Op::SyncAll { ino } | Op::SyncRange { ino, .. } => self.file(*ino),
             Op::SyncDir { path } => self.dir(path).map(drop),
             Op::Mark(_) => Ok(()),
         }

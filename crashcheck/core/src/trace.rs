@@ -120,6 +120,15 @@ pub enum Op {
     },
     /// An event of the subject's history, such as a call or its acknowledgement.
     Mark(u32),
+    /// msync of a part of a file: fdatasync of these bytes alone.
+    SyncRange {
+        /// The file.
+        ino: Ino,
+        /// Where.
+        offset: u64,
+        /// How many.
+        len: u64,
+    },
 }
 
 /// An operation and how it ended.

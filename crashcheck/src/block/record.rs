@@ -17,7 +17,7 @@ use crate::block::fs::FileSystem;
 use crate::block::log::{self, Entry};
 use crate::block::mounts::{DEVICE, MOUNTED, Mounts, file, is_free, unmount};
 use crate::block::present::Loop;
-use crate::block::server::{DISK, FIFOS, IMAGE, LOG, SERVER};
+use crate::block::server::{DISK, FIFOS, IMAGE, LOG, SERVER, SLOW};
 use crate::block::tools::AMPLE;
 
 /// A run that is being recorded.
@@ -67,6 +67,11 @@ impl Recording {
     /// If the recording device is gone.
     pub fn mark(&mut self, text: &str) -> anyhow::Result<()> {
         self.marks.write_all(format!("{text}\n").as_bytes()).context("the recording device is gone")
+    }
+
+    /// Lets the device's next write take some milliseconds.
+    pub(crate) fn slow_down(&mut self) -> anyhow::Result<()> {
+        self.mark(SLOW)
     }
 
     /// The two outputs that a workload writes to: acknowledgements are marks, the rest goes to standard error.

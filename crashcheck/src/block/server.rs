@@ -46,6 +46,10 @@ pub const LOG: &str = "log";
 /// The FIFOs for marks, a line each, and for the workload's two outputs.
 pub const FIFOS: [&str; 3] = ["marks", "stdout", "stderr"];
 
+/// No mark: after this line the next write takes [`DELAY`] longer, so that others are begun while it is under way.
+pub(super) const SLOW: &str = "crashcheck: slow";
+const DELAY: Duration = Duration::from_millis(20);
+
 /// What is remembered of names and attributes, by the kernel: nothing changes them.
 const FOREVER: Duration = Duration::from_secs(3600);
 
@@ -136,6 +140,7 @@ struct Recorder {
     log: Option<LogWriter<BufWriter<File>>>,
     max_log: u64,
     full: bool,
+    is_slow: bool,
     marks: Fifo,
     output: [Fifo; 2],
 }
@@ -144,13 +149,24 @@ impl Recorder {
     fn new(max_log: u64) -> anyhow::Result<Self> {
         let log = LogWriter::new(BufWriter::new(File::create(file(LOG)).context("the log")?))?;
         let [marks, output, errors] = FIFOS.map(Fifo::open);
-        Ok(Self { log: Some(log), max_log, full: false, marks: marks?, output: [output?, errors?] })
+        Ok(Self {
+            log: Some(log),
+            max_log,
+            full: false,
+            is_slow: false,
+            marks: marks?,
+            output: [output?, errors?],
+        })
     }
 
     /// Notes what was said so far.
     fn drain(&mut self) {
         for text in self.marks.take() {
-            let _ = self.stamp(&Entry::Mark(text));
+            if text == SLOW {
+                self.is_slow = true;
+            } else {
+                let _ = self.stamp(&Entry::Mark(text));
+            }
         }
         for text in self.output.iter_mut().flat_map(Fifo::take).collect::<Vec<_>>() {
             if text.starts_with(ACK) {
@@ -164,6 +180,9 @@ impl Recorder {
     /// Adds a change or a flush after what was said before it.
     fn stamp_now(&mut self, entry: &Entry) -> Result<(), Errno> {
         self.drain();
+        if entry.changes() && std::mem::take(&mut self.is_slow) {
+            std::thread::sleep(DELAY);
+        }
         self.stamp(entry)
     }
 

@@ -5,7 +5,8 @@
 //! as well as one that promises too much. (C2) A state that does not mount is outside every profile. (C3)
 //! What is predicted and was never seen is counted, not judged. I do not know what a profile is.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -47,7 +48,7 @@ pub struct Settings {
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
     pub states: u32,
     /// Record one in so many of the runs; 1 is all of them
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub every: u32,
     /// Names the choice of states
     #[arg(long, default_value_t = 1)]
@@ -112,6 +113,8 @@ pub struct Row {
     pub outcomes_predicted: usize,
     /// Of those, the ones never seen.
     pub excess: usize,
+    /// Which these are.
+    pub unseen: Vec<String>,
     /// Recorded runs.
     pub runs: usize,
     /// States mounted.
@@ -158,17 +161,23 @@ pub fn run(
 type Plan = Vec<(usize, Push)>;
 
 /// Every run of a litmus: nothing pushed; each push after each operation; and the pairs in which data and
-/// journal overtake each other.
+/// journal overtake each other, also with the data of two files.
 fn plans(litmus: &Litmus) -> Vec<Plan> {
     let n = litmus.acts.len();
     let mut plans: Vec<Plan> = vec![Vec::new()];
     for at in 1..=n {
         plans.push(vec![(at, Push::All)]);
         plans.push(vec![(at, Push::Journal)]);
-        for (path, offset, len) in written(&litmus.acts[..at]) {
+        let written = written(&litmus.acts[..at]);
+        for &(path, offset, len) in &written {
             let (waited, begun) = (Push::Data(path, offset, len), Push::DataBegun(path, offset, len));
             plans.push(vec![(at, begun), (at, Push::Journal)]);
             plans.push(vec![(at, waited), (n, Push::Journal)]);
+            for other in written.iter().filter(|other| other.0 != path && other.2 == 0 && len == 0) {
+                let other = Push::DataBegun(other.0, 0, 0);
+                plans
+                    .extend([waited, begun].map(|first| vec![(at, first), (at, other), (at, Push::Journal)]));
+            }
         }
     }
     plans
@@ -197,6 +206,7 @@ impl<'a> Bench<'a> {
         let before = self.set_up(litmus)?;
         let mut row = Row { litmus: litmus.name, contained: true, ..Row::default() };
         let (mut known, mut seen) = (HashSet::new(), BTreeSet::new());
+        let mut mounted = HashMap::new();
         for plan in plans(litmus).iter().step_by(self.settings.every as usize) {
             let timeline = self.record(litmus, plan, &before)?;
             row.runs += 1;
@@ -206,8 +216,11 @@ impl<'a> Bench<'a> {
                 if !known.insert((disk.hash(), place.marks)) {
                     continue;
                 }
-                row.states += 1;
-                let outcome = self.outcome(&disk)?;
+                let outcome = match mounted.entry(disk.hash()) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => new.insert(self.outcome(&disk)?),
+                }
+                .clone();
                 if !outcome.as_ref().is_ok_and(|words| allowed[place.marks].contains(words)) {
                     row.violates(plan, place.marks, outcome.clone().unwrap_or_else(|refused| refused));
                 }
@@ -215,7 +228,9 @@ impl<'a> Bench<'a> {
             }
         }
         let predicted: BTreeSet<String> = allowed.into_iter().flatten().collect();
-        row.excess = predicted.difference(&seen).count();
+        row.states = mounted.len();
+        row.unseen = predicted.difference(&seen).cloned().collect();
+        row.excess = row.unseen.len();
         (row.outcomes_seen, row.outcomes_predicted) = (seen.len(), predicted.len());
         Ok(row)
     }
@@ -250,12 +265,14 @@ impl<'a> Bench<'a> {
     }
 
     /// The states of a run that are tried: for each number of operations that had returned about as many,
-    /// first those with nothing lost but the newest, then others in an order that the seed names.
+    /// first what a flush left, then those with nothing lost but the newest, then others in an order that the seed
+    /// names. A disk that is tried is tried wherever a crash can leave it.
     fn chosen(&self, timeline: &Timeline) -> Vec<(usize, Choice)> {
         let listed = |max_subset_units, omissions| {
             let mut listed = listed(timeline, &Bounds { max_subset_units, omissions, ..Bounds::default() });
             listed.sort_by_cached_key(|(place, choice)| {
-                *blake3::hash(format!("{} {place} {choice}", self.settings.seed).as_bytes()).as_bytes()
+                let lot = blake3::hash(format!("{} {place} {choice}", self.settings.seed).as_bytes());
+                (choice.kept.last().is_some(), *lot.as_bytes())
             });
             listed
         };
@@ -266,12 +283,16 @@ impl<'a> Bench<'a> {
             let disk = timeline.disk(place, &choice).expect("it was listed for this place");
             if known.insert((disk.hash(), place.marks)) {
                 let count = counts.entry(place.marks).or_default();
-                chosen.push(((*count, place.marks), (number, choice)));
+                chosen.push(((*count, place.marks), disk.hash(), (number, choice)));
                 *count += 1;
             }
         }
-        chosen.sort_by_key(|(turn, _)| *turn);
-        chosen.into_iter().map(|(_, state)| state).take(self.settings.states as usize).collect()
+        chosen.sort_by_key(|(turn, ..)| *turn);
+        let mut disks = HashSet::new();
+        chosen.retain(|(_, disk, _)| {
+            disks.contains(disk) || (disks.len() < self.settings.states as usize && disks.insert(*disk))
+        });
+        chosen.into_iter().map(|(.., state)| state).collect()
     }
 }
 
@@ -293,9 +314,19 @@ fn perform(litmus: &Litmus, plan: &Plan, recording: &mut Recording) -> anyhow::R
     push(Push::Journal)?;
     recording.mark(START)?;
     for (done, one) in (1..).zip(litmus.acts) {
+        let pushes = || plan.iter().filter(|(after, _)| *after == done).map(|(_, push)| *push);
+        // A rename may begin a write-back of its own.
+        if matches!((one, pushes().next()), (Act::Rename(..), Some(Push::Journal))) {
+            recording.slow_down()?;
+        }
         act(one)?;
         recording.mark(&format!("returned {done}"))?;
-        plan.iter().filter(|(after, _)| *after == done).try_for_each(|(_, one)| push(*one))?;
+        for one in pushes() {
+            if matches!(one, Push::DataBegun(..)) {
+                recording.slow_down()?;
+            }
+            push(one)?;
+        }
     }
     recording.mark(END)
 }

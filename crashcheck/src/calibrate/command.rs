@@ -73,7 +73,9 @@ fn told(fs: FileSystem, profile: Profile, rows: &[Row], seconds: f64) -> (String
 }
 
 fn row_text(row: &Row, profile: &str) -> String {
-    let Row { litmus, contained, outcomes_seen, outcomes_predicted, excess, runs, states, violations } = row;
+    let Row {
+        litmus, contained, outcomes_seen, outcomes_predicted, excess, runs, states, violations, ..
+    } = row;
     let mark = if *contained { "" } else { "  NOT CONTAINED" };
     let mut text = format!(
         "  {litmus:38} {outcomes_seen:5} {outcomes_predicted:9} {excess:6} {runs:6} {states:6}{mark}\n"

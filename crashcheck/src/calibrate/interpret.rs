@@ -34,7 +34,7 @@ pub enum Push {
 }
 
 /// How long writeback that was begun is waited for.
-const ARRIVAL: Duration = Duration::from_millis(4);
+const ARRIVAL: Duration = Duration::from_millis(10);
 
 fn at(path: &str) -> PathBuf {
     Path::new(MOUNTED).join(path)
@@ -80,8 +80,7 @@ fn do_act(act: &Act) -> anyhow::Result<()> {
             let store = format!("mwrite -S {letter} {offset} {len}");
             mapped(path, &[format!("mmap -rw {offset} {len}"), store, "munmap".to_owned()])?;
         }
-        Act::MapSync(path) => {
-            let len = fs::metadata(at(path))?.len();
+        Act::MapSync(path, len) => {
             mapped(path, &[format!("mmap -rw 0 {len}"), format!("msync -s 0 {len}")])?;
         }
         Act::SetLen(path, len) => open(path)?.set_len(len)?,
@@ -114,7 +113,8 @@ pub fn push(push: Push) -> anyhow::Result<()> {
         Push::All => syncfs(File::open(MOUNTED)?)?,
         Push::Journal => {
             let file = File::options().append(true).open(at(BYSTANDER))?;
-            file.write_all_at(b"b", file.metadata()?.len())?;
+            // No data: the commit is to wait for none.
+            file.set_len(file.metadata()?.len() + 4096)?;
             file.sync_all()?;
         }
         Push::Data(path, offset, len) => {

@@ -14,8 +14,8 @@ pub enum Act {
     WriteDsync(&'static str, u64, u8, usize),
     /// The same through a shared mapping.
     MapWrite(&'static str, u64, u8, usize),
-    /// msync of a whole file with `MS_SYNC`.
-    MapSync(&'static str),
+    /// msync with `MS_SYNC` of so many bytes from the start.
+    MapSync(&'static str, u64),
     /// ftruncate.
     SetLen(&'static str, u64),
     /// fallocate of so many bytes from the start.
@@ -161,7 +161,12 @@ pub const LITMUS: &[Litmus] = &[
     litmus(
         "mmap and msync",
         LONG_FILE,
-        &[MapWrite("a", 0, b'B', B), MapWrite("a", 4096, b'C', B), MapSync("a"), MapWrite("a", 0, b'D', B)],
+        &[
+            MapWrite("a", 0, b'B', B),
+            MapWrite("a", 4096, b'C', B),
+            MapSync("a", 8192),
+            MapWrite("a", 0, b'D', B),
+        ],
     ),
     litmus(
         "a tree of directories",
@@ -189,13 +194,26 @@ pub const LITMUS: &[Litmus] = &[
         &[Rename("a", "b"), Create("a"), Write("a", 0, b'C', B), Sync("a"), SyncDir("")],
     ),
     litmus("exchange", TWO_FILES, &[Exchange("a", "b"), Write("a", 0, b'C', B), SyncDir("")]),
+    litmus("create, then fsync", NOTHING, &[MakeDir("d"), Create("a"), Sync("a")]),
+    litmus("link, then fsync", FILE, &[MakeDir("d"), Link("a", "b"), Sync("a")]),
+    litmus("rename, then fsync", FILE, &[MakeDir("d"), Rename("a", "b"), Sync("b")]),
+    litmus("shrink, then fdatasync", LONG_FILE, &[MakeDir("d"), SetLen("a", 4096), SyncData("a")]),
+    litmus("move, old directory synced", FILE_IN_DIR, &[Rename("d/a", "a"), SyncDir("d")]),
+    litmus("move, new directory synced", FILE_IN_DIR, &[Rename("d/a", "a"), SyncDir("")]),
+    litmus("rename, then fdatasync", FILE, &[Rename("a", "b"), SyncData("b")]),
+    litmus("rename, then fsync of another", TWO_FILES, &[Rename("a", "c"), Sync("b")]),
+    litmus("exchange, then fsync", TWO_FILES, &[Exchange("a", "b"), Sync("a")]),
+    litmus("msync of the first page", LONG_FILE, &[MapWrite("a", 0, b'B', 2 * B), MapSync("a", 4096)]),
 ];
 
-/// The files that operations write or make: path, and the range that is written last of each.
+/// The files that operations write and do not sync: each as a whole, and the last block of each write.
 #[must_use]
 pub fn written(acts: &[Act]) -> Vec<(&'static str, u64, u64)> {
     let mut files: Vec<(&'static str, u64, u64)> = Vec::new();
     for act in acts {
+        if let Sync(path) | SyncData(path) = act {
+            files.retain(|file| file.0 != *path);
+        }
         let (Write(path, offset, _, len) | MapWrite(path, offset, _, len)) = *act else { continue };
         let last = (offset + len as u64).saturating_sub(1) / 4096 * 4096;
         let ranges = [(path, 0, 0), (path, last, 4096)];

@@ -99,7 +99,8 @@ fn ops(tree: &Tree, act: &Act) -> Vec<Op> {
         Act::MakeDir(path) => Op::CreateDir { path: own(path) },
         Act::RemoveDir(path) => Op::RemoveDir { path: own(path) },
         Act::Sync(path) => Op::SyncAll { ino: file(path) },
-        Act::SyncData(path) | Act::MapSync(path) => Op::SyncData { ino: file(path) },
+        Act::MapSync(path, len) => Op::SyncRange { ino: file(path), offset: 0, len },
+        Act::SyncData(path) => Op::SyncData { ino: file(path) },
         Act::SyncDir(path) => Op::SyncDir { path: own(path) },
     }]
 }
@@ -144,11 +145,33 @@ mod tests {
     }
 
     #[test]
+    fn a_sync_commits_a_journal_as_far_as_its_inode_needs() {
+        // How many outcomes are left in the end: without a journal, and with one.
+        for (name, strict, journalled) in [
+            ("create, then fsync", 4, 1),
+            ("link, then fsync", 4, 1),
+            ("rename, then fsync", 4, 1),
+            ("shrink, then fdatasync", 4, 1),
+            ("move, old directory synced", 3, 1),
+            ("move, new directory synced", 3, 1),
+            ("rename, then fdatasync", 2, 2),
+            ("rename, then fsync of another", 2, 2),
+            ("exchange, then fsync", 2, 2),
+            ("msync of the first page", 2, 2),
+        ] {
+            let left = |profile| predict(named(name), profile).pop().unwrap().len();
+            let left = [Profile::PosixStrict, Profile::Ext4, Profile::Xfs].map(left);
+            assert_eq!(left, [strict, journalled, journalled], "{name}");
+        }
+    }
+
+    #[test]
     fn the_profiles_differ_where_their_file_systems_do() {
         let after =
             |name, profile| predict(named(name), profile).into_iter().flatten().collect::<BTreeSet<String>>();
         let emptied = |profile| after("rename over, no sync", profile).contains("a=empty");
         assert!(!emptied(Profile::Ext4), "auto_da_alloc");
+        assert!(after("rename over, no sync", Profile::Ext4).contains("a=4096x0"), "it waits for no data");
         assert!(
             emptied(Profile::Ext4NoAutoDaAlloc) && emptied(Profile::Xfs) && emptied(Profile::PosixStrict)
         );

@@ -241,7 +241,7 @@ impl Recording {
 /// Whether an operation is a sync.
 #[must_use]
 pub fn is_sync(op: &Op) -> bool {
-    matches!(op, Op::SyncData { .. } | Op::SyncAll { .. } | Op::SyncDir { .. })
+    matches!(op, Op::SyncData { .. } | Op::SyncRange { .. } | Op::SyncAll { .. } | Op::SyncDir { .. })
 }
 
 /// The names that an operation makes, removes or changes; the old one comes first.

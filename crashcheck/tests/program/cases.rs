@@ -20,6 +20,7 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("a_file_sync_alone_leaves_the_name_in_doubt", rename_with_file_sync),
     ("a_rename_with_both_syncs_passes", rename_with_syncs),
     ("stores_into_a_mapping_are_recorded", mapping),
+    ("an_msync_covers_its_range_alone", msync_ranges),
     ("threads_that_unmap_beside_calls_are_recorded", unmapping::is_recorded),
     ("threads_that_unmap_for_ever_end_at_the_time_limit", unmapping::is_ended),
     ("calls_of_an_io_uring_are_recorded", ring),
@@ -179,6 +180,17 @@ fn rename_with_syncs() {
     assert_eq!((json["verdict"].as_str(), json["failed_states"].as_u64()), (Some("PASS"), Some(0)));
     assert!(json["distinct_states"].as_u64().unwrap() > 10);
     assert!(json["certificate"].as_str().unwrap().contains("up to 3 operations lost complete"));
+}
+
+fn msync_ranges() {
+    for by in ["fuse", "ptrace"] {
+        for (role, code) in [("map-record", 1), ("map-record-synced", 0)] {
+            let bench = Bench::new();
+            bench.record_with(&["--by", by], role).ends(0);
+            let ran = bench.explore("check-map-record", &[]).ends(code);
+            assert_eq!(ran.out.contains("msync of m"), code == 1, "{by}: {}", ran.out);
+        }
+    }
 }
 
 fn mapping() {

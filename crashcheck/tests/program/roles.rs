@@ -33,6 +33,14 @@ pub(crate) fn play(role: &str) -> ExitCode {
         "publish-file-sync" => publish(&dir, true, false),
         "publish-and-retry" => publish_and_retry(&dir),
         "map" => map(&dir, synced),
+        "map-record" => map_record(&dir, synced),
+        "check-map-record" => {
+            if acks().is_empty() {
+                Ok(())
+            } else {
+                check_map(&dir)
+            }
+        }
         "ring" => ring(&dir, synced),
         "group-commit" => group_commit(&dir, true),
         "group-commit-late" => group_commit(&dir, false),
@@ -274,6 +282,20 @@ pub(crate) fn mapped(file: &File) -> io::Result<memmap2::MmapMut> {
     unsafe {
         memmap2::MmapMut::map_mut(file)
     }
+}
+
+/// A record of two pages, of which the first is synced, or each; the second has a mapping of its own.
+fn map_record(dir: &Path, synced: bool) -> Done {
+    let file = prepared(dir, "m", 8192)?;
+    let mut mapped = mapped(&file)?;
+    mapped[..5].copy_from_slice(b"there");
+    mapped[4096..4101].copy_from_slice(b"value");
+    mapped.flush_range(0, 5)?;
+    if synced {
+        memmap2::MmapOptions::new().offset(4096).map_raw(&file)?.flush()?;
+    }
+    ack("there");
+    Ok(())
 }
 
 /// A value in the second page, then a header in the first that says it is there; through a mapping alone.

@@ -4,7 +4,6 @@
 //! directory, and what stands there; after it, the directory itself says what was done: bytes are read back from the
 //! file, new names are looked up. A call that failed did nothing, except that a failed sync is noted as one.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::ops::Range;
@@ -426,17 +425,16 @@ impl Calls {
     fn syncing_stores(&self, thread: Thread) -> Option<Change> {
         let [from, len, ..] = thread.arguments;
         let maps = fs::read_to_string(format!("/proc/{}/maps", thread.pid)).ok()?;
-        let inside = maps.lines().filter_map(Mapping::parse).filter(|mapping| {
-            mapping.at.start < from.saturating_add(len)
-                && mapping.at.end > from
-                && self.mappings.has(mapping.inode)
-        });
-        let hosts: BTreeSet<u64> = inside.map(|mapping| mapping.inode).collect();
-        let stat = |host: &u64| self.files.get(host)?.metadata().ok();
-        let files: Vec<Metadata> = hosts.iter().filter_map(stat).collect();
+        let pages =
+            from..from.checked_add(len)?.checked_next_multiple_of(rustix::param::page_size() as u64)?;
+        let ours = maps.lines().filter_map(Mapping::parse).filter(|mapping| self.mappings.has(mapping.inode));
+        let part = |mapping: Mapping<'_>| {
+            Some((mapping.shared(&pages)?, self.files.get(&mapping.inode)?.metadata().ok()?))
+        };
+        let files: Vec<_> = ours.filter_map(part).collect();
         (!files.is_empty()).then(|| {
             Change::sync("msync", move |writer, who, failed| {
-                files.iter().for_each(|file| writer.synced(who, file, true, failed));
+                files.into_iter().for_each(|(range, file)| writer.synced_range(who, &file, range, failed));
             })
         })
     }

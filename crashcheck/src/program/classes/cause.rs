@@ -210,7 +210,7 @@ fn covers(sync: &Object, of: &Object) -> bool {
 
 fn synced(op: &Op) -> Option<Object> {
     match op {
-        Op::SyncAll { ino } | Op::SyncData { ino } => Some(Object::File(*ino)),
+        Op::SyncAll { ino } | Op::SyncData { ino } | Op::SyncRange { ino, .. } => Some(Object::File(*ino)),
         Op::SyncDir { path } => Some(Object::Dirs(vec![path.clone()])),
         _ => None,
     }

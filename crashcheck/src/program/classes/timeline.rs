@@ -122,6 +122,7 @@ fn about(op: &Op, paths: &Paths) -> String {
         | Op::SetLen { ino, .. }
         | Op::Zero { ino, .. }
         | Op::SyncData { ino }
+        | Op::SyncRange { ino, .. }
         | Op::SyncAll { ino } => paths.of(*ino).to_owned(),
         Op::CreateUnnamed { .. } => "files without a name".to_owned(),
         Op::Mark(_) => "said".to_owned(),

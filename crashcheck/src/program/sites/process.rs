@@ -225,7 +225,7 @@ fn word(sp: u64, stack: &[u8], address: u64) -> Option<u64> {
 
 /// A line of `/proc/TID/maps`.
 pub(in crate::program) struct Mapping<'l> {
-    pub(in crate::program) at: Range<u64>,
+    at: Range<u64>,
     rights: &'l str,
     /// Where in the file.
     offset: u64,
@@ -235,6 +235,13 @@ pub(in crate::program) struct Mapping<'l> {
 }
 
 impl<'l> Mapping<'l> {
+    /// Which bytes of its file it shares at some addresses, if any.
+    pub(in crate::program) fn shared(&self, addresses: &Range<u64>) -> Option<Range<u64>> {
+        let both = self.at.start.max(addresses.start)..self.at.end.min(addresses.end);
+        let in_file = |address: u64| self.offset.saturating_add(address - self.at.start);
+        (self.rights.ends_with('s') && !both.is_empty()).then(|| in_file(both.start)..in_file(both.end))
+    }
+
     /// Reads such a line.
     pub(in crate::program) fn parse(line: &'l str) -> Option<Self> {
         let mut words = line.splitn(6, ' ');

@@ -110,6 +110,19 @@ impl TraceWriter {
         }
     }
 
+    /// Some bytes of a file were synced.
+    pub fn synced_range(&mut self, who: Who, of: &Metadata, range: Range<u64>, failed: bool) {
+        if range.start == 0 && range.end >= of.len() {
+            self.synced(who, of, true, failed);
+        } else if let Some(ino) = self.ino(of.ino()) {
+            self.note_sync(
+                who,
+                Op::SyncRange { ino, offset: range.start, len: range.end - range.start },
+                failed,
+            );
+        }
+    }
+
     /// A file or directory was synced, or of a file only its data.
     pub fn synced(&mut self, who: Who, of: &Metadata, data: bool, failed: bool) {
         let sync = |ino| if data { Op::SyncData { ino } } else { Op::SyncAll { ino } };
