@@ -17,6 +17,7 @@ use crate::program::sandbox::{SUPERVISE, TIED, die_with_parent};
 use crate::program::tracer::TRACED;
 use crate::program::worker::WORK;
 
+mod init;
 mod program;
 mod subjects;
 
@@ -35,8 +36,8 @@ missing. Here is one to begin with:
   mkdir data && echo old > data/conf
   crashcheck test --dir data -- sh -c 'echo new > data/tmp && mv data/tmp data/conf'
 
-With --check CHECKER it is your own command that says whether the files are right. More: crashcheck test --help, and
-crashcheck --help for everything else.
+With --check CHECKER it is your own command that says whether the files are right; crashcheck init writes one to
+start from. More: crashcheck test --help, and crashcheck --help for everything else.
 ";
 
 const EXAMPLES: &str = include_str!("cli/examples.txt");
@@ -53,6 +54,9 @@ enum Command {
     /// Records a program and tries what a crash can leave of its files, in one go
     #[command(after_help = program::TEST_HELP)]
     Test(program::TestArgs),
+    /// Writes a workload and a checker to start from, or a helper for your tests
+    #[command(after_help = EXIT_CODES)]
+    Init(init::InitArgs),
     /// Records what a program does to a directory
     #[command(after_help = program::RECORD_HELP)]
     Record(program::RecordArgs),
@@ -114,6 +118,7 @@ pub fn main() -> ExitCode {
     }
     console::end(match cli.command {
         Command::Test(args) => program::test(&args),
+        Command::Init(args) => init::init(&args),
         Command::Record(args) => program::record(&args),
         Command::Explore(args) => program::explore(&args),
         Command::MutateSyncs(args) => program::mutate(&args),

@@ -21,6 +21,7 @@ mod program {
     mod holes;
     mod hostile;
     mod killed;
+    mod manners;
     mod others;
     mod pages;
     mod promises;

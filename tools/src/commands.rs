@@ -31,6 +31,7 @@ pub(crate) const READ_BYTES: u64 = 1 << 20;
 
 /// Opens the store for looking. Writes nothing, and works beside a live writer.
 pub(crate) fn look(dir: &Path) -> Result<(Store, RecoveryReport), Failure> {
+    let _busy = crashcheck_console::busy("reading the log");
     Store::open_read_only(dir).map_err(|e| Failure::store(dir, e))
 }
 

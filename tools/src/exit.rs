@@ -119,7 +119,9 @@ fn advice(error: &Error) -> (Exit, &'static str) {
             (Exit::Damage, "`ls -lR` shows what stands there, and how many names each file has")
         }
         Error::Locked => (Exit::Refused, "`lslocks` names the process; `seawall status` works beside it"),
-        Error::Io { .. } => (Exit::Io, "mend the file system or the permissions, then run it again"),
+        Error::Io { .. } => {
+            (Exit::Io, "check the path, or mend the file system or the permissions, then run it again")
+        }
         Error::NoSpace { .. } => (Exit::Io, "free space on the file system, then run it again"),
         Error::OutOfDescriptors { .. } => (Exit::Io, "`ulimit -n 1024` is enough for any store"),
         Error::Poisoned { .. } | Error::NotAcknowledged { .. } => {

@@ -7,16 +7,37 @@
 #![deny(missing_docs)]
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use clap::Parser;
-use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 pub mod escape;
 pub mod manual;
 pub mod names;
+mod terminal;
+
+pub use terminal::{bar, busy};
+
+/// What the command line says of how to talk.
+#[derive(Clone, Copy, Default)]
+struct Asked {
+    quiet: bool,
+    json: bool,
+}
+
+static ASKED: OnceLock<Asked> = OnceLock::new();
+
+fn asked() -> Asked {
+    ASKED.get().copied().unwrap_or_default()
+}
+
+/// What is wrong with the arguments, and what would be right. The program ends with exit code 2 and these words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Usage(pub String);
 
 /// What is missing here, and how it can be had. The program ends with exit code 4 and these words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +76,11 @@ pub const EXIT_CODES: &str = "Exit codes: 0 all that was checked holds; 1 a find
 /// # Errors
 /// If there is nothing to run.
 pub fn parse<C: Parser>(words: impl IntoIterator<Item = OsString>, examples: &str) -> Result<C, ExitCode> {
-    let matches = manual::with_examples(C::command(), examples).try_get_matches_from(words);
+    let matches = manual::whole(C::command(), examples).try_get_matches_from(words);
+    if let Ok(Some((_, given))) = matches.as_ref().map(clap::ArgMatches::subcommand) {
+        let has = |flag| matches!(given.try_get_one(flag), Ok(Some(true)));
+        ASKED.get_or_init(|| Asked { quiet: has("quiet"), json: has("json") });
+    }
     matches.and_then(|matches| C::from_arg_matches(&matches)).map_err(|e| {
         let is_error = e.use_stderr();
         let told = if is_error {
@@ -76,9 +101,18 @@ pub fn end(done: anyhow::Result<Exit>) -> ExitCode {
         Ok(exit) => exit.into(),
         Err(e) if e.downcast_ref::<io::Error>().is_some_and(is_closed_pipe) => Exit::Pass.into(),
         Err(e) => {
-            let _ = complain(&escape::word(&format!("{e:#}{}", next_step(&e))));
+            let reason = format!("{e:#}{}", next_step(&e));
+            let _ = complain(&escape::word(&reason));
             // What is missing here can be had; what failed is broken.
-            if e.is::<Missing>() { Exit::NotMeasured.into() } else { Exit::HarnessBroken.into() }
+            let (exit, verdict) = if e.is::<Missing>() {
+                (Exit::NotMeasured, "NOT-MEASURED")
+            } else if e.is::<Usage>() {
+                (Exit::Usage, "USAGE")
+            } else {
+                (Exit::HarnessBroken, "HARNESS-BROKEN")
+            };
+            let _ = print_json(asked().json, &json!({ "verdict": verdict, "reason": reason }));
+            exit.into()
         }
     }
 }
@@ -91,6 +125,7 @@ fn next_step(e: &anyhow::Error) -> &'static str {
         Some(io::ErrorKind::AlreadyExists) => "; remove it, or choose another name",
         Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => "; free some space",
         Some(io::ErrorKind::ReadOnlyFilesystem) => "; choose a place that can be written to",
+        Some(io::ErrorKind::PermissionDenied) => "; run it as a user who may",
         _ => "",
     }
 }
@@ -105,7 +140,7 @@ fn is_closed_pipe(e: &io::Error) -> bool {
 /// If it cannot be written to; a closed pipe ends the program quietly (see [`end`]).
 pub fn print(text: &str) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
-    out.write_all(escape::lines(text).as_bytes())?;
+    out.write_all(terminal::coloured(&escape::lines(text)).as_bytes())?;
     Ok(out.flush()?)
 }
 
@@ -125,14 +160,4 @@ pub fn complain(text: &str) -> io::Result<()> {
     let program = std::env::current_exe().ok();
     let name = program.as_deref().and_then(|path| path.file_name()).unwrap_or("crashcheck".as_ref());
     writeln!(io::stderr(), "{}: {}", escape::path(name.as_ref()), escape::lines(text))
-}
-
-/// A bar on a terminal, nothing elsewhere.
-#[must_use]
-pub fn bar(length: u64) -> ProgressBar {
-    if !io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template("{elapsed_precise} {bar:30} {pos}/{len} {msg}");
-    ProgressBar::new(length).with_style(style.expect("the template is well-formed"))
 }

@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Command, Subcommand};
+use clap::{Arg, ArgAction, Args, Command, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
@@ -41,11 +41,12 @@ impl Generate {
     /// # Errors
     /// If a page or the output cannot be written.
     pub fn run(&self, command: Command, examples: &str, out: &mut impl Write) -> io::Result<()> {
+        let command = whole(command, examples);
         let name = command.get_name().to_owned();
         match &self.what {
             What::Man { dir } => {
                 let source = format!("{name} {}", command.get_version().unwrap_or_default());
-                let mut command = with_examples(command, examples).disable_help_subcommand(true);
+                let mut command = command.disable_help_subcommand(true);
                 command.build();
                 let written = fs::create_dir_all(dir).and_then(|()| write_pages(&command, &source, dir));
                 written.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", dir.display())))
@@ -64,8 +65,8 @@ impl Generate {
     }
 }
 
-/// The command, whose help begins with its examples, as does that of each subcommand.
-pub(crate) fn with_examples(command: Command, examples: &str) -> Command {
+/// The command, whose help begins with its examples, as does that of each subcommand. Each takes `--quiet`.
+pub(crate) fn whole(command: Command, examples: &str) -> Command {
     let begin = |command: Command, name: &str| {
         let heading = format!("[{name}]\n");
         let Some(lines) = examples.split("\n\n").find_map(|part| part.strip_prefix(&heading)) else {
@@ -78,7 +79,10 @@ pub(crate) fn with_examples(command: Command, examples: &str) -> Command {
     let program = command.get_name().to_owned();
     begin(command, &program).mut_subcommands(|sub| {
         let name = format!("{program} {}", sub.get_name());
-        begin(sub, &name)
+        let has_own = sub.get_arguments().any(|arg| arg.get_id() == "quiet");
+        let quiet =
+            Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help("No progress on a terminal");
+        begin(sub, &name).args((!has_own).then_some(quiet))
     })
 }
 

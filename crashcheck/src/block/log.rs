@@ -176,7 +176,7 @@ fn super_block(entries: u64) -> [u8; SECTOR] {
 /// # Errors
 /// If it is no log, or damaged.
 pub fn read(input: &mut impl Read) -> anyhow::Result<Vec<Entry>> {
-    const OTHER: &str = "this is not a log of dm-log-writes: it begins with other bytes";
+    const OTHER: &str = "this is not a log of dm-log-writes: it begins with other bytes; --save makes one";
     let mut start = [0; SECTOR];
     ensure!(input.read_exact(&mut start).is_ok() && number(&start, 0..8) == MAGIC, OTHER);
     let version = number(&start, 8..16);

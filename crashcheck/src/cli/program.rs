@@ -17,7 +17,7 @@ use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 
-use crate::console::{Exit, bar, complain, print, print_json};
+use crate::console::{Exit, Usage, bar, complain, print, print_json};
 pub(super) use strength::{FAULT_HELP, FaultArgs, MUTATE_HELP, MutateArgs, fault, mutate};
 pub(super) use test::{TEST_HELP, TestArgs, test};
 
@@ -92,7 +92,7 @@ struct WorkloadArgs {
     /// Do not look where in the command a call is made: each takes a few microseconds less
     #[arg(long)]
     no_stacks: bool,
-    /// Keep the command's output to itself
+    /// Keep the command's output to itself, and show no progress
     #[arg(long)]
     quiet: bool,
     /// The command
@@ -160,10 +160,8 @@ fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
 
 /// Records a command.
 pub(super) fn record(args: &RecordArgs) -> anyhow::Result<Exit> {
-    if let Some(what) = args.workload.misfit() {
-        complain(what)?;
-        return Ok(Exit::Usage);
-    }
+    args.workload.fits()?;
+    have_places([Some(&args.output)])?;
     if args.workload.by == Recorder::Fuse {
         sandbox::enter()?;
     }
@@ -191,13 +189,22 @@ pub(super) fn record(args: &RecordArgs) -> anyhow::Result<Exit> {
 }
 
 impl WorkloadArgs {
-    /// Which option does not go with who records.
-    fn misfit(&self) -> Option<&'static str> {
+    /// Whether the options go with who records.
+    fn fits(&self) -> Result<(), Usage> {
         match self.by {
-            Recorder::Ptrace if self.no_ptrace => Some("--no-ptrace goes with --by fuse"),
-            Recorder::Fuse if self.allow_rings => Some("--allow-rings goes with --by ptrace"),
-            _ => None,
+            Recorder::Ptrace if self.no_ptrace => Err(Usage("--no-ptrace goes with --by fuse".into())),
+            Recorder::Fuse if self.allow_rings => Err(Usage("--allow-rings goes with --by ptrace".into())),
+            _ => Ok(()),
         }
+    }
+}
+
+/// Whether the directories are there of files that are written in the end: no work is to be done in vain.
+fn have_places<const N: usize>(files: [Option<&PathBuf>; N]) -> Result<(), Usage> {
+    let mut dirs = files.into_iter().flatten().filter_map(|file| file.parent());
+    match dirs.find(|dir| !Path::new(".").join(dir).is_dir()) {
+        Some(dir) => Err(Usage(format!("{}: make that directory, or name a file elsewhere", dir.display()))),
+        None => Ok(()),
     }
 }
 
@@ -236,8 +243,14 @@ fn ended(exit: i32) -> String {
 fn incomplete(recorded: &Recorded, args: &WorkloadArgs) -> Option<String> {
     match recorded.end {
         End::Ended => None,
-        End::Full => Some(format!("the recording reached its limit of {} MiB (--limit)", args.limit)),
-        End::TooLong => Some("the command ran longer than --time-limit says and was ended".to_owned()),
+        End::Full => Some(format!(
+            "the recording reached its limit of {} MiB: raise --limit, or record less",
+            args.limit
+        )),
+        End::TooLong => Some(
+            "the command ran longer than --time-limit says and was ended: raise that, or record less"
+                .to_owned(),
+        ),
         End::Interrupted => Some("interrupted, and the command was ended".to_owned()),
     }
 }
@@ -346,6 +359,13 @@ struct SearchArgs {
     json: bool,
 }
 
+impl SearchArgs {
+    /// Whether the reports have places.
+    fn fits(&self) -> Result<(), Usage> {
+        have_places([&self.html, &self.junit, &self.ratchet].map(Option::as_ref))
+    }
+}
+
 /// Writes a report, if it was asked for.
 fn write(path: Option<&PathBuf>, text: impl FnOnce() -> String) -> anyhow::Result<()> {
     let Some(path) = path else { return Ok(()) };
@@ -369,11 +389,13 @@ fn checker_options(args: &CheckArgs, origin: &Origin) -> anyhow::Result<CheckerO
     let cwd = std::env::current_dir()?;
     let words = |text: &str| checker::command(text, &origin.given, &dir, &cwd);
     let command = match (&args.expect, &args.check) {
-        (Some(Expect::Sqlite(_)), Some(_)) => bail!("--expect sqlite asks SQLite; a command goes to --then"),
+        (Some(Expect::Sqlite(_)), Some(_)) => {
+            bail!(Usage("--expect sqlite asks SQLite; a command goes to --then".into()))
+        }
         (Some(Expect::Sqlite(path)), None) => checker::sqlite(path)?,
         (_, Some(text)) => words(text),
         (Some(Expect::Files), None) => Vec::new(),
-        (_, None) => bail!("a checker is needed: --check COMMAND"),
+        (_, None) => bail!(Usage("a checker is needed: --check COMMAND, or --expect files".into())),
     };
     let confined = |words: Vec<String>| match words.is_empty() {
         true => words,
@@ -425,6 +447,7 @@ fn tears(asked: Option<u8>) -> Tears {
 
 /// Explores a recording.
 pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
+    args.search.fits()?;
     let recording = read_at(&args.trace, args.at.as_deref())?;
     let checker = checker_options(&args.checker, &recording.origin)?;
     let options = explore_options(&args.search, &args.trace, &recording, checker);
@@ -504,6 +527,9 @@ pub(super) struct ReplayArgs {
     /// Lose units of 4096 bytes as a whole, as `explore --blocks` does
     #[arg(long)]
     blocks: bool,
+    /// End with one line of JSON
+    #[arg(long)]
+    json: bool,
 }
 
 /// Lays out a state.
@@ -515,9 +541,9 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
     let loss = Loss::parse(&args.id).filter(|loss| named.allows(loss));
     let loss = loss.and_then(|loss| named.translate(&loss, &micro)).filter(|loss| micro.allows(loss));
     let Some(loss) = loss else {
-        let (id, trace) = (escape::word(&args.id), escape::path(&args.trace));
-        complain(&format!("{id} names no state of {trace} under {}", args.profile.name()))?;
-        return Ok(Exit::Usage);
+        let (id, trace, profile) = (&args.id, args.trace.display(), args.profile.name());
+        let next = "copy the name and a profile from a finding, with --blocks if its search had that";
+        bail!(Usage(format!("{id} names no state of {trace} under {profile}: {next}")));
     };
     let mut point = CrashPoint::at(&micro, loss.cut);
     std::fs::create_dir(&args.into).with_context(|| args.into.display().to_string())?;
@@ -532,6 +558,8 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
         micro.steps.len(),
         loss.lost.len()
     ))?;
+    let acks: Vec<_> = recording.acks().take(recording.acks_before(loss.cut)).collect();
+    print_json(args.json, &json!({ "cut": loss.cut, "lost": loss.lost.len(), "acks": acks }))?;
     Ok(Exit::Pass)
 }
 
@@ -539,16 +567,23 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
 pub(super) struct ShowArgs {
     /// The recording
     trace: PathBuf,
+    /// End with one line of JSON
+    #[arg(long)]
+    json: bool,
 }
 
 /// Prints a recording's steps.
 pub(super) fn show(args: &ShowArgs) -> anyhow::Result<Exit> {
     let recording = file::read(&args.trace)?;
-    print(&listing(&recording, &args.trace))?;
+    let (text, steps) = listing(&recording, &args.trace, args.json);
+    print(&text)?;
+    print_json(args.json, &json!({ "steps": steps, "gaps": recording.gaps }))?;
     Ok(Exit::Pass)
 }
 
-fn listing(recording: &Recording, path: &Path) -> String {
+/// The steps for people, and as JSON if that is wanted.
+fn listing(recording: &Recording, path: &Path, json: bool) -> (String, Vec<serde_json::Value>) {
+    let mut steps = Vec::new();
     let origin = &recording.origin;
     let mut text = format!(
         "{}: {} in {}, recorded with {}, ended with {}\n",
@@ -565,12 +600,16 @@ fn listing(recording: &Recording, path: &Path) -> String {
         let task = recording.who(at);
         let since = step.since.map_or(String::new(), |since| format!(", begun before step {since}"));
         let site = symbols.place(at).map_or(String::new(), |site| format!(" at {site}"));
-        let (task, site) = (escape::word(&task), escape::word(&site));
         let words = classes::words(recording, &step.op, at, &paths);
+        let call = recording.call(at);
+        steps.extend(
+            json.then(|| json!({ "call": call, "text": words, "task": task, "site": symbols.place(at) })),
+        );
+        let (task, site) = (escape::word(&task), escape::word(&site));
         text.push_str(&format!("{at:6} {task:20} {}{since}{site}\n", escape::word(&words)));
     }
     for gap in &recording.gaps {
         text.push_str(&(report::gap(gap) + "\n"));
     }
-    text
+    (text, steps)
 }

@@ -117,7 +117,7 @@ pub fn sqlite(path: &str) -> anyhow::Result<Vec<String>> {
     if runs(&["python3", "-c", "import sqlite3"]) {
         return own(&["python3", "-c", PYTHON, path]);
     }
-    bail!("there is neither the sqlite3 command nor a python3 with its sqlite3 module")
+    bail!("there is neither the sqlite3 command nor a python3 with its sqlite3 module: install one")
 }
 
 /// A command that answers.

@@ -88,7 +88,7 @@ fn seal(key: &Key, hash: &[u8]) -> [u8; 32] {
 /// If it is not one, a newer one, or damaged.
 pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<Recording> {
     let path = path.display();
-    ensure!(bytes.starts_with(&MAGIC), "{path} is not a crashcheck recording");
+    ensure!(bytes.starts_with(&MAGIC), "{path} is not a crashcheck recording: `crashcheck record` makes one");
     let version =
         bytes.get(VERSION_AT).map_or(0, |at| u32::from_le_bytes(at.try_into().expect("four bytes")));
     if version > VERSION {

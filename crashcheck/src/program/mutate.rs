@@ -55,7 +55,7 @@ pub fn mutate(
     let mut workers = WorkerPool::start(options)?;
     let whole = micro(&recording.trace, options);
     if let Some(Err(reason)) = workers.ask(&Loss { cut: whole.steps.len(), ..Loss::default() })? {
-        bail!("the checker fails on the complete state: {reason}");
+        bail!("the checker fails on the complete state: {reason}; make it pass there first");
     }
     let kinds = kinds(recording, &whole);
     let mut paths = Paths::new(&recording.trace);

@@ -120,14 +120,17 @@ pub fn allow(dir: &Path) -> anyhow::Result<()> {
     let is_shared = real.starts_with("/dev/shm") && real.components().count() > 3;
     let is_systems = real.components().count() < 3 || SYSTEM.iter().any(|system| real.starts_with(system));
     if (is_systems && !is_shared) || !dir.is_absolute() || !real.is_dir() {
-        bail!("{shown} is no place for states: name a directory of yours with --at DIR");
+        bail!("{shown} is no place for states: name a directory of yours (--dir; for a recording, --at DIR)");
     }
     let searched = SEARCHED.iter().filter_map(std::env::var_os);
     let searched: Vec<PathBuf> =
         searched.flat_map(|paths| std::env::split_paths(&paths).collect::<Vec<_>>()).collect();
     for needed in searched.into_iter().chain(std::env::current_exe()).filter(|path| path.is_absolute()) {
         if fs::canonicalize(&needed).is_ok_and(|needed| needed.starts_with(&real)) {
-            bail!("{shown} is no place for states: it holds {}, which this run needs", needed.display());
+            bail!(
+                "{shown} is no place for states: it holds {}, which this run needs; name a directory for the data alone",
+                needed.display()
+            );
         }
     }
     Ok(())

@@ -64,8 +64,9 @@ pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Co
     let found: Known = found.collect();
     match fs::read_to_string(path) {
         Ok(text) => {
-            let Stored { classes } = serde_json::from_str(&text)
-                .with_context(|| format!("{} is no list of known classes", path.display()))?;
+            let Stored { classes } = serde_json::from_str(&text).with_context(|| {
+                format!("{} is no list of known classes (remove it, and it is written anew)", path.display())
+            })?;
             let (new, missed) = (without(&found, &classes), without(&classes, &found));
             let (gone, unseen) = if whole { (missed, Known::new()) } else { (Known::new(), missed) };
             Ok(Compared { written: false, known: found.len() - new.len(), new, gone, unseen })

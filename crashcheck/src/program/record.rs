@@ -154,9 +154,14 @@ pub fn record_on(
 /// # Errors
 /// If it is not there, or none.
 pub fn directory(dir: &Path) -> anyhow::Result<PathBuf> {
-    let real = fs::canonicalize(dir)
-        .with_context(|| format!("{}: it must be there before the recording begins", dir.display()))?;
-    if real.is_dir() { Ok(real) } else { bail!("{} is not a directory", real.display()) }
+    let real = fs::canonicalize(dir).with_context(|| {
+        format!("{}: it must be there before the recording begins (make it with mkdir)", dir.display())
+    })?;
+    if real.is_dir() {
+        Ok(real)
+    } else {
+        bail!("{} is not a directory: name the one that the command writes to", real.display())
+    }
 }
 
 /// Runs the command on a recording file system.

@@ -215,7 +215,12 @@ impl Recording {
                  ends with 0"
             ));
         }
-        let idle = || format!("the recorded command changed nothing in {}", self.origin.dir);
+        let idle = || {
+            format!(
+                "the recorded command changed nothing in {}: give --dir the directory that it writes to",
+                self.origin.dir
+            )
+        };
         (!self.changes()).then(idle)
     }
 

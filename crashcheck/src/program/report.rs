@@ -226,7 +226,8 @@ pub fn text(explored: &Explored, options: &Options) -> String {
         let _ = writeln!(
             text,
             "HARNESS-BROKEN: the checker fails on the complete state, in which nothing is lost: {reason}\n\
-             it was run as: {command}"
+             it was run as: {command}\n\
+             its working directory is the recorded one: make it pass there first"
         );
         return text;
     }

@@ -49,10 +49,10 @@ impl Rights {
         let user = User::from_name(name).with_context(|| format!("the user {name}"))?;
         let user = user.with_context(|| format!("there is no user {name}"))?;
         if !geteuid().is_root() {
-            bail!("--user is for root: you are without its rights already");
+            bail!("--user is for root: you are without its rights already, so leave it out");
         }
         if user.uid.is_root() {
-            bail!("--user {name}: that is root itself");
+            bail!("--user {name}: that is root itself; name another, such as nobody");
         }
         Ok(Self { uid: user.uid.as_raw(), gid: user.gid.as_raw() })
     }

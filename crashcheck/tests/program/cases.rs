@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::tool::{Bench, me, play, signal, traces_of, until};
 use super::{
-    alone, apart, attacks, causes, holes, hostile, killed, others, pages, promises, quick, talk, unmapping,
-    words,
+    alone, apart, attacks, causes, holes, hostile, killed, manners, others, pages, promises, quick, talk,
+    unmapping, words,
 };
 
 /// The cases by name.
@@ -99,6 +99,9 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("another_user_records_and_checks_without_rights", hostile::without_rights),
     ("a_changed_recording_is_an_error_or_bounded", hostile::mutations),
     ("nothing_that_a_terminal_obeys_comes_through", words::odd_words),
+    ("a_mistake_is_told_the_next_step", manners::mistakes),
+    ("steps_and_states_are_told_to_scripts", manners::scripts),
+    ("progress_and_colours_are_for_terminals", manners::terminals),
     ("an_interrupt_leaves_nothing_behind", interrupts),
     ("who_is_run_has_no_right_over_the_machine_and_a_checker_sees_nobody", hostile::machine_and_processes),
     ("states_are_laid_out_with_the_rights_of_who_goes_on_beside", hostile::files_of_another),
@@ -475,5 +478,5 @@ fn failing_calls() {
     fault("publish-and-retry", "fsync", "EIO").ends(1);
     fault("publish-synced", "write", "short").ends(0);
     assert_eq!(bench.read("data/conf"), "value 0\n", "the directory is not touched");
-    assert_eq!(fault("publish-synced", "fsync", "EOOPS").code, 3);
+    assert_eq!(fault("publish-synced", "fsync", "EOOPS").code, 2);
 }

@@ -25,7 +25,7 @@ pub(crate) fn opens() {
     let bench = Bench::of("publish");
     assert_eq!(expect(&bench, &open).code, 1);
     for wrong in [&["--expect", "opens"][..], &["--expect", "sqlite=db", "--check", "true"][..]] {
-        assert_eq!(expect(&bench, wrong).code, 3);
+        assert_eq!(expect(&bench, wrong).code, 2);
     }
     assert_eq!(expect(&bench, &["--expect", "closes", "--check", "true"]).code, 2);
 }

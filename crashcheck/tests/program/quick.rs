@@ -23,7 +23,7 @@ pub(crate) fn without_a_checker() {
     let found = symptoms(&ran.json());
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(
-        found[0].0 == "conf is empty" && found[0].1.starts_with("fsync of tmp after step 1"),
+        found[0].0 == "conf holds only zeros" && found[0].1.starts_with("fsync of tmp after step 1"),
         "{found:?}"
     );
     assert!(ran.err.contains("the command has to run again"), "{}", ran.err);

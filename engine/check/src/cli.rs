@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use crashcheck_console::{self as console, EXIT_CODES, Exit, bar, complain, print, print_json};
 use crashcheck_core::choices::{Bounds, Tears};
@@ -133,7 +134,10 @@ impl HuntArgs {
     fn end(&self, total: usize, survivors: &[&str], value: &Value) -> anyhow::Result<Exit> {
         print_json(self.common.json, value)?;
         Ok(match total {
-            0 => Exit::NotMeasured,
+            0 => {
+                complain("no name holds what --row says: leave it out, and all are tried and named")?;
+                Exit::NotMeasured
+            }
             _ if survivors.is_empty() => Exit::Pass,
             _ => Exit::Finding,
         })
@@ -368,7 +372,9 @@ fn replay_one(args: &ReplayArgs) -> anyhow::Result<Exit> {
         print(&format!("{}: the living handle: {}\n", wrong.property, wrong.text))?;
     }
     let Some(state) = state else {
+        let busy = console::busy("trying crash states");
         let found = crash_failure(&run, &args.states.bounds(), None);
+        drop(busy);
         if let Some((id, wrong, _)) = &found {
             print(&format!("{}@{id}\n{}: {}\n", args.id, wrong.property, wrong.text))?;
         }
@@ -460,7 +466,10 @@ fn compare_readers(args: &ReaderArgs) -> anyhow::Result<Exit> {
 }
 
 fn write_traces(args: &TracesArgs) -> anyhow::Result<Exit> {
-    let written = spec::write(args.common.seed, args.count.into(), &args.out)?;
+    let busy = console::busy("writing traces");
+    let written = spec::write(args.common.seed, args.count.into(), &args.out)
+        .with_context(|| args.out.display().to_string())?;
+    drop(busy);
     let text = written.text(
         "{traces} traces of {events} events, {frames} frames, {restarts} restarts and {rotations} rotations, and as many \
          wrong ones",

@@ -2,7 +2,7 @@
 //!
 //! I own the files of `listings/`, and one rule: a line of the last release's listing stays until the version says
 //! that something breaks. What is public is said by rustdoc. I do not know that some new lines break users too: a
-//! variant, a field, a trait's method.
+//! variant, a field, a trait's method (see `tools/api/semver`).
 
 use std::collections::BTreeSet;
 use std::fs;

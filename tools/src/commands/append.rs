@@ -54,6 +54,9 @@ pub(crate) struct Args {
     /// No progress on standard error.
     #[arg(long)]
     quiet: bool,
+    /// One JSON object instead of text.
+    #[arg(long)]
+    json: bool,
 }
 
 impl Args {
@@ -103,7 +106,14 @@ impl Args {
         drop(monitor);
         let engine = Arc::into_inner(engine).expect("the monitor has ended");
         engine.close().map_err(|e| Failure::store(&self.dir, e).after(&durable))?;
-        writeln!(out, "appended {appended} entries to group {}; {durable}", self.group)?;
+        if self.json {
+            crate::print::json(
+                out,
+                &serde_json::json!({ "appended": appended, "durable": before + appended }),
+            )?;
+        } else {
+            writeln!(out, "appended {appended} entries to group {}; {durable}", self.group)?;
+        }
         Ok(Exit::Ok)
     }
 

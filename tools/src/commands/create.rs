@@ -10,7 +10,7 @@ use crashcheck_console::escape::path;
 use seawall::{CreateOptions, Engine};
 
 use crate::exit::{Exit, Failure};
-use crate::print::base16;
+use crate::print::{base16, json};
 
 /// Create a new, empty store (writes).
 #[derive(clap::Args)]
@@ -35,6 +35,9 @@ pub(crate) struct Args {
     /// This node had a store, which is lost: each group votes only after it has caught up with the other nodes.
     #[arg(long)]
     replacement: bool,
+    /// One JSON object instead of text.
+    #[arg(long)]
+    json: bool,
 }
 
 impl Args {
@@ -45,7 +48,14 @@ impl Args {
         options.first_segment_bytes = self.first_segment_bytes.unwrap_or(options.first_segment_bytes);
         options.unit = self.unit.unwrap_or(options.unit);
         options.replacement = self.replacement;
+        let busy = crashcheck_console::busy("preparing segments");
         let identity = Engine::create(&self.dir, &options).map_err(|e| Failure::store(&self.dir, e))?;
+        drop(busy);
+        if self.json {
+            let store = base16(&identity.store);
+            json(out, &serde_json::json!({ "cluster": self.cluster, "node": self.node, "store": store }))?;
+            return Ok(Exit::Ok);
+        }
         writeln!(
             out,
             "created {}: cluster {}, node {}, store {}",

@@ -64,7 +64,9 @@ impl Args {
         };
         let dir = nearest(&self.dir);
         let place = Place::of(dir).map_err(failed)?;
+        let busy = crashcheck_console::busy("timing syncs");
         let trial = Trial::run(dir, &place).map_err(failed)?;
+        drop(busy);
         let findings = judge(&place, &trial);
         let fit = findings.iter().all(|finding| finding.level != Level::Unfit);
         let view = View { fit, place: &place, syncs: &trial, findings };

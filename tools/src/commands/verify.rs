@@ -4,10 +4,8 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use crashcheck_console::escape::word;
-use indicatif::ProgressBar;
 use seawall::{RecoveryReport, VerifyReport};
 use serde::Serialize;
 
@@ -23,9 +21,6 @@ pub(crate) struct Args {
     /// One JSON object instead of text.
     #[arg(long)]
     json: bool,
-    /// No progress on a terminal.
-    #[arg(long)]
-    quiet: bool,
 }
 
 #[derive(Serialize)]
@@ -40,11 +35,7 @@ impl Args {
     /// Prints what was read and every damaged range.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         let (store, report) = look(&self.dir)?;
-        let progress = if self.quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
-        if !progress.is_hidden() {
-            progress.set_message("reading every byte");
-            progress.enable_steady_tick(Duration::from_millis(100));
-        }
+        let progress = crashcheck_console::busy("reading every byte");
         let found = store.verify();
         progress.finish_and_clear();
         let found = found.map_err(|e| Failure::store(&self.dir, e))?;

@@ -12,7 +12,7 @@ use nix::errno::Errno;
 use serde_json::json;
 
 use super::{CheckArgs, checker_options, guard, place_of, read_at, stop_flag};
-use crate::console::{Exit, bar, print, print_json};
+use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
 use crate::program::faults::{self, Run};
 use crate::program::mutate::{self, Dropped};
@@ -82,6 +82,8 @@ pub(crate) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
     print(&format!("{rows}{killed} of {} syncs are missed when they are dropped\n", all.len()))?;
     if unmeasured > 0 {
         print(&format!("NOT-MEASURED: {unmeasured} syncs were not tried far enough\n"))?;
+    } else if all.is_empty() {
+        print("NOT-MEASURED: no sync was recorded; `crashcheck explore` says which are missing\n")?;
     }
     print_json(
         args.json,
@@ -157,18 +159,19 @@ fn errno(name: &str) -> anyhow::Result<i32> {
     let found = (1..134).find(|raw| format!("{:?}", Errno::from_raw(*raw)).eq_ignore_ascii_case(name));
     match found {
         Some(raw) => Ok(raw),
-        None => bail!("{name} is not an error's name, such as EIO"),
+        None => bail!(Usage(format!("{name} is not an error's name, such as EIO"))),
     }
 }
 
 fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
-    let dir = std::fs::canonicalize(&args.dir)?;
+    let dir = record::directory(&args.dir)?;
     let origin = Origin {
         dir: names::text(dir.as_os_str()),
         given: names::text(args.dir.as_os_str()),
         ..Origin::default()
     };
-    let nth = if args.nth == "all" { None } else { Some(args.nth.parse()?) };
+    let nth = (args.nth != "all").then(|| args.nth.parse()).transpose();
+    let nth = nth.map_err(|_| Usage("--nth takes a number, or `all`".into()))?;
     Ok(faults::Options {
         record: record::Options {
             dir: args.dir.clone(),
@@ -209,6 +212,9 @@ pub(crate) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
         args.call,
         done.runs.len()
     ))?;
+    if done.runs.is_empty() {
+        print("NOT-MEASURED: no call failed; `crashcheck show --json` names the calls of a recording\n")?;
+    }
     print_json(
         args.json,
         &json!({ "calls": done.calls, "runs": done.runs, "findings": failed, "call": args.call, "error": args.error }),

@@ -11,7 +11,8 @@ use clap::Args;
 
 use super::{CheckArgs, SearchArgs, WorkloadArgs};
 use super::{
-    checker_options, ended, explore_options, guard, place_of, recorded, run, search, stop_flag, tell,
+    checker_options, ended, explore_options, guard, have_places, place_of, recorded, run, search, stop_flag,
+    tell,
 };
 use crate::console::{Exit, complain};
 use crate::escape;
@@ -48,10 +49,9 @@ pub(crate) struct TestArgs {
 
 /// Records a command and explores what a crash leaves of its files.
 pub(crate) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
-    if let Some(what) = args.workload.misfit() {
-        complain(what)?;
-        return Ok(Exit::Usage);
-    }
+    args.workload.fits()?;
+    args.search.fits()?;
+    have_places([args.output.as_ref()])?;
     // What is wrong with the arguments is told before anything is run.
     place::allow(&record::directory(&args.workload.dir)?)?;
     let is_told = args.checker.check.is_some() || args.checker.expect.is_some();

@@ -55,6 +55,7 @@ impl<'r> Files<'r> {
             match bytes(body) {
                 found if found == *whole => {}
                 (_, 0) => return Err(format!("{path} is empty")),
+                (0, _) => return Err(format!("{path} holds only zeros")),
                 _ => return Err(format!("{path} is there in part")),
             }
         }

@@ -73,12 +73,16 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
         }
     };
     let wanted: Vec<_> = scoreboard::ROWS.iter().filter(|(name, _)| name.contains(&args.row)).collect();
+    if wanted.is_empty() {
+        let names: Vec<&str> = scoreboard::ROWS.iter().map(|(name, _)| *name).collect();
+        complain(&format!("give --row a part of one of these: {}", names.join("; ")))?;
+    }
     let end = args.seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
-    let bar = bar(wanted.len() as u64);
     print(&format!(
         "{:34} {:>9} {:>7} {:>12} {:>7} {:>8}\n",
         "fault", "cases", "silent", "false alarms", "panics", "seconds"
     ))?;
+    let bar = bar(wanted.len() as u64);
     let mut rows = Vec::new();
     for (number, (name, make)) in wanted.iter().enumerate() {
         bar.set_message(*name);
@@ -108,7 +112,7 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
         let row = &scored.rows[at];
         let tally = &row.tally;
         let rest = if row.finished { String::new() } else { format!("; goes on at {}", row.next) };
-        print(&format!(
+        let line = format!(
             "{:34} {:9} {:7} {:12} {:7} {:8.1}  {}{rest}\n",
             row.name,
             tally["cases"],
@@ -117,8 +121,9 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
             tally["panics"],
             tally.seconds,
             row.what
-        ))?;
-        tally.findings.iter().try_for_each(|finding| print(&format!("    {finding}\n")))?;
+        );
+        let findings: String = tally.findings.iter().map(|finding| format!("    {finding}\n")).collect();
+        bar.suspend(|| print(&(line + &findings)))?;
         rows.push(row.clone());
     }
     bar.finish_and_clear();

@@ -1,0 +1,77 @@
+//! How the command treats a person and a script: errors, JSON, progress, colours.
+//!
+//! I own a table of mistakes, each with its exit code and the next step that it is told.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use super::tool::{Bench, Ran};
+
+const MISTAKES: &[(&str, i32, &str)] = &[
+    ("test --dir nothing -- true", 3, "make it with mkdir"),
+    ("test --dir junk -- true", 3, "name the one that the command writes to"),
+    ("test --dir /etc -- true", 3, "name a directory of yours"),
+    ("test --dir data -- true", 4, "give --dir"),
+    ("test --dir data --time-limit 0 -- sleep 600", 4, "raise that"),
+    ("test --dir data --allow-rings -- true", 2, "goes with --by ptrace"),
+    ("test --dir data --html no/page -- touch ran", 2, "make that directory"),
+    ("record --dir data -o no/trace -- touch ran", 2, "make that directory"),
+    ("explore junk --check true", 3, "`crashcheck record`"),
+    ("explore run.trace", 2, "--check COMMAND"),
+    ("explore run.trace --check false", 3, "make it pass there"),
+    ("explore run.trace --check true --ratchet junk", 3, "remove it"),
+    ("replay 99 run.trace --into state", 2, "copy the name"),
+    ("show nothing", 3, "check the path"),
+    ("mutate-syncs run.trace --check true", 4, "`crashcheck explore`"),
+    ("fault --dir data --call fsync --error EIO -- true", 4, "`crashcheck show"),
+    ("fault --dir data --call fsync --error E -- true", 2, "such as EIO"),
+    ("fault --dir data --call fsync --error EIO --nth x -- true", 2, "a number, or `all`"),
+];
+
+fn recorded() -> Bench {
+    let bench = Bench::new();
+    bench.record_shell(&[], "echo new > data/conf").ends(0);
+    bench
+}
+
+pub(crate) fn mistakes() {
+    let bench = recorded();
+    fs::write(bench.home.path().join("junk"), "junk").unwrap();
+    for (line, code, next) in MISTAKES {
+        let mut words: Vec<&str> = line.split(' ').collect();
+        words.insert(1, "--json");
+        let ran = bench.run(&words).ends(*code);
+        assert!(ran.err.contains(next) || ran.out.contains(next), "{line}: {}{}", ran.out, ran.err);
+        assert!(ran.json().is_object(), "{line}");
+    }
+    assert!(!bench.home.path().join("ran").exists(), "nothing is run whose result has no place");
+    bench.run(&["init", "log", "data"]).ends(3);
+    assert_eq!(fs::read_dir(bench.data()).unwrap().count(), 1);
+}
+
+pub(crate) fn scripts() {
+    let bench = recorded();
+    assert_eq!(bench.run(&["show", "run.trace", "--json"]).ends(0).json()["steps"][1]["call"], "write");
+    assert_eq!(
+        bench.run(&["replay", "2", "run.trace", "--into", "state", "--json"]).ends(0).json()["cut"],
+        2
+    );
+}
+
+pub(crate) fn terminals() {
+    let bench = recorded();
+    // Whether there is progress, and whether there is colour.
+    let shown = |before: &str, after: &str| {
+        let line = format!("stty cols 80 rows 24; {before} \"$TOOL\" explore run.trace --check true {after}");
+        let mut script = Command::new("script");
+        script.args(["-qec", &line, "/dev/null"]).current_dir(bench.home.path()).stdin(Stdio::null());
+        script.env("TOOL", env!("CARGO_BIN_EXE_crashcheck")).env("SHELL", "/bin/sh");
+        let ran = Ran::from(script.env("TERM", "xterm").env_remove("NO_COLOR").output().unwrap()).ends(0);
+        assert!(ran.out.contains("PASS") && !ran.out.contains("/0 "), "{}", ran.out);
+        (ran.out.contains("00:00:"), ran.out.contains("\x1b[32mPASS"))
+    };
+    assert_eq!(shown("", ""), (true, true));
+    assert_eq!(shown("", "--quiet"), (false, true));
+    assert!(!shown("NO_COLOR=1", "").1);
+    assert_eq!(shown("", "2>&1 | cat"), (false, false));
+}
