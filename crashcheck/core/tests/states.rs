@@ -446,7 +446,7 @@ fn find(toy: &Toy, values: u32, bounds: &Bounds) -> (Counters, Vec<(Id, Violatio
 }
 
 #[test]
-fn a_rename_without_a_sync_is_found_and_ext4_forgives_it() {
+fn a_rename_without_a_sync_is_found_on_ext4_too() {
     let deep = Bounds { nested_depth: 1, ..torn() };
     let (counters, findings) = find(&toy(Kind::Publish, true), 2, &deep);
     assert_eq!((counters.silent, findings.len()), (0, 0), "{findings:?}");
@@ -455,7 +455,7 @@ fn a_rename_without_a_sync_is_found_and_ext4_forgives_it() {
     assert_eq!(findings.len(), 3);
     assert!(counters.silent > 3 && counters.violations["P1"] == counters.silent);
     let (counters, _) = find(&toy(Kind::Publish, false), 2, &ext4());
-    assert_eq!(counters.silent, 0, "a rename over a file waits for its data");
+    assert!(counters.silent > 0, "a rename over a file waits for its length alone");
 }
 
 #[test]
