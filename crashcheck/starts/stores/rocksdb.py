@@ -1,5 +1,7 @@
 """Keys and values in RocksDB."""
 
+import os
+
 import rocksdict
 
 # Make this False to see a finding.
@@ -9,6 +11,9 @@ SYNC = True
 class Store:
     def __init__(self, directory):
         self.db = rocksdict.Rdict(directory, rocksdict.Options())
+        # rocksdict 0.3.29 does not sync this file of its own, and does not open if a crash has damaged it.
+        with open(f"{directory}/rocksdict-config.json", "rb") as file:
+            os.fsync(file)
         options = rocksdict.WriteOptions()
         options.sync = SYNC
         self.db.set_write_options(options)

@@ -47,7 +47,7 @@ pub(crate) fn of_a_command_that_runs_once() {
     let bench = Bench::new();
     let ran = test(&bench, &[], &format!("mkdir data/once && {REPLACE}")).ends(1);
     assert!(ran.err.contains("does not run again on what it left") && ran.err.contains("nothing is run"));
-    assert!(symptoms(&ran.json())[0].0.starts_with("conf is "), "{}", ran.out);
+    assert!(symptoms(&ran.json())[0].0 == "conf holds only zeros", "{}", ran.out);
 }
 
 /// What `record` and `explore` say, with the options of both.
