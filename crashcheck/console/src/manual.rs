@@ -82,7 +82,7 @@ pub(crate) fn whole(command: Command, examples: &str) -> Command {
         let has_own = sub.get_arguments().any(|arg| arg.get_id() == "quiet");
         let quiet =
             Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help("No progress on a terminal");
-        begin(sub, &name).args((!has_own).then_some(quiet))
+        begin(sub, &name).args((!has_own).then_some(quiet.global(true)))
     })
 }
 

@@ -27,8 +27,18 @@ type Done = io::Result<()>;
 /// Plays a role on the directory in the second argument.
 pub(crate) fn play(role: &str) -> ExitCode {
     let dir = PathBuf::from(env::args().nth(2).unwrap_or_default());
+    match play_on(role, dir) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(e) => {
+            eprintln!("{e}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn play_on(role: &str, dir: PathBuf) -> Done {
     let (name, synced) = role.strip_suffix("-synced").map_or((role, false), |name| (name, true));
-    let done = match name {
+    match name {
         "publish" => publish(&dir, synced, synced),
         "publish-file-sync" => publish(&dir, true, false),
         "publish-and-retry" => publish_and_retry(&dir),
@@ -99,13 +109,6 @@ pub(crate) fn play(role: &str) -> ExitCode {
         }
         "serve-and-die" => serve(|dir| check_publish(dir).inspect_err(|_| process::abort())),
         _ => Err(io::Error::other(format!("no role {role}"))),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(e) => {
-            eprintln!("{e}");
-            ExitCode::FAILURE
-        }
     }
 }
 
