@@ -65,7 +65,8 @@ impl Generate {
     }
 }
 
-/// The command, whose help begins with its examples, as does that of each subcommand. Each takes `--quiet`.
+/// The command, whose help begins with its examples, as does that of each subcommand. Those without subcommands
+/// of their own take `--quiet`.
 pub(crate) fn whole(command: Command, examples: &str) -> Command {
     let begin = |command: Command, name: &str| {
         let heading = format!("[{name}]\n");
@@ -79,10 +80,10 @@ pub(crate) fn whole(command: Command, examples: &str) -> Command {
     let program = command.get_name().to_owned();
     begin(command, &program).mut_subcommands(|sub| {
         let name = format!("{program} {}", sub.get_name());
-        let has_own = sub.get_arguments().any(|arg| arg.get_id() == "quiet");
+        let has_own = sub.has_subcommands() || sub.get_arguments().any(|arg| arg.get_id() == "quiet");
         let quiet =
             Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help("No progress on a terminal");
-        begin(sub, &name).args((!has_own).then_some(quiet.global(true)))
+        begin(sub, &name).args((!has_own).then_some(quiet))
     })
 }
 
