@@ -323,3 +323,11 @@ fn one_snapshot_that_many_install_at_once_is_counted_once() {
         assert_eq!(files(&vfs), 5);
     }
 }
+
+#[test]
+fn a_chunk_that_another_snapshot_brought_meanwhile_is_not_asked_for() {
+    let ((engine, _), manifest) = (node(2, options()), peer(5).manifest());
+    assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 4);
+    drop(store(&engine, 1, &noise(5, 512)));
+    assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 3);
+}

@@ -87,7 +87,12 @@ impl World {
     fn step(&mut self) -> Judged {
         match self.random.below(32) {
             0..=1 => self.versions.push(self.sender.publish(GROUP, content(&mut self.random))?),
-            2 => drop(self.receiver.publish(OTHER, content(&mut self.random))?),
+            2 => {
+                self.receiver.publish(OTHER, content(&mut self.random))?;
+                // Less may be missing now.
+                let offered = self.receiver.promise.offer.clone().filter(|_| self.missing.is_some());
+                offered.map_or(Ok(()), |version| self.offer(version))?;
+            }
             3 => self.sender.restart(self.random.below(2) == 0)?,
             4..=5 => {
                 self.receiver.restart(self.random.below(2) == 0)?;

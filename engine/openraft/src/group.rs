@@ -7,7 +7,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seawall::vfs::Vfs;
 use seawall::{
@@ -46,6 +46,11 @@ impl Id {
 
     pub(crate) fn of(entry: &Entry) -> Self {
         Self::found(entry.id, node_of(entry.leader.as_bytes()))
+    }
+
+    /// Of a snapshot that ends here, in the group of snapshots.
+    pub(crate) fn of_snapshot(self) -> LogId {
+        LogId::new(self.index.saturating_add(2), self.term)
     }
 
     pub(crate) fn stored(&self) -> LogId {
@@ -336,8 +341,32 @@ impl<V: Vfs> Group<V> {
         self.submit(batch).await.map(drop)
     }
 
+    /// openraft 0.9 purges while its state machine installs. A crash between the two would leave neither entries nor snapshot,
+    /// so a purge waits for the snapshot that is on its way in. Their records are then durable in that order.
+    async fn await_install(&self, upto: Id) -> Result<()> {
+        let (engine, group, id) = (self.engine.clone(), GroupId(self.id.0 | SNAPSHOTS), upto.of_snapshot());
+        let is_behind = move |engine: &Engine<V>| {
+            engine.snapshot(group).is_ok_and(|s| s.is_none_or(|s| s.id.index < id.index))
+        };
+        if !is_behind(&engine) {
+            return Ok(());
+        }
+        let wait = move || {
+            let begun = Instant::now();
+            while is_behind(&engine) && engine.incoming_snapshots().iter().any(|spec| spec.group == group) {
+                if begun.elapsed() > PATIENCE {
+                    return Err(Error::NotCovered { group, index: id.index, covered: None });
+                }
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            Ok(())
+        };
+        tokio::task::spawn_blocking(wait).await.unwrap_or(Err(Error::Closed))
+    }
+
     /// Removes the entries up to an id, which a snapshot of the state machine covers.
     pub(crate) async fn purge(&self, upto: Id) -> Result<()> {
+        self.await_install(upto).await?;
         let status = self.engine.group(self.id)?;
         let id = upto.stored();
         let known = self.purged()?.map(|k| k.stored().index);

@@ -19,7 +19,7 @@ impl<V: Vfs> Group<V> {
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<bool> {
         // The state before any entry has a place of its own below all others.
-        let id = last.map_or(LogId::new(1, 0), |id| LogId::new(id.index.saturating_add(2), id.term));
+        let id = last.map_or(LogId::new(1, 0), Id::of_snapshot);
         let mut writer = self.engine.snapshot_writer(self.id, id, meta).map_err(io_error)?;
         write(&mut writer)?;
         match writer.install() {

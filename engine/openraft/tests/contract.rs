@@ -594,3 +594,20 @@ async fn a_restored_node_has_its_snapshot_and_no_group_stays_recovering() {
     assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, Some(id(2, 50)));
     assert!(node.engine().status().groups.values().all(|group| !group.recovering));
 }
+
+#[tokio::test]
+async fn a_purge_does_not_overtake_the_install_of_a_parcel() {
+    let ((_, leader, _log), (_, follower, mut log)) = (fresh(), fresh());
+    let [leader, follower] =
+        [&leader, &follower].map(|node| Snapshots::<Types, MemVfs>::open(node, 1).unwrap());
+    leader.save(&SnapshotMetaOf::<Types> { last_log_id: Some(id(2, 8)), ..Default::default() }, b"").unwrap();
+    let manifest = leader.transfer().current().unwrap().unwrap().1.manifest().unwrap();
+    let transfer = follower.transfer();
+    transfer.offer(manifest.clone()).await.unwrap();
+    let purge = async {
+        log.purge(id(2, 8)).await.unwrap();
+        assert!(transfer.current().unwrap().is_some());
+    };
+    let install = async { transfer.install(transfer.finish(manifest).await.unwrap().1).await.unwrap() };
+    tokio::join!(purge, install);
+}

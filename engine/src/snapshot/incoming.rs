@@ -104,8 +104,11 @@ impl<V: Vfs> Incoming<V> {
     /// The chunks that the store lacks. If there is none, all are synced on return.
     pub(crate) fn missing(&self) -> io::Result<Vec<ChunkRef>> {
         let mut scratch = Scratch::default();
-        for part in self.that_are(Arrival::Unknown) {
-            let is_synced = lock(&self.known).is_synced(FileName::Chunk(part.hash));
+        let is_synced = |part: &ChunkRef| lock(&self.known).is_synced(FileName::Chunk(part.hash));
+        // Another snapshot may have brought some since the last look.
+        let brought = self.that_are(Arrival::Missing).into_iter().filter(is_synced);
+        for part in brought.chain(self.that_are(Arrival::Unknown)) {
+            let is_synced = is_synced(&part);
             let arrival = match load_chunk(&self.vfs, self.store(), &part, &mut scratch) {
                 Ok(()) if is_synced || V::planted(Bug::TransferTrustsCache) => Arrival::Synced,
                 Ok(()) => Arrival::Left,
