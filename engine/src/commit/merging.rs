@@ -1,6 +1,6 @@
 //! When segments are merged, and how fast.
 //!
-//! I own the loop of the thread that merges. (C15) It holds no lock that an append or a read takes while it reads, writes or
+//! I own the loop of the thread that merges. (C16) It holds no lock that an append or a read takes while it reads, writes or
 //! rests, and it ends within a frame of a close. I do not know what a merge does (see log).
 
 use std::sync::{Arc, MutexGuard};

@@ -48,7 +48,9 @@ pub(super) fn choose(all: &[Candidate], policy: &MergePolicy, merged: Merged, fr
     let is_sparse =
         |c: &Candidate| c.len > allowed(c.least).saturating_add(merged.bound(0)).max(merged.bound(c.most));
     let fits = |live: u64| merged.bound(live) <= free.min(merged.size - 1);
-    let sparse = || all.iter().enumerate().filter(|(_, c)| is_sparse(c));
+    // One that grew with the state may hold more than a merged one.
+    let sparse =
+        || all.iter().enumerate().filter(|(_, c)| is_sparse(c) && merged.bound(c.most) < merged.size);
     let movable = || sparse().filter(|(_, c)| c.movable);
     let Some((at, emptiest)) = movable().filter(|(_, c)| fits(c.most)).max_by_key(|(_, c)| c.len - c.most)
     else {
