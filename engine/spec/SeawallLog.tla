@@ -521,7 +521,7 @@ PlanLimit(G, s) == IF s = res.newest THEN res.mark ELSE Limit(G, s, res.newest)
 NeededIn(G, s) == \E p \in Live(res.hist) : p > HeadAt(G, s).cut /\ p <= PlanLimit(G, s)
 (* What recovery takes for dead: no live entry up to the cut. *)
 DeadNow(G) == {s \in Ids(G) : s <= res.newest /\ ~NeededIn(G, s)} \union Superseded(G)
-(* The footer's tables go where the frames above the cut stand. *)
+(* At worst the footer's tables go where the frames above the cut stand. *)
 CutFrames(G, segs) ==
   [f \in Files |->
      IF G[f].n.c \in segs

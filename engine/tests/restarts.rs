@@ -219,3 +219,33 @@ fn what_only_the_cache_holds_is_written_again() {
         }
     }
 }
+
+/// Whoever copies the store during a recovery may get the old segment at any step, and miss the new one.
+#[test]
+fn a_recovery_leaves_the_last_frame_until_a_trailer_names_the_next_segment() {
+    let (disk, group) = (MemVfs::new(), GroupId(1));
+    let open = |disk: &MemVfs| {
+        Engine::open_in(disk.clone(), Options { driver: Driver::Caller, ..Options::default() })
+    };
+    Engine::create_in(&disk, &CreateOptions::new(1, 1)).unwrap();
+    let (engine, _) = open(&disk).unwrap();
+    engine.create_group(group).unwrap();
+    (1..=2).for_each(|index| engine.append(group, &[Entry::command(index, 1, *b"entry")]).unwrap());
+    drop(engine);
+    let (before, now) = (disk.image(), disk.clone());
+    disk.set_faults(Some(Arc::new(move |_| {
+        let mut copy = before.clone();
+        copy.files.extend(
+            now.image()
+                .files
+                .into_iter()
+                .filter(|(name, _)| name.ends_with(".seg") && before.files.contains_key(name)),
+        );
+        if let Ok((engine, _)) = open(&MemVfs::from_image(copy)) {
+            assert_eq!(engine.group(group).unwrap().last.index.0, 2);
+        }
+        None
+    })));
+    open(&disk).unwrap();
+    disk.set_faults(None);
+}

@@ -54,7 +54,7 @@ const LIVES: &str = "
 /// And merges: plain, beside a truncation, beside a reader, of what rotted, and with a sync that fails.
 const MERGES: &str =
     "scatter.6,merge.0 scatter.2,merge.2 scatter.6,merge.4 scatter.2,rot.141,merge.0,reopen.0
-    scatter.2,fail-merge.200 scatter.2,fail-merge.204 scatter.2,fail-merge.208";
+    scatter.2,fail-merge.200 scatter.2,fail-merge.192 scatter.2,fail-merge.193";
 /// Sequences in which the reserve grows, and the bugs of that.
 const GROWTH: &str = "grow.66 grow.1 grow.3 install.0,install.1,grow.2,vote.1,vote.1,vote.1,maintain.0";
 const OF_GROWTH: &[Bug] = &[

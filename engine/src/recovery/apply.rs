@@ -388,7 +388,7 @@ fn rewrite<V: Vfs>(log: &mut Log<V>, look: &Look<V>, verdict: &mut Verdict) -> R
 /// The trailers that segments got, by their place among the facts; none for one that is dead.
 type Resealed = BTreeMap<usize, Option<Trailer>>;
 
-/// Writes the footer that a segment lacks, at its cut, and shortens the file to it; gives its trailer, or nothing if the
+/// Writes the footer that a segment lacks, as of its cut, and shortens the file to it; gives its trailer, or nothing if the
 /// segment is dead. The tables are durable before the trailer that vouches for them: a crash never leaves it with torn
 /// ones.
 fn reseal<V: Vfs>(
@@ -411,18 +411,24 @@ fn reseal<V: Vfs>(
     let footer = Footer { entries: old.entries.clone(), runs: old.runs.clone(), state: old.state.clone() };
     assert!(footer.adds_up(), "a reader takes what is written");
     let ending = Ending { next, ..old.ending };
-    let (bytes, trailer) = footer.encode(&header.place(), &ending, ending.cut);
+    // Behind the frames above the cut: who copies the store meanwhile may have missed the segment that has them now.
+    let end = fact.scan.as_ref().map_or(ending.cut, |scan| scan.offset);
+    let (mut bytes, mut trailer) = footer.encode(&header.place(), &ending, end);
+    if u64::from(end) + bytes.len() as u64 > header.size {
+        (bytes, trailer) = footer.encode(&header.place(), &ending, ending.cut);
+    }
+    let at = u64::from(trailer.footer);
     let file = log.segments.vfs.open(&path, Access::ReadWrite).map_err(Error::io("open", &path))?;
     let write = |file: &V::File| {
         if !matches!(fact.header, HeaderFact::Ours(_)) {
             write_all_at::<V>(file, &header.encode(), 0)?;
         }
         let (tables, last) = bytes.split_at(bytes.len() - TrailerBytes::LEN);
-        let len = u64::from(ending.cut) + bytes.len() as u64;
+        let len = at + bytes.len() as u64;
         if V::planted(Bug::TrailerWithTables) {
-            write_all_at::<V>(file, &bytes, u64::from(ending.cut))?;
+            write_all_at::<V>(file, &bytes, at)?;
         } else {
-            write_all_at::<V>(file, tables, u64::from(ending.cut))?;
+            write_all_at::<V>(file, tables, at)?;
             file.sync_data()?;
         }
         write_all_at::<V>(file, last, len - last.len() as u64)?;

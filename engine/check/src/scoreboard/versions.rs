@@ -13,6 +13,7 @@ use crate::generate::Plan;
 use crate::media::changed;
 use crate::observe::observe;
 use crate::quiet_result;
+use crate::step::Kind;
 use crate::tally::{Piece, Tally};
 
 /// What a newer program wrote.
@@ -35,7 +36,10 @@ pub(super) fn versions(row: &mut Row, size: Size, piece: &Piece) {
     row.what = format!("the identity of a newer program in {stores} stores, four kinds of it");
     let plan = Plan::new(1, 3, 2);
     row.run(piece, 0..stores, |_, number| {
-        let image = execute(&plan.sequence(number)).image;
+        // Of a store that is sound: damage has its own rows.
+        let mut sequence = plan.sequence(number);
+        sequence.steps.retain(|step| ![Kind::Rot, Kind::FailSync, Kind::FailMerge].contains(&step.kind));
+        let image = execute(&sequence).image;
         let mut tally = Tally::of(COUNTED);
         for newer in ALL {
             // The lowest is known: that of a replacement.
