@@ -76,7 +76,7 @@ pub(crate) struct Shared<V: Vfs> {
     /// For those that look for a stall.
     watched: Condvar,
     /// For who merges.
-    rotated: Condvar,
+    grown: Condvar,
     rotated_at: Mutex<Instant>,
     pub(crate) merger: Merger<V>,
     /// Held by who writes, also over syncs: nobody else waits for it.
@@ -121,7 +121,7 @@ impl<V: Vfs> Shared<V> {
             work: Condvar::new(),
             upkeep: Condvar::new(),
             watched: Condvar::new(),
-            rotated: Condvar::new(),
+            grown: Condvar::new(),
             rotated_at: Mutex::new(Instant::now()),
             merger: Merger::new(log.segments.clone(), log.shape),
             segments: log.segments.clone(),
@@ -309,8 +309,9 @@ impl<V: Vfs> Shared<V> {
         front.writing = false;
         let (file, segment, span) = match result {
             Ok((file, span, tail)) => {
-                if std::mem::replace(&mut front.tail, tail).segment != tail.segment {
-                    self.note_rotation();
+                let before = std::mem::replace(&mut front.tail, tail);
+                if before.quarter() != tail.quarter() {
+                    self.note_quarter(before.segment != tail.segment);
                 }
                 self.look_ahead(&mut front);
                 (file, tail.segment, span)
@@ -552,7 +553,7 @@ impl<V: Vfs> Shared<V> {
 
     /// Wakes the threads, which end when the store is closed.
     fn end_threads(&self) {
-        for waited in [&self.work, &self.upkeep, &self.watched, &self.rotated] {
+        for waited in [&self.work, &self.upkeep, &self.watched, &self.grown] {
             waited.notify_all();
         }
     }

@@ -129,14 +129,14 @@ impl GroupIndex {
         self.check();
     }
 
-    /// Takes entries of the active segment, which drop what was there and above.
+    /// Takes entries of the active segment, which drop what was there and above. Says whether they begin a run.
     #[inline]
     fn push(
         &mut self,
         name: Name,
         places: impl IntoIterator<Item = EntryRef>,
         dropped: impl FnMut(&SealedRun),
-    ) {
+    ) -> bool {
         let last = self.active.last();
         let goes_on = last.is_some_and(|last| last.name.at(last.count) == name);
         if !goes_on {
@@ -150,6 +150,7 @@ impl GroupIndex {
         let last = self.active.last_mut().expect("there is one");
         last.count += more;
         assert_eq!((last.start + last.count) as usize, self.places.len(), "the last run has the last places");
+        !goes_on
     }
 }
 
@@ -183,6 +184,8 @@ pub(crate) struct Index {
     /// Live entries in each sealed segment.
     live: BTreeMap<SegmentId, u64>,
     emptied: BTreeSet<SegmentId>,
+    /// Runs that were begun in the active segment, live or not.
+    pub(crate) begun: usize,
 }
 
 impl Index {
@@ -256,13 +259,14 @@ impl Index {
 
     /// Entries with consecutive indexes were written to the active segment; `name` is the first's.
     pub(crate) fn push(&mut self, name: Name, places: impl IntoIterator<Item = EntryRef>) {
-        let Self { groups, live, emptied } = self;
-        groups.get_or_default(name.group).push(name, places, |run| Self::drop_run(live, emptied, run));
+        let Self { groups, live, emptied, begun } = self;
+        let group = groups.get_or_default(name.group);
+        *begun += usize::from(group.push(name, places, |run| Self::drop_run(live, emptied, run)));
     }
 
     /// A sealed segment's runs were read, in ascending order of segments.
     pub(crate) fn add_sealed(&mut self, segment: SegmentId, runs: &[Run]) {
-        let Self { groups, live, emptied } = self;
+        let Self { groups, live, emptied, .. } = self;
         assert!(
             live.last_key_value().is_none_or(|(last, _)| *last < segment),
             "segments come in their order"
@@ -290,7 +294,7 @@ impl Index {
 
     /// Drops the entries from `from` on.
     pub(crate) fn truncate(&mut self, group: GroupId, from: EntryIndex) {
-        let Self { groups, live, emptied } = self;
+        let Self { groups, live, emptied, .. } = self;
         if let Some(g) = groups.get_mut(group) {
             g.truncate(from, |run| Self::drop_run(live, emptied, run));
         }
@@ -298,7 +302,7 @@ impl Index {
 
     /// Drops the entries up to `upto`.
     pub(crate) fn compact(&mut self, group: GroupId, upto: EntryIndex) {
-        let Self { groups, live, emptied } = self;
+        let Self { groups, live, emptied, .. } = self;
         if let Some(g) = groups.get_mut(group) {
             g.compact(upto, |run| Self::drop_run(live, emptied, run));
         }
@@ -337,6 +341,7 @@ impl Index {
     /// The active segment's live entries are those of the sealed segment `segment`, whose runs [`Index::tables`]
     /// gave.
     pub(crate) fn seal(&mut self, segment: SegmentId, runs: &[Run]) {
+        self.begun = 0;
         for run in runs {
             let g = self.groups.get_or_default(run.name.group);
             g.active.clear();

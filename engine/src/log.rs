@@ -88,6 +88,13 @@ pub(crate) struct LogTail {
     pub spares: usize,
 }
 
+impl LogTail {
+    /// How far the log has come, in quarters of a segment.
+    pub(crate) fn quarter(&self) -> u64 {
+        self.segment.0.wrapping_mul(4).wrapping_add(self.taken * 4 / (self.size + 1))
+    }
+}
+
 /// The written log.
 pub(crate) struct Log<V: Vfs> {
     /// What others than the writer ask for.
@@ -203,6 +210,8 @@ impl<V: Vfs> Log<V> {
             *position = take(&mut catalog, groups, *position, run, EntryRef::following(own, offset));
             offset += own.iter().map(|(len, _)| len).sum::<u32>();
         }
+        // Most items went on with a run.
+        self.active.footer.runs = catalog.index.begun;
         drop(catalog);
         assert!(records.is_empty(), "each record of the frame was taken");
         assert_eq!(*position, header.last(), "the frame and the log count alike");

@@ -148,8 +148,8 @@ pub struct MergePolicy {
     pub amplification: f64,
     /// So many dead bytes are left alone. 32 MiB by default.
     pub dead_bytes: u64,
-    /// The newest sealed segment is left alone for so long, for its entries may die by themselves. 10 s by default.
-    /// With [`Driver::Caller`] no time passes: unless this is zero, it is left alone until the next one is sealed.
+    /// A segment whose entries die fast by themselves, so that all would be gone eight segments later, is neither counted
+    /// nor merged: until no segment was sealed for so long. 10 s by default. With [`Driver::Caller`] no time passes.
     pub age: Duration,
     /// How fast a merge writes, with [`Driver::Threads`]. 128 MiB by default. Appends never wait for it: where it falls
     /// behind, the store grows.

@@ -229,3 +229,32 @@ fn a_merge_that_was_cut_short_is_opened_on_a_full_disk() {
     let engine = open(&disk, Driver::Caller);
     assert!(engine.status().segments + 4 < with_sources && all(&engine).len() == 40);
 }
+
+#[test]
+fn entries_that_die_soon_are_not_moved_and_those_that_stay_are() {
+    let (_, engine) = scattered(Driver::Caller, 0);
+    let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
+    for index in 1..=60 {
+        round(&engine, index).unwrap();
+        if (3..40).contains(&index) {
+            compact(&engine, index - 2);
+        }
+        assert!(engine.merge(&patient).unwrap().moved_bytes == 0 || index >= 40, "{index}");
+    }
+    assert!(engine.status().merge.moved_bytes > 0);
+}
+
+/// The footer has a row for each run, and not for each batch that adds to one.
+#[test]
+fn a_segment_keeps_no_room_for_runs_that_it_does_not_have() {
+    let (_, engine) = scattered(Driver::Caller, 0);
+    let before = engine.status().segments;
+    for first in (1..500).step_by(50) {
+        let mut batch = seawall::WriteBatch::new();
+        for index in first..first + 50 {
+            batch.append(SLOW, Entry::command(index, 1, [])).append(FAST, Entry::command(index, 1, []));
+        }
+        assert_eq!(engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
+    }
+    assert_eq!(engine.status().segments, before);
+}

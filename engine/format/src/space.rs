@@ -96,7 +96,8 @@ impl Content {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FooterBound {
     entries: usize,
-    runs: usize,
+    /// Rows of the run table.
+    pub runs: usize,
     /// Bytes of the state, as far as they were counted one by one.
     pub state: usize,
 }

@@ -14,7 +14,7 @@ use crate::sync::{lock, unwound};
 use crate::types::Position;
 use crate::vfs::Vfs;
 
-/// So often the thread looks whether a merge is due, besides after each rotation.
+/// So often the thread looks whether a merge is due, besides after each quarter of a segment.
 const ROUND: Duration = Duration::from_secs(1);
 
 /// Keeps a merge to its rate, and ends it with the handle. Where the host drives, it never waits and knows no clock.
@@ -45,6 +45,10 @@ impl<V: Vfs> Pace for Paced<'_, V> {
         if self.may_wait() { lock(&self.shared.rotated_at).elapsed() } else { Duration::ZERO }
     }
 
+    fn quarter(&self) -> u64 {
+        self.shared.front().tail.quarter()
+    }
+
     fn spent(&mut self, bytes: u64) -> Result<()> {
         let due = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         loop {
@@ -53,7 +57,7 @@ impl<V: Vfs> Pace for Paced<'_, V> {
                 self.since = Instant::now();
                 return Ok(());
             }
-            drop(self.shared.pause_on(&self.shared.rotated, front, left));
+            drop(self.shared.pause_on(&self.shared.grown, front, left));
         }
     }
 
@@ -82,21 +86,23 @@ impl<V: Vfs> Shared<V> {
     }
 
     #[cold]
-    pub(super) fn note_rotation(&self) {
-        *lock(&self.rotated_at) = Instant::now();
-        self.rotated.notify_all();
+    pub(super) fn note_quarter(&self, has_rotated: bool) {
+        if has_rotated {
+            *lock(&self.rotated_at) = Instant::now();
+        }
+        self.grown.notify_all();
     }
 
     pub(super) fn keep_merging(self: Arc<Self>) {
         let Some(policy) = &self.options.merge else { return };
         let mut front = self.front();
-        let mut seen = front.tail.segment;
+        let mut seen = front.tail.quarter();
         while !front.closed && front.poison.is_none() {
-            if front.tail.segment == seen {
-                front = self.pause_on(&self.rotated, front, ROUND);
+            if front.tail.quarter() == seen {
+                front = self.pause_on(&self.grown, front, ROUND);
             }
-            seen = front.tail.segment;
-            let has_dead = self.segments.catalog().has_dead(front.durable);
+            let is_quiet = std::mem::replace(&mut seen, front.tail.quarter()) == seen;
+            let has_dead = is_quiet && self.segments.catalog().has_dead(front.durable);
             drop(front);
             // Of a compaction in a batch nobody else hears until a segment is needed.
             if has_dead {

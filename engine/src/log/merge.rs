@@ -32,6 +32,8 @@ use choose::{Candidate, Choice, choose};
 
 /// A segment that could not be read is tried again after so many rounds, if it does not change before.
 const RETRY: u32 = 60;
+/// Entries die fast if at their pace all are gone when so many more quarters of a segment are written.
+const SOON: u64 = 32;
 /// Runs that are looked up under one hold of the catalog.
 const RUNS_AT_ONCE: usize = 256;
 
@@ -39,6 +41,8 @@ const RUNS_AT_ONCE: usize = 256;
 pub(crate) trait Pace {
     /// How long ago the newest segment was sealed.
     fn since_rotation(&self) -> Duration;
+    /// As [`LogTail::quarter`](super::LogTail::quarter).
+    fn quarter(&self) -> u64;
     /// So many bytes were read or written.
     fn spent(&mut self, bytes: u64) -> Result<()>;
     /// Whether the stream is durable up to a position that was written.
@@ -51,9 +55,29 @@ struct Source<V: Vfs> {
     trailer: Trailer,
     entries: u64,
     is_pinned: bool,
+    /// Its entries die fast, or may: to move them would be in vain.
+    is_dying: bool,
 }
 
-/// What is remembered of one.
+/// How fast its entries die.
+struct Decay {
+    /// How many were live at a quarter.
+    quarter: u64,
+    entries: u64,
+    is_fast: bool,
+}
+
+impl Decay {
+    fn update(&mut self, quarter: u64, entries: u64) -> bool {
+        if quarter > self.quarter {
+            let died = self.entries.saturating_sub(entries) * SOON / (quarter - self.quarter);
+            *self = Self { quarter, entries, is_fast: died >= entries };
+        }
+        self.is_fast
+    }
+}
+
+/// What they weigh.
 struct Weighed<V: Vfs> {
     /// A repair and a merge bring another.
     reader: Weak<Readable<V>>,
@@ -100,12 +124,19 @@ pub(crate) struct Merger<V: Vfs> {
     segments: Arc<Segments<V>>,
     shape: Shape,
     weighed: Mutex<BTreeMap<SegmentId, Weighed<V>>>,
+    decays: Mutex<BTreeMap<SegmentId, Decay>>,
     status: Mutex<MergeStatus>,
 }
 
 impl<V: Vfs> Merger<V> {
     pub(crate) fn new(segments: Arc<Segments<V>>, shape: Shape) -> Self {
-        Self { segments, shape, weighed: Mutex::default(), status: Mutex::default() }
+        Self {
+            segments,
+            shape,
+            weighed: Mutex::default(),
+            decays: Mutex::default(),
+            status: Mutex::default(),
+        }
     }
 
     pub(crate) fn status(&self) -> MergeStatus {
@@ -119,7 +150,7 @@ impl<V: Vfs> Merger<V> {
     /// Merges once, if that is due. Says whether more may be. After `Io` the files are in doubt; nothing else changes any.
     pub(crate) fn step(&self, policy: &MergePolicy, pace: &mut dyn Pace) -> Result<bool> {
         let _alone = alone(&self.segments.merging)?;
-        let all = self.sources(policy, pace.since_rotation() < policy.age);
+        let all = self.sources(policy, pace);
         let weighed = &mut *lock(&self.weighed);
         let find = |id: &SegmentId| all.binary_search_by_key(id, |source| source.trailer.segment).ok();
         weighed.retain(|id, known| find(id).is_some_and(|at| known.still_holds(&all[at])));
@@ -147,14 +178,20 @@ impl<V: Vfs> Merger<V> {
         }
     }
 
-    /// The live segments that are old enough; none if they are too few bytes to look at.
-    fn sources(&self, policy: &MergePolicy, is_young: bool) -> Vec<Source<V>> {
-        let catalog = self.segments.catalog();
-        let old = catalog.sealed.range(..SegmentId(catalog.active.0.saturating_sub(is_young.into())));
+    /// The live sealed segments; none if they are too few bytes to look at.
+    fn sources(&self, policy: &MergePolicy, pace: &dyn Pace) -> Vec<Source<V>> {
+        let (is_busy, quarter) = (pace.since_rotation() < policy.age, pace.quarter());
+        let (catalog, mut decays) = (self.segments.catalog(), lock(&self.decays));
+        decays.retain(|id, _| catalog.index.is_live(*id));
+        let old = catalog.sealed.range(..catalog.active);
         let source = |(id, reader): (&SegmentId, &Arc<Readable<V>>)| {
+            let (entries, trailer) = (catalog.index.live_entries(*id)?, reader.trailer?);
+            let decay = decays.entry(*id).or_insert(Decay { quarter, entries, is_fast: true });
+            let is_dying = decay.update(quarter, entries) && is_busy;
             Some(Source {
-                entries: catalog.index.live_entries(*id)?,
-                trailer: reader.trailer?,
+                entries,
+                trailer,
+                is_dying,
                 is_pinned: catalog.is_pinned(*id),
                 reader: reader.clone(),
             })
@@ -181,6 +218,10 @@ impl<V: Vfs> Merger<V> {
     ) -> Attempt<bool> {
         let mut candidates = Vec::new();
         for source in all {
+            if source.is_dying {
+                candidates.push(Candidate { len: 0, least: 0, most: 0, movable: false });
+                continue;
+            }
             let known = match weighed.entry(source.trailer.segment) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(unknown) => unknown.insert(self.weigh(source, pace)?),
