@@ -113,8 +113,8 @@ impl Kind {
     /// Whether it is a truncation, a compaction, a snapshot or an install.
     #[must_use]
     pub fn is_structural(self) -> bool {
-        use Kind::{CompactExternal, CompactOwned, Install, Overwrite, Publish, Truncate};
-        matches!(self, Truncate | Overwrite | CompactExternal | CompactOwned | Publish | Install)
+        use Kind::{CompactExternal, CompactOwned, Install, Overwrite, Publish, Scatter, Truncate};
+        matches!(self, Truncate | Overwrite | CompactExternal | CompactOwned | Publish | Install | Scatter)
     }
 }
 

@@ -38,6 +38,7 @@ fn every_metric_is_told_with_what_was_done() {
     engine.append(GroupId(1), &[Entry::command(1, 2, vec![0; 20_000])]).unwrap();
     engine.snapshot_receiver(GroupId(1)).offer(b"no manifest").unwrap_err();
     engine.snapshot_receiver(GroupId(1)).put(b"no chunk").unwrap_err();
+    engine.maintain().unwrap();
     engine.abandon();
 
     let mut text = Vec::new();
