@@ -45,7 +45,7 @@ pub struct SegmentFact {
     pub id: SegmentId,
     /// Its length.
     pub len: u64,
-    /// A position in it that the high-water file calls durable; 0 for none.
+    /// A position in it that the high-water file or its successor calls durable; 0 for none.
     pub floor: Position,
     /// What its first bytes are.
     pub header: HeaderFact,
@@ -201,6 +201,24 @@ impl<V: Vfs> Look<V> {
         self.files[at].open().map_err(Error::io("open", self.files[at].path()))
     }
 
+    /// A successor's cut is a mark too. It may be the only one over the last frame, once the high-water file has gone on.
+    fn walk_to_cuts(&mut self, shape: &Shape) -> Result<()> {
+        for at in 1..self.files.len() {
+            let (fact, next) = (&self.facts.segments[at - 1], self.facts.segments[at].header);
+            let (Some(scan), HeaderFact::Ours(next)) = (&fact.scan, next) else { continue };
+            if next.previous == fact.id
+                && !next.is_merged()
+                && scan.broken.is_some()
+                && scan.position < next.cut
+            {
+                let (file, fact) = (self.file(at - 1)?, &mut self.facts.segments[at - 1]);
+                fact.floor = fact.floor.max(next.cut);
+                fact.scan = fact.walk::<V>(&file, shape)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the states that footers hold, from the newest segment down to the first in which the log can end. Where
     /// the state is damaged, though trailer and runs are not, the segment is walked.
     fn read_states(&mut self, shape: &Shape) -> Result<()> {
@@ -300,6 +318,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
         }
     }
     let mut look = Look { cache, files, facts };
+    look.walk_to_cuts(shape)?;
     look.read_states(shape)?;
     Ok(look)
 }

@@ -466,7 +466,9 @@ pub fn p26(first: &Run, second: &Run) -> Option<String> {
 pub fn p12_verify(verified: &Result<VerifyReport, String>, rotted: bool) -> Option<String> {
     match verified {
         Ok(report) => {
-            let stays = |damage: &&Damage| rotted && damage.what.ends_with(", from its twin");
+            // Nor does an open read the state or the entry table of an old footer.
+            let unmended = [", from its twin", "the state is damaged", "the entry table is damaged"];
+            let stays = |damage: &&Damage| rotted && unmended.iter().any(|what| damage.what.ends_with(what));
             let wrong = report.damage.iter().find(|damage| !stays(damage));
             wrong.map(|damage| format!("a verification finds {damage:?}"))
         }

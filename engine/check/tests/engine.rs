@@ -194,3 +194,12 @@ fn replicas_heal_each_other() {
     let part = run(200);
     assert_eq!((part["cases"], part["next"]), (56, 256), "a sample goes on where another ended");
 }
+
+#[test]
+fn a_run_rots_only_what_the_model_promises_to_heal() {
+    for text in ["rot.240,no-space.25", "install.113,large.235,rot.142,reopen.0"] {
+        let run = execute(&parse_replay(text).unwrap().0);
+        let found = first_failure(&run, &Bounds::default());
+        assert_eq!(found.map(|(found, _)| found.violation.text), None, "{text}");
+    }
+}

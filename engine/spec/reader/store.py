@@ -102,6 +102,12 @@ class Look:
                 self.stray = max(self.stray, stray(data, self.shape))
             elif name not in OTHERS:
                 self.unknown.append(name)
+        for at, (segment, after) in enumerate(zip(self.segments, self.segments[1:])):
+            head = after.header
+            if after.kind == OURS and head.previous == segment.id and head.recovered_to != MERGED and segment.footer is None:
+                found = segment.walk()
+                if found is not None and found.broken is not None and found.position < head.cut:
+                    self.segments[at] = Segment(segment.id, segment.data, self.shape, max(found.floor, head.cut))
 
     def _segment(self, number, data):
         floor = self.high[2] if self.high is not None and self.high[1] == number else 0

@@ -150,6 +150,16 @@ impl Host {
 
     /// The disk is full: entries are refused and nothing changes; a vote and a restart still work.
     fn no_space(&mut self, salt: u8) {
+        // A spare that the medium has cut short is no reserve, and only an open sees that.
+        let mut spares = self.disk.0.image().files.into_iter().filter(|(name, _)| name.starts_with("spare-"));
+        if self.is_damaged()
+            && spares.any(|(_, content)| content.len < seawall_format::space::MIN_SEGMENT_BYTES)
+        {
+            self.reopen(false);
+            if !self.works() {
+                return;
+            }
+        }
         if salt & 0x80 != 0 {
             self.copy_sparsely();
         }

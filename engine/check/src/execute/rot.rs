@@ -121,6 +121,13 @@ impl Harm {
     }
 }
 
+/// Whether the newest segment has one copy, and no more, of an entry of the group that rots.
+fn ends_without_twin(image: &Image, state: &State) -> bool {
+    let bytes = image.files[Last(".seg").of(image).expect("a store has a segment")].to_bytes();
+    let copies = |entry: &Entry| bytes.windows(entry.data.len()).filter(|part| **part == *entry.data).count();
+    state.groups[&GROUPS[1]].entries.values().any(|entry| copies(entry) == 1)
+}
+
 /// Gives back what an engine lacks, as a host does whose peers have one of these states.
 ///
 /// # Errors
@@ -179,6 +186,13 @@ impl Host {
             self.planned(Step::new(Kind::Publish, 7));
         }
         let state = self.history.now().live().clone();
+        // Above the mark rot passes for a torn tail, unless a twin stands in (L5). Nobody heals that: the matrix has it.
+        if matches!(harm, Harm::Entry | Harm::Entries)
+            && ends_without_twin(&mem.image(), &state)
+            && let Err(e) = self.engine().maintain()
+        {
+            return self.surprise("maintain", &e);
+        }
         let struck = place.of(&mem.image()).map(|name| harm.strike(&mem, name, &state));
         if self.poisoned || !struck.is_some_and(|struck| struck.expect("no fault is armed")) {
             return;
