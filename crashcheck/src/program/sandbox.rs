@@ -212,6 +212,21 @@ pub fn die_with_parent() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// This process, as its child must name it to [`die_with`]. The child may have another number for it, but sees the same /proc.
+pub(super) fn starter() -> anyhow::Result<OsString> {
+    Ok(fs::read_link("/proc/self").context("/proc/self")?.into())
+}
+
+/// As [`die_with_parent`], where the output may lead to nobody, or to one who outlives the starter.
+pub(super) fn die_with(starter: &OsString) -> anyhow::Result<()> {
+    die_with_parent()?;
+    let status = fs::read_to_string("/proc/self/status").context("who started this")?;
+    if !status.lines().any(|line| line.strip_prefix("PPid:\t").is_some_and(|parent| starter == parent)) {
+        bail!("the one who started this is gone");
+    }
+    Ok(())
+}
+
 /// Makes this process, which dies with its parent already, see its own processes alone.
 ///
 /// # Errors
@@ -234,12 +249,7 @@ pub fn become_first() -> anyhow::Result<()> {
 /// If it cannot be run.
 pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     let [starter, how, command @ ..] = arguments else { bail!("no command") };
-    die_with_parent()?;
-    // The output may lead to nobody, or to one who outlives the starter.
-    let status = fs::read_to_string("/proc/self/status").context("who started this")?;
-    if !status.lines().any(|line| line.strip_prefix("PPid:\t").is_some_and(|parent| starter == parent)) {
-        bail!("the one who started this is gone");
-    }
+    die_with(starter)?;
     // It may be named among the processes of whoever started this, who are not seen from the next line on.
     let acks = std::env::var_os(rights::ACKS).and_then(|acks| File::open(acks).ok());
     become_first()?;
@@ -297,8 +307,6 @@ impl Supervision {
     /// # Errors
     /// If there is no /proc, or this cannot be written as JSON.
     pub fn of(&self, command: &[OsString]) -> anyhow::Result<Vec<OsString>> {
-        // The supervisor has another number for us, but sees the same /proc.
-        let starter = fs::read_link("/proc/self").context("/proc/self")?;
-        Ok([&[SUPERVISE.into(), starter.into(), serde_json::to_string(self)?.into()], command].concat())
+        Ok([&[SUPERVISE.into(), starter()?, serde_json::to_string(self)?.into()], command].concat())
     }
 }

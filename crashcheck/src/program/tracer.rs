@@ -25,7 +25,7 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, SeccompRule, TargetA
 use serde::{Deserialize, Serialize};
 
 use crate::program::calls::{self, Calls, Change};
-use crate::program::sandbox::{ProcessSet, die_with_parent};
+use crate::program::sandbox::{ProcessSet, die_with, starter};
 
 /// What asks this program to become a traced one.
 pub const TRACED: &str = "__traced";
@@ -82,10 +82,10 @@ pub fn filter(calls: &[i64], action: SeccompAction) -> anyhow::Result<BpfProgram
 /// # Errors
 /// If it cannot be run.
 pub fn traced(arguments: &[OsString]) -> anyhow::Result<i32> {
-    let [stops, program, arguments @ ..] = arguments else { bail!("no command") };
+    let [starter, stops, program, arguments @ ..] = arguments else { bail!("no command") };
     let stops: Stops = serde_json::from_slice(stops.as_encoded_bytes()).context("no such stops")?;
     // Until the tracer has set its options, its end would leave this stopped for good.
-    die_with_parent()?;
+    die_with(starter)?;
     if ptrace::traceme().is_ok() {
         // The tracer sets its options while this is stopped: without them a filtered call would fail.
         raise(Signal::SIGSTOP)?;
@@ -132,7 +132,7 @@ impl Tracer {
         calls: Calls,
     ) -> anyhow::Result<Self> {
         let mut traced = Command::new("/proc/self/exe");
-        traced.arg(TRACED).arg(serde_json::to_string(&stops)?).args(command);
+        traced.arg(TRACED).arg(starter()?).arg(serde_json::to_string(&stops)?).args(command);
         prepare(&mut traced);
         let child = Pid::from_raw(traced.spawn().context("starting")?.id().cast_signed());
         threads.lock().insert(child);

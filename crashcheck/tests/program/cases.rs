@@ -111,6 +111,7 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("the_program_may_lie_in_the_directory", program_within),
     ("a_kill_leaves_nothing_behind", kills),
     ("a_kill_at_any_moment_leaves_nothing_behind", killed::any_moment),
+    ("an_orphan_does_not_ask_to_be_traced", killed::orphan),
 ];
 
 pub(crate) fn symptoms(json: &Value) -> Vec<(String, String)> {

@@ -6,7 +6,7 @@
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -138,6 +138,26 @@ fn number(name: &str, usual: u64) -> u64 {
     env::var(name).ok().map_or(usual, |text| text.parse().expect(name))
 }
 
+/// Returns as soon as a process has a new child, or when none comes.
+fn await_a_child(parent: &Child) {
+    let children = || -> Vec<String> {
+        let threads = fs::read_dir(format!("/proc/{}/task", parent.id())).into_iter().flatten().flatten();
+        let all: String =
+            threads.flat_map(|thread| fs::read_to_string(thread.path().join("children"))).collect();
+        all.split_whitespace().map(str::to_owned).collect()
+    };
+    let (before, since) = (children(), Instant::now());
+    while since.elapsed() < Duration::from_millis(20) && children().iter().all(|child| before.contains(child))
+    {
+    }
+}
+
+/// Whoever adopted it would become its tracer, and never let it go on.
+pub(crate) fn orphan() {
+    let ran = Bench::new().run(&["__traced", "0", r#""Calls""#, "true"]);
+    assert!(ran.code != 0 && ran.err.contains("the one who started this is gone"), "{}", ran.err);
+}
+
 pub(crate) fn any_moment() {
     let bench = Bench::of("publish-synced");
     let marks = Marks::new(&bench);
@@ -178,6 +198,10 @@ pub(crate) fn any_moment() {
         let span = if below(&mut seed, 2) == 0 { takes.min(Duration::from_millis(30)) } else { takes };
         let wait = Duration::from_micros(below(&mut seed, span.as_micros().max(1)));
         thread::sleep(wait);
+        // A child that has just begun is not yet tied to its parent.
+        if below(&mut seed, 2) == 0 {
+            await_a_child(&child);
+        }
         alive[kind].0 += u64::from(child.try_wait().unwrap().is_none());
         alive[kind].1 += 1;
         child.kill().unwrap();
