@@ -12,18 +12,28 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{
-    Claim, Engine, GroupId, GroupStatus, Index, LogId, Lost, SnapshotReader, SnapshotWriter, Vote,
+    Claim, Digest, Engine, GroupId, GroupStatus, Index, LogId, Lost, Received, SnapshotReader,
+    SnapshotSender, SnapshotWriter, Vote,
 };
 
 use crate::convert::{failed, found, found_configuration, malformed, stored, stored_configuration};
-use crate::transfer::Held;
+
+mod transfer;
+
+/// Snapshots on their way, between raft's calls.
+struct Held<V: Vfs> {
+    /// By peer.
+    senders: BTreeMap<u64, SnapshotSender<V>>,
+    /// By the hash of the manifest as it came.
+    received: BTreeMap<Digest, Received<V>>,
+}
 
 /// The storage of one Raft group. A clone is the same group.
 #[derive(Clone)]
 pub struct Group<V: Vfs = OsVfs> {
     /// Before the engine, which must be there to give the files back.
-    pub(crate) held: Arc<Mutex<Held<V>>>,
-    pub(crate) sends_chunks: bool,
+    held: Arc<Mutex<Held<V>>>,
+    sends_chunks: bool,
     pub(crate) engine: Arc<Engine<V>>,
     pub(crate) id: GroupId,
     _claim: Arc<Claim>,

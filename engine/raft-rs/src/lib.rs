@@ -36,7 +36,6 @@
 
 mod convert;
 mod group;
-mod transfer;
 mod writer;
 
 pub use group::Group;

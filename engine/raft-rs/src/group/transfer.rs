@@ -3,23 +3,15 @@
 //! I own what is held between raft's calls. A leader keeps the snapshot that raft named until the host takes its sender. A
 //! follower keeps what has arrived until raft has installed it or has committed more. I know no transport.
 
-use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 
 use raft::Result;
 use raft::eraftpb::Snapshot;
 use seawall::vfs::Vfs;
-use seawall::{Digest, Error, LogId, Received, Refusal, SnapshotSender};
+use seawall::{Digest, Error, LogId, Refusal, SnapshotSender};
 
+use super::{Group, Held};
 use crate::convert::{failed, stored_configuration};
-use crate::group::Group;
-
-pub(crate) struct Held<V: Vfs> {
-    /// By peer.
-    pub(crate) senders: BTreeMap<u64, SnapshotSender<V>>,
-    /// By the hash of the manifest as it came.
-    pub(crate) received: BTreeMap<Digest, Received<V>>,
-}
 
 impl<V: Vfs> Group<V> {
     /// Lets each `MsgSnapshot` of this node carry a manifest in the place of the bytes. The host holds the message back, and
@@ -91,7 +83,7 @@ impl<V: Vfs> Group<V> {
         self.held().received.retain(|_, received| received.spec().id.index.0 >= commit);
     }
 
-    pub(crate) fn held(&self) -> MutexGuard<'_, Held<V>> {
+    pub(super) fn held(&self) -> MutexGuard<'_, Held<V>> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
