@@ -206,6 +206,12 @@ impl Index {
         self.groups.get(group).map_or(0, |of| of.sealed.chunk_by(|a, b| a.segment == b.segment).count())
     }
 
+    /// The oldest of them.
+    #[must_use]
+    pub(crate) fn oldest_segment(&self, group: GroupId) -> Option<SegmentId> {
+        Some(self.groups.get(group)?.sealed.first()?.segment)
+    }
+
     /// Whether a sealed segment holds a live entry.
     #[must_use]
     pub(crate) fn is_live(&self, segment: SegmentId) -> bool {

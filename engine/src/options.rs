@@ -15,10 +15,11 @@ use crate::types::{Epoch, GroupId, Identity, Index, Shape};
 /// Prepared segments that stand behind every entry: one for the next recovery, one that it may fill with
 /// entries of an unfinished frame, two that control records use in turn on a full disk.
 pub(crate) const RESERVED_SEGMENTS: usize = 4;
-/// Segments prepared before a batch needs them, beside the reserve. Where segments grow it is one, and no more is kept.
+/// Segments prepared before a batch needs them, beside the reserve. Where segments grow it is one.
 pub(crate) const SEGMENTS_AHEAD: usize = 2;
 /// So many prepared segments are kept when others are dead. More than are prepared ahead: a log that is
-/// compacted as it grows then neither fills segments nor removes any, whichever comes first.
+/// compacted as it grows then neither fills segments nor removes any, whichever comes first. Where segments grow, only
+/// while the store is busy.
 pub(crate) const SEGMENTS_KEPT: usize = RESERVED_SEGMENTS + 2 * SEGMENTS_AHEAD;
 
 /// Chunks of a snapshot that are packed or unpacked at once, if there are as many processors.
@@ -148,8 +149,11 @@ pub struct MergePolicy {
     pub amplification: f64,
     /// So many dead bytes are left alone. 32 MiB by default.
     pub dead_bytes: u64,
-    /// A segment whose entries die fast by themselves, so that all would be gone eight segments later, is neither counted
-    /// nor merged: until no segment was sealed for so long. 10 s by default. With [`Driver::Caller`] no time passes.
+    /// A store is busy until no segment was sealed for so long. 10 s by default. With [`Driver::Caller`] no time passes.
+    ///
+    /// A busy store neither counts nor merges a segment whose entries die fast, so that all would be gone eight segments
+    /// later; unless few are left and a slow group has some of them. With [`Driver::Threads`] it also keeps up to four
+    /// dead segments for reuse, where a quiet store keeps one.
     pub age: Duration,
     /// How fast a merge writes, with [`Driver::Threads`]. 128 MiB by default. Appends never wait for it: where it falls
     /// behind, the store grows.

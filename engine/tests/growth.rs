@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
 use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Vote,
-    WriteBatch,
+    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, MergePolicy, Options,
+    Outcome, Vote, WriteBatch,
 };
 
 const G: GroupId = GroupId(0);
@@ -90,6 +90,29 @@ fn segments_double_and_the_rest_is_two_and_a_half() {
         engine.maintain().unwrap();
         assert_eq!((lengths(&vfs, ".seg"), lengths(&vfs, "spare").iter().sum()), (vec![512], 512 + 4 * 64));
     }
+}
+
+#[test]
+fn a_busy_store_keeps_dead_segments_and_a_quiet_one_gives_them_back() {
+    let (vfs, _) = fresh(32, 512, 512);
+    let never_quiet = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::default() };
+    let (engine, _) =
+        Engine::open_in(vfs.clone(), Options { merge: Some(never_quiet), ..Options::default() }).unwrap();
+    (0..1600).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
+    durably(&engine, compaction(&engine));
+    engine.maintain().unwrap();
+    assert_eq!(lengths(&vfs, "spare").len(), 8);
+    // These need more than one fresh segment, and keep them.
+    let tickets: Vec<_> = (0..600).map(|_| engine.write(entries(&engine, 1, 2000)).unwrap()).collect();
+    engine.merge(&MergePolicy::EAGER).unwrap();
+    leave_free(&vfs, 0);
+    assert!(tickets.iter().all(|ticket| ticket.wait() == Outcome::Durable), "{:?}", engine.status().poison);
+    durably(&engine, compaction(&engine));
+    engine.maintain().unwrap();
+    drop(engine);
+    assert!(lengths(&vfs, "spare").len() > 5);
+    open(&vfs, Driver::Caller).merge(&MergePolicy::EAGER).unwrap();
+    assert_eq!(lengths(&vfs, "spare").len(), 5);
 }
 
 #[test]

@@ -244,6 +244,24 @@ fn entries_that_die_soon_are_not_moved_and_those_that_stay_are() {
     assert!(engine.status().merge.moved_bytes > 0);
 }
 
+#[test]
+fn a_segment_that_a_known_slow_group_keeps_is_merged_at_once() {
+    let (_, engine) = scattered(Driver::Caller, 0);
+    let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
+    let mut rotations = 0;
+    for index in 1..=60 {
+        let before = engine.status();
+        round(&engine, index).unwrap();
+        let has_rotated = engine.status().segments > before.segments;
+        let has_moved = engine.merge(&patient).unwrap().moved_bytes > before.merge.moved_bytes;
+        if has_rotated {
+            rotations += 1;
+            assert_eq!(has_moved, rotations > 1, "{index}");
+        }
+    }
+    assert!(rotations > 5);
+}
+
 /// The footer has a row for each run, and not for each batch that adds to one.
 #[test]
 fn a_segment_keeps_no_room_for_runs_that_it_does_not_have() {

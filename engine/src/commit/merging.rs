@@ -80,6 +80,9 @@ impl<V: Vfs> Shared<V> {
         let mut pace =
             Paced { shared: self, bytes_per_second: policy.bytes_per_second, since: Instant::now() };
         pace.spent(0)?;
+        if pace.since_rotation() >= policy.age {
+            self.segments.trim().inspect_err(|e| self.poison_on(e))?;
+        }
         // A panic in the middle leaves names and what we know of them apart.
         let merged = unwound(|| self.merger.step(policy, &mut pace));
         merged.unwrap_or_else(|e| Err(Error::io("merge", "segments")(e))).inspect_err(|e| self.poison_on(e))
@@ -89,6 +92,9 @@ impl<V: Vfs> Shared<V> {
     pub(super) fn note_quarter(&self, has_rotated: bool) {
         if has_rotated {
             *lock(&self.rotated_at) = Instant::now();
+            // Else nobody looks whether it is so no more.
+            let is_watched = self.options.driver == Driver::Threads && self.options.merge.is_some();
+            self.segments.catalog().lengths.is_busy = is_watched;
         }
         self.grown.notify_all();
     }

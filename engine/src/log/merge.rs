@@ -34,6 +34,8 @@ use choose::{Candidate, Choice, choose};
 const RETRY: u32 = 60;
 /// Entries die fast if at their pace all are gone when so many more quarters of a segment are written.
 const SOON: u64 = 32;
+/// Nobody waits for entries to die that fill only this part of a segment, if a slow group keeps the segment anyway.
+const LAST_FEW: u64 = 8;
 /// Runs that are looked up under one hold of the catalog.
 const RUNS_AT_ONCE: usize = 256;
 
@@ -218,8 +220,10 @@ impl<V: Vfs> Merger<V> {
     ) -> Attempt<bool> {
         let mut candidates = Vec::new();
         for source in all {
-            if source.is_dying {
-                candidates.push(Candidate { len: 0, least: 0, most: 0, movable: false });
+            let lasting =
+                if source.is_dying { self.left_to_slow_groups(source, all) } else { source.entries };
+            if lasting == 0 {
+                candidates.push(Candidate { len: 0, least: 0, most: 0, lasting: 0, movable: false });
                 continue;
             }
             let known = match weighed.entry(source.trailer.segment) {
@@ -231,6 +235,7 @@ impl<V: Vfs> Merger<V> {
                 len: self.len(source),
                 least,
                 most,
+                lasting: most / known.entries * lasting,
                 movable: known.failed.is_none() && !source.is_pinned,
             });
         }
@@ -260,6 +265,27 @@ impl<V: Vfs> Merger<V> {
         metrics::counter!("seawall_moved_bytes").increment(moved);
         lock(&self.status).moved_bytes += moved;
         Ok(true)
+    }
+
+    /// How many entries of a dying segment will stay, once few are left; until then 0. A compaction takes the oldest
+    /// entries first, so those stay whose group has older ones that do.
+    fn left_to_slow_groups(&self, source: &Source<V>, all: &[Source<V>]) -> u64 {
+        let each = self.len(source) / u64::from(source.trailer.entries.max(1));
+        if each * source.entries > self.shape.size / LAST_FEW {
+            return 0;
+        }
+        let older = all.iter().take_while(|older| older.trailer.segment < source.trailer.segment);
+        let staying: Vec<_> =
+            older.filter(|older| !older.is_dying).map(|older| older.trailer.segment).collect();
+        if staying.is_empty() {
+            return 0;
+        }
+        let is_slow = |run: &Run| {
+            let oldest = self.segments.catalog().index.oldest_segment(run.name.group);
+            oldest.is_some_and(|id| staying.binary_search(&id).is_ok())
+        };
+        // Who weighs it later says that it cannot be read.
+        self.live_runs(source).into_iter().flatten().filter(is_slow).map(|run| u64::from(run.count)).sum()
     }
 
     fn tell(&self, all: &[Candidate], held: Option<String>) {

@@ -21,6 +21,8 @@ pub(super) struct Candidate {
     /// What its live entries weigh at least, and at most.
     pub least: u64,
     pub most: u64,
+    /// About what those weigh that do not die soon.
+    pub lasting: u64,
     /// Whether it can be read, and nobody needs it as it is.
     pub movable: bool,
 }
@@ -58,14 +60,16 @@ pub(super) fn choose(all: &[Candidate], policy: &MergePolicy, merged: Merged, fr
         let held = sparse().next().map_or(Choice::Nothing, |(at, _)| Choice::Held(at));
         return needed.map_or(held, Choice::NoRoom);
     };
-    let mut live = emptiest.most;
-    // A neighbour comes along if it is nearly as empty. A dense one does so only if the result is half as large again, so
+    let (mut live, mut lasting) = (emptiest.most, emptiest.lasting);
+    // A neighbour comes along if it is nearly as empty. A dense one does so only if what lasts is half as large again, so
     // that an entry is not written once for each merge.
     let mut takes = |c: &&Candidate| {
-        let is_small = c.len < merged.size / 2 && c.most <= 2 * live.max(merged.bound(0));
+        let is_small = c.len < merged.size / 2 && c.lasting <= 2 * lasting.max(merged.bound(0));
         let is_as_empty = is_sparse(c) && c.most <= emptiest.most + merged.size / 8;
         let takes = c.movable && (is_small || is_as_empty) && fits(live + c.most);
-        live += if takes { c.most } else { 0 };
+        if takes {
+            (live, lasting) = (live + c.most, lasting + c.lasting);
+        }
         takes
     };
     let later = all[at + 1..].iter().take(SOURCES / 2).take_while(&mut takes).count();
@@ -82,7 +86,7 @@ mod tests {
     const MERGED: Merged = Merged { size: 64 << 20, unit: 4096 };
 
     fn candidate(len: u64, live: u64) -> Candidate {
-        Candidate { len, least: live, most: live, movable: true }
+        Candidate { len, least: live, most: live, lasting: live, movable: true }
     }
 
     /// Merges until nothing is due; says how many bytes moved.
@@ -117,6 +121,14 @@ mod tests {
             moved += settle(&mut all);
         }
         assert!(moved < 8 * 10_000 * each && all.len() < 100, "{moved} bytes into {} files", all.len());
+    }
+
+    #[test]
+    fn entries_that_die_soon_bring_no_dense_neighbour_along() {
+        let (dense, sparse) = (candidate(MERGED.bound(10 << 20), 10 << 20), candidate(MERGED.size, 6 << 20));
+        let choice = |next| choose(&[dense, next], &MergePolicy::default(), MERGED, u64::MAX);
+        assert_eq!(choice(sparse), Choice::Merge(0..2));
+        assert_eq!(choice(Candidate { lasting: 1 << 20, ..sparse }), Choice::Merge(1..2));
     }
 
     #[test]

@@ -26,12 +26,14 @@ pub(crate) struct Lengths {
     ahead: u64,
     /// The segment that the last rotation left, and the length of the one that it took.
     pub taken: Option<(SegmentId, u64)>,
+    /// Segments fill fast: dead ones of full size will soon be used again.
+    pub is_busy: bool,
 }
 
 impl Lengths {
     pub(super) fn new(shape: Shape) -> Self {
         let floor = shape.at_least(0);
-        Self { shape, floor, ahead: floor, taken: None }
+        Self { shape, floor, ahead: floor, taken: None, is_busy: false }
     }
 
     /// The next segments for entries are to have so many bytes, or their full size.
@@ -67,13 +69,21 @@ impl<V: Vfs> Catalog<V> {
         if is_reserve { reserve } else { reserve.max(self.lengths.ahead) }
     }
 
+    /// The longest prepared segment that is not open, if the reserve and one for entries are there without it.
+    fn surplus(&self) -> Option<usize> {
+        let (all, open) = self.prepared();
+        let has_more = self.lengths.shape.grows() && all > RESERVED_SEGMENTS + open.max(1);
+        self.spares.iter().rposition(|spare| spare.opened.is_none()).filter(|_| has_more)
+    }
+
     /// Whether a file of this length that nobody needs is to become a prepared segment, after those that are `coming`.
     #[must_use]
     pub(crate) fn wants(&self, len: u64, coming: &[Spare<V>]) -> bool {
-        let (Lengths { shape, floor, .. }, count) = (&self.lengths, self.spares.len() + coming.len());
+        let (Lengths { shape, floor, is_busy, .. }, count) =
+            (&self.lengths, self.spares.len() + coming.len());
         let is_next = count == RESERVED_SEGMENTS && len == self.next_length(coming);
-        let is_needed =
-            if shape.grows() { count < RESERVED_SEGMENTS || is_next } else { count < SEGMENTS_KEPT };
+        let keeps_more = !shape.grows() || (*is_busy && len == shape.size);
+        let is_needed = is_next || count < if keeps_more { SEGMENTS_KEPT } else { RESERVED_SEGMENTS };
         is_needed && shape.has_length(len) && (len >= *floor || V::planted(Bug::ShortSegmentKept))
     }
 }
@@ -147,7 +157,26 @@ impl<V: Vfs> Segments<V> {
         };
         // Nobody else takes a name: the caller alone prepares and recycles.
         drop((catalog, opening));
-        self.vfs.remove(&gone.name).map_err(Error::io("remove", &gone.name))?;
+        self.remove(&gone)?;
         opened
+    }
+
+    /// Gives back the segments that were kept while the store was busy. A batch that was taken keeps its room: that is
+    /// those which are open, and a whole reserve behind them.
+    pub(crate) fn trim(&self) -> Result<()> {
+        self.catalog().lengths.is_busy = false;
+        while self.catalog().surplus().is_some() {
+            let (_alone, opening) = (alone(&self.keeping)?, alone(&self.opening)?);
+            let mut catalog = self.catalog();
+            let Some(at) = catalog.surplus() else { break };
+            let gone = catalog.spares.remove(at);
+            drop((catalog, opening));
+            self.remove(&gone)?;
+        }
+        Ok(())
+    }
+
+    fn remove(&self, spare: &Spare<V>) -> Result<()> {
+        self.vfs.remove(&spare.name).map_err(Error::io("remove", &spare.name))
     }
 }
