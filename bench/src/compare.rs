@@ -127,7 +127,8 @@ impl Args {
     fn engines(&self) -> anyhow::Result<Vec<Engine>> {
         let mut wanted = named(&self.engines, |_| true)?;
         if wanted.is_empty() {
-            let is_quick = |e: &Engine| e.peer.unwrap_or_default().is_empty() && e.name != "seawall-growing";
+            let is_quick =
+                |e: &Engine| e.peer.unwrap_or_default().is_empty() && e.name != "seawall-full-size";
             let is_usual = |e: &&Engine| if self.quick { is_quick(e) } else { self.heavy || e.name != HEAVY };
             wanted.extend(ENGINES.iter().filter(is_usual));
         }

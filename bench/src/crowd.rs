@@ -61,7 +61,7 @@ impl Args {
 
     fn measure(&self, dir: &Path, groups: u64) -> anyhow::Result<Row> {
         let executable = std::env::current_exe()?;
-        let home = Home::new(&executable, dir, &["--engine", "seawall-growing", "--mib", "0"])?;
+        let home = Home::new(&executable, dir, &["--engine", "seawall", "--mib", "0"])?;
         let store = home.path().join("store");
         fill(&create(&store, &CreateOptions::new(1, 1))?, groups)?;
         let disk_mib = disk_kib(&store)? >> 10;

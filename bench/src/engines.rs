@@ -35,7 +35,7 @@ pub(crate) const ENGINES: &[Engine] = &[
     Engine { name: "fjall", peer: Some("more") },
     Engine { name: "sled", peer: Some("more") },
     Engine { name: "rocksdb", peer: Some(HEAVY) },
-    Engine { name: "seawall-growing", peer: None },
+    Engine { name: "seawall-full-size", peer: None },
 ];
 
 /// The feature that takes ten minutes to build and needs libclang.

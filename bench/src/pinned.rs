@@ -103,6 +103,8 @@ impl Args {
 
     /// The figures of a [`Row`], in its order.
     fn measure(&self, store: &Path, slow: u64, merging: bool) -> anyhow::Result<[f64; 8]> {
+        // Nothing of the round before is left for the disk to do.
+        nix::unistd::syncfs(std::fs::File::open(store)?)?;
         let create = CreateOptions::new(1, 1);
         Engine::create(store, &create)?;
         let (engine, _) =

@@ -63,16 +63,17 @@ impl Role {
 }
 
 /// The engines of this package: the raw limit with one and with eight syncs, and seawall with both
-/// alignment units, a host that batches, or segments that grow as they do by default.
+/// alignment units, a host that batches, or segments that have their full size from the start.
 pub fn open(engine: &str, dir: &Path, groups: u64) -> anyhow::Result<Arc<dyn Subject>> {
-    let store = |unit| Store::open(&dir.join("store"), groups, &CreateOptions { unit, ..at_full_size() });
+    let store =
+        |unit| Store::open(&dir.join("store"), groups, &CreateOptions { unit, ..CreateOptions::new(1, 1) });
     Ok(match engine {
         "raw" => Arc::new(Raw::new(dir, 1)?),
         "raw-8" => Arc::new(Raw::new(dir, 8)?),
         "seawall" => Arc::new(store(4096)?),
         "seawall-batched" => Arc::new(Batched::new(store(4096)?)),
         "seawall-512" => Arc::new(store(512)?),
-        "seawall-growing" => Arc::new(Store::open(&dir.join("store"), groups, &CreateOptions::new(1, 1))?),
+        "seawall-full-size" => Arc::new(Store::open(&dir.join("store"), groups, &at_full_size())?),
         _ => anyhow::bail!("no engine {engine:?}"),
     })
 }

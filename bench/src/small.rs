@@ -36,7 +36,7 @@ pub(crate) struct Args {
     #[arg(long, value_delimiter = ',', default_value = "100,1", value_parser = clap::value_parser!(u32).range(1..))]
     batches: Vec<u32>,
     /// Engines.
-    #[arg(long, value_delimiter = ',', default_value = "seawall-growing,seawall,raft-engine,raft-log")]
+    #[arg(long, value_delimiter = ',', default_value = "seawall,seawall-full-size,raft-engine,raft-log")]
     engines: Vec<String>,
     /// Rounds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
@@ -68,10 +68,7 @@ impl Args {
                     &row,
                     format_args!("| {name} | {ready_ms:.1} | {new_kib} | {batch} | {filled_kib} |"),
                 )?;
-                ensure!(
-                    name != "seawall-growing" || new_kib <= NEW_KIB,
-                    "a new store takes over {NEW_KIB} KiB"
-                );
+                ensure!(name != "seawall" || new_kib <= NEW_KIB, "a new store takes over {NEW_KIB} KiB");
             }
         }
         let create = |_| {

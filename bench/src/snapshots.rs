@@ -20,6 +20,7 @@ use plotters::prelude::*;
 use seawall::{ChunkRef, CreateOptions, Digest, Entry, GroupId, LogId};
 use serde::Serialize;
 
+use crate::small::milliseconds;
 use crate::stats::median;
 use stores::Stores;
 
@@ -37,7 +38,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 50)]
     kills: usize,
     /// How often the writing is timed.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     /// Chooses the places and the kills.
     #[arg(long, default_value_t = 1)]
@@ -193,20 +194,25 @@ impl Run<'_> {
 
     fn writing(&mut self) -> Result<()> {
         let (chunks, group, mut ratios) = (self.stores.chunks()?, GroupId(1), Vec::new());
-        for _ in 0..self.args.rounds {
+        for round in 0..self.args.rounds {
             let dir = tempfile::tempdir_in(self.stores.path(""))?;
             let create = CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) };
             let engine = seawall_bench::store::create(&dir.path().join("store"), &create)?;
             engine.create_group(group)?;
             engine.append(group, &[Entry::command(1, 1, *b"")])?;
-            // Nothing of the round before is left for the disk to do.
-            nix::unistd::syncfs(File::open(dir.path())?)?;
-            let (begun, mut writer) = (Instant::now(), engine.snapshot_writer(group, LogId::new(1, 1), b"")?);
-            io::copy(&mut BufReader::with_capacity(128 << 10, File::open(&self.file)?), &mut writer)?;
-            writer.publish()?;
-            let (ours, begun) = (begun.elapsed(), Instant::now());
-            zstd_alone(&File::open(&self.file)?, &chunks, dir.path())?;
-            ratios.push(begun.elapsed().div_duration_f64(ours));
+            let ours = || {
+                let mut writer = engine.snapshot_writer(group, LogId::new(1, 1), b"")?;
+                io::copy(&mut BufReader::with_capacity(128 << 10, File::open(&self.file)?), &mut writer)?;
+                Ok(writer.publish().map(drop)?)
+            };
+            let theirs = || Ok(zstd_alone(&File::open(&self.file)?, &chunks, dir.path())?);
+            let (ways, mut times): ([&dyn Fn() -> Result<()>; 2], _) = ([&ours, &theirs], [0.0; 2]);
+            // Neither is always the first, and nothing of the one before is left for the disk to do.
+            for way in if round % 2 == 0 { [1, 0] } else { [0, 1] } {
+                nix::unistd::syncfs(File::open(dir.path())?)?;
+                times[way] = milliseconds(ways[way])?;
+            }
+            ratios.push(times[1] / times[0]);
         }
         self.say("writing, of the speed of zstd alone", median(&ratios), Objective::AtLeast(0.9))
     }
