@@ -7,7 +7,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use seawall::vfs::Vfs;
 use seawall::{
@@ -15,7 +15,7 @@ use seawall::{
     Outcome, Result, SnapshotOwner, Ticket, Vote, WriteBatch,
 };
 
-/// How long a batch waits for admission while too much is in flight.
+/// How long a batch waits for admission while too much is in flight, and a purge for its snapshot.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Bytes of entries that one replication message takes at most.
 pub(crate) const MESSAGE_BYTES: u64 = 4 << 20;
@@ -341,19 +341,22 @@ impl<V: Vfs> Group<V> {
         self.submit(batch).await.map(drop)
     }
 
-    /// openraft 0.9 purges while its state machine installs. A crash between the two would leave neither entries nor snapshot,
-    /// so a purge waits for the snapshot that is on its way in. Their records are then durable in that order.
-    async fn await_install(&self, upto: Id) -> Result<()> {
+    /// openraft 0.9 purges while its state machine installs, or before that begins. A crash between the two would leave neither
+    /// entries nor snapshot, so a purge waits for the snapshot, if those of this group are kept here. Only a leader sends one:
+    /// openraft's test suite purges without either.
+    #[cfg(feature = "v0_9")]
+    pub(crate) async fn await_install(&self, upto: Id) -> Result<()> {
+        let has_leader = self.vote().is_ok_and(|vote| vote.is_some_and(|vote| vote.committed));
         let (engine, group, id) = (self.engine.clone(), GroupId(self.id.0 | SNAPSHOTS), upto.of_snapshot());
         let is_behind = move |engine: &Engine<V>| {
             engine.snapshot(group).is_ok_and(|s| s.is_none_or(|s| s.id.index < id.index))
         };
-        if !is_behind(&engine) {
+        if !has_leader || !is_behind(&engine) {
             return Ok(());
         }
         let wait = move || {
-            let begun = Instant::now();
-            while is_behind(&engine) && engine.incoming_snapshots().iter().any(|spec| spec.group == group) {
+            let begun = std::time::Instant::now();
+            while is_behind(&engine) {
                 if begun.elapsed() > PATIENCE {
                     return Err(Error::NotCovered { group, index: id.index, covered: None });
                 }
@@ -366,7 +369,6 @@ impl<V: Vfs> Group<V> {
 
     /// Removes the entries up to an id, which a snapshot of the state machine covers.
     pub(crate) async fn purge(&self, upto: Id) -> Result<()> {
-        self.await_install(upto).await?;
         let status = self.engine.group(self.id)?;
         let id = upto.stored();
         let known = self.purged()?.map(|k| k.stored().index);

@@ -195,6 +195,7 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     }
 
     async fn purge(&mut self, log_id: LogId<u64>) -> Result<(), Failure> {
+        self.group.await_install(numbers(&log_id)).await.map_err(write_failed)?;
         self.group.purge(numbers(&log_id)).await.map_err(write_failed)
     }
 }

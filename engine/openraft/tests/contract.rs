@@ -596,18 +596,22 @@ async fn a_restored_node_has_its_snapshot_and_no_group_stays_recovering() {
 }
 
 #[tokio::test]
-async fn a_purge_does_not_overtake_the_install_of_a_parcel() {
-    let ((_, leader, _log), (_, follower, mut log)) = (fresh(), fresh());
-    let [leader, follower] =
-        [&leader, &follower].map(|node| Snapshots::<Types, MemVfs>::open(node, 1).unwrap());
-    leader.save(&SnapshotMetaOf::<Types> { last_log_id: Some(id(2, 8)), ..Default::default() }, b"").unwrap();
-    let manifest = leader.transfer().current().unwrap().unwrap().1.manifest().unwrap();
-    let transfer = follower.transfer();
-    transfer.offer(manifest.clone()).await.unwrap();
+async fn a_purge_of_0_9_does_not_overtake_the_snapshot() {
+    use openraft_0_9::storage::RaftLogStorage as _;
+    use openraft_0_9::{LeaderId, LogId, SnapshotMeta, Vote};
+    let (_, node, _) = fresh();
+    let mut log = v0_9::Log::<stable::Types, MemVfs>::open(&node, 2).unwrap();
+    let snapshots = v0_9::Snapshots::<stable::Types, MemVfs>::open(&node, 2).unwrap();
+    log.save_vote(&Vote::new_committed(2, 7)).await.unwrap();
+    let last = LogId::new(LeaderId::new(2, 7), 8);
     let purge = async {
-        log.purge(id(2, 8)).await.unwrap();
-        assert!(transfer.current().unwrap().is_some());
+        log.purge(last).await.unwrap();
+        assert!(snapshots.load().unwrap().is_some());
     };
-    let install = async { transfer.install(transfer.finish(manifest).await.unwrap().1).await.unwrap() };
+    let install = async {
+        // Whatever the order, the test holds; with this one it can fail.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        snapshots.save(&SnapshotMeta { last_log_id: Some(last), ..Default::default() }, b"").unwrap();
+    };
     tokio::join!(purge, install);
 }
