@@ -44,7 +44,11 @@ pub struct Archive {
 impl Archive {
     /// An archive in any storage whose puts are atomic, durable on return, and can be conditional.
     pub fn new(storage: Arc<dyn object_store::ObjectStore>) -> Result<Self> {
-        Ok(Self { objects: Arc::new(objects::Objects::new(storage)?), progress: Box::new(|_, _| ()) })
+        objects::Objects::new(storage, None).map(Self::of)
+    }
+
+    fn of(objects: objects::Objects) -> Self {
+        Self { objects: Arc::new(objects), progress: Box::new(|_, _| ()) }
     }
 
     /// Tells how much of a step is done, and of how much.

@@ -3,8 +3,9 @@
 //! I own every call of the storage. No object is read that is longer than a block, and no block is given out unchecked.
 //! I do not know what they hold.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
@@ -16,6 +17,8 @@ use tokio::task::JoinSet;
 
 use crate::{Error, Result};
 
+/// Where blocks are.
+pub(crate) const BLOCKS: &str = "blocks";
 /// Bytes in a block, but for the last of a file.
 pub(crate) const BLOCK: usize = 2 << 20;
 /// Blocks that are on their way at once.
@@ -82,13 +85,20 @@ pub(crate) fn hash(bytes: &[u8]) -> String {
     Digest::of(bytes).to_string()
 }
 
+/// A text after a line with its hash.
+pub(crate) fn with_hash(text: &str) -> Vec<u8> {
+    format!("{}\n{text}", hash(text.as_bytes())).into_bytes()
+}
+
 pub(crate) fn block_name(hash: &str) -> String {
-    format!("blocks/{hash}")
+    format!("{BLOCKS}/{hash}")
 }
 
 /// A storage, and what drives it.
 pub(crate) struct Objects {
     storage: Arc<dyn ObjectStore>,
+    /// Its directory, if it is one.
+    dir: Option<Arc<Path>>,
     runtime: Option<Runtime>,
 }
 
@@ -100,8 +110,8 @@ impl Drop for Objects {
 }
 
 impl Objects {
-    pub(crate) fn new(storage: Arc<dyn ObjectStore>) -> Result<Self> {
-        Ok(Self { storage, runtime: Some(Builder::new_current_thread().enable_all().build()?) })
+    pub(crate) fn new(storage: Arc<dyn ObjectStore>, dir: Option<Arc<Path>>) -> Result<Self> {
+        Ok(Self { storage, dir, runtime: Some(Builder::new_current_thread().enable_all().build()?) })
     }
 
     fn runtime(&self) -> &Runtime {
@@ -109,7 +119,16 @@ impl Objects {
     }
 
     pub(crate) fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
-        self.runtime().block_on(get(&self.storage, name))
+        self.runtime().block_on(get(&self.storage, self.dir.as_deref(), name))
+    }
+
+    /// The text of an object that was put [`with_hash`].
+    pub(crate) fn text(&self, name: &str) -> Result<Option<String>> {
+        let Some(bytes) = self.get(name)? else { return Ok(None) };
+        match String::from_utf8_lossy(&bytes).split_once('\n') {
+            Some((said, text)) if said == hash(text.as_bytes()) => Ok(Some(text.to_owned())),
+            _ => Err(Error::damaged(name, "fails its hash")),
+        }
     }
 
     pub(crate) fn block(&self, known: &str, len: usize) -> Result<Vec<u8>> {
@@ -131,10 +150,14 @@ impl Objects {
         }
     }
 
-    /// The last parts of the names below a prefix.
-    pub(crate) fn list(&self, prefix: &str) -> Result<Vec<String>> {
+    /// The last parts of the names below a prefix, and the lengths.
+    pub(crate) fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>> {
         let listed = self.runtime().block_on(self.storage.list_with_delimiter(Some(&prefix.into())))?;
-        Ok(listed.objects.iter().filter_map(|object| Some(object.location.filename()?.to_owned())).collect())
+        Ok(listed
+            .objects
+            .iter()
+            .filter_map(|object| Some((object.location.filename()?.to_owned(), object.size)))
+            .collect())
     }
 
     pub(crate) fn uploads(&self) -> Uploads<'_> {
@@ -142,7 +165,11 @@ impl Objects {
     }
 }
 
-async fn get(storage: &Arc<dyn ObjectStore>, name: &str) -> Result<Option<Vec<u8>>> {
+async fn get(storage: &Arc<dyn ObjectStore>, dir: Option<&Path>, name: &str) -> Result<Option<Vec<u8>>> {
+    // The storage would follow a link, and wait for a pipe.
+    if dir.is_some_and(|dir| dir.join(name).symlink_metadata().is_ok_and(|found| !found.is_file())) {
+        return Err(Error::damaged(name, "is not a regular file"));
+    }
     match storage.get(&name.into()).await {
         Err(object_store::Error::NotFound { .. }) => Ok(None),
         Ok(object) if object.meta.size > BLOCK as u64 => {
@@ -164,8 +191,9 @@ impl Uploads<'_> {
     pub(crate) fn begin(&mut self, hash: &str, block: Vec<u8>) -> Result<()> {
         self.wait_until(IN_FLIGHT - 1)?;
         let (storage, name, len) = (self.objects.storage.clone(), block_name(hash), block.len() as u64);
+        let dir = self.objects.dir.clone();
         let upload = async move {
-            match get(&storage, &name).await {
+            match get(&storage, dir.as_deref(), &name).await {
                 Ok(Some(there)) if there == block => return Ok(0),
                 Ok(_) | Err(Error::Damaged { .. }) => {}
                 Err(e) => return Err(e),

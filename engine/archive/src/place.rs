@@ -10,6 +10,8 @@ use object_store::local::LocalFileSystem;
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 
+use crate::objects::{BLOCKS, Objects};
+use crate::point::POINTS;
 use crate::{Archive, Error, Result};
 
 impl Archive {
@@ -17,18 +19,30 @@ impl Archive {
     /// environment's `AWS_` variables.
     pub fn open(place: impl AsRef<Path>) -> Result<Self> {
         let place = place.as_ref();
-        Self::new(match url(place) {
-            Some(("s3", rest)) => s3(rest)?,
-            Some(_) => return Err(Error::Place { why: "name a directory, or s3://bucket/prefix" }),
-            None if !place.try_exists()? => return Err(Error::Empty),
-            None => Arc::new(LocalFileSystem::new_with_prefix(place)?.with_fsync(true)),
-        })
+        let is_odd = |name: &&str| place.join(name).symlink_metadata().is_ok_and(|found| !found.is_dir());
+        match url(place) {
+            Some(("s3", rest)) => Self::new(s3(rest)?),
+            Some(_) => Err(Error::Place { why: "name a directory, or s3://bucket/prefix" }),
+            None if !place.try_exists()? => Err(Error::Empty),
+            None if [BLOCKS, POINTS].iter().any(is_odd) => {
+                Err(Error::Place { why: "`blocks` and `points` in it must be directories, and no links" })
+            }
+            None => {
+                let storage = LocalFileSystem::new_with_prefix(place)?.with_fsync(true);
+                Objects::new(Arc::new(storage), Some(place.canonicalize()?.into())).map(Self::of)
+            }
+        }
     }
 
-    /// As [`Archive::open`], but a directory that is missing is made, for its owner alone.
+    /// As [`Archive::open`], but the directories that are missing are made, for their owner alone.
     pub fn create(place: impl AsRef<Path>) -> Result<Self> {
         if url(place.as_ref()).is_none() {
             OsVfs::at(&place).create_root()?;
+            let below = [BLOCKS, POINTS].map(|name| place.as_ref().join(name));
+            below
+                .iter()
+                .filter(|dir| dir.symlink_metadata().is_err())
+                .try_for_each(|dir| OsVfs::at(dir).create_root())?;
         }
         Self::open(place)
     }

@@ -10,13 +10,13 @@ use seawall::Position;
 use seawall::backup::Bookmark;
 use serde::{Deserialize, Serialize};
 
-use crate::objects::{BLOCK, Blocks, block_name, hash};
+use crate::objects::{BLOCK, Blocks, block_name, hash, with_hash};
 use crate::{Archive, Error, Result};
 
 /// Whose archive it is.
 pub(crate) const OWNER: &str = "OWNER";
-const LATEST: &str = "LATEST";
-const POINTS: &str = "points";
+pub(crate) const LATEST: &str = "LATEST";
+pub(crate) const POINTS: &str = "points";
 const VERSION: u32 = 1;
 /// No list of files is longer: a million files fit.
 const MAX_LIST_BYTES: u64 = 320 << 20;
@@ -80,17 +80,27 @@ impl Archive {
         &self,
     ) -> Result<impl DoubleEndedIterator<Item = Result<Record>> + ExactSizeIterator> {
         let numbers = Some(self.numbers()?).filter(|numbers| !numbers.is_empty()).ok_or(Error::Empty)?;
-        let owner = self.objects.get(OWNER)?.ok_or_else(|| Error::damaged(OWNER, "is missing"))?;
+        // Each point says it too.
+        let oldest = || numbers.iter().find_map(|number| Some(self.record(*number).ok()?.owner));
+        let owner = self.unless_damaged(OWNER)?.or_else(oldest);
         Ok(numbers.into_iter().map(move |number| {
-            let record = Some(self.record(number)?).filter(|record| record.owner.as_bytes() == owner);
-            record.ok_or_else(|| Error::damaged(&name(number), "is of another store than OWNER says"))
+            let record = Some(self.record(number)?).filter(|record| Some(&record.owner) == owner.as_ref());
+            record.ok_or_else(|| Error::damaged(&name(number), "is of another store than the archive"))
         }))
+    }
+
+    /// The text of an object that no restore needs. A verification names its damage, and a push mends it.
+    fn unless_damaged(&self, name: &str) -> Result<Option<String>> {
+        match self.objects.text(name) {
+            Err(Error::Damaged { .. }) => Ok(None),
+            text => text,
+        }
     }
 
     /// The numbers of the points that are there, and of each run of missing ones the last.
     pub(crate) fn numbers(&self) -> Result<BTreeSet<u64>> {
-        let latest = self.objects.get(LATEST)?.and_then(|text| String::from_utf8(text).ok());
-        let names = self.objects.list(POINTS)?.into_iter().chain(latest);
+        let latest = self.unless_damaged(LATEST)?;
+        let names = self.objects.list(POINTS)?.into_keys().chain(latest);
         let numbers = names.filter_map(|name| name.parse::<u32>().ok()).map(u64::from);
         Ok(numbers
             .flat_map(|number| [number.saturating_sub(1), number])
@@ -100,10 +110,7 @@ impl Archive {
 
     pub(crate) fn record(&self, number: u64) -> Result<Record> {
         let object = name(number);
-        let text = self.objects.get(&object)?.ok_or_else(|| Error::damaged(&object, "is missing"))?;
-        let text = String::from_utf8_lossy(&text);
-        let checked = text.split_once('\n').filter(|(said, rest)| *said == hash(rest.as_bytes()));
-        let (_, rest) = checked.ok_or_else(|| Error::damaged(&object, "fails its hash"))?;
+        let rest = self.objects.text(&object)?.ok_or_else(|| Error::damaged(&object, "is missing"))?;
         let Some(json) = rest.strip_prefix(&format!("{VERSION}\n")) else {
             return Err(Error::Unsupported { object });
         };
@@ -139,8 +146,11 @@ impl Archive {
 
     /// The commit point of a push.
     pub(crate) fn put_record(&self, record: &Record) -> Result<()> {
+        if u32::try_from(record.number).is_err() {
+            return Err(Error::Place { why: "no number is left for a point; push to a new place" });
+        }
         let rest = format!("{VERSION}\n{}\n", serde_json::to_string(record).expect("names and numbers"));
-        let (object, text) = (name(record.number), format!("{}\n{rest}", hash(rest.as_bytes())).into_bytes());
+        let (object, text) = (name(record.number), with_hash(&rest));
         // A put whose answer was lost is sent again, and meets itself.
         if self.objects.put(&object, &text, PutMode::Create)? || self.objects.get(&object)? == Some(text) {
             return Ok(());
@@ -149,6 +159,6 @@ impl Archive {
     }
 
     pub(crate) fn put_latest(&self, number: u64) -> Result<()> {
-        self.objects.put(LATEST, number.to_string().as_bytes(), PutMode::Overwrite).map(drop)
+        self.objects.put(LATEST, &with_hash(&number.to_string()), PutMode::Overwrite).map(drop)
     }
 }

@@ -13,7 +13,7 @@ use seawall::vfs::{Vfs, read_exact_at};
 use seawall::{Engine, Identity};
 use serde::Serialize;
 
-use crate::objects::{BLOCK, Blocks, Uploads, hash, small};
+use crate::objects::{BLOCK, BLOCKS, Blocks, Uploads, hash, small, with_hash};
 use crate::point::{List, Listed, OWNER, Record};
 use crate::{Archive, Error, Point, Result};
 
@@ -58,6 +58,10 @@ impl Archive {
         let owner = self.claim(backup.identity(), last.as_ref())?;
         let mut known =
             last.as_ref().filter(|_| !repairs).map_or(Ok(List::new()), |last| self.files_of(last))?;
+        // No point is built on a block that is gone or cut short.
+        let (there, listed) = (self.objects.list(BLOCKS)?, known.len());
+        known.retain(|_, file| file.blocks.each().all(|(hash, len)| there.get(hash) == Some(&(len as u64))));
+        let repairs = repairs || known.len() < listed;
         let mut sent = 0;
         let mut attempt = |backup: &Backup| {
             let (bookmark, position) = (backup.bookmark()?, backup.position().0);
@@ -96,19 +100,20 @@ impl Archive {
     /// Makes the place this store's, unless it is another's, and sees that nobody can take it away.
     fn claim(&self, Identity { cluster, node, store }: Identity, last: Option<&Record>) -> Result<String> {
         let own = format!("cluster {cluster}, node {node}, store {:032x}", u128::from_be_bytes(store));
-        let check = |owner: &[u8]| match owner == own.as_bytes() {
+        let check = |owner: &str| match owner == own {
             true => Ok(()),
-            false => {
-                Err(Error::Foreign { owner: String::from_utf8_lossy(owner).chars().take(120).collect() })
-            }
+            false => Err(Error::Foreign { owner: owner.chars().take(120).collect() }),
         };
-        last.map_or(Ok(()), |last| check(last.owner.as_bytes()))?;
-        let create = || self.objects.put(OWNER, own.as_bytes(), PutMode::Create);
-        if self.objects.get(OWNER)?.is_none() {
-            create()?;
+        last.map_or(Ok(()), |last| check(&last.owner))?;
+        let put = |mode| self.objects.put(OWNER, &with_hash(&own), mode);
+        match self.objects.text(OWNER) {
+            Ok(None) => drop(put(PutMode::Create)?),
+            // A point has said whose it is.
+            Err(Error::Damaged { .. }) if last.is_some() => drop(put(PutMode::Overwrite)?),
+            found => drop(found?),
         }
-        check(&self.objects.get(OWNER)?.unwrap_or_default())?;
-        if create()? { Err(Error::Unconditional) } else { Ok(own) }
+        check(&self.objects.text(OWNER)?.unwrap_or_default())?;
+        if put(PutMode::Create)? { Err(Error::Unconditional) } else { Ok(own) }
     }
 
     /// Sends the files that are not `known`, which then are.

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 
@@ -13,7 +14,7 @@ use seawall::backup::{Backup, BackupFile, Purpose};
 use seawall::vfs::Vfs;
 use serde::Serialize;
 
-use crate::point::Record;
+use crate::point::{LATEST, OWNER, Record};
 use crate::{Archive, Error, Result};
 
 /// What a verification read and found.
@@ -42,6 +43,11 @@ impl Archive {
     pub fn verify(&self) -> Result<Verified> {
         let (mut found, mut sound) = (Verified::default(), BTreeSet::new());
         let records = self.records()?;
+        found.note(
+            self.objects.text(OWNER).and_then(|text| text.ok_or(Error::damaged(OWNER, "is missing"))),
+        )?;
+        // The first push may have ended before it.
+        found.note(self.objects.text(LATEST))?;
         let points = records.len() as u64;
         for (done, record) in (0..).zip(records) {
             let Some(record) = found.note(record)? else { continue };
@@ -68,6 +74,7 @@ impl Archive {
     /// position that was reached: batches that were synced together are [not parted](Backup::rewind).
     ///
     /// A replacement is made from a checkpoint in `.seawall-restore*` beside the directory, which takes as much room again.
+    /// Where that would be on another file system, or cannot be made, blocks are fetched more often instead.
     pub fn restore(
         &self,
         position: Option<Position>,
@@ -86,7 +93,10 @@ impl Archive {
             }
             // It is read group by group, which would fetch each block once for each group.
             let beside = dir.ancestors().skip(1).find(|parent| parent.is_dir()).unwrap_or(&dir);
-            let near = tempfile::TempDir::with_prefix_in(".seawall-restore", beside)?;
+            let device = beside.metadata()?.dev();
+            let is_mounted = dir.metadata().is_ok_and(|found| found.dev() != device);
+            let near = (!is_mounted).then(|| tempfile::TempDir::with_prefix_in(".seawall-restore", beside));
+            let Some(Ok(near)) = near else { return Ok(backup.write_to(&dir, purpose, &self.progress)?) };
             backup.write_to(&near, Purpose::Checkpoint, &self.progress)?;
             Ok(Backup::of(&near)?.write_to(&dir, purpose, &self.progress)?)
         })

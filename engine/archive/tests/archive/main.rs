@@ -5,6 +5,9 @@ mod history;
 mod storage;
 
 use std::fs;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, Mutex};
 
@@ -294,4 +297,48 @@ fn a_point_that_lies_under_a_right_hash_is_refused() {
             other => assert!(matches!(other, Err(Error::Damaged { .. })) && lie != "2\n", "{lie}: {other:?}"),
         }
     }
+}
+
+#[test]
+fn a_push_mends_what_is_gone_cut_short_or_no_file() {
+    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
+    let archive = Archive::create(&home).unwrap();
+    push_at(&archive, &engine, &[25]);
+    let blocks = fs::read_dir(home.path().join("blocks")).unwrap().map(|entry| entry.unwrap().path());
+    let block = blocks.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    for path in [home.path().join("OWNER"), home.path().join("LATEST"), block.clone()] {
+        for harm in ["truncate -s 10 $0", "printf 6 > $0", "rm $0; mkfifo $0", "ln -sf /dev/zero $0", "rm $0"]
+        {
+            assert!(Command::new("sh").args(["-c", harm]).arg(&path).status().unwrap().success());
+            let is_named = archive.verify().unwrap().damage.keys().any(|name| path.ends_with(name));
+            assert!(is_named || (harm == "rm $0" && path.ends_with("LATEST")), "{harm} {path:?}");
+            assert!(path == block || restore(&archive, None).unwrap() == 25);
+            assert!(matches!(archive.push(&node(2, 9).0), Err(Error::Foreign { .. })));
+            archive.push(&engine).unwrap();
+            assert!(archive.verify().unwrap().damage.is_empty(), "{harm} {path:?}");
+        }
+    }
+    fs::write(home.path().join(format!("points/{}", u32::MAX)), b"").unwrap();
+    assert!(matches!(archive.repair(&engine.backup().unwrap()), Err(Error::Place { .. })));
+}
+
+#[test]
+fn blocks_are_private_and_behind_no_link() {
+    let home = tempfile::tempdir().unwrap();
+    let blocks = home.path().join("blocks");
+    Archive::create(&home).unwrap();
+    assert_eq!(blocks.metadata().unwrap().mode() & 0o777, 0o700);
+    fs::remove_dir(&blocks).unwrap();
+    symlink("points", blocks).unwrap();
+    assert!(matches!(Archive::create(&home), Err(Error::Place { .. })));
+}
+
+#[test]
+fn a_restore_needs_no_room_beside_its_directory() {
+    let ((engine, _), (archive, _), home) = (node(1, 99), empty(), tempfile::tempdir().unwrap());
+    push_at(&archive, &engine, &[25]);
+    // A name whose parent is on another file system, where nobody may write.
+    let dir = fs::File::open(&home).unwrap();
+    let name = format!("/proc/self/fd/{}", dir.as_raw_fd());
+    assert_eq!(archive.restore(None, name, Purpose::Replacement).unwrap(), Position(25));
 }

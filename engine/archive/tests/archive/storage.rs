@@ -75,7 +75,7 @@ impl ObjectStore for Storage {
     }
 
     fn list(&self, _: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        panic!("an archive lists its points alone")
+        panic!("an archive lists one prefix at a time")
     }
 
     async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
