@@ -25,6 +25,20 @@ use crate::vfs::{File, Vfs, write_all_at};
 
 /// Creates an empty store; its steps are in the model's table.
 pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<Identity> {
+    let (_lock, identity) = unnamed(vfs, options)?;
+    vfs.rename(identity::NEW_NAME, identity::NAME).map_err(Error::io("rename", identity::NAME))?;
+    if !V::planted(Bug::CreateNamesNotSynced) {
+        sync_names(vfs)?;
+    }
+    Ok(identity)
+}
+
+fn sync_names(vfs: &impl Vfs) -> Result<()> {
+    vfs.sync_dir("").map_err(Error::io("sync", "the directory"))
+}
+
+/// All of an empty store but the name of its identity, whose file is returned locked.
+pub(crate) fn unnamed<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<(V::File, Identity)> {
     options.check()?;
     vfs.create_root().map_err(Error::io("create", "the directory"))?;
     let found = vfs.list("").map_err(Error::io("list", "the directory"))?;
@@ -40,7 +54,6 @@ pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<Identit
     };
     let shape = options.shape(store);
     let (identity, first) = (shape.identity, Header::first(&shape));
-    let sync_names = || vfs.sync_dir("").map_err(Error::io("sync", "the directory"));
     let doing = "creating a store";
     let file = match vfs.create(identity::NEW_NAME) {
         // Somebody else began meanwhile.
@@ -52,7 +65,7 @@ pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<Identit
     let bytes = identity::encode(&shape, if options.replacement { identity::REPLACEMENT } else { 0 });
     let written = write_all_at::<V>(&file, &bytes, 0).and_then(|()| file.sync_all());
     written.map_err(Error::space(doing, identity::NEW_NAME))?;
-    sync_names()?;
+    sync_names(vfs)?;
 
     vfs.create_dir(SNAPSHOTS).map_err(Error::space(doing, SNAPSHOTS))?;
     for n in 1..=RESERVED_SEGMENTS as u64 {
@@ -68,17 +81,12 @@ pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<Identit
     let mark = HighWater { epoch: first.epoch, segment: first.segment, position: first.cut, evidence };
     let high = highwater::HighWaterFile::create(vfs, &identity.store, &mark);
     let high = high.map_err(Error::space(doing, highwater::NAME))?;
-    sync_names()?;
+    sync_names(vfs)?;
     let cache = FileCache::new(vfs);
-    let file = description(&cache, &file_name(first.segment))?;
-    let active = start_segment(&cache, file, first, &state::encode(&Groups::new()), 0)?;
+    let segment = description(&cache, &file_name(first.segment))?;
+    let active = start_segment(&cache, segment, first, &state::encode(&Groups::new()), 0)?;
     Log::new(shape, cache, active, 0, high, journal)?.seal(Seal::Closed, SegmentId(0))?;
-
-    vfs.rename(identity::NEW_NAME, identity::NAME).map_err(Error::io("rename", identity::NAME))?;
-    if !V::planted(Bug::CreateNamesNotSynced) {
-        sync_names()?;
-    }
-    Ok(identity)
+    Ok((file, identity))
 }
 
 /// A sync on a network file system is the server's word; that must be said aloud.

@@ -106,6 +106,16 @@ impl<V: Vfs> Engine<V> {
         options.check()?;
         let _span = tracing::info_span!("open").entered();
         let (lock, found) = identity::lock(&vfs)?;
+        Self::open_locked(vfs, lock, &found, options)
+    }
+
+    /// Opens a store whose identity is locked and read.
+    fn open_locked(
+        vfs: V,
+        lock: V::File,
+        found: &identity::Identified,
+        options: Options,
+    ) -> Result<(Self, RecoveryReport)> {
         let shape = found.shape;
         options.check_expected(&shape.identity)?;
         let space = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes));
@@ -125,7 +135,7 @@ impl<V: Vfs> Engine<V> {
             let snapshots = recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
             let plan = recovery::accept(verdict, &look.facts, snapshots, &options)?;
             check_state(state, &space)?;
-            recovery::apply(&vfs, (&lock, &found), &look, plan, &options)
+            recovery::apply(&vfs, (&lock, found), &look, plan, &options)
         })?;
         metrics::gauge!("commit_index_monotonic").set(1.0);
         metrics::counter!("seawall_invariant_violations").absolute(0);
@@ -593,6 +603,7 @@ impl<V: Vfs> Engine<V> {
         let mut log = self.shared.log();
         log.seal(Seal::Closed, SegmentId(0))?;
         log.raise_high_water()?;
+        self.shared.segments.trim()?;
         self.mirror.as_deref().inspect(|mirror| mirror.closed());
         Ok(())
     }

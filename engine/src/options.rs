@@ -153,7 +153,7 @@ pub struct MergePolicy {
     ///
     /// A busy store neither counts nor merges a segment whose entries die fast, so that all would be gone eight segments
     /// later; unless few are left and a slow group has some of them. With [`Driver::Threads`] it also keeps up to four
-    /// dead segments for reuse, where a quiet store keeps one.
+    /// dead segments for reuse, unless the disk is nearly full. A quiet or closed store keeps one.
     pub age: Duration,
     /// How fast a merge writes, with [`Driver::Threads`]. 128 MiB by default. Appends never wait for it: where it falls
     /// behind, the store grows.

@@ -92,27 +92,46 @@ fn segments_double_and_the_rest_is_two_and_a_half() {
     }
 }
 
-#[test]
-fn a_busy_store_keeps_dead_segments_and_a_quiet_one_gives_them_back() {
+const NEVER_QUIET: MergePolicy =
+    MergePolicy { age: std::time::Duration::MAX, dead_bytes: u64::MAX, ..MergePolicy::EAGER };
+
+/// A store that has just compacted many segments, and keeps four.
+fn busy() -> (MemVfs, Engine<MemVfs>) {
     let (vfs, _) = fresh(32, 512, 512);
-    let never_quiet = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::default() };
     let (engine, _) =
-        Engine::open_in(vfs.clone(), Options { merge: Some(never_quiet), ..Options::default() }).unwrap();
+        Engine::open_in(vfs.clone(), Options { merge: Some(NEVER_QUIET), ..Options::default() }).unwrap();
     (0..1600).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
     durably(&engine, compaction(&engine));
     engine.maintain().unwrap();
+    engine.merge(&NEVER_QUIET).unwrap();
     assert_eq!(lengths(&vfs, "spare").len(), 8);
-    // These need more than one fresh segment, and keep them.
-    let tickets: Vec<_> = (0..600).map(|_| engine.write(entries(&engine, 1, 2000)).unwrap()).collect();
+    (vfs, engine)
+}
+
+#[test]
+fn what_a_busy_store_keeps_goes_with_quiet_a_full_disk_or_a_close() {
+    let ends: [fn(&MemVfs, Engine<MemVfs>); 3] = [
+        |_, engine| drop(engine.merge(&MergePolicy::EAGER).unwrap()),
+        |vfs, engine| {
+            leave_free(vfs, 0);
+            engine.merge(&NEVER_QUIET).unwrap();
+        },
+        |_, engine| engine.close().unwrap(),
+    ];
+    for end in ends {
+        let (vfs, engine) = busy();
+        end(&vfs, engine);
+        assert_eq!(lengths(&vfs, "spare").len(), 5);
+    }
+}
+
+#[test]
+fn queued_batches_keep_their_segments_when_the_others_go() {
+    let (vfs, _) = busy();
+    let engine = open(&vfs, Driver::Caller);
+    (0..300).for_each(|_| drop(engine.write(entries(&engine, 1, 2000)).unwrap()));
     engine.merge(&MergePolicy::EAGER).unwrap();
-    leave_free(&vfs, 0);
-    assert!(tickets.iter().all(|ticket| ticket.wait() == Outcome::Durable), "{:?}", engine.status().poison);
-    durably(&engine, compaction(&engine));
-    engine.maintain().unwrap();
-    drop(engine);
-    assert!(lengths(&vfs, "spare").len() > 5);
-    open(&vfs, Driver::Caller).merge(&MergePolicy::EAGER).unwrap();
-    assert_eq!(lengths(&vfs, "spare").len(), 5);
+    write_all(&vfs, &engine);
 }
 
 #[test]

@@ -133,9 +133,10 @@ fn advice(error: &Error) -> (Exit, &'static str) {
         Error::Compacted { .. } | Error::PastEnd { .. } | Error::UnknownGroup { .. } => {
             (Exit::Usage, "run `seawall status` to see which groups and indexes there are")
         }
-        Error::CreationIncomplete => {
-            (Exit::Refused, "remove the directory, then create it again with `seawall create`")
-        }
+        Error::CreationIncomplete => (
+            Exit::Refused,
+            "remove the directory, then run again what was making it, such as `seawall create` or `restore`",
+        ),
         Error::NotEmpty { .. } => (Exit::Refused, "name a new directory, or an empty one"),
         Error::NotAStore { .. } => (
             Exit::Refused,

@@ -62,7 +62,7 @@ a spare is given a segment's name, and the directory synced, before a byte is wr
 the segment is then opened by its new name, which is not there
     log/segments.rs retire rename; recovery/apply.rs place_fresh rename
 the next open recycles what is left
-    log/segments.rs retire remove; log/segments/reserve.rs exchange remove 2
+    log/segments.rs retire remove; log/segments/reserve.rs delete remove
 it matters after an earlier sync of the file failed, and this is a second fault
     log/spares.rs settle set_len; mirror/resync.rs begin set_len; the error of mirror/resync.rs begin sync_all
 it matters after a process died between a badge's write and its sync, and a power loss is a second fault

@@ -56,7 +56,7 @@ impl<V: Vfs> Target<'_, V> {
             Ok(position)
         };
         let position = write().inspect_err(|_| clear(self.vfs))?;
-        rename(self.vfs, NEW_NAME, NAME).map(|()| position)
+        finish(self.vfs).map(|()| position)
     }
 
     /// Takes a directory that is missing or empty.
@@ -137,9 +137,9 @@ fn sync_names<V: Vfs>(vfs: &V, dir: &str) -> Result<()> {
     vfs.sync_dir(dir).map_err(Error::io("sync", "the directory of a backup"))
 }
 
-/// Gives the identity its name or takes it, durably.
-pub(crate) fn rename<V: Vfs>(vfs: &V, from: &str, to: &str) -> Result<()> {
-    vfs.rename(from, to).map_err(Error::io("rename", from))?;
+/// Gives the identity its name, durably.
+pub(crate) fn finish<V: Vfs>(vfs: &V) -> Result<()> {
+    vfs.rename(NEW_NAME, NAME).map_err(Error::io("rename", NEW_NAME))?;
     sync_names(vfs, "")
 }
 

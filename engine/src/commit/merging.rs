@@ -80,7 +80,7 @@ impl<V: Vfs> Shared<V> {
         let mut pace =
             Paced { shared: self, bytes_per_second: policy.bytes_per_second, since: Instant::now() };
         pace.spent(0)?;
-        if pace.since_rotation() >= policy.age {
+        if pace.since_rotation() >= policy.age || self.segments.keeps_too_much() {
             self.segments.trim().inspect_err(|e| self.poison_on(e))?;
         }
         // A panic in the middle leaves names and what we know of them apart.

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Engine;
-use crate::backup::copy::{Target, clear, rename};
+use crate::backup::copy::{Target, clear, finish};
 use crate::backup::files::Files;
 use crate::backup::{Backup, Purpose};
 use crate::error::{Error, Result};
-use crate::identity::{NAME, NEW_NAME};
+use crate::identity;
 use crate::inspect::Store;
 use crate::options::{CreateOptions, Driver, Options};
 use crate::planted::Bug;
@@ -65,7 +65,7 @@ impl Backup {
             first_segment_bytes: self.shape.at_least(0),
             ..CreateOptions::new(cluster, node)
         };
-        Engine::create_in(
+        let (lock, _) = crate::create::unnamed(
             vfs,
             &CreateOptions { segment_bytes: size, unit, seed, replacement: true, ..usual },
         )?;
@@ -77,9 +77,9 @@ impl Backup {
             max_in_flight_bytes: u32::MAX.into(),
             ..Options::default()
         };
-        let (new, _) = Engine::open_in(vfs.clone(), options)?;
-        rename(vfs, NAME, NEW_NAME)?;
         let fill = || {
+            let found = identity::read::<V>(&lock)?;
+            let (new, _) = Engine::open_locked(vfs.clone(), lock, &found, options)?;
             let groups =
                 old.groups().into_iter().map(|id| Ok((id, old.group(id)?))).collect::<Result<Vec<_>>>()?;
             let steps = |group: &GroupStatus| 1 + group.commit.0.saturating_sub(covered(group).0);
@@ -91,7 +91,7 @@ impl Backup {
             new.close()
         };
         fill().inspect_err(|_| clear(vfs))?;
-        rename(vfs, NEW_NAME, NAME)
+        finish(vfs)
     }
 }
 

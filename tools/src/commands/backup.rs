@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use crashcheck_console::escape::path;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use seawall::Position;
 use seawall::backup::{Backup, Purpose};
+use seawall::{Position, Store};
 
 use crate::exit::{Exit, Failure};
 
@@ -95,6 +95,15 @@ pub(super) fn written(
         }
     };
     writeln!(out, "wrote {} as of position {position}\n{meaning}", path(to))?;
+    if purpose == Purpose::Replacement {
+        let (store, _) = Store::open_read_only(to).map_err(|e| Failure::store(to, e))?;
+        let groups = store.groups().into_iter().flat_map(|id| store.group(id));
+        let entries: u64 = groups.map(|group| group.last.index.0 - group.purged.index.0).sum();
+        writeln!(
+            out,
+            "it has {entries} entries; --keep-votes also restores those that are not known to be committed"
+        )?;
+    }
     Ok(Exit::Ok)
 }
 

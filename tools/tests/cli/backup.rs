@@ -25,7 +25,7 @@ fn a_checkpoint_is_read_and_restored_and_not_written() {
             ("read @/copy", 0, "second"),
             ("verify @/copy", 0, "ok"),
             ("append @/copy", 3, "`seawall restore`"),
-            ("restore @/copy @/node", 0, "a replacement"),
+            ("restore @/copy @/node", 0, "it has 0 entries"),
             ("append @/node", 3, "recovering"),
             ("restore @/copy @/same --keep-votes", 0, "with its votes"),
             ("append @/same", 0, "through index 3"),

@@ -23,6 +23,7 @@ fn an_import_that_broke_off_goes_on_with_what_is_missing() {
     assert!(cut.err().contains("1 chunks are missing"), "{}", cut.all());
     assert_eq!(snapshot(&peer, &["list"], b"").expect_code(0).out(), "");
     let asked = peer.file("asked", b"");
+    snapshot(&peer, &["import", &asked, "--ask", &asked], b"").expect_code(2);
     for code in [3, 0] {
         let rest = snapshot(&leader, &["export", "--only", &asked], b"").expect_code(0).output.stdout;
         assert!(rest.len() < export.len() / 2);

@@ -70,9 +70,7 @@ fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged
             let is_new = store.is_replacement() && Some(store.identity().store) != create_options(512).seed;
             ensure(is_new, "P42", || "the store is no replacement with tokens of its own".into())?;
             let (seen, kept) = (must("read", observe(&open(&disk, 0)?))?, committed(state));
-            ensure(kept.admits(&seen) || (!is_done && seen.groups.is_empty()), "P42", || {
-                difference(&[kept], &seen)
-            })
+            ensure(kept.admits(&seen), "P42", || difference(&[kept], &seen))
         }
     }
 }

@@ -157,8 +157,16 @@ impl<V: Vfs> Segments<V> {
         };
         // Nobody else takes a name: the caller alone prepares and recycles.
         drop((catalog, opening));
-        self.remove(&gone)?;
+        self.delete(&gone)?;
         opened
+    }
+
+    /// Whether segments are kept for reuse on a disk that is nearly full.
+    #[must_use]
+    pub(crate) fn keeps_too_much(&self) -> bool {
+        let has_surplus = self.catalog().surplus().is_some();
+        has_surplus
+            && self.vfs.available_space().is_ok_and(|free| free < SEGMENTS_KEPT as u64 * self.shape.size)
     }
 
     /// Gives back the segments that were kept while the store was busy. A batch that was taken keeps its room: that is
@@ -171,12 +179,12 @@ impl<V: Vfs> Segments<V> {
             let Some(at) = catalog.surplus() else { break };
             let gone = catalog.spares.remove(at);
             drop((catalog, opening));
-            self.remove(&gone)?;
+            self.delete(&gone)?;
         }
         Ok(())
     }
 
-    fn remove(&self, spare: &Spare<V>) -> Result<()> {
+    fn delete(&self, spare: &Spare<V>) -> Result<()> {
         self.vfs.remove(&spare.name).map_err(Error::io("remove", &spare.name))
     }
 }

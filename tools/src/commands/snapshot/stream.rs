@@ -3,9 +3,10 @@
 //! I own the stream: messages, each after its length in four bytes, little-endian. The first is the manifest, the others are
 //! chunks. The way back, if there is one, is a hash a line. The library checks every message.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::num::NonZeroU64;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use seawall::{ChunkRef, Digest, Engine, Error, Options, SnapshotSender};
@@ -66,6 +67,11 @@ pub(super) fn import(
     rate: Option<NonZeroU64>,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    let inode =
+        |path: &Path| path.metadata().ok().filter(Metadata::is_file).map(|found| (found.dev(), found.ino()));
+    if ask.and_then(inode).is_some_and(|ask| inode(file.unwrap_or("/dev/stdin".as_ref())) == Some(ask)) {
+        return Err(Failure::usage("--ask names the export itself", "name another file: it is written"));
+    }
     let unasked =
         |e| Failure::new(Exit::Io, format!("--ask: {e}"), "check the path, and that the export runs");
     // First of all: the other end of a pipe waits for it.
