@@ -27,3 +27,5 @@ jobs:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
+      # The oldest Rust that is supported, and a dry run of publishing.
+      - run: tools/dist/crates

@@ -55,7 +55,7 @@ pub enum Error {
     #[error("locked by another writer; open it read-only, or stop the other process")]
     Locked,
     /// The store belongs to somebody else.
-    #[error("the store belongs to cluster {} node {}, not to cluster {} node {}", found.cluster, found.node, expected.0, expected.1)]
+    #[error("the store belongs to cluster {} node {}, not to cluster {} node {}; see which volume is mounted", found.cluster, found.node, expected.0, expected.1)]
     WrongIdentity {
         /// Cluster and node that were asked for.
         expected: (u64, u64),
@@ -368,7 +368,7 @@ pub enum Error {
         until_admission: u64,
     },
     /// `write_timeout` waited this long for admission.
-    #[error("not admitted within {waited:?}; nothing was written")]
+    #[error("not admitted within {waited:?}; nothing was written: slow down, then try again")]
     TimedOut {
         /// How long.
         waited: Duration,
@@ -405,7 +405,7 @@ pub enum Error {
         cause: String,
     },
     /// The call needs a writable handle.
-    #[error("the handle was closed")]
+    #[error("the handle was closed; open the store again")]
     Closed,
     /// An option out of range.
     #[error("option {option} {why}")]

@@ -72,7 +72,12 @@ impl Failure {
     /// The library said no.
     pub(crate) fn store(dir: &Path, error: Error) -> Self {
         let (exit, next) = advice(&error);
-        Self::new(exit, format!("{}: {}", dir.display(), chain(&error)), next)
+        let what = match &error {
+            // The library's advice is the same.
+            Error::NotAStore { why } => format!("not a store: {why}"),
+            _ => chain(&error),
+        };
+        Self::new(exit, format!("{}: {what}", dir.display()), next)
     }
 
     /// The same failure with more to say about what happened before it.

@@ -122,7 +122,7 @@ fn next_step(e: &anyhow::Error) -> &'static str {
     match e.downcast_ref::<io::Error>().map(io::Error::kind) {
         Some(io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => "; check the path",
         Some(io::ErrorKind::IsADirectory) => "; name a file",
-        Some(io::ErrorKind::AlreadyExists) => "; remove it, or choose another name",
+        Some(io::ErrorKind::AlreadyExists) => "; choose another name",
         Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => "; free some space",
         Some(io::ErrorKind::ReadOnlyFilesystem) => "; choose a place that can be written to",
         Some(io::ErrorKind::PermissionDenied) => "; run it as a user who may",

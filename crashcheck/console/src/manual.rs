@@ -83,6 +83,11 @@ pub(crate) fn whole(command: Command, examples: &str) -> Command {
         let has_own = sub.has_subcommands() || sub.get_arguments().any(|arg| arg.get_id() == "quiet");
         let quiet =
             Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help("No progress on a terminal");
+        // One without examples of its own shows those above it.
+        let sub = sub.mut_subcommands(|below| {
+            let own = format!("{name} {}", below.get_name());
+            begin(begin(below, &name), &own)
+        });
         begin(sub, &name).args((!has_own).then_some(quiet))
     })
 }

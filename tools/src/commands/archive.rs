@@ -105,10 +105,7 @@ impl Args {
                 let restore = |from| shown(from).restore(position.map(Position), &target.to, purpose);
                 let position =
                     Archive::open(archive).and_then(restore).map_err(failure(archive, &target.to))?;
-                match self.json {
-                    true => self.say(out, &serde_json::json!({ "position": position }), ""),
-                    false => written(out, &target.to, position, purpose),
-                }
+                written(out, &target.to, position, purpose, self.json)
             }
         }
     }

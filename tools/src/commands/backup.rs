@@ -19,9 +19,8 @@ pub(crate) struct Checkpoint {
     dir: PathBuf,
     /// The directory of the copy; missing or empty.
     to: PathBuf,
-    /// No progress on a terminal.
-    #[arg(long)]
-    quiet: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// Make a node's store from a checkpoint or another copy (writes the new store alone).
@@ -31,9 +30,18 @@ pub(crate) struct Restore {
     from: PathBuf,
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(clap::Args)]
+struct Output {
     /// No progress on a terminal.
     #[arg(long)]
     quiet: bool,
+    /// One JSON object instead of text.
+    #[arg(long)]
+    json: bool,
 }
 
 #[derive(clap::Args)]
@@ -53,13 +61,13 @@ impl Target {
 
 impl Checkpoint {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        copy(out, &self.dir, &self.to, Purpose::Checkpoint, self.quiet)
+        copy(out, &self.dir, &self.to, Purpose::Checkpoint, &self.output)
     }
 }
 
 impl Restore {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        copy(out, &self.from, &self.target.to, self.target.purpose(), self.quiet)
+        copy(out, &self.from, &self.target.to, self.target.purpose(), &self.output)
     }
 }
 
@@ -68,14 +76,14 @@ fn copy(
     from: &Path,
     to: &Path,
     purpose: Purpose,
-    quiet: bool,
+    output: &Output,
 ) -> Result<Exit, Failure> {
     let backup = Backup::of(from).map_err(|e| Failure::store(from, e))?;
-    let position = backup.write_to(to, purpose, &progress(quiet)).map_err(|e| {
+    let position = backup.write_to(to, purpose, &progress(output.quiet)).map_err(|e| {
         let is_of_source = matches!(e, seawall::Error::Damaged { .. } | seawall::Error::Snapshot { .. });
         Failure::store(if is_of_source { from } else { to }, e)
     })?;
-    written(out, to, position, purpose)
+    written(out, to, position, purpose, output.json)
 }
 
 /// Says what a new directory is.
@@ -84,7 +92,12 @@ pub(super) fn written(
     to: &Path,
     position: Position,
     purpose: Purpose,
+    json: bool,
 ) -> Result<Exit, Failure> {
+    if json {
+        crate::print::json(out, &serde_json::json!({ "position": position }))?;
+        return Ok(Exit::Ok);
+    }
     let meaning = match purpose {
         Purpose::Checkpoint => "a checkpoint: look into it, or make a store of it with `seawall restore`",
         Purpose::Replacement => {

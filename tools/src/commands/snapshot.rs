@@ -55,7 +55,7 @@ enum Command {
     /// Receive what `export` printed, and install it: the log then begins after it (writes).
     Import {
         #[command(flatten)]
-        place: Place,
+        report: Report,
         /// What `export` printed [default: standard input].
         file: Option<PathBuf>,
         /// Write the hashes of the missing chunks to this file or pipe, for `export --only`.
@@ -93,7 +93,7 @@ struct Report {
 #[derive(clap::Args)]
 struct Publish {
     #[command(flatten)]
-    place: Place,
+    report: Report,
     /// The bytes [default: standard input].
     file: Option<PathBuf>,
     /// The last entry that the snapshot covers [default: the group's last].
@@ -117,8 +117,8 @@ impl Args {
             Command::Read(place) => place.read(out)?,
             Command::Write(publish) => publish.run(out)?,
             Command::Export { place, only } => stream::export(place, only.as_deref(), out)?,
-            Command::Import { place, file, ask, rate } => {
-                stream::import(place, file.as_deref(), ask.as_deref(), *rate, out)?
+            Command::Import { report, file, ask, rate } => {
+                stream::import(report, file.as_deref(), ask.as_deref(), *rate, out)?
             }
             Command::Cancel(place) => place.change(Options::default(), |engine| {
                 engine.snapshot_receiver(place.group()).cancel();
@@ -203,7 +203,8 @@ impl Report {
 
 impl Publish {
     fn run(&self, out: &mut impl Write) -> Result<(), Failure> {
-        let (place, group, mut input) = (&self.place, self.place.group(), Input::open(self.file.as_deref())?);
+        let Report { place, json } = &self.report;
+        let (group, mut input) = (place.group(), Input::open(self.file.as_deref())?);
         let options = Options { zstd_level: (self.level > 0).then_some(self.level), ..Options::default() };
         let (id, bytes) = place.change(options, |engine| {
             let index = self.index.map_or(place.said(engine.group(group))?.last.index, Index);
@@ -228,6 +229,9 @@ impl Publish {
             }
             place.said(writer.publish()).map(|_| (id, bar.position()))
         })?;
+        if *json {
+            return Ok(print::json(out, &json!({ "id": id, "bytes": bytes }))?);
+        }
         Ok(writeln!(out, "published snapshot {id} of group {group}: {bytes} bytes")?)
     }
 }

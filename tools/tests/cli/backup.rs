@@ -22,6 +22,7 @@ fn a_checkpoint_is_read_and_restored_and_not_written() {
         &[
             ("checkpoint @/store @/copy", 0, "a checkpoint"),
             ("checkpoint @/store @/copy", 3, "not empty"),
+            ("checkpoint @/store @/other --json", 0, "{\"position\":3}"),
             ("read @/copy", 0, "second"),
             ("verify @/copy", 0, "ok"),
             ("append @/copy", 3, "`seawall restore`"),

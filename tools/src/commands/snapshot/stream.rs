@@ -11,7 +11,7 @@ use std::path::Path;
 
 use seawall::{ChunkRef, Digest, Engine, Error, Options, SnapshotSender};
 
-use super::{Input, Place};
+use super::{Input, Place, Report};
 use crate::exit::{Exit, Failure};
 
 /// More than any manifest or chunk has.
@@ -61,7 +61,7 @@ fn send(out: &mut impl Write, message: &[u8]) -> io::Result<()> {
 }
 
 pub(super) fn import(
-    place: &Place,
+    Report { place, json }: &Report,
     file: Option<&Path>,
     ask: Option<&Path>,
     rate: Option<NonZeroU64>,
@@ -99,6 +99,10 @@ pub(super) fn import(
             place.said(receiver.finish(&manifest).and_then(|received| receiver.install(received)))
         })?;
     let (id, group) = (pointer.id, place.group);
+    if *json {
+        let view = serde_json::json!({ "id": id, "new_chunks": chunks, "received_bytes": bytes });
+        return Ok(crate::print::json(out, &view)?);
+    }
     Ok(writeln!(
         out,
         "installed snapshot {id} of group {group}: {chunks} new chunks, {bytes} bytes received"
