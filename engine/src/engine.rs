@@ -603,7 +603,8 @@ impl<V: Vfs> Engine<V> {
         let mut log = self.shared.log();
         log.seal(Seal::Closed, SegmentId(0))?;
         log.raise_high_water()?;
-        self.shared.segments.trim()?;
+        drop(log);
+        self.shared.trim()?;
         self.mirror.as_deref().inspect(|mirror| mirror.closed());
         Ok(())
     }

@@ -126,10 +126,10 @@ fn what_a_busy_store_keeps_goes_with_quiet_a_full_disk_or_a_close() {
 }
 
 #[test]
-fn queued_batches_keep_their_segments_when_the_others_go() {
+fn queued_batches_keep_their_segments_in_a_quiet_store() {
     let (vfs, _) = busy();
     let engine = open(&vfs, Driver::Caller);
-    (0..300).for_each(|_| drop(engine.write(entries(&engine, 1, 2000)).unwrap()));
+    (0..400).for_each(|_| drop(engine.write(entries(&engine, 1, 2000)).unwrap()));
     engine.merge(&MergePolicy::EAGER).unwrap();
     write_all(&vfs, &engine);
 }

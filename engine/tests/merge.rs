@@ -245,21 +245,23 @@ fn entries_that_die_soon_are_not_moved_and_those_that_stay_are() {
 }
 
 #[test]
-fn a_segment_that_a_known_slow_group_keeps_is_merged_at_once() {
-    let (_, engine) = scattered(Driver::Caller, 0);
+fn a_known_slow_group_keeps_no_segment_longer_than_the_fast_one() {
+    let (disk, engine) = scattered(Driver::Caller, 0);
     let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
-    let mut rotations = 0;
-    for index in 1..=60 {
-        let before = engine.status();
-        round(&engine, index).unwrap();
-        let has_rotated = engine.status().segments > before.segments;
-        let has_moved = engine.merge(&patient).unwrap().moved_bytes > before.merge.moved_bytes;
-        if has_rotated {
-            rotations += 1;
-            assert_eq!(has_moved, rotations > 1, "{index}");
+    for index in 1..=80u64 {
+        engine.append(SLOW, &[slow(index)]).unwrap();
+        let fast: Vec<_> =
+            (index * 20 - 19..=index * 20).map(|n| Entry::command(n, 1, vec![7; 400])).collect();
+        engine.append(FAST, &fast).unwrap();
+        if let Some(upto @ 1..) = index.checked_sub(3).map(|old| old * 20) {
+            engine.record_external_snapshot(FAST, seawall::LogId::new(upto, 1), Digest([0; 32])).unwrap();
+            engine.compact_prefix(FAST, Index(upto)).unwrap();
         }
+        engine.merge(&patient).unwrap();
+        let files = disk.image().files;
+        let whole = files.iter().filter(|(name, file)| name.ends_with(".seg") && file.len == SEGMENT);
+        assert!(index < 25 || whole.count() <= engine.pinned_segments(FAST) + 1, "{index}");
     }
-    assert!(rotations > 5);
 }
 
 /// The footer has a row for each run, and not for each batch that adds to one.

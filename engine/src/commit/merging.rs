@@ -81,7 +81,7 @@ impl<V: Vfs> Shared<V> {
             Paced { shared: self, bytes_per_second: policy.bytes_per_second, since: Instant::now() };
         pace.spent(0)?;
         if pace.since_rotation() >= policy.age || self.segments.keeps_too_much() {
-            self.segments.trim().inspect_err(|e| self.poison_on(e))?;
+            self.trim()?;
         }
         // A panic in the middle leaves names and what we know of them apart.
         let merged = unwound(|| self.merger.step(policy, &mut pace));

@@ -92,6 +92,12 @@ impl<V: Vfs> Shared<V> {
         Ok(())
     }
 
+    /// Gives back the segments that a busy store kept, unless a batch may need one.
+    pub(crate) fn trim(&self) -> Result<()> {
+        let idle = || Some(self.front()).filter(|front| !front.writing && front.frames.queue.is_empty());
+        self.segments.trim(idle).inspect_err(|e| self.poison_on(e))
+    }
+
     /// Lets through from now on what the reserve holds by now.
     pub(super) fn take_floor(&self) {
         let mut front = self.front();

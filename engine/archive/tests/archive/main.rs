@@ -5,7 +5,6 @@ mod history;
 mod storage;
 
 use std::fs;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -334,11 +333,11 @@ fn blocks_are_private_and_behind_no_link() {
 }
 
 #[test]
-fn a_restore_needs_no_room_beside_its_directory() {
+fn a_restore_takes_no_room_of_another_file_system() {
     let ((engine, _), (archive, _), home) = (node(1, 99), empty(), tempfile::tempdir().unwrap());
     push_at(&archive, &engine, &[25]);
-    // A name whose parent is on another file system, where nobody may write.
-    let dir = fs::File::open(&home).unwrap();
-    let name = format!("/proc/self/fd/{}", dir.as_raw_fd());
-    assert_eq!(archive.restore(None, name, Purpose::Replacement).unwrap(), Position(25));
+    let (elsewhere, dir) = (tempfile::tempdir_in("/dev/shm").unwrap(), home.path().join("mounted"));
+    symlink(&elsewhere, &dir).unwrap();
+    let archive = archive.with_progress(move |_, _| assert_eq!(fs::read_dir(&home).unwrap().count(), 1));
+    assert_eq!(archive.restore(None, dir, Purpose::Replacement).unwrap(), Position(25));
 }

@@ -69,11 +69,9 @@ impl<V: Vfs> Catalog<V> {
         if is_reserve { reserve } else { reserve.max(self.lengths.ahead) }
     }
 
-    /// The longest prepared segment that is not open, if the reserve and one for entries are there without it.
-    fn surplus(&self) -> Option<usize> {
-        let (all, open) = self.prepared();
-        let has_more = self.lengths.shape.grows() && all > RESERVED_SEGMENTS + open.max(1);
-        self.spares.iter().rposition(|spare| spare.opened.is_none()).filter(|_| has_more)
+    /// Whether more are prepared than a quiet store keeps.
+    fn has_surplus(&self) -> bool {
+        self.lengths.shape.grows() && self.spares.len() > RESERVED_SEGMENTS + 1
     }
 
     /// Whether a file of this length that nobody needs is to become a prepared segment, after those that are `coming`.
@@ -164,21 +162,20 @@ impl<V: Vfs> Segments<V> {
     /// Whether segments are kept for reuse on a disk that is nearly full.
     #[must_use]
     pub(crate) fn keeps_too_much(&self) -> bool {
-        let has_surplus = self.catalog().surplus().is_some();
+        let has_surplus = self.catalog().has_surplus();
         has_surplus
             && self.vfs.available_space().is_ok_and(|free| free < SEGMENTS_KEPT as u64 * self.shape.size)
     }
 
-    /// Gives back the segments that were kept while the store was busy. A batch that was taken keeps its room: that is
-    /// those which are open, and a whole reserve behind them.
-    pub(crate) fn trim(&self) -> Result<()> {
+    /// Gives back the segments that were kept while the store was busy. `idle` gives what keeps batches from being taken, if
+    /// none waits for a segment.
+    pub(crate) fn trim<G>(&self, idle: impl Fn() -> Option<G>) -> Result<()> {
         self.catalog().lengths.is_busy = false;
-        while self.catalog().surplus().is_some() {
+        while self.catalog().has_surplus() {
             let (_alone, opening) = (alone(&self.keeping)?, alone(&self.opening)?);
-            let mut catalog = self.catalog();
-            let Some(at) = catalog.surplus() else { break };
-            let gone = catalog.spares.remove(at);
-            drop((catalog, opening));
+            let Some(idle) = idle().filter(|_| self.catalog().has_surplus()) else { break };
+            let gone = self.catalog().spares.pop().expect("nobody takes one");
+            drop((idle, opening));
             self.delete(&gone)?;
         }
         Ok(())
