@@ -13,7 +13,7 @@ use seawall_bench::workload::{APPENDS, Workload};
 use serde_json::json;
 
 use crate::child::{self, Home, Served};
-use crate::engines::{ENGINES, Engine, HEAVY, RAW, named};
+use crate::engines::{ENGINES, Engine, GROWING, HEAVY, RAW, named};
 use crate::environment::Environment;
 use crate::results::{Conditions, LeftOut, Record, Results, Table};
 use crate::stats::in_rounds;
@@ -127,8 +127,9 @@ impl Args {
     fn engines(&self) -> anyhow::Result<Vec<Engine>> {
         let mut wanted = named(&self.engines, |_| true)?;
         if wanted.is_empty() {
-            let is_quick =
-                |e: &Engine| e.peer.unwrap_or_default().is_empty() && e.name != "seawall-full-size";
+            let is_quick = |e: &Engine| {
+                e.peer.unwrap_or_default().is_empty() && !["seawall-full-size", GROWING].contains(&e.name)
+            };
             let is_usual = |e: &&Engine| if self.quick { is_quick(e) } else { self.heavy || e.name != HEAVY };
             wanted.extend(ENGINES.iter().filter(is_usual));
         }

@@ -2,7 +2,7 @@
 //!
 //! I own the callers and the clock: all start at once, go on until the time is over, and keep the
 //! latency of each acknowledgement. (B2) Every engine runs through the same lines. (B3) After each
-//! [`FORGET_BYTES`] of payload the engine is told that everything before is needed no more, as a host
+//! so many bytes of payload the engine is told that everything before is needed no more, as a host
 //! does that has a snapshot; what that costs is part of the measurement. I do not know the engines.
 
 use std::collections::VecDeque;
@@ -16,8 +16,6 @@ use crate::sample::{Latencies, Sample};
 use crate::subject::{Item, Subject};
 use crate::workload::{Payloads, Shape, Workload};
 
-/// How much is appended before older entries are given up.
-pub const FORGET_BYTES: u64 = 64 << 20;
 /// Different payloads, so many that no compressor finds one twice in its window.
 const PAYLOADS: usize = 1024;
 
@@ -25,6 +23,7 @@ const PAYLOADS: usize = 1024;
 pub struct Run {
     subject: Arc<dyn Subject>,
     workload: Workload,
+    forget_bytes: u64,
     callers: Vec<Mutex<Caller>>,
     data: Payloads,
 }
@@ -37,9 +36,9 @@ struct Caller {
 }
 
 impl Run {
-    /// The start of a workload.
+    /// The start of a workload. Older entries are given up after each `forget_bytes`; 0 is never.
     #[must_use]
-    pub fn new(subject: Arc<dyn Subject>, workload: Workload) -> Self {
+    pub fn new(subject: Arc<dyn Subject>, workload: Workload, forget_bytes: u64) -> Self {
         let callers = match workload.shape {
             Shape::Callers(callers) => callers as u64,
             Shape::Deep(_) => 1,
@@ -47,7 +46,7 @@ impl Run {
         let groups = |caller| if workload.groups > 1 { (0..workload.groups).collect() } else { vec![caller] };
         let callers =
             (0..callers).map(|c| Mutex::new(Caller { groups: groups(c), next: 1, kept: 0 })).collect();
-        Self { subject, workload, callers, data: Payloads::new(PAYLOADS, workload.bytes) }
+        Self { subject, workload, forget_bytes, callers, data: Payloads::new(PAYLOADS, workload.bytes) }
     }
 
     /// Drives the workload until the time is over, at least one batch for each caller.
@@ -103,7 +102,7 @@ impl Run {
 
     fn forget(&self, caller: &mut Caller) -> anyhow::Result<()> {
         let each = (self.workload.bytes * self.callers.len() * caller.groups.len()) as u64;
-        if (caller.next - 1 - caller.kept) * each < FORGET_BYTES {
+        if self.forget_bytes == 0 || (caller.next - 1 - caller.kept) * each < self.forget_bytes {
             return Ok(());
         }
         caller.kept = caller.next - 1;

@@ -16,6 +16,8 @@ pub(crate) struct Engine {
 
 /// The raw limit, by which ratios divide.
 pub(crate) const RAW: &str = "raw";
+/// The same for a file that grows.
+pub(crate) const GROWING: &str = "raw-growing";
 
 /// Every engine.
 pub(crate) const ENGINES: &[Engine] = &[
@@ -36,6 +38,7 @@ pub(crate) const ENGINES: &[Engine] = &[
     Engine { name: "sled", peer: Some("more") },
     Engine { name: "rocksdb", peer: Some(HEAVY) },
     Engine { name: "seawall-full-size", peer: None },
+    Engine { name: GROWING, peer: None },
 ];
 
 /// The feature that takes ten minutes to build and needs libclang.

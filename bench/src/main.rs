@@ -23,6 +23,7 @@ mod small;
 mod snapshots;
 mod stalls;
 mod stats;
+mod sustained;
 mod syncs;
 
 use std::fmt;
@@ -54,6 +55,8 @@ enum Command {
     Table(compare::TableArgs),
     /// What a comparison kept, as plots.
     Plots(plots::Args),
+    /// Gigabytes into a new store without a rest, beside a raw writer and other engines.
+    Sustained(sustained::Args),
     /// Compaction, truncation and snapshots of one store, each beside what bounds it.
     Facets(facets::Args),
     /// Votes, scrubs and looks in stores of many groups, beside one of few.
@@ -92,6 +95,7 @@ fn main() -> ExitCode {
         Command::Compare(args) => args.run(&dir),
         Command::Table(args) => args.run(),
         Command::Plots(args) => args.run(),
+        Command::Sustained(args) => args.run(&dir),
         Command::Facets(args) => args.run(&dir),
         Command::Groups(args) => args.run(&dir),
         Command::Snapshots(args) => args.run(&dir),

@@ -1,7 +1,7 @@
 //! `seawall-bench plots`: what a comparison kept, drawn.
 //!
-//! I own two kinds of plots, both SVG: the ratios of every engine on every workload with their intervals,
-//! and for each workload how latencies are distributed. I measure nothing and compute no ratio.
+//! I own three kinds of plots, all SVG: the ratios of every engine on every workload with their intervals,
+//! for each workload how latencies are distributed, and speeds over time. I measure nothing and compute no ratio.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use anyhow::Context;
 use plotters::prelude::*;
 use seawall_bench::workload::{APPENDS, Workload};
 
-use crate::engines::{ENGINES, RAW};
+use crate::engines::{ENGINES, GROWING, RAW};
 use crate::results::{Results, Row};
 
 /// Draw what a comparison kept.
@@ -35,6 +35,7 @@ const LABEL: (i32, i32) = (100, 12);
 const COLORS: &[(&str, RGBColor)] = &[
     ("seawall", RGBColor(0xc0, 0x1f, 0x2e)),
     (RAW, RGBColor(0x20, 0x20, 0x20)),
+    (GROWING, BLACK),
     ("raft-engine", RGBColor(0x1f, 0x77, 0xb4)),
     ("okaywal", RGBColor(0xe6, 0x7e, 0x22)),
     ("fjall", RGBColor(0x2c, 0x8c, 0x3c)),
@@ -198,6 +199,39 @@ fn latencies(path: &Path, workload: &Workload, curves: &Curves) -> Drawn {
         labels.push((x, y + down));
         let label = Text::new(name, (5, down - 6), ("sans-serif", 12).into_font().color(&color(name)));
         chart.draw_series([EmptyElement::at(end) + label])?;
+    }
+    Ok(root.present()?)
+}
+
+/// Seconds since the start, and MiB a second just before.
+pub(crate) type Course = Vec<(f64, f64)>;
+
+/// A panel for each title, and in it a line for each engine.
+pub(crate) fn courses(path: &Path, panels: &[(String, Vec<(&str, Course)>)]) -> Drawn {
+    let root = SVGBackend::new(path, (WIDTH, 260 * u32::try_from(panels.len())?)).into_drawing_area();
+    root.fill(&WHITE)?;
+    for (panel, (title, lines)) in root.split_evenly((panels.len(), 1)).iter().zip(panels) {
+        let points = lines.iter().flat_map(|(_, course)| course);
+        let (end, top) = points.fold((0.0, 0.0), |(end, top), (at, speed)| (at.max(end), speed.max(top)));
+        let mut chart = ChartBuilder::on(panel)
+            .caption(title, ("sans-serif", 16))
+            .margin(8)
+            .x_label_area_size(34)
+            .y_label_area_size(60)
+            .build_cartesian_2d(0.0..end * 1.2, 0.0..top * 1.05)?;
+        chart
+            .configure_mesh()
+            .light_line_style(TRANSPARENT)
+            .y_labels(5)
+            .x_desc("seconds")
+            .y_desc("MiB/s")
+            .draw()?;
+        for (name, course) in lines {
+            let style = color(name).stroke_width(if *name == "seawall" { 3 } else { 1 });
+            let line = chart.draw_series(LineSeries::new(course.iter().copied(), style))?;
+            line.label(*name).legend(move |(x, y)| PathElement::new([(x, y), (x + 20, y)], style));
+        }
+        chart.configure_series_labels().background_style(WHITE).draw()?;
     }
     Ok(root.present()?)
 }

@@ -21,6 +21,8 @@ const FILE_BYTES: usize = 64 << 20;
 /// lock to learn the outcome.
 pub struct Raw {
     file: File,
+    /// Where writes start again at the beginning.
+    end: usize,
     /// Syncs that may run at once.
     most: usize,
     state: Mutex<State>,
@@ -50,7 +52,13 @@ impl Raw {
             file.write_all(&zeros)?;
         }
         file.sync_all()?;
-        Ok(Self { file, most, state: Mutex::default(), freed: Condvar::new() })
+        Ok(Self { file, end: FILE_BYTES, most, state: Mutex::default(), freed: Condvar::new() })
+    }
+
+    /// An empty file that each write makes longer: the limit of a log that has nothing prepared.
+    pub fn growing(dir: &Path) -> anyhow::Result<Self> {
+        let file = tempfile::tempfile_in(dir)?;
+        Ok(Self { file, end: usize::MAX, most: 1, state: Mutex::default(), freed: Condvar::new() })
     }
 
     /// Writes the forming batch as soon as a sync is free, and says what became of it.
@@ -59,7 +67,7 @@ impl Raw {
             state = self.freed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         let Batch { bytes, outcome } = std::mem::take(&mut state.forming);
-        if state.offset + bytes.len() > FILE_BYTES {
+        if state.offset + bytes.len() > self.end {
             state.offset = 0;
         }
         let offset = state.offset as u64;

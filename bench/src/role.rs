@@ -42,6 +42,9 @@ pub struct Serve {
     engine: String,
     #[arg(long)]
     workload: String,
+    /// MiB that are appended before all older entries are given up; 0 is never.
+    #[arg(long, default_value_t = 64)]
+    compact: u32,
     #[arg(long)]
     dir: PathBuf,
 }
@@ -50,9 +53,10 @@ impl Role {
     /// Does it, with the engines that `open` knows.
     pub fn run(&self, open: Open) -> anyhow::Result<()> {
         match self {
-            Self::Serve(Serve { engine, workload, dir }) => {
+            Self::Serve(Serve { engine, workload, compact, dir }) => {
                 let workload = Workload::named(workload).context("an unknown workload")?;
-                let run = Run::new(open(engine, dir, workload.all_groups())?, *workload);
+                let run =
+                    Run::new(open(engine, dir, workload.all_groups())?, *workload, u64::from(*compact) << 20);
                 answer(&(), |milliseconds| run.go(Duration::from_millis(milliseconds)))
             }
             Self::Fresh(fresh) => fresh.run(open),
@@ -70,6 +74,7 @@ pub fn open(engine: &str, dir: &Path, groups: u64) -> anyhow::Result<Arc<dyn Sub
     Ok(match engine {
         "raw" => Arc::new(Raw::new(dir, 1)?),
         "raw-8" => Arc::new(Raw::new(dir, 8)?),
+        "raw-growing" => Arc::new(Raw::growing(dir)?),
         "seawall" => Arc::new(store(4096)?),
         "seawall-batched" => Arc::new(Batched::new(store(4096)?)),
         "seawall-512" => Arc::new(store(512)?),

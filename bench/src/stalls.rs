@@ -289,6 +289,9 @@ impl File for StallingFile {
     fn begin_sync(&self, offset: u64, len: u64) {
         self.inner.begin_sync(offset, len);
     }
+    fn allocate(&self, len: u64) -> io::Result<bool> {
+        self.inner.allocate(len)
+    }
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.inner.set_len(len)
     }

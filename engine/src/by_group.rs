@@ -13,10 +13,12 @@ use crate::types::GroupId;
 pub(crate) struct ByGroup<T>(FxHashMap<GroupId, T>);
 
 impl<T> ByGroup<T> {
+    #[inline]
     pub(crate) fn get(&self, group: GroupId) -> Option<&T> {
         self.0.get(&group)
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, group: GroupId) -> Option<&mut T> {
         self.0.get_mut(&group)
     }
@@ -30,6 +32,7 @@ impl<T> ByGroup<T> {
     }
 
     /// What the group has, or a new one.
+    #[inline]
     pub(crate) fn get_or_default(&mut self, group: GroupId) -> &mut T
     where
         T: Default,

@@ -34,6 +34,7 @@ use crate::types::{Entry, Epoch, GroupId, Outcome, Position, SegmentId};
 use crate::vfs::{File, Vfs};
 
 mod awaited;
+mod callbacks;
 mod delivery;
 mod flush;
 mod front;
@@ -45,6 +46,7 @@ mod ticket;
 mod upkeep;
 
 pub use awaited::TicketFuture;
+use callbacks::{Callback, Callbacks};
 use delivery::{Delivery, call_waiting};
 use flush::Written;
 pub use flush::{Flush, Synced};
@@ -52,8 +54,6 @@ use front::{Flight, Forming, Frame, Gate, Settled};
 pub(crate) use front::{Frames, Front};
 pub(crate) use room::Lack;
 pub use ticket::Ticket;
-
-type Callback = Box<dyn FnOnce(Outcome) + Send>;
 
 /// A frame that is to be written now.
 struct Taken {
@@ -209,7 +209,7 @@ impl<V: Vfs> Shared<V> {
         let mut wait = false;
         if let Some(mut delivery) = delivery {
             for (frame, outcome) in &mut settled {
-                wait |= delivery.take(frame.take_callbacks(), *outcome);
+                wait |= delivery.take(std::mem::take(&mut frame.callbacks), *outcome);
             }
         }
         let signal = signals.is_some();
@@ -507,17 +507,19 @@ impl<V: Vfs> Shared<V> {
         &self,
         mut front: MutexGuard<'_, Front>,
         position: Position,
-        callback: Callback,
+        callback: impl Callback,
         at_once: bool,
     ) {
         let at_once = at_once || self.options.driver == Driver::Caller;
-        let Some((callback, outcome)) = front.call_back(position, callback, at_once) else {
+        let Some(outcome) = front.outcome(position) else {
+            let frame = front.frames.holding(position);
+            if at_once { &mut frame.signals } else { &mut frame.callbacks }.insert(position, callback);
             return self.attend_to(front);
         };
         let delivery = if at_once { &self.signals } else { &self.delivery };
         let mut to = lock(delivery);
         drop(front);
-        let wait = to.take(vec![(position, callback)], outcome);
+        let wait = to.take(Callbacks::one(position, callback), outcome);
         drop(to);
         if wait {
             call_waiting(delivery);

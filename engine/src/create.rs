@@ -69,9 +69,9 @@ pub(crate) fn unnamed<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<(V::Fi
 
     vfs.create_dir(SNAPSHOTS).map_err(Error::space(doing, SNAPSHOTS))?;
     for n in 1..=RESERVED_SEGMENTS as u64 {
-        zero_fill(vfs, &spare_name(n), first.size, &|| ())?;
+        zero_fill(vfs, &spare_name(n), first.size)?;
     }
-    zero_fill(vfs, &file_name(first.segment), first.size, &|| ())?;
+    zero_fill(vfs, &file_name(first.segment), first.size)?;
     let journal = Journal::create(vfs, &identity.store, first.epoch);
     let journal = journal.map_err(Error::space(doing, evidence::NAME))?;
     let what = if options.replacement { " as a replacement" } else { "" };

@@ -189,7 +189,7 @@ impl<V: Vfs> Engine<V> {
         batch: WriteBatch,
         callback: impl FnOnce(Outcome) + Send + 'static,
     ) -> Result<Position> {
-        let (mut batch, callback) = (batch, Box::new(callback));
+        let mut batch = batch;
         let front = self.submit(&mut batch)?;
         let position = front.submitted;
         self.shared.on_durable(front, position, callback, false);
@@ -341,7 +341,7 @@ impl<V: Vfs> Engine<V> {
     fn await_durable(&self, ticket: &Ticket<V>) -> Result<()> {
         let outcome = ticket.wait();
         if outcome == Outcome::Durable {
-            self.tidy();
+            self.tidy(ticket.position());
             return Ok(());
         }
         let front = self.shared.front();
@@ -351,14 +351,15 @@ impl<V: Vfs> Engine<V> {
 
     /// After an acknowledgement: recycles what it freed. What was acknowledged stands whatever comes
     /// of this; an error poisons, and the next call says so. A replaced snapshot may have thousands of files:
-    /// they go in the background, if there is one.
-    fn tidy(&self) {
+    /// they go in the background, if there is one. So do segments that others freed.
+    fn tidy(&self, position: Position) {
         let durable = self.shared.front().durable;
-        let (dead, retired) = {
+        let (dead, retired, has_dropped) = {
             let catalog = self.shared.segments.catalog();
-            (catalog.has_dead(durable), catalog.has_retired(durable))
+            (catalog.has_dead(durable), catalog.has_retired(durable), catalog.dropped == position)
         };
         let retired = retired && !self.shared.ask_for_upkeep();
+        let dead = dead && (has_dropped || !self.shared.ask_for_upkeep());
         let recycled = if dead { self.shared.recycle() } else { Ok(()) };
         let dropped = recycled.and_then(|()| if retired { self.shared.drop_retired() } else { Ok(()) });
         if let Err(e) = dropped {

@@ -41,6 +41,8 @@ struct GroupIndex {
     /// Runs in the active segment; they start within `places`.
     active: Vec<Run>,
     places: Vec<EntryRef>,
+    /// The segment that was written when it compacted last, under this handle.
+    compacted_in: SegmentId,
 }
 
 impl GroupIndex {
@@ -138,7 +140,7 @@ impl GroupIndex {
         dropped: impl FnMut(&SealedRun),
     ) -> bool {
         let last = self.active.last();
-        let goes_on = last.is_some_and(|last| last.name.at(last.count) == name);
+        let goes_on = last.is_some_and(|last| last.name.goes_on_with(last.count, &name));
         if !goes_on {
             self.make_way(&name, dropped);
             self.active.push(Run { name, count: 0, start: count(self.places.len()), step: 0 });
@@ -264,6 +266,7 @@ impl Index {
     }
 
     /// Entries with consecutive indexes were written to the active segment; `name` is the first's.
+    #[inline]
     pub(crate) fn push(&mut self, name: Name, places: impl IntoIterator<Item = EntryRef>) {
         let Self { groups, live, emptied, begun } = self;
         let group = groups.get_or_default(name.group);
@@ -312,6 +315,19 @@ impl Index {
         if let Some(g) = groups.get_mut(group) {
             g.compact(upto, |run| Self::drop_run(live, emptied, run));
         }
+    }
+
+    /// A group compacts while this segment is written.
+    pub(crate) fn note_compaction(&mut self, group: GroupId, active: SegmentId) {
+        if let Some(g) = self.groups.get_mut(group) {
+            g.compacted_in = active;
+        }
+    }
+
+    /// Whether it did so in a later segment than this.
+    #[must_use]
+    pub(crate) fn has_compacted_after(&self, group: GroupId, segment: SegmentId) -> bool {
+        self.groups.get(group).is_some_and(|g| g.compacted_in > segment)
     }
 
     /// Drops every entry of a group.

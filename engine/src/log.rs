@@ -212,6 +212,7 @@ impl<V: Vfs> Log<V> {
         }
         // Most items went on with a run.
         self.active.footer.runs = catalog.index.begun;
+        catalog.lengths.note_frame(header.payload_len as usize);
         drop(catalog);
         assert!(records.is_empty(), "each record of the frame was taken");
         assert_eq!(*position, header.last(), "the frame and the log count alike");
@@ -437,7 +438,10 @@ fn take<V: Vfs>(
     match name.kind {
         Kind::Command | Kind::Membership => index.push(run[0].name, places),
         Kind::Truncate => index.truncate(name.group, name.id.index),
-        Kind::Compact => index.compact(name.group, name.id.index),
+        Kind::Compact => {
+            index.compact(name.group, name.id.index);
+            index.note_compaction(name.group, catalog.active);
+        }
         Kind::Install => match record.pointer() {
             Some((_, true)) => index.compact(name.group, name.id.index),
             _ => index.clear(name.group),

@@ -152,7 +152,8 @@ pub struct MergePolicy {
     /// A store is busy until no segment was sealed for so long. 10 s by default. With [`Driver::Caller`] no time passes.
     ///
     /// A busy store neither counts nor merges a segment whose entries die fast, so that all would be gone eight segments
-    /// later; unless few are left and a slow group has some of them. With [`Driver::Threads`] it also keeps up to four
+    /// later; unless few are left and a slow group has some of them. Nor one of the last four whose groups have all
+    /// compacted within those. With [`Driver::Threads`] it also keeps up to four
     /// dead segments for reuse, unless the disk is nearly full. A quiet or closed store keeps one.
     pub age: Duration,
     /// How fast a merge writes, with [`Driver::Threads`]. 128 MiB by default. Appends never wait for it: where it falls

@@ -100,6 +100,7 @@ bugs! {
     VoteAckedEarly: "a vote is acknowledged before it is durable",
     VoteGoesBack: "an older vote replaces a newer one",
     SpareNotSettled: "a prepared segment's length is believed, though it may be in the cache only",
+    AllocatedWithHoles: "a prepared segment gets its length, and no blocks",
     ZerosNotSynced: "the zeros of a prepared segment are not synced before its name",
     CreateNamesNotSynced: "a creation returns before the identity's name is durable",
     HighWaterNotRaised: "the high-water file is not raised",

@@ -70,12 +70,14 @@ impl WriteBatch {
         Self { ops: SmallVec::with_capacity(operations) }
     }
 
+    #[inline]
     pub(crate) fn push(&mut self, group: GroupId, op: Op) -> &mut Self {
         self.ops.push((group, op));
         self
     }
 
     /// Appends an entry at last + 1; the same entry again changes nothing.
+    #[inline]
     pub fn append(&mut self, group: GroupId, entry: Entry) -> &mut Self {
         self.push(group, Op::Append(entry))
     }
@@ -243,6 +245,7 @@ impl SubmittedGroup {
     }
 
     /// The next entry is pending.
+    #[inline]
     fn push(&mut self, index: Index, at: Position) {
         match self.pending.last() {
             Some((first, of)) if at.0 - of.0 == index.0 - first.0 => {}
@@ -251,7 +254,21 @@ impl SubmittedGroup {
     }
 
     /// Forgets the pending entries that are durable now.
+    #[inline]
     fn settle(&mut self, durable: Position) {
+        // Most groups have one run, of which all is durable or nothing.
+        match self.pending[..] {
+            [(_, at)] if at > durable => {}
+            [(first, at)]
+                if self.state.last.index.0 <= first.0 + (durable.0 - at.0) && !self.pending.spilled() =>
+            {
+                self.pending.pop();
+            }
+            _ => self.settle_runs(durable),
+        }
+    }
+
+    fn settle_runs(&mut self, durable: Position) {
         let (runs, rest) = self.durable_runs(durable);
         if let Some(rest) = rest {
             self.pending[runs] = rest;

@@ -15,37 +15,35 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A right that one thread has at a time, over calls that may never return. Who waits for it is sent away when it is
-/// withdrawn.
+/// A right that one thread has at a time, in the order of asking, over calls that may never return. Who waits for it is
+/// sent away when it is withdrawn.
 #[derive(Default)]
 pub(crate) struct Right {
     state: Mutex<RightState>,
     changed: Condvar,
 }
 
-#[derive(Clone, Copy, Default, PartialEq)]
-enum RightState {
-    #[default]
-    Free,
-    Taken,
-    Withdrawn,
+#[derive(Default)]
+struct RightState {
+    asked: u64,
+    given_back: u64,
+    is_withdrawn: bool,
 }
 
 impl Right {
     /// Waits for the right; `None` once it was withdrawn.
     pub(crate) fn take(&self) -> Option<Taken<'_>> {
-        let taken = self.changed.wait_while(lock(&self.state), |state| *state == RightState::Taken);
-        let mut state = taken.unwrap_or_else(PoisonError::into_inner);
-        if *state == RightState::Withdrawn {
-            return None;
-        }
-        *state = RightState::Taken;
-        Some(Taken(self))
+        let mut state = lock(&self.state);
+        let before = state.asked;
+        state.asked += 1;
+        let state = self.changed.wait_while(state, |state| state.given_back < before && !state.is_withdrawn);
+        let is_withdrawn = state.unwrap_or_else(PoisonError::into_inner).is_withdrawn;
+        (!is_withdrawn).then(|| Taken(self))
     }
 
     /// Nobody gets the right any more. Waits for nobody who has it.
     pub(crate) fn withdraw(&self) {
-        *lock(&self.state) = RightState::Withdrawn;
+        lock(&self.state).is_withdrawn = true;
         self.changed.notify_all();
     }
 }
@@ -55,11 +53,8 @@ pub(crate) struct Taken<'a>(&'a Right);
 
 impl Drop for Taken<'_> {
     fn drop(&mut self) {
-        let mut state = lock(&self.0.state);
-        if *state == RightState::Taken {
-            *state = RightState::Free;
-            self.0.changed.notify_one();
-        }
+        lock(&self.0.state).given_back += 1;
+        self.0.changed.notify_all();
     }
 }
 

@@ -34,6 +34,7 @@ impl Table for Groups {
 }
 
 impl Table for ByGroup<Group> {
+    #[inline]
     fn group(&mut self, id: GroupId) -> Option<&mut Group> {
         self.get_mut(id)
     }
@@ -75,6 +76,7 @@ pub(crate) fn follows(group: Option<&Group>, position: Position, record: &Record
 }
 
 /// Changes one group, or creates or removes it, as the record at `position` says.
+#[inline]
 pub(crate) fn apply(groups: &mut impl Table, position: Position, record: &Record) {
     let name = &record.name;
     match name.kind {

@@ -220,6 +220,13 @@ pub trait File: Send + Sync + 'static {
     /// hint: it promises nothing, reports nothing, and hides no error from a later sync.
     fn begin_sync(&self, _offset: u64, _len: u64) {}
 
+    /// Extends the file to a length, with zeros that take room on the disk and are not written (fallocate(2)). `false` where
+    /// the system cannot: the zeros must be written then. A crash may undo it until [`File::sync_all`] returns.
+    #[track_caller]
+    fn allocate(&self, _len: u64) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Sets the length. A crash may undo it until [`File::sync_all`] returns.
     #[track_caller]
     fn set_len(&self, len: u64) -> io::Result<()>;
@@ -243,7 +250,7 @@ pub trait File: Send + Sync + 'static {
     }
 
     /// Whether there is a place in the file that takes no room on the disk, so that a write may find none (lseek(2),
-    /// `SEEK_HOLE`); `false` where the system does not say.
+    /// `SEEK_HOLE`). What was allocated is none. `false` where the system does not say.
     fn has_hole(&self) -> io::Result<bool> {
         Ok(false)
     }

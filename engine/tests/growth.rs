@@ -126,6 +126,39 @@ fn what_a_busy_store_keeps_goes_with_quiet_a_full_disk_or_a_close() {
 }
 
 #[test]
+fn a_batch_that_needs_a_segment_does_not_wait_until_all_dead_ones_are_removed() {
+    let (vfs, engine) = fresh(64, 64, 512);
+    (0..150).for_each(|_| durably(&engine, entries(&engine, 1, 10_000)));
+    durably(&engine, compaction(&engine));
+    let before = lengths(&vfs, "").len();
+    (0..7).for_each(|_| durably(&engine, entries(&engine, 1, 10_000)));
+    assert_eq!(lengths(&vfs, "").len(), before - 1);
+    engine.maintain().unwrap();
+    assert!(lengths(&vfs, ".seg").len() <= 3);
+}
+
+/// Zeros are synced piece by piece, and what is allocated is synced once.
+#[test]
+fn zeros_are_written_for_small_frames_unless_a_batch_waits_for_a_thread() {
+    for (driver, bytes, has_zeros) in
+        [(Driver::Caller, 8, true), (Driver::Caller, 12_000, false), (Driver::Threads, 8, false)]
+    {
+        let (vfs, engine) = fresh(64, 8192, 512);
+        engine.close().unwrap();
+        let (engine, (piece, pieces)) = (open(&vfs, driver), std::sync::mpsc::channel());
+        durably(&engine, entries(&engine, 1, bytes));
+        vfs.set_faults(Some(Arc::new(move |call| {
+            if call.kind == CallKind::SyncData && call.path.starts_with("spare") {
+                let _ = piece.send(());
+            }
+            None
+        })));
+        let _taken = engine.write(entries(&engine, 1, 1 << 20)).unwrap();
+        assert_eq!(pieces.try_recv().is_ok(), has_zeros, "{driver:?} {bytes}");
+    }
+}
+
+#[test]
 fn queued_batches_keep_their_segments_in_a_quiet_store() {
     let (vfs, _) = busy();
     let engine = open(&vfs, Driver::Caller);

@@ -234,7 +234,7 @@ fn a_merge_that_was_cut_short_is_opened_on_a_full_disk() {
 fn entries_that_die_soon_are_not_moved_and_those_that_stay_are() {
     let (_, engine) = scattered(Driver::Caller, 0);
     let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
-    for index in 1..=60 {
+    for index in 1..=80 {
         round(&engine, index).unwrap();
         if (3..40).contains(&index) {
             compact(&engine, index - 2);
@@ -242,6 +242,22 @@ fn entries_that_die_soon_are_not_moved_and_those_that_stay_are() {
         assert!(engine.merge(&patient).unwrap().moved_bytes == 0 || index >= 40, "{index}");
     }
     assert!(engine.status().merge.moved_bytes > 0);
+}
+
+#[test]
+fn nothing_is_moved_between_two_compactions_unless_they_stay_far_behind() {
+    let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
+    for is_behind in [false, true] {
+        let (_, engine) = scattered(Driver::Caller, 0);
+        for index in 1..=80 {
+            round(&engine, index).unwrap();
+            if index % 14 == 1 {
+                compact(&engine, if is_behind { index.div_ceil(14) } else { index });
+            }
+            engine.merge(&patient).unwrap();
+        }
+        assert_eq!(engine.status().merge.moved_bytes > 0, is_behind);
+    }
 }
 
 #[test]

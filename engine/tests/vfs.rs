@@ -48,6 +48,7 @@ contracts! {
     slices_are_written_after_one_another,
     what_the_cache_drops_is_there,
     a_gap_and_a_longer_length_are_zeros,
+    what_is_allocated_is_zeros_and_no_hole,
     a_cut_forgets_the_bytes,
     read_only_refuses_writes,
     the_lock_is_the_inodes,
@@ -189,6 +190,17 @@ fn a_gap_and_a_longer_length_are_zeros<V: Vfs>(vfs: &V) {
     let mut want = vec![0; 3000];
     want[2000] = b'x';
     assert_eq!(contents(vfs, "f"), want);
+}
+
+fn what_is_allocated_is_zeros_and_no_hole<V: Vfs>(vfs: &V) {
+    let file = vfs.create("f").unwrap();
+    write_all_at::<V>(&file, b"ab", 0).unwrap();
+    if !file.allocate(1 << 20).unwrap() {
+        return println!("SKIPPED 1 test: the temporary directory has no fallocate");
+    }
+    file.sync_all().unwrap();
+    assert!(!file.has_hole().unwrap());
+    assert!(contents(vfs, "f") == [&b"ab"[..], &vec![0; (1 << 20) - 2]].concat());
 }
 
 fn a_cut_forgets_the_bytes<V: Vfs>(vfs: &V) {

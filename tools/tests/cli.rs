@@ -13,6 +13,7 @@ mod cli {
     pub(crate) mod create;
     pub(crate) mod doctor;
     pub(crate) mod dump;
+    pub(crate) mod full;
     pub(crate) mod history;
     pub(crate) mod read;
     pub(crate) mod snapshot;
@@ -20,6 +21,30 @@ mod cli {
     pub(crate) mod top;
     pub(crate) mod usage;
     pub(crate) mod verify;
+}
+
+/// A file system that lasts as long as the value.
+struct Mounted(tempfile::TempDir);
+
+impl Mounted {
+    /// `mount ARGS DIR`; `None`, and a line that says so, where that cannot be done.
+    fn new(args: &[&str]) -> Option<Self> {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let done = Command::new("mount").args(args).arg(dir.path()).output();
+        match done {
+            Ok(done) if done.status.success() => Some(Self(dir)),
+            other => {
+                println!("SKIPPED 1 test: `mount {}` needs root: {other:?}", args.join(" "));
+                None
+            }
+        }
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg(self.0.path()).status();
+    }
 }
 
 /// A temporary directory with a store in `store`, and the command to look at it.

@@ -223,6 +223,9 @@ struct ReplayArgs {
     id: String,
     #[command(flatten)]
     states: States,
+    /// End with one line of JSON
+    #[arg(long)]
+    json: bool,
 }
 
 #[derive(Args, Debug)]
@@ -367,6 +370,10 @@ fn replay_one(args: &ReplayArgs) -> anyhow::Result<Exit> {
             return Ok(Exit::Usage);
         }
     };
+    let end = |wrong: usize| {
+        print_json(args.json, &serde_json::json!({ "id": args.id, "wrong": wrong }))?;
+        Ok(if wrong == 0 { Exit::Pass } else { Exit::Finding })
+    };
     let run = execute(&sequence);
     for wrong in &run.wrong {
         print(&format!("{}: the living handle: {}\n", wrong.property, wrong.text))?;
@@ -380,12 +387,12 @@ fn replay_one(args: &ReplayArgs) -> anyhow::Result<Exit> {
         }
         let wrong = run.wrong.len() + usize::from(found.is_some());
         print(&format!("{} operations and their crash states, {wrong} wrong\n", sequence.steps.len()))?;
-        return Ok(if wrong == 0 { Exit::Pass } else { Exit::Finding });
+        return end(wrong);
     };
     match replay(&EngineSubject::default(), &run, &args.states.bounds(), &state) {
         Ok(replayed) => {
             print(&replayed.text)?;
-            Ok(if replayed.violations.is_empty() { Exit::Pass } else { Exit::Finding })
+            end(replayed.violations.len())
         }
         Err(e) => {
             complain(&format!("{e}\nuse the profile under which the finding was made"))?;

@@ -287,6 +287,10 @@ impl<F: File> File for PlantedFile<F> {
         call("write_at", buf.len(), || self.file.write_at(buf, offset))
     }
 
+    fn allocate(&self, len: u64) -> io::Result<bool> {
+        call("allocate", true, || self.file.allocate(len))
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         call("set_len", (), || self.file.set_len(len))
     }

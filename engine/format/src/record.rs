@@ -136,6 +136,15 @@ impl Name {
         self.id.index.0.checked_add(u64::from(count)).is_some_and(|end| end <= END)
     }
 
+    /// Whether `next` is the name `n` places further in a run.
+    #[must_use]
+    #[inline]
+    pub fn goes_on_with(&self, n: u32, next: &Self) -> bool {
+        let Self { kind, group, incarnation, id, leader } = self;
+        (*group, id.index.0 + u64::from(n), id.term) == (next.group, next.id.index.0, next.id.term)
+            && (kind, incarnation, leader) == (&next.kind, &next.incarnation, &next.leader)
+    }
+
     /// The name `n` places further in a run.
     #[must_use]
     #[inline]
@@ -241,7 +250,7 @@ impl Directory {
         sizes.clear();
         echo.clear();
         (*control, *wants_twin) = (false, false);
-        for run in records.chunk_by(|a, b| a.name.kind.is_entry() && a.name.at(1) == b.name) {
+        for run in records.chunk_by(|a, b| a.name.kind.is_entry() && a.name.goes_on_with(1, &b.name)) {
             let count = u32::try_from(run.len()).expect("admission bounds the records of a frame");
             let start = out.len();
             put_name(out, &run[0].name, count);

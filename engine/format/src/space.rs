@@ -150,7 +150,7 @@ pub struct Space {
 }
 
 impl Space {
-    /// Of segments of so many bytes; no batch is larger than `batch`.
+    /// Of segments of a shape without a [`fault`]; no batch is larger than `batch`.
     #[must_use]
     pub fn new(size: u64, unit: u32, batch: u64) -> Self {
         let (unit, record) = (u64::from(unit), size / FRAME_SHARE);
@@ -198,18 +198,26 @@ impl Space {
         self.whole_footer(tables as u64, largest.min(bound.state as u64))
     }
 
+    #[inline]
     fn whole_footer(&self, tables: u64, state: u64) -> u64 {
-        (tables + state + TrailerBytes::LEN as u64).next_multiple_of(self.unit)
+        self.padded(tables + state + TrailerBytes::LEN as u64)
+    }
+
+    /// Rounded up to whole units, which are a power of two: each batch would pay for several divisions.
+    fn padded(&self, bytes: u64) -> u64 {
+        (bytes + self.unit - 1) & !(self.unit - 1)
     }
 
     /// Bytes from a frame's start to the end of its twin, or of itself if it needs none.
+    #[inline]
     fn span(&self, content: u64, twin: bool) -> u64 {
-        let frame = (frame::HEADER_LEN as u64 + content).next_multiple_of(self.unit);
+        let frame = self.padded(frame::HEADER_LEN as u64 + content);
         if twin { frame + frame::twin_distance(frame) } else { frame }
     }
 
     /// Bytes that so many frames of this content take, tables included.
     #[must_use]
+    #[inline]
     pub fn taken(&self, content: &Content, frames: u64) -> u64 {
         let twin = content.entries < content.records;
         let echo = if frames > 1 { content.echo() } else { 0 };
@@ -234,6 +242,7 @@ impl Space {
 
     /// Bytes that a fresh segment has left after frames of this content, which span `spanned` bytes besides.
     #[must_use]
+    #[inline]
     pub fn spare(&self, content: &Content, spanned: u64) -> Option<u64> {
         let footer = self.whole_footer(content.tables(), self.state() + STATE_OVERHEAD);
         let span = self.span(content.bytes(), content.entries < content.records);

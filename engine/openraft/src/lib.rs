@@ -1,5 +1,5 @@
-//! A [`seawall`] store as the log storage of openraft: of 0.9 in [`v0_9`] (feature `v0_9`, on by default)
-//! and of the pinned 0.10 alpha in [`v0_10`] (feature `v0_10`).
+//! A [`seawall`] store as the log storage of openraft: of 0.9 in `v0_9` (feature `v0_9`, on by default)
+//! and of the pinned 0.10 alpha in `v0_10` (feature `v0_10`).
 //!
 //! One store, and one sync, serves every Raft group of a process: [`Node::create`] once in the life of a
 //! node, [`Node::open`] at each start, then a `Log` and, for the state machine, `Snapshots` for each group.

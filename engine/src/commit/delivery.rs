@@ -7,10 +7,9 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, mpsc};
 
-use super::Callback;
-use super::front::Callbacks;
+use super::Callbacks;
 use crate::sync::{Worker, lock};
-use crate::types::{Outcome, Position};
+use crate::types::Outcome;
 
 /// Callbacks that wait for the same outcome.
 type Told = (Callbacks, Outcome);
@@ -71,8 +70,8 @@ impl Delivery {
 }
 
 fn start() -> std::io::Result<Thread> {
-    let (sender, receiver) = mpsc::channel();
-    let run = move || receiver.into_iter().for_each(|(callbacks, outcome)| call_all(callbacks, outcome));
+    let (sender, receiver) = mpsc::channel::<Told>();
+    let run = move || receiver.into_iter().for_each(|(callbacks, outcome)| callbacks.call(outcome));
     let thread = Worker::start("seawall-delivery", run)?;
     Ok((sender, thread))
 }
@@ -92,20 +91,8 @@ pub(super) fn call_waiting(delivery: &Mutex<Delivery>) {
     };
     let mut told = next(false);
     while let Some((callbacks, outcome)) = told {
-        call_all(callbacks, outcome);
+        callbacks.call(outcome);
         told = next(true);
-    }
-}
-
-fn call_all(callbacks: impl IntoIterator<Item = (Position, Callback)>, outcome: Outcome) {
-    callbacks.into_iter().for_each(|(_, callback)| call(callback, outcome));
-}
-
-fn call(callback: Callback, outcome: Outcome) {
-    let run = std::panic::AssertUnwindSafe(|| callback(outcome));
-    if std::panic::catch_unwind(run).is_err() {
-        tracing::error!("a callback panicked");
-        metrics::counter!("seawall_callback_panics").increment(1);
     }
 }
 
@@ -114,6 +101,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::types::Position;
 
     /// Callbacks that are handed over while one of them runs are called after it, by who calls already.
     #[test]
@@ -125,16 +113,16 @@ mod tests {
         let (told, calls) = mpsc::channel();
         let give = |n: u64, inner: Vec<u64>| {
             let (told, again, more) = (told.clone(), delivery.clone(), told.clone());
-            let callback: Callback = Box::new(move |outcome| {
+            let callback = move |outcome| {
                 told.send((n, outcome)).unwrap();
                 for n in inner {
                     let more = more.clone();
-                    let callback: Callback = Box::new(move |outcome| more.send((n, outcome)).unwrap());
-                    assert!(lock(&again).take(vec![(Position(n), callback)], Outcome::Durable));
+                    let callback = move |outcome| more.send((n, outcome)).unwrap();
+                    assert!(lock(&again).take(Callbacks::one(Position(n), callback), Outcome::Durable));
                     call_waiting(&again);
                 }
-            });
-            assert!(lock(&delivery).take(vec![(Position(n), callback)], Outcome::Durable));
+            };
+            assert!(lock(&delivery).take(Callbacks::one(Position(n), callback), Outcome::Durable));
         };
         give(1, vec![4, 5]);
         give(2, vec![]);

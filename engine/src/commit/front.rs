@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use super::Callback;
+use super::Callbacks;
 use crate::log::{Log, LogTail};
 use crate::record::Record;
 use crate::report::Lost;
@@ -52,9 +52,6 @@ impl Gate {
         assert_eq!(*said, outcome, "an outcome never changes");
     }
 }
-
-/// Callbacks by the positions that they wait for.
-pub(super) type Callbacks = Vec<(Position, Callback)>;
 
 /// A frame from its first record until it is settled. It stays in one box while it moves from queue to queue.
 #[derive(Default)]
@@ -113,21 +110,6 @@ impl Frame {
         (self.content, self.gate) = Default::default();
         Some(self)
     }
-
-    /// Its callbacks, for whose successors there is room.
-    pub(super) fn take_callbacks(&mut self) -> Callbacks {
-        let room = Vec::with_capacity(self.callbacks.len());
-        std::mem::replace(&mut self.callbacks, room)
-    }
-
-    fn call_back(&mut self, position: Position, callback: Callback, at_once: bool) {
-        let callbacks = if at_once { &mut self.signals } else { &mut self.callbacks };
-        if callbacks.last().is_none_or(|(last, _)| *last <= position) {
-            return callbacks.push((position, callback));
-        }
-        let at = callbacks.partition_point(|(before, _)| *before <= position);
-        callbacks.insert(at, (position, callback));
-    }
 }
 
 /// A frame that forms.
@@ -182,7 +164,7 @@ impl Frames {
     }
 
     /// The frame of a position that is not settled.
-    fn holding(&mut self, position: Position) -> &mut Frame {
+    pub(super) fn holding(&mut self, position: Position) -> &mut Frame {
         self.iter_mut().find(|frame| frame.last >= position).expect("it is queued or in flight")
     }
 }
@@ -450,22 +432,6 @@ impl Front {
         assert!(frame.records.is_empty(), "no record is written again");
         if self.spare.len() < KEPT_FRAMES {
             self.spare.push(frame);
-        }
-    }
-
-    /// Keeps a callback until its position is settled; gives it back with the outcome if it is.
-    pub(super) fn call_back(
-        &mut self,
-        position: Position,
-        callback: Callback,
-        at_once: bool,
-    ) -> Option<(Callback, Outcome)> {
-        match self.outcome(position) {
-            Some(outcome) => Some((callback, outcome)),
-            None => {
-                self.frames.holding(position).call_back(position, callback, at_once);
-                None
-            }
         }
     }
 

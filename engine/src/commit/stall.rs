@@ -54,7 +54,11 @@ impl<V: Vfs> Shared<V> {
         drop(front);
         let ((tell, made), shared) = (mpsc::channel(), self.clone());
         let make = Arc::new(move || {
+            // Where the host drives, a batch waits for every segment: small syncs would never find zeros.
+            let waits = usize::from(shared.options.driver == Driver::Threads);
+            shared.segments.catalog().lengths.waiting += waits;
             let made = unwound(|| shared.supply(lack, durable));
+            shared.segments.catalog().lengths.waiting -= waits;
             // Nobody listens any more if the store was given up.
             let _ = tell.send(made.unwrap_or_else(|e| Err(Error::io("prepare", "a segment")(e))));
             let mut front = shared.front();

@@ -57,17 +57,17 @@ impl<V: Vfs> Ticket<V> {
     /// Calls back once with the outcome: on the delivery thread, in position order, under no lock.
     /// A panic in the callback is caught and counted.
     pub fn on_durable(self, callback: impl FnOnce(Outcome) + Send + 'static) {
-        self.call_back(Box::new(callback), false);
+        self.call_back(callback, false);
     }
 
     /// As [`Ticket::on_durable`], for a callback that never blocks, such as one that wakes a task or sends into a
     /// channel. It is called at once, on the thread that made the batch durable, which saves waking another. While it
     /// runs the store makes nothing else durable.
     pub fn signal(self, callback: impl FnOnce(Outcome) + Send + 'static) {
-        self.call_back(Box::new(callback), true);
+        self.call_back(callback, true);
     }
 
-    fn call_back(mut self, callback: Callback, at_once: bool) {
+    fn call_back(mut self, callback: impl Callback, at_once: bool) {
         self.gate = None;
         self.shared.on_durable(self.shared.front(), self.position, callback, at_once);
     }

@@ -159,7 +159,7 @@ impl<V: Vfs> Engine<V> {
                 return Err(Error::NotAcknowledged { outcome, cause });
             }
         }
-        self.tidy();
+        self.tidy(ticket.position());
         Ok(pointer)
     }
 

@@ -34,6 +34,8 @@ use choose::{Candidate, Choice, choose};
 const RETRY: u32 = 60;
 /// Entries die fast if at their pace all are gone when so many more quarters of a segment are written.
 const SOON: u64 = 32;
+/// Groups that compacted within so many segments are expected to do so again, and a segment waits as long for that.
+const LATELY: u64 = 4;
 /// Nobody waits for entries to die that fill only this part of a segment, if a slow group keeps the segment anyway.
 const LAST_FEW: u64 = 8;
 /// Runs that are looked up under one hold of the catalog.
@@ -67,13 +69,16 @@ struct Decay {
     quarter: u64,
     entries: u64,
     is_fast: bool,
+    /// Whether each group that has some has compacted lately, once that was asked.
+    is_awaited: Option<bool>,
 }
 
 impl Decay {
     fn update(&mut self, quarter: u64, entries: u64) -> bool {
         if quarter > self.quarter {
             let died = self.entries.saturating_sub(entries) * SOON / (quarter - self.quarter);
-            *self = Self { quarter, entries, is_fast: died >= entries };
+            let is_awaited = self.is_awaited.filter(|_| entries == self.entries);
+            *self = Self { quarter, entries, is_fast: died >= entries, is_awaited };
         }
         self.is_fast
     }
@@ -188,7 +193,8 @@ impl<V: Vfs> Merger<V> {
         let old = catalog.sealed.range(..catalog.active);
         let source = |(id, reader): (&SegmentId, &Arc<Readable<V>>)| {
             let (entries, trailer) = (catalog.index.live_entries(*id)?, reader.trailer?);
-            let decay = decays.entry(*id).or_insert(Decay { quarter, entries, is_fast: true });
+            let decay =
+                decays.entry(*id).or_insert(Decay { quarter, entries, is_fast: true, is_awaited: None });
             let is_dying = decay.update(quarter, entries) && is_busy;
             Some(Source {
                 entries,
@@ -198,12 +204,21 @@ impl<V: Vfs> Merger<V> {
                 reader: reader.clone(),
             })
         };
-        let all: Vec<_> = old.filter_map(source).collect();
-        if all.iter().map(|source| self.len(source)).sum::<u64>() > policy.dead_bytes {
-            all
-        } else {
-            Vec::new()
+        let mut all: Vec<_> = old.filter_map(source).collect();
+        let lately = SegmentId(catalog.active.0.saturating_sub(LATELY + 1));
+        drop(catalog);
+        if all.iter().map(|source| self.len(source)).sum::<u64>() <= policy.dead_bytes {
+            return Vec::new();
         }
+        // Between two compactions nothing dies.
+        for source in all.iter_mut().filter(|s| is_busy && !s.is_dying && s.trailer.segment > lately) {
+            let compacts =
+                |run: &Run| self.segments.catalog().index.has_compacted_after(run.name.group, lately);
+            let all_compact = || self.live_runs(source).is_ok_and(|runs| runs.iter().all(compacts));
+            let decay = decays.get_mut(&source.trailer.segment).expect("each source has one");
+            source.is_dying = *decay.is_awaited.get_or_insert_with(all_compact);
+        }
+        all
     }
 
     fn len(&self, source: &Source<V>) -> u64 {

@@ -15,6 +15,7 @@ use super::readable::Readable;
 use super::spares::{Opened, Spare, free_name, settle};
 use crate::error::{Error, Result};
 use crate::index::{Index, Location};
+use crate::options::SEGMENTS_KEPT;
 use crate::planted::Bug;
 use crate::segment::{self, Seal};
 use crate::sync::{Right, Taken, lock};
@@ -116,6 +117,7 @@ impl<V: Vfs> Catalog<V> {
     }
 
     /// Notes which segments were left without a live entry by the record at this position.
+    #[inline]
     pub(crate) fn note_emptied(&mut self, position: Position) {
         if self.index.has_emptied() {
             self.dead.extend(self.index.take_emptied().into_iter().map(|segment| (segment, position)));
@@ -133,13 +135,15 @@ impl<V: Vfs> Catalog<V> {
             .extend(others.iter().filter(|id| self.sealed.contains_key(id)).map(|id| (*id, Position(0))));
     }
 
-    /// Takes out the segments that are dead by what is durable. The active one stays, and with it all that a
+    /// Takes out the first segments that are dead by what is durable. The active one stays, and with it all that a
     /// rotation that is under way needs.
     fn take_dead(&mut self, durable: Position) -> Dead<V> {
         let any = V::planted(Bug::RecycledBeforeDurable);
         let is_due = |id: &SegmentId, at: &Position| *id != self.active && (*at <= durable || any);
         let due = self.dead.iter().filter(|(id, at)| is_due(id, at) && !self.index.is_live(**id));
-        let due: Vec<_> = due.filter(|(id, _)| !self.is_pinned(**id)).map(|(id, at)| (*id, *at)).collect();
+        let due = due.filter(|(id, _)| !self.is_pinned(**id) && self.sealed.contains_key(id));
+        // All that may be kept, one that is removed, and one to see that there are more.
+        let due: Vec<_> = due.take(SEGMENTS_KEPT + 2).map(|(id, at)| (*id, *at)).collect();
         let mut taken = Vec::new();
         for (id, at) in due {
             let Some(sealed) = self.sealed.remove(&id) else { continue };
@@ -326,7 +330,9 @@ impl<V: Vfs> Segments<V> {
             if self.catalog().prepared().0 >= most {
                 return self.open_ahead(open);
             }
-            self.recycle(durable)?;
+            if self.recycle_some(&alone(&self.keeping)?, durable)? {
+                continue;
+            }
             match self.add_spare(most) {
                 Err(Error::NoSpace { .. }) if self.catalog().unpin_dead() => {}
                 added => drop(added?),
@@ -337,16 +343,19 @@ impl<V: Vfs> Segments<V> {
     /// Turns segments without a live entry into prepared ones, oldest first, if what emptied them is
     /// durable. Removes them when there are enough.
     pub(crate) fn recycle(&self, durable: Position) -> Result<()> {
-        self.recycle_with(&alone(&self.keeping)?, durable)
+        while self.recycle_some(&alone(&self.keeping)?, durable)? {}
+        Ok(())
     }
 
-    /// As [`Segments::recycle`], for who has the right already.
-    pub(super) fn recycle_with(&self, _keeping: &Taken<'_>, durable: Position) -> Result<()> {
+    /// As [`Segments::recycle`], up to the first file that is removed: that may take long, and who needs room is not to wait
+    /// for all. Says whether more are dead.
+    pub(super) fn recycle_some(&self, _keeping: &Taken<'_>, durable: Position) -> Result<bool> {
         let dead = self.catalog().take_dead(durable);
         let mut renamed = Vec::new();
         let mut result = Ok(());
         let mut dead = dead.into_iter();
         for (id, at, sealed) in dead.by_ref() {
+            let before = renamed.len();
             result = self.retire(id, &sealed, &renamed).map(|spare| renamed.extend(spare));
             self.note_move();
             if result.is_err() {
@@ -356,17 +365,20 @@ impl<V: Vfs> Segments<V> {
                 break;
             }
             metrics::counter!("seawall_segments_recycled").increment(1);
+            if renamed.len() == before {
+                break;
+            }
         }
         // Those before one that could not be opened are prepared all the same.
         let synced = if renamed.is_empty() { Ok(()) } else { self.vfs.sync_dir("") };
-        let mut catalog = self.catalog();
+        let (mut catalog, has_more) = (self.catalog(), dead.len() > 0);
         for (id, at, sealed) in dead {
             catalog.dead.insert(id, at);
             catalog.sealed.insert(id, sealed);
         }
         synced.map_err(Error::io("sync", "the directory"))?;
         renamed.into_iter().for_each(|spare| catalog.add(spare));
-        result
+        result.map(|()| has_more)
     }
 
     /// Gives a dead segment the name of a prepared one, or removes it. The name is not durable yet.

@@ -1,6 +1,6 @@
 //! Prepared segments: their names, their zeros, and how they are made.
 //!
-//! I own what a segment is before it has a number. (G8) A prepared segment is written zeros or a dead
+//! I own what a segment is before it has a number. (G8) A prepared segment is zeros, written or allocated, or a dead
 //! segment, whole, without a hole, and synced, and its name is durable. (G10) It is open, with the descriptions that
 //! its first flushes need, before a batch is taken that may go there: a rotation opens nothing, and where no
 //! descriptor is free the batch is refused. I do not know when one is needed.
@@ -62,10 +62,26 @@ pub(crate) fn free_name(is_taken: impl Fn(&String) -> bool) -> String {
     (1..).map(spare_name).find(|name| !is_taken(name)).expect("few spares")
 }
 
-/// Creates a file of written zeros, synced. Its name is not durable yet. Says of each piece that it is there.
-pub(crate) fn zero_fill<V: Vfs>(vfs: &V, path: &str, size: u64, moved: &dyn Fn()) -> Result<()> {
+/// How a file gets its zeros.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Zeros {
+    /// That takes as long as to write entries. A sync there then commits no metadata, which halves a small one.
+    Written,
+    /// That takes no time, where the file system can do it.
+    Allocated,
+}
+
+/// Asked before each piece of a file.
+type How<'a> = &'a dyn Fn() -> Zeros;
+
+/// Creates a file of written zeros, synced. Its name is not durable yet.
+pub(crate) fn zero_fill<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
+    create_zeros(vfs, path, size, &|| Zeros::Written)
+}
+
+fn create_zeros<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> Result<()> {
     let file = vfs.create(path).map_err(Error::space(PREPARING, path))?;
-    write_zeros::<V>(&file, size, moved).map_err(|e| {
+    write_zeros::<V>(&file, size, how).map_err(|e| {
         drop(vfs.remove(path));
         Error::space(PREPARING, path)(e)
     })
@@ -74,36 +90,40 @@ pub(crate) fn zero_fill<V: Vfs>(vfs: &V, path: &str, size: u64, moved: &dyn Fn()
 /// Writes zeros over a prepared segment with holes, synced. What finds no room leaves it as little of a reserve as it was.
 pub(crate) fn fill_holes<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
     let file = vfs.open(path, Access::ReadWrite).map_err(Error::io("open", path))?;
-    write_zeros::<V>(&file, size, &|| ()).map_err(Error::space(PREPARING, path))
+    write_zeros::<V>(&file, size, &|| Zeros::Written).map_err(Error::space(PREPARING, path))
 }
 
 const PREPARING: &str = "preparing a segment";
 
-fn write_zeros<V: Vfs>(file: &V::File, size: u64, moved: &dyn Fn()) -> io::Result<()> {
+fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()> {
     let zeros = vec![0; usize::try_from(size.min(1 << 20)).expect("small")];
     let mut at = 0;
-    while at < size {
+    while at < size && !(how() == Zeros::Allocated && allocate::<V>(file, size)?) {
         let n = usize::try_from((size - at).min(zeros.len() as u64)).expect("small");
         write_all_at::<V>(file, &zeros[..n], at)?;
         at += n as u64;
         // A batch that is synced meanwhile waits for no more than this.
         if at < size {
             file.sync_data()?;
-        } else if !V::planted(Bug::ZerosNotSynced) {
-            file.sync_all()?;
         }
-        moved();
     }
-    Ok(())
+    if V::planted(Bug::ZerosNotSynced) { Ok(()) } else { file.sync_all() }
 }
 
-/// Prepares a segment under this name and makes the name durable. Says of each piece that it is there.
-pub(crate) fn prepare<V: Vfs>(vfs: &V, path: &str, size: u64, moved: &dyn Fn()) -> Result<()> {
+fn allocate<V: Vfs>(file: &V::File, size: u64) -> io::Result<bool> {
+    if V::planted(Bug::AllocatedWithHoles) {
+        return file.set_len(size).map(|()| true);
+    }
+    file.allocate(size)
+}
+
+/// Prepares a segment under this name and makes the name durable.
+pub(crate) fn prepare<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> Result<()> {
     match vfs.remove(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", path)(e)),
         _ => {}
     }
-    zero_fill(vfs, path, size, moved)?;
+    create_zeros(vfs, path, size, how)?;
     vfs.sync_dir("").map_err(Error::io("sync the directory for", path))
 }
 
@@ -134,7 +154,7 @@ mod tests {
             seen.lock().unwrap().push((call.kind, call.bytes));
             None
         })));
-        zero_fill(&vfs, "spare", 5 << 19, &|| ()).unwrap();
+        zero_fill(&vfs, "spare", 5 << 19).unwrap();
         let write = |bytes| (CallKind::Write, bytes);
         let sync = (CallKind::SyncData, 0);
         let written = [write(1 << 20), sync, write(1 << 20), sync, write(1 << 19), (CallKind::SyncAll, 0)];

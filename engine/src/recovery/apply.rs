@@ -21,7 +21,7 @@ use crate::frame::FrameKind;
 use crate::highwater::{self, HighWater};
 use crate::identity::{self, Identified};
 use crate::log::pins::Pins;
-use crate::log::spares::{Spare, description, fill_holes, prepare, settle, zero_fill};
+use crate::log::spares::{Spare, Zeros, description, fill_holes, prepare, settle, zero_fill};
 use crate::log::{Log, Readable, Segments, start_segment};
 use crate::options::Options;
 use crate::planted::Bug;
@@ -342,7 +342,7 @@ fn place_fresh<V: Vfs>(
                 let is_free =
                     |name: &String| facts.spares.iter().chain(&facts.sparse).all(|(n, _)| n != name);
                 let path = (0..).map(spare_name).find(is_free).expect("few spares");
-                zero_fill(vfs, &path, least, &|| ())?;
+                zero_fill(vfs, &path, least)?;
                 (path, least)
             }
         },
@@ -351,7 +351,7 @@ fn place_fresh<V: Vfs>(
     match open().and_then(|file| settle::<V>(&file, &from, size)) {
         // Another user made it, who ran a command on the store: it holds nothing, and is made anew.
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
-            prepare(vfs, &from, size, &|| ())?;
+            prepare(vfs, &from, size, &|| Zeros::Written)?;
         }
         settled => settled?,
     }

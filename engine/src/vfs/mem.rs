@@ -151,6 +151,13 @@ impl File for MemFile {
         self.file.write_at(buf, offset)
     }
 
+    /// As a write of zeros, of which a crash or a full disk may leave any part.
+    fn allocate(&self, len: u64) -> io::Result<bool> {
+        let end = self.len()?;
+        let zeros = vec![0; usize::try_from(len.saturating_sub(end)).expect("in memory")];
+        super::write_all_at::<MemVfs>(self, &zeros, end).map(|()| true)
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.need_write(EINVAL)?;
         self.file.set_len(len)

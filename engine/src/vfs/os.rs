@@ -5,7 +5,7 @@
 //! are close-on-exec (the standard library's default). A sync is fsync or fdatasync on Linux; on
 //! macOS the standard library's `sync_all` and `sync_data` both issue `F_FULLFSYNC`, without which
 //! that system leaves the data in the drive's cache. I do not know what the files hold.
-#![expect(unsafe_code, reason = "sync_file_range has no safe wrapper")]
+#![expect(unsafe_code, reason = "sync_file_range and FIEMAP have no safe wrapper")]
 
 use std::fmt;
 use std::fs::{self, DirBuilder};
@@ -262,6 +262,42 @@ fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<
     Ok(false)
 }
 
+/// Whether all of a file from an offset on has blocks, written or not; `SEEK_HOLE` takes those that are not for holes.
+/// Source: Documentation/filesystems/fiemap.rst of Linux.
+#[cfg(target_os = "linux")]
+fn is_allocated(file: &fs::File, mut from: u64) -> io::Result<bool> {
+    use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
+
+    /// `struct fiemap` with one `struct fiemap_extent`.
+    #[derive(Default)]
+    #[repr(C)]
+    struct Map {
+        range: [u64; 2],
+        flags: u32,
+        mapped: u32,
+        room: u32,
+        reserved: u32,
+        extent: [u64; 7],
+    }
+    const FS_IOC_FIEMAP: Opcode = opcode::read_write::<[u64; 4]>(b'f', 11);
+
+    let about = file.metadata()?;
+    while from < about.len() {
+        let mut map = Map { range: [from, about.len() - from], room: 1, ..Map::default() };
+        // SAFETY: the kernel writes a header of 32 bytes and `room` extents of 56, and any bytes are a `Map`.
+        if unsafe { ioctl(file, Updater::<FS_IOC_FIEMAP, Map>::new(&mut map)) }.is_err() {
+            // Less exact: blocks of metadata count too.
+            return Ok(about.blocks() * 512 >= about.len());
+        }
+        let [start, _, len, ..] = map.extent;
+        if map.mapped == 0 || !(start..start + len).contains(&from) {
+            return Ok(false);
+        }
+        from = start + len;
+    }
+    Ok(true)
+}
+
 /// An open file description of the real file system.
 #[derive(Debug)]
 pub(crate) struct DirFile {
@@ -330,6 +366,16 @@ impl File for DirFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, len: u64) -> io::Result<bool> {
+        use rustix::io::Errno;
+        self.root.check_owner()?;
+        match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, len) {
+            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => Ok(false),
+            allocated => Ok(allocated.map(|()| true)?),
+        }
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.root.check_owner()?;
         self.file.set_len(len)
@@ -362,7 +408,7 @@ impl File for DirFile {
     fn has_hole(&self) -> io::Result<bool> {
         match rustix::fs::seek(&self.file, rustix::fs::SeekFrom::Hole(0)) {
             // One that copies on write reserves nothing either way, and says so; some leave out zeros.
-            Ok(hole) if hole < self.len()? => {
+            Ok(hole) if hole < self.len()? && !is_allocated(&self.file, hole)? => {
                 let kind = kind_of_open(self.root.dir()?)?;
                 Ok(!matches!(kind, FileSystemKind::Btrfs | FileSystemKind::Zfs))
             }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::{Ran, run};
+use crate::{Mounted, Ran, run};
 
 mod liar;
 
@@ -21,30 +21,6 @@ fn finding(ran: &Ran, of: &str) -> (String, String) {
         findings.iter().find(|finding| finding["of"] == of).unwrap_or_else(|| panic!("no {of}: {view}"));
     let text = |name: &str| found[name].as_str().expect("a text").to_owned();
     (text("level"), text("what"))
-}
-
-/// A file system that lasts as long as the value.
-struct Mounted(tempfile::TempDir);
-
-impl Mounted {
-    /// `mount ARGS DIR`; `None`, and a line that says so, where that cannot be done.
-    fn new(args: &[&str]) -> Option<Self> {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let done = Command::new("mount").args(args).arg(dir.path()).output();
-        match done {
-            Ok(done) if done.status.success() => Some(Self(dir)),
-            other => {
-                println!("SKIPPED 1 test: `mount {}` needs root: {other:?}", args.join(" "));
-                None
-            }
-        }
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(self.0.path()).status();
-    }
 }
 
 #[test]

@@ -62,9 +62,9 @@ pub(super) fn choose(all: &[Candidate], policy: &MergePolicy, merged: Merged, fr
     };
     let (mut live, mut lasting) = (emptiest.most, emptiest.lasting);
     // A neighbour comes along if it is nearly as empty. A dense one does so only if what lasts is half as large again, so
-    // that an entry is not written once for each merge.
+    // that an entry is not written once for each merge. And only while the merge stays short: its sparse sources wait for it.
     let mut takes = |c: &&Candidate| {
-        let is_small = c.len < merged.size / 2 && c.lasting <= 2 * lasting.max(merged.bound(0));
+        let is_small = live + c.len < merged.size / 4 && c.lasting <= 2 * lasting.max(merged.bound(0));
         let is_as_empty = is_sparse(c) && c.most <= emptiest.most + merged.size / 8;
         let takes = c.movable && (is_small || is_as_empty) && fits(live + c.most);
         if takes {
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn entries_that_die_soon_bring_no_dense_neighbour_along() {
-        let (dense, sparse) = (candidate(MERGED.bound(10 << 20), 10 << 20), candidate(MERGED.size, 6 << 20));
+        let (dense, sparse) = (candidate(MERGED.bound(8 << 20), 8 << 20), candidate(MERGED.size, 6 << 20));
         let choice = |next| choose(&[dense, next], &MergePolicy::default(), MERGED, u64::MAX);
         assert_eq!(choice(sparse), Choice::Merge(0..2));
         assert_eq!(choice(Candidate { lasting: 1 << 20, ..sparse }), Choice::Merge(1..2));

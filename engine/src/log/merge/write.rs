@@ -180,10 +180,13 @@ impl<V: Vfs> Merger<V> {
         let new = Readable::new(segments.cache.hold(old.path.clone()), old.salt, Some(trailer));
         let ids: Vec<SegmentId> = sources.iter().map(|source| source.trailer.segment).collect();
         segments.catalog().merged(&ids, runs, Arc::new(new));
-        match segments.recycle_with(&keeping, Position(0)) {
-            Err(e @ Error::Io { .. }) => Err(e.into()),
-            // They are dead, and go with the next that are.
-            _ => Ok(true),
+        loop {
+            match segments.recycle_some(&keeping, Position(0)) {
+                Ok(true) => {}
+                Err(e @ Error::Io { .. }) => return Err(e.into()),
+                // What is left is dead, and goes with the next that are.
+                _ => return Ok(true),
+            }
         }
     }
 }

@@ -152,6 +152,7 @@ impl File for OsFile {
         write_at(buf: &[u8], offset: u64) -> io::Result<usize>;
         write_vectored_at(slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize>;
         begin_sync(offset: u64, len: u64);
+        allocate(len: u64) -> io::Result<bool>;
         set_len(len: u64) -> io::Result<()>;
         sync_data() -> io::Result<()>;
         sync_all() -> io::Result<()>;

@@ -1,0 +1,140 @@
+//! `seawall-bench sustained`: gigabytes into a new store without a rest, beside a raw writer and other engines.
+//!
+//! I own the table. Each engine has the disk to itself from its first append to its last, so that what it does in the
+//! background is paid for too. The device counts the bytes: nothing else may write to it meanwhile.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use nix::sys::stat::{major, minor};
+use seawall_bench::sample::{Latencies, Sample};
+use seawall_bench::workload::Workload;
+use serde_json::json;
+
+use crate::child::Home;
+use crate::compare::executables;
+use crate::engines::named;
+use crate::plots::{Course, courses};
+use crate::stats::{Estimate, in_rounds, median};
+use crate::{print, print_head};
+
+const MIB: f64 = (1 << 20) as f64;
+/// Milliseconds between two points of a plot.
+const STEP: u64 = 200;
+const HEAD: &str = "| workload | compacted after MiB | engine | MiB | MiB/s | of the first | p99 ms | worst ms | to the device |\n\
+                    |---|---:|---|---:|---:|---:|---:|---:|---:|";
+
+/// Measure long runs.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Engines; ratios divide by the first.
+    #[arg(long, value_delimiter = ',', default_value = "raw-growing,seawall,raft-engine,okaywal,wal-db")]
+    engines: Vec<String>,
+    /// Workloads, as for `compare`.
+    #[arg(long, value_delimiter = ',', default_value = "W1-256,W3,W4-65536,W10")]
+    workloads: Vec<String>,
+    /// All entries are given up after each so many MiB; 0 is never.
+    #[arg(long, value_delimiter = ',', default_value = "0,576", value_name = "MIB")]
+    compact: Vec<u32>,
+    /// A run ends after so many MiB of entries.
+    #[arg(long, default_value_t = 10_240, value_parser = clap::value_parser!(u32).range(1..))]
+    mib: u32,
+    /// Or after so many seconds.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: u32,
+    /// Rounds; each figure is their median.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Draws the speed over time of the first round into this SVG file.
+    #[arg(long)]
+    plot: Option<PathBuf>,
+    /// One JSON object a line instead of a table.
+    #[arg(long)]
+    json: bool,
+}
+
+/// One engine, from a new store on.
+#[derive(Default)]
+struct Run {
+    mib: f64,
+    seconds: f64,
+    latencies: Latencies,
+    /// MiB that the device took; NaN where it does not say.
+    written: f64,
+    course: Course,
+}
+
+impl Args {
+    /// Measures and prints each row.
+    pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
+        let known = |name: &String| Workload::named(name).with_context(|| format!("no workload {name:?}"));
+        let workloads = self.workloads.iter().map(known).collect::<anyhow::Result<Vec<_>>>()?;
+        let engines = executables(&named(&self.engines, |_| true)?, &mut Vec::new())?;
+        print_head(self.json, HEAD)?;
+        let mut panels = Vec::new();
+        for (workload, compact) in workloads.iter().flat_map(|w| self.compact.iter().map(move |c| (*w, *c))) {
+            let mut all: Vec<_> =
+                engines.iter().map(|(engine, path)| (engine.name, path, Vec::new())).collect();
+            in_rounds(self.rounds, &mut all, |(engine, executable, runs)| {
+                let arguments =
+                    ["--engine", engine, "--workload", workload.name, "--compact", &compact.to_string()];
+                runs.push(self.measure(&Home::new(executable, dir, &arguments)?, workload)?);
+                Ok(())
+            })?;
+            let when = if compact == 0 { "never".to_owned() } else { compact.to_string() };
+            for (engine, _, runs) in &all {
+                self.print_row([workload.name, &when, engine], runs, &all[0].2)?;
+            }
+            let firsts = all.into_iter().map(|(engine, _, mut runs)| (engine, runs.swap_remove(0).course));
+            panels.push((format!("{}; compacted after MiB: {when}", workload.what), firsts.collect()));
+        }
+        let Some(path) = &self.plot else { return Ok(()) };
+        courses(path, &panels).map_err(|e| anyhow::anyhow!("drawing {}: {e}", path.display()))
+    }
+
+    fn measure(&self, home: &Home<'_>, workload: &Workload) -> anyhow::Result<Run> {
+        let (mut served, ()) = home.serve("serve", None)?;
+        let (before, mut run) = (written(home.path())?, Run::default());
+        while run.mib < self.mib.into() && run.seconds < self.seconds.into() {
+            let Sample { acks, seconds, latencies } = served.ask(&STEP)?;
+            let mib = (acks * workload.batch_entries() * workload.bytes as u64) as f64 / MIB;
+            (run.mib, run.seconds) = (run.mib + mib, run.seconds + seconds);
+            run.latencies.add(&latencies);
+            run.course.push((run.seconds, mib / seconds));
+        }
+        Ok(Run { written: written(home.path())? - before, ..run })
+    }
+
+    fn print_row(
+        &self,
+        [workload, compact, engine]: [&str; 3],
+        runs: &[Run],
+        first: &[Run],
+    ) -> anyhow::Result<()> {
+        let speeds = |runs: &[Run]| runs.iter().map(|run| run.mib / run.seconds).collect::<Vec<_>>();
+        let of = |figure: fn(&Run) -> f64| median(&runs.iter().map(figure).collect::<Vec<_>>());
+        let (speed, ratio) =
+            (median(&speeds(runs)), Estimate::of_ratios(&speeds(runs), &speeds(first)).median);
+        let (p99, worst) =
+            (of(|run| run.latencies.quantile_us(0.99) / 1e3), of(|run| run.latencies.max_us() / 1e3));
+        let (mib, amplification) = (of(|run| run.mib), of(|run| run.written / run.mib));
+        let row = json!({
+            "workload": workload, "compact": compact, "engine": engine, "mib": mib, "mib_per_second": speed,
+            "ratio": ratio, "p99_ms": p99, "worst_ms": worst, "write_amplification": amplification,
+        });
+        let text = format_args!(
+            "| {workload} | {compact} | {engine} | {mib:.0} | {speed:.1} | {ratio:.2} | {p99:.1} | {worst:.1} | {amplification:.2} |"
+        );
+        print(self.json, &row, text)
+    }
+}
+
+/// Syncs a file system, and says how many MiB its device has taken so far (Documentation/block/stat.rst of Linux).
+fn written(dir: &Path) -> anyhow::Result<f64> {
+    nix::unistd::syncfs(std::fs::File::open(dir)?)?;
+    let device = dir.metadata()?.dev();
+    let counts = std::fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)));
+    let sectors = counts.ok().and_then(|counts| counts.split_whitespace().nth(6)?.parse().ok());
+    Ok(sectors.unwrap_or(f64::NAN) * 512.0 / MIB)
+}
