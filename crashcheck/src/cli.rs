@@ -69,6 +69,9 @@ enum Command {
     /// Runs a program with one call failing, again and again
     #[command(after_help = program::FAULT_HELP)]
     Fault(program::FaultArgs),
+    /// Cuts the power under a program or a cluster that runs, and starts it again on what is left
+    #[command(after_help = program::MOUNT_HELP)]
+    Mount(program::MountArgs),
     /// Lays out one state of a recording as a directory
     #[command(after_help = EXIT_CODES)]
     Replay(program::ReplayArgs),
@@ -123,6 +126,7 @@ pub fn main() -> ExitCode {
         Command::Explore(args) => program::explore(&args),
         Command::MutateSyncs(args) => program::mutate(&args),
         Command::Fault(args) => program::fault(&args),
+        Command::Mount(args) => program::mount(&args),
         Command::Replay(args) => program::replay(&args),
         Command::Show(args) => program::show(&args),
         Command::Subjects(args) => subjects::subjects(&args),

@@ -22,6 +22,7 @@ mod program {
     mod hostile;
     mod killed;
     mod manners;
+    mod mount;
     mod others;
     mod pages;
     mod promises;

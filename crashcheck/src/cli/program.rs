@@ -18,6 +18,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 
 use crate::console::{Exit, Usage, bar, complain, print, print_json};
+pub(super) use mount::{MOUNT_HELP, MountArgs, mount};
 pub(super) use strength::{FAULT_HELP, FaultArgs, MUTATE_HELP, MutateArgs, fault, mutate};
 pub(super) use test::{TEST_HELP, TestArgs, test};
 
@@ -39,6 +40,7 @@ use crashcheck_console::names;
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::replay::Paths;
 
+mod mount;
 mod strength;
 mod test;
 
@@ -558,7 +560,8 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
         micro.steps.len(),
         loss.lost.len()
     ))?;
-    let acks: Vec<_> = recording.acks().take(recording.acks_before(loss.cut)).collect();
+    let said = recording.before.iter().chain(recording.said_before(loss.cut));
+    let acks: Vec<_> = said.filter_map(|note| note.ack()).collect();
     print_json(args.json, &json!({ "cut": loss.cut, "lost": loss.lost.len(), "acks": acks }))?;
     Ok(Exit::Pass)
 }

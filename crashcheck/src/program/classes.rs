@@ -519,6 +519,11 @@ impl<'f> Sorter<'_, 'f, '_> {
     }
 }
 
+/// The steps that a state has lost, in words.
+pub(super) fn lost(recording: &Recording, micro: &MicroTrace, state: &Loss) -> Vec<String> {
+    Timeline::new(recording, micro, state).losses().0
+}
+
 /// A step in words, with its call.
 #[must_use]
 pub fn words(recording: &Recording, op: &Op, at: usize, paths: &Paths) -> String {

@@ -17,7 +17,7 @@ use crate::program::classes::{self, Class};
 use crate::program::crash_states::{Loss, MicroTrace};
 use crate::program::file;
 use crate::program::nested;
-use crate::program::recording::{Note, Recording};
+use crate::program::recording::Recording;
 use crate::program::search::{Reach, Space, Stage, Tears};
 use crate::program::worker::WorkerPool;
 use crashcheck_console::names;
@@ -59,8 +59,6 @@ pub struct Options {
     pub fail_fast: bool,
     /// How many workers.
     pub jobs: usize,
-    /// What the program had said before the recording began.
-    pub before: Vec<Note>,
     /// How many states that passed have the checker's own recovery explored.
     pub nested: usize,
 }
@@ -81,7 +79,6 @@ impl Options {
             resume: 0,
             fail_fast: false,
             jobs: 1,
-            before: Vec::new(),
             nested: 0,
         }
     }

@@ -9,7 +9,8 @@
 //! `.crashcheck` itself a thread of mine waits for whoever holds the silence (see `stalling`). Sockets, pipes and devices,
 //! modes, owners, times and extended attributes are passed on and are not part of the trace. What the kernel does
 //! without me is not either: `sync` and `syncfs` do not reach a FUSE mount (see `tracer`). `copy_file_range` and locks
-//! are the kernel's own work, on my reads and writes.
+//! are the kernel's own work, on my reads and writes. (F7) With a [`Power`], each change and sync asks it first, and a
+//! lookup of `.crashcheck/power-loss` makes it fail.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -29,6 +30,7 @@ use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, Timespec, Timestamps};
 use rustix::io::Errno;
 
 use crate::program::holes;
+use crate::program::power::Power;
 use crate::program::recording::Note;
 use crate::program::trace_writer::{SharedTrace, TraceWriter, Who};
 use crashcheck_console::names;
@@ -75,6 +77,8 @@ pub struct Recorder {
     nodes: Nodes,
     fault: Option<Fault>,
     silence: Arc<Mutex<()>>,
+    pub(super) power: Option<Arc<Power>>,
+    pub(super) drop_dir_syncs: bool,
 }
 
 impl Recorder {
@@ -83,12 +87,24 @@ impl Recorder {
     /// # Errors
     /// If the directory cannot be looked at.
     pub fn new(root: File, trace: Arc<SharedTrace>, fault: Option<Fault>) -> io::Result<Self> {
-        Ok(Self { trace, nodes: Nodes::new(root)?, fault, silence: Arc::default() })
+        Ok(Self {
+            trace,
+            nodes: Nodes::new(root)?,
+            fault,
+            silence: Arc::default(),
+            power: None,
+            drop_dir_syncs: false,
+        })
     }
 
     /// Who holds this gets no answer from a thread that looks something up in `.crashcheck`, nor does anybody else.
     pub(crate) fn silence(&self) -> Arc<Mutex<()>> {
         self.silence.clone()
+    }
+
+    /// Lets a change or a sync begin. Not for who holds the trace's lock: it may wait.
+    fn admit(&self) -> io::Result<()> {
+        self.power.as_deref().map_or(Ok(()), Power::admit)
     }
 
     /// The error that is to be put in this call's place.
@@ -107,6 +123,7 @@ impl Recorder {
     }
 
     fn look_up(&self, parent: INodeNo, name: &OsStr) -> io::Result<FileAttr> {
+        self.power.iter().for_each(|power| power.booted());
         match (parent.0, name.to_str()) {
             (ACKS, _) => {
                 self.trace.lock().say(Note::Ack(names::text(name)));
@@ -114,6 +131,7 @@ impl Recorder {
             }
             (1, Some(".crashcheck")) => self.get_attr(INodeNo(TALK)),
             (TALK, Some("ack")) => self.get_attr(INodeNo(ACKS)),
+            (TALK, Some("power-loss")) => Err(self.power.as_deref().map_or(Errno::NOENT.into(), Power::fail)),
             (TALK, _) => Err(Errno::NOENT.into()),
             _ => Ok(self.nodes.attr(&self.nodes.find(&*self.nodes.get(parent)?, name)?.1)),
         }
@@ -139,6 +157,10 @@ impl Recorder {
     fn sync(&self, req: &Request, ino: INodeNo, fh: FileHandle, call: &'static str) -> io::Result<()> {
         let node = self.nodes.get(ino)?;
         let of = node.fd.metadata()?;
+        self.admit()?;
+        if self.drop_dir_syncs && of.is_dir() {
+            return Ok(());
+        }
         let who = self.trace.lock().who(call, req.pid());
         let who = Who { site: self.trace.site(who.tid), ..who };
         let is_data = call == "fdatasync";

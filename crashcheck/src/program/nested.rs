@@ -57,10 +57,10 @@ pub fn descend(
         if !recording.changes() {
             continue;
         }
-        let held = file::held(&recording)?;
+        let before = [&explored.recording.before[..], &explored.recording.told_before(outer.cut)].concat();
+        let held = file::held(&Recording { before, ..recording })?;
         let inner = Options {
             trace: held.path(),
-            before: [&options.before[..], &explored.recording.told_before(outer.cut)].concat(),
             reach: Reach { omissions: 1, ..options.reach },
             time: left().map(|left| left / to_come),
             states: Some(most),
@@ -82,7 +82,7 @@ fn recover(
     (patience, stop): (Duration, &AtomicBool),
 ) -> anyhow::Result<Option<Recording>> {
     let dir = options.at.clone();
-    let said = options.before.iter().chain(recording.said_before(outer.cut));
+    let said = recording.before.iter().chain(recording.said_before(outer.cut));
     let text: String = said.filter_map(Note::ack).flat_map(|ack| [ack, "\n"]).collect();
     let acks = MemoryFile::new(text.as_bytes()).context("the file of acknowledgements")?;
     let cwd = options.checker.cwd.as_deref();

@@ -25,6 +25,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::program::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::program::fuse::{Fault, Recorder};
+use crate::program::power::Power;
 use crate::program::present::StateDir;
 use crate::program::recording::{Gap, Origin, Recording};
 use crate::program::rights::{self, Rights};
@@ -60,6 +61,10 @@ pub struct Options {
     pub stacks: bool,
     /// An error to put in the place of a call's result; for a file system alone.
     pub fault: Option<Fault>,
+    /// When this fails, the command is killed; for a file system alone.
+    pub power: Option<Arc<Power>>,
+    /// Whether syncs of directories do nothing; for a file system alone.
+    pub drop_dir_syncs: bool,
     /// Where the command's output goes.
     pub output: [Onward; 2],
     /// What is added to its environment.
@@ -177,7 +182,8 @@ fn on_file_system(
         cwd: options.cwd.as_ref().map(|cwd| names::text(cwd.as_os_str())),
     };
     let arguments = how.of(&options.command)?;
-    let recorder = Recorder::new(at(dir)?, Arc::clone(trace), options.fault.clone())?;
+    let mut recorder = Recorder::new(at(dir)?, Arc::clone(trace), options.fault.clone())?;
+    (recorder.power, recorder.drop_dir_syncs) = (options.power.clone(), options.drop_dir_syncs);
     // A sync takes its time while other threads of the program go on.
     let session = mount(recorder, dir, 4)?;
     let awake = stay_awake();
@@ -190,6 +196,8 @@ fn on_file_system(
     });
     // Nothing of the command is left: the mount is not in use.
     sandbox::unmount(dir);
+    // Somebody outside may still wait for an answer.
+    options.power.iter().for_each(|power| power.release());
     drop((session, awake));
     ended
 }
@@ -265,7 +273,7 @@ fn run(
         if !matches!(ended, Ok((End::Ended, _))) {
             // It may start more while it is being ended.
             for _ in 0..100 {
-                running.kill();
+                kill(options, &running);
                 if !matches!(running.wait(Duration::from_millis(100)), Ok(None)) {
                     break;
                 }
@@ -294,6 +302,11 @@ fn pump(trace: &SharedTrace, streams: &[io::PipeReader; 2], done: &AtomicBool) {
     drop(trace.lock());
 }
 
+fn kill(options: &Options, running: &Supervised) {
+    running.kill();
+    options.power.iter().for_each(|power| power.release());
+}
+
 fn wait(
     options: &Options,
     trace: &SharedTrace,
@@ -308,6 +321,11 @@ fn wait(
         }
         if stop.load(Ordering::Relaxed) {
             return Ok((End::Interrupted, 0));
+        }
+        if options.power.as_deref().is_some_and(Power::is_due) {
+            // Processes die one by one, and one may take the end of another for a success.
+            trace.lock().stop_listening();
+            kill(options, running);
         }
         if trace.looks_full() {
             return Ok((End::Full, 0));

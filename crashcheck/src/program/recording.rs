@@ -21,6 +21,8 @@ pub struct Recording {
     pub metas: Vec<Meta>,
     /// What the program said of itself, in order.
     pub notes: Vec<Note>,
+    /// What it had said before the recording began: that holds at every cut.
+    pub before: Vec<Note>,
     /// The names of the calls that `metas` refers to.
     pub calls: Vec<String>,
     /// The threads that `metas` refers to.

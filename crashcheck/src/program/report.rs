@@ -280,7 +280,7 @@ pub fn count(number: impl ToString, one: &str) -> String {
     format!("{number} {one}{ending}")
 }
 
-fn class_text(number: usize, class: &Class) -> String {
+pub(crate) fn class_text(number: usize, class: &Class) -> String {
     let class = &class.shown();
     let rows = |what: &str, texts: &[String]| -> String {
         texts.iter().map(|text| format!("  {what}: {text}\n")).collect()

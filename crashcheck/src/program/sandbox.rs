@@ -90,6 +90,15 @@ pub fn mount_states(dir: &Path, owner: Option<Rights>) -> anyhow::Result<()> {
     mount_memory(dir, &format!("mode=755{whose}"))
 }
 
+/// Lets a file system in memory hold so many bytes, or what it holds if that is more.
+pub(super) fn resize(dir: &Path, bytes: u64) -> anyhow::Result<()> {
+    let stat = rustix::fs::statvfs(dir)?;
+    // A size of 0 is no bound.
+    let size = format!("size={}", bytes.max((stat.f_blocks - stat.f_bfree) * stat.f_frsize).max(1));
+    let (none, flags) = (None::<&str>, MsFlags::MS_REMOUNT | MsFlags::MS_NODEV | MsFlags::MS_NOATIME);
+    mount(none, dir, none, flags, Some(&*size)).context("setting the size of the disk")
+}
+
 /// Takes a mount away, also while it is in use.
 pub fn unmount(dir: &Path) {
     // It may be gone already; the namespace takes it along in any case.

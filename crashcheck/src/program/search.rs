@@ -18,7 +18,7 @@ use crashcheck_core::state::FastMap;
 use crashcheck_core::trace::Op;
 
 mod order;
-mod picks;
+pub(super) mod picks;
 
 use picks::{Here, Picks};
 

@@ -30,7 +30,7 @@ pub const ACK: &str = "durable-ack ";
 pub const BEGIN: &str = "durable-begin ";
 
 /// What a step takes of the limit, beside its names and bytes: about what it takes in memory.
-const STEP: u64 = 128;
+pub(super) const STEP: u64 = 128;
 
 /// A trace, shared by the threads of a recorder.
 #[derive(Debug)]
@@ -56,6 +56,7 @@ pub struct TraceWriter {
     bytes: u64,
     limit: u64,
     full: bool,
+    is_deaf: bool,
     started: Instant,
 }
 
@@ -150,6 +151,7 @@ impl SharedTrace {
             bytes,
             limit,
             full: false,
+            is_deaf: false,
             started: Instant::now(),
         };
         Self { inner: Mutex::new(writer), pipes: Mutex::default(), walker }
@@ -290,8 +292,16 @@ impl TraceWriter {
         self.recording.trace.steps.push(step);
     }
 
+    /// What the program says from now on is not noted.
+    pub(super) fn stop_listening(&mut self) {
+        self.is_deaf = true;
+    }
+
     /// Notes what the program says of itself.
     pub fn say(&mut self, note: Note) {
+        if self.is_deaf {
+            return;
+        }
         let number = u32::try_from(self.recording.notes.len()).expect("fewer notes than 2^32");
         let call = if note.ack().is_some() { "ack" } else { "begin" };
         self.bytes += note.text().len() as u64;

@@ -115,7 +115,7 @@ impl<'w> Worker<'w> {
         sandbox::mount_states(dir, user)?;
         // From here on states are reached without the directory's name, which may become that of another.
         std::env::set_current_dir(dir).with_context(|| dir.display().to_string())?;
-        let acks = options.before.iter().chain(&recording.notes).filter_map(Note::ack);
+        let acks = recording.before.iter().chain(&recording.notes).filter_map(Note::ack);
         Ok(Self {
             options,
             recording,
@@ -133,11 +133,11 @@ impl<'w> Worker<'w> {
         if let Some(Err(reason)) = files.map(|files| files.judge(point, loss)) {
             return Ok(Err(reason));
         }
-        let said = options.before.iter().chain(recording.said_before(loss.cut));
+        let said = recording.before.iter().chain(recording.said_before(loss.cut));
         let acks = said.filter_map(Note::ack).count();
         let told = match &options.checker.expect {
             Some(expect) if expect.needs_history() => {
-                [&options.before[..], &recording.told_before(loss.cut)].concat()
+                [&recording.before[..], &recording.told_before(loss.cut)].concat()
             }
             _ => Vec::new(),
         };

@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::tool::{Bench, me, play, signal, traces_of, until};
 use super::{
-    alone, apart, attacks, causes, holes, hostile, killed, manners, others, pages, promises, quick, talk,
-    unmapping, words,
+    alone, apart, attacks, causes, holes, hostile, killed, manners, mount, others, pages, promises, quick,
+    talk, unmapping, words,
 };
 
 /// The cases by name.
@@ -37,6 +37,12 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("the_same_seed_gives_the_same_states", determinism),
     ("a_state_is_laid_out_again", replay),
     ("a_recording_that_is_too_long_is_not_measured", limits),
+    ("a_mount_finds_the_planted_bug_alone", mount::finds_the_planted_bug_alone),
+    ("a_mount_goes_on_from_what_is_left", mount::goes_on_from_what_is_left),
+    ("a_mount_keeps_earlier_promises", mount::keeps_earlier_promises),
+    ("a_mount_stops_all_nodes_at_once", mount::stops_all_nodes_at_once),
+    ("a_mount_fails_calls_and_fills_up", mount::with_errors),
+    ("a_mount_is_cut_or_ended_from_outside", mount::from_outside),
     ("holes_cost_nothing", holes::cost_nothing),
     ("the_limit_is_for_all_that_is_held", holes::limits),
     ("a_workload_that_fails_or_leaves_children_is_reported", failures),
@@ -368,8 +374,8 @@ fn refusals() {
         refuse(&bytes[..if at % 2 == 0 { bytes.len() } else { at }], "damaged");
     }
     let of_version = |version: u32| [&whole[..8], &version.to_le_bytes(), &whole[12..]].concat();
-    refuse(&of_version(5), "use a newer one");
-    refuse(&of_version(3), "does not read any more");
+    refuse(&of_version(6), "use a newer one");
+    refuse(&of_version(4), "does not read any more");
     refuse(b"#!/bin/sh\n", "is not a crashcheck recording");
 }
 

@@ -25,7 +25,7 @@ const KIND: &str = "CRASHCHECK_KILL_KIND";
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// What is killed, by name, with the words of its command; those in braces are filled in by [`Marks::fill`].
-const KINDS: [(&str, &str); 13] = [
+const KINDS: [(&str, &str); 16] = [
     ("record", "record --dir data -o new.trace -- {me} many data"),
     ("record-again", "record --dir data -o new.trace -- {me} publish data"),
     ("ptrace", "record --by ptrace --dir data -o new.trace -- {me} many data"),
@@ -37,6 +37,9 @@ const KINDS: [(&str, &str); 13] = [
         "fault --dir data --call fsync --error EIO --check {check-publish} -- {me} publish-synced data",
     ),
     ("mutate-syncs", "mutate-syncs run.trace --at data --check {check-publish}"),
+    ("test", "test --dir data -o new.trace --check {check-publish} -- {me} publish data"),
+    ("mount", "mount data --losses 3 --after 5..20 -o new.trace --check true -- sh -c {nodes}"),
+    ("mount-eio", "mount data --losses 2 --after 5..20 --eio 20 -- sh -c {nodes}"),
     ("replay", "replay 3 run.trace --into laid"),
     ("block", "block --size-mib {mib} --states 6 --jobs 2 -- sh -c {write}"),
     ("block-load", "block --load device.log --size-mib {mib} --states 6 --jobs 2"),
@@ -74,6 +77,9 @@ impl Marks<'_> {
             Some("me") => me(),
             Some("mib") => self.mib.to_string(),
             Some("write") => "echo 1 > f; sync f".to_owned(),
+            Some("nodes") => {
+                "for n in 1 2 3; do while :; do echo > data/$n; sync data; done & done; wait".to_owned()
+            }
             Some("answer") => r#"/bin/sh -c 'while read line; do echo {\"ok\":true}; done'"#.to_owned(),
             Some(role) => play(role),
         }

@@ -152,7 +152,7 @@ pub(crate) struct FaultArgs {
 }
 
 /// The number of an error's name; 0 for a short write.
-fn errno(name: &str) -> anyhow::Result<i32> {
+pub(super) fn errno(name: &str) -> anyhow::Result<i32> {
     if name.eq_ignore_ascii_case("short") {
         return Ok(0);
     }

@@ -25,6 +25,7 @@ use crashcheck_console::names;
 impl Recorder {
     /// The trace, for a change that is made now; the error, if it is to fail.
     fn begin(&self, req: &Request, call: &'static str) -> io::Result<(MutexGuard<'_, TraceWriter>, Who)> {
+        self.admit()?;
         let begun = self.lock_for(call, req.pid());
         self.fail(call)?;
         Ok(begun)
@@ -48,6 +49,7 @@ impl Recorder {
     ) -> io::Result<u32> {
         let handle = self.nodes.handle(fh)?;
         let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
+        self.admit()?;
         // Who has a page written back did not store into it.
         let (mut writer, who) = self.lock_for(call, if call == "store" { 0 } else { req.pid() });
         let bytes = match self.meet(call) {

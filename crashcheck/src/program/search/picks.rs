@@ -162,10 +162,10 @@ fn sets(groups: &Rc<[Vec<u32>]>, count: usize, first: usize) -> Box<dyn Iterator
 }
 
 /// A stream of numbers from a seed.
-struct Draw(u128);
+pub(crate) struct Draw(pub(crate) u128);
 
 impl Draw {
-    fn below(&mut self, n: usize) -> usize {
+    pub(crate) fn below(&mut self, n: usize) -> usize {
         self.0 = mix(self.0, 1);
         usize::try_from((self.0 >> 64) % n as u128).expect("it is below a usize")
     }

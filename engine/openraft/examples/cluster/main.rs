@@ -3,6 +3,7 @@
 //! `cargo run --release -p seawall-openraft --example cluster`
 
 mod machine;
+mod power;
 mod replace;
 mod walk;
 
@@ -76,6 +77,9 @@ impl RaftNetwork<Types> for Wire {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
+    if let [role, dir] = &std::env::args().skip(1).collect::<Vec<_>>()[..] {
+        return power::run(role, dir.as_ref()).await;
+    }
     walk::run().await?;
     replace::run().await
 }

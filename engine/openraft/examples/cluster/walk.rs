@@ -17,11 +17,11 @@ use super::{Log, Machine, Raft, Set, Snapshots, Types, Wire};
 
 /// How long anything is waited for.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-const ALL: [u64; 3] = [1, 2, 3];
+pub(crate) const ALL: [u64; 3] = [1, 2, 3];
 
 pub(crate) struct Member {
-    raft: Raft,
-    machine: Machine,
+    pub(crate) raft: Raft,
+    pub(crate) machine: Machine,
     pub(crate) log: Log<Types>,
     pub(crate) store: Node,
 }
@@ -37,16 +37,25 @@ pub(crate) fn create_options(id: u64) -> CreateOptions {
     CreateOptions { segment_bytes: 4 << 20, ..CreateOptions::new(1, id) }
 }
 
-fn set(key: u32) -> Set {
+pub(crate) fn set(key: u32) -> Set {
     Set { key: format!("key {key:04}"), value: format!("value {key}") }
 }
 
 impl Cluster {
+    /// The cluster in a directory, with no node up.
+    pub(crate) fn at(dir: &Path) -> Self {
+        Self { dir: dir.to_owned(), wire: Wire::default(), members: BTreeMap::new() }
+    }
+
     pub(crate) async fn create(dir: &Path) -> Result<Self> {
+        Self::create_with(dir, create_options).await
+    }
+
+    pub(crate) async fn create_with(dir: &Path, options: fn(u64) -> CreateOptions) -> Result<Self> {
         for id in ALL {
-            Node::create(dir.join(id.to_string()), &create_options(id))?;
+            Node::create(dir.join(id.to_string()), &options(id))?;
         }
-        let mut cluster = Self { dir: dir.to_owned(), wire: Wire::default(), members: BTreeMap::new() };
+        let mut cluster = Self::at(dir);
         cluster.start(&ALL).await?;
         cluster.members[&1].raft.initialize(BTreeMap::from(ALL.map(|id| (id, BasicNode::default())))).await?;
         Ok(cluster)

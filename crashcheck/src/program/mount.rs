@@ -1,0 +1,217 @@
+//! A machine that loses its power again and again, under a program that goes on from what is left.
+//!
+//! I own the boots. (M1) A boot is one recording, of all processes and all of the directory, so its end is one instant
+//! for every node of a cluster. (M2) The next boot begins on a crash state of that end which the profile allows: the
+//! very state that the checker judged, without what the checker did to it. (M3) What was acknowledged in a boot counts in
+//! all later ones, and in their recordings. (M4) The directory is never changed: each boot has a copy in memory, at its
+//! path. I print nothing, and the instant is known to [`power`](super::power).
+
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+
+use crate::console::{Missing, Usage};
+use crate::program::checker::{CheckerOptions, Reason};
+use crate::program::classes::{self, Class};
+use crate::program::crash_states::{CrashPoint, Loss, MicroTrace, Torn};
+use crate::program::expect::Expect;
+use crate::program::explore::{self, Failure, Tally};
+use crate::program::power::{Plan, Power};
+use crate::program::present::StateDir;
+use crate::program::record::{self, End, Recorded};
+use crate::program::recording::Recording;
+use crate::program::rights::Rights;
+use crate::program::search::picks::Draw;
+use crate::program::temp_dirs::{at, named};
+use crate::program::trace_writer::STEP;
+use crate::program::worker::WorkerPool;
+use crate::program::{file, report, sandbox};
+use crashcheck_core::image::mix;
+use crashcheck_core::micro::tear_places;
+use crashcheck_core::profile::{Profile, Unit};
+
+/// How long the checker is asked to explain a failure.
+const EXPLAINING: Duration = Duration::from_secs(60);
+
+/// What is run, and what a power loss does to it.
+#[derive(Debug)]
+pub(crate) struct Options {
+    /// How each boot is recorded.
+    pub(crate) record: record::Options,
+    /// When the power fails; the number of calls is drawn for each boot from `after`.
+    pub(crate) plan: Plan,
+    pub(crate) after: Option<RangeInclusive<u32>>,
+    pub(crate) seed: u64,
+    pub(crate) profile: Profile,
+    /// Whether all is lost that was not synced.
+    pub(crate) lose_all: bool,
+    /// Whether a sector may be torn inside.
+    pub(crate) tears: bool,
+    /// How many bytes the disk holds.
+    pub(crate) disk: u64,
+    /// Whose the copy of the directory is, if not root's.
+    pub(crate) user: Option<Rights>,
+}
+
+/// What a checker objects to.
+#[derive(Debug)]
+pub(crate) struct Finding {
+    pub(crate) reason: Reason,
+    /// Its cause; none if the checker fails with nothing lost as well.
+    pub(crate) classes: Vec<Class>,
+}
+
+/// A machine whose power is off.
+#[derive(Debug)]
+pub(crate) struct Machine<'m> {
+    options: &'m Options,
+    dir: PathBuf,
+    stop: &'m AtomicBool,
+    boots: u64,
+    /// The last boot.
+    pub(crate) recording: Recording,
+    micro: MicroTrace,
+    loss: Loss,
+}
+
+impl<'m> Machine<'m> {
+    /// One whose disk holds what the directory does. This process must have entered its namespace.
+    pub(crate) fn new(options: &'m Options, stop: &'m AtomicBool) -> anyhow::Result<Self> {
+        let dir = record::directory(&options.record.dir)?;
+        let recording = record::read_start(&dir, options.record.limit)?.recording;
+        let micro = MicroTrace::of(&recording, options.profile, Unit::Sector);
+        Ok(Self { options, dir, stop, boots: 0, recording, micro, loss: Loss::default() })
+    }
+
+    /// Runs the command until the power fails, which it does at the command's end at the latest. Gives the exit code of
+    /// a command that ended before, else 0.
+    pub(crate) fn boot(&mut self) -> anyhow::Result<i32> {
+        let options = self.options;
+        self.boots += 1;
+        let mut draw = Draw(mix(options.seed.into(), self.boots));
+        let after = options.after.as_ref().map(|range| {
+            u64::from(*range.start()) + draw.below((range.end() - range.start()) as usize + 1) as u64
+        });
+        let power = Arc::new(Power::new(Plan { after, ..options.plan.clone() }));
+        let before = [&self.recording.before[..], &self.recording.notes].concat();
+        let said: u64 = before.iter().map(|note| STEP + note.text().len() as u64).sum();
+        let limit = options.record.limit.saturating_sub(said);
+        let how = record::Options { power: Some(Arc::clone(&power)), limit, ..options.record.clone() };
+        sandbox::mount_states(&self.dir, options.user)?;
+        let recorded = self.lay_out(&named(&at(&self.dir)?)).and_then(|()| record::record(&how, self.stop));
+        sandbox::unmount(&self.dir);
+        self.go_on()?;
+        self.recording = Recording { before, ..whole(recorded?)? };
+        self.micro = MicroTrace::of(&self.recording, options.profile, Unit::Sector);
+        self.loss = self.draw_loss(&mut draw);
+        // To be killed, or to give up at an error, takes nothing from what `explore` can say.
+        let exit = std::mem::take(&mut self.recording.origin.exit);
+        Ok(if power.has_failed() { 0 } else { exit })
+    }
+
+    fn go_on(&self) -> anyhow::Result<()> {
+        if self.stop.load(Ordering::Relaxed) {
+            bail!(Missing(format!("interrupted in boot {}, and the command was ended", self.boots)));
+        }
+        Ok(())
+    }
+
+    fn lay_out(&self, disk: &Path) -> anyhow::Result<()> {
+        let mut stage = StateDir::new(disk, self.recording.modes.clone())?.owned_by(self.options.user, false);
+        let mut point = CrashPoint::at(&self.micro, self.loss.cut);
+        stage.show(&point.state(&self.loss)).context("laying out what the power loss left")?;
+        sandbox::resize(disk, self.options.disk)
+    }
+
+    /// A little, a half or all is lost, of all that is in doubt or of the newer part of it.
+    fn draw_loss(&self, draw: &mut Draw) -> Loss {
+        let cut = self.micro.steps.len();
+        let point = CrashPoint::at(&self.micro, cut);
+        let free = point.free();
+        let (share, from) = match self.options.lose_all {
+            true => (256, 0),
+            false => ([8, 128, 256][draw.below(3)], draw.below(2) * draw.below(free.len() + 1)),
+        };
+        let lost = free[from..].iter().copied().filter(|_| draw.below(256) < share);
+        let loss = point.losing(lost).expect("nothing durable needs what is in doubt");
+        if !self.options.tears {
+            return loss;
+        }
+        // The newest sector that would be kept: all that it needs is there.
+        let torn = free.iter().rev().filter(|op| loss.lost.binary_search(op).is_err()).find_map(|&op| {
+            let places = tear_places(&self.micro.op(op).effect);
+            let at = *places.get(draw.below(places.len().max(1)))?;
+            let torn = Some(Torn { op, at, new_first: draw.below(2) == 0 });
+            Some(Loss { torn, ..point.losing(loss.lost.iter().copied().chain([op]))? })
+        });
+        torn.unwrap_or(loss)
+    }
+
+    /// The name of the state that was left, as `replay` takes it.
+    pub(crate) fn state(&self) -> String {
+        if self.options.profile == Profile::PosixStrict {
+            return self.loss.to_string();
+        }
+        let named = MicroTrace::new(&self.recording.trace, Profile::PosixStrict, Unit::Sector);
+        self.micro.translate(&self.loss, &named).expect("posix-strict has every state").to_string()
+    }
+
+    /// The steps that were lost, whole or in part, in words.
+    pub(crate) fn lost(&self) -> Vec<String> {
+        classes::lost(&self.recording, &self.micro, &self.loss)
+    }
+
+    /// Asks a checker about the state that was left.
+    pub(crate) fn check(&self, checker: &CheckerOptions) -> anyhow::Result<Option<Finding>> {
+        let held = file::held(&self.recording)?;
+        let options = explore::Options::new(held.path(), self.dir.clone(), checker.clone());
+        let options = explore::Options { profile: self.options.profile, ..options };
+        let mut workers = WorkerPool::start(&options)?;
+        let begun = Instant::now();
+        let mut ask = |loss: &Loss| {
+            let answer = workers.ask(loss);
+            // An interrupt from the terminal ends the checker too, which is no finding.
+            self.go_on().and(answer)
+        };
+        let Some(Err(reason)) = ask(&self.loss)? else { return Ok(None) };
+        let mut said = self.recording.before.iter().chain(&self.recording.notes);
+        if checker.expect.as_ref().is_some_and(Expect::needs_history) && said.all(|note| note.ack().is_some())
+        {
+            bail!(Usage(
+                "--expect must know what was under way: print `durable-begin TEXT` before each write".into()
+            ));
+        }
+        if let Some(Err(_)) = ask(&Loss { cut: self.loss.cut, ..Loss::default() })? {
+            if self.boots == 1 && matches!(ask(&Loss::default())?, Some(Err(_))) {
+                bail!(
+                    "the checker fails before the command has run, too ({reason}): make it pass there first"
+                );
+            }
+            return Ok(Some(Finding { reason, classes: Vec::new() }));
+        }
+        let failures = vec![Failure { loss: self.loss.clone(), reason: reason.clone(), state: 0 }];
+        let tally = Tally { failures, ..Tally::default() };
+        let mut ask = |loss: &Loss| if begun.elapsed() < EXPLAINING { ask(loss) } else { Ok(None) };
+        let classes = classes::classify(&self.recording, &self.micro, &options, &tally, &mut ask)?;
+        Ok(Some(Finding { reason, classes }))
+    }
+}
+
+/// A recording that has all that was done: from any other a state would follow that no crash leaves.
+fn whole(Recorded { recording, end }: Recorded) -> Result<Recording, Missing> {
+    Err(Missing(match (end, recording.gaps.first()) {
+        (End::Ended, None) => return Ok(recording),
+        (End::Ended, Some(gap)) => report::gap(gap),
+        (End::Full, _) => {
+            "a boot reached the limit of a recording: raise --limit, or lower --after".to_owned()
+        }
+        (End::TooLong, _) => {
+            "no power loss came within --time-limit: raise that, or lower --after".to_owned()
+        }
+        (End::Interrupted, _) => "interrupted".to_owned(),
+    }))
+}

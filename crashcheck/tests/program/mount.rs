@@ -1,0 +1,127 @@
+//! The cases of `crashcheck mount`.
+//!
+//! I own the expectations; the programs are lines of the shell. Where a finding is expected, one process at a time
+//! writes, so the seed decides all.
+
+use std::fs;
+use std::process::Stdio;
+
+use super::cases::symptoms;
+use super::tool::{Bench, Ran, signal, traces_of, until};
+
+/// Counts on from where it was, for ever. Five calls for each number, and it looks at no error.
+const COUNT: &str = "cd data; n=$(cat n 2>/dev/null); while :; do n=$((n + 1)); \
+    echo $n > new; sync new; mv new n; sync .; echo durable-ack $n; done";
+const COUNTED: &str = "last=$(tail -n 1 $CRASHCHECK_ACKS); test -z \"$last\" || test \"$(cat n)\" -ge $last";
+/// Each acknowledgement is the name of a file.
+const NAMED: &str = "for name in $(cat $CRASHCHECK_ACKS); do test -e $name || exit 1; done";
+const CUT: &str = "test -e data/.crashcheck/power-loss";
+
+/// Runs a script, after which the directory must be as empty as it was.
+#[track_caller]
+fn mount(bench: &Bench, options: &str, check: &str, script: &str) -> Ran {
+    let mut words = vec!["mount", "data", "--json", "-o", "run.trace"];
+    words.extend(options.split_whitespace());
+    words.extend(["--check", check].iter().filter(|_| !check.is_empty()));
+    let ran = bench.run(&[&words[..], &["--", "/bin/sh", "-c", script]].concat());
+    assert_eq!(fs::read_dir(bench.data()).unwrap().count(), 0);
+    ran
+}
+
+pub(crate) fn finds_the_planted_bug_alone() {
+    let bench = Bench::new();
+    let run = |more: &str| mount(&bench, &format!("--losses 6 --after 5..14 {more}"), COUNTED, COUNT);
+    let json = run("").ends(0).json();
+    assert!(json["losses"] == 6 && json["lossy"] != 0 && json["acks"] != 0, "{json}");
+    assert_eq!(run("").json(), json, "the same seed");
+    bench.run(&["explore", "run.trace", "--check", COUNTED]).ends(0);
+    run("--profile ext4 --tears 1").ends(0);
+    let found = symptoms(&run("--drop-dir-syncs").ends(1).json());
+    assert!(found[0].1.starts_with("fsync of the directory itself"), "{found:?}");
+    bench.run(&["explore", "run.trace", "--fail-fast", "--check", COUNTED]).ends(1);
+}
+
+pub(crate) fn goes_on_from_what_is_left() {
+    let bench = Bench::new();
+    let script = format!(
+        "echo found $(ls data) $(cat data/a).; echo 1 >> data/a; sync data/a data; echo 2 >> data/a; \
+         mv data/a data/b; mkdir data/c; {CUT}; touch survived"
+    );
+    let ran = mount(&bench, "--losses 3 --lose-all", "touch meddled", &script).ends(0);
+    assert!(ran.out.contains("found a 1 1.") && ran.out.contains("the rename of a to b"), "{}", ran.out);
+    assert!(!bench.home.path().join("survived").exists());
+    bench.run(&["replay", ran.json()["state"].as_str().unwrap(), "run.trace", "--into", "state"]).ends(0);
+    assert_eq!(bench.read("state/a"), "1\n1\n1\n");
+    // The recording that is kept is of the boot that did the harm.
+    let script = "test ! -e data/a -o -s data/a && echo 1 > data/a && sync data";
+    assert_eq!(mount(&bench, "--losses 2 --lose-all", "", script).ends(1).json()["losses"], 1);
+    assert!(bench.show().contains("a write of 2 bytes"));
+    // Only a tear mixes two writes of a sector.
+    let script = "echo aaaa 1<> data/a; sync data/a data; echo bbbb 1<> data/a";
+    mount(&bench, "--losses 6", "grep -Eq 'aaaa|bbbb' a", script).ends(0);
+    mount(&bench, "--losses 6 --tears 1", "grep -Eq 'aaaa|bbbb' a", script).ends(1);
+}
+
+pub(crate) fn keeps_earlier_promises() {
+    let bench = Bench::new();
+    let script =
+        "cd data; if test -e a; then rm a; sync .; touch a; else touch a; sync .; echo durable-ack a; fi";
+    assert_eq!(mount(&bench, "--losses 3 --lose-all", NAMED, script).ends(1).json()["losses"], 2);
+    bench.run(&["explore", "run.trace", "--check", NAMED]).ends(1);
+    let log = "cd data; while :; do n=$(ls | wc -l); echo durable-begin $n; touch $n; sync .; echo durable-ack $n; done";
+    mount(&bench, "--losses 4 --after 2..5 --expect log", "ls -v", log).ends(0);
+    bench.run(&["explore", "run.trace", "--expect", "log", "--check", "ls -v"]).ends(0);
+    mount(&bench, "--expect log", "ls", "touch data/a; sync data").ends(2);
+}
+
+/// More nodes than the file system has threads, each on a mount of its own. None may see an error.
+pub(crate) fn stops_all_nodes_at_once() {
+    let bench = Bench::new();
+    let script = "for node in 1 2 3 4 5 6; do mkdir data/$node $node; mount --bind data/$node $node; done; sync data; \
+        for node in 1 2 3 4 5 6; do while :; do n=$((n + 1)); true > $node/$n || echo $node >> errors; sync $node; \
+        echo durable-ack $node/$n; done & done; wait";
+    let json = mount(&bench, "--after 60 --lose-all", NAMED, script).ends(0).json();
+    let recording = crashcheck::program::file::read(&bench.trace()).unwrap();
+    assert_eq!(recording.trace.steps.len() - recording.notes.len(), 60);
+    assert!(json["acks"] != 0 && !bench.home.path().join("errors").exists(), "{json}");
+}
+
+pub(crate) fn with_errors() {
+    let bench = Bench::new();
+    for fault in ["--after 1 --eio 600000", "--fail fsync:EIO:1"] {
+        let options = format!("--lose-all {fault}");
+        mount(&bench, &options, NAMED, "touch data/a; sync data && echo durable-ack a").ends(0);
+        mount(&bench, &options, NAMED, "touch data/a; sync data; echo durable-ack a").ends(1);
+    }
+    // One that never gives up is killed.
+    assert_eq!(mount(&bench, "--after 3 --eio 30", "", COUNT).ends(0).json()["verdict"], "UNCHECKED");
+    // The file that comes back makes the disk more than full.
+    let fill =
+        "cd data; yes > a; sync a .; mv a gone; mkdir -p d; sync .; rm gone; yes > d/b; sync d/b d; false";
+    let ran = mount(&bench, "--losses 2 --lose-all --disk 1", "true", fill).ends(0);
+    assert!(ran.err.contains("No space left"), "{}", ran.err);
+    assert!(mount(&bench, "--limit 1", "", "yes > data/a").ends(4).err.contains("raise --limit"));
+    let talk = "touch data/a; yes durable-ack a | head -n 3000";
+    assert!(mount(&bench, "--limit 1 --losses 4 --quiet", "", talk).ends(4).err.contains("raise --limit"));
+}
+
+pub(crate) fn from_outside() {
+    for (what, code) in [("USR1", 0), ("TERM", 4), ("control", 0), ("rename", 3)] {
+        let bench = Bench::new();
+        let home = bench.home.path();
+        // From within the directory, which the command must not reach either.
+        let mut command = bench.command(&["mount", ".", "--", "/bin/sh", "-c", "touch a ../up; sleep 600"]);
+        let child =
+            command.current_dir(bench.data()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        until("the command is not up", || home.join("up").exists());
+        assert!(!bench.data().join("a").exists());
+        let control = format!("/proc/{}/root{}/.crashcheck/power-loss", child.id(), bench.data().display());
+        match what {
+            "control" => drop(fs::metadata(control)),
+            "rename" => fs::rename(bench.data(), home.join("moved")).unwrap(),
+            name => assert!(signal(&child, name)),
+        }
+        Ran::from(child.wait_with_output().unwrap()).ends(code);
+        until("processes or mounts are left", || traces_of(home) == (0, 0));
+    }
+}
