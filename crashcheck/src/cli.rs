@@ -63,6 +63,9 @@ enum Command {
     /// Tries the crash states of a recording with a checker, and explains what fails
     #[command(after_help = program::EXPLORE_HELP)]
     Explore(program::ExploreArgs),
+    /// Generates workloads for an adapter of your store, and prints the shortest that loses data
+    #[command(after_help = program::FUZZ_HELP)]
+    Fuzz(program::FuzzArgs),
     /// Drops each sync of a recording in turn, and says which of them the checker misses
     #[command(after_help = program::MUTATE_HELP)]
     MutateSyncs(program::MutateArgs),
@@ -124,6 +127,7 @@ pub fn main() -> ExitCode {
         Command::Init(args) => init::init(&args),
         Command::Record(args) => program::record(&args),
         Command::Explore(args) => program::explore(&args),
+        Command::Fuzz(args) => program::fuzz(&args),
         Command::MutateSyncs(args) => program::mutate(&args),
         Command::Fault(args) => program::fault(&args),
         Command::Mount(args) => program::mount(&args),

@@ -18,6 +18,7 @@ mod program {
     mod attacks;
     pub(crate) mod cases;
     mod causes;
+    mod fuzzed;
     mod holes;
     mod hostile;
     mod killed;

@@ -392,7 +392,7 @@ impl Seek for File {
 /// What a store did to its disk.
 #[derive(Clone, Debug)]
 pub struct Recording {
-    trace: Trace,
+    pub(crate) trace: Trace,
     acks: Vec<String>,
 }
 

@@ -8,7 +8,8 @@
 //! tries them, [`replay`] tries one again by its name, [`minimise`] makes a finding small, [`method`] says what weaker
 //! methods would have tried, [`pool`] does all that on every core, [`counts`] adds it up.
 //!
-//! Nothing here knows a store: a [`subject`] recovers and judges.
+//! Nothing here knows a store: a [`subject`] recovers and judges. For logs and maps an [`oracle`] can judge, and
+//! [`workload`] writes the programs.
 #![deny(missing_docs)]
 
 pub mod body;
@@ -22,6 +23,7 @@ pub mod image;
 pub mod method;
 pub mod micro;
 pub mod minimise;
+pub mod oracle;
 pub mod pool;
 pub mod profile;
 pub mod replay;
@@ -30,6 +32,7 @@ pub mod sparse;
 pub mod state;
 pub mod subject;
 pub mod trace;
+pub mod workload;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -18,6 +18,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 
 use crate::console::{Exit, Usage, bar, complain, print, print_json};
+pub(super) use fuzz::{FUZZ_HELP, FuzzArgs, fuzz};
 pub(super) use mount::{MOUNT_HELP, MountArgs, mount};
 pub(super) use strength::{FAULT_HELP, FaultArgs, MUTATE_HELP, MutateArgs, fault, mutate};
 pub(super) use test::{TEST_HELP, TestArgs, test};
@@ -40,6 +41,7 @@ use crashcheck_console::names;
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::replay::Paths;
 
+mod fuzz;
 mod mount;
 mod strength;
 mod test;

@@ -16,6 +16,7 @@ use crate::subjects::provide::Places;
 use crate::subjects::reach;
 use crate::subjects::run;
 use crate::subjects::table::{self, Row, Subject};
+use crashcheck_core::workload::listing;
 
 /// What stands under `subjects --help`.
 pub(super) const HELP: &str = "\
@@ -38,6 +39,9 @@ pub(super) struct SubjectsArgs {
     /// Only this subject; may be given more than once
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
+    /// Generate the workloads, for the subjects that have an adapter
+    #[arg(long)]
+    generated: bool,
     /// How many seconds the states of one subject are tried, at most
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
@@ -66,6 +70,7 @@ pub(super) fn subjects(args: &SubjectsArgs) -> anyhow::Result<Exit> {
         anyhow::anyhow!("{}: {e}; {next}", file.display())
     })?;
     let mut subjects = table::manifest(&text).with_context(|| file.display().to_string())?;
+    subjects.retain(|subject| !args.generated || !subject.adapter.is_empty());
     if let Some(unknown) = args.only.iter().find(|name| subjects.iter().all(|s| s.name != **name)) {
         let names: Vec<&str> = subjects.iter().map(|subject| subject.name.as_str()).collect();
         let known = names.join(", ");
@@ -74,6 +79,10 @@ pub(super) fn subjects(args: &SubjectsArgs) -> anyhow::Result<Exit> {
     }
     subjects.retain(|subject| args.only.is_empty() || args.only.contains(&subject.name));
     let rows = measure(&subjects, args)?;
+    for row in &rows {
+        let Some(program) = &row.program else { continue };
+        print(&format!("{} fails in: {}\n", escape::word(&row.subject), listing(program)))?;
+    }
     print(&table::text(&rows))?;
     print_json(args.json, &table::machine(&rows))?;
     Ok(table::verdict(&rows).into())
@@ -107,6 +116,7 @@ fn measure(subjects: &[Subject], args: &SubjectsArgs) -> anyhow::Result<Vec<Row>
     for (subject, ready) in subjects.iter().zip(provided) {
         bar.set_message(escape::word(&subject.name).into_owned());
         rows.push(match ready {
+            Ok(ready) if args.generated => run::generated(&ready, args.seconds, user),
             Ok(ready) => run::run(&ready, args.seconds, user),
             Err(missing) => Row::without(subject, Verdict::NotMeasured, missing),
         });

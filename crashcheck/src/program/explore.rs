@@ -49,6 +49,8 @@ pub struct Options {
     pub unit: Unit,
     /// How far the search goes.
     pub reach: Reach,
+    /// The first cut: crashes before it are not tried.
+    pub from: usize,
     /// How long all of it may take; without it and without `states`, until the stages are done.
     pub time: Option<Duration>,
     /// How many states are checked.
@@ -74,6 +76,7 @@ impl Options {
             profile: Profile::PosixStrict,
             unit: Unit::Sector,
             reach: Reach { omissions: 1, tears: Tears::None, seed: 1 },
+            from: 0,
             time: None,
             states: None,
             resume: 0,
@@ -191,7 +194,7 @@ pub fn explore(
         return Ok(explored);
     }
     let kinds = classes::kinds(&explored.recording, &micro);
-    let space = Space::new(&micro, &kinds, 0, options.reach);
+    let space = Space::new(&micro, &kinds, options.from, options.reach);
     let run = Run::new(&own, begun, workers, stop, watch, &mut explored, &space);
     let (mut workers, mut tally) = run.run()?;
     let mut ask = |loss: &Loss| workers.ask(loss);

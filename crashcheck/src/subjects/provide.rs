@@ -88,7 +88,7 @@ impl Places {
             known.push(("{seawall}", text(&seawall)?));
         }
         let mut subject = subject.clone();
-        for words in [&mut subject.prepare, &mut subject.workload, &mut subject.check] {
+        for words in [&mut subject.prepare, &mut subject.workload, &mut subject.check, &mut subject.adapter] {
             *words = filled(words, &known);
         }
         let states = STATES[usize::from(subject.expected == Expected::Fail)];

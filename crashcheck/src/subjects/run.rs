@@ -1,6 +1,6 @@
 //! Records and explores one subject.
 //!
-//! I own the two commands that are run: this program's own `record` and `explore`, so that a subject is
+//! I own the commands that are run: this program's own `record` and `explore`, or `fuzz`, so that a subject is
 //! treated as a user's program is. (R1) Whatever happens gives a row. (R2) Each run begins with an empty
 //! directory and leaves its recording in the cache. (R3) A subject is other people's code: where a user is given, its
 //! preparation, workload and checker have that user's rights.
@@ -16,12 +16,14 @@ use crate::program::report::Verdict;
 use crate::program::rights::Rights;
 use crate::program::sandbox::TIED;
 use crate::subjects::provide::{Ready, last_line};
-use crate::subjects::table::Row;
+use crate::subjects::table::{Expected, Row};
 
 /// How many seconds a workload may run.
 const WORKLOAD_SECONDS: &str = "60";
 /// How many milliseconds a checker may take for one state.
 const CHECK_MILLIS: &str = "30000";
+/// How long an adapter may be: that one is quickly written is a part of the claim.
+const ADAPTER_LINES: usize = 40;
 /// What says that a checker is started once, to `explore` and to the checker.
 const PERSISTENT: &str = "--persistent";
 
@@ -34,6 +36,44 @@ pub fn run(ready: &Ready, seconds: u64, user: Option<Rights>) -> Row {
         Ok(line) => Row::of(&ready.subject, &line, started.elapsed().as_secs_f64()),
         Err((verdict, reason)) => Row::without(&ready.subject, verdict, reason),
     }
+}
+
+/// The same with generated programs, through its adapter, on an empty store that is durable.
+#[must_use]
+pub fn generated(ready: &Ready, seconds: u64, user: Option<Rights>) -> Row {
+    let started = Instant::now();
+    let mut ready = ready.clone();
+    let create = ["apply".to_owned(), ready.dir.display().to_string()];
+    ready.subject.prepare = [&ready.subject.adapter[..], &create].concat();
+    match prepare(&ready, user).and_then(|()| fuzz(&ready, seconds, user)) {
+        Ok(line) => Row::of(&ready.subject, &line, started.elapsed().as_secs_f64()),
+        Err((verdict, reason)) => Row::without(&ready.subject, verdict, reason),
+    }
+}
+
+/// The last line of the search's output.
+fn fuzz(ready: &Ready, seconds: u64, user: Option<Rights>) -> Result<String, Why> {
+    let source = ready.subject.adapter.last().ok_or_else(|| broken("it has no adapter"))?;
+    if fs::read_to_string(source).map_err(broken)?.lines().count() > ADAPTER_LINES {
+        return Err(broken(format!("{source} has more than {ADAPTER_LINES} lines")));
+    }
+    let mut command = own("fuzz", ready, user)?;
+    command.arg("--dir").arg(&ready.dir).arg("--output").arg(&ready.trace);
+    command.args([
+        "--expect",
+        "kv",
+        "--check-limit",
+        CHECK_MILLIS,
+        "--json",
+        "--seconds",
+        &seconds.to_string(),
+    ]);
+    if ready.subject.expected == Expected::Pass {
+        command.args(["--depth", "2", "--random", "0", "--sizes", "8"]);
+    }
+    let done = output(command.arg("--").args(&ready.subject.adapter))?;
+    let line = last_line(&done.stdout).filter(|_| matches!(done.status.code(), Some(0 | 1 | 4)));
+    line.ok_or_else(|| broken(said("the search failed", &done)))
 }
 
 type Why = (Verdict, String);

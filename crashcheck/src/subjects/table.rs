@@ -57,6 +57,9 @@ pub struct Subject {
     pub workload: Vec<String>,
     /// What checks a state.
     pub check: Vec<String>,
+    /// What takes generated programs of a map, if anything does; the last word is its source.
+    #[serde(default)]
+    pub adapter: Vec<String>,
 }
 
 /// Reads a manifest.
@@ -90,6 +93,9 @@ pub struct Row {
     pub seconds: f64,
     /// Each class.
     pub findings: Vec<Finding>,
+    /// The minimal program, of generated ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub program: Option<Vec<String>>,
     /// Why there is no verdict, if there is none.
     pub reason: Option<String>,
 }
@@ -116,6 +122,7 @@ struct Answer {
     distinct_states: u64,
     failed_states: u64,
     first_failure_seconds: Option<f64>,
+    program: Option<Vec<String>>,
     broken: Option<String>,
     reason: Option<String>,
 }
@@ -160,6 +167,7 @@ impl Row {
             failed: answer.failed_states,
             first_failure_seconds: answer.first_failure_seconds,
             seconds,
+            program: answer.program,
             findings: answer.classes,
             reason,
             ..Self::without(subject, answer.verdict, String::new())

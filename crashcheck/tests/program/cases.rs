@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::tool::{Bench, me, play, signal, traces_of, until};
 use super::{
-    alone, apart, attacks, causes, holes, hostile, killed, manners, mount, others, pages, promises, quick,
-    talk, unmapping, words,
+    alone, apart, attacks, causes, fuzzed, holes, hostile, killed, manners, mount, others, pages, promises,
+    quick, talk, unmapping, words,
 };
 
 /// The cases by name.
@@ -63,6 +63,8 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("a_failing_call_is_followed_by_crashes", failing_calls),
     ("one_command_finds_a_fault_without_a_checker", quick::without_a_checker),
     ("one_command_looks_at_a_program_that_runs_once", quick::of_a_command_that_runs_once),
+    ("generated_workloads_find_the_minimal_program", fuzzed::find_the_minimal_program),
+    ("generated_workloads_blame_no_store_for_its_adapter", fuzzed::blame_no_store_for_its_adapter),
     ("one_command_says_what_two_say", quick::as_two_commands),
     ("a_recording_of_nothing_is_no_pass", quick::of_nothing_is_no_pass),
     ("who_only_gives_the_name_is_shown_a_first_finding", quick::by_who_only_gives_the_name),

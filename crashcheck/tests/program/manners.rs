@@ -29,6 +29,7 @@ const MISTAKES: &[(&str, i32, &str)] = &[
     ("mount data --check false -- touch data/a", 3, "make it pass there"),
     ("mount data --fail fsync:EIO:1 -- touch data/a", 4, "`crashcheck show"),
     ("replay 99 run.trace --into state", 2, "copy the name"),
+    ("fuzz --dir data --expect opens -- true", 2, "log, kv or consensus"),
     ("show nothing", 3, "check the path"),
     ("mutate-syncs run.trace --check true", 4, "`crashcheck explore`"),
     ("fault --dir data --call fsync --error EIO -- true", 4, "`crashcheck show"),

@@ -6,14 +6,13 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::Operation;
-use crate::program::checker::Reason;
+use super::{Operation, Reason};
 
 /// Judges a dump, whose lines are the log's.
 ///
 /// # Errors
 /// If it breaks the promise: how.
-pub fn judge(operations: &[Operation<'_>], dump: &str) -> Result<(), Reason> {
+pub(super) fn judge(operations: &[Operation<'_>], dump: &str) -> Result<(), Reason> {
     let mut left: HashMap<&str, VecDeque<usize>> = HashMap::new();
     for (at, operation) in operations.iter().enumerate() {
         left.entry(operation.text).or_default().push_back(at);
@@ -44,11 +43,11 @@ pub fn judge(operations: &[Operation<'_>], dump: &str) -> Result<(), Reason> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Expect;
+    use super::super::Oracle;
 
     #[track_caller]
     fn check(said: &[&str], dump: &str, expected: &str) {
-        super::super::check(&Expect::Log, said, dump, expected);
+        super::super::check(Oracle::Log, said, dump, expected);
     }
 
     #[test]

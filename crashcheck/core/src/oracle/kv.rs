@@ -6,10 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::bail;
-
 use super::map::Changes;
-use super::{Operation, Verdict, word};
+use super::{word, Operation, Verdict};
 
 /// `set KEY VALUE` or `del KEY`.
 fn change(text: &str) -> Option<(&str, Option<&str>)> {
@@ -21,11 +19,13 @@ fn change(text: &str) -> Option<(&str, Option<&str>)> {
 ///
 /// # Errors
 /// If an operation is none of a map.
-pub fn judge(operations: &[Operation<'_>], dump: &str) -> Verdict {
+pub(super) fn judge(operations: &[Operation<'_>], dump: &str) -> Verdict {
     let mut changes = Changes::new(false);
     for Operation { text, acked, .. } in operations {
         let Some(change) = change(text) else {
-            bail!("the workload said {text:?}, which is neither `set KEY VALUE` nor `del KEY`");
+            return Err(format!(
+                "the workload said {text:?}, which is neither `set KEY VALUE` nor `del KEY`"
+            ));
         };
         changes.push(change, acked.is_some());
     }
@@ -64,12 +64,12 @@ fn difference<'t>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Expect, history, operations};
+    use super::super::{history, operations, Oracle};
     use super::*;
 
     #[track_caller]
     fn check(said: &[&str], dump: &str, expected: &str) {
-        super::super::check(&Expect::Kv, said, dump, expected);
+        super::super::check(Oracle::Kv, said, dump, expected);
     }
 
     #[test]
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn a_history_that_is_none_is_no_finding() {
         let told = history(&["=put a 1"]);
-        let refused = judge(&operations(&told), "").unwrap_err();
-        assert!(refused.to_string().contains("\"put a 1\""), "{refused}");
+        let refused = judge(&operations(told), "").unwrap_err();
+        assert!(refused.contains("\"put a 1\""), "{refused}");
     }
 }

@@ -9,11 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::bail;
-
 use super::map::Changes;
-use super::{Operation, Verdict, word};
-use crate::program::checker::Reason;
+use super::{word, Operation, Reason, Verdict};
 
 /// A term and whom it is for.
 type Vote<'t> = (u64, &'t str);
@@ -43,7 +40,7 @@ fn change(text: &str) -> Option<(u64, Option<Entry<'_>>)> {
 ///
 /// # Errors
 /// If an operation is none of a consensus log.
-pub fn judge(operations: &[Operation<'_>], dump: &str) -> Verdict {
+pub(super) fn judge(operations: &[Operation<'_>], dump: &str) -> Verdict {
     // The last acknowledged vote, and those after it.
     let (mut last, mut later) = (None, Vec::new());
     let mut changes = Changes::new(true);
@@ -52,10 +49,12 @@ pub fn judge(operations: &[Operation<'_>], dump: &str) -> Verdict {
             (Some(vote), _) if acked.is_some() => (last, later) = (Some(vote), Vec::new()),
             (Some(vote), _) => later.push(vote),
             (_, Some(change)) => changes.push(change, acked.is_some()),
-            _ => bail!(
+            _ => {
+                return Err(format!(
                 "the workload said {text:?}, which is none of `vote TERM WHO`, `append INDEX TERM DATA` and \
                  `truncate INDEX`"
-            ),
+            ))
+            }
         }
     }
     let (mut voted, mut shown) = (None, BTreeMap::new());
@@ -111,7 +110,7 @@ fn judge_entries<'t>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Expect, history, operations};
+    use super::super::{history, operations, Oracle};
     use super::*;
 
     const SAID: [&str; 6] =
@@ -119,7 +118,7 @@ mod tests {
 
     #[track_caller]
     fn check(said: &[&str], dump: &str, expected: &str) {
-        super::super::check(&Expect::Consensus, said, &dump.replace("; ", "\n"), expected);
+        super::super::check(Oracle::Consensus, said, &dump.replace("; ", "\n"), expected);
     }
 
     #[test]
@@ -154,6 +153,6 @@ mod tests {
     #[test]
     fn a_history_that_is_none_is_no_finding() {
         let told = history(&["=append one 1 x"]);
-        assert!(judge(&operations(&told), "").is_err());
+        assert!(judge(&operations(told), "").is_err());
     }
 }

@@ -1,0 +1,99 @@
+//! Generated workloads: which programs there are, how the search goes, and stores on the disk in memory.
+
+use std::io::{self, Write};
+
+use crashcheck_core::choices::Bounds;
+use crashcheck_core::disk::Disk;
+use crashcheck_core::oracle::Oracle;
+use crashcheck_core::workload::{fuzz, listing, search, Plan, Searched, Store, Tried};
+
+fn searched(plan: &Plan, mut run: impl FnMut(&[String]) -> Tried<u8>) -> Searched<u8> {
+    search(plan, |program, _| Ok::<_, ()>(run(program))).unwrap()
+}
+
+#[test]
+fn all_short_programs_come_once_and_the_shorter_first() {
+    let mut seen = Vec::new();
+    let done = searched(&Plan { depth: 2, random: 0, sizes: vec![2], ..Plan::new(Oracle::Kv) }, |program| {
+        seen.push(program.join(", "));
+        Tried::Passed(Vec::new())
+    });
+    let all =
+        "|set k1 v1|reopen|set k1 v1, set k1 v2|set k1 v1, set k2 v2|set k1 v1, del k1|set k1 v1, reopen|\
+               reopen, set k1 v2|reopen, reopen";
+    assert_eq!((seen.join("|").as_str(), done.short, done.is_short_done), (all, 9, true));
+}
+
+#[test]
+fn new_orders_of_calls_lead_to_a_fault_that_chance_misses() {
+    // A store with code of its own for each number of keys, and a fault at the last.
+    let finds = |is_guided: bool| {
+        let done = searched(&Plan { random: 2000, ..Plan::new(Oracle::Kv) }, |program| {
+            let has = |key: &u64| program.iter().any(|one| one.starts_with(&format!("set k{key}")));
+            let keys: Vec<u64> = (1..=8).filter(has).collect();
+            match keys.len() {
+                8 => Tried::Failed(0),
+                _ => Tried::Passed(if is_guided { keys } else { Vec::new() }),
+            }
+        });
+        done.found.map(|(program, _)| program)
+    };
+    let minimal = (1..=8).map(|key| format!("set k{key} v{key}.00000")).collect();
+    assert_eq!((finds(true), finds(false)), (Some(minimal), None));
+}
+
+#[test]
+fn a_search_that_is_cut_off_says_so() {
+    let plan = Plan { random: u64::MAX, ..Plan::new(Oracle::Log) };
+    assert!(!searched(&plan, |_| Tried::Over).is_short_done);
+    let mut fault = Some(Tried::Failed(0));
+    let done = searched(&plan, |program| match program.len() {
+        ..8 if fault.is_some() => Tried::Passed(Vec::new()),
+        _ => fault.take().unwrap_or(Tried::Over),
+    });
+    assert!(done.to_string().contains("not minimised"), "{done}");
+}
+
+/// A consensus log in one file, which is replaced. It forgets a sync when it drops so many entries at once.
+struct Replaced<const FAULT: usize>(Disk, Vec<String>);
+
+impl<const FAULT: usize> Store for Replaced<FAULT> {
+    fn open(disk: &Disk) -> io::Result<Self> {
+        let bytes = disk.read("log").unwrap_or_default();
+        Ok(Self(disk.clone(), String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()))
+    }
+
+    fn apply(&mut self, operation: &str) -> io::Result<()> {
+        let index = |line: &str| line.split(' ').nth(1).unwrap().parse::<u64>().unwrap();
+        let (before, is_vote) = (self.1.len(), |line: &str| line.starts_with("vote"));
+        self.1.retain(|line| {
+            is_vote(line) != is_vote(operation) || (!is_vote(line) && index(line) < index(operation))
+        });
+        let dropped = before - self.1.len();
+        self.1.extend((!operation.starts_with("truncate")).then(|| operation.replace("append", "entry")));
+        let mut file = self.0.create("new")?;
+        file.write_all(self.dump()?.as_bytes())?;
+        file.sync_all()?;
+        self.0.rename("new", "log")?;
+        if dropped < FAULT {
+            self.0.sync_dir("")?;
+        }
+        Ok(())
+    }
+
+    fn dump(&mut self) -> io::Result<String> {
+        Ok(self.1.join("\n"))
+    }
+}
+
+#[test]
+fn a_right_store_passes_and_a_wrong_one_gets_its_minimal_program() {
+    let (plan, bounds) = (Plan { sizes: vec![8], ..Plan::new(Oracle::Consensus) }, Bounds::default());
+    let right = fuzz::<Replaced<99>>(&plan, &bounds).unwrap();
+    assert!(right.found.is_none() && right.is_short_done && right.random > 0, "{right}");
+    let (program, report) = fuzz::<Replaced<1>>(&plan, &bounds).unwrap().found.unwrap();
+    assert_eq!(listing(&program), "open; append 1 1 v1.00000; append 1 2 v2.00000");
+    assert_eq!(report.to_string().matches(" lost: ").count(), 1, "{report}");
+    let deep = fuzz::<Replaced<3>>(&Plan { random: 1000, ..plan }, &bounds).unwrap();
+    assert!(deep.is_short_done && deep.found.as_ref().is_some_and(|found| found.0.len() == 4), "{deep}");
+}
