@@ -92,6 +92,8 @@ enum Command {
     Calibrate(CalibrateArgs),
     Generate(console::manual::Generate),
     #[command(hide = true)]
+    CalibrateControl,
+    #[command(hide = true)]
     BlockMounter,
     #[command(hide = true)]
     BlockServer {
@@ -140,6 +142,7 @@ pub fn main() -> ExitCode {
             .run(Cli::command(), EXAMPLES, &mut std::io::stdout())
             .map(|()| Exit::Pass)
             .map_err(Into::into),
+        Command::CalibrateControl => calibrate::control::work().map(|()| Exit::Pass),
         Command::BlockMounter => block::mounter::serve().map(|()| Exit::Pass),
         Command::BlockServer { max_log } => block::server::serve(max_log).map(|()| Exit::Pass),
     })

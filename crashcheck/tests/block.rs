@@ -308,3 +308,20 @@ fn a_true_profile_holds_and_a_wrong_one_is_caught() {
     check(&["calibrate", "--fs", "ext4", "--profile", "minix"], 2);
     check(&["calibrate", "--fs", "ext4", "--litmus", "no such litmus"], 2);
 }
+
+#[test]
+fn a_kernel_is_certified_and_what_forgets_is_caught() {
+    if !ready(&["mkfs.ext4"]) {
+        return;
+    }
+    let certify = |more: &str, code| {
+        let line = format!("calibrate --json --fs ext4 --generated {more}");
+        json(&line.split(' ').collect::<Vec<_>>(), code)
+    };
+    let value = certify("2 --every 100", 0);
+    assert!(value["generated"] == 2172 && value["control_caught"] == 3, "{value}");
+    // No sync reaches the disk: the first program makes a file and syncs the directory.
+    let value = certify("1 --program 0 --mount-args nobarrier", 1);
+    assert_eq!(value["fs"][0]["forgotten"], 1, "{value}");
+    certify("1 --program 99999", 2);
+}

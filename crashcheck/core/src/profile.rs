@@ -88,7 +88,8 @@ pub enum Profile {
     /// Btrfs, in addition to `posix-strict`: nothing. A sync writes a log of the one file or directory that it
     /// is of, which overtakes whatever waits for the next commit, and a length may come before data in the
     /// middle of the file. Source: btrfs(5), `flushoncommit` and `notreelog`. That data written over data is
-    /// never torn within a block is not used: the tear unit says that.
+    /// never torn within a block is not used: the tear unit says that. `crashcheck calibrate --generated 2` shows
+    /// outcomes on Linux 7.3 that this profile lacks, after several changes of one name.
     Btrfs,
 }
 

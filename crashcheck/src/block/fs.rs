@@ -6,6 +6,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use nix::mount::MsFlags;
@@ -25,6 +26,10 @@ pub enum FileSystem {
     Xfs,
     /// Btrfs
     Btrfs,
+    /// ext3
+    Ext3,
+    /// ext2, which has no journal: e2fsck repairs each state
+    Ext2,
 }
 
 impl FileSystem {
@@ -35,6 +40,8 @@ impl FileSystem {
             Self::Ext4 => "ext4",
             Self::Xfs => "xfs",
             Self::Btrfs => "btrfs",
+            Self::Ext3 => "ext3",
+            Self::Ext2 => "ext2",
         }
     }
 
@@ -42,7 +49,7 @@ impl FileSystem {
     #[must_use]
     pub fn default_size(self) -> u64 {
         match self {
-            Self::Ext4 => 16 << 20,
+            Self::Ext2 | Self::Ext3 | Self::Ext4 => 16 << 20,
             Self::Xfs => 32 << 20,
             Self::Btrfs => 128 << 20,
         }
@@ -68,6 +75,8 @@ impl FileSystem {
                 "e2fsprogs",
                 &["-q", "-F", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0"],
             ),
+            Self::Ext3 => ("mkfs.ext3", "e2fsprogs", &["-q", "-F", "-b", "4096"]),
+            Self::Ext2 => ("mkfs.ext2", "e2fsprogs", &["-q", "-F", "-b", "4096"]),
             Self::Xfs => ("mkfs.xfs", "xfsprogs", &["-q", "-f"]),
             Self::Btrfs => ("mkfs.btrfs", "btrfs-progs", &["-q", "-f"]),
         };
@@ -96,8 +105,20 @@ impl FileSystem {
     pub fn wary_options(self, users: &str) -> String {
         let has = |name: &str| users.split(',').any(|option| option.trim().starts_with(name));
         let no_exec = if has("exec") { "" } else { ",noexec" };
-        let errors = if self != Self::Ext4 || has("errors=") { "" } else { ",errors=continue" };
+        let errors =
+            if matches!(self, Self::Xfs | Self::Btrfs) || has("errors=") { "" } else { ",errors=continue" };
         format!("{}{no_exec}{errors}", self.options(users))
+    }
+
+    /// Repairs an image without a journal, as a boot after a crash does; what went wrong, if it cannot be.
+    pub(crate) fn repair(self, image: &Path, limit: Duration) -> anyhow::Result<Option<String>> {
+        if self != Self::Ext2 {
+            return Ok(None);
+        }
+        // Codes below 4 say that all is repaired.
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", r#""$0" -fy "$1"; test $? -lt 4"#]).arg(tool("e2fsck", "e2fsprogs")?);
+        Ok(run(command.arg(image), limit).err().map(|e| format!("e2fsck does not repair it: {e:#}")))
     }
 
     /// Makes the kernel forget a device that is no longer mounted: btrfs remembers the newest state that it

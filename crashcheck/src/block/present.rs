@@ -24,6 +24,9 @@ use crate::block::mounts::{MOUNTED, Mounts, file};
 use crate::block::probe::Bounds;
 use crate::block::tools::{run, tool};
 
+/// The file that holds the state.
+const IMAGE: &str = "state.img";
+
 /// A loop device that is there until this is dropped.
 #[derive(Debug)]
 pub struct Loop {
@@ -72,7 +75,7 @@ impl Presenter {
         base: &Disk,
         limit: Duration,
     ) -> anyhow::Result<Self> {
-        let path = file("state.img");
+        let path = file(IMAGE);
         // A device that is in use still, though nobody should, keeps its own.
         let _ = fs::remove_file(&path);
         let image = base.store_at(&path)?;
@@ -126,6 +129,9 @@ impl Presenter {
     /// If the state cannot be written.
     pub fn mount(&mut self, state: &Disk, more: MsFlags) -> anyhow::Result<Result<(), String>> {
         state.store(&self.image).context("the state's bytes")?;
+        if let Some(why) = self.fs.repair(&file(IMAGE), self.mounter.limit)? {
+            return Ok(Err(why));
+        }
         // What is cached of the device is that of another state.
         fadvise(&self.on.held, 0, None, Advice::DontNeed)?;
         let (flags, data) = flags(&self.options);

@@ -77,6 +77,7 @@ impl Settings {
             FileSystem::Ext4 => Profile::Ext4,
             FileSystem::Xfs => Profile::Xfs,
             FileSystem::Btrfs => Profile::Btrfs,
+            FileSystem::Ext2 | FileSystem::Ext3 => Profile::PosixStrict,
         })
     }
 
@@ -184,7 +185,7 @@ fn plans(litmus: &Litmus) -> Vec<Plan> {
 }
 
 /// A device for states.
-struct Bench<'a> {
+pub(super) struct Bench<'a> {
     mounts: &'a Mounts,
     fs: FileSystem,
     settings: &'a Settings,
@@ -195,7 +196,7 @@ struct Bench<'a> {
 }
 
 impl<'a> Bench<'a> {
-    fn new(mounts: &'a Mounts, fs: FileSystem, settings: &'a Settings) -> anyhow::Result<Self> {
+    pub(super) fn new(mounts: &'a Mounts, fs: FileSystem, settings: &'a Settings) -> anyhow::Result<Self> {
         let (base, options) = (fs.make(fs.default_size(), "")?, fs.options(&settings.mount_args));
         let presenter = Presenter::new(mounts, fs, &options, &base, AMPLE)?;
         Ok(Self { mounts, fs, settings, options, base, presenter })
@@ -203,12 +204,14 @@ impl<'a> Bench<'a> {
 
     fn litmus(&mut self, litmus: &'static Litmus) -> anyhow::Result<Row> {
         let allowed = predict(litmus, self.settings.profile(self.fs));
-        let before = self.set_up(litmus)?;
+        let before = self.set_up(|| {
+            [Act::Create(BYSTANDER)].iter().chain(litmus.setup).try_for_each(|one| act(MOUNTED.as_ref(), one))
+        })?;
         let mut row = Row { litmus: litmus.name, contained: true, ..Row::default() };
         let (mut known, mut seen) = (HashSet::new(), BTreeSet::new());
         let mut mounted = HashMap::new();
         for plan in plans(litmus).iter().step_by(self.settings.every as usize) {
-            let timeline = self.record(litmus, plan, &before)?;
+            let timeline = self.record(&before, |recording| perform(litmus, plan, recording))?;
             row.runs += 1;
             for (place, choice) in self.chosen(&timeline) {
                 let place = &timeline.places[place];
@@ -235,20 +238,24 @@ impl<'a> Bench<'a> {
         Ok(row)
     }
 
-    /// The device with the litmus's setup on it, cleanly unmounted.
-    fn set_up(&mut self, litmus: &Litmus) -> anyhow::Result<Disk> {
+    /// The device with a setup on it, cleanly unmounted.
+    pub(super) fn set_up(&mut self, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<Disk> {
         let mounted = self.presenter.mount(&self.base, MsFlags::empty())?;
         mounted.map_err(|e| anyhow::anyhow!("the empty file system does not mount: {e}"))?;
-        let done = [Act::Create(BYSTANDER)].iter().chain(litmus.setup).try_for_each(act);
+        let done = work();
         self.presenter.unmount()?;
         done?;
         self.presenter.disk()
     }
 
-    fn record(&self, litmus: &Litmus, plan: &Plan, before: &Disk) -> anyhow::Result<Timeline> {
+    pub(super) fn record(
+        &self,
+        before: &Disk,
+        work: impl FnOnce(&mut Recording) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Timeline> {
         self.presenter.forget()?;
         let mut recording = Recording::start(self.mounts, before, self.fs, &self.options, MAX_LOG)?;
-        let done = perform(litmus, plan, &mut recording);
+        let done = work(&mut recording);
         let entries = recording.finish()?;
         done?;
         Ok(Timeline::new(before, entries, None))
@@ -256,12 +263,22 @@ impl<'a> Bench<'a> {
 
     /// The words of a state, or why it has none.
     fn outcome(&mut self, disk: &Disk) -> anyhow::Result<Result<String, String>> {
+        let seen = self.look(disk, || read(MOUNTED.as_ref()))?;
+        Ok(seen.and_then(|image| image.map(|image| words(&image)).map_err(|e| format!("{e:#}"))))
+    }
+
+    /// What is seen while a state is mounted, or why it is not.
+    pub(super) fn look<T>(
+        &mut self,
+        disk: &Disk,
+        see: impl FnOnce() -> T,
+    ) -> anyhow::Result<Result<T, String>> {
         if let Err(refused) = self.presenter.mount(disk, MsFlags::MS_RDONLY)? {
             return Ok(Err(format!("the file system is not mounted: {refused}")));
         }
-        let image = read(MOUNTED.as_ref());
+        let seen = see();
         self.presenter.unmount()?;
-        Ok(image.map(|image| words(&image)).map_err(|e| format!("{e:#}")))
+        Ok(Ok(seen))
     }
 
     /// The states of a run that are tried: for each number of operations that had returned about as many,
@@ -319,7 +336,7 @@ fn perform(litmus: &Litmus, plan: &Plan, recording: &mut Recording) -> anyhow::R
         if matches!((one, pushes().next()), (Act::Rename(..), Some(Push::Journal))) {
             recording.slow_down()?;
         }
-        act(one)?;
+        act(MOUNTED.as_ref(), one)?;
         recording.mark(&format!("returned {done}"))?;
         for one in pushes() {
             if matches!(one, Push::DataBegun(..)) {

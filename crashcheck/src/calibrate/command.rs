@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::block::fs::FileSystem;
 use crate::calibrate::campaign::{Row, Settings, run as calibrate};
+use crate::calibrate::certificate::{self, CertificateArgs};
 use crate::console::{Exit, bar, print, print_json};
 use crashcheck_core::profile::Profile;
 
@@ -20,6 +21,8 @@ pub struct CalibrateArgs {
     fs: Vec<FileSystem>,
     #[command(flatten)]
     settings: Settings,
+    #[command(flatten)]
+    certificate: CertificateArgs,
     /// End with one line of JSON
     #[arg(long)]
     json: bool,
@@ -30,6 +33,9 @@ pub struct CalibrateArgs {
 /// # Errors
 /// If something that is needed is missing, or fails.
 pub fn run(args: &CalibrateArgs) -> anyhow::Result<Exit> {
+    if args.certificate.generated.is_some() {
+        return certificate::run(&args.fs, &args.settings, &args.certificate, args.json);
+    }
     let (settings, mut totals, mut passed) = (&args.settings, Vec::new(), true);
     for fs in &args.fs {
         let started = Instant::now();

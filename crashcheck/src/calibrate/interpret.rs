@@ -13,6 +13,7 @@ use anyhow::Context;
 use rustix::fs::{
     Advice, CWD, FallocateFlags, OFlags, RenameFlags, fadvise, fallocate, renameat_with, syncfs,
 };
+use rustix::io::Errno;
 
 use crate::block::mounts::MOUNTED;
 use crate::block::tools::tool;
@@ -40,51 +41,56 @@ fn at(path: &str) -> PathBuf {
     Path::new(MOUNTED).join(path)
 }
 
-fn write(path: &str, offset: u64, data: &[u8], flags: OFlags) -> anyhow::Result<()> {
+fn write(path: &Path, offset: u64, data: &[u8], flags: OFlags) -> anyhow::Result<()> {
     let mut options = File::options();
-    let file = options.write(true).custom_flags(flags.bits().cast_signed()).open(at(path))?;
+    let file = options.write(true).custom_flags(flags.bits().cast_signed()).open(path)?;
     Ok(file.write_all_at(data, offset)?)
 }
 
 /// Runs commands of xfs_io on a file: stores through a mapping without a mapping of our own.
-fn mapped(path: &str, commands: &[String]) -> anyhow::Result<()> {
+fn mapped(path: &Path, commands: &[String]) -> anyhow::Result<()> {
     let mut command = Command::new(tool("xfs_io", "xfsprogs")?);
     commands.iter().for_each(|words| {
         command.args(["-c", words]);
     });
-    let output = command.arg(at(path)).stdin(Stdio::null()).output().context("xfs_io")?;
+    let output = command.arg(path).stdin(Stdio::null()).output().context("xfs_io")?;
     let said = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success() && said.is_empty(), "xfs_io {commands:?}: {}", said.trim());
     Ok(())
 }
 
-/// Does one operation.
+/// Does one operation in a directory.
 ///
 /// # Errors
 /// If it fails.
-pub fn act(act: &Act) -> anyhow::Result<()> {
-    do_act(act).with_context(|| format!("{act:?}"))
+pub fn act(dir: &Path, act: &Act) -> anyhow::Result<()> {
+    do_act(dir, act).with_context(|| format!("{act:?}"))
 }
 
-fn do_act(act: &Act) -> anyhow::Result<()> {
+fn do_act(dir: &Path, act: &Act) -> anyhow::Result<()> {
+    let at = |path: &str| dir.join(path);
     let open = |path: &str| File::options().write(true).open(at(path));
     match *act {
         Act::Create(path) => drop(File::create_new(at(path))?),
         Act::Write(path, offset, letter, len) => {
-            write(path, offset, &vec![letter; len], OFlags::empty())?;
+            write(&at(path), offset, &vec![letter; len], OFlags::empty())?;
         }
         Act::WriteDsync(path, offset, letter, len) => {
-            write(path, offset, &vec![letter; len], OFlags::DSYNC)?;
+            write(&at(path), offset, &vec![letter; len], OFlags::DSYNC)?;
         }
         Act::MapWrite(path, offset, letter, len) => {
             let store = format!("mwrite -S {letter} {offset} {len}");
-            mapped(path, &[format!("mmap -rw {offset} {len}"), store, "munmap".to_owned()])?;
+            mapped(&at(path), &[format!("mmap -rw {offset} {len}"), store, "munmap".to_owned()])?;
         }
         Act::MapSync(path, len) => {
-            mapped(path, &[format!("mmap -rw 0 {len}"), format!("msync -s 0 {len}")])?;
+            mapped(&at(path), &[format!("mmap -rw 0 {len}"), format!("msync -s 0 {len}")])?;
         }
         Act::SetLen(path, len) => open(path)?.set_len(len)?,
-        Act::Allocate(path, len) => fallocate(open(path)?, FallocateFlags::empty(), 0, len)?,
+        Act::Allocate(path, len) => match fallocate(open(path)?, FallocateFlags::empty(), 0, len) {
+            // ext2 and ext3 have no extents to allocate.
+            Err(Errno::OPNOTSUPP) => open(path)?.set_len(len.max(fs::metadata(at(path))?.len()))?,
+            done => done?,
+        },
         Act::Punch(path, offset, len) => {
             let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             fallocate(open(path)?, mode, offset, len)?;

@@ -32,13 +32,13 @@ pub fn predict(litmus: &Litmus, profile: Profile) -> Vec<BTreeSet<String>> {
     let steps = parts.concat();
     let micro = split(&before, &steps, profile, Unit::Block);
     let mut doubt = Doubt::new(before, &steps, &micro);
-    let mut allowed = vec![outcomes(&doubt, litmus)];
+    let mut allowed = vec![outcomes(&doubt, litmus.acts)];
     for part in parts {
         let begun = allowed.last_mut().expect("there is one for no operation");
         let mut returned = BTreeSet::new();
         for _ in part {
             doubt.advance();
-            returned = outcomes(&doubt, litmus);
+            returned = outcomes(&doubt, litmus.acts);
             begun.extend(returned.iter().cloned());
         }
         allowed.push(returned);
@@ -46,9 +46,23 @@ pub fn predict(litmus: &Litmus, profile: Profile) -> Vec<BTreeSet<String>> {
     allowed
 }
 
-fn outcomes(doubt: &Doubt<'_>, litmus: &Litmus) -> BTreeSet<String> {
+/// The same when all operations have returned.
+pub(super) fn in_the_end(setup: &[Act], acts: &[Act], profile: Profile) -> BTreeSet<String> {
+    let mut now = Tree::default();
+    setup.iter().for_each(|act| drop(perform(&mut now, act)));
+    let before = now.clone();
+    let steps: Vec<Step> = acts.iter().flat_map(|act| perform(&mut now, act)).collect();
+    let micro = split(&before, &steps, profile, Unit::Block);
+    let mut doubt = Doubt::new(before, &steps, &micro);
+    for _ in &steps {
+        doubt.advance();
+    }
+    outcomes(&doubt, acts)
+}
+
+fn outcomes(doubt: &Doubt<'_>, acts: &[Act]) -> BTreeSet<String> {
     let mut view = View::new(doubt);
-    assert!(view.order.len() <= MOST, "{} has too much in doubt: {}", litmus.name, view.order.len());
+    assert!(view.order.len() <= MOST, "{acts:?} has too much in doubt: {}", view.order.len());
     let order = view.order.clone();
     let bounds = Bounds { max_subset_units: MOST, ..Bounds::default() };
     let mut found = BTreeSet::new();
@@ -60,7 +74,7 @@ fn outcomes(doubt: &Doubt<'_>, litmus: &Litmus) -> BTreeSet<String> {
 }
 
 /// Does an operation to a tree, and says which steps that is.
-fn perform(tree: &mut Tree, act: &Act) -> Vec<Step> {
+pub(super) fn perform(tree: &mut Tree, act: &Act) -> Vec<Step> {
     let steps: Vec<Step> = ops(tree, act).into_iter().map(Step::from).collect();
     *tree = split(tree, &steps, Profile::PosixStrict, Unit::Block).last;
     steps

@@ -12,7 +12,7 @@ use crashcheck_core::image::Image;
 /// The file that is written to make the file system commit; it is no part of an outcome.
 pub const BYSTANDER: &str = ".bystander";
 
-/// What mkfs.ext4 makes.
+/// What mkfs.ext4 makes, and where e2fsck puts what has no name.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// A tree in words.
@@ -42,8 +42,8 @@ fn runs(bytes: &[u8]) -> String {
 /// If it cannot be read.
 pub fn read(root: &Path) -> anyhow::Result<Image> {
     let mut image = read_start(root, u64::MAX)?.recording.trace.initial;
-    image.files.remove(BYSTANDER);
-    image.dirs.remove(LOST_AND_FOUND);
+    image.files.retain(|path, _| path != BYSTANDER && !path.starts_with(LOST_AND_FOUND));
+    image.dirs.retain(|path| !path.starts_with(LOST_AND_FOUND));
     Ok(image)
 }
 

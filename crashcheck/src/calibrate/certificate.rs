@@ -1,0 +1,254 @@
+//! The certificate of a kernel: generated programs on its file systems, each with a crash when its last sync has returned.
+//!
+//! I own the run and the verdict. (K1) Many programs share one recorded mount, each in its own directory. (K2) Each has a
+//! crash of its own unless asked otherwise: the sync of a later one would commit what its own forgot. (K3) An outcome is
+//! a finding if the profile forbids it; it is called *forgotten* only if something durable is gone.
+//! (K4) There is no verdict unless the [`control`] is caught. I do not know what a sync promises (see `model`).
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::block::fs::FileSystem;
+use crate::block::log::{END, START};
+use crate::block::mounts::{MOUNTED, within_each};
+use crate::calibrate::campaign::{Bench, Settings};
+use crate::calibrate::control;
+use crate::calibrate::generated::{SETUP, programs};
+use crate::calibrate::interpret::{Push, act, push};
+use crate::calibrate::litmus::Act;
+use crate::calibrate::model::in_the_end;
+use crate::calibrate::outcome::{read, words};
+use crate::console::{Exit, Usage, bar, print, print_json};
+use crate::escape;
+use crashcheck_core::id::{Choice, MAX_FREE, Mask};
+use crashcheck_core::image::mix;
+use crashcheck_core::profile::Profile;
+
+/// How many programs share a recorded mount. With more, each state takes longer to lay out.
+const BATCH: u8 = 32;
+/// How many findings of a file system are told to people; JSON has all.
+const TOLD: usize = 5;
+
+#[derive(Args, Debug)]
+pub(super) struct CertificateArgs {
+    /// Certify this kernel instead: all programs of up to so many calls, with syncs placed; --every takes a sample
+    #[arg(long, value_name = "CALLS", value_parser = clap::value_parser!(u8).range(1..=3))]
+    #[arg(conflicts_with_all = ["litmus", "states"])]
+    pub(super) generated: Option<u8>,
+    /// Of the generated programs, this one
+    #[arg(long, value_name = "NUMBER", requires = "generated", conflicts_with = "every")]
+    program: Option<usize>,
+    /// One crash for so many generated programs: faster, but the sync of one can hide what that of another forgot
+    #[arg(long, default_value_t = 1, value_name = "PROGRAMS", requires = "generated")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(BATCH)))]
+    together: u8,
+}
+
+/// A program and its number.
+type Program = (usize, Vec<Act>);
+
+/// What a crash left and may not leave.
+#[derive(Debug, Serialize)]
+pub(super) struct Finding {
+    program: usize,
+    calls: String,
+    /// Whether something durable is gone.
+    forgotten: bool,
+    seen: String,
+    /// The allowed outcome that is most like it.
+    nearest: String,
+}
+
+/// Where a program runs.
+fn home(number: usize) -> PathBuf {
+    Path::new(MOUNTED).join(number.to_string())
+}
+
+/// Does calls there.
+pub(super) fn perform(number: usize, acts: &[Act]) -> anyhow::Result<()> {
+    acts.iter().try_for_each(|one| act(&home(number), one)).with_context(|| format!("program {number}"))
+}
+
+/// Makes what a program finds.
+pub(super) fn set_up(number: usize) -> anyhow::Result<()> {
+    std::fs::create_dir(home(number))?;
+    perform(number, SETUP)
+}
+
+/// What the mounted state holds of a program, or why that cannot be read.
+pub(super) fn look(number: usize) -> String {
+    read(&home(number)).map_or_else(|e| format!("{e:#}"), |image| words(&image))
+}
+
+/// Holds what was seen against what the program's syncs promised.
+pub(super) fn judge((program, acts): &Program, seen: String, profile: Profile) -> Option<Finding> {
+    let allowed = Some(in_the_end(SETUP, acts, profile)).filter(|allowed| !allowed.contains(&seen))?;
+    let lacks =
+        |one: &str, other: &str| one.split(' ').filter(|word| other.split(' ').all(|it| it != *word)).count();
+    let nearest = allowed.into_iter().min_by_key(|one| lacks(one, &seen) + lacks(&seen, one));
+    Some(Finding {
+        program: *program,
+        calls: acts
+            .iter()
+            .map(|one| format!("{one:?}"))
+            .collect::<Vec<_>>()
+            .join("; ")
+            .replace("\"\"", ".")
+            .replace('"', ""),
+        forgotten: is_forgotten(acts, &seen),
+        nearest: nearest.expect("a crash leaves something"),
+        seen,
+    })
+}
+
+/// Whether the syncs alone rule an outcome out, or it lacks a name that is there whatever a crash keeps.
+fn is_forgotten(acts: &[Act], seen: &str) -> bool {
+    fn names(outcome: &str) -> BTreeSet<&str> {
+        outcome.split(' ').filter_map(|word| word.split('=').next()).collect()
+    }
+    let mut unsynced = acts.to_vec();
+    unsynced.retain(|one| !matches!(one, Act::Sync(_) | Act::SyncData(_) | Act::SyncDir(_)));
+    let [with, without] = [acts, &unsynced].map(|acts| in_the_end(SETUP, acts, Profile::PosixStrict));
+    let always = with.iter().map(|outcome| names(outcome)).reduce(|one, other| &one & &other);
+    (without.contains(seen) && !with.contains(seen)) || !always.unwrap_or_default().is_subset(&names(seen))
+}
+
+/// Prints the certificate.
+pub(super) fn run(
+    all: &[FileSystem],
+    settings: &Settings,
+    args: &CertificateArgs,
+    json: bool,
+) -> anyhow::Result<Exit> {
+    let (depth, together, seed) = (args.generated.unwrap_or(1), args.together, settings.seed);
+    let mut chosen: Vec<Program> = programs(depth).into_iter().enumerate().collect();
+    let generated = chosen.len();
+    let is_drawn = |number: usize| mix(mix(0, seed), number as u64).is_multiple_of(settings.every.into());
+    chosen.retain(|(number, _)| args.program.map_or(is_drawn(*number), |one| one == *number));
+    let tried = chosen.len();
+    ensure!(tried > 0, Usage(format!("there are {generated} programs: give a lower --program or --every")));
+    let (kernel, caught) =
+        (rustix::system::uname().release().to_string_lossy().into_owned(), control::run()?);
+    print(&format!(
+        "Linux {kernel}: {tried} of {generated} programs of depth {depth}, seed {seed}, {together} to a crash\n\
+         control: a FUSE file system that forgets a synced rename is caught by {caught} programs\n"
+    ))?;
+    let (mut rows, mut passed) = (Vec::new(), true);
+    for &fs in all {
+        let (begun, profile) = (Instant::now(), settings.profile(fs).name());
+        let findings = certify(fs, settings, &chosen, together.into())?;
+        let (name, seconds) = (fs.name(), begun.elapsed().as_secs_f64());
+        let forgotten = findings.iter().filter(|finding| finding.forgotten).count();
+        let outside = findings.len() - forgotten;
+        print(&format!(
+            "{name}: {tried} programs, {forgotten} forgotten, {outside} more outside the profile {profile}; {seconds:.1} s\n"
+        ))?;
+        for Finding { program, calls, forgotten, seen, nearest } in findings.iter().take(TOLD) {
+            let (seen, kind) = (escape::word(seen), if *forgotten { "forgotten" } else { "outside" });
+            print(&format!(
+                "  {kind}, --program {program}: {calls}\n    seen:    {seen}\n    allowed: {nearest}\n"
+            ))?;
+        }
+        passed &= findings.is_empty();
+        rows.push(json!({ "fs": fs, "profile": profile, "forgotten": forgotten, "seconds": seconds, "findings": findings }));
+    }
+    let (verdict, exit) = if passed { ("PASS", Exit::Pass) } else { ("FAIL", Exit::Finding) };
+    print(&format!("{verdict}\n"))?;
+    let machine = json!({
+        "verdict": verdict, "kernel": kernel, "generated": generated, "programs": tried, "seed": seed,
+        "together": together, "control_caught": caught, "fs": rows,
+    });
+    print_json(json, &machine).map(|()| exit)
+}
+
+/// One finding for each program that has any: what is forgotten first, and the shortest first.
+fn certify(
+    fs: FileSystem,
+    settings: &Settings,
+    programs: &[Program],
+    together: usize,
+) -> anyhow::Result<Vec<Finding>> {
+    let batches: Vec<&[Program]> = programs.chunks(BATCH.into()).collect();
+    let (next, findings, bar) = (AtomicUsize::new(0), Mutex::new(Vec::new()), bar(programs.len() as u64));
+    within_each(batches.len().min(settings.jobs.into()), |mounts| {
+        let done = Bench::new(mounts, fs, settings).and_then(|mut bench| {
+            while let Some(batch) = batches.get(next.fetch_add(1, Ordering::Relaxed)) {
+                let found = crash(&mut bench, batch, together, settings.profile(fs))?;
+                findings.lock().expect("no panic while it is held").extend(found);
+                bar.inc(batch.len() as u64);
+            }
+            Ok(())
+        });
+        done.inspect_err(|_| next.store(batches.len(), Ordering::Relaxed))
+    })?;
+    bar.finish_and_clear();
+    let mut findings = findings.into_inner().expect("no panic while it is held");
+    findings.sort_by_key(|finding| (finding.program, !finding.forgotten));
+    findings.dedup_by_key(|finding| finding.program);
+    findings.sort_by_key(|finding| !finding.forgotten);
+    Ok(findings)
+}
+
+/// Records programs in one mount, and mounts what their crashes leave: with all of the disk's cache lost, and with none.
+fn crash(
+    bench: &mut Bench<'_>,
+    batch: &[Program],
+    together: usize,
+    profile: Profile,
+) -> anyhow::Result<Vec<Finding>> {
+    let before = bench.set_up(|| batch.iter().try_for_each(|(number, _)| set_up(*number)))?;
+    let timeline = bench.record(&before, |recording| {
+        recording.mark(START)?;
+        for group in batch.chunks(together) {
+            // What came before is committed, and is no part of these programs' transaction.
+            push(Push::All)?;
+            group.iter().try_for_each(|(number, acts)| perform(*number, acts))?;
+            recording.mark("returned")?;
+        }
+        recording.mark(END)
+    })?;
+    let mut findings = Vec::new();
+    for (marks, group) in (1..).zip(batch.chunks(together)) {
+        let place = timeline.places.iter().find(|place| place.marks == marks).context("a mark was lost")?;
+        let cached = Some(timeline.in_doubt(place).min(MAX_FREE)).filter(|cached| *cached > 0);
+        for kept in [0].into_iter().chain(cached).map(Mask::first) {
+            let disk = timeline.disk(place, &Choice { kept, tear: None }).expect("so many are in doubt");
+            let seen = bench.look(&disk, || group.iter().map(|(number, _)| look(*number)).collect())?;
+            let seen = seen.unwrap_or_else(|refused| vec![refused; group.len()]);
+            findings
+                .extend(group.iter().zip(seen).filter_map(|(program, seen)| judge(program, seen, profile)));
+        }
+    }
+    Ok(findings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_loss_of_something_durable_is_called_forgotten() {
+        let program = (0, vec![Act::Rename("d/c", "a"), Act::Rename("a", "n"), Act::SyncDir("")]);
+        for (seen, forgotten) in [
+            ("d/ e/ b=4096xB n=4096xC", None),
+            ("d/ e/ a=4096xC b=4096xB", Some(true)),
+            ("d/ e/ n=4096xC", Some(true)),
+            ("the file system is not mounted", Some(true)),
+            // Btrfs leaves this: an old name, in a directory that nobody synced.
+            ("d/ e/ b=4096xB d/c=4096xC n=4096xC", Some(false)),
+        ] {
+            let finding = judge(&program, seen.to_owned(), Profile::PosixStrict);
+            assert_eq!(finding.map(|finding| finding.forgotten), forgotten, "{seen}");
+        }
+        let before = "d/ e/ a=8192xA b=4096xB d/c=4096xC";
+        assert!(is_forgotten(&[Act::Write("a", 0, b'Z', 4096), Act::SyncData("a")], before));
+    }
+}

@@ -1,0 +1,69 @@
+//! The control of the certificate: a FUSE file system that forgets a synced rename.
+//!
+//! I own the fault. The file system is the recorder, whose trace is its journal: a crash leaves what was synced. With the
+//! fault, a sync that follows a rename returns and commits nothing. The programs of one call run on it for real, and what
+//! is left is read and judged as on any other. It must pass without the fault, and be caught with it.
+
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+
+use anyhow::{Context, ensure};
+
+use crate::block::mounts::{MOUNTED, within};
+use crate::block::tools::AMPLE;
+use crate::calibrate::certificate::{judge, look, perform, set_up};
+use crate::calibrate::generated::programs;
+use crate::program::crash_states::{CrashPoint, MicroTrace};
+use crate::program::present::StateDir;
+use crate::program::record::{End, Options, record};
+use crate::program::recording::{Recording, is_sync};
+use crate::program::sandbox;
+use crate::program::trace_writer::Onward;
+use crashcheck_core::profile::{Profile, Unit};
+use crashcheck_core::trace::Op;
+
+/// Does the programs, in a process of its own: one that is killed while it waits for its own file system never ends.
+pub(crate) fn work() -> anyhow::Result<()> {
+    programs(1).iter().enumerate().try_for_each(|(number, acts)| perform(number, acts))
+}
+
+/// How many programs catch the fault.
+pub(super) fn run() -> anyhow::Result<usize> {
+    within(|_| {
+        (0..programs(1).len()).try_for_each(set_up)?;
+        let options = Options {
+            dir: MOUNTED.into(),
+            command: vec!["/proc/self/exe".into(), "calibrate-control".into()],
+            limit: 64 << 20,
+            patience: Some(AMPLE),
+            output: [Onward::Nowhere, Onward::Stderr],
+            ..Options::default()
+        };
+        let done = record(&options, &AtomicBool::new(false))?;
+        let mut recording = done.recording;
+        ensure!(
+            done.end == End::Ended && recording.origin.exit == 0,
+            "the programs of the control did not run"
+        );
+        ensure!(findings(&recording)? == 0, "the control is accused without its fault");
+        let mut follows_rename = false;
+        for step in &mut recording.trace.steps {
+            if follows_rename && is_sync(&step.op) {
+                step.since = Some(0);
+            }
+            follows_rename = matches!(step.op, Op::Rename { .. });
+        }
+        Some(findings(&recording)?).filter(|caught| *caught > 0).context("the control was not caught")
+    })
+}
+
+/// Crashes the file system, and counts the programs that miss something.
+fn findings(recording: &Recording) -> anyhow::Result<usize> {
+    let micro = MicroTrace::new(&recording.trace, Profile::PosixStrict, Unit::Block);
+    let mut point = CrashPoint::at(&micro, micro.steps.len());
+    let loss = point.losing(point.free()).context("what is not synced can be lost")?;
+    sandbox::mount_states(Path::new(MOUNTED), None)?;
+    StateDir::new(Path::new(MOUNTED), recording.modes.clone())?.show(&point.state(&loss))?;
+    let all = programs(1).into_iter().enumerate();
+    Ok(all.filter_map(|program| judge(&program, look(program.0), Profile::PosixStrict)).count())
+}
