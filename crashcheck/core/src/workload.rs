@@ -128,7 +128,7 @@ pub fn number(of: impl Hash) -> u64 {
 /// passed as a program of their own: crashes within those need not be tried again.
 ///
 /// # Errors
-/// The first of `run`.
+/// The first of `run`, unless a program has failed before it: that one is kept, as if the time had ended.
 ///
 /// # Panics
 /// If the plan has no size.
@@ -145,6 +145,7 @@ pub fn search<F, E>(
         Search { plan, run: &mut run, passed, orders, corpus: vec![Vec::new()], error: None, done };
     if let Some(failing) = search.short().or_else(|| search.random()) {
         search.minimise(failing, least);
+        search.error = None;
     }
     search.error.map_or(Ok(Searched { orders: search.orders.len(), ..search.done }), Err)
 }
@@ -166,8 +167,8 @@ struct Search<'s, F, E> {
 impl<F, E> Search<'_, F, E> {
     /// Whether a program fails; `None` if it passed before, or the search is over.
     fn fails(&mut self, moves: &[Move]) -> Option<bool> {
-        let program = moves::operations(moves);
-        if self.done.is_cut_off || self.passed.contains(&number(&program)) {
+        let program = (!self.done.is_cut_off).then(|| moves::operations(moves))?;
+        if self.passed.contains(&number(&program)) {
             return None;
         }
         let known = (0..program.len()).rfind(|len| self.passed.contains(&number(&program[..*len])));

@@ -52,6 +52,13 @@ fn a_search_that_is_cut_off_says_so() {
         _ => fault.take().unwrap_or(Tried::Over),
     });
     assert!(done.to_string().contains("not minimised"), "{done}");
+    // Nor does an error take a finding away.
+    let mut fault = Some(Tried::Failed(0));
+    let done = search(&plan, |program, _| match program.len() {
+        ..8 if fault.is_some() => Ok(Tried::Passed(Vec::new())),
+        _ => fault.take().ok_or("the adapter hangs"),
+    });
+    assert!(done.unwrap().to_string().contains("not minimised"));
 }
 
 /// A consensus log in one file, which is replaced. It forgets a sync when it drops so many entries at once.

@@ -53,6 +53,12 @@ pub(crate) fn blame_no_store_for_its_adapter() {
         let ran = bench.run(&words(options, adapter)).ends(code);
         assert!(ran.json()["reason"].as_str().unwrap().contains(says), "{adapter}: {}", ran.out);
     }
+    // From within the directory, and outside the places for temporary files, which are the adapter's own anyway.
+    let within = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut command =
+        bench.command(&["fuzz", "--dir", ".", "--expect", "log", "--", "sh", "-c", "touch a; false"]);
+    Ran::from(command.current_dir(&within).output().unwrap()).ends(3);
+    assert!(!within.path().join("a").exists());
     for (name, code) in [("TERM", 4), ("KILL", -1)] {
         leaves_nothing(&bench);
         let child = bench.command(&words("", "sleep 600; true")).stdout(Stdio::piped()).spawn().unwrap();

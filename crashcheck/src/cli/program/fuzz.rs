@@ -164,6 +164,8 @@ impl Adapter<'_> {
             stops: Some(Stops::Syncs),
             stacks: true,
             output: [Onward::Nowhere, Onward::Stderr],
+            // By its name: if it is within the directory, ours is under the mount.
+            cwd: Some(std::env::current_dir().context("the working directory")?),
             ..record::Options::default()
         };
         let micro = MicroTrace::new(&self.start.trace, Profile::PosixStrict, Unit::Sector);
