@@ -114,11 +114,27 @@ fn is_forgotten(acts: &[Act], seen: &str) -> bool {
     fn names(outcome: &str) -> BTreeSet<&str> {
         outcome.split(' ').filter_map(|word| word.split('=').next()).collect()
     }
-    let mut unsynced = acts.to_vec();
-    unsynced.retain(|one| !matches!(one, Act::Sync(_) | Act::SyncData(_) | Act::SyncDir(_)));
-    let [with, without] = [acts, &unsynced].map(|acts| in_the_end(SETUP, acts, Profile::PosixStrict));
+    let [with, without] = [acts, &unsynced(acts)].map(|acts| in_the_end(SETUP, acts, Profile::PosixStrict));
     let always = with.iter().map(|outcome| names(outcome)).reduce(|one, other| &one & &other);
     (without.contains(seen) && !with.contains(seen)) || !always.unwrap_or_default().is_subset(&names(seen))
+}
+
+fn unsynced(acts: &[Act]) -> Vec<Act> {
+    acts.iter()
+        .copied()
+        .filter(|one| !matches!(one, Act::Sync(_) | Act::SyncData(_) | Act::SyncDir(_)))
+        .collect()
+}
+
+/// How many programs differ in more than their syncs. Those that do not are neighbours.
+fn sequences(programs: &[Program]) -> usize {
+    programs.chunk_by(|one, next| unsynced(&one.1) == unsynced(&next.1)).count()
+}
+
+/// Draws one of each run of so many neighbours. As many seeds in a row draw each program once.
+fn is_drawn(number: usize, every: u32, seed: u64) -> bool {
+    let (number, every) = (number as u64, u64::from(every));
+    ((mix(0, number / every) >> 64) + u128::from(number) + u128::from(seed)).is_multiple_of(every.into())
 }
 
 /// Prints the certificate.
@@ -131,14 +147,17 @@ pub(super) fn run(
     let (depth, together, seed) = (args.generated.unwrap_or(1), args.together, settings.seed);
     let mut chosen: Vec<Program> = programs(depth).into_iter().enumerate().collect();
     let generated = chosen.len();
-    let is_drawn = |number: usize| mix(mix(0, seed), number as u64).is_multiple_of(settings.every.into());
-    chosen.retain(|(number, _)| args.program.map_or(is_drawn(*number), |one| one == *number));
-    let tried = chosen.len();
+    let all_sequences = sequences(&chosen);
+    chosen.retain(|(number, _)| {
+        args.program.map_or(is_drawn(*number, settings.every, seed), |one| one == *number)
+    });
+    let (tried, sequences) = (chosen.len(), sequences(&chosen));
     ensure!(tried > 0, Usage(format!("there are {generated} programs: give a lower --program or --every")));
     let (kernel, caught) =
         (rustix::system::uname().release().to_string_lossy().into_owned(), control::run()?);
     print(&format!(
         "Linux {kernel}: {tried} of {generated} programs of depth {depth}, seed {seed}, {together} to a crash\n\
+         they have {sequences} of the {all_sequences} sequences of calls\n\
          control: a FUSE file system that forgets a synced rename is caught by {caught} programs\n"
     ))?;
     let (mut rows, mut passed) = (Vec::new(), true);
@@ -164,7 +183,7 @@ pub(super) fn run(
     print(&format!("{verdict}\n"))?;
     let machine = json!({
         "verdict": verdict, "kernel": kernel, "generated": generated, "programs": tried, "seed": seed,
-        "together": together, "control_caught": caught, "fs": rows,
+        "sequences": sequences, "together": together, "control_caught": caught, "fs": rows,
     });
     print_json(json, &machine).map(|()| exit)
 }
@@ -233,6 +252,14 @@ fn crash(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn samples_leave_no_gap_and_add_up_to_all() {
+        for number in 0..400 {
+            assert_eq!((1..=4).filter(|seed| is_drawn(number, 4, *seed)).count(), 1);
+            assert_eq!((0..4).filter(|at| is_drawn(4 * number + at, 4, 1)).count(), 1);
+        }
+    }
 
     #[test]
     fn only_the_loss_of_something_durable_is_called_forgotten() {
