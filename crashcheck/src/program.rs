@@ -6,7 +6,8 @@
 //! [`present`] lays one out as a real directory, [`checker`] asks the user's command about it, or holds the program's
 //! own words against what is [`expect`]ed, and [`search`] decides which are tried. [`classes`] makes few explained
 //! findings of many failures, with the [`symbols`] of call sites; a [`page`] shows them and a [`ratchet`] remembers
-//! them. `mount` starts a program again on a crash state, each time that its [`power`] has failed.
+//! them. `mount` starts a program again on a crash state, each time that its [`power`] has failed; several
+//! directories are [`parts`] of one tree.
 //!
 //! [`sandbox`] keeps all that in namespaces of its own, so that nothing is left when a process dies; [`place`] says
 //! where states are shown, [`temp_dirs`] what a checker's temporary files share with nobody, [`holes`] what a file
@@ -26,6 +27,7 @@ pub(crate) mod mount;
 pub mod mutate;
 pub mod nested;
 pub mod page;
+pub mod parts;
 pub mod place;
 pub mod power;
 pub mod present;

@@ -27,7 +27,12 @@ pub fn run(
     said: &mut [Capture],
     prepare: impl FnOnce(&mut Command) + Send + 'static,
 ) -> anyhow::Result<Option<ExitStatus>> {
-    let how = Supervision { dir: MOUNTED.into(), own_temp_dirs: false, cwd: Some(MOUNTED.to_owned()) };
+    let how = Supervision {
+        dir: MOUNTED.into(),
+        parts: Vec::new(),
+        own_temp_dirs: false,
+        cwd: Some(MOUNTED.to_owned()),
+    };
     let prepare =
         |command: &mut Command| prepare(command.env("CRASHCHECK_DIR", MOUNTED).stdin(Stdio::null()));
     let running = Supervised::start(how.of(command)?, prepare, |_| ())?;

@@ -27,6 +27,7 @@ use crate::escape;
 use crate::program::checker::{self, CheckerOptions};
 use crate::program::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::program::expect::Expect;
+use crate::program::parts::Part;
 use crate::program::present::StateDir;
 use crate::program::record::{End, Options, Recorded};
 use crate::program::recording::{Origin, Recording};
@@ -381,6 +382,9 @@ fn read_at(trace: &Path, at: Option<&Path>) -> anyhow::Result<Recording> {
     let mut recording = file::read(trace)?;
     let dir = place::choose(&recording, trace, at)?;
     recording.origin.dir = names::text(dir.as_os_str());
+    // The paths in a stranger's recording are not believed.
+    recording.origin.parts.retain(|_| at.is_none());
+    recording.origin.parts.iter().try_for_each(|part| place::allow(&part.dir()))?;
     Ok(recording)
 }
 
@@ -410,6 +414,7 @@ fn checker_options(args: &CheckArgs, origin: &Origin) -> anyhow::Result<CheckerO
         expect: args.expect.clone(),
         then: args.then.as_deref().map(words).map(confined),
         cwd: None,
+        parts: origin.parts.clone(),
         user: args.user,
         persistent: args.persistent,
         limit_millis: args.check_limit,
@@ -456,8 +461,11 @@ pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
     let checker = checker_options(&args.checker, &recording.origin)?;
     let options = explore_options(&args.search, &args.trace, &recording, checker);
     let options = explore::Options { resume: args.resume, ..options };
+    if options.nested > 0 && !options.checker.parts.is_empty() {
+        bail!(Usage("--nested takes one directory: show these as one, with --at DIR".into()));
+    }
     sandbox::enter()?;
-    guard(&options.at)?;
+    guard_all(&options.at, &options.checker.parts)?;
     let stop = stop_flag()?;
     let explored = search(&options, &stop)?;
     tell(&args.search, &explored, &options)
@@ -471,6 +479,12 @@ fn guard(dir: &Path) -> anyhow::Result<()> {
             complain(&format!("{name} was removed or renamed while states were shown there: run it again"));
         std::process::exit(Exit::HarnessBroken as i32);
     })
+}
+
+/// The same where there may be several.
+fn guard_all(first: &Path, parts: &[Part]) -> anyhow::Result<()> {
+    guard(first)?;
+    parts.iter().skip(1).try_for_each(|part| guard(&part.dir()))
 }
 
 /// Explores with a bar.

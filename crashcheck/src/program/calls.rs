@@ -13,7 +13,6 @@
 use std::collections::{HashMap, VecDeque};
 use std::ffi::OsString;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -22,7 +21,9 @@ use anyhow::{Context, bail};
 use nix::libc;
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::Pid;
+use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
+use crate::program::power::Power;
 use crate::program::sandbox::{ProcessSet, Supervised};
 use crate::program::trace_writer::SharedTrace;
 use crate::program::tracer::{Go, Stops, Tracer};
@@ -70,11 +71,13 @@ pub fn start(
     stops: Stops,
     dir: &Path,
     trace: Arc<SharedTrace>,
+    power: Option<Arc<Power>>,
     prepare: impl FnOnce(&mut Command) + Send + 'static,
 ) -> anyhow::Result<Supervised> {
-    let device = fs::metadata(dir).with_context(|| dir.display().to_string())?.dev();
+    let device = device(dir).with_context(|| dir.display().to_string())?;
     let calls = Calls {
         trace,
+        power,
         stops,
         dir: dir.to_owned(),
         device,
@@ -109,9 +112,17 @@ pub fn start(
     })
 }
 
+/// The device that a file is on. Its file system is not asked: it may be ours, and a process that is killed while it waits
+/// for its own answer never ends.
+fn device(path: &Path) -> rustix::io::Result<u64> {
+    let stat = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
+    Ok(makedev(stat.stx_dev_major, stat.stx_dev_minor))
+}
+
 /// Watches a program's calls, and notes what they did.
 pub(super) struct Calls {
     trace: Arc<SharedTrace>,
+    power: Option<Arc<Power>>,
     stops: Stops,
     dir: PathBuf,
     device: u64,
@@ -128,6 +139,10 @@ impl Calls {
     /// A thread is about to make a call.
     pub(super) fn begins(&mut self, pid: Pid) -> anyhow::Result<Go> {
         let Some(change) = self.change(Thread::stopped(pid)?) else { return Ok(Go::On) };
+        if self.power.as_ref().is_some_and(|power| !power.count()) {
+            // Until it is killed.
+            return Ok(Go::Wait);
+        }
         if change.is_exclusive {
             if self.changing.is_some() {
                 self.waiting.push_back(pid);
@@ -164,5 +179,35 @@ impl Calls {
     /// Notes why it is not known what the program did.
     fn miss(&self, reason: &str) {
         self.trace.lock().gap(String::new(), reason);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+    use crate::block::mounts::{MOUNTED, missing, within};
+    use crate::block::tools::AMPLE;
+    use crate::program::stalling::StallingDir;
+    use crate::program::temp_dirs::{at, named};
+
+    #[test]
+    fn a_device_is_known_while_its_file_system_is_silent() {
+        if missing().is_some() {
+            return;
+        }
+        let asked = within(|_| {
+            let (dir, path) = (StallingDir::mount(MOUNTED.as_ref())?, Path::new(MOUNTED).join("a"));
+            fs::write(&path, "after a write the kernel asks for attributes again")?;
+            let (file, (tell, told)) = (at(&path)?, std::sync::mpsc::channel());
+            let silence = dir.stall();
+            std::thread::spawn(move || tell.send(device(&named(&file))));
+            let known = told.recv_timeout(AMPLE)??;
+            drop(silence);
+            Ok((known, fs::metadata(path)?.dev()))
+        });
+        let (known, real) = asked.unwrap();
+        assert_eq!(known, real);
     }
 }

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::program::expect::Expect;
+use crate::program::parts::Part;
 use crate::program::place::MemoryFile;
 use crate::program::recording::Note;
 use crate::program::rights::{self, Rights};
@@ -53,6 +54,8 @@ pub struct CheckerOptions {
     pub then: Option<Vec<String>>,
     /// Where its commands run, as the text of a name; in the directory unless given.
     pub cwd: Option<String>,
+    /// What of a state it finds at paths of their own.
+    pub parts: Vec<Part>,
     /// Whether it is started once for all states.
     pub persistent: bool,
     /// How long it may take for one state, in milliseconds.

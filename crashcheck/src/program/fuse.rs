@@ -30,6 +30,7 @@ use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, Timespec, Timestamps};
 use rustix::io::Errno;
 
 use crate::program::holes;
+use crate::program::parts;
 use crate::program::power::Power;
 use crate::program::recording::Note;
 use crate::program::trace_writer::{SharedTrace, TraceWriter, Who};
@@ -42,7 +43,8 @@ use nodes::{Handle, Node, Nodes};
 
 /// Nobody but the mount changes the directory, so what the kernel knows stays true.
 const TTL: Duration = Duration::from_secs(3600);
-/// The numbers of the directories `.crashcheck` and `.crashcheck/ack`, which are in no other.
+/// The numbers of the directories `.crashcheck` and `.crashcheck/ack`, which are in no other. Each further root has the
+/// next two below.
 const TALK: u64 = u64::MAX - 2;
 const ACKS: u64 = u64::MAX - 3;
 
@@ -79,6 +81,8 @@ pub struct Recorder {
     silence: Arc<Mutex<()>>,
     pub(super) power: Option<Arc<Power>>,
     pub(super) drop_dir_syncs: bool,
+    /// The directories that have a `.crashcheck`.
+    pub(super) roots: Vec<u64>,
 }
 
 impl Recorder {
@@ -94,6 +98,7 @@ impl Recorder {
             silence: Arc::default(),
             power: None,
             drop_dir_syncs: false,
+            roots: vec![1],
         })
     }
 
@@ -124,13 +129,18 @@ impl Recorder {
 
     fn look_up(&self, parent: INodeNo, name: &OsStr) -> io::Result<FileAttr> {
         self.power.iter().for_each(|power| power.booted());
-        match (parent.0, name.to_str()) {
+        if name == ".crashcheck"
+            && let Some(root) = self.roots.iter().position(|root| *root == parent.0)
+        {
+            return self.get_attr(INodeNo(TALK - 2 * root as u64));
+        }
+        let kind = if is_virtual(parent) { TALK - (TALK - parent.0) % 2 } else { parent.0 };
+        match (kind, name.to_str()) {
             (ACKS, _) => {
                 self.trace.lock().say(Note::Ack(names::text(name)));
                 Err(Errno::NOENT.into())
             }
-            (1, Some(".crashcheck")) => self.get_attr(INodeNo(TALK)),
-            (TALK, Some("ack")) => self.get_attr(INodeNo(ACKS)),
+            (TALK, Some("ack")) => self.get_attr(INodeNo(parent.0 - 1)),
             (TALK, Some("power-loss")) => Err(self.power.as_deref().map_or(Errno::NOENT.into(), Power::fail)),
             (TALK, _) => Err(Errno::NOENT.into()),
             _ => Ok(self.nodes.attr(&self.nodes.find(&*self.nodes.get(parent)?, name)?.1)),
@@ -157,6 +167,7 @@ impl Recorder {
     fn sync(&self, req: &Request, ino: INodeNo, fh: FileHandle, call: &'static str) -> io::Result<()> {
         let node = self.nodes.get(ino)?;
         let of = node.fd.metadata()?;
+        self.power.iter().try_for_each(|power| power.hang(req.pid()))?;
         self.admit()?;
         if self.drop_dir_syncs && of.is_dir() {
             return Ok(());
@@ -223,7 +234,7 @@ impl Recorder {
 }
 
 fn is_virtual(ino: INodeNo) -> bool {
-    [TALK, ACKS].contains(&ino.0)
+    (ACKS - 2 * parts::MOST as u64..=TALK).contains(&ino.0)
 }
 
 /// Answers with the attributes of what has a name now.

@@ -4,9 +4,12 @@
 //! for every node of a cluster. (M2) The next boot begins on a crash state of that end which the profile allows: the
 //! very state that the checker judged, without what the checker did to it. (M3) What was acknowledged in a boot counts in
 //! all later ones, and in their recordings. (M4) The directory is never changed: each boot has a copy in memory, at its
-//! path. I print nothing, and the instant is known to [`power`](super::power).
+//! path. (M5) Bits are flipped after the checker was asked and before the next boot, whose recording begins with them.
+//! I print nothing, and the instant is known to [`power`](super::power).
 
+use std::fs::File;
 use std::ops::RangeInclusive;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +20,7 @@ use anyhow::{Context, bail};
 use crate::console::{Missing, Usage};
 use crate::program::checker::{CheckerOptions, Reason};
 use crate::program::classes::{self, Class};
-use crate::program::crash_states::{CrashPoint, Loss, MicroTrace, Torn};
+use crate::program::crash_states::{CrashPoint, Loss, MicroTrace, State, Torn};
 use crate::program::expect::Expect;
 use crate::program::explore::{self, Failure, Tally};
 use crate::program::power::{Plan, Power};
@@ -29,8 +32,10 @@ use crate::program::search::picks::Draw;
 use crate::program::temp_dirs::{at, named};
 use crate::program::trace_writer::STEP;
 use crate::program::worker::WorkerPool;
-use crate::program::{file, report, sandbox};
-use crashcheck_core::image::mix;
+use crate::program::{file, parts, report, sandbox};
+use crashcheck_console::names;
+use crashcheck_core::body::Entry;
+use crashcheck_core::image::{PAGE, mix};
 use crashcheck_core::micro::tear_places;
 use crashcheck_core::profile::{Profile, Unit};
 
@@ -51,6 +56,8 @@ pub(crate) struct Options {
     pub(crate) lose_all: bool,
     /// Whether a sector may be torn inside.
     pub(crate) tears: bool,
+    /// How many bits are flipped between two boots.
+    pub(crate) flips: u8,
     /// How many bytes the disk holds.
     pub(crate) disk: u64,
     /// Whose the copy of the directory is, if not root's.
@@ -76,15 +83,23 @@ pub(crate) struct Machine<'m> {
     pub(crate) recording: Recording,
     micro: MicroTrace,
     loss: Loss,
+    /// The bits that were flipped before it, in words.
+    pub(crate) flipped: Vec<String>,
+    /// Whether a sync hung in it.
+    pub(crate) has_hung: bool,
 }
 
 impl<'m> Machine<'m> {
     /// One whose disk holds what the directory does. This process must have entered its namespace.
     pub(crate) fn new(options: &'m Options, stop: &'m AtomicBool) -> anyhow::Result<Self> {
         let dir = record::directory(&options.record.dir)?;
-        let recording = record::read_start(&dir, options.record.limit)?.recording;
+        let recording = match &options.record.parts[..] {
+            [] => record::read_start(&dir, options.record.limit)?.recording,
+            several => parts::read(several, options.record.limit)?,
+        };
         let micro = MicroTrace::of(&recording, options.profile, Unit::Sector);
-        Ok(Self { options, dir, stop, boots: 0, recording, micro, loss: Loss::default() })
+        let (loss, flipped) = Default::default();
+        Ok(Self { options, dir, stop, boots: 0, recording, micro, loss, flipped, has_hung: false })
     }
 
     /// Runs the command until the power fails, which it does at the command's end at the latest. Gives the exit code of
@@ -102,12 +117,14 @@ impl<'m> Machine<'m> {
         let limit = options.record.limit.saturating_sub(said);
         let how = record::Options { power: Some(Arc::clone(&power)), limit, ..options.record.clone() };
         sandbox::mount_states(&self.dir, options.user)?;
-        let recorded = self.lay_out(&named(&at(&self.dir)?)).and_then(|()| record::record(&how, self.stop));
+        let recorded =
+            self.lay_out(&named(&at(&self.dir)?), &mut draw).and_then(|()| record::record(&how, self.stop));
         sandbox::unmount(&self.dir);
         self.go_on()?;
         self.recording = Recording { before, ..whole(recorded?)? };
         self.micro = MicroTrace::of(&self.recording, options.profile, Unit::Sector);
         self.loss = self.draw_loss(&mut draw);
+        self.has_hung = power.has_hung();
         // To be killed, or to give up at an error, takes nothing from what `explore` can say.
         let exit = std::mem::take(&mut self.recording.origin.exit);
         Ok(if power.has_failed() { 0 } else { exit })
@@ -120,10 +137,14 @@ impl<'m> Machine<'m> {
         Ok(())
     }
 
-    fn lay_out(&self, disk: &Path) -> anyhow::Result<()> {
+    fn lay_out(&mut self, disk: &Path, draw: &mut Draw) -> anyhow::Result<()> {
         let mut stage = StateDir::new(disk, self.recording.modes.clone())?.owned_by(self.options.user, false);
         let mut point = CrashPoint::at(&self.micro, self.loss.cut);
-        stage.show(&point.state(&self.loss)).context("laying out what the power loss left")?;
+        let state = point.state(&self.loss);
+        stage.show(&state).context("laying out what the power loss left")?;
+        if self.boots > 1 && self.options.flips > 0 {
+            self.flipped = flip(self.options, &state, disk, draw).context("flipping a bit")?;
+        }
         sandbox::resize(disk, self.options.disk)
     }
 
@@ -199,6 +220,28 @@ impl<'m> Machine<'m> {
         let classes = classes::classify(&self.recording, &self.micro, &options, &tally, &mut ask)?;
         Ok(Some(Finding { reason, classes }))
     }
+}
+
+/// Flips bits of a state that is laid out, each in another sector that is not all zeros. Only in the first of several
+/// directories: a cluster is to survive that.
+fn flip(options: &Options, state: &State<'_>, disk: &Path, draw: &mut Draw) -> anyhow::Result<Vec<String>> {
+    let within = options.record.parts.first().map_or(String::new(), |part| format!("{}/", part.name));
+    let mut sectors = Vec::new();
+    for listed in state.list.iter().filter(|listed| listed.path.starts_with(&within)) {
+        let Entry::File(ino) = listed.entry else { continue };
+        let Some(body) = state.body(ino) else { continue };
+        sectors.extend(body.pages.from(0).map(|(sector, _)| (&listed.path, body, sector)));
+    }
+    let mut flipped = Vec::new();
+    for _ in 0..sectors.len().min(options.flips.into()) {
+        let (path, body, sector) = sectors.swap_remove(draw.below(sectors.len()));
+        let (byte, bit) = (draw.below(PAGE.min(usize::try_from(body.len)? - sector * PAGE)), draw.below(8));
+        let (file, at) =
+            (File::options().write(true).open(disk.join(names::name(path)))?, sector * PAGE + byte);
+        file.write_all_at(&[body.bytes(sector)[byte] ^ (1 << bit)], at as u64)?;
+        flipped.push(format!("bit {bit} of byte {at} of {path}"));
+    }
+    Ok(flipped)
 }
 
 /// A recording that has all that was done: from any other a state would follow that no crash leaves.

@@ -2,14 +2,15 @@
 //!
 //! I own the instant of a power loss. (W1) From that instant no change and no sync begins, of any process. Those that
 //! had begun end, and are recorded. (W2) Unless the program is to be told, a later call waits until the program was
-//! killed: it sees no error on which it could act. I do not know what is lost (see `mount`), and kill nobody (see
-//! `record`).
+//! killed: it sees no error on which it could act. (W3) A sync that hangs has not begun: if the power fails meanwhile, or
+//! its caller is killed, it covers nothing. I do not know what is lost (see `mount`), and kill nobody (see `record`).
 
-use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+use std::{fs, io, thread};
 
+use nix::libc::SIGKILL;
 use rustix::io::Errno;
 
 /// When and how the power fails.
@@ -21,6 +22,8 @@ pub(crate) struct Plan {
     pub(crate) switch: Arc<AtomicBool>,
     /// For how long calls are answered with EIO before the program is killed.
     pub(crate) eio: Option<Duration>,
+    /// Which sync hangs, from 1, and for how long.
+    pub(crate) hang: Option<(u64, Duration)>,
 }
 
 /// The power of one boot.
@@ -34,6 +37,7 @@ pub struct Power {
 #[derive(Debug, Default)]
 struct State {
     calls: u64,
+    syncs: u64,
     /// Whether the program has come to its directory.
     is_up: bool,
     failed: Option<Instant>,
@@ -56,13 +60,37 @@ impl Power {
 
     /// Lets a change or a sync begin, if there is power.
     pub(super) fn admit(&self) -> io::Result<()> {
+        if self.count() { Ok(()) } else { Err(self.fail()) }
+    }
+
+    /// The same for who cannot wait: whether there is.
+    pub(super) fn count(&self) -> bool {
         let mut state = self.state();
-        if state.failed.is_some() || Some(state.calls) == self.plan.after {
-            drop(state);
-            return Err(self.fail());
+        if Some(state.calls) == self.plan.after {
+            state.failed.get_or_insert_with(Instant::now);
         }
         state.calls += 1;
+        state.failed.is_none()
+    }
+
+    /// Holds up the sync of a thread, if it is the one that hangs.
+    pub(super) fn hang(&self, tid: u32) -> io::Result<()> {
+        let mut state = self.state();
+        state.syncs += u64::from(state.failed.is_none());
+        let Some((_, time)) = self.plan.hang.filter(|(nth, _)| *nth == state.syncs) else { return Ok(()) };
+        drop(state);
+        let begun = Instant::now();
+        while begun.elapsed() < time && !self.has_failed() {
+            if self.state().is_killed || is_dying(tid) {
+                return Err(Errno::IO.into());
+            }
+            thread::sleep(Duration::from_millis(5));
+        }
         Ok(())
+    }
+
+    pub(super) fn has_hung(&self) -> bool {
+        self.plan.hang.is_some_and(|(nth, _)| nth <= self.state().syncs)
     }
 
     /// The power fails within a call; gives the answer to that call.
@@ -91,4 +119,14 @@ impl Power {
     pub(super) fn has_failed(&self) -> bool {
         self.state().failed.is_some()
     }
+}
+
+/// Whether a thread was killed, and waits for nothing but our answer.
+fn is_dying(tid: u32) -> bool {
+    let status = fs::read(format!("/proc/{tid}/status")).unwrap_or_default();
+    let pending = |line: &str| u128::from_str_radix(line.strip_prefix("SigPnd:\t")?, 16).ok();
+    String::from_utf8_lossy(&status)
+        .lines()
+        .find_map(pending)
+        .is_some_and(|set| set & (1 << (SIGKILL - 1)) != 0)
 }

@@ -25,6 +25,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::program::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::program::fuse::{Fault, Recorder};
+use crate::program::parts::Part;
 use crate::program::power::Power;
 use crate::program::present::StateDir;
 use crate::program::recording::{Gap, Origin, Recording};
@@ -48,6 +49,8 @@ use crashcheck_core::trace::{Ino, Step, Trace};
 pub struct Options {
     /// The directory.
     pub dir: PathBuf,
+    /// What of it the command finds at paths of their own; for a file system alone.
+    pub parts: Vec<Part>,
     /// The command and its arguments.
     pub command: Vec<OsString>,
     /// How many bytes a recording may take.
@@ -115,12 +118,14 @@ pub fn record(options: &Options, stop: &AtomicBool) -> anyhow::Result<Recorded> 
     // What is looked at in the end, whatever is mounted over its path by then or not any more.
     let under = at(&dir).with_context(|| dir.display().to_string())?;
     let start = read_start(&dir, options.limit)?;
-    let walker = options.stacks.then(|| Walker::start(Sites::new((dir.clone(), under.try_clone()?))));
+    let parts = options.parts.iter().map(|part| Ok((part.dir(), at(&dir.join(names::name(&part.name)))?)));
+    let beneath = parts.chain([Ok((dir.clone(), under.try_clone()?))]).collect::<io::Result<_>>()?;
+    let walker = options.stacks.then(|| Walker::start(Sites::new(beneath)));
     let trace = Arc::new(SharedTrace::new(start, options.limit, walker.transpose()?));
     let (end, exit) = match options.calls() {
         None => on_file_system(options, &dir, &trace, stop)?,
         Some(stops) => run(options, &trace, stop, |prepare| {
-            calls::start(&options.command, stops, &dir, Arc::clone(&trace), prepare)
+            calls::start(&options.command, stops, &dir, Arc::clone(&trace), None, prepare)
         })?,
     };
     let mut recording = trace.take();
@@ -178,19 +183,23 @@ fn on_file_system(
 ) -> anyhow::Result<(End, i32)> {
     let how = Supervision {
         dir: dir.to_owned(),
+        parts: options.parts.clone(),
         own_temp_dirs: options.own_temp_dirs,
         cwd: options.cwd.as_ref().map(|cwd| names::text(cwd.as_os_str())),
     };
     let arguments = how.of(&options.command)?;
     let mut recorder = Recorder::new(at(dir)?, Arc::clone(trace), options.fault.clone())?;
     (recorder.power, recorder.drop_dir_syncs) = (options.power.clone(), options.drop_dir_syncs);
+    for part in &options.parts {
+        recorder.roots.push(fs::metadata(dir.join(names::name(&part.name)))?.ino());
+    }
     // A sync takes its time while other threads of the program go on.
     let session = mount(recorder, dir, 4)?;
     let awake = stay_awake();
     let ended = run(options, trace, stop, |prepare| match options.stops.filter(|_| tracer::is_supported()) {
         Some(stops) => {
             let command = [&["/proc/self/exe".into()], &arguments[..]].concat();
-            calls::start(&command, stops, dir, Arc::clone(trace), prepare)
+            calls::start(&command, stops, dir, Arc::clone(trace), options.power.clone(), prepare)
         }
         None => Supervised::start(arguments, prepare, |_| ()),
     });
@@ -343,6 +352,7 @@ fn origin(options: &Options, dir: &Path, exit: i32) -> Origin {
         recorder: if options.calls().is_some() { "ptrace" } else { "fuse" }.to_owned(),
         dir: names::text(dir.as_os_str()),
         given: names::text(options.dir.as_os_str()),
+        parts: options.parts.clone(),
         command: rights::own(&options.command).iter().map(|word| names::text(word)).collect(),
         cwd: std::env::current_dir().map(|dir| names::text(dir.as_os_str())).unwrap_or_default(),
         kernel: uname.release().to_string_lossy().into_owned(),

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::program::parts::Part;
 use crashcheck_core::trace::{Ino, Op, Trace};
 
 /// A recorded run.
@@ -134,6 +135,8 @@ pub struct Origin {
     pub dir: String,
     /// The directory as the user wrote it.
     pub given: String,
+    /// The directories, if there were several.
+    pub parts: Vec<Part>,
     /// The command.
     pub command: Vec<String>,
     /// The command's working directory.

@@ -29,6 +29,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
+use crate::program::parts::{self, Part};
 use crate::program::rights::{self, Rights};
 use crate::program::temp_dirs::TempDirs;
 use crashcheck_console::names;
@@ -264,6 +265,7 @@ pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     become_first()?;
     let how: Supervision = serde_json::from_slice(how.as_encoded_bytes()).context("how to supervise")?;
     let _places = how.own_temp_dirs.then(|| TempDirs::new(&how.dir));
+    parts::show(&how.parts, &how.dir)?;
     if let Some(cwd) = how.cwd.as_deref().map(names::name) {
         std::env::set_current_dir(&cwd).with_context(|| Path::new(&cwd).display().to_string())?;
     }
@@ -303,6 +305,8 @@ pub struct Supervision {
     /// The recorded directory.
     #[serde(with = "names::as_text")]
     pub dir: PathBuf,
+    /// What of it the command finds at paths of their own.
+    pub parts: Vec<Part>,
     /// Whether its places for temporary files are its own.
     pub own_temp_dirs: bool,
     /// Its working directory, as the text of a name; ours unless given. The supervisor goes there: whoever is forked

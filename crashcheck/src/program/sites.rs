@@ -85,10 +85,10 @@ pub struct Registers {
 }
 
 impl Sites {
-    /// With the site that is not known, which is the first. `recorded` is the recorded directory, and its place
+    /// With the site that is not known, which is the first. `recorded` has each recorded directory, and its place
     /// beneath what is mounted over it.
     #[must_use]
-    pub fn new(recorded: (PathBuf, File)) -> Self {
+    pub fn new(recorded: Vec<(PathBuf, File)>) -> Self {
         Self {
             met: HashMap::from([(Vec::new(), 0)]),
             modules: Modules::new(recorded),

@@ -27,6 +27,7 @@ use crate::program::expect::Expect;
 use crate::program::expect::files::Files;
 use crate::program::explore::Options;
 use crate::program::file;
+use crate::program::parts;
 use crate::program::present::StateDir;
 use crate::program::recording::{Note, Recording};
 use crate::program::sandbox::{self, Supervised};
@@ -142,7 +143,9 @@ impl<'w> Worker<'w> {
             _ => Vec::new(),
         };
         self.stage.show(&point.state(loss)).with_context(|| format!("presenting state {loss}"))?;
+        parts::show(&options.checker.parts, Path::new("."))?;
         let outcome = self.checker.check(&self.acks[..acks], &told, &loss.to_string());
+        parts::hide(&options.checker.parts);
         if let Some(places) = &mut self.places {
             places.renew(&options.at).context("places for temporary files")?;
         }

@@ -41,6 +41,8 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("a_mount_goes_on_from_what_is_left", mount::goes_on_from_what_is_left),
     ("a_mount_keeps_earlier_promises", mount::keeps_earlier_promises),
     ("a_mount_stops_all_nodes_at_once", mount::stops_all_nodes_at_once),
+    ("a_mount_takes_several_directories", mount::of_several_directories),
+    ("a_mount_hangs_syncs_and_flips_bits", mount::hangs_and_flips),
     ("a_mount_fails_calls_and_fills_up", mount::with_errors),
     ("a_mount_is_cut_or_ended_from_outside", mount::from_outside),
     ("holes_cost_nothing", holes::cost_nothing),

@@ -18,7 +18,7 @@ const COUNT: &str = "CRASHCHECK_KILLS";
 /// Names the moments, unless [`SEED`] says.
 const USUAL_SEED: u64 = 1;
 const SEED: &str = "CRASHCHECK_KILL_SEED";
-/// Only what has this in its name.
+/// Only what has one of these words in its name; commas part them.
 const KIND: &str = "CRASHCHECK_KILL_KIND";
 
 /// How long the kernel may take to take it all away.
@@ -39,7 +39,10 @@ const KINDS: [(&str, &str); 16] = [
     ("mutate-syncs", "mutate-syncs run.trace --at data --check {check-publish}"),
     ("test", "test --dir data -o new.trace --check {check-publish} -- {me} publish data"),
     ("mount", "mount data --losses 3 --after 5..20 -o new.trace --check true -- sh -c {nodes}"),
-    ("mount-eio", "mount data --losses 2 --after 5..20 --eio 20 -- sh -c {nodes}"),
+    (
+        "mount-eio",
+        "mount data from --losses 2 --after 5..20 --eio 20 --hang 1:20 --check true -- sh -c {nodes}",
+    ),
     ("replay", "replay 3 run.trace --into laid"),
     ("block", "block --size-mib {mib} --states 6 --jobs 2 -- sh -c {write}"),
     ("block-load", "block --load device.log --size-mib {mib} --states 6 --jobs 2"),
@@ -78,7 +81,8 @@ impl Marks<'_> {
             Some("mib") => self.mib.to_string(),
             Some("write") => "echo 1 > f; sync f".to_owned(),
             Some("nodes") => {
-                "for n in 1 2 3; do while :; do echo > data/$n; sync data; done & done; wait".to_owned()
+                "for n in 1 2 3; do while :; do echo > data/$n; sync data; sync -f data/$n; done & done; wait"
+                    .to_owned()
             }
             Some("answer") => r#"/bin/sh -c 'while read line; do echo {\"ok\":true}; done'"#.to_owned(),
             Some(role) => play(role),
@@ -179,7 +183,9 @@ pub(crate) fn any_moment() {
     assert!(!has_block || marks.command(save).status().unwrap().success(), "no log of a device");
     let kinds: Vec<_> = KINDS
         .into_iter()
-        .filter(|(name, _)| name.contains(&wanted) && (has_block || !name.starts_with("block")))
+        .filter(|(name, _)| {
+            wanted.split(',').any(|word| name.contains(word)) && (has_block || !name.starts_with("block"))
+        })
         .map(|(name, words)| {
             // How long it takes undisturbed.
             let _ = fs::remove_dir_all(bench.home.path().join("laid"));
@@ -211,9 +217,8 @@ pub(crate) fn any_moment() {
         alive[kind].0 += u64::from(child.try_wait().unwrap().is_none());
         alive[kind].1 += 1;
         child.kill().unwrap();
-        child.wait().unwrap();
         let since = Instant::now();
-        while !marks.left().is_empty() {
+        while child.try_wait().unwrap().is_none() || !marks.left().is_empty() {
             assert!(since.elapsed() < PATIENCE, "round {round}, {name} after {wait:?}: {:#?}", marks.left());
             thread::sleep(Duration::from_millis(2));
         }

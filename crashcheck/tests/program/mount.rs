@@ -84,6 +84,56 @@ pub(crate) fn stops_all_nodes_at_once() {
     let recording = crashcheck::program::file::read(&bench.trace()).unwrap();
     assert_eq!(recording.trace.steps.len() - recording.notes.len(), 60);
     assert!(json["acks"] != 0 && !bench.home.path().join("errors").exists(), "{json}");
+    // No file system is told of a syncfs. It needs power all the same.
+    let early = "touch data/a; echo durable-ack a; sync -f data";
+    mount(&bench, "--after 1 --lose-all", NAMED, early).ends(1);
+    mount(&bench, "--after 2 --lose-all", NAMED, early).ends(0);
+}
+
+pub(crate) fn of_several_directories() {
+    let bench = Bench::new();
+    let home = bench.home.path();
+    for (dir, text) in [("two", "2"), ("far/data", "3")] {
+        fs::create_dir_all(home.join(dir)).unwrap();
+        fs::write(home.join(dir).join("old"), text).unwrap();
+    }
+    let check = format!(
+        "cd {}; {NAMED}; test $(cat two/old far/data/old) = 23 && rm two/old && touch meddled",
+        home.display()
+    );
+    let script = "ln two/old data && exit 1; for node in data two far/data; do echo >> $node/a; sync $node; \
+        echo durable-ack $node/a; done; test -e two/.crashcheck/ack/two; test -e far/data/.crashcheck/power-loss; false";
+    let run = |script| mount(&bench, "two far/data --losses 2 --lose-all", &check, script);
+    assert_eq!(run(script).ends(0).json()["acks"], 8);
+    bench.run(&["explore", "run.trace", "--check", &check]).ends(0);
+    let found = symptoms(&run(&script.replace("sync $node", "sync data two")).ends(1).json());
+    assert!(found[0].1.starts_with("fsync of the directory far/data"), "{found:?}");
+    bench.run(&["explore", "run.trace", "--fail-fast", "--check", &check]).ends(1);
+    // With --at nothing is mounted where the recording says.
+    let apart = format!("test -e two/old -a ! -e {}/two/a", home.display());
+    bench.run(&["explore", "run.trace", "--at", "data", "--check", &apart]).ends(0);
+    assert!(bench.read("two/old") == "2" && !home.join("two/a").exists());
+}
+
+pub(crate) fn hangs_and_flips() {
+    let bench = Bench::new();
+    let patient = "touch data/a; sync data && echo durable-ack a";
+    assert_eq!(mount(&bench, "--lose-all --hang 1:20", NAMED, patient).ends(0).json()["acks"], 1);
+    // It takes the first of two syncs that returns for both. The other hangs until the power fails, or the command ends.
+    for end in [CUT, "true"] {
+        let hasty = format!(
+            "mkdir data/1 data/2; sync data; touch data/1/a data/2/a; \
+             for n in 1 2; do sync data/$n && touch data/done & done; until test -e data/done; do sleep 0.01; done; \
+             echo durable-ack 1/a; echo durable-ack 2/a; {end}"
+        );
+        assert_eq!(mount(&bench, "--lose-all --hang 2:600000", NAMED, &hasty).ends(1).json()["hung"], 1);
+    }
+    let script = "test -e data/a || echo aaaa > data/a; sync data/a data; grep -qx aaaa data/a";
+    assert_eq!(mount(&bench, "--losses 2 --flip 1", "true", script).ends(0).json()["gave_up"], 1);
+    let ran = mount(&bench, "--losses 2 --flip 1", "echo aaaa | cmp a", script).ends(1);
+    bench.run(&["replay", ran.json()["state"].as_str().unwrap(), "run.trace", "--into", "state"]).ends(0);
+    let left = fs::read(bench.home.path().join("state/a")).unwrap();
+    assert_eq!(left.iter().zip(b"aaaa\n").map(|(one, other)| (one ^ other).count_ones()).sum::<u32>(), 1);
 }
 
 pub(crate) fn with_errors() {

@@ -15,7 +15,7 @@ use clap::Args;
 use serde::Serialize;
 use signal_hook::consts::SIGUSR1;
 
-use super::{CheckArgs, checker_options, ended, guard, have_places, recorded, stop_flag, strength};
+use super::{CheckArgs, checker_options, ended, guard_all, have_places, recorded, stop_flag, strength};
 use crate::console::{Exit, Missing, Usage, print, print_json};
 use crate::escape;
 use crate::program::checker::CheckerOptions;
@@ -23,6 +23,7 @@ use crate::program::classes::Class;
 use crate::program::expect::Expect;
 use crate::program::fuse::Fault;
 use crate::program::mount::{Finding, Machine, Options};
+use crate::program::parts::{self, Part};
 use crate::program::power::Plan;
 use crate::program::recording::Origin;
 use crate::program::report::{class_text, count};
@@ -36,8 +37,8 @@ use crashcheck_core::profile::Profile;
 pub(crate) const MOUNT_HELP: &str = "\
 The power fails after --after calls, at SIGUSR1, when DIR/.crashcheck/power-loss is looked up, or when the command \
 ends. All its processes are killed, some of what was not synced is lost, the checker is asked (see `explore --help`), \
-and the command is started again on what is left. Give each node of a cluster a directory in DIR. DIR itself is not \
-touched: the command has a copy of it in memory, at its path.
+and the command is started again on what is left. Give each node of a cluster a DIR: all lose their power at one \
+instant. No DIR is touched: the command has a copy of each in memory, at its path.
 
 Exit codes: 0 nothing failed; 1 the checker failed after a power loss, or the command did; 2 usage; 3 it cannot be run \
 here, or the checker never passes; 4 the command failed at its first start or changed nothing, a limit was reached, \
@@ -45,8 +46,9 @@ or it was interrupted.";
 
 #[derive(Args, Debug)]
 pub(crate) struct MountArgs {
-    /// The directory that the command writes to; what is in it is durable before
-    dir: PathBuf,
+    /// The directories that the command writes to; what is in them is durable before
+    #[arg(value_name = "DIR", required = true)]
+    dirs: Vec<PathBuf>,
     /// How often the power fails
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     losses: u64,
@@ -71,6 +73,12 @@ pub(crate) struct MountArgs {
     /// Let one call of the run fail, such as fsync:EIO:3 (see `fault --help`)
     #[arg(long, value_name = "CALL:ERROR:NTH", value_parser = fault)]
     fail: Option<Fault>,
+    /// Let one sync of each boot hang for so many milliseconds, such as 3:5000, while other calls go on
+    #[arg(long, value_name = "NTH:MS", value_parser = hang)]
+    hang: Option<(u64, Duration)>,
+    /// Flip so many bits in the files of the first DIR, before each boot but the first
+    #[arg(long, default_value_t = 0, value_name = "BITS")]
+    flip: u8,
     /// How many MiB the disk holds before it is full
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
     disk: Option<u32>,
@@ -107,6 +115,13 @@ fn calls(text: &str) -> Result<RangeInclusive<u32>, &'static str> {
     }
 }
 
+fn hang(text: &str) -> Result<(u64, Duration), &'static str> {
+    match text.split_once(':').map(|(nth, millis)| (nth.parse(), millis.parse())) {
+        Some((Ok(nth @ 1..), Ok(millis))) => Ok((nth, Duration::from_millis(millis))),
+        _ => Err("give which sync, from 1, and milliseconds, such as 3:5000"),
+    }
+}
+
 fn fault(text: &str) -> anyhow::Result<Fault> {
     let [call, error, nth] = text.split(':').collect::<Vec<_>>()[..] else {
         bail!("give three parts, such as fsync:EIO:3")
@@ -124,6 +139,10 @@ struct Summary {
     /// How many of them lost something.
     lossy: u64,
     acks: usize,
+    hung: u64,
+    flipped: u64,
+    /// In how many boots the command gave up at a fault.
+    gave_up: u64,
     /// The state that the last one left, and what it lost.
     state: String,
     lost: Vec<String>,
@@ -133,18 +152,18 @@ struct Summary {
 
 /// Runs a command through power losses.
 pub(crate) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
-    let options = options(args)?;
+    let dirs = args.dirs.iter().map(|dir| record::directory(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+    dirs.iter().try_for_each(|dir| place::allow(dir))?;
+    let options = options(args, parts::of(&dirs)?)?;
     signal_hook::flag::register(SIGUSR1, Arc::clone(&options.plan.switch)).context("handling signals")?;
     have_places([args.output.as_ref()])?;
-    let dir = record::directory(&args.dir)?;
-    place::allow(&dir)?;
-    let [dir_name, given] = [&dir, &args.dir].map(|dir| names::text(dir.as_os_str()));
-    let origin = Origin { dir: dir_name, given, ..Origin::default() };
+    let [dir, given] = [&dirs[0], &args.dirs[0]].map(|dir| names::text(dir.as_os_str()));
+    let origin = Origin { dir, given, parts: options.record.parts.clone(), ..Origin::default() };
     let is_checked =
         args.checker.check.is_some() || args.checker.expect.is_some() || args.checker.then.is_some();
     let checker = is_checked.then(|| checker_options(&args.checker, &origin)).transpose()?;
     sandbox::enter()?;
-    guard(&dir)?;
+    guard_all(&dirs[0], &origin.parts)?;
     let stop = stop_flag()?;
     print(&format!("seed {}; `kill -USR1 {}` cuts the power\n", args.seed, std::process::id()))?;
     let mut summary = run(args, Machine::new(&options, &stop)?, checker.as_ref())?;
@@ -158,7 +177,7 @@ pub(crate) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
     Ok(if summary.reason.is_some() { Exit::Finding } else { Exit::Pass })
 }
 
-fn options(args: &MountArgs) -> anyhow::Result<Options> {
+fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
     if !tracer::is_supported() {
         bail!("this needs x86_64 or aarch64: use `crashcheck test`");
     }
@@ -169,7 +188,8 @@ fn options(args: &MountArgs) -> anyhow::Result<Options> {
     let (user, limit) = (args.checker.user, u64::from(args.limit) << 20);
     Ok(Options {
         record: record::Options {
-            dir: args.dir.clone(),
+            dir: args.dirs[0].clone(),
+            parts,
             command: user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
             limit,
             patience: args.time_limit.map(Duration::from_secs),
@@ -182,12 +202,17 @@ fn options(args: &MountArgs) -> anyhow::Result<Options> {
             cwd: Some(std::env::current_dir().context("the working directory")?),
             ..record::Options::default()
         },
-        plan: Plan { eio: args.eio.map(|millis| Duration::from_millis(millis.into())), ..Plan::default() },
+        plan: Plan {
+            eio: args.eio.map(|millis| Duration::from_millis(millis.into())),
+            hang: args.hang,
+            ..Plan::default()
+        },
         after: args.after.clone(),
         seed: args.seed,
         profile: args.profile,
         lose_all: args.lose_all,
         tears: args.tears == 1,
+        flips: args.flip,
         // Allocated space costs memory, and nothing of the limit.
         disk: args.disk.map_or(4 * limit, |mib| u64::from(mib) << 20),
         user,
@@ -205,8 +230,15 @@ fn run(
     while summary.losses < args.losses && summary.reason.is_none() {
         let was_to_fail = is_to_fail();
         let exit = machine.boot()?;
-        // A program that gives up at an error does right.
-        if exit != 0 && args.disk.is_none() && was_to_fail == is_to_fail() {
+        for bit in &machine.flipped {
+            print(&format!("flipped after power loss {}: {}\n", summary.losses, escape::word(bit)))?;
+        }
+        summary.flipped += machine.flipped.len() as u64;
+        summary.hung += u64::from(machine.has_hung);
+        // A program that gives up at a fault does right.
+        let met_fault =
+            args.disk.is_some() || machine.has_hung || summary.flipped > 0 || was_to_fail != is_to_fail();
+        if exit != 0 && !met_fault {
             if summary.losses == 0 {
                 bail!(Missing(format!(
                     "the command ended with {exit} before any power loss: make it run first"
@@ -217,6 +249,7 @@ fn run(
         }
         (summary.state, summary.lost) = (machine.state(), machine.lost());
         summary.losses += 1;
+        summary.gave_up += u64::from(exit != 0);
         summary.lossy += u64::from(!summary.lost.is_empty());
         summary.acks += machine.recording.acks().count();
         has_changed |= machine.recording.changes();
@@ -245,6 +278,10 @@ fn run(
         bail!(Missing(
             "the call of --fail never came: `crashcheck show` names the calls of a recording".into()
         ));
+    } else if args.hang.is_some() && summary.hung == 0 {
+        bail!(Missing("the sync of --hang never came: name an earlier one, or raise --after".into()));
+    } else if args.flip > 0 && summary.flipped == 0 {
+        bail!(Missing("no later boot found data for --flip: raise --losses, or --after".into()));
     }
     Ok(summary)
 }
@@ -257,6 +294,9 @@ fn text(args: &MountArgs, summary: &Summary) -> String {
         Some(path) => text += &format!("what it left: crashcheck replay {state} {path} --into state\n"),
         None if reason.is_some() => text += "to replay and explore it, keep the recording with -o FILE\n",
         None => {}
+    }
+    if summary.gave_up > 0 {
+        text += &format!("the command gave up at a fault in {}\n", count(summary.gave_up, "boot"));
     }
     let (losses, acks) = (count(losses, "power loss"), count(acks, "acknowledgement"));
     text + &format!("{verdict}: {losses} by --seed {seed}, of which {lossy} lost something; {acks}\n")

@@ -11,7 +11,7 @@ use clap::Args;
 use nix::errno::Errno;
 use serde_json::json;
 
-use super::{CheckArgs, checker_options, guard, place_of, read_at, stop_flag};
+use super::{CheckArgs, checker_options, guard, guard_all, place_of, read_at, stop_flag};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
 use crate::program::faults::{self, Run};
@@ -68,7 +68,7 @@ pub(crate) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
         ..explore::Options::new(args.trace.clone(), place_of(&recording), checker)
     };
     sandbox::enter()?;
-    guard(&options.at)?;
+    guard_all(&options.at, &options.checker.parts)?;
     let stop = stop_flag()?;
     let bar = bar(recording.syncs() as u64);
     let all = mutate::mutate(&options, args.states, &stop, &mut |_| bar.inc(1))?;

@@ -15,8 +15,8 @@ use nix::libc;
 use nix::unistd::Pid;
 use rustix::fs::FallocateFlags;
 
-use super::Calls;
 use super::thread::{Open, Thread, descriptor};
+use super::{Calls, device};
 use crate::program::holes::each_piece;
 use crate::program::recording::Note;
 use crate::program::sites::Mapping;
@@ -175,7 +175,7 @@ impl Calls {
                 Some(Change::sync(call, move |writer, who, failed| writer.synced(who, &stat, data, failed)))
             }
             libc::SYS_sync => Some(Change::sync("sync", TraceWriter::note_whole_sync)),
-            libc::SYS_syncfs => (thread.stat(0)?.dev() == self.device)
+            libc::SYS_syncfs => (device(&descriptor(thread.pid, thread.int(0))) == Ok(self.device))
                 .then(|| Change::sync("syncfs", TraceWriter::note_whole_sync)),
             libc::SYS_msync if thread.int(2) & libc::MS_SYNC != 0 => self.syncing_stores(thread),
             libc::SYS_mmap => self.mapping(thread),

@@ -21,7 +21,7 @@ use crate::program::temp_dirs::named;
 #[derive(Debug)]
 pub(super) struct Modules {
     /// The recorded directory, and its place beneath what is mounted over it.
-    recorded: (PathBuf, File),
+    recorded: Vec<(PathBuf, File)>,
     list: Vec<Module>,
     /// Each by its device, inode number and length.
     known: HashMap<(u64, u64, u64), Option<Arc<Code>>>,
@@ -63,15 +63,16 @@ impl Code {
 }
 
 impl Modules {
-    pub(super) fn new(recorded: (PathBuf, File)) -> Self {
+    pub(super) fn new(recorded: Vec<(PathBuf, File)>) -> Self {
         Self { recorded, list: Vec::new(), known: HashMap::new() }
     }
 
     /// Where a file of the recorded directory can be opened without the mount over it: all who serve that may wait for
     /// this walk.
     pub(super) fn beneath(&self, path: &str) -> Option<PathBuf> {
-        let (dir, under) = &self.recorded;
-        Some(named(under).join(Path::new(path).strip_prefix(dir).ok()?))
+        self.recorded
+            .iter()
+            .find_map(|(dir, under)| Some(named(under).join(Path::new(path).strip_prefix(dir).ok()?)))
     }
 
     /// The files by number.
