@@ -18,6 +18,7 @@ mod program {
     mod attacks;
     pub(crate) mod cases;
     mod causes;
+    mod controls;
     mod fuzzed;
     mod holes;
     mod hostile;
@@ -29,6 +30,7 @@ mod program {
     mod promises;
     mod quick;
     pub(crate) mod roles;
+    mod scripts;
     mod talk;
     mod tool;
     mod unmapping;

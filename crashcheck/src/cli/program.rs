@@ -223,6 +223,7 @@ fn run(
     if args.by == Recorder::Ptrace && !tracer::is_supported() {
         bail!("--by ptrace needs x86_64 or aarch64: record with the file system");
     }
+    let _claim = place::claim(&crate::program::record::directory(&args.dir)?)?;
     let recorded = crate::program::record::record(&options(args, user), stop)?;
     let Some(why) = incomplete(&recorded, args) else { return Ok(Some(recorded.recording)) };
     complain(&format!("NOT-MEASURED: {why}; nothing was written"))?;
@@ -341,7 +342,7 @@ struct SearchArgs {
     /// Stop at the first state that fails, and explain it
     #[arg(long)]
     fail_fast: bool,
-    /// Crash within the checker's own recovery too, of so many states that passed
+    /// Crash within the checker's own recovery too, in so many states that passed and that it changes
     #[arg(long, default_value_t = 0, value_name = "STATES", conflicts_with = "persistent")]
     nested: usize,
     /// Names the random states
@@ -473,10 +474,9 @@ pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
 
 /// Ends this process when the directory in which states are shown is another one.
 fn guard(dir: &Path) -> anyhow::Result<()> {
-    let name = escape::path(dir);
+    let words = sandbox::replaced(dir);
     place::guard(dir, move || {
-        let _ =
-            complain(&format!("{name} was removed or renamed while states were shown there: run it again"));
+        let _ = complain(&escape::word(&words));
         std::process::exit(Exit::HarnessBroken as i32);
     })
 }

@@ -29,6 +29,10 @@ use crate::program::sandbox;
 use crate::program::stream::{Capture, Feed, Keep, ready, wait};
 use crashcheck_console::names;
 
+mod forked;
+
+use forked::Forked;
+
 /// How much of a command's last words is kept.
 const TAIL: usize = 8192;
 /// How much a command may print of which the output is judged.
@@ -131,6 +135,9 @@ pub struct Checker {
     /// The file with the acknowledgements that it is told of, and how many there are.
     acks: (MemoryFile, usize),
     process: Option<Process>,
+    forked: Option<Forked>,
+    /// How often the command was run.
+    runs: u64,
 }
 
 #[derive(Debug)]
@@ -157,7 +164,8 @@ impl Checker {
     /// # Errors
     /// If there is no memory for its file.
     pub fn new(options: CheckerOptions, dir: &Path) -> anyhow::Result<Self> {
-        Ok(Self { options, dir: dir.to_owned(), acks: (MemoryFile::new(&[])?, 0), process: None })
+        let acks = (MemoryFile::new(&[])?, 0);
+        Ok(Self { options, dir: dir.to_owned(), acks, process: None, forked: None, runs: 0 })
     }
 
     /// Asks about the state that is shown. `acks` were seen before its cut, an oracle is `told` the history,
@@ -181,7 +189,7 @@ impl Checker {
             return self.ask(acks, pending);
         }
         let first = match self.options.expect.clone() {
-            None => self.run(&self.options.command, Keep::Last(0))?.map(drop),
+            None => self.run_own(Keep::Last(0))?.map(drop),
             Some(expect) => self.expected(&expect, !acks.is_empty(), told)?,
         };
         match (first, &self.options.then) {
@@ -194,7 +202,12 @@ impl Checker {
     }
 
     /// Whether the program's own command says what is expected.
-    fn expected(&self, expect: &Expect, acked: bool, told: &[Note]) -> anyhow::Result<Result<(), Reason>> {
+    fn expected(
+        &mut self,
+        expect: &Expect,
+        acked: bool,
+        told: &[Note],
+    ) -> anyhow::Result<Result<(), Reason>> {
         if let Expect::Sqlite(path) = expect
             && !self.dir.join(path).exists()
         {
@@ -203,20 +216,16 @@ impl Checker {
         }
         if *expect == Expect::Files {
             let runs = !self.options.command.is_empty();
-            return if runs {
-                Ok(self.run(&self.options.command, Keep::Last(0))?.map(drop))
-            } else {
-                Ok(Ok(()))
-            };
+            return if runs { Ok(self.run_own(Keep::Last(0))?.map(drop)) } else { Ok(Ok(())) };
         }
-        let said = match self.run(&self.options.command, Keep::First(MOST_OUTPUT))? {
+        let said = match self.run_own(Keep::First(MOST_OUTPUT))? {
             Ok(said) => said,
             Err(reason) => return Ok(Err(reason)),
         };
         if *expect != Expect::Opens {
             return expect.judge(told, &said);
         }
-        Ok(match self.run(&self.options.command, Keep::First(MOST_OUTPUT))? {
+        Ok(match self.run_own(Keep::First(MOST_OUTPUT))? {
             Err(reason) => Err(format!("opened once more: {reason}")),
             Ok(again) if again != said => Err("opened once more, it prints something else".to_owned()),
             Ok(_) => Ok(()),
@@ -240,6 +249,23 @@ impl Checker {
         Duration::from_millis(self.options.limit_millis)
     }
 
+    /// Runs the checker's own command: the first time as it is, then forked if it can be.
+    fn run_own(&mut self, keep: Keep) -> anyhow::Result<Result<String, Reason>> {
+        self.runs += 1;
+        // After any other command all processes are ended.
+        if self.runs == 2 && self.options.then.is_none() {
+            self.forked = Forked::start(self)?;
+        }
+        let limit = self.limit();
+        let Some(forked) = &mut self.forked else { return self.run(&self.options.command, keep) };
+        let (ended, streams) = forked.run(keep, limit).context("watching the checker")?;
+        if !forked.is_fit {
+            self.forked = None;
+            sandbox::end_all_others();
+        }
+        Ok(self.outcome(ended, streams))
+    }
+
     /// Runs a command to its end; what it printed, as much of that as is to be kept.
     fn run(&self, words: &[String], keep: Keep) -> anyhow::Result<Result<String, Reason>> {
         let ((errors, errors_end), (output, output_end)) = (io::pipe()?, io::pipe()?);
@@ -250,14 +276,17 @@ impl Checker {
         let ended = wait(&mut child, &mut streams, self.limit()).context("watching the checker")?;
         // What it left running would disturb the next state.
         sandbox::end_all_others();
-        let [errors, output] = streams;
-        Ok(match ended {
+        Ok(self.outcome(ended, streams))
+    }
+
+    fn outcome(&self, ended: Option<ExitStatus>, [errors, output]: [Capture; 2]) -> Result<String, Reason> {
+        match ended {
             None if output.is_over() => Err(format!("it printed more than {MOST_OUTPUT} bytes: print less")),
             None => Err(self.silence()),
             Some(status) => {
                 judge(status, errors.bytes()).map(|()| String::from_utf8_lossy(output.bytes()).into_owned())
             }
-        })
+        }
     }
 
     fn silence(&self) -> Reason {

@@ -62,7 +62,7 @@ pub struct Class {
     pub instead: Option<String>,
     /// Whether it fails only where a unit can be torn inside, and that was not asked for.
     pub only_torn: bool,
-    /// Where in the program the call is that it belongs after.
+    /// Where in the program the call is that it belongs after; where no sync helps, the last before the crash.
     pub call_site: Option<String>,
     /// The steps after which it belongs, the first of them in the smallest state; none if it belongs between two
     /// stores that the recording has as one step.
@@ -499,6 +499,8 @@ impl<'f> Sorter<'_, 'f, '_> {
                 said.push(says);
             }
         }
+        let last = found.state.cut.checked_sub(1).filter(|_| instead.is_some());
+        let step = found.after.first().copied().or(last);
         Class {
             id: String::new(),
             symptom: found.symptom.clone(),
@@ -507,7 +509,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             missing_sync,
             instead,
             only_torn,
-            call_site: found.after.first().and_then(|after| symbols.place(*after)),
+            call_site: step.and_then(|step| symbols.place(step)),
             after: found.after.clone(),
             profiles: Vec::new(),
             states: failures().count() as u64,

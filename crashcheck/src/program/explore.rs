@@ -61,7 +61,7 @@ pub struct Options {
     pub fail_fast: bool,
     /// How many workers.
     pub jobs: usize,
-    /// How many states that passed have the checker's own recovery explored.
+    /// How many of the checker's own recoveries are explored.
     pub nested: usize,
 }
 
@@ -196,14 +196,11 @@ pub fn explore(
     let kinds = classes::kinds(&explored.recording, &micro);
     let space = Space::new(&micro, &kinds, options.from, options.reach);
     let run = Run::new(&own, begun, workers, stop, watch, &mut explored, &space);
-    let (mut workers, mut tally) = run.run()?;
+    let (mut workers, tally) = run.run()?;
     let mut ask = |loss: &Loss| workers.ask(loss);
     explored.classes = classes::classify(&explored.recording, &micro, options, &tally, &mut ask)?;
     drop(workers);
-    // Which worker was faster decides nothing.
-    tally.passed.sort_unstable_by_key(|(number, _)| *number);
-    let passed: Vec<Loss> = tally.passed.into_iter().map(|(_, loss)| loss).take(options.nested).collect();
-    nested::descend(options, &micro, &passed, &mut explored, begun, stop)?;
+    nested::descend(options, &micro, &tally, &mut explored, begun, stop)?;
     explored.interrupted = stop.load(Ordering::Relaxed);
     explored.seconds = begun.elapsed().as_secs_f64();
     Ok(explored)

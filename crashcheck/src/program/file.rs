@@ -23,7 +23,7 @@ use crashcheck_core::sound;
 use crashcheck_core::trace::{Ino, Step, Trace};
 
 const MAGIC: [u8; 8] = *b"ccTRACE\n";
-const VERSION: u32 = 5;
+const VERSION: u32 = 6;
 const VERSION_AT: Range<usize> = MAGIC.len()..MAGIC.len() + 4;
 const HASH_AT: Range<usize> = VERSION_AT.end..VERSION_AT.end + 32;
 const SEAL_AT: Range<usize> = HASH_AT.end..HASH_AT.end + 32;

@@ -4,19 +4,21 @@
 //! program of its own, and what it did becomes a recording with crash states: after each of them the checker
 //! must pass as well, with the acknowledgements of the first crash. A checker that changes nothing has no
 //! second level. (N1) What is left of the budget is shared by the recoveries that are still to come, and one that it
-//! does not reach is one that was not tried far enough.
+//! does not reach is one that was not tried far enough. (N2) The stages take turns, first those that leave a write half
+//! done: a program repairs those. What follows from a torn unit is told apart if torn units are.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
+use crate::program::classes::ONLY_TORN;
 use crate::program::crash_states::{Loss, MicroTrace};
-use crate::program::explore::{self, Explored, GRACE, Options};
+use crate::program::explore::{self, Explored, GRACE, Options, Tally};
 use crate::program::place::MemoryFile;
 use crate::program::record::{self, End};
 use crate::program::recording::{Note, Recording};
-use crate::program::search::Reach;
+use crate::program::search::{Reach, Stage, Tears};
 use crate::program::{file, report, rights};
 use crashcheck_console::names;
 
@@ -25,6 +27,23 @@ const STATES: u64 = 300;
 /// How many bytes a recovery may write.
 const LIMIT: u64 = 256 << 20;
 
+/// Of how many states the recovery is recorded, to find those that change something.
+pub(super) fn most_starts(options: &Options) -> usize {
+    options.nested.saturating_mul(4)
+}
+
+/// The states to start from, in order (N2).
+fn starts<'t>(options: &Options, tally: &'t Tally) -> Vec<&'t Loss> {
+    let mut all = Vec::new();
+    for (stage, passed) in &tally.passed {
+        let is_half_done =
+            *stage == Stage::Part || (*stage == Stage::Torn && options.reach.tears == Tears::Count);
+        all.extend(passed.values().enumerate().map(|(turn, loss)| ((turn, !is_half_done), loss)));
+    }
+    all.sort_by_key(|(order, _)| *order);
+    all.into_iter().map(|(_, loss)| loss).take(most_starts(options)).collect()
+}
+
 /// Explores the recoveries of some states of a recording, and adds what fails to what was found.
 ///
 /// # Errors
@@ -32,13 +51,15 @@ const LIMIT: u64 = 256 << 20;
 pub fn descend(
     options: &Options,
     micro: &MicroTrace,
-    states: &[Loss],
+    tally: &Tally,
     explored: &mut Explored,
     begun: Instant,
     stop: &AtomicBool,
 ) -> anyhow::Result<()> {
+    let states = starts(options, tally);
     for (at, outer) in states.iter().enumerate() {
-        let to_come = u32::try_from(states.len() - at).expect("fewer than 2^32 states");
+        let wanted = (options.nested as u64 - explored.nested).min((states.len() - at) as u64);
+        let to_come @ 1.. = u32::try_from(wanted).expect("fewer than 2^32 states") else { break };
         let left = || options.time.map(|time| time.saturating_sub(begun.elapsed()));
         let most = options
             .states
@@ -68,8 +89,20 @@ pub fn descend(
             nested: 0,
             ..options.clone()
         };
-        add(explored, outer, explore::explore(&inner, stop, &mut |_| ())?);
+        let mut found = explore::explore(&inner, stop, &mut |_| ())?;
+        if outer.torn.is_some() && options.reach.tears == Tears::Apart {
+            found.torn += std::mem::take(&mut found.failed);
+            for class in found.classes.iter_mut().filter(|class| !class.only_torn) {
+                (class.only_torn, class.cause) = (true, format!("{}, {ONLY_TORN}", class.cause));
+            }
+        }
+        add(explored, outer, found);
     }
+    // What fails without a torn unit too is one class.
+    let torn: Vec<String> =
+        explored.classes.iter().map(|class| format!("{}, {ONLY_TORN}", class.cause)).collect();
+    explored.classes.retain(|class| !torn.contains(&class.cause));
+    explored.classes.sort_by_key(|class| class.only_torn);
     Ok(())
 }
 

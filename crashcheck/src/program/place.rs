@@ -10,7 +10,9 @@
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::thread;
 
@@ -39,7 +41,7 @@ const SEARCHED: [&str; 6] = ["PATH", "LD_LIBRARY_PATH", "PYTHONPATH", "NODE_PATH
 /// If that cannot be watched.
 pub fn guard(dir: &Path, gone: impl Fn() + Send + 'static) -> anyhow::Result<()> {
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC).context("watching the directory")?;
-    let what = AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM;
+    let what = AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE;
     let watched = dir.ancestors().filter_map(|dir| {
         // Who may not read a directory is told nothing of it.
         let watch = inotify.add_watch(dir.parent()?, what).ok()?;
@@ -57,6 +59,22 @@ pub fn guard(dir: &Path, gone: impl Fn() + Send + 'static) -> anyhow::Result<()>
         }
     })?;
     Ok(())
+}
+
+/// Keeps other recorders from a directory while it is held. It is a socket's name and no lock of the directory, which
+/// the recorded program may want.
+///
+/// # Errors
+/// If another has it.
+pub(crate) fn claim(dir: &Path) -> anyhow::Result<Option<UnixDatagram>> {
+    let meta = fs::metadata(dir)?;
+    let name = SocketAddr::from_abstract_name(format!("crashcheck/{}/{}", meta.dev(), meta.ino()))?;
+    match UnixDatagram::bind_addr(&name) {
+        Err(e) if e.kind() == io::ErrorKind::AddrInUse => {
+            bail!("{} is being recorded already: wait for that run, or name another directory", dir.display())
+        }
+        held => Ok(held.ok()),
+    }
 }
 
 /// The key of this user; `None` if there is none, or none can be made.

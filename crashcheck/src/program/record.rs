@@ -114,16 +114,20 @@ pub struct Recorded {
 /// If it cannot be recorded here.
 pub fn record(options: &Options, stop: &AtomicBool) -> anyhow::Result<Recorded> {
     let dir = directory(&options.dir)?;
-    raise_file_limit();
-    // What is looked at in the end, whatever is mounted over its path by then or not any more.
     let under = at(&dir).with_context(|| dir.display().to_string())?;
+    record_in(options, dir, &under, stop)
+}
+
+/// `under` is what the command writes to, whatever is mounted over its path or has that path by then.
+fn record_in(options: &Options, dir: PathBuf, under: &File, stop: &AtomicBool) -> anyhow::Result<Recorded> {
+    raise_file_limit();
     let start = read_start(&dir, options.limit)?;
     let parts = options.parts.iter().map(|part| Ok((part.dir(), at(&dir.join(names::name(&part.name)))?)));
     let beneath = parts.chain([Ok((dir.clone(), under.try_clone()?))]).collect::<io::Result<_>>()?;
     let walker = options.stacks.then(|| Walker::start(Sites::new(beneath)));
     let trace = Arc::new(SharedTrace::new(start, options.limit, walker.transpose()?));
     let (end, exit) = match options.calls() {
-        None => on_file_system(options, &dir, &trace, stop)?,
+        None => on_file_system(options, &dir, under, &trace, stop)?,
         Some(stops) => run(options, &trace, stop, |prepare| {
             calls::start(&options.command, stops, &dir, Arc::clone(&trace), None, prepare)
         })?,
@@ -131,7 +135,7 @@ pub fn record(options: &Options, stop: &AtomicBool) -> anyhow::Result<Recorded> 
     let mut recording = trace.take();
     recording.origin = origin(options, &dir, exit);
     if end == End::Ended {
-        recording.gaps.extend(differences(&recording.trace, &named(&under))?);
+        recording.gaps.extend(differences(&recording.trace, &named(under))?);
     }
     Ok(Recorded { recording, end })
 }
@@ -149,12 +153,12 @@ pub fn record_on(
     stop: &AtomicBool,
 ) -> anyhow::Result<Recorded> {
     let dir = directory(&options.dir)?;
-    sandbox::mount_states(&dir, owner)?;
-    let laid_out = StateDir::new(&dir, recording.modes.clone())
+    let states = sandbox::mount_states(&dir, owner)?;
+    let laid_out = StateDir::new(&named(&states), recording.modes.clone())
         .and_then(|stage| stage.owned_by(owner, false).show(&CrashPoint::at(micro, loss.cut).state(loss)));
     let recorded = laid_out
         .context("laying out what the directory held")
-        .and_then(|()| record(&Options { own_temp_dirs: true, ..options }, stop));
+        .and_then(|()| record_in(&Options { own_temp_dirs: true, ..options }, dir.clone(), &states, stop));
     sandbox::unmount(&dir);
     recorded
 }
@@ -178,6 +182,7 @@ pub fn directory(dir: &Path) -> anyhow::Result<PathBuf> {
 fn on_file_system(
     options: &Options,
     dir: &Path,
+    under: &File,
     trace: &Arc<SharedTrace>,
     stop: &AtomicBool,
 ) -> anyhow::Result<(End, i32)> {
@@ -188,7 +193,7 @@ fn on_file_system(
         cwd: options.cwd.as_ref().map(|cwd| names::text(cwd.as_os_str())),
     };
     let arguments = how.of(&options.command)?;
-    let mut recorder = Recorder::new(at(dir)?, Arc::clone(trace), options.fault.clone())?;
+    let mut recorder = Recorder::new(under.try_clone()?, Arc::clone(trace), options.fault.clone())?;
     (recorder.power, recorder.drop_dir_syncs) = (options.power.clone(), options.drop_dir_syncs);
     for part in &options.parts {
         recorder.roots.push(fs::metadata(dir.join(names::name(&part.name)))?.ino());

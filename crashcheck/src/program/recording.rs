@@ -28,7 +28,8 @@ pub struct Recording {
     pub calls: Vec<String>,
     /// The threads that `metas` refers to.
     pub tasks: Vec<Task>,
-    /// Where calls were made: the frames of each, the innermost first. The first has none: it is not known.
+    /// Where calls were made: the frames of each, the innermost first, those of a script before all others. The
+    /// first has none: it is not known.
     pub sites: Vec<Vec<Frame>>,
     /// The files that frames are in.
     pub modules: Vec<Module>,
@@ -88,14 +89,15 @@ pub struct Meta {
 pub struct Frame {
     /// The file, as a place in [`Recording::modules`], or [`ANONYMOUS`].
     pub module: u32,
-    /// The address that the file states for it; in memory without a file, the address itself.
+    /// The address that the file states for it; in memory without a file, the address itself; in a script, the line,
+    /// or 0.
     pub at: u64,
 }
 
 /// Stands for code that is in no file: what a compiler made at run time, and the kernel's own page.
 pub const ANONYMOUS: u32 = u32::MAX;
 
-/// A file with code.
+/// A file with code, or a function of a script.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Module {
     /// Its path.
@@ -104,6 +106,8 @@ pub struct Module {
     pub id: Vec<u8>,
     /// Its length in bytes.
     pub len: u64,
+    /// The function, if it is one of a script. Of that file only the path is known.
+    pub function: Option<String>,
 }
 
 /// A thread that did something.

@@ -11,6 +11,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
@@ -19,19 +20,20 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{Signal, kill};
+use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use crate::program::parts::{self, Part};
 use crate::program::rights::{self, Rights};
-use crate::program::temp_dirs::TempDirs;
+use crate::program::temp_dirs::{TempDirs, at};
 use crashcheck_console::names;
 
 /// What asks this program to be a supervisor.
@@ -82,13 +84,24 @@ pub fn mount_memory(dir: &Path, options: &str) -> anyhow::Result<()> {
         .with_context(|| format!("mounting a file system in memory over {}", dir.display()))
 }
 
-/// Mounts a file system in memory that shows states, which are a user's.
+/// Mounts a file system in memory that shows states, which are a user's. They are laid out through what is given
+/// back: the name may become another directory's at any time.
 ///
 /// # Errors
 /// As [`mount_memory`].
-pub fn mount_states(dir: &Path, owner: Option<Rights>) -> anyhow::Result<()> {
+pub fn mount_states(dir: &Path, owner: Option<Rights>) -> anyhow::Result<File> {
     let whose = owner.map_or(String::new(), |Rights { uid, gid }| format!(",uid={uid},gid={gid}"));
-    mount_memory(dir, &format!("mode=755{whose}"))
+    let below = fs::metadata(dir).with_context(|| replaced(dir))?.dev();
+    mount_memory(dir, &format!("mode=755{whose}"))?;
+    let states = at(dir).with_context(|| replaced(dir))?;
+    let is_memory = fstatfs(&states)?.filesystem_type() == TMPFS_MAGIC;
+    ensure!(is_memory && states.metadata()?.dev() != below, replaced(dir));
+    Ok(states)
+}
+
+/// What is said when a directory's name does not lead to the states any more.
+pub(crate) fn replaced(dir: &Path) -> String {
+    format!("{} was removed or renamed while states were shown there: run it again", dir.display())
 }
 
 /// Lets a file system in memory hold so many bytes, or what it holds if that is more.

@@ -348,6 +348,24 @@ mod tests {
         assert!(lost(Stage::Site, &[0; 4]).is_empty(), "what is not known is no site");
     }
 
+    #[test]
+    fn tears_that_count_are_everywhere_in_a_small_write_and_at_the_fields_of_a_large_one() {
+        let places = |data: &[u8], tears| {
+            let write = Op::Write { ino: Ino(0), offset: 0, data: data.into() };
+            let micro = micro([create(0), Op::SetLen { ino: Ino(0), len: 4096 }, write]);
+            let space = Space::new(&micro, &[0; 3], 3, Reach { tears, ..REACH });
+            let mut search = Search::new(&space);
+            search.add(&[Stage::Torn]);
+            new_ones(&mut search).map(|met| met.loss.torn.expect("it is torn").at).collect::<BTreeSet<_>>()
+        };
+        assert_eq!(places(&[1; 437], Tears::Count), (1..=436).collect());
+        assert_eq!(places(&[1; 437], Tears::Apart).len(), 5);
+        let mut page = [1; 4096];
+        page[2101..2110].fill(0);
+        let large = places(&page, Tears::Count);
+        assert!(large.contains(&2101) && large.contains(&2111) && large.len() < 40, "{large:?}");
+    }
+
     /// Many operations, and a fault that only the loss of one file's data shows, after something was said.
     #[test]
     fn a_long_recording_starves_no_stage() {

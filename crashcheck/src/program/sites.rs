@@ -5,22 +5,27 @@
 //! frame information of the files that are mapped, or by frame pointers where a file has none (on x86_64;
 //! elsewhere a site is the place of the call alone). (A2) A frame is a place in a file, so that equal calls
 //! of two runs have equal sites. (A3) A walk that cannot go on ends there; who may not be looked at has no
-//! site. Nothing fails for want of one.
+//! site. Nothing fails for want of one. (A4) Where the thread runs a `script`, the frames of that come first.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::program::recording::{Frame, Module};
 
 mod modules;
 mod process;
+mod python;
+mod script;
+mod v8;
 pub mod walker;
 
 use modules::Modules;
 pub(super) use process::Mapping;
 use process::Process;
+use script::Memory;
 
 /// How much of a stack is read.
 const STACK: usize = 16 << 10;
@@ -28,6 +33,11 @@ const STACK: usize = 16 << 10;
 const MOST_FRAMES: usize = 48;
 /// How many threads are kept known.
 const MOST_THREADS: usize = 256;
+/// How often a thread's mappings are read again for a return address that is in none.
+const MOST_STRAYS: usize = 64;
+/// How often a thread that has not come to rest in its call is asked again, at first, and after how long.
+const TRIES: u32 = 2048;
+const PAUSE: Duration = Duration::from_micros(50);
 
 /// The sites that were met.
 #[derive(Debug)]
@@ -36,6 +46,7 @@ pub struct Sites {
     modules: Modules,
     threads: HashMap<u32, Thread>,
     stack: Vec<u8>,
+    tries: u32,
 }
 
 /// A thread that was looked at before.
@@ -47,6 +58,8 @@ struct Thread {
     memory: File,
     process: Process,
     last: Option<Walked>,
+    /// The return addresses for which its mappings were read again.
+    strays: Vec<u64>,
 }
 
 /// A walk that was done: done again from the same registers over the same return addresses, it leads to the
@@ -62,6 +75,12 @@ struct Walked {
 }
 
 impl Thread {
+    /// Reads where its code is now.
+    fn map(&mut self, tid: u32, modules: &mut Modules) {
+        let maps = fs::read_to_string(format!("/proc/{tid}/maps")).unwrap_or_default();
+        self.process = Process::new(tid, &maps, &self.memory, modules);
+    }
+
     /// Reads its memory, as far as it goes.
     fn read(&self, from: u64, into: &mut [u8]) -> usize {
         self.memory.read_at(into, from).unwrap_or(0)
@@ -94,6 +113,7 @@ impl Sites {
             modules: Modules::new(recorded),
             threads: HashMap::new(),
             stack: vec![0; STACK],
+            tries: TRIES,
         }
     }
 
@@ -117,12 +137,15 @@ impl Sites {
         if self.threads.len() > MOST_THREADS {
             self.threads.clear();
         }
-        let known = self.threads.get(&tid).and_then(|thread| registers(&thread.syscall));
+        let known = self.threads.get(&tid).and_then(|thread| registers(&thread.syscall, &mut self.tries));
         known.or_else(|| {
             let syscall = File::open(format!("/proc/{tid}/syscall")).ok()?;
-            let registers = registers(&syscall)?;
+            let registers = registers(&syscall, &mut self.tries)?;
             let memory = File::open(format!("/proc/{tid}/mem")).ok()?;
-            self.threads.insert(tid, Thread { syscall, memory, process: Process::default(), last: None });
+            self.threads.insert(
+                tid,
+                Thread { syscall, memory, process: Process::default(), last: None, strays: Vec::new() },
+            );
             Some(registers)
         })
     }
@@ -139,11 +162,25 @@ impl Sites {
         if read == 0 || !thread.process.knows(registers.pc) {
             // It is new, or runs another program by now, or has loaded a library.
             let Ok(memory) = File::open(format!("/proc/{tid}/mem")) else { return 0 };
-            let maps = fs::read_to_string(format!("/proc/{tid}/maps")).unwrap_or_default();
-            (thread.memory, thread.process) = (memory, Process::new(tid, &maps, &mut self.modules));
+            thread.memory = memory;
+            thread.map(tid, &mut self.modules);
             read = thread.read(registers.sp, &mut self.stack);
         }
-        let walked = thread.process.walk(registers, &self.stack[..read], &thread.memory);
+        let mut walked = thread.process.walk(registers, &self.stack[..read], &thread.memory);
+        // A caller may have been loaded or compiled since.
+        if let Some(stray) = walked.stray.filter(|stray| !thread.strays.contains(stray))
+            && thread.strays.len() < MOST_STRAYS
+        {
+            thread.strays.push(stray);
+            thread.map(tid, &mut self.modules);
+            walked = thread.process.walk(registers, &self.stack[..read], &thread.memory);
+        }
+        if let Some(interpreter) = &mut thread.process.interpreter {
+            let calls = interpreter.calls(&walked.generated, &Memory::new(&thread.memory));
+            walked.frames.splice(..0, calls.into_iter().filter_map(|call| self.modules.frame(call)));
+            // The same return addresses do not mean the same line.
+            walked.returns.clear();
+        }
         let next = u32::try_from(self.met.len()).expect("fewer sites than 2^32");
         let site = *self.met.entry(walked.frames).or_insert(next);
         let place = |(at, address): (u64, u64)| {
@@ -162,9 +199,20 @@ impl Sites {
 }
 
 /// What `/proc/TID/syscall` says: the call, six arguments, the stack pointer and the program counter.
-fn registers(syscall: &File) -> Option<Registers> {
+fn registers(syscall: &File, tries: &mut u32) -> Option<Registers> {
     let mut text = [0; 256];
-    let read = syscall.read_at(&mut text, 0).ok()?;
+    let mut read = syscall.read_at(&mut text, 0).ok()?;
+    // The recorder that a thread wakes may take its processor before it sleeps. One whose call is asynchronous may
+    // never sleep, so each wait in vain halves the next.
+    let mut left = *tries;
+    while text.starts_with(b"running") {
+        if left == 0 {
+            *tries /= 2;
+            return None;
+        }
+        std::thread::sleep(PAUSE);
+        (read, left) = (syscall.read_at(&mut text, 0).ok()?, left - 1);
+    }
     let text = std::str::from_utf8(&text[..read]).ok()?;
     let mut words = text.trim_end().rsplit(' ').map(|word| {
         let digits = word.strip_prefix("0x")?;

@@ -3,7 +3,7 @@
 //! I own the way from a frame to words: the function and the line, by the debug information or the symbols
 //! of the file that the frame is in, if it is still the file that was recorded; else the file and the
 //! address. Which frame of a stack stands for it is the innermost that is the program's own: not the
-//! system's library, not a language's.
+//! system's library, not a language's. A script's frames come first, and were named when they were recorded.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ use crate::program::recording::{Frame, Module, Recording};
 /// What begins the name of a file that is the system's own.
 const SYSTEM_FILES: [&str; 6] = ["libc.so", "libc-", "ld-linux", "ld-musl", "libpthread", "libuv.so"];
 /// What is in the path of a source that is a language's own, or only makes its calls.
-const LANGUAGE_SOURCES: [&str; 3] = ["/rustc/", "/rustix-", "/library/std/src/"];
+const LANGUAGE_SOURCES: [&str; 4] = ["/rustc/", "/rustlib/src/", "/rustix-", "/library/std/src/"];
 /// What begins the name of a function that is a language's own.
 const LANGUAGE: [&str; 13] = [
     "std::",
@@ -91,6 +91,14 @@ impl<'r> Symbols<'r> {
             return vec![Place { text: format!("{:#x}", frame.at), is_own: false }];
         };
         let file = Path::new(&module.path).file_name().unwrap_or_default().to_string_lossy();
+        if let Some(function) = &module.function {
+            let line = if frame.at == 0 { String::new() } else { format!(":{}", frame.at) };
+            let path = &module.path;
+            let is_installed =
+                ["/lib/python3", "/lib64/python3", "<frozen "].iter().any(|own| path.contains(own));
+            let is_own = !is_installed || path.contains("-packages/");
+            return vec![Place { text: format!("{function} ({file}{line})"), is_own }];
+        }
         let is_system = SYSTEM_FILES.iter().any(|system| file.starts_with(system));
         let place = |function: Option<String>, source: &str, line: Option<String>| {
             let is_language = function.iter().any(|name| LANGUAGE.iter().any(|own| name.starts_with(own)))

@@ -4,7 +4,9 @@
 //! made or changed goes to a layer in memory above it, which nobody else sees and which is gone with the namespace,
 //! or when it is [`renew`](TempDirs::renew)ed. (O2) What is mounted below such a place is mounted there as before. (O3)
 //! A place over which the kernel mounts no layer stays as it is, shared, and is told. System V's shared memory,
-//! semaphores and queues are one's own too. I do not know what is put there.
+//! semaphores and queues are one's own too. (O4) The directory above the states is such a place. To remove a mount
+//! point takes its mounts away in all namespaces, but nobody outside can remove one that is in a layer. I do not know
+//! what is put there.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
@@ -52,7 +54,7 @@ impl TempDirs {
         // A kernel without them shares what few programs use.
         let _ = unshare(CloneFlags::CLONE_NEWIPC);
         let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
-        let wanted = USUAL.iter().map(PathBuf::from).chain(named);
+        let wanted = USUAL.iter().map(PathBuf::from).chain(named).chain(shown.parent().map(Path::to_owned));
         let mut wanted: Vec<PathBuf> = wanted.filter_map(|place| fs::canonicalize(place).ok()).collect();
         wanted.sort();
         let mut places = Self { layers: Vec::new(), shared: Vec::new() };

@@ -14,7 +14,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, s
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use nix::sys::prctl::set_no_new_privs;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::setgroups;
@@ -113,9 +113,9 @@ impl<'w> Worker<'w> {
                 escape::word(&why)
             )?;
         }
-        sandbox::mount_states(dir, user)?;
+        let states = sandbox::mount_states(dir, user)?;
         // From here on states are reached without the directory's name, which may become that of another.
-        std::env::set_current_dir(dir).with_context(|| dir.display().to_string())?;
+        std::env::set_current_dir(temp_dirs::named(&states)).with_context(|| dir.display().to_string())?;
         let acks = recording.before.iter().chain(&recording.notes).filter_map(Note::ack);
         Ok(Self {
             options,
@@ -143,14 +143,23 @@ impl<'w> Worker<'w> {
             _ => Vec::new(),
         };
         self.stage.show(&point.state(loss)).with_context(|| format!("presenting state {loss}"))?;
+        still_shown(&options.at)?;
         parts::show(&options.checker.parts, Path::new("."))?;
         let outcome = self.checker.check(&self.acks[..acks], &told, &loss.to_string());
         parts::hide(&options.checker.parts);
+        still_shown(&options.at)?;
         if let Some(places) = &mut self.places {
             places.renew(&options.at).context("places for temporary files")?;
         }
         outcome
     }
+}
+
+/// Whether a name still leads to the states. If not, a checker would look at something else, or has.
+fn still_shown(dir: &Path) -> anyhow::Result<()> {
+    let own = rustix::fs::stat(".")?.st_dev;
+    ensure!(rustix::fs::stat(dir).is_ok_and(|named| named.st_dev == own), sandbox::replaced(dir));
+    Ok(())
 }
 
 /// Workers, and the jobs that they were given.

@@ -244,7 +244,7 @@ pub(crate) fn call_sites() {
         assert!(sites.iter().all(|site| site.contains("publish (roles.rs:")), "{sites:?}");
         let stack = &classes[0]["timeline"][0]["stack"];
         let stack: Vec<&str> = stack.as_array().unwrap().iter().filter_map(|frame| frame.as_str()).collect();
-        assert!(stack.iter().any(|frame| frame.starts_with("main (program.rs:")), "{stack:#?}");
+        assert!(stack.iter().any(|frame| frame.contains("main (program.rs:")), "{stack:#?}");
         assert!(ran.json()["certificate"].as_str().unwrap().contains("site complete"), "{json}");
         let page = bench.read("page.html");
         assert!(page.contains("publish (roles.rs:"), "the page has the stack");

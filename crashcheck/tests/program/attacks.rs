@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
 
 use crashcheck::program::file;
 use crashcheck::program::recording::Recording;
@@ -46,28 +47,49 @@ pub(crate) fn words_of_a_shell() {
     assert_eq!(names, [dir, "data", "run.trace"]);
 }
 
-/// A directory that takes the place of the one where states are shown is a stranger's.
+/// A directory that takes the place of the one where states are shown is a stranger's. The checker goes by its name, and
+/// it is not below `/tmp`, which would hide what a checker does.
 pub(crate) fn another_directory() {
-    let bench = Bench::of("many");
-    let replace: [fn(&Path); 2] = [
-        |data| fs::remove_dir_all(data).unwrap(),
-        |data| fs::rename(data, data.with_extension("old")).unwrap(),
-    ];
-    for replace in replace {
-        let check = ["--check", "sh -c 'rm -f *; echo > left'"];
-        let mut explore = bench.command(&[&["explore", "run.trace", "--seconds", "60"], &check[..]].concat());
+    let rounds = super::killed::number("CRASHCHECK_REMOVALS", 3);
+    let place = fs::canonicalize(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    for round in 0..rounds {
+        let bench = Bench { home: tempfile::tempdir_in(&place).unwrap() };
+        let [data, other] = ["data", "other"].map(|name| bench.home.path().join(name));
+        [&data, &other].into_iter().try_for_each(fs::create_dir).unwrap();
+        fs::write(other.join("mine"), "precious").unwrap();
+        bench.record("many");
+        fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).unwrap();
+        let check = r#"for n in $(seq 200); do cd "$CRASHCHECK_DIR" && : > left && test ! -s mine || exit; done; rm *"#;
+        let mut explore = bench.command(&["explore", "run.trace", "--seconds", "60", "--check", check]);
         let explore = explore.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        until("no state is shown", || traces_of(&bench.data()).1 > 0);
-        replace(&bench.data());
-        fs::create_dir(bench.data()).unwrap();
-        fs::write(bench.data().join("mine"), "precious").unwrap();
-        let ran = Ran::from(explore.wait_with_output().unwrap()).ends(3);
+        until("no state is shown", || traces_of(&data).1 > 0);
+        thread::sleep(Duration::from_millis(20 + round * 37 % 200));
+        match round % 3 {
+            0 => fs::remove_dir(&data).unwrap(),
+            1 => fs::rename(&data, data.with_extension("old")).unwrap(),
+            _ => {}
+        }
+        fs::rename(other, &data).unwrap();
+        let ran = Ran::from(explore.wait_with_output().unwrap());
+        until("a process or a mount is left", || traces_of(&data) == (0, 0));
+        let names: Vec<_> = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(
+            (names, bench.read("data/mine")),
+            (vec!["mine".into()], "precious".into()),
+            "round {round}"
+        );
+        let ran = ran.ends(3);
         assert!(ran.err.contains("was removed or renamed while states were shown there"), "{}", ran.err);
-        let names: Vec<_> =
-            fs::read_dir(bench.data()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(names, ["mine"]);
-        until("a process or a mount is left", || traces_of(&bench.data()) == (0, 0));
+        assert_eq!(ran.out, "", "there is no verdict");
     }
+    println!("  {rounds} times removed, renamed or replaced: nothing touched, no verdict");
+}
+
+/// The second is the first one's command.
+pub(crate) fn second_recorder() {
+    let second = [env!("CARGO_BIN_EXE_crashcheck"), "record", "--dir", "data", "-o", "second", "--", "true"];
+    let ran = Bench::new().record_command(&["--by", "ptrace"], &second);
+    assert!(ran.json()["exit"] == 3 && ran.err.contains("is being recorded already"), "{}", ran.err);
 }
 
 /// What no recorder saw is refused before anything is made of it.

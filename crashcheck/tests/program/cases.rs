@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::tool::{Bench, me, play, signal, traces_of, until};
 use super::{
-    alone, apart, attacks, causes, fuzzed, holes, hostile, killed, manners, mount, others, pages, promises,
-    quick, talk, unmapping, words,
+    alone, apart, attacks, causes, controls, fuzzed, holes, hostile, killed, manners, mount, others, pages,
+    promises, quick, scripts, talk, unmapping, words,
 };
 
 /// The cases by name.
@@ -74,7 +74,7 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("an_sqlite_file_is_asked_whether_it_is_whole", promises::sqlite),
     ("a_dump_is_held_against_what_was_announced", promises::dumps),
     ("what_is_known_is_no_finding_and_what_is_new_is", promises::ratchet),
-    ("a_mapping_that_nobody_syncs_is_one_finding", causes::mapped_log),
+    ("one_cause_is_one_class_in_a_mapping_that_nobody_syncs", causes::mapped_log),
     ("one_cause_is_one_class_whatever_is_said_of_it", causes::few_classes),
     ("names_with_a_random_part_are_known_again", causes::random_names),
     ("a_finding_has_the_profiles_of_the_state_that_is_shown", causes::profiles),
@@ -96,6 +96,13 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("calls_alone_leave_nothing_behind", alone::ends),
     ("a_program_that_may_not_be_traced_ends_in_time", alone::untraceable),
     ("a_finding_names_the_place_in_the_program", alone::call_sites),
+    ("places_in_a_debug_build_of_rust", scripts::rust),
+    ("places_in_python", scripts::python),
+    ("places_in_node", scripts::node),
+    ("a_forked_checker_is_as_one_that_is_started_anew", scripts::forked),
+    ("controls_pass_under_all_profiles", controls::pass),
+    ("a_repair_of_a_torn_state_is_cut_too", controls::repairs),
+    ("a_directory_has_one_recorder", attacks::second_recorder),
     ("a_thread_may_become_another_program", alone::threads_that_exec),
     ("a_file_that_has_changed_names_nothing", alone::other_files),
     ("stacks_are_left_out_if_asked", alone::no_stacks),
@@ -378,8 +385,8 @@ fn refusals() {
         refuse(&bytes[..if at % 2 == 0 { bytes.len() } else { at }], "damaged");
     }
     let of_version = |version: u32| [&whole[..8], &version.to_le_bytes(), &whole[12..]].concat();
-    refuse(&of_version(6), "use a newer one");
-    refuse(&of_version(4), "does not read any more");
+    refuse(&of_version(7), "use a newer one");
+    refuse(&of_version(5), "does not read any more");
     refuse(b"#!/bin/sh\n", "is not a crashcheck recording");
 }
 

@@ -19,7 +19,7 @@ type Done = io::Result<()>;
 const LEN: u64 = 16 << 10;
 const PAGE: usize = 4096;
 
-fn number(bytes: &[u8], at: usize) -> usize {
+pub(crate) fn number(bytes: &[u8], at: usize) -> usize {
     let bytes = bytes.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
     usize::try_from(u32::from_le_bytes(bytes.unwrap_or_default())).expect("it fits")
 }
@@ -29,7 +29,7 @@ fn put(bytes: &mut [u8], at: usize, number: usize) {
 }
 
 /// The bytes of a record or a page: its number, and as many letters.
-fn filled(n: usize, len: usize) -> Vec<u8> {
+pub(crate) fn filled(n: usize, len: usize) -> Vec<u8> {
     let mut bytes = vec![b'a' + u8::try_from(n % 26).expect("a letter"); len];
     put(&mut bytes, 0, n);
     bytes
@@ -227,7 +227,9 @@ fn classes(bench: &Bench, checker: &str, options: &[&str]) -> Vec<(String, Strin
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let cure = |class: &Value| text(&class["missing_sync"]) + &text(&class["instead"]);
     let classes = json["classes"].as_array().unwrap().iter().filter(|class| class["only_torn"] == false);
-    classes.map(|class| (text(&class["symptom"]), cure(class))).collect()
+    let found = classes.map(|class| (text(&class["symptom"]), cure(class))).collect();
+    println!("  {checker}: {} states failed: {found:?}", json["failed_states"]);
+    found
 }
 
 /// The stores are all there after a kill, and none after a crash.

@@ -144,7 +144,7 @@ fn below(seed: &mut u64, most: u128) -> u64 {
     u64::try_from(u128::from(*seed >> 33) % most).unwrap()
 }
 
-fn number(name: &str, usual: u64) -> u64 {
+pub(crate) fn number(name: &str, usual: u64) -> u64 {
     env::var(name).ok().map_or(usual, |text| text.parse().expect(name))
 }
 

@@ -108,7 +108,7 @@ fn play_on(role: &str, dir: PathBuf) -> Done {
             serve(check_publish)
         }
         "serve-and-die" => serve(|dir| check_publish(dir).inspect_err(|_| process::abort())),
-        _ => Err(io::Error::other(format!("no role {role}"))),
+        _ => super::controls::play(name, &dir, synced).unwrap_or_else(|| fail(format!("no role {role}"))),
     }
 }
 

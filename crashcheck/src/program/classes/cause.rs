@@ -5,7 +5,7 @@
 //! sync of the same that failed. (C2) A cause is named by what is to be synced and what was done to it, so that it has
 //! one name wherever the program does the same, and in every recording of the program.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::program::classes::alike::Alike;
 use crate::program::classes::normalised;
@@ -93,7 +93,7 @@ impl<'s> Causes<'s> {
     /// What a state has lost and a sync would have saved.
     pub(super) fn lost(&self, loss: &Loss) -> Vec<Lost> {
         let mut all: Vec<Lost> = Vec::new();
-        let mut last = None;
+        let (mut last, mut met) = (None, BTreeSet::new());
         for op in &loss.lost {
             let step = self.micro.op(*op).step;
             if last.replace(step) == Some(step) {
@@ -101,7 +101,7 @@ impl<'s> Causes<'s> {
             }
             let Some(change) = self.changes[step] else { continue };
             let end = self.end(change.object, step, loss.cut);
-            if step < end && all.iter().all(|lost| lost.change != change) {
+            if step < end && met.insert((change.object, change.cause)) {
                 all.push(Lost { change, first: step, end });
             }
         }

@@ -13,6 +13,7 @@ use anyhow::Context;
 
 use crate::program::crash_states::Loss;
 use crate::program::explore::{Explored, Failure, Options, Progress};
+use crate::program::nested;
 use crate::program::report::STAGES_OF_A_PASS;
 use crate::program::search::{Met, STAGES, Search, Space, Stage, Tears};
 use crate::program::worker::WorkerPool;
@@ -36,9 +37,8 @@ pub struct Tally {
     pub boundaries: BTreeMap<usize, u128>,
     /// How many were checked of each stage.
     pub stages: BTreeMap<Stage, u64>,
-    /// Those that passed and in which nothing, everything or one operation is lost, by number; kept only if
-    /// their recoveries are to be explored.
-    pub passed: Vec<(u64, Loss)>,
+    /// The first of each stage that passed, by number; kept only if their recoveries are to be explored.
+    pub passed: BTreeMap<Stage, BTreeMap<u64, Loss>>,
 }
 
 pub(super) struct Run<'r> {
@@ -201,10 +201,14 @@ impl<'r> Run<'r> {
         self.explored.distinct += 1;
         *self.tally.stages.entry(stage).or_default() += 1;
         match outcome {
-            Ok(()) if stage <= Stage::Operation && self.options.nested > 0 => {
-                self.tally.passed.push((number, loss));
+            Ok(()) => {
+                // Which worker was faster decides nothing.
+                let passed = self.tally.passed.entry(stage).or_default();
+                passed.insert(number, loss);
+                if passed.len() > nested::most_starts(self.options) {
+                    passed.pop_last();
+                }
             }
-            Ok(()) => {}
             Err(reason) => {
                 let alike = self.failed.entry(self.search.kind(&loss)).or_default();
                 alike.push(number);

@@ -11,8 +11,12 @@ use std::rc::Rc;
 use crate::program::crash_states::{CrashPoint, Loss, MicroTrace, Torn};
 use crate::program::search::order::by_turns;
 use crate::program::search::{Space, Stage, Tears};
+use crashcheck_core::choices::few_places;
 use crashcheck_core::image::mix;
 use crashcheck_core::micro::{Effect, tear_places};
+
+/// A write that can be torn in at most so many places is small.
+const SMALL: usize = 512;
 
 /// What is asked of a state.
 pub(super) enum Pick {
@@ -58,7 +62,7 @@ impl<'s> Here<'s> {
             }
             Stage::Site => self.sites(),
             Stage::Torn if reach.tears == Tears::None => lose(Vec::new()),
-            Stage::Torn => Box::new(self.torn().into_iter().map(Pick::Tear)),
+            Stage::Torn => Box::new(self.torn().map(Pick::Tear)),
             Stage::Random => self.random(),
         }
     }
@@ -110,15 +114,27 @@ impl<'s> Here<'s> {
         halves.chain(some(parts.len() + 1).map(|part| parts[part - 1..part].to_vec())).collect()
     }
 
-    fn torn(&self) -> Vec<Torn> {
+    /// A few places in the first and the last units of the last write. Where tears count, more follow in each unit: all
+    /// of a small write, and of a large one those at both ends of each run of changed bytes, which is a field.
+    fn torn(&self) -> impl Iterator<Item = Torn> + use<'s> {
+        let micro = self.micro;
+        let places = move |op: u32| tear_places(&micro.op(op).effect);
+        let both = |op, places: Vec<usize>| {
+            places.into_iter().flat_map(move |at| [true, false].map(|new_first| Torn { op, at, new_first }))
+        };
         let mut data = self.last();
-        data.retain(|op| !tear_places(&self.micro.op(*op).effect).is_empty());
-        let few = data.iter().take(2).chain(data.iter().skip(2).rev().take(2));
-        let torn = few.flat_map(|op| {
-            let places = crashcheck_core::choices::few_places(&tear_places(&self.micro.op(*op).effect));
-            places.into_iter().flat_map(|at| [true, false].map(|new_first| Torn { op: *op, at, new_first }))
-        });
-        torn.collect()
+        data.retain(|op| !places(*op).is_empty());
+        let ends = data.iter().take(2).chain(data.iter().skip(2).rev().take(2));
+        let few: Vec<Torn> = ends.flat_map(|op| both(*op, few_places(&places(*op)))).collect();
+        if self.space.reach.tears != Tears::Count {
+            data.clear();
+        }
+        let is_small = data.iter().flat_map(|op| places(*op)).nth(SMALL).is_none();
+        few.into_iter().chain(data.into_iter().flat_map(move |op| {
+            let all = places(op);
+            let edges = all.chunk_by(|at, next| at + 1 == *next).flat_map(|run| [run[0], run[run.len() - 1]]);
+            both(op, edges.chain(all.iter().copied().filter(|_| is_small)).collect())
+        }))
     }
 
     /// What each call site did is lost, or kept alone, and what any two did is lost.

@@ -3,6 +3,7 @@
 //! I own their numbers and what of an ELF file a walk needs.
 
 use std::collections::HashMap;
+use std::ffi::CStr;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -11,11 +12,16 @@ use std::sync::Arc;
 
 use framehop::ExplicitModuleSectionInfo;
 use gimli::{BaseAddresses, EhFrame, EhFrameHdr, NativeEndian, UnwindSection};
+use object::read::elf::ElfFile64;
 use object::read::{ReadCache, ReadRef};
-use object::{Object, ObjectSection, ObjectSegment};
+use object::{Endianness, Object, ObjectSection, ObjectSegment, ObjectSymbol, SymbolKind};
 
-use crate::program::recording::Module;
+use super::script::{self, Call};
+use crate::program::recording::{Frame, Module};
 use crate::program::temp_dirs::named;
+
+/// How many functions of scripts are named: a program can make ever new ones.
+const MOST_FUNCTIONS: usize = 1 << 14;
 
 /// The files that were met.
 #[derive(Debug)]
@@ -25,6 +31,8 @@ pub(super) struct Modules {
     list: Vec<Module>,
     /// Each by its device, inode number and length.
     known: HashMap<(u64, u64, u64), Option<Arc<Code>>>,
+    /// The functions of scripts, by file and name.
+    functions: HashMap<(String, String), u32>,
 }
 
 /// A file's code.
@@ -36,6 +44,8 @@ pub(super) struct Code {
     segments: Vec<(Range<u64>, u64)>,
     /// Its call frame information.
     pub(super) frames: ExplicitModuleSectionInfo<Arc<[u8]>>,
+    /// If it is an interpreter: the symbols by which that describes itself.
+    pub(super) symbols: Vec<(String, u64)>,
 }
 
 impl Code {
@@ -64,7 +74,7 @@ impl Code {
 
 impl Modules {
     pub(super) fn new(recorded: Vec<(PathBuf, File)>) -> Self {
-        Self { recorded, list: Vec::new(), known: HashMap::new() }
+        Self { recorded, list: Vec::new(), known: HashMap::new(), functions: HashMap::new() }
     }
 
     /// Where a file of the recorded directory can be opened without the mount over it: all who serve that may wait for
@@ -80,6 +90,17 @@ impl Modules {
         self.list.clone()
     }
 
+    /// The frame of a call in a script.
+    pub(super) fn frame(&mut self, call: Call) -> Option<Frame> {
+        let key = (call.file, call.function);
+        if !self.functions.contains_key(&key) && self.functions.len() < MOST_FUNCTIONS {
+            self.functions.insert(key.clone(), u32::try_from(self.list.len()).ok()?);
+            let (path, function) = key.clone();
+            self.list.push(Module { path, id: Vec::new(), len: 0, function: Some(function) });
+        }
+        Some(Frame { module: *self.functions.get(&key)?, at: call.line })
+    }
+
     /// What a mapped file holds; `path` is its name there, `at` where it can be opened.
     pub(super) fn get(&mut self, path: &str, at: &Path) -> Option<Arc<Code>> {
         // A pipe may have the name by now.
@@ -93,7 +114,7 @@ impl Modules {
         let cache = ReadCache::new(file);
         let read = read(&cache, module);
         if let Some((_, id)) = &read {
-            self.list.push(Module { path: path.to_owned(), id: id.clone(), len: meta.len() });
+            self.list.push(Module { path: path.to_owned(), id: id.clone(), len: meta.len(), function: None });
         }
         let code = read.map(|(code, _)| Arc::new(code));
         self.known.insert(key, code.clone());
@@ -122,6 +143,20 @@ fn read<'f>(file: impl ReadRef<'f>, module: u32) -> Option<(Code, Vec<u8>)> {
         eh_frame_hdr,
         ..ExplicitModuleSectionInfo::default()
     };
-    let code = Code { module, segments: segments.collect(), frames };
+    let symbols = if let object::File::Elf64(elf) = &elf { symbols(elf) } else { None };
+    let code = Code { module, segments: segments.collect(), frames, symbols: symbols.unwrap_or_default() };
     Some((code, elf.build_id().ok().flatten().unwrap_or_default().to_vec()))
+}
+
+fn symbols<'f>(elf: &ElfFile64<'f, Endianness, impl ReadRef<'f>>) -> Option<Vec<(String, u64)>> {
+    // One read for all names: to ask a symbol for its own is a read each.
+    let names = elf.section_by_name(".dynstr")?.data().ok()?;
+    let data =
+        elf.dynamic_symbols().filter(|symbol| symbol.kind() == SymbolKind::Data && symbol.is_definition());
+    let wanted = data.filter_map(|symbol| {
+        let name = names.get(symbol.elf_symbol().st_name.get(elf.endian()) as usize..)?;
+        let name = CStr::from_bytes_until_nul(&name[..name.len().min(128)]).ok()?;
+        script::is_wanted(name.to_bytes()).then(|| (name.to_string_lossy().into_owned(), symbol.address()))
+    });
+    Some(wanted.collect())
 }

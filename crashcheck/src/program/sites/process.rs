@@ -3,7 +3,8 @@
 //! I own the walk itself (framehop's) and the guess that it needs: of a thread that waits in a call the
 //! frame pointer is not told. Most functions do not need it, or have called one that saved it. For one that
 //! does, it is where the stack holds a word with a return address after it, from a call of that very
-//! function if the call says what it calls.
+//! function if the call says what it calls. It is not within what the function's prologue takes of the stack, where
+//! frames of earlier calls still lie.
 
 use std::fs::File;
 use std::ops::Range;
@@ -14,6 +15,7 @@ use framehop::x86_64::{CacheX86_64, UnwindRegsX86_64, UnwinderX86_64};
 use framehop::{FrameAddress, MayAllocateDuringUnwind, Unwinder};
 
 use super::modules::{Code, Modules};
+use super::script::{Interpreter, Memory};
 use super::{MOST_FRAMES, Registers};
 use crate::program::recording::{ANONYMOUS, Frame};
 
@@ -27,6 +29,7 @@ pub(super) struct Process {
     code: Vec<Mapped>,
     unwinder: UnwinderX86_64<Arc<[u8]>, MayAllocateDuringUnwind>,
     cache: Box<CacheX86_64<MayAllocateDuringUnwind>>,
+    pub(super) interpreter: Option<Interpreter>,
 }
 
 /// A walk over a stack.
@@ -35,6 +38,10 @@ pub(super) struct Walk {
     pub(super) frames: Vec<Frame>,
     /// Where the return addresses were read, and what they are.
     pub(super) returns: Vec<(u64, u64)>,
+    /// The frame pointers in an interpreter's generated code, which has no call frame information.
+    pub(super) generated: Vec<u64>,
+    /// The return address at which it ended, if no code is known there.
+    pub(super) stray: Option<u64>,
 }
 
 /// A file's code in memory.
@@ -54,13 +61,18 @@ impl std::fmt::Debug for Process {
 
 impl Process {
     /// What `/proc/TID/maps` says of a process.
-    pub(super) fn new(tid: u32, maps: &str, modules: &mut Modules) -> Self {
+    pub(super) fn new(tid: u32, maps: &str, memory: &File, modules: &mut Modules) -> Self {
         let mut process = Self::default();
         for line in maps.lines() {
             if let Some(mapping) = Mapping::parse(line).filter(|mapping| mapping.rights.contains('x')) {
                 process.add_code(tid, mapping, modules);
             }
         }
+        process.interpreter = process.code.iter().find_map(|Mapped { code, bias, .. }| {
+            let symbols =
+                code.as_ref()?.symbols.iter().map(|(name, at)| (name.as_str(), at.wrapping_add(*bias)));
+            Interpreter::find(tid, &symbols.collect(), &Memory::new(memory))
+        });
         process
     }
 
@@ -89,7 +101,7 @@ impl Process {
 
     /// Walks a thread's stack; `stack` is its memory from the stack pointer on, `memory` all of it.
     pub(super) fn walk(&mut self, registers: Registers, stack: &[u8], memory: &File) -> Walk {
-        let mut returns = Vec::new();
+        let (mut returns, mut generated, mut stray) = (Vec::new(), Vec::new(), None);
         let mut frames: Vec<Frame> = self.frame(registers.pc).into_iter().collect();
         let mut at = FrameAddress::from_instruction_pointer(registers.pc);
         let mut regs = UnwindRegsX86_64::new(registers.pc, registers.sp, UNKNOWN);
@@ -110,13 +122,21 @@ impl Process {
             let Some(address) = found.ok().flatten().and_then(FrameAddress::from_return_address) else {
                 break;
             };
-            let Some(frame) = self.frame(address.address_for_lookup()) else { break };
+            let Some(frame) = self.frame(address.address_for_lookup()) else {
+                stray = Some(address.address());
+                break;
+            };
+            if matches!(self.interpreter, Some(Interpreter::V8(_)))
+                && self.function(address.address_for_lookup()).is_none()
+            {
+                generated.push(next.bp());
+            }
             // The return address is the last word of the frame that was left.
             returns.push((next.sp().wrapping_sub(8), address.address()));
             frames.push(frame);
             (at, regs) = (address, next);
         }
-        Walk { frames, returns }
+        Walk { frames, returns, generated, stray }
     }
 
     /// The frame of an address; `None` if there is no code.
@@ -124,6 +144,12 @@ impl Process {
         let mapped = self.mapped(address)?;
         let module = mapped.code.as_ref().map_or(ANONYMOUS, |code| code.module);
         Some(Frame { module, at: address.wrapping_sub(mapped.bias) })
+    }
+
+    /// Where the function begins that an address is in.
+    fn function(&self, address: u64) -> Option<u64> {
+        let Mapped { code, bias, .. } = self.mapped(address)?;
+        Some(code.as_ref()?.function(address.wrapping_sub(*bias))?.wrapping_add(*bias))
     }
 
     /// The frame pointer in a function that needs it, where none of those that it has called has saved it.
@@ -136,18 +162,21 @@ impl Process {
         memory: &File,
     ) -> Option<u64> {
         let here = self.mapped(address)?;
-        let function = here.code.as_ref().and_then(|code| {
-            let start = code.function(address.wrapping_sub(here.bias))?;
-            Some(start.wrapping_add(here.bias))
+        let function = self.function(address);
+        let least = function.and_then(|function| {
+            let mut code = [0; 32];
+            memory.read_exact_at(&mut code, function).ok()?;
+            regs.sp().checked_add(prologue(&code)?)
         });
         let top = sp + stack.len() as u64;
         let mut best: Option<(Fit, u64)> = None;
-        for at in (regs.sp()..top).step_by(8) {
+        for at in (least.unwrap_or(regs.sp())..top).step_by(8) {
             let (Some(saved), Some(back)) = (word(sp, stack, at), word(sp, stack, at + 8)) else { break };
             let Some(caller) = self.mapped(back.wrapping_sub(1)) else { continue };
             let is_far = !std::ptr::eq(caller, here);
             let fit = match called(memory, back) {
                 Some(Called::At(target)) if Some(target) == function => Fit::Sure,
+                Some(_) if Some(at) == least => Fit::Fitting,
                 Some(Called::At(_)) if function.is_some() => continue,
                 Some(_) if saved > at && saved < top => Fit::Likely,
                 Some(Called::Somewhere) if is_far => Fit::Possible,
@@ -169,10 +198,27 @@ impl Process {
 enum Fit {
     /// The call before the return address is one of this function.
     Sure,
+    /// It is where the prologue says.
+    Fitting,
     /// It may be, and the saved frame pointer leads further up the stack.
     Likely,
     /// It may be.
     Possible,
+}
+
+/// How many bytes a function takes below its frame pointer, if it begins in the usual way.
+fn prologue(code: &[u8]) -> Option<u64> {
+    // ENDBR64; PUSH RBP and MOV RBP, RSP; any other PUSH; SUB RSP.
+    let code = code.strip_prefix(&[0xf3, 0x0f, 0x1e, 0xfa]).unwrap_or(code);
+    let (mut code, mut pushed) = (code.strip_prefix(&[0x55, 0x48, 0x89, 0xe5])?, 0);
+    while let [0x50..=0x57, rest @ ..] | [0x41, 0x50..=0x57, rest @ ..] = code {
+        (code, pushed) = (rest, pushed + 8);
+    }
+    Some(match *code {
+        [0x48, 0x83, 0xec, bytes, ..] => pushed + u64::from(bytes),
+        [0x48, 0x81, 0xec, a, b, c, d, ..] => pushed + u64::from(u32::from_le_bytes([a, b, c, d])),
+        _ => pushed,
+    })
 }
 
 /// What the call instruction before a return address calls.

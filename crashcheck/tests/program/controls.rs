@@ -1,0 +1,144 @@
+//! Stores that are right on a disk that writes a sector whole, and must not be accused.
+//!
+//! I own the stores and the cases. Each has a twin that lacks one sync and must fail, so a pass is not its checker's.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::thread;
+
+use crashcheck_core::profile::Profile;
+
+use super::causes::{filled, number};
+use super::roles::{ack, acks, fail, prepared};
+use super::tool::Bench;
+
+type Done = io::Result<()>;
+
+/// Two records that change together, the head of the recovery area, and what that holds.
+const RECORDS: [usize; 2] = [0, 4096];
+const HEAD: usize = 8192;
+const AREA: usize = HEAD + 512;
+const RECORD: usize = 600;
+const INDEX: usize = 32;
+
+/// Plays a role, if it is one of these.
+pub(crate) fn play(role: &str, dir: &Path, synced: bool) -> Option<Done> {
+    Some(match role {
+        "recovery-area" => transactions(dir, synced),
+        "check-recovery-area" => recover(dir),
+        "indexed-log" => append(dir, synced),
+        "check-indexed-log" => read_log(dir),
+        _ => return None,
+    })
+}
+
+fn rounds() -> usize {
+    super::killed::number("CRASHCHECK_CONTROL_ROUNDS", 2) as usize
+}
+
+/// What a transaction leaves in a record.
+fn record(n: usize) -> Vec<u8> {
+    if n == 0 { vec![0; RECORD] } else { filled(n, RECORD) }
+}
+
+/// Writes both records in place, and then says that the recovery area is not needed.
+fn settle(file: &File, record: &[u8]) -> Done {
+    RECORDS.iter().try_for_each(|at| file.write_all_at(record, *at as u64))?;
+    file.sync_data()?;
+    file.write_all_at(&[0; 4], HEAD as u64)?;
+    file.sync_data()
+}
+
+/// As tdb commits: the old bytes go to a recovery area, and a magic without a checksum says that they count.
+fn transactions(dir: &Path, synced: bool) -> Done {
+    let file = prepared(dir, "db", 12 << 10)?;
+    for n in 1..=rounds() {
+        file.write_all_at(&record(n - 1), AREA as u64)?;
+        if synced {
+            file.sync_data()?;
+        }
+        file.write_all_at(b"UNDO", HEAD as u64)?;
+        file.sync_data()?;
+        settle(&file, &record(n))?;
+        ack(&n.to_string());
+    }
+    Ok(())
+}
+
+fn recover(dir: &Path) -> Done {
+    let path = dir.join("db");
+    let bytes = fs::read(&path).unwrap_or_default();
+    match bytes.get(HEAD..HEAD + 4) {
+        None if acks().is_empty() => return Ok(()),
+        Some(b"UNDO") => settle(&File::options().write(true).open(&path)?, &bytes[AREA..AREA + RECORD])?,
+        Some([0, 0, 0, 0]) => {}
+        _ => return fail("the recovery area has a bad magic"),
+    }
+    let bytes = fs::read(path)?;
+    let n = number(&bytes, 0);
+    let is_whole = RECORDS.iter().all(|at| bytes[*at..].starts_with(&record(n)));
+    if is_whole && n >= acks().len() { Ok(()) } else { fail(format!("transaction {n} is old or not whole")) }
+}
+
+/// Two threads write entries, and for each a record of 32 bytes without a checksum. Those share sectors.
+fn append(dir: &Path, synced: bool) -> Done {
+    let (log, index) = (prepared(dir, "log", 0)?, prepared(dir, "index", 4096)?);
+    let write = |first: usize| {
+        (first..=2 * rounds()).step_by(2).try_for_each(|n| {
+            log.write_all_at(&record(n), (n * RECORD) as u64)?;
+            if synced {
+                log.sync_data()?;
+            }
+            index.write_all_at(&filled(n, INDEX), (n * INDEX) as u64)?;
+            index.sync_data().map(|()| ack(&n.to_string()))
+        })
+    };
+    thread::scope(|scope| {
+        let other = scope.spawn(|| write(2));
+        write(1).and(other.join().unwrap())
+    })
+}
+
+fn read_log(dir: &Path) -> Done {
+    let [log, index] = ["log", "index"].map(|name| fs::read(dir.join(name)).unwrap_or_default());
+    let mut missing = acks();
+    for (n, entry) in index.chunks(INDEX).enumerate().filter(|(_, entry)| *entry != [0; INDEX]) {
+        if entry != filled(n, INDEX) || log.get(n * RECORD..(n + 1) * RECORD) != Some(&record(n)) {
+            return fail(format!("entry {n} is damaged"));
+        }
+        missing.retain(|acked| *acked != n.to_string());
+    }
+    if missing.is_empty() { Ok(()) } else { fail(format!("{missing:?} are missing")) }
+}
+
+/// No profile has a state that `posix-strict` lacks, so the others are tried only where a size is given.
+pub(crate) fn pass() {
+    for store in ["recovery-area", "indexed-log"] {
+        let (bench, check) = (Bench::of(&format!("{store}-synced")), format!("check-{store}"));
+        for profile in Profile::ALL.iter().take(if rounds() > 2 { usize::MAX } else { 1 }) {
+            let json = bench.explore(&check, &["--profile", profile.name()]).ends(0).json();
+            let (states, torn) = (&json["distinct_states"], &json["torn_states"]);
+            println!(
+                "  {store}, {}: PASS in {states} states; {torn} fail with a torn sector",
+                profile.name()
+            );
+            assert!(torn.as_u64() > Some(0), "it relies on whole sectors: {json}");
+        }
+        Bench::of(store).explore(&check, &["--fail-fast"]).ends(1);
+    }
+}
+
+/// Only a torn file is repaired, and that in place.
+pub(crate) fn repairs() {
+    let bench = Bench::new();
+    fs::write(bench.data().join("f"), "aa").unwrap();
+    bench.record_shell(&[], "printf bb 1<> data/f").ends(0);
+    let check = "case $(cat f) in aa | bb) ;; ab | ba) printf aa > f ;; *) exit 1 ;; esac";
+    let explore = ["explore", "run.trace", "--json", "--nested", "1", "--check", check];
+    let json = bench.run(&explore).ends(0).json();
+    assert_eq!(json["classes"][0]["only_torn"], true, "{json}");
+    let ran = bench.run(&[&explore[..], &["--tears", "1"]].concat()).ends(1);
+    assert!(ran.out.contains("within its own recovery"), "{}", ran.out);
+}

@@ -1,0 +1,126 @@
+//! Programs and checkers in the user's own language.
+//!
+//! I own the sources. `CRASHCHECK_PYTHON` and `CRASHCHECK_NODE` name other interpreters.
+
+use std::process::Command;
+use std::{env, fs};
+
+use super::tool::Bench;
+
+/// A bench with a source, and the interpreter for it if there is one.
+fn with(variable: &str, usual: &str, name: &str, source: &str) -> Option<(Bench, String)> {
+    let program = env::var(variable).unwrap_or_else(|_| usual.to_owned());
+    if Command::new(&program).arg("--version").output().is_err() {
+        crate::skip(&format!("there is no {program}"));
+        return None;
+    }
+    let bench = Bench::new();
+    fs::write(bench.home.path().join(name), source).unwrap();
+    Some((bench, program))
+}
+
+/// By both recorders, the steps are made at these places in turn.
+#[track_caller]
+fn has_places(bench: &Bench, command: &[&str], wanted: &[&str]) {
+    for by in ["fuse", "ptrace"] {
+        fs::remove_dir_all(bench.data()).and_then(|()| fs::create_dir(bench.data())).unwrap();
+        bench.record_command(&["--by", by], command).ends(0);
+        let json = bench.run(&["show", "run.trace", "--json"]).json();
+        let mut places: Vec<_> = json["steps"].as_array().unwrap().iter().map(|step| &step["site"]).collect();
+        places.dedup();
+        assert_eq!(places, wanted, "{by}");
+    }
+}
+
+/// `format!` leaves frames where `rename` has its buffers, and a debug build does not say whom it calls.
+pub(crate) fn rust() {
+    const SOURCE: &str = r#"fn main() {
+        std::fs::write("data/tmp", format!("{:?}", Some(Some(1)))).unwrap();
+        std::fs::rename("data/tmp", format!("data/{:?}", Some(1))).unwrap();
+        std::fs::create_dir(format!("data/{:?}", Some(2))).unwrap();
+    }"#;
+    let Some((bench, rustc)) = with("RUSTC", "rustc", "app.rs", SOURCE) else { return };
+    let home = bench.home.path();
+    assert!(
+        Command::new(rustc)
+            .arg(home.join("app.rs"))
+            .args(["-g", "--out-dir"])
+            .arg(home)
+            .status()
+            .unwrap()
+            .success()
+    );
+    has_places(&bench, &["./app"], &["app::main (app.rs:2)", "app::main (app.rs:3)", "app::main (app.rs:4)"]);
+}
+
+/// Through the standard library, in a thread, and two lines with one native stack.
+pub(crate) fn python() {
+    const SOURCE: &str = "import os, pathlib, threading
+class Store:
+    def säve(self):
+        pathlib.Path('data/a').write_text(
+            'new')
+thread = threading.Thread(target=Store().säve)
+thread.start(); thread.join()
+os.rename('data/a', 'data/b')
+os.rename('data/b', 'data/c')
+";
+    let Some((bench, python)) = with("CRASHCHECK_PYTHON", "python3", "app.py", SOURCE) else { return };
+    let is_known = "import sys; sys.exit(not 11 <= sys.version_info.minor <= 14)";
+    if !Command::new(&python).args(["-c", is_known]).status().unwrap().success() {
+        return crate::skip("this Python's frames are not known");
+    }
+    has_places(
+        &bench,
+        &[&python, "app.py"],
+        &["Store.säve (app.py:4)", "<module> (app.py:8)", "<module> (app.py:9)"],
+    );
+}
+
+pub(crate) fn node() {
+    const SOURCE: &str = "const fs = require('fs'), store = {}; // Two bytes a letter: →
+function save(text) {
+  const later = () => text;
+  fs.writeFileSync('data/a',
+    later());
+  fs.renameSync('data/a', 'data/b');
+}
+store.move = function () { fs.renameSync('data/b', 'data/c'); };
+save('new'); store.move();
+fs.unlinkSync('data/c');
+";
+    let Some((bench, node)) = with("CRASHCHECK_NODE", "node", "app.js", SOURCE) else { return };
+    let wanted = ["save (app.js:4)", "save (app.js:6)", "store.move (app.js:8)", "<anonymous> (app.js:10)"];
+    has_places(&bench, &[&node, "app.js"], &wanted);
+}
+
+/// The checker reads the state while it is imported, leaves marks, and ends in every way. It is forked unless `env` stands
+/// before it.
+pub(crate) fn forked() {
+    const SOURCE: &str = "import json, os, sys, time
+from seen import NAMES
+assert __name__ == '__main__' and sys.stdin.read() == '' and not hasattr(json, 'mark')
+json.mark = open(__file__ + '.mark', 'x')
+assert len(open(os.environ['CRASHCHECK_ACKS']).read()) <= 2 * len(NAMES)
+assert sum(name.isdigit() for name in os.listdir('/proc')) == 2 + (os.getppid() != 1)
+if sys.argv[1] == 'parent': sys.exit(os.getppid() != 1)
+if sys.argv[1] == 'child': sys.exit(os.fork() == 0 and time.sleep(600))
+if NAMES == ['a']: os.kill(os.getpid(), 9)
+if NAMES == ['a', 'b']: raise KeyError('b')
+";
+    let Some((bench, python)) = with("CRASHCHECK_PYTHON", "python3", "check.py", SOURCE) else { return };
+    let python =
+        Command::new(python).args(["-c", "import sys; print(sys.executable, end='')"]).output().unwrap();
+    let (python, home) = (String::from_utf8(python.stdout).unwrap(), bench.home.path());
+    fs::write(home.join("seen.py"), "import os\nNAMES = sorted(os.listdir())\n").unwrap();
+    bench.record_shell(&[], "for n in a b c; do : > data/$n; sync data; echo durable-ack $n; done").ends(0);
+    let explore = |before: &str, how: &str| {
+        let check = format!("{before}{python} {}/check.py {how}", home.display());
+        bench.run(&["explore", "run.trace", "--json", "--jobs", "1", "--check", &check])
+    };
+    let [forked, anew] = ["", "env "].map(|before| explore(before, "ends").ends(1).json());
+    assert_eq!((&forked["classes"], &forked["failed_states"]), (&anew["classes"], &4.into()));
+    let json = explore("", "parent").json();
+    assert_eq!(json["failed_states"], 7, "each state is a fork's: {json}");
+    explore("", "child").ends(0);
+}
