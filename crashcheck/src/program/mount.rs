@@ -29,7 +29,7 @@ use crate::program::record::{self, End, Recorded};
 use crate::program::recording::Recording;
 use crate::program::rights::Rights;
 use crate::program::search::picks::Draw;
-use crate::program::temp_dirs::{at, named};
+use crate::program::temp_dirs::named;
 use crate::program::trace_writer::STEP;
 use crate::program::worker::WorkerPool;
 use crate::program::{file, parts, report, sandbox};
@@ -116,9 +116,10 @@ impl<'m> Machine<'m> {
         let said: u64 = before.iter().map(|note| STEP + note.text().len() as u64).sum();
         let limit = options.record.limit.saturating_sub(said);
         let how = record::Options { power: Some(Arc::clone(&power)), limit, ..options.record.clone() };
-        sandbox::mount_states(&self.dir, options.user)?;
-        let recorded =
-            self.lay_out(&named(&at(&self.dir)?), &mut draw).and_then(|()| record::record(&how, self.stop));
+        let disk = sandbox::mount_states(&self.dir, options.user)?;
+        let recorded = self
+            .lay_out(&named(&disk), &mut draw)
+            .and_then(|()| record::record_in(&how, self.dir.clone(), &disk, self.stop));
         sandbox::unmount(&self.dir);
         self.go_on()?;
         self.recording = Recording { before, ..whole(recorded?)? };

@@ -119,7 +119,12 @@ pub fn record(options: &Options, stop: &AtomicBool) -> anyhow::Result<Recorded> 
 }
 
 /// `under` is what the command writes to, whatever is mounted over its path or has that path by then.
-fn record_in(options: &Options, dir: PathBuf, under: &File, stop: &AtomicBool) -> anyhow::Result<Recorded> {
+pub(super) fn record_in(
+    options: &Options,
+    dir: PathBuf,
+    under: &File,
+    stop: &AtomicBool,
+) -> anyhow::Result<Recorded> {
     raise_file_limit();
     let start = read_start(&dir, options.limit)?;
     let parts = options.parts.iter().map(|part| Ok((part.dir(), at(&dir.join(names::name(&part.name)))?)));
