@@ -15,15 +15,16 @@ use crate::program::rights::Rights;
 use crate::subjects::provide::Places;
 use crate::subjects::reach;
 use crate::subjects::run;
-use crate::subjects::table::{self, Row, Subject};
+use crate::subjects::table::{self, Expected, Row, Subject};
+use crashcheck_core::profile::Profile;
 use crashcheck_core::workload::listing;
 
 /// What stands under `subjects --help`.
 pub(super) const HELP: &str = "\
 Each subject is a workload on a storage library and a checker that asks for what the library's documentation \
-promises. Packages are installed in fixed versions from npm, PyPI and crates.io into the cache.
+promises, or else that it keeps what it held. Packages are installed in fixed versions from npm, PyPI and crates.io into the cache.
 
-Exit codes: 0 every verdict is the expected one; 1 one is the other; 2 usage; 3 the harness is broken; 4 \
+Exit codes: 0 every verdict is the expected one; 1 one is the other, or has another cause; 2 usage; 3 the harness is broken; 4 \
 something was not measured: an interpreter or a package is missing, or the time was too short.";
 
 /// Where the subjects are in this project.
@@ -39,6 +40,12 @@ pub(super) struct SubjectsArgs {
     /// Only this subject; may be given more than once
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
+    /// Only the short table
+    #[arg(long, conflicts_with = "only")]
+    quick: bool,
+    /// Only those that must pass, and each under every profile
+    #[arg(long, conflicts_with = "generated")]
+    controls: bool,
     /// Generate the workloads, for the subjects that have an adapter
     #[arg(long)]
     generated: bool,
@@ -70,7 +77,9 @@ pub(super) fn subjects(args: &SubjectsArgs) -> anyhow::Result<Exit> {
         anyhow::anyhow!("{}: {e}; {next}", file.display())
     })?;
     let mut subjects = table::manifest(&text).with_context(|| file.display().to_string())?;
+    let all = subjects.len();
     subjects.retain(|subject| !args.generated || !subject.adapter.is_empty());
+    subjects.retain(|subject| !args.controls || subject.expected == Expected::Pass);
     if let Some(unknown) = args.only.iter().find(|name| subjects.iter().all(|s| s.name != **name)) {
         let names: Vec<&str> = subjects.iter().map(|subject| subject.name.as_str()).collect();
         let known = names.join(", ");
@@ -78,7 +87,17 @@ pub(super) fn subjects(args: &SubjectsArgs) -> anyhow::Result<Exit> {
         return Ok(Exit::Usage);
     }
     subjects.retain(|subject| args.only.is_empty() || args.only.contains(&subject.name));
-    let rows = measure(&subjects, args)?;
+    subjects.retain(|subject| !args.quick || subject.quick);
+    if args.controls {
+        let others = Profile::ALL.iter().filter(|profile| **profile != Profile::PosixStrict);
+        for subject in &mut subjects {
+            subject.passes_under = others.clone().map(|profile| profile.name().to_owned()).collect();
+        }
+    }
+    if subjects.len() < all {
+        print(&format!("{} of {all} subjects; `crashcheck subjects` runs all\n", subjects.len()))?;
+    }
+    let rows = measure(&subjects.iter().flat_map(Subject::rows).collect::<Vec<_>>(), args)?;
     for row in &rows {
         let Some(program) = &row.program else { continue };
         print(&format!("{} fails in: {}\n", escape::word(&row.subject), listing(program)))?;

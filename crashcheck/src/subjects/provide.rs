@@ -54,7 +54,9 @@ impl Places {
     /// What is missing.
     pub fn provide(&self, subject: &Subject) -> Result<Ready, Missing> {
         let runs = self.cache.join("runs");
-        let (dir, trace) = (runs.join(&subject.name), runs.join(format!("{}.trace", subject.name)));
+        let name = &subject.name;
+        let name = subject.profile.as_ref().map_or(name.clone(), |profile| format!("{name}-{profile}"));
+        let (dir, trace) = (runs.join(&name), runs.join(format!("{name}.trace")));
         let words = || subject.prepare.iter().chain(&subject.workload).chain(&subject.check);
         let needs = |what: &str| words().any(|word| word.contains(what));
         let mut known = vec![("{dir}", text(&dir)?), ("{subjects}", text(&self.subjects)?)];
@@ -80,7 +82,7 @@ impl Places {
             known.push(("{python}", python));
         }
         if needs("{crates}") {
-            known.push(("{crates}", text(&self.crates()?)?));
+            known.push(("{crates}", text(&self.crates(subject)?)?));
         }
         if needs("{seawall}") {
             let seawall = seawall()?;
@@ -91,7 +93,7 @@ impl Places {
         for words in [&mut subject.prepare, &mut subject.workload, &mut subject.check, &mut subject.adapter] {
             *words = filled(words, &known);
         }
-        let states = STATES[usize::from(subject.expected == Expected::Fail)];
+        let states = subject.states.unwrap_or(STATES[usize::from(subject.expected == Expected::Fail)]);
         Ok(Ready { subject, dir, trace, states, environment, needed })
     }
 
@@ -100,18 +102,18 @@ impl Places {
         self.once(subject, |into| {
             let mut command = Command::new(npm);
             command.args(["install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix"]);
-            command.arg(into).arg(package);
+            command.arg(into).args(package.split(' '));
             command
         })
     }
 
     fn pip(&self, subject: &Subject, package: &str, python: &str) -> Result<PathBuf, Missing> {
-        run(Command::new(python).args(["-m", "pip", "--version"]))
+        run(Command::new(python).args(["-c", "import pip"]))
             .map_err(|e| format!("{python} has no pip ({e}): install the package python3-pip"))?;
         self.once(subject, |into| {
             let mut command = Command::new(python);
             command.args(["-m", "pip", "install", "--quiet", "--no-deps", "--target"]);
-            command.arg(into).arg(package);
+            command.arg(into).args(package.split(' '));
             command
         })
     }
@@ -130,12 +132,13 @@ impl Places {
         Ok(into)
     }
 
-    fn crates(&self) -> Result<PathBuf, Missing> {
+    fn crates(&self, subject: &Subject) -> Result<PathBuf, Missing> {
         let cargo = program("cargo", "cargo")?;
         let target = self.cache.join("crates");
         let mut command = Command::new(cargo);
         command.args(["build", "--quiet", "--locked", "--manifest-path"]);
         command.arg(self.subjects.join("crates/Cargo.toml")).arg("--target-dir").arg(&target);
+        command.args(subject.feature.iter().flat_map(|feature| ["--features", feature]));
         run(&mut command).map_err(|e| format!("cannot build it: {e}"))?;
         Ok(target.join("debug"))
     }

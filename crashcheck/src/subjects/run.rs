@@ -43,6 +43,8 @@ pub fn run(ready: &Ready, seconds: u64, user: Option<Rights>) -> Row {
 pub fn generated(ready: &Ready, seconds: u64, user: Option<Rights>) -> Row {
     let started = Instant::now();
     let mut ready = ready.clone();
+    // They are those of the written workload.
+    ready.subject.causes.clear();
     let create = ["apply".to_owned(), ready.dir.display().to_string()];
     ready.subject.prepare = [&ready.subject.adapter[..], &create].concat();
     match prepare(&ready, user).and_then(|()| fuzz(&ready, seconds, user)) {
@@ -97,7 +99,11 @@ fn prepare(ready: &Ready, user: Option<Rights>) -> Result<(), Why> {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).envs(ready.environment.clone()).current_dir(&ready.dir);
     let done = output(&mut command)?;
-    if done.status.success() { Ok(()) } else { Err(broken(said("its preparation failed", &done))) }
+    match done.status.code() {
+        Some(0) => Ok(()),
+        Some(4) => Err((Verdict::NotMeasured, said("it cannot be prepared", &done))),
+        _ => Err(broken(said("its preparation failed", &done))),
+    }
 }
 
 fn record(ready: &Ready, user: Option<Rights>) -> Result<(), Why> {
@@ -124,6 +130,7 @@ fn explore(ready: &Ready, seconds: u64, user: Option<Rights>) -> Result<String, 
     command.arg(&ready.trace).arg("--check").arg(escape::shell(&check));
     command.args(["--check-limit", CHECK_MILLIS, "--states", &ready.states.to_string(), "--json"]);
     command.args(["--seconds", &seconds.to_string()]);
+    command.args(ready.subject.profile.iter().flat_map(|profile| ["--profile", profile]));
     let done = output(&mut command)?;
     last_line(&done.stdout).ok_or_else(|| broken(said("the exploration failed", &done)))
 }

@@ -2,7 +2,7 @@
 //!
 //! I own the manifest's shape and the table's. (T1) The whole is as expected only if every row is. (T2) A
 //! pass is one only if the first two stages of the search were finished: a store that was hardly looked at
-//! is not measured. I run nothing.
+//! is not measured. (T3) A failure is as expected only if each cause that the manifest names was found. I run nothing.
 
 use std::fmt::Write;
 
@@ -14,6 +14,8 @@ use crate::program::report::{Verdict, count};
 
 /// How many classes of a subject are named to people; JSON has all.
 const SHOWN_FINDINGS: usize = 3;
+/// How long the name of a state may be there: one that there was no time to minimise has thousands of bytes.
+const SHOWN_ID_BYTES: usize = 40;
 
 /// What is expected of a subject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,23 +45,56 @@ pub struct Subject {
     pub name: String,
     /// What is expected.
     pub expected: Expected,
+    /// The causes that must be found: each is a part of the cause of a class.
+    #[serde(default)]
+    pub causes: Vec<String>,
+    /// Profiles under which it must pass, each in a row of its own.
+    #[serde(default)]
+    pub passes_under: Vec<String>,
+    /// The profile of such a row.
+    #[serde(skip)]
+    pub profile: Option<String>,
+    /// Whether it is in the short table.
+    #[serde(default)]
+    pub quick: bool,
+    /// How many states are checked, where the usual number takes too long.
+    pub states: Option<u64>,
     /// Whether the checker may be started once for all states: it is then given the word `--persistent`.
     #[serde(default)]
     pub persistent: bool,
-    /// The package from npm.
+    /// The packages from npm, with spaces between them.
     pub npm: Option<String>,
-    /// The package from PyPI.
+    /// The packages from PyPI, likewise: what is not named is not installed.
     pub pip: Option<String>,
+    /// The feature of the Rust subjects' package that it needs.
+    pub feature: Option<String>,
+    /// A file in `stores`, which stands for the next three and is persistent.
+    pub store: Option<String>,
     /// What fills the directory before the recording.
     #[serde(default)]
     pub prepare: Vec<String>,
     /// What is recorded.
+    #[serde(default)]
     pub workload: Vec<String>,
     /// What checks a state.
+    #[serde(default)]
     pub check: Vec<String>,
     /// What takes generated programs of a map, if anything does; the last word is its source.
     #[serde(default)]
     pub adapter: Vec<String>,
+}
+
+impl Subject {
+    /// Itself, and a control for each profile under which it must pass.
+    pub fn rows(&self) -> impl Iterator<Item = Self> {
+        let under = |profile: &String| Self {
+            profile: Some(profile.clone()),
+            expected: Expected::Pass,
+            causes: Vec::new(),
+            ..self.clone()
+        };
+        std::iter::once(self.clone()).chain(self.passes_under.iter().map(under))
+    }
 }
 
 /// Reads a manifest.
@@ -67,7 +102,21 @@ pub struct Subject {
 /// # Errors
 /// If it is none.
 pub fn manifest(text: &str) -> serde_json::Result<Vec<Subject>> {
-    serde_json::from_str(text)
+    let mut subjects: Vec<Subject> = serde_json::from_str(text)?;
+    for subject in &mut subjects {
+        if let Some(store) = &subject.store {
+            let interpreter = if subject.npm.is_some() { "{node}" } else { "{python}" };
+            let file = format!("{{subjects}}/stores/{store}");
+            let call = |verb| [interpreter, &file, verb, "{dir}"].map(str::to_owned).to_vec();
+            [subject.prepare, subject.workload, subject.check] = ["prepare", "run", "check"].map(call);
+            subject.persistent = true;
+        }
+        if subject.workload.is_empty() || subject.check.is_empty() {
+            let why = format!("give {} a store, or a workload and a check", subject.name);
+            return Err(serde::de::Error::custom(why));
+        }
+    }
+    Ok(subjects)
 }
 
 /// What came out for a subject.
@@ -75,6 +124,8 @@ pub fn manifest(text: &str) -> serde_json::Result<Vec<Subject>> {
 pub struct Row {
     /// Its name.
     pub subject: String,
+    /// The profile, if it is not the default.
+    pub under: Option<String>,
     /// What was expected.
     pub expected: Expected,
     /// What came out.
@@ -93,6 +144,8 @@ pub struct Row {
     pub seconds: f64,
     /// Each class.
     pub findings: Vec<Finding>,
+    /// The causes that the manifest names and no class has.
+    pub not_found: Vec<String>,
     /// The minimal program, of generated ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program: Option<Vec<String>>,
@@ -105,6 +158,12 @@ pub struct Row {
 pub struct Finding {
     /// What the checker said.
     pub symptom: String,
+    /// The cause, as it is named in every recording.
+    pub cause: String,
+    /// The name of the smallest state, for `replay`.
+    pub id: String,
+    /// What that state has lost.
+    pub lost: Vec<String>,
     /// The sync that rules the class out, if one does.
     pub missing_sync: Option<String>,
     /// The profiles under which it fails.
@@ -131,8 +190,8 @@ impl Row {
     /// A row without a verdict on the subject.
     #[must_use]
     pub fn without(subject: &Subject, verdict: Verdict, reason: String) -> Self {
-        let (subject, expected) = (subject.name.clone(), subject.expected);
-        Self { subject, expected, verdict, reason: Some(reason), ..Self::default() }
+        let (subject, under, expected) = (subject.name.clone(), subject.profile.clone(), subject.expected);
+        Self { subject, under, expected, verdict, reason: Some(reason), ..Self::default() }
     }
 
     /// The row that an exploration's last line gives.
@@ -160,7 +219,9 @@ impl Row {
                 profiles.push(profile.clone());
             }
         }
+        let is_found = |cause: &str| answer.classes.iter().any(|class| class.cause.contains(cause));
         Self {
+            not_found: subject.causes.iter().filter(|cause| !is_found(cause)).cloned().collect(),
             profiles,
             classes: answer.classes.len(),
             states: answer.distinct_states,
@@ -175,11 +236,11 @@ impl Row {
     }
 
     fn is_as_expected(&self) -> bool {
-        self.verdict == self.expected.verdict()
+        self.verdict == self.expected.verdict() && self.not_found.is_empty()
     }
 }
 
-/// What a table comes to. `Pass` is: every verdict is the expected one; `Fail`: one is the other.
+/// What a table comes to. `Pass` is: every verdict is the expected one; `Fail`: one is the other, or has another cause.
 #[must_use]
 pub fn verdict(rows: &[Row]) -> Verdict {
     let wrong = |verdict: Verdict| rows.iter().any(|row| !row.is_as_expected() && row.verdict == verdict);
@@ -204,6 +265,7 @@ pub fn machine(rows: &[Row]) -> Value {
 fn profiles(row: &Row) -> String {
     match row.profiles.as_slice() {
         [first, more @ ..] if !more.is_empty() => format!("{first} +{}", more.len()),
+        [] => row.under.clone().unwrap_or_default(),
         few => few.concat(),
     }
 }
@@ -212,7 +274,7 @@ fn profiles(row: &Row) -> String {
 #[must_use]
 pub fn text(rows: &[Row]) -> String {
     let mut text = format!(
-        "{:20} {:8} {:14} {:19} {:>7} {:>7} {:>7} {:>7}\n",
+        "{:23} {:8} {:14} {:20} {:>7} {:>7} {:>7} {:>7}\n",
         "subject", "expected", "verdict", "profiles", "classes", "states", "first", "seconds"
     );
     for row in rows {
@@ -220,11 +282,11 @@ pub fn text(rows: &[Row]) -> String {
         let first = row.first_failure_seconds.map_or(String::new(), |first| format!("{first:.1}"));
         let _ = writeln!(
             text,
-            "{:20} {:8} {:14} {:19} {:7} {:7} {first:>7} {:7.1}{mark}",
+            "{:23} {:8} {:14} {:20} {:7} {:7} {first:>7} {:7.1}{mark}",
             escape::word(&row.subject),
             row.expected.verdict().name(),
             row.verdict.name(),
-            profiles(row),
+            escape::word(&profiles(row)),
             row.classes,
             row.states,
             row.seconds
@@ -232,10 +294,14 @@ pub fn text(rows: &[Row]) -> String {
         if let Some(reason) = &row.reason {
             let _ = writeln!(text, "    {}", escape::word(reason));
         }
-        for finding in row.findings.iter().take(SHOWN_FINDINGS) {
-            let sync = finding.missing_sync.as_deref().unwrap_or("no sync helps");
-            let (symptom, sync) = (escape::word(&finding.symptom), escape::word(sync));
-            let _ = writeln!(text, "    {symptom}; missing: {sync}");
+        for cause in &row.not_found {
+            let _ = writeln!(text, "    not found: {}", escape::word(cause));
+        }
+        for Finding { symptom, cause, id, missing_sync, .. } in row.findings.iter().take(SHOWN_FINDINGS) {
+            let id = if id.len() > SHOWN_ID_BYTES { "(see --json)" } else { id };
+            let cure = if missing_sync.is_some() { "missing" } else { "no sync helps" };
+            let _ =
+                writeln!(text, "    {}", escape::word(&format!("state {id}: {symptom}; {cure}: {cause}")));
         }
         if let Some(more @ 1..) = row.findings.len().checked_sub(SHOWN_FINDINGS) {
             let _ = writeln!(text, "    and {}", count(more, "more class"));
@@ -248,6 +314,8 @@ pub fn text(rows: &[Row]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::{Expected, Finding, Row, Subject, machine, manifest, text, verdict};
     use crate::program::report::Verdict;
 
@@ -272,8 +340,8 @@ mod tests {
 
     #[test]
     fn a_failure_gives_its_classes() {
-        let classes = r#"{"symptom": "gone", "missing_sync": "fsync of a", "profiles": ["posix-strict", "ext4"], "states": 3},
-            {"symptom": "torn", "missing_sync": null, "profiles": ["posix-strict"], "states": 1}"#;
+        let classes = r#"{"symptom": "gone", "cause": "", "id": "1", "lost": [], "missing_sync": "fsync of a", "profiles": ["posix-strict", "ext4"], "states": 3},
+            {"symptom": "torn", "cause": "", "id": "2", "lost": [], "missing_sync": null, "profiles": ["posix-strict"], "states": 1}"#;
         let row = Row::of(&subject(Expected::Fail), &line("FAIL", classes), 2.5);
         assert_eq!(row.verdict, Verdict::Fail);
         assert_eq!((row.classes, row.states, row.failed, row.seconds), (2, 7, 4, 2.5));
@@ -348,37 +416,47 @@ mod tests {
     }
 
     #[test]
-    fn the_manifest_of_this_project_holds_what_must_be_found_and_the_controls() {
-        let subjects = manifest(include_str!("../../subjects/subjects.json")).expect("a manifest");
-        let names = |expected| -> Vec<&str> {
-            subjects.iter().filter(|s| s.expected == expected).map(|s| s.name.as_str()).collect()
+    fn a_failure_of_another_cause_is_not_as_expected() {
+        let subject = Subject { causes: vec!["fsync of a".to_owned()], ..subject(Expected::Fail) };
+        let check = |cause: &str, only_torn: bool, expected| {
+            let class = json!({
+                "symptom": "gone", "cause": cause, "id": "1", "lost": [], "profiles": [], "only_torn": only_torn,
+            });
+            let rows = [Row::of(&subject, &line("FAIL", &class.to_string()), 1.0)];
+            assert_eq!(verdict(&rows), expected, "{class}");
+            assert_eq!(text(&rows).contains("not found: fsync of a"), expected == Verdict::Fail);
         };
-        let found = [
-            "nedb-1.1.1",
-            "tinydb-4.9.0",
-            "dbm.dumb",
-            "diskcache-5.6.3",
-            "sqlitedict-2.1.0",
-            "simple_wal-0.3.0",
-            "commitlog-0.2.0",
-        ];
-        let controls = [
-            "nedb-1.8.0",
-            "sqlite3-rollback",
-            "sqlite3-wal",
-            "lmdb-3.0.0",
-            "atomicwrites-1.4.1",
-            "okaywal-0.3.1",
-            "seawall",
-        ];
-        assert_eq!(names(Expected::Fail), found);
-        assert_eq!(names(Expected::Pass), controls);
+        check("fsync of a after write of a", false, Verdict::Pass);
+        check("fsync of a after write of a", true, Verdict::Fail);
+        check("fsync of b after write of b", false, Verdict::Fail);
+    }
+
+    #[test]
+    fn the_document_says_what_the_manifest_does() {
+        let subjects = manifest(include_str!("../../subjects/subjects.json")).expect("a manifest");
+        let mut rows: Vec<&str> =
+            include_str!("../../docs/SUBJECTS.md").lines().filter(|line| line.starts_with("| `")).collect();
+        for Subject { name, expected, causes, passes_under, quick, npm, pip, .. } in &subjects {
+            let mut verdict = expected.verdict().name().to_owned();
+            if !passes_under.is_empty() {
+                verdict = format!("{verdict}; PASS under {}", passes_under.join(", "));
+            }
+            let start = format!("| `{name}`{} | {verdict} |", if *quick { " (quick)" } else { "" });
+            let row = rows.remove(rows.iter().position(|row| row.starts_with(&start)).expect(&start));
+            assert_eq!(causes.is_empty(), *expected == Expected::Pass, "{name}");
+            assert!(causes.is_empty() || row.contains(&format!("| `{}` |", causes.join("`; `"))), "{row}");
+            if let Some(package) = npm.iter().chain(pip).flat_map(|all| all.split(' ')).next() {
+                assert_eq!(package.rsplit(['@', '=']).next(), name.rsplit('-').next(), "its version");
+            }
+        }
+        assert!(rows.is_empty(), "not in the manifest: {rows:?}");
     }
 
     #[test]
     fn an_unknown_field_is_no_manifest() {
-        let text = r#"[{"name": "a", "expected": "PASS", "workload": [], "check": [], "skip": true}]"#;
+        let text = r#"[{"name": "a", "expected": "PASS", "store": "s", "skip": true}]"#;
         assert!(manifest(text).is_err());
-        assert!(manifest(r#"[{"name": "a", "expected": "MAYBE", "workload": [], "check": []}]"#).is_err());
+        assert!(manifest(r#"[{"name": "a", "expected": "MAYBE", "store": "s"}]"#).is_err());
+        assert!(manifest(r#"[{"name": "a", "expected": "PASS", "check": ["c"]}]"#).is_err());
     }
 }

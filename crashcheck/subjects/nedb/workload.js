@@ -18,6 +18,12 @@ function fail(error) {
   }
 }
 
+// The fork @seald-io/nedb has another name for it.
+function compact(done) {
+  if (database.compactDatafile) database.compactDatafile(done);
+  else database.persistence.persistCachedDatabase(done);
+}
+
 function numbered(from, to) {
   return Array.from({ length: to - from }, (_, i) => ({ number: from + i, text: 'x'.repeat(40) }));
 }
@@ -31,7 +37,7 @@ database.loadDatabase((error) => {
   process.stdout.write('durable-ack 40\n');
   database.insert(numbered(40, 42), (error) => {
     fail(error);
-    database.persistence.persistCachedDatabase((error) => {
+    compact((error) => {
       fail(error);
       process.stdout.write('durable-ack 42\n');
     });
