@@ -67,7 +67,7 @@ impl Alike {
     fn name(&self, path: &str) -> String {
         match self.temporary.get(path) {
             Some(Some(new)) if !self.temporary.contains_key(new) => self.name(new) + "*",
-            Some(_) => parts(last(path), |part| part.len() >= RANDOM),
+            Some(_) => parts(last(path), |part| part.len() >= RANDOM && !is_companion(part)),
             None if self.shelves.contains(path) => "*".to_owned(),
             None => parts(last(path), is_random),
         }
@@ -99,6 +99,13 @@ fn is_of_part(c: char) -> bool {
 /// Whether a name has a part that may be random.
 fn is_long(name: &str) -> bool {
     name.split(|c| !is_of_part(c)).any(|part| part.len() >= RANDOM)
+}
+
+/// Whether a part is that of a database's journal or the like, with a first word too short to be random.
+fn is_companion(part: &str) -> bool {
+    let mut words = part.split(['-', '_']);
+    matches!(words.next_back(), Some("journal" | "wal" | "shm" | "log"))
+        && words.next().is_none_or(|first| first.len() < RANDOM)
 }
 
 /// A name with a star for each part that is one.
@@ -141,6 +148,9 @@ mod tests {
             "a/lock-kLmNoP",
             "a/*",
         );
+        for (name, alike) in [("db-journal", "db-journal"), ("kLmNoP-journal", "*")] {
+            check(&[create(name, 0), Op::Remove { path: name.to_owned() }], name, alike);
+        }
         let hash = "objects/ab/0123456789abcdef0123";
         let object = [create("objects/ab/tmp_obj_kLmNoP", 0), rename("objects/ab/tmp_obj_kLmNoP", hash)];
         check(&object, "objects/ab/tmp_obj_kLmNoP", "objects/*/**");
