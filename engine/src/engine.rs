@@ -359,7 +359,8 @@ impl<V: Vfs> Engine<V> {
             (catalog.has_dead(durable), catalog.has_retired(durable), catalog.dropped == position)
         };
         let retired = retired && !self.shared.ask_for_upkeep();
-        let dead = dead && (has_dropped || !self.shared.ask_for_upkeep());
+        let dead =
+            dead && (has_dropped || !(self.shared.ask_for_upkeep() || self.shared.segments.is_tended()));
         let recycled = if dead { self.shared.recycle() } else { Ok(()) };
         let dropped = recycled.and_then(|()| if retired { self.shared.drop_retired() } else { Ok(()) });
         if let Err(e) = dropped {

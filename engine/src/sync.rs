@@ -41,6 +41,11 @@ impl Right {
         (!is_withdrawn).then(|| Taken(self))
     }
 
+    pub(crate) fn is_taken(&self) -> bool {
+        let state = lock(&self.state);
+        state.given_back < state.asked
+    }
+
     /// Nobody gets the right any more. Waits for nobody who has it.
     pub(crate) fn withdraw(&self) {
         lock(&self.state).is_withdrawn = true;

@@ -256,6 +256,11 @@ impl<V: Vfs> Segments<V> {
         alone(&self.keeping).map(|_alone| call())
     }
 
+    /// Whether somebody prepares or recycles segments.
+    pub(crate) fn is_tended(&self) -> bool {
+        self.keeping.is_taken()
+    }
+
     /// Sends away who waits for somebody that prepares, recycles or opens segments: his call may never return.
     pub(crate) fn give_up(&self) {
         self.keeping.withdraw();
