@@ -10,7 +10,7 @@
 //! ([`super::sandbox`]).
 
 use std::io;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::program::expect::Expect;
-use crate::program::parts::Part;
+use crate::program::parts::{self, Part};
 use crate::program::place::MemoryFile;
 use crate::program::recording::Note;
 use crate::program::rights::{self, Rights};
@@ -70,7 +70,7 @@ pub struct CheckerOptions {
 
 /// A command as a list of words: as the shell takes it, or without a shell if it has no need of one.
 /// `given` is the directory as the user wrote it when recording, `dir` its absolute path, which replaces
-/// it; a program that is named by a relative path is looked for in `cwd`.
+/// it; a program that is named by a relative path is looked for in `cwd`, and so is an interpreter's script.
 #[must_use]
 pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || " _-./:=,+@%".contains(c) || !c.is_ascii();
@@ -84,15 +84,19 @@ pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
             shown.push(i);
         }
     }
-    if let Some(first) = words.first_mut()
-        && first.contains('/')
-        && !first.starts_with('/')
-        && cwd.join(&*first).exists()
-    {
-        // In a line for the shell it is a word, whatever is in it.
-        let path = cwd.join(&*first).display().to_string();
-        let is_word = text.chars().all(plain) || path.chars().all(plain);
-        *first = if is_word { path } else { format!("'{}'", path.replace('\'', "'\\''")) };
+    let is_script = |word: &str| {
+        [".py", ".js", ".mjs", ".sh"].iter().any(|end| word.ends_with(end)) && !dir.join(word).exists()
+    };
+    let program = words[0].rsplit('/').next().unwrap_or_default();
+    let interprets = program.starts_with("python") || matches!(program, "node" | "sh" | "bash");
+    for (i, word) in words.iter_mut().enumerate().take(1 + usize::from(interprets)) {
+        let is_run = if i == 0 { word.contains('/') } else { is_script(word) };
+        if is_run && !word.starts_with('/') && cwd.join(&*word).exists() {
+            // In a line for the shell it is a word, whatever is in it.
+            let path = cwd.join(&*word).display().to_string();
+            let is_word = text.chars().all(plain) || path.chars().all(|c| c != ' ' && plain(c));
+            *word = if is_word { path } else { format!("'{}'", path.replace('\'', "'\\''")) };
+        }
     }
     if text.chars().all(plain) && !words[0].contains('=') {
         words.retain(|word| !word.is_empty());
@@ -235,8 +239,11 @@ impl Checker {
     fn start(&self, words: &[String], streams: impl FnOnce(&mut Command)) -> anyhow::Result<Child> {
         let (program, arguments) = words.split_first().context("the checker has no command")?;
         let mut command = Command::new(program);
-        let cwd = self.options.cwd.as_deref().map(names::name);
-        command.args(arguments);
+        let cwd = self.options.cwd.as_deref().map(|cwd| names::name(cwd).into());
+        // The tree of several directories has no path, and a program may ask for that of its working directory.
+        let cwd = cwd.or_else(|| parts::top(&self.options.parts));
+        // Its `kill 0` reaches nobody else.
+        command.args(arguments).process_group(0);
         // Without another it runs where this process is, which is where the states are.
         cwd.map(|cwd| command.current_dir(cwd));
         command.env("CRASHCHECK_DIR", &self.dir);

@@ -23,6 +23,7 @@ use crate::program::classes::{self, Class};
 use crate::program::crash_states::{CrashPoint, Loss, MicroTrace, State, Torn};
 use crate::program::expect::Expect;
 use crate::program::explore::{self, Failure, Tally};
+use crate::program::parts::Part;
 use crate::program::power::{Plan, Power};
 use crate::program::present::StateDir;
 use crate::program::record::{self, End, Recorded};
@@ -32,12 +33,13 @@ use crate::program::search::picks::Draw;
 use crate::program::temp_dirs::named;
 use crate::program::trace_writer::STEP;
 use crate::program::worker::WorkerPool;
-use crate::program::{file, parts, report, sandbox};
+use crate::program::{file, report, sandbox};
 use crashcheck_console::names;
 use crashcheck_core::body::Entry;
 use crashcheck_core::image::{PAGE, mix};
 use crashcheck_core::micro::tear_places;
 use crashcheck_core::profile::{Profile, Unit};
+use crashcheck_core::trace::Ino;
 
 /// How long the checker is asked to explain a failure.
 const EXPLAINING: Duration = Duration::from_secs(60);
@@ -95,7 +97,7 @@ impl<'m> Machine<'m> {
         let dir = record::directory(&options.record.dir)?;
         let recording = match &options.record.parts[..] {
             [] => record::read_start(&dir, options.record.limit)?.recording,
-            several => parts::read(several, options.record.limit)?,
+            several => read_parts(several, options.record.limit)?,
         };
         let micro = MicroTrace::of(&recording, options.profile, Unit::Sector);
         let (loss, flipped) = Default::default();
@@ -221,6 +223,25 @@ impl<'m> Machine<'m> {
         let classes = classes::classify(&self.recording, &self.micro, &options, &tally, &mut ask)?;
         Ok(Some(Finding { reason, classes }))
     }
+}
+
+/// What several directories hold, as the beginning of a recording.
+fn read_parts(parts: &[Part], mut limit: u64) -> anyhow::Result<Recording> {
+    let mut all = Recording::default();
+    for part in parts {
+        let start = record::read_start(&part.dir(), limit)?;
+        limit -= start.bytes;
+        let (Recording { trace, modes, .. }, first) = (start.recording, u32::try_from(all.modes.len())?);
+        let (moved, number) = (|path| format!("{}/{path}", part.name), |ino: Ino| Ino(first + ino.0));
+        let tree = &mut all.trace.initial;
+        tree.dirs.extend(part.name.match_indices('/').map(|(at, _)| part.name[..at].to_owned()));
+        tree.dirs.extend(trace.initial.dirs.into_iter().map(moved).chain([part.name.clone()]));
+        tree.files.extend(trace.initial.files.into_iter().map(|(path, file)| (moved(path), file)));
+        tree.links.extend(trace.initial.links.into_iter().map(|(path, link)| (moved(path), link)));
+        all.trace.inos.extend(trace.inos.into_iter().map(|(path, ino)| (moved(path), number(ino))));
+        all.modes.extend(modes.into_iter().map(|(ino, mode)| (number(ino), mode)));
+    }
+    Ok(all)
 }
 
 /// Flips bits of a state that is laid out, each in another sector that is not all zeros. Only in the first of several

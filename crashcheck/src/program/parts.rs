@@ -8,16 +8,13 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use nix::mount::{MsFlags, mount};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use serde::{Deserialize, Serialize};
 
 use crate::console::Usage;
-use crate::program::recording::Recording;
 use crate::program::temp_dirs::named;
-use crate::program::{record, sandbox};
 use crashcheck_console::names;
-use crashcheck_core::trace::Ino;
 
 /// How many there may be.
 pub(crate) const MOST: usize = 64;
@@ -50,23 +47,19 @@ pub(crate) fn of(dirs: &[PathBuf]) -> anyhow::Result<Vec<Part>> {
     dirs.iter().map(|dir| Ok(Part { name: text(dir.strip_prefix(top)?), dir: text(dir) })).collect()
 }
 
-/// What they hold, as the beginning of a recording.
-pub(super) fn read(parts: &[Part], mut limit: u64) -> anyhow::Result<Recording> {
-    let mut all = Recording::default();
-    for part in parts {
-        let start = record::read_start(&part.dir(), limit)?;
-        limit -= start.bytes;
-        let (Recording { trace, modes, .. }, first) = (start.recording, u32::try_from(all.modes.len())?);
-        let (moved, number) = (|path| format!("{}/{path}", part.name), |ino: Ino| Ino(first + ino.0));
-        let tree = &mut all.trace.initial;
-        tree.dirs.extend(part.name.match_indices('/').map(|(at, _)| part.name[..at].to_owned()));
-        tree.dirs.extend(trace.initial.dirs.into_iter().map(moved).chain([part.name.clone()]));
-        tree.files.extend(trace.initial.files.into_iter().map(|(path, file)| (moved(path), file)));
-        tree.links.extend(trace.initial.links.into_iter().map(|(path, link)| (moved(path), link)));
-        all.trace.inos.extend(trace.inos.into_iter().map(|(path, ino)| (moved(path), number(ino))));
-        all.modes.extend(modes.into_iter().map(|(ino, mode)| (number(ino), mode)));
-    }
-    Ok(all)
+/// The directory that holds them all, unless that is the root.
+pub(super) fn top(parts: &[Part]) -> Option<PathBuf> {
+    let part = parts.first()?;
+    part.dir()
+        .ancestors()
+        .nth(part.name.split('/').count())
+        .filter(|top| top.parent().is_some())
+        .map(Path::to_owned)
+}
+
+/// That, and the directory above each.
+pub(super) fn above(parts: &[Part]) -> Vec<PathBuf> {
+    parts.iter().filter_map(|part| part.dir().parent().map(Path::to_owned)).chain(top(parts)).collect()
 }
 
 /// Mounts each part of a tree at its own path, in the namespace of this process.
@@ -85,5 +78,5 @@ pub(super) fn show(parts: &[Part], tree: &Path) -> anyhow::Result<()> {
 
 /// Takes them away again.
 pub(super) fn hide(parts: &[Part]) {
-    parts.iter().for_each(|part| sandbox::unmount(&part.dir()));
+    parts.iter().for_each(|part| _ = umount2(&part.dir(), MntFlags::MNT_DETACH));
 }

@@ -277,7 +277,7 @@ pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     let acks = std::env::var_os(rights::ACKS).and_then(|acks| File::open(acks).ok());
     become_first()?;
     let how: Supervision = serde_json::from_slice(how.as_encoded_bytes()).context("how to supervise")?;
-    let _places = how.own_temp_dirs.then(|| TempDirs::new(&how.dir));
+    let _places = how.own_temp_dirs.then(|| TempDirs::new(&how.dir, parts::above(&how.parts)));
     parts::show(&how.parts, &how.dir)?;
     if let Some(cwd) = how.cwd.as_deref().map(names::name) {
         std::env::set_current_dir(&cwd).with_context(|| Path::new(&cwd).display().to_string())?;

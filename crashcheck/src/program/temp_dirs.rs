@@ -47,15 +47,16 @@ struct Layer {
 }
 
 impl TempDirs {
-    /// Makes the places this process's own: it must have a mount namespace of its own. What shows states, or is to,
+    /// Makes the usual places, and `more`, this process's own: it must have a mount namespace of its own. What shows states, or is to,
     /// is left out.
     #[must_use]
-    pub fn new(shown: &Path) -> Self {
+    pub fn new(shown: &Path, more: Vec<PathBuf>) -> Self {
         // A kernel without them shares what few programs use.
         let _ = unshare(CloneFlags::CLONE_NEWIPC);
         let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
         let wanted = USUAL.iter().map(PathBuf::from).chain(named).chain(shown.parent().map(Path::to_owned));
-        let mut wanted: Vec<PathBuf> = wanted.filter_map(|place| fs::canonicalize(place).ok()).collect();
+        let mut wanted: Vec<PathBuf> =
+            wanted.chain(more).filter_map(|place| fs::canonicalize(place).ok()).collect();
         wanted.sort();
         let mut places = Self { layers: Vec::new(), shared: Vec::new() };
         for place in wanted {
@@ -118,7 +119,7 @@ impl Layer {
         let [lower, above, work] =
             [&self.below, &self.upper, &work].map(|file| named(file).display().to_string());
         // Whoever is not root of all may not use the attributes that root uses.
-        let whose = if is_root_of_all() { "" } else { ",userxattr" };
+        let whose = if is_root_of_all() { ",redirect_dir=on" } else { ",userxattr" };
         let options = format!("lowerdir={lower},upperdir={above},workdir={work}{whose}");
         let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
         mount(Some("crashcheck"), &self.place, Some("overlay"), flags, Some(&*options))?;

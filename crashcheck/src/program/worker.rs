@@ -104,7 +104,7 @@ impl<'w> Worker<'w> {
             setgroups(&[]).context("giving up groups")?;
         }
         umask(Mode::empty());
-        let places = TempDirs::new(dir);
+        let places = TempDirs::new(dir, parts::above(&options.checker.parts));
         for (place, why) in places.shared.iter().filter(|_| tells) {
             let (place, why) = (escape::path(place), why.to_string());
             writeln!(

@@ -109,6 +109,9 @@ pub(crate) fn of_several_directories() {
     let found = symptoms(&run(&script.replace("sync $node", "sync data two")).ends(1).json());
     assert!(found[0].1.starts_with("fsync of the directory far/data"), "{found:?}");
     bench.run(&["explore", "run.trace", "--fail-fast", "--check", &check]).ends(1);
+    let named = "test -e $(pwd -P)/two/old && mkdir far/scratch";
+    bench.run(&["explore", "run.trace", "--check", named]).ends(0);
+    assert!(!home.join("far/scratch").exists());
     // With --at nothing is mounted where the recording says.
     let apart = format!("test -e two/old -a ! -e {}/two/a", home.display());
     bench.run(&["explore", "run.trace", "--at", "data", "--check", &apart]).ends(0);

@@ -100,12 +100,13 @@ pub(crate) fn forked() {
     const SOURCE: &str = "import json, os, sys, time
 from seen import NAMES
 assert __name__ == '__main__' and sys.stdin.read() == '' and not hasattr(json, 'mark')
+assert __loader__.get_data(__file__) and sys.stdin.seekable()
 json.mark = open(__file__ + '.mark', 'x')
 assert len(open(os.environ['CRASHCHECK_ACKS']).read()) <= 2 * len(NAMES)
 assert sum(name.isdigit() for name in os.listdir('/proc')) == 2 + (os.getppid() != 1)
 if sys.argv[1] == 'parent': sys.exit(os.getppid() != 1)
 if sys.argv[1] == 'child': sys.exit(os.fork() == 0 and time.sleep(600))
-if NAMES == ['a']: os.kill(os.getpid(), 9)
+if NAMES == ['a']: os.killpg(os.getpid(), 9)
 if NAMES == ['a', 'b']: raise KeyError('b')
 ";
     let Some((bench, python)) = with("CRASHCHECK_PYTHON", "python3", "check.py", SOURCE) else { return };
@@ -115,7 +116,7 @@ if NAMES == ['a', 'b']: raise KeyError('b')
     fs::write(home.join("seen.py"), "import os\nNAMES = sorted(os.listdir())\n").unwrap();
     bench.record_shell(&[], "for n in a b c; do : > data/$n; sync data; echo durable-ack $n; done").ends(0);
     let explore = |before: &str, how: &str| {
-        let check = format!("{before}{python} {}/check.py {how}", home.display());
+        let check = format!("{before}{python} check.py {how}");
         bench.run(&["explore", "run.trace", "--json", "--jobs", "1", "--check", &check])
     };
     let [forked, anew] = ["", "env "].map(|before| explore(before, "ends").ends(1).json());

@@ -37,6 +37,7 @@ def serve():
         gc.freeze()
         child = os.fork()
         if child == 0:
+            os.setpgid(0, 0)
             if imports:
                 atexit.register(tell_imports, imports[1])
             return
@@ -57,13 +58,21 @@ def serve():
 
 if not os.path.isfile(sys.argv[0]):
     sys.exit()
+here = os.getcwd()
+is_named = os.path.samefile(here, ".")
 serve()
+# It may have been mounted anew.
+if is_named:
+    os.chdir(here)
 with open(os.devnull) as nothing:
     os.dup2(nothing.fileno(), 0)
+sys.stdin = sys.__stdin__ = open(0, encoding=sys.stdin.encoding, errors=sys.stdin.errors, closefd=False)
 sys.path.insert(0, os.path.dirname(os.path.realpath(sys.argv[0])))
 sys.orig_argv[1:] = sys.argv
 main = sys.modules["__main__"] = type(sys)("__main__")
 main.__file__, main.__builtins__, main.__cached__ = os.path.join(os.getcwd(), sys.argv[0]), __builtins__, None
+main.__loader__ = sys.modules["_frozen_importlib_external"].SourceFileLoader("__main__", main.__file__)
+main.__annotations__ = {}
 with open(main.__file__, "rb") as source:
     code = compile(source.read(), main.__file__, "exec")
 exec(code, vars(main))
