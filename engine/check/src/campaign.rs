@@ -236,7 +236,7 @@ pub fn first_failure(run: &Run, bounds: &Bounds) -> Option<(Found, u64)> {
 /// The first crash state of a run that violates a property, or one given property, and how many states that took.
 pub fn crash_failure(run: &Run, bounds: &Bounds, property: Option<&str>) -> Option<(Id, Violation, u64)> {
     let found = AtomicBool::new(false);
-    let subject = EngineSubject { until: Some((&found, property)) };
+    let subject = EngineSubject { until: Some((&found, property)), records_all: false };
     let mut sink = Sink { max_findings: 1, stop: Some(&found), ..Sink::new(0, 0) };
     explore(&subject, run, bounds, &mut sink);
     let is_wanted = |(_, violation): &(Id, Violation)| property.is_none_or(|p| p == violation.property);
@@ -267,7 +267,7 @@ pub fn minimise(found: Found, bounds: &Bounds) -> Found {
     }
     // If the shorter sequences do not fail, nor this one without its prefix, what was found is kept.
     let Some((id, ..)) = crashed(&run) else { return found };
-    let subject = EngineSubject::default();
+    let subject = EngineSubject::REPLAYED;
     let id = minimise_state(&subject, &run, &bounds, &id, property);
     let mut violation = violation.clone();
     if let Ok(replayed) = replay(&subject, &run, &bounds, &id) {

@@ -389,7 +389,7 @@ fn replay_one(args: &ReplayArgs) -> anyhow::Result<Exit> {
         print(&format!("{} operations and their crash states, {wrong} wrong\n", sequence.steps.len()))?;
         return end(wrong);
     };
-    match replay(&EngineSubject::default(), &run, &args.states.bounds(), &state) {
+    match replay(&EngineSubject::REPLAYED, &run, &args.states.bounds(), &state) {
         Ok(replayed) => {
             print(&replayed.text)?;
             end(replayed.violations.len())

@@ -161,7 +161,11 @@ pub fn p23(trace: &Trace, report: &RecoveryReport, evidence: &Result<Evidence, S
     let Some(cut) = evidence.events.iter().find(is_cut) else {
         return Some("a torn tail was cut, and no evidence says so".into());
     };
-    let (file, written) = (trace.inos.get(&cut.event.text), trace.inos.get(evidence::NAME));
+    let made_anew = trace.steps.iter().find_map(|step| match &step.op {
+        Op::Create { path, ino } if path == evidence::NAME => Some(ino),
+        _ => None,
+    });
+    let (file, written) = (trace.inos.get(&cut.event.text), made_anew.or(trace.inos.get(evidence::NAME)));
     let changes = |op: &Op| match op {
         Op::Write { ino, .. } | Op::SetLen { ino, .. } => Some(ino) == file,
         Op::Remove { path } | Op::Rename { from: path, .. } => *path == cut.event.text,

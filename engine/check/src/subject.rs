@@ -31,6 +31,13 @@ pub const SAMPLE: usize = 32;
 pub struct EngineSubject<'a> {
     /// Raised at the first violation, or at the first of a property.
     pub until: Option<(&'a AtomicBool, Option<&'a str>)>,
+    /// Every open is recorded, which P23 needs, and not only those that are crashed again.
+    pub records_all: bool,
+}
+
+impl EngineSubject<'_> {
+    /// For single states, of which all is asked.
+    pub const REPLAYED: Self = Self { until: None, records_all: true };
 }
 
 impl Subject for EngineSubject<'_> {
@@ -66,7 +73,7 @@ impl Subject for EngineSubject<'_> {
         exposed: Option<&Exposed>,
         record: bool,
     ) -> Checked<Exposed> {
-        let checked = quiet_result(|| recover(run, cut, image, exposed, record));
+        let checked = quiet_result(|| recover(run, cut, image, exposed, record || self.records_all));
         let Some((found, property)) = self.until else {
             // The core counts panics.
             return checked.unwrap_or_else(|panic| resume_unwind(Box::new(panic)));

@@ -112,6 +112,7 @@ fn what_once_failed_passes() {
         assert!(failure.is_none(), "{text}: {wrong}: {failure:?}");
     }
     for (text, wrong) in [
+        ("rot.191,large.28@0.0.15.k1", "the judge missed the sync of an evidence file that was made anew"),
         ("vote.0@0.0.16.k2", "a verification called a frame damaged whose first copy a crash had lost"),
         (
             "vote.0@0.0.16.k3/8.k8/1.k1/8.kf",
@@ -121,7 +122,7 @@ fn what_once_failed_passes() {
         let (sequence, id) = parse_replay(text).unwrap();
         let run = execute(&sequence);
         let bounds = Bounds::default();
-        let found = replay(&EngineSubject::default(), &run, &bounds, &id.unwrap()).unwrap();
+        let found = replay(&EngineSubject::REPLAYED, &run, &bounds, &id.unwrap()).unwrap();
         assert!(found.violations.is_empty(), "{text}: {wrong}: {:?}", found.violations);
     }
 }
@@ -144,15 +145,21 @@ fn two_damaged_files_are_never_silent() {
 
 #[test]
 fn a_finding_is_replayed_by_its_id() {
-    let sequence = Sequence::of(step::parse("append.0").unwrap());
-    let bounds = Bounds::default();
-    with(Some(Fault::Bug(Bug::AckWithoutSync)), || {
+    is_replayed(Bug::AckWithoutSync, "append.0");
+    // It shows in the calls of an open alone.
+    is_replayed(Bug::EvidenceAfterAct, "large.28");
+}
+
+fn is_replayed(bug: Bug, steps: &str) {
+    let sequence = Sequence::of(step::parse(steps).unwrap());
+    let bounds = Bounds { nested_depth: 1, ..Bounds::default() };
+    with(Some(Fault::Bug(bug)), || {
         let run = execute(&sequence);
-        let (id, violation, _) = crash_failure(&run, &bounds, None).expect("an engine that never syncs");
+        let (id, violation, _) = crash_failure(&run, &bounds, None).expect("a planted bug");
         let text = format!("{}@{id}", sequence_text(&sequence));
         let (again, id) = parse_replay(&text).unwrap();
         let run = execute(&again);
-        let replayed = replay(&EngineSubject::default(), &run, &bounds, &id.unwrap()).unwrap();
+        let replayed = replay(&EngineSubject::REPLAYED, &run, &bounds, &id.unwrap()).unwrap();
         assert!(replayed.violations.iter().any(|v| v.property == violation.property), "{}", replayed.text);
     });
 }
