@@ -116,7 +116,8 @@ if NAMES == ['a', 'b']: raise KeyError('b')
     fs::write(home.join("seen.py"), "import os\nNAMES = sorted(os.listdir())\n").unwrap();
     bench.record_shell(&[], "for n in a b c; do : > data/$n; sync data; echo durable-ack $n; done").ends(0);
     let explore = |before: &str, how: &str| {
-        let check = format!("{before}{python} check.py {how}");
+        let script = if before.is_empty() { "check.py".into() } else { home.join("check.py") };
+        let check = format!("{before}{python} {} {how}", script.display());
         bench.run(&["explore", "run.trace", "--json", "--jobs", "1", "--check", &check])
     };
     let [forked, anew] = ["", "env "].map(|before| explore(before, "ends").ends(1).json());
