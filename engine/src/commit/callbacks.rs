@@ -1,7 +1,7 @@
 //! The callbacks of one frame.
 //!
 //! I own their order: by position, and then as they came. Those of one type that follow each other share their memory. A box
-//! for each is made on one thread and freed on another, which cost a host of small batches a sixth of its time. I do not
+//! for each is made on one thread and freed on another, which cost a host of small batches a tenth of its time. I do not
 //! know which thread calls them (see delivery).
 
 use std::any::Any;
