@@ -13,7 +13,7 @@
 //! Nobody waits for a write or a sync but who asked for durability, or for room: they are made under no lock but the
 //! log's, which the writer alone takes (C13). Lock order: front, then catalog or delivery; log, then catalog.
 
-use std::sync::{Arc, Condvar, LockResult, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LockResult, PoisonError};
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
@@ -29,7 +29,7 @@ use crate::planted::Bug;
 use crate::record::{Kind, Record};
 use crate::snapshot::usage::ChunkUse;
 use crate::space::{Content, Space};
-use crate::sync::{Process, Worker, lock, unwound};
+use crate::sync::{Condvar, Mutex, MutexGuard, Process, Worker, lock, unwound};
 use crate::types::{Entry, Epoch, GroupId, Outcome, Position, SegmentId};
 use crate::vfs::{File, Vfs};
 
@@ -579,14 +579,15 @@ impl<V: Vfs> Shared<V> {
         while front.writing || (front.poison.is_none() && front.frames.flights.iter().any(|f| !f.by_host)) {
             front = self.pause(front, None);
         }
-        assert!(front.frames.queue.is_empty(), "a closed store begins no frame");
         let held = std::mem::take(&mut front.frames.flights);
         let unsettled = held.into_iter().map(|flight| flight.frame).filter(|f| f.gate.outcome().is_none());
         let settle = |frame: Box<Frame>| {
             let outcome = front.outcome(frame.last).expect("the store is closed");
             (frame, outcome)
         };
-        let settled = unsettled.map(settle).collect();
+        let mut settled: SmallVec<_> = unsettled.map(settle).collect();
+        settled.extend(front.take_settled());
+        assert!(front.frames.queue.is_empty(), "a closed store keeps no frame");
         self.tell(front, settled);
         let Threads { driver, upkeep, merger, watchers } = std::mem::take(&mut *lock(&self.threads));
         let delivery = lock(&self.delivery).end();

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use crate::commit::{Flush, Front, Lack, Shared, Ticket};
@@ -28,6 +28,7 @@ use crate::snapshot::reader::SnapshotReader;
 use crate::space::{Content, Space};
 use crate::status::{GroupStatus, Status};
 use crate::submit::{Op, SubmittedGroup, Weight, WriteBatch, examine};
+use crate::sync::{Mutex, MutexGuard};
 use crate::types::{
     Digest, Entry, Epoch, GroupId, Identity, Index, LogId, Outcome, Position, SegmentId, Shape,
     SnapshotOwner, SnapshotPointer, Vote,

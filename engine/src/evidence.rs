@@ -11,7 +11,6 @@
 //! What consensus asked for (a truncation, a compaction, an install) is its own evidence in the log.
 
 use std::io;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(crate) use seawall_format::evidence::{Act, Event, Evidence, FILE_LEN, NAME, Noted, SLOTS};
@@ -19,7 +18,7 @@ use seawall_format::evidence::{NOTHING, SECOND_RING, Slot, encode, examine, plac
 
 use crate::error::{Error, Result};
 use crate::planted::Bug;
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::Epoch;
 use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, write_all_at};
 
@@ -111,7 +110,7 @@ impl<V: Vfs> Journal<V> {
     }
 
     fn after(file: V::File, store: &[u8; 16], epoch: Epoch, newest: u64, end: End) -> Self {
-        Self { file, store: *store, epoch, newest: newest.into(), end: end.into() }
+        Self { file, store: *store, epoch, newest: newest.into(), end: Mutex::new(end) }
     }
 
     /// The number of the newest event, which is durable.

@@ -7,14 +7,13 @@
 //! holds, nor what to make of a gap (see recovery). (H3) Its position is a mark like those in frames.
 
 use std::io;
-use std::sync::Mutex;
 
 use seawall_format::highwater::{FILE_LEN, SECOND_SLOT, SlotBytes};
 pub(crate) use seawall_format::highwater::{HighWater, NAME};
 use seawall_format::layout::Field;
 
 use crate::error::{Error, Result};
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, write_all_at};
 
 /// Reads the file; `None` if it is missing or neither slot holds.

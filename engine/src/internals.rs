@@ -14,3 +14,5 @@ pub use crate::planted::Bug;
 pub use crate::quarantine::DIR as QUARANTINE;
 pub use crate::scan::{Scan, Window, scan};
 pub use crate::snapshot::reader::verify as verify_snapshot;
+#[cfg(feature = "shuttle")]
+pub use crate::sync::scheduled::wake_ups;

@@ -5,14 +5,14 @@
 //! `vfs::mirrored`).
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::error::{Error, Result};
 use crate::evidence::Event;
 use crate::sides::{MirrorStatus, Side, SideFault};
-use crate::sync::{Worker, lock};
+use crate::sync::{Mutex, Worker, lock};
 use crate::types::Shape;
 use crate::vfs::Vfs;
 use crate::vfs::mirrored::lanes::Phase;

@@ -2,13 +2,24 @@
 //!
 //! I own three rules. Nobody panics because somebody else did: what a panic may have left half done, the owner of
 //! the lock says and sees to (see commit for the front and the log). Nobody waits for a thread of another process,
-//! nor for a call that hangs once the store is given up. I know nothing of what is locked, nor of what a thread does.
+//! nor for a call that hangs once the store is given up. Whatever blocks comes from here, so that a scheduler can
+//! take its place. I know nothing of what is locked, nor of what a thread does.
 
 use std::any::Any;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::PoisonError;
+
+#[cfg(feature = "shuttle")]
+pub(crate) mod scheduled;
+
+#[cfg(feature = "shuttle")]
+pub(crate) use scheduled::{Condvar, Mutex, MutexGuard, OnceLock, mpsc, thread};
+#[cfg(not(feature = "shuttle"))]
+pub(crate) use std::{
+    sync::{Condvar, Mutex, MutexGuard, OnceLock, mpsc},
+    thread,
+};
 
 /// Takes a lock, whatever became of who held it last.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -86,13 +97,13 @@ impl Process {
 /// A thread that the process that started it can wait for.
 #[derive(Debug)]
 pub(crate) struct Worker {
-    thread: JoinHandle<()>,
+    thread: thread::JoinHandle<()>,
     process: Process,
 }
 
 impl Worker {
     pub(crate) fn start(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Self> {
-        let thread = std::thread::Builder::new().name(name.into()).spawn(run)?;
+        let thread = thread::Builder::new().name(name.into()).spawn(run)?;
         Ok(Self { thread, process: Process::this() })
     }
 
@@ -103,7 +114,7 @@ impl Worker {
 
     /// Whether this is the thread at hand.
     pub(crate) fn is_current(&self) -> bool {
-        self.thread.thread().id() == std::thread::current().id()
+        self.thread.thread().id() == thread::current().id()
     }
 
     /// Waits for its end.

@@ -222,6 +222,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "quarantine",
             "scan",
             "snapshot",
+            "sync",
             "vfs",
         ],
     ),
@@ -306,7 +307,12 @@ const RULES: &[Rule] = &[
         name: "a planted bug is switched on by the checker's wrapper alone",
         words: &["fn planted("],
         within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
-        except: &["engine/src/vfs.rs", "engine/check/src/planted.rs", "engine/src/snapshot/tests/bugs.rs"],
+        except: &[
+            "engine/src/vfs.rs",
+            "engine/check/src/planted.rs",
+            "engine/src/snapshot/tests/bugs.rs",
+            "engine/tests/schedules.rs",
+        ],
         everywhere: true,
     },
     Rule {

@@ -147,8 +147,9 @@ impl Disk {
         if faults.is_some() {
             inner.track(false);
         }
-        inner.faults = faults;
+        let before = std::mem::replace(&mut inner.faults, faults);
         inner.calls = 0;
+        drop((inner, before));
     }
 
     /// Limits the disk to this many blocks of [`PAGE`](crate::image::PAGE) bytes. A page takes one when it is written,
@@ -179,6 +180,8 @@ impl Disk {
         inner.calls += 1;
         drop(inner);
         let fault = faults(&call);
+        // They may have been replaced meanwhile, and what they hold is dropped under no lock.
+        drop(faults);
         (self.lock(), fault)
     }
 

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Deref, Range};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use crate::error::{Error, Result};
 use crate::facts::SegmentFact;
 use crate::segment::file_name;
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::{Digest, Shape};
 use crate::vfs::{Access, File, Vfs, read_exact_at};
 

@@ -4,11 +4,11 @@
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use super::Ticket;
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::Outcome;
 use crate::vfs::Vfs;
 

@@ -5,10 +5,9 @@
 //! what an outcome means.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, mpsc};
 
 use super::Callbacks;
-use crate::sync::{Worker, lock};
+use crate::sync::{Mutex, Worker, lock, mpsc};
 use crate::types::Outcome;
 
 /// Callbacks that wait for the same outcome.

@@ -4,8 +4,8 @@
 //! forms, or begins one. (C8) Outcomes are settled in position order. I do not know locks, files or threads.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
@@ -17,6 +17,7 @@ use crate::report::Lost;
 use crate::space::{Content, Space};
 use crate::state::Groups;
 use crate::submit::{Draft, SubmittedGroup, SubmittedGroups};
+use crate::sync::OnceLock;
 use crate::types::{GroupId, Outcome, Position, SegmentId};
 use crate::vfs::Vfs;
 
@@ -315,7 +316,8 @@ impl Front {
     /// smaller than the one before it, or small at all, waits while that is synced: others will join it.
     pub(super) fn may_write(&self, syncs: usize, by_host: bool) -> bool {
         let Frames { queue, flights, .. } = &self.frames;
-        let Some(Forming { frame: next, .. }) = queue.front().filter(|_| !self.writing) else { return false };
+        let next = queue.front().filter(|_| !self.writing && !self.closed);
+        let Some(Forming { frame: next, .. }) = next else { return false };
         let Some(before) = flights.back() else { return true };
         // What is written above the mark must fit a fresh segment, should a recovery write it again.
         let spans: u64 = flights.iter().map(|flight| flight.span).sum();
@@ -395,9 +397,10 @@ impl Front {
             settled.push((frame, Outcome::Durable));
         }
         if self.poison.is_some() || self.closed {
-            let outcomes: Vec<_> = self.frames.iter().map(|frame| self.outcome(frame.last)).collect();
-            for (frame, outcome) in self.frames.iter_mut().zip(outcomes) {
-                let Some(outcome) = outcome.filter(|_| frame.gate.outcome().is_none()) else { continue };
+            // (C8) What a closed store will never write is told after what it still syncs.
+            let outcomes: Vec<_> = self.frames.iter().map_while(|frame| self.outcome(frame.last)).collect();
+            let untold = self.frames.iter_mut().zip(outcomes);
+            for (frame, outcome) in untold.filter(|(frame, _)| frame.gate.outcome().is_none()) {
                 let told = Frame {
                     gate: frame.gate.clone(),
                     callbacks: std::mem::take(&mut frame.callbacks),
@@ -407,7 +410,7 @@ impl Front {
                 settled.push((Box::new(told), outcome));
             }
         }
-        if self.closed {
+        if self.closed && (self.poison.is_some() || self.frames.flights.is_empty()) {
             self.frames.queue.clear();
         }
         settled

@@ -3,14 +3,14 @@
 //! I own the loop of the thread that merges. (C16) It holds no lock that an append or a read takes while it reads, writes or
 //! rests, and it ends within a frame of a close. I do not know what a merge does (see log).
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{Front, Shared};
 use crate::error::{Error, Result};
 use crate::log::merge::Pace;
 use crate::options::{Driver, MergePolicy};
-use crate::sync::{lock, unwound};
+use crate::sync::{MutexGuard, lock, unwound};
 use crate::types::Position;
 use crate::vfs::Vfs;
 

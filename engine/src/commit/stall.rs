@@ -4,14 +4,14 @@
 //! everybody else is answered at once. The lock stays until the last call has returned: nothing is written beside the
 //! next handle. The clock signals, and decides nothing. I do not know why a disk stalls.
 
-use std::sync::{Arc, MutexGuard, mpsc};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{Front, Lack, Shared};
 use crate::error::{Error, Result};
 use crate::log::GIVEN_UP;
 use crate::options::Driver;
-use crate::sync::{Worker, lock, unwound};
+use crate::sync::{MutexGuard, Worker, lock, mpsc, unwound};
 use crate::types::Position;
 use crate::vfs::Vfs;
 

@@ -3,10 +3,9 @@
 //! I own the waiting. No byte of a file depends on the clock. I know nothing of what is moved.
 
 use std::num::NonZeroU64;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 
 /// Runs from when it is started.
 #[derive(Clone, Copy, Debug)]

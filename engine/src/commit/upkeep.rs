@@ -4,7 +4,7 @@
 //! removes what is needed no more, and marks what is durable once nothing happens. (C9) Nothing here holds the
 //! front for the length of a write or a sync. (C10) No batch waits for the second thread.
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Front, Shared};
@@ -13,7 +13,7 @@ use crate::highwater::{self, HighWater};
 use crate::options::{Driver, RESERVED_SEGMENTS, SEGMENTS_AHEAD};
 use crate::planted::Bug;
 use crate::snapshot::{self, collect};
-use crate::sync::unwound;
+use crate::sync::{MutexGuard, unwound};
 use crate::types::{Digest, Position, SegmentId};
 use crate::vfs::Vfs;
 

@@ -4,11 +4,11 @@
 //! claim. I do not know what the claimer does.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use super::Engine;
 use crate::error::{Error, Result};
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::GroupId;
 use crate::vfs::Vfs;
 

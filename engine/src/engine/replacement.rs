@@ -5,14 +5,13 @@
 //! entry that holds its second token. I do not know peers: that an entry is committed is the host's word.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use super::Engine;
 use crate::error::{Error, Result};
 use crate::planted::Bug;
 use crate::submit::{Op, SubmittedGroups, WriteBatch};
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::{Entry, GroupId, Identity, Vote, VoteKey};
 use crate::vfs::Vfs;
 

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef, MAX_CHUNKS, Manifest};
@@ -25,7 +25,7 @@ use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::wire::{self, Refusal};
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotSpec, collect};
 use crate::submit::Op;
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::{Digest, GroupId, Index, SnapshotPointer};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;

@@ -11,9 +11,9 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, OutOfDescriptors, Vfs};
 
 /// The descriptions that are open, of all segments of a store.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use seawall_format::layout::Field;
@@ -21,7 +21,7 @@ use crate::options::MergePolicy;
 use crate::planted::Bug;
 use crate::segment::{ENTRY_LEN, RUN_LEN, Run, Trailer, TrailerBytes};
 use crate::status::MergeStatus;
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::{Position, SegmentId, Shape};
 use crate::vfs::{Vfs, read_checked, tell_misread};
 

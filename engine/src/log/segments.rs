@@ -6,7 +6,7 @@
 //! segments, and nobody else waits for it but who needs what it makes. I do not write frames (see log).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Instant;
 
 use super::file_cache::FileCache;
@@ -18,7 +18,7 @@ use crate::index::{Index, Location};
 use crate::options::SEGMENTS_KEPT;
 use crate::planted::Bug;
 use crate::segment::{self, Seal};
-use crate::sync::{Right, Taken, lock};
+use crate::sync::{Mutex, MutexGuard, Right, Taken, lock};
 use crate::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Shape};
 use crate::vfs::{File, Vfs};
 

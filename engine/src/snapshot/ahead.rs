@@ -5,12 +5,11 @@
 //! is given in place of the chunk. (A3) All are gone when an [`Ahead`] is. I do not know what a sound chunk
 //! is (see reader).
 
-use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
-
 use seawall_format::snapshot::ChunkRef;
 
 use crate::snapshot::SnapshotFault;
 use crate::sync::Worker;
+use crate::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 
 type Loaded = Result<Vec<u8>, SnapshotFault>;
 

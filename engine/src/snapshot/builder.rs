@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use mincdc::{MinCdcHash4, SliceChunker};
 use seawall_format::layout::Field;
@@ -21,7 +21,7 @@ use crate::snapshot::SnapshotSpec;
 use crate::snapshot::reader::read_manifest;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::writer::{Packer, Writer, Writers};
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::Digest;
 use crate::vfs::Vfs;
 

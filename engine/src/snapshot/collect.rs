@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Mutex;
 
 use seawall_format::snapshot::{FileName, PART};
 
@@ -14,7 +13,7 @@ use crate::planted::Bug;
 use crate::snapshot::reader::read_manifest;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR, SnapshotFault, SnapshotIo};
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::{Digest, Identity};
 use crate::vfs::{OutOfDescriptors, Vfs, tell_misread};
 

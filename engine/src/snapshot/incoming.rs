@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use seawall_format::snapshot::{ChunkRef, FileName, Manifest, SnapshotSpec};
 
@@ -16,7 +16,7 @@ use crate::snapshot::collect::release_all;
 use crate::snapshot::reader::{Scratch, load_chunk, read_manifest_as};
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::writer::Writer;
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::{Digest, GroupId, Identity};
 use crate::vfs::Vfs;
 

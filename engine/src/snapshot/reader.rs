@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{
@@ -19,7 +19,7 @@ use crate::snapshot::ahead::Ahead;
 use crate::snapshot::collect::release_all;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{SnapshotFault, SnapshotSpec};
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::types::{Digest, GroupId, Identity, Incarnation, LogId};
 use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, tell_misread};
 

@@ -10,13 +10,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Condvar, Mutex};
 
 use seawall_format::snapshot::{FileName, Manifest};
 
 use crate::snapshot::SnapshotFault;
-use crate::sync::lock;
+use crate::sync::{Condvar, Mutex, lock};
 use crate::types::Digest;
 use crate::vfs::OutOfDescriptors;
 

@@ -8,8 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName};
@@ -18,7 +17,8 @@ use crate::planted::Bug;
 use crate::snapshot::reader::{Scratch, load_chunk};
 use crate::snapshot::usage::{self, ChunkUse, Claim};
 use crate::snapshot::{DIR, SnapshotIo};
-use crate::sync::{Worker, lock};
+use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use crate::sync::{Mutex, Worker, lock};
 use crate::vfs::{File, Vfs, write_all_at};
 
 /// Writes the files of one snapshot.

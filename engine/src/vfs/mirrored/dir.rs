@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use seawall_format::mirror::{Badge, Side};
 
 use super::{badge, unless};
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, Vfs};
 
 /// Files that are open for writing, each with the name that it has now.

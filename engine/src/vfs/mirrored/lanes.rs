@@ -7,14 +7,14 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use seawall_format::mirror::{Badge, Role};
 
 use super::dir::Dir;
 use crate::planted::Bug;
 use crate::sides::{MirrorMode, Side, SideFault};
-use crate::sync::lock;
+use crate::sync::{Mutex, lock};
 use crate::vfs::Vfs;
 
 /// What a call is, as far as the rule asks.

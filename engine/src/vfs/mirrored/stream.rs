@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use seawall_format::mirror::{Badge, Role};
@@ -14,7 +14,7 @@ use seawall_format::mirror::{Badge, Role};
 use super::dir::Dir;
 use super::lanes::{Answer, Kind, Lane, Lanes, Phase, Run, Task};
 use crate::sides::{Mirror, MirrorStatus, Side, SideFault, SideOut};
-use crate::sync::{Process, Worker, lock, unwound};
+use crate::sync::{Condvar, Mutex, MutexGuard, Process, Worker, lock, unwound};
 use crate::vfs::Vfs;
 
 type Guard<'a, V> = MutexGuard<'a, Lanes<V>>;

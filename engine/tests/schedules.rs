@@ -1,0 +1,390 @@
+//! The commit queue under shuttle, which chooses the order of the threads at each lock, channel and call of the disk.
+//!
+//! `cargo test -p seawall --features shuttle --test schedules`; `SCHEDULES` says how many are tried of each host. The
+//! control: each place of it that wakes a thread loses its wake-ups in turn, and acknowledgements come too early.
+
+use std::cell::Cell;
+use std::io;
+use std::panic::{AssertUnwindSafe, Location, catch_unwind};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use seawall::internals::{Bug, wake_ups};
+use seawall::vfs::mem::{CallKind, Fault, Image, MemFile, MemVfs, SyncFailure};
+use seawall::vfs::{Access, Vfs};
+use seawall::{
+    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Position,
+    Ticket, WriteBatch,
+};
+use shuttle::rand::{Rng, thread_rng};
+use shuttle::scheduler::{PctScheduler, RandomScheduler};
+use shuttle::sync::mpsc;
+use shuttle::{Config, FailurePersistence, Runner, thread};
+
+const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(1), GroupId(2)];
+const SMALL: usize = 100;
+/// A frame of so many bytes is synced beside another.
+const LARGE: usize = 64 << 10;
+const FOR_EVER: Duration = Duration::MAX;
+/// Those of frames.
+const SYNCS: (CallKind, &str) = (CallKind::SyncData, ".seg");
+
+thread_local! {
+    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+}
+
+/// A simulated disk, under an engine with the bug of [`PLANTED`].
+#[derive(Clone)]
+struct Disk(MemVfs);
+
+macro_rules! passed_on {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        fn $name(&self, $($argument: $type),*) -> io::Result<$result> {
+            self.0.$name($($argument),*)
+        }
+    )*};
+}
+
+impl Vfs for Disk {
+    type File = MemFile;
+
+    const PIECE: usize = 1 << 20;
+    const OPEN_FILES: usize = MemVfs::OPEN_FILES;
+
+    passed_on! {
+        create_root() -> ();
+        create_dir(path: &str) -> ();
+        list(dir: &str) -> Vec<String>;
+        create(path: &str) -> MemFile;
+        open(path: &str, access: Access) -> MemFile;
+        rename(from: &str, to: &str) -> ();
+        remove(path: &str) -> ();
+        sync_dir(dir: &str) -> ();
+        available_space() -> u64;
+        entropy() -> [u8; 16];
+    }
+
+    fn planted(bug: Bug) -> bool {
+        PLANTED.get() == Some(bug)
+    }
+}
+
+/// What a host heard of an entry, and what a power loss would have left then.
+struct Heard {
+    position: Position,
+    group: GroupId,
+    index: Index,
+    outcome: Outcome,
+    image: Image,
+}
+
+/// A store, and what was heard of it. The lock is the system's: to note something lets no other thread run.
+#[derive(Clone)]
+struct Node {
+    engine: Arc<Engine<Disk>>,
+    disk: MemVfs,
+    heard: Arc<Mutex<Vec<Heard>>>,
+}
+
+/// The files of a store with three empty groups, and segments that a few large entries fill.
+fn new_store() -> Image {
+    let disk = MemVfs::new();
+    Engine::create_in(&disk, &CreateOptions { segment_bytes: 512 << 10, first_segment_bytes: u64::MAX, ..CreateOptions::new(1, 1) })
+        .unwrap();
+    let (engine, _) =
+        Engine::open_in(disk.clone(), Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+    GROUPS.into_iter().for_each(|group| engine.create_group(group).unwrap());
+    engine.close().unwrap();
+    disk.image()
+}
+
+impl Node {
+    fn open(image: &Image, options: Options) -> Self {
+        let disk = MemVfs::from_image(image.clone());
+        let (engine, _) = Engine::open_in(Disk(disk.clone()), options).unwrap();
+        let node = Self { engine: engine.into(), disk, heard: Arc::default() };
+        node.at_each(SYNCS, || None);
+        node
+    }
+
+    /// Any other thread may run before each call of the disk. `fault` is asked at those of a kind, on files with this in their name.
+    fn at_each(
+        &self,
+        (kind, name): (CallKind, &'static str),
+        fault: impl Fn() -> Option<Fault> + Send + Sync + 'static,
+    ) {
+        self.disk.set_faults(Some(Arc::new(move |call| {
+            thread::sleep(Duration::ZERO);
+            (call.kind == kind && call.path.contains(name)).then(&fault)?
+        })));
+    }
+
+    /// Such calls hang from now on. Each sends what lets it go on when it is dropped.
+    fn hang(&self, calls: (CallKind, &'static str)) -> mpsc::Receiver<mpsc::Sender<()>> {
+        let (tell, told) = mpsc::channel();
+        self.at_each(calls, move || {
+            let (end, ended) = mpsc::channel();
+            drop(tell.send(end));
+            ended.recv().ok().and(None)
+        });
+        told
+    }
+
+    /// The next entry of a group, and what is to be called with its outcome; `None` once the store takes nothing.
+    fn submit(&self, group: GroupId, bytes: usize) -> Option<(Ticket<Disk>, impl FnOnce(Outcome) + use<>)> {
+        let index = self.engine.group(group).unwrap().last.index.next();
+        let mut batch = WriteBatch::new();
+        batch.append(group, Entry::command(index.0, 1, vec![7; bytes]));
+        let ticket = match self.engine.write_timeout(batch, FOR_EVER) {
+            Err(Error::Poisoned { .. } | Error::Closed) => return None,
+            ticket => ticket.unwrap(),
+        };
+        let (position, disk, heard) = (ticket.position(), self.disk.clone(), self.heard.clone());
+        let hear = move |outcome| {
+            heard.lock().unwrap().push(Heard {
+                position,
+                group,
+                index,
+                outcome,
+                image: disk.durable_image(),
+            });
+        };
+        Some((ticket, hear))
+    }
+
+    /// Appends entries, and hears of each in one of the four ways that there are.
+    fn call(&self, group: GroupId, sizes: &[usize]) {
+        let (tell, told) = mpsc::channel::<()>();
+        for (ticket, hear) in sizes.iter().map_while(|bytes| self.submit(group, *bytes)) {
+            let tell = tell.clone();
+            match thread_rng().gen_range(0..4) {
+                0 => hear(ticket.wait()),
+                1 => hear(ticket.wait_for(FOR_EVER).unwrap()),
+                2 => ticket.on_durable(move |outcome| drop((hear(outcome), tell))),
+                _ => ticket.signal(move |outcome| drop((hear(outcome), tell))),
+            }
+        }
+        drop(tell);
+        told.recv().unwrap_err();
+    }
+
+    /// A caller for each group, each on a thread, and `beside` on this one.
+    fn call_all(&self, sizes: &'static [usize], beside: impl FnOnce()) {
+        let callers = GROUPS.map(|group| (self.clone(), group));
+        let callers = callers.map(|(node, group)| thread::spawn(move || node.call(group, sizes)));
+        beside();
+        callers.into_iter().for_each(|caller| caller.join().unwrap());
+    }
+
+    /// Drops the handle. Then: outcomes follow the order of the stream, and each was true when it was said.
+    fn judge(self) {
+        let Self { engine, disk, heard } = self;
+        drop(engine);
+        let mut heard = std::mem::take(&mut *heard.lock().unwrap());
+        let last_of = |image: &Image| {
+            let options = Options { driver: Driver::Caller, ..Options::default() };
+            let status = Engine::open_in(MemVfs::from_image(image.clone()), options).map(|(e, _)| e.status());
+            status.map(|status| status.groups)
+        };
+        let at_the_end = last_of(&disk.image()).unwrap();
+        heard.sort_by_key(|heard| heard.position);
+        let outcomes: Vec<_> = heard.iter().map(|heard| heard.outcome).collect();
+        let rank = |outcome: &Outcome| {
+            [Outcome::Durable, Outcome::Unknown].iter().take_while(|o| *o != outcome).count()
+        };
+        assert!(outcomes.is_sorted_by_key(rank), "{outcomes:?}");
+        for Heard { group, index, outcome, image, .. } in heard {
+            match outcome {
+                Outcome::Durable => {
+                    assert!(last_of(&image).unwrap()[&group].last.index >= index, "too early")
+                }
+                Outcome::NotDurable => assert!(at_the_end[&group].last.index < index, "it was written"),
+                Outcome::Unknown => {}
+            }
+        }
+    }
+}
+
+fn sometimes_fails() -> Option<Fault> {
+    thread_rng().gen_ratio(1, 3).then_some(Fault::FailSync(SyncFailure::KeptClean))
+}
+
+/// What a host does with a store, from its open to its end.
+type Host = fn(&Image);
+
+const HOSTS: &[(&str, Host)] = &[
+    ("callers share frames", |image| {
+        let node = Node::open(image, Options { mark_when_idle: Some(FOR_EVER), ..Options::default() });
+        node.call_all(&[SMALL; 2], || ());
+        node.judge();
+    }),
+    ("a window of one entry", |image| {
+        let node = Node::open(image, Options { max_in_flight_entries: 1, ..Options::default() });
+        node.call_all(&[SMALL; 2], || ());
+        node.judge();
+    }),
+    ("large frames rotate beside a seal and a compaction", |image| {
+        let node = Node::open(image, Options::default());
+        node.call(GROUPS[0], &[SMALL]);
+        node.call_all(&[LARGE; 2], || {
+            node.engine.seal_now().unwrap();
+            node.engine.record_external_snapshot(GROUPS[0], LogId::new(1, 1), Digest([1; 32])).unwrap();
+            node.engine.compact_prefix(GROUPS[0], Index(1)).unwrap();
+        });
+        node.judge();
+    }),
+    ("a sync fails", |image| {
+        let node = Node::open(image, Options::default());
+        node.at_each(SYNCS, sometimes_fails);
+        node.call_all(&[LARGE], || ());
+        node.judge();
+    }),
+    ("a frame is synced while the sync before it hangs", |image| {
+        let node = Node::open(image, Options::default());
+        let syncs = node.hang(SYNCS);
+        let waiting = |group, bytes| {
+            let (ticket, hear) = node.submit(group, bytes).unwrap();
+            thread::spawn(move || hear(ticket.wait()))
+        };
+        let first = waiting(GROUPS[0], SMALL);
+        let hangs = syncs.recv().unwrap();
+        // Who leads the second frame may wait for company, until a batch makes it large.
+        let callers = [first, waiting(GROUPS[1], SMALL), waiting(GROUPS[2], LARGE)];
+        drop((syncs.recv().unwrap(), hangs));
+        node.at_each(SYNCS, || None);
+        // It ends when no call can tell any more.
+        syncs.iter().for_each(drop);
+        callers.into_iter().for_each(|caller| caller.join().unwrap());
+        node.judge();
+    }),
+    ("segments are prepared and old snapshots removed, though nobody waits for that", |image| {
+        let node = Node::open(image, Options::default());
+        let (tell, told) = mpsc::channel();
+        let watch = |calls, tell: mpsc::Sender<()>| node.at_each(calls, move || tell.send(()).ok().and(None));
+        node.engine.maintain().unwrap();
+        watch((CallKind::Create, "spare"), tell.clone());
+        node.call(GROUPS[0], &[LARGE; 4]);
+        told.recv().unwrap();
+        watch((CallKind::Remove, ".manifest"), tell);
+        while told.try_recv().is_ok() {}
+        for index in [1, 2] {
+            node.engine.snapshot_writer(GROUPS[0], LogId::new(index, 1), b"").unwrap().publish().unwrap();
+        }
+        told.recv().unwrap();
+        node.judge();
+    }),
+    ("the host gives the store up while a segment is prepared", |image| {
+        let node = Node::open(image, Options::default());
+        let creations = node.hang((CallKind::Create, "spare"));
+        let [engine, sealing] = [(); 2].map(|()| node.engine.clone());
+        let (first, hangs) = (thread::spawn(move || drop(sealing.seal_now())), creations.recv().unwrap());
+        let backup = thread::spawn(move || drop(engine.backup()));
+        thread::yield_now();
+        node.engine.abandon();
+        [first, backup].into_iter().for_each(|caller| caller.join().unwrap());
+        drop(hangs);
+    }),
+    ("the host gives the store up", |image| {
+        let node = Node::open(image, Options::default());
+        node.call_all(&[SMALL, LARGE], || node.engine.abandon());
+        node.judge();
+    }),
+    ("callbacks are called once each and in order, though the handle is dropped", |image| {
+        let (node, (tell, told)) = (Node::open(image, Options::default()), mpsc::channel());
+        for n in 0..4 {
+            let ((ticket, hear), tell) = (node.submit(GROUPS[0], SMALL).unwrap(), tell.clone());
+            ticket.on_durable(move |outcome| {
+                hear(outcome);
+                tell.send(n).unwrap();
+            });
+        }
+        drop(tell);
+        node.judge();
+        assert_eq!(told.iter().collect::<Vec<_>>(), [0, 1, 2, 3]);
+    }),
+    ("the host syncs the first frame last", |image| {
+        let node = Node::open(
+            image,
+            Options { driver: Driver::Caller, max_syncs_in_flight: 3, ..Options::default() },
+        );
+        node.at_each(SYNCS, sometimes_fails);
+        let [first, later @ ..] = GROUPS.map(|group| {
+            let (ticket, hear) = node.submit(group, SMALL).unwrap();
+            ticket.signal(hear);
+            let flush = node.engine.begin_flush().unwrap().unwrap();
+            || drop(flush.sync().acknowledge())
+        });
+        later.map(thread::spawn).into_iter().for_each(|thread| thread.join().unwrap());
+        let is_early = node.heard.lock().unwrap().iter().any(|heard| heard.outcome == Outcome::Durable);
+        first();
+        node.judge();
+        assert!(!is_early, "a batch is acknowledged before an earlier one");
+    }),
+];
+
+/// Tries so many schedules of each host, half at random and half by priorities (PCT); names the first host that fails.
+fn failing(seed: u64, schedules: usize) -> Option<&'static str> {
+    static IMAGE: OnceLock<Image> = OnceLock::new();
+    let mut config = Config::new();
+    (config.stack_size, config.failure_persistence, config.silence_warnings) =
+        (1 << 20, FailurePersistence::None, true);
+    let (half, config) = (schedules.div_ceil(2), || config.clone());
+    Runner::new(RandomScheduler::new_from_seed(0, 1), config()).run(|| _ = IMAGE.get_or_init(new_store));
+    let fails = |host: Host| {
+        let run = move || host(IMAGE.wait());
+        let both = || {
+            Runner::new(RandomScheduler::new_from_seed(seed, half), config()).run(run);
+            Runner::new(PctScheduler::new_from_seed(seed, 4, half), config()).run(run);
+        };
+        catch_unwind(AssertUnwindSafe(both)).is_err()
+    };
+    HOSTS.iter().find(|(_, host)| fails(*host)).map(|(name, _)| *name)
+}
+
+fn variable<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str, default: T) -> T {
+    std::env::var(name).map_or(default, |text| text.parse().expect(name))
+}
+
+#[test]
+fn everybody_is_answered_truly_in_each_schedule() {
+    let (seed, schedules) = (variable("SEED", 1), variable("SCHEDULES", 400));
+    println!("SEED={seed} SCHEDULES={schedules} cargo test -p seawall --features shuttle --test schedules");
+    assert_eq!(failing(seed, schedules), None);
+}
+
+#[test]
+fn an_early_acknowledgement_is_found() {
+    for bug in [Bug::AckOutOfOrder, Bug::AckBeforeSync, Bug::AckLateWriter] {
+        PLANTED.set(Some(bug));
+        println!("{bug:?}: {}", failing(1, 100).unwrap_or_else(|| panic!("{bug:?} is not found")));
+    }
+}
+
+/// Wake-ups that only begin or end a wait for a time, of which shuttle knows nothing.
+const OF_TIMERS: &[(&str, &str)] = &[
+    ("commit.rs complete", "an idle store is marked"),
+    ("commit/merging.rs note_quarter", "a merge begins within a second"),
+];
+
+#[test]
+fn each_lost_wake_up_is_found() {
+    let line = |place: &Location| {
+        let source = std::fs::read_to_string(format!("../{}", place.file())).unwrap();
+        let above: Vec<_> = source.lines().take(place.line() as usize).collect();
+        let function = above.iter().rev().find_map(|line| line.split("fn ").nth(1)?.split(['(', '<']).next());
+        format!("{} {}", place.file().trim_start_matches("engine/src/"), function.unwrap())
+    };
+    let mut missed = Vec::new();
+    let places = wake_ups(None, || assert_eq!(failing(1, 40), None));
+    for place in places.into_iter().filter(|place| !place.file().contains("snapshot")) {
+        let name = line(place);
+        match OF_TIMERS.iter().find(|(known, _)| *known == name) {
+            Some((_, what)) => println!("{name}: not tried, for it is a clock by which {what}"),
+            None => drop(wake_ups(Some(place), || match failing(1, 100) {
+                Some(host) => println!("{name}: missed where {host}"),
+                None => missed.push(name),
+            })),
+        }
+    }
+    assert!(missed.is_empty(), "nobody misses {missed:?}");
+}
