@@ -15,7 +15,7 @@ use memmap2::MmapMut;
 use nix::libc::{O_DIRECT, O_DSYNC};
 
 use crate::ring::Ring;
-use crate::stats::{Estimate, in_rounds, median};
+use seawall_bench::stats::{Estimate, in_rounds, median};
 
 /// Sizes of a write.
 const SIZES: [usize; 3] = [512, 4096, 65536];

@@ -16,8 +16,8 @@ use crate::child::{self, Home, Served};
 use crate::engines::{ENGINES, Engine, GROWING, HEAVY, RAW, named};
 use crate::environment::Environment;
 use crate::results::{Conditions, LeftOut, Record, Results, Table};
-use crate::stats::in_rounds;
 use crate::syncs::Syncs;
+use seawall_bench::stats::in_rounds;
 
 /// For how many milliseconds the syncs of an engine are counted.
 const COUNTED: u64 = 50;
@@ -27,7 +27,8 @@ const WARM_UP: u64 = 50;
 /// Compare engines on durable appends.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Under five minutes: raw, seawall, raft-engine and okaywal, 40 rounds of 0.1 s.
+    /// Under five minutes: raw, seawall, raft-engine and okaywal, 40 rounds of 0.1 s. Without it there are 40 of 0.2 s, which
+    /// take twenty minutes.
     #[arg(long)]
     quick: bool,
     /// Engines; the raw limit is always measured [default: all but rocksdb].
@@ -51,6 +52,9 @@ pub(crate) struct Args {
     /// A neighbour writes and syncs a MiB over and over on the same disk.
     #[arg(long)]
     neighbour: bool,
+    /// A thread for each processor computes all the time, as on a busy machine.
+    #[arg(long)]
+    busy: bool,
     /// Keeps what was measured in this file, for `table` and `plots`.
     #[arg(long)]
     keep: Option<PathBuf>,
@@ -80,10 +84,11 @@ impl Args {
         let (engines, workloads) = (self.engines()?, self.workloads()?);
         let (rounds, milliseconds) = self.effort();
         let environment = Environment::of(dir)?;
-        let conditions = Conditions { slow_us: self.slow, neighbour: self.neighbour };
+        let conditions = Conditions { slow_us: self.slow, neighbour: self.neighbour, busy: self.busy };
         let mut left_out = Vec::new();
         let executables = executables(&engines, &mut left_out)?;
         let neighbour = self.neighbour.then(|| neighbour(dir)).transpose()?;
+        let busy = self.busy.then(|| busy(environment.processors));
         let mut records = Vec::new();
         for workload in workloads {
             let mut all = Vec::new();
@@ -104,8 +109,9 @@ impl Args {
                 records.push(Record::new(workload, engine, &samples, counted));
             }
         }
-        drop(neighbour);
-        let results = Results { environment, rounds, milliseconds, conditions, left_out, records };
+        drop((neighbour, busy));
+        let engines = executables.iter().map(|(engine, _)| engine.described()).collect();
+        let results = Results { environment, rounds, milliseconds, conditions, left_out, engines, records };
         if let Some(path) = &self.keep {
             results.write(path)?;
         }
@@ -146,7 +152,7 @@ impl Args {
     }
 
     fn effort(&self) -> (u32, u64) {
-        let (rounds, milliseconds) = if self.quick { (40, 100) } else { (60, 300) };
+        let (rounds, milliseconds) = if self.quick { (40, 100) } else { (40, 200) };
         (self.rounds.unwrap_or(rounds), self.milliseconds.unwrap_or(milliseconds))
     }
 }
@@ -204,6 +210,15 @@ fn neighbour(dir: &Path) -> anyhow::Result<Arc<()>> {
         }
     });
     Ok(wanted)
+}
+
+/// Another process's load on the processors, until what is returned is dropped.
+fn busy(processors: usize) -> Arc<()> {
+    let wanted = Arc::new(());
+    for still in std::iter::repeat_n(Arc::downgrade(&wanted), processors) {
+        std::thread::spawn(move || while still.strong_count() > 0 {});
+    }
+    wanted
 }
 
 fn start(

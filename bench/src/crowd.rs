@@ -17,8 +17,8 @@ use serde::Serialize;
 
 use crate::child::Home;
 use crate::small::milliseconds;
-use crate::stats::median;
 use crate::{print, print_head};
+use seawall_bench::stats::median;
 
 /// Measure opens, rotations and memory by the number of groups.
 #[derive(clap::Args)]

@@ -3,6 +3,7 @@
 //! I own the table. I do not know how an engine is driven.
 
 use anyhow::Context;
+use seawall_bench::version;
 use seawall_bench::workload::{Shape, Workload};
 
 /// An engine.
@@ -12,6 +13,10 @@ pub(crate) struct Engine {
     /// The feature that the package of peers must have for it, if only the empty one; `None` if it is compiled into this
     /// executable.
     pub(crate) peer: Option<&'static str>,
+    /// The package of a peer.
+    package: Option<&'static str>,
+    /// How it is set, and what it does not do.
+    about: &'static str,
 }
 
 /// The raw limit, by which ratios divide.
@@ -19,32 +24,65 @@ pub(crate) const RAW: &str = "raw";
 /// The same for a file that grows.
 pub(crate) const GROWING: &str = "raw-growing";
 
+const fn own(name: &'static str, about: &'static str) -> Engine {
+    Engine { name, peer: None, package: None, about }
+}
+
+const fn peer(
+    name: &'static str,
+    feature: &'static str,
+    package: &'static str,
+    about: &'static str,
+) -> Engine {
+    Engine { name, peer: Some(feature), package: Some(package), about }
+}
+
 /// Every engine.
 pub(crate) const ENGINES: &[Engine] = &[
-    Engine { name: RAW, peer: None },
-    Engine { name: "raw-8", peer: None },
-    Engine { name: "seawall", peer: None },
-    Engine { name: "seawall-512", peer: None },
-    Engine { name: "seawall-batched", peer: None },
-    Engine { name: "raft-engine", peer: Some("") },
-    Engine { name: "okaywal", peer: Some("") },
-    Engine { name: "wal-db", peer: Some("more") },
-    Engine { name: "raft-log", peer: Some("more") },
-    Engine { name: "walrus", peer: Some("more") },
-    Engine { name: "sqlite", peer: Some("more") },
-    Engine { name: "lmdb", peer: Some("more") },
-    Engine { name: "redb", peer: Some("more") },
-    Engine { name: "fjall", peer: Some("more") },
-    Engine { name: "sled", peer: Some("more") },
-    Engine { name: "rocksdb", peer: Some(HEAVY) },
-    Engine { name: "seawall-full-size", peer: None },
-    Engine { name: GROWING, peer: None },
+    own(
+        RAW,
+        "pwrite and fdatasync into one file of zeros, over and over. No framing, checksum, index or recovery",
+    ),
+    own("raw-8", "as raw, with up to eight syncs at once"),
+    own("seawall", "default options. It does not compress entries"),
+    own("seawall-512", "alignment units of 512 bytes"),
+    own("seawall-batched", "its host batches what waits, as for engines without callbacks"),
+    peer(
+        "raft-engine",
+        "",
+        "raft-engine",
+        "files of 64 MiB, prefilled and recycled; compression off. No callbacks",
+    ),
+    peer(
+        "okaywal",
+        "",
+        "okaywal",
+        "files of 64 MiB. No groups, no read by index; it keeps nothing beyond a checkpoint",
+    ),
+    peer("wal-db", "more", "wal-db", "segments of 64 MiB. No groups, no read by index"),
+    peer("raft-log", "more", "raft-log", "its worker waits 10 us for company, not 1 ms. No groups"),
+    peer("walrus", "more", "walrus-rust", "`SyncEach`. No read by index; it gives up nothing here"),
+    peer("sqlite", "more", "rusqlite", "WAL, `synchronous=FULL`. One writer, whose host batches"),
+    peer("lmdb", "more", "heed", "default durability. One writer, whose host batches; no checksums"),
+    peer("redb", "more", "redb", "default durability. One writer, whose host batches"),
+    peer("fjall", "more", "fjall", "`PersistMode::SyncAll`"),
+    peer("sled", "more", "sled", "`flush` after each batch, which makes nothing durable"),
+    peer("rocksdb", HEAVY, "rocksdb", "`sync = true`"),
+    own("seawall-full-size", "segments have their full size from the start"),
+    own(GROWING, "as raw, into a file that each write makes longer"),
 ];
 
 /// The feature that takes ten minutes to build and needs libclang.
 pub(crate) const HEAVY: &str = "rocksdb";
 
 impl Engine {
+    /// A line for under a table.
+    pub(crate) fn described(&self) -> String {
+        let locked =
+            |package| format!(" ({package} {})", version(include_str!("../peers/Cargo.lock"), package));
+        format!("{}{}: {}.", self.name, self.package.map(locked).unwrap_or_default(), self.about)
+    }
+
     /// Whether the engine has something to say on a workload: several syncs in flight need several
     /// callers or a deep queue, a host that batches a deep queue.
     pub(crate) fn takes(&self, workload: &Workload) -> bool {

@@ -21,6 +21,16 @@ pub(crate) struct Environment {
     pub(crate) date: String,
 }
 
+impl std::fmt::Display for Environment {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { kernel, file_system, device, processors, commit, date } = self;
+        write!(
+            f,
+            "{date}, Linux {kernel}, {file_system} on {device}, {processors} processors, commit {commit}"
+        )
+    }
+}
+
 impl Environment {
     /// The environment of measurements in a directory.
     pub(crate) fn of(dir: &Path) -> anyhow::Result<Self> {

@@ -16,8 +16,8 @@ use seawall_bench::store::{at_full_size, create, durably};
 use seawall_bench::workload::Payloads;
 use serde::Serialize;
 
-use crate::stats::{Estimate, median};
 use crate::{print, print_head};
+use seawall_bench::stats::{Estimate, median};
 
 const GROUP: GroupId = GroupId(1);
 const KIB: usize = 1024;

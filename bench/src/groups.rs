@@ -12,8 +12,8 @@ use seawall::{Entry, GroupId, Outcome, Vote, WriteBatch};
 use seawall_bench::store::{at_full_size, create, durably};
 use serde::Serialize;
 
-use crate::stats::median;
 use crate::{print, print_head};
+use seawall_bench::stats::median;
 
 /// Measure votes, scrubs and looks in stores of many groups.
 #[derive(clap::Args)]

@@ -13,6 +13,7 @@ mod facets;
 mod groups;
 mod instructions;
 mod mirror;
+mod mixed;
 mod open;
 mod pinned;
 mod plots;
@@ -22,7 +23,6 @@ mod ring;
 mod small;
 mod snapshots;
 mod stalls;
-mod stats;
 mod sustained;
 mod syncs;
 
@@ -53,10 +53,12 @@ enum Command {
     Compare(compare::Args),
     /// What a comparison kept, as a table.
     Table(compare::TableArgs),
-    /// What a comparison kept, as plots.
+    /// What a comparison kept, as plots and as one page.
     Plots(plots::Args),
     /// Gigabytes into a new store without a rest, beside a raw writer and other engines.
     Sustained(sustained::Args),
+    /// The worst append of ten minutes with rotations, compactions, merges, snapshots and a scrub, beside a raw writer's.
+    Mixed(mixed::Args),
     /// Compaction, truncation and snapshots of one store, each beside what bounds it.
     Facets(facets::Args),
     /// Votes, scrubs and looks in stores of many groups, beside one of few.
@@ -96,6 +98,7 @@ fn main() -> ExitCode {
         Command::Table(args) => args.run(),
         Command::Plots(args) => args.run(),
         Command::Sustained(args) => args.run(&dir),
+        Command::Mixed(args) => args.run(&dir),
         Command::Facets(args) => args.run(&dir),
         Command::Groups(args) => args.run(&dir),
         Command::Snapshots(args) => args.run(&dir),

@@ -15,8 +15,8 @@ use serde::Serialize;
 use crate::child::Home;
 use crate::compare::executables;
 use crate::engines::{Engine, RAW, named};
-use crate::stats::median;
 use crate::{print, print_head};
+use seawall_bench::stats::median;
 
 /// How often a closed store is opened.
 const OPENS: usize = 5;

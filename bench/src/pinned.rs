@@ -15,8 +15,8 @@ use seawall::{
 use seawall_bench::store::durably;
 use serde::Serialize;
 
-use crate::stats::median;
 use crate::{print, print_head};
+use seawall_bench::stats::median;
 
 const BYTES: u64 = 256;
 const MIB: f64 = (1 << 20) as f64;

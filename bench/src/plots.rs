@@ -1,13 +1,16 @@
 //! `seawall-bench plots`: what a comparison kept, drawn.
 //!
-//! I own three kinds of plots, all SVG: the ratios of every engine on every workload with their intervals,
-//! for each workload how latencies are distributed, and speeds over time. I measure nothing and compute no ratio.
+//! I own three kinds of plots, all SVG: ratios with their intervals, of engines and of clusters; for each workload how
+//! latencies are distributed; and speeds over time. And a page that holds them all. I measure nothing and compute no ratio.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use plotters::prelude::*;
+use seawall_bench::cluster::Line;
+use seawall_bench::stats::Estimate;
 use seawall_bench::workload::{APPENDS, Workload};
 
 use crate::engines::{ENGINES, GROWING, RAW};
@@ -18,14 +21,14 @@ use crate::results::{Results, Row};
 pub(crate) struct Args {
     /// What `compare --keep` wrote.
     results: PathBuf,
-    /// Where to put the plots.
+    /// What `seawall-bench-cluster --keep` wrote.
+    #[arg(long)]
+    clusters: Option<PathBuf>,
+    /// Where to put the plots, and `index.html`, which holds every plot that is there.
     #[arg(short, long, default_value = ".")]
     output: PathBuf,
 }
 
-/// Ratios below are drawn at the edge.
-const LEAST_RATIO: f64 = 0.01;
-const MOST_RATIO: f64 = 2.0;
 const WIDTH: u32 = 900;
 const ROW: u32 = 20;
 const MARGIN: u32 = 60;
@@ -57,7 +60,8 @@ impl Args {
             .with_context(|| format!("creating {}", self.output.display()))?;
         let rows = results.rows()?;
         let mut drawn = vec![self.output.join("ratios.svg")];
-        ratios(&drawn[0], &rows).map_err(|e| anyhow::anyhow!("drawing {}: {e}", drawn[0].display()))?;
+        ratios(&drawn[0], &of_engines(&rows), 0.01..2.0)
+            .map_err(|e| anyhow::anyhow!("drawing {}: {e}", drawn[0].display()))?;
         for workload in APPENDS {
             let curves = curves(&results, workload);
             if !curves.is_empty() {
@@ -67,6 +71,16 @@ impl Args {
                 drawn.push(path);
             }
         }
+        if let Some(clusters) = &self.clusters {
+            let read = || anyhow::Ok(serde_json::from_slice::<Vec<Line>>(&std::fs::read(clusters)?)?);
+            let lines =
+                read().with_context(|| format!("{} is not what a cluster kept", clusters.display()))?;
+            let path = self.output.join("clusters.svg");
+            ratios(&path, &of_clusters(&lines), 0.1..5.0)
+                .map_err(|e| anyhow::anyhow!("drawing {}: {e}", path.display()))?;
+            drawn.push(path);
+        }
+        drawn.push(page(&self.output, &results)?);
         drawn.iter().for_each(|path| eprintln!("{}", path.display()));
         Ok(())
     }
@@ -74,37 +88,95 @@ impl Args {
 
 type Drawn = Result<(), Box<dyn std::error::Error>>;
 
-/// A panel for each workload, a line for each engine, the best first.
-fn ratios(path: &Path, rows: &[Row]) -> Drawn {
-    let mut panels: Vec<(&Workload, Vec<&Row>)> = Vec::new();
-    for workload in APPENDS {
-        let mut own: Vec<&Row> = rows.iter().filter(|r| r.workload == workload.name && r.synced).collect();
-        own.retain(|row| row.engine != RAW);
-        own.sort_by(|a, b| b.ratio_to_raw.total_cmp(&a.ratio_to_raw));
-        if !own.is_empty() {
-            panels.push((workload, own));
+/// What the plots of the page show, by the start of their files' names.
+const SECTIONS: [(&str, &str); 5] = [
+    ("clusters", "Three nodes: seawall as a ratio to each other store"),
+    ("ratios", "Durable appends, as a ratio to the raw limit"),
+    ("latency", "How long an acknowledgement takes"),
+    ("sustained", "Into a new store without a rest"),
+    ("snapshots", "A snapshot between two stores"),
+];
+
+/// Writes one page with all plots of a directory in it, and says where.
+fn page(dir: &Path, results: &Results) -> anyhow::Result<PathBuf> {
+    let mut names =
+        std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<anyhow::Result<Vec<_>>>()?;
+    names.sort();
+    let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
+    let mut page = format!(
+        "<!doctype html><html lang=en><meta charset=utf-8><title>seawall, measured</title>\
+         <style>body{{font:16px sans-serif;max-width:{WIDTH}px;margin:2em auto}}svg{{max-width:100%;height:auto}}</style>\
+         <h1>seawall, measured</h1><p>{}. A bar is the interval of 95 %. RESULTS.md has the figures and their commands.\n",
+        escaped(&results.environment.to_string()),
+    );
+    for (start, title) in SECTIONS {
+        let own = names
+            .iter()
+            .filter_map(|name| name.to_str())
+            .filter(|n| n.starts_with(start) && n.ends_with(".svg"));
+        let plots = own.map(|name| std::fs::read_to_string(dir.join(name))).collect::<Result<String, _>>()?;
+        if !plots.is_empty() {
+            page += &format!("<h2>{title}</h2>\n{plots}");
         }
     }
-    let height = |rows: &[&Row]| u32::try_from(rows.len()).expect("few") * ROW + MARGIN + 10;
+    page += "<h2>The engines</h2><ul>";
+    page.extend(results.engines.iter().map(|engine| format!("<li>{}\n", escaped(engine))));
+    let path = dir.join("index.html");
+    std::fs::write(&path, page + "</ul>\n").with_context(|| format!("writing {}", path.display()))?;
+    Ok(path)
+}
+
+/// A title, and under it names with their ratios.
+type Panel = (String, Vec<(String, Estimate)>);
+
+/// A panel for each workload, a line for each engine, the best first.
+fn of_engines(rows: &[Row]) -> Vec<Panel> {
+    let panel = |workload: &Workload| {
+        let own = rows.iter().filter(|r| r.workload == workload.name && r.synced && r.engine != RAW);
+        let ratio = |r: &Row| {
+            (r.engine.clone(), Estimate { median: r.ratio_to_raw, low: r.ratio_low, high: r.ratio_high })
+        };
+        let mut own: Vec<_> = own.map(ratio).collect();
+        own.sort_by(|(_, a), (_, b)| b.median.total_cmp(&a.median));
+        (format!("{}: {}", workload.name, workload.what), own)
+    };
+    APPENDS.iter().map(panel).filter(|(_, own)| !own.is_empty()).collect()
+}
+
+/// A panel for each load and other store.
+fn of_clusters(lines: &[Line]) -> Vec<Panel> {
+    let panel = |Line { framework, clients, store, version, ratios, .. }: &Line| {
+        let names = ["writes a second", "p50 of latency", "p99 of latency"].map(str::to_owned);
+        (
+            format!("{framework}, clients: {clients}, beside {store} {version}"),
+            names.into_iter().zip(*ratios).collect(),
+        )
+    };
+    lines.iter().filter(|line| line.store != "seawall").map(panel).collect()
+}
+
+/// Ratios outside of the range are drawn at its edge.
+fn ratios(path: &Path, panels: &[Panel], range: Range<f64>) -> Drawn {
+    let height = |rows: &[_]| u32::try_from(rows.len()).expect("few") * ROW + MARGIN + 10;
     let all: u32 = panels.iter().map(|(_, rows)| height(rows)).sum();
     let root = SVGBackend::new(path, (WIDTH, all)).into_drawing_area();
     root.fill(&WHITE)?;
     let mut rest = root.clone();
-    for (workload, rows) in &panels {
+    for (title, rows) in panels {
         let (panel, below) = rest.split_vertically(height(rows));
         rest = below;
-        panel.titled(&format!("{}: {}", workload.name, workload.what), ("sans-serif", 15))?;
+        panel.titled(title, ("sans-serif", 15))?;
         let lines = i32::try_from(rows.len())?;
         let mut chart = ChartBuilder::on(&panel)
             .margin_top(24)
             .margin_right(20)
             .x_label_area_size(22)
             .y_label_area_size(110)
-            .build_cartesian_2d((LEAST_RATIO..MOST_RATIO).log_scale(), (0..lines - 1).into_segmented())?;
+            .build_cartesian_2d(range.clone().log_scale(), (0..lines - 1).into_segmented())?;
         let name = |at: &SegmentValue<i32>| match at {
             SegmentValue::CenterOf(n) => rows
                 .get(usize::try_from(lines - 1 - n).unwrap_or(usize::MAX))
-                .map_or(String::new(), |r| r.engine.clone()),
+                .map_or(String::new(), |(name, _)| name.clone()),
             _ => String::new(),
         };
         chart
@@ -118,20 +190,20 @@ fn ratios(path: &Path, rows: &[Row]) -> Drawn {
             .y_label_formatter(&name)
             .label_style(("sans-serif", 12))
             .draw()?;
-        let within = |ratio: f64| ratio.clamp(LEAST_RATIO, MOST_RATIO);
+        let within = |ratio: f64| ratio.clamp(range.start, range.end);
         let top = SegmentValue::Last;
         chart.draw_series([PathElement::new(
             vec![(1.0, SegmentValue::Exact(0)), (1.0, top)],
             BLACK.mix(0.5),
         )])?;
-        for (n, row) in (0..).zip(rows.iter()) {
+        for (n, (name, ratio)) in (0..).zip(rows.iter()) {
             let at = SegmentValue::CenterOf(lines - 1 - n);
-            let ends = [row.ratio_low, row.ratio_high].map(|ratio| (within(ratio), at.clone()));
-            let style = color(&row.engine);
+            let ends = [ratio.low, ratio.high].map(|ratio| (within(ratio), at.clone()));
+            let style = color(name);
             chart.draw_series([PathElement::new(ends.to_vec(), style.stroke_width(2))])?;
-            chart.draw_series([Circle::new((within(row.ratio_to_raw), at), 4, style.filled())])?;
-            let text = format!("{:.2}", row.ratio_to_raw);
-            let right = (within(row.ratio_high) * 1.03, SegmentValue::CenterOf(lines - 1 - n));
+            chart.draw_series([Circle::new((within(ratio.median), at), 4, style.filled())])?;
+            let text = format!("{:.2}", ratio.median);
+            let right = (within(ratio.high) * 1.03, SegmentValue::CenterOf(lines - 1 - n));
             chart.draw_series([EmptyElement::at(right) + Text::new(text, (4, -6), ("sans-serif", 11))])?;
         }
     }

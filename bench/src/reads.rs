@@ -13,8 +13,8 @@ use crate::child::Served;
 use crate::engines::Engine;
 use crate::environment::Environment;
 use crate::open::{filled, stores};
-use crate::stats::{Estimate, in_rounds, median};
 use crate::{print, print_head};
+use seawall_bench::stats::{Estimate, in_rounds, median};
 
 /// Measure scans and random reads.
 #[derive(clap::Args)]

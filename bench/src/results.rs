@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::engines::RAW;
 use crate::environment::Environment;
-use crate::stats::{Estimate, median};
 use crate::syncs::Syncs;
+use seawall_bench::stats::{Estimate, median};
 
 /// A comparison.
 #[derive(Serialize, Deserialize)]
@@ -27,6 +27,9 @@ pub(crate) struct Results {
     pub(crate) conditions: Conditions,
     #[serde(default)]
     pub(crate) left_out: Vec<LeftOut>,
+    /// Version and settings of each engine, and what it does not do.
+    #[serde(default)]
+    pub(crate) engines: Vec<String>,
     pub(crate) records: Vec<Record>,
 }
 
@@ -37,6 +40,9 @@ pub(crate) struct Conditions {
     pub(crate) slow_us: Option<u32>,
     /// Whether a neighbour wrote and synced.
     pub(crate) neighbour: bool,
+    /// Whether each processor had other work.
+    #[serde(default)]
+    pub(crate) busy: bool,
 }
 
 /// An engine that was not measured.
@@ -194,20 +200,20 @@ pub(crate) struct Table<'a>(pub(crate) &'a Results, pub(crate) &'a [Row]);
 
 impl fmt::Display for Table<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(Results { environment, rounds, milliseconds, conditions, left_out, .. }, rows) = self;
-        let Environment { kernel, file_system, device, processors, commit, date } = environment;
-        writeln!(
-            f,
-            "{date}, Linux {kernel}, {file_system} on {device}, {processors} processors, commit {commit}, {rounds} rounds of {milliseconds} ms"
-        )?;
+        let Self(Results { environment, rounds, milliseconds, conditions, left_out, engines, .. }, rows) =
+            self;
+        writeln!(f, "{environment}, {rounds} rounds of {milliseconds} ms")?;
         if let Some(micros) = conditions.slow_us {
             writeln!(f, "Each sync took {micros} microseconds longer (strace).")?;
         }
         if conditions.neighbour {
             writeln!(f, "A neighbour wrote and synced a MiB over and over on the same disk.")?;
         }
+        if conditions.busy {
+            writeln!(f, "A thread for each processor computed all the time.")?;
+        }
         left_out.iter().try_for_each(|left| writeln!(f, "{left}."))?;
-        if conditions.slow_us.is_none() && !conditions.neighbour {
+        if conditions.slow_us.is_none() && !conditions.neighbour && !conditions.busy {
             targets(f, rows)?;
         }
         writeln!(f)?;
@@ -218,7 +224,8 @@ impl fmt::Display for Table<'_> {
             writeln!(f, "\nNot comparable: acknowledged without a sync.\n\n{HEAD}")?;
             apart.iter().try_for_each(|row| writeln!(f, "{row}"))?;
         }
-        Ok(())
+        writeln!(f)?;
+        engines.iter().try_for_each(|engine| writeln!(f, "- {engine}"))
     }
 }
 
@@ -275,8 +282,9 @@ mod tests {
             record("W1-256", "quick", 200, 0),
             record("W2", "quick", 2000, 20),
         ];
-        let (conditions, left_out) = (Conditions::default(), Vec::new());
-        let results = Results { environment, rounds: 3, milliseconds: 1000, conditions, left_out, records };
+        let (conditions, left_out, engines) = Default::default();
+        let results =
+            Results { environment, rounds: 3, milliseconds: 1000, conditions, left_out, engines, records };
         let rows = results.rows().expect("raw is there");
         let ratios: Vec<f64> = rows.iter().map(|row| row.ratio_to_raw).collect();
         assert_eq!(

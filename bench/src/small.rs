@@ -16,8 +16,8 @@ use serde_json::json;
 
 use crate::child::Home;
 use crate::open::stores;
-use crate::stats::median;
 use crate::{print, print_head};
+use seawall_bench::stats::median;
 
 /// What a new store with default options may take.
 const NEW_KIB: u64 = 2048;

@@ -7,7 +7,7 @@ mod stores;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -21,7 +21,7 @@ use seawall::{ChunkRef, CreateOptions, Digest, Entry, GroupId, LogId};
 use serde::Serialize;
 
 use crate::small::milliseconds;
-use crate::stats::median;
+use seawall_bench::stats::median;
 use stores::Stores;
 
 const MIB: f64 = 1_048_576.0;
@@ -38,7 +38,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 50)]
     kills: usize,
     /// How often the writing is timed.
-    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     /// Chooses the places and the kills.
     #[arg(long, default_value_t = 1)]
@@ -202,7 +202,7 @@ impl Run<'_> {
             engine.append(group, &[Entry::command(1, 1, *b"")])?;
             let ours = || {
                 let mut writer = engine.snapshot_writer(group, LogId::new(1, 1), b"")?;
-                io::copy(&mut BufReader::with_capacity(128 << 10, File::open(&self.file)?), &mut writer)?;
+                writer.read_from(File::open(&self.file)?)?;
                 Ok(writer.publish().map(drop)?)
             };
             let theirs = || Ok(zstd_alone(&File::open(&self.file)?, &chunks, dir.path())?);

@@ -7,21 +7,24 @@
 
 use std::fmt;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 const RESAMPLES: usize = 2000;
 const SEED: u64 = 0x5ea_0a11;
 
 /// A median with its 95 % interval.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Estimate {
-    pub(crate) median: f64,
-    pub(crate) low: f64,
-    pub(crate) high: f64,
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Estimate {
+    /// The median.
+    pub median: f64,
+    /// Where the interval begins.
+    pub low: f64,
+    /// Where it ends.
+    pub high: f64,
 }
 
 /// The middle value; of an even count, the mean of the two in the middle.
-pub(crate) fn median(values: &[f64]) -> f64 {
+pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
     let (low, high) = (sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2]);
@@ -38,12 +41,12 @@ impl fmt::Display for Estimate {
 
 impl Estimate {
     /// The ratios of values to others, each to that of the same round.
-    pub(crate) fn of_ratios(values: &[f64], to: &[f64]) -> Self {
+    pub fn of_ratios(values: &[f64], to: &[f64]) -> Self {
         Self::of(&values.iter().zip(to).map(|(value, to)| value / to).collect::<Vec<_>>())
     }
 
     /// The median of the values, of which there is at least one.
-    pub(crate) fn of(values: &[f64]) -> Self {
+    pub fn of(values: &[f64]) -> Self {
         assert!(!values.is_empty(), "a median of nothing");
         let mut random = fastrand::Rng::with_seed(SEED);
         let mut again = || {
@@ -58,7 +61,7 @@ impl Estimate {
 }
 
 /// Measures all of them in each round.
-pub(crate) fn in_rounds<T>(
+pub fn in_rounds<T>(
     rounds: u32,
     all: &mut [T],
     mut measure: impl FnMut(&mut T) -> anyhow::Result<()>,

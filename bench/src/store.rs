@@ -43,7 +43,9 @@ impl Store {
         Ok(Self { engine: Some(engine) })
     }
 
-    fn engine(&self) -> &Engine {
+    /// The engine.
+    #[must_use]
+    pub fn engine(&self) -> &Engine {
         self.engine.as_ref().expect("it is open until it is dropped")
     }
 }

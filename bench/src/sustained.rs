@@ -3,11 +3,10 @@
 //! I own the table. Each engine has the disk to itself from its first append to its last, so that what it does in the
 //! background is paid for too. The device counts the bytes: nothing else may write to it meanwhile.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use nix::sys::stat::{major, minor};
+use seawall_bench::device::Device;
 use seawall_bench::sample::{Latencies, Sample};
 use seawall_bench::workload::Workload;
 use serde_json::json;
@@ -16,8 +15,8 @@ use crate::child::Home;
 use crate::compare::executables;
 use crate::engines::named;
 use crate::plots::{Course, courses};
-use crate::stats::{Estimate, in_rounds, median};
 use crate::{print, print_head};
+use seawall_bench::stats::{Estimate, in_rounds, median};
 
 const MIB: f64 = (1 << 20) as f64;
 /// Milliseconds between two points of a plot.
@@ -89,13 +88,16 @@ impl Args {
             let firsts = all.into_iter().map(|(engine, _, mut runs)| (engine, runs.swap_remove(0).course));
             panels.push((format!("{}; compacted after MiB: {when}", workload.what), firsts.collect()));
         }
+        let described: Vec<_> =
+            engines.iter().map(|(engine, _)| format!("\n- {}", engine.described())).collect();
+        print_head(self.json, &described.concat())?;
         let Some(path) = &self.plot else { return Ok(()) };
         courses(path, &panels).map_err(|e| anyhow::anyhow!("drawing {}: {e}", path.display()))
     }
 
     fn measure(&self, home: &Home<'_>, workload: &Workload) -> anyhow::Result<Run> {
         let (mut served, ()) = home.serve("serve", None)?;
-        let (before, mut run) = (written(home.path())?, Run::default());
+        let (before, mut run) = (Device::synced(home.path())?, Run::default());
         while run.mib < self.mib.into() && run.seconds < self.seconds.into() {
             let Sample { acks, seconds, latencies } = served.ask(&STEP)?;
             let mib = (acks * workload.batch_entries() * workload.bytes as u64) as f64 / MIB;
@@ -103,7 +105,7 @@ impl Args {
             run.latencies.add(&latencies);
             run.course.push((run.seconds, mib / seconds));
         }
-        Ok(Run { written: written(home.path())? - before, ..run })
+        Ok(Run { written: (Device::synced(home.path())?.bytes - before.bytes) / MIB, ..run })
     }
 
     fn print_row(
@@ -128,13 +130,4 @@ impl Args {
         );
         print(self.json, &row, text)
     }
-}
-
-/// Syncs a file system, and says how many MiB its device has taken so far (Documentation/block/stat.rst of Linux).
-fn written(dir: &Path) -> anyhow::Result<f64> {
-    nix::unistd::syncfs(std::fs::File::open(dir)?)?;
-    let device = dir.metadata()?.dev();
-    let counts = std::fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)));
-    let sectors = counts.ok().and_then(|counts| counts.split_whitespace().nth(6)?.parse().ok());
-    Ok(sectors.unwrap_or(f64::NAN) * 512.0 / MIB)
 }

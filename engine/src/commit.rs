@@ -200,12 +200,11 @@ impl<V: Vfs> Shared<V> {
     /// Tells all who wait for these frames, and drops their records, under no lock of the front: the next caller
     /// waits for that.
     fn tell(&self, front: MutexGuard<'_, Front>, mut settled: SmallVec<[Settled; 1]>) {
-        self.notify(&front);
         // Locked before the front is given back: callbacks are called in the order in which it settled them.
         let any = |of: fn(&Frame) -> bool| settled.iter().any(|(frame, _)| of(frame));
         let delivery = any(|frame| !frame.callbacks.is_empty()).then(|| lock(&self.delivery));
         let signals = any(|frame| !frame.signals.is_empty()).then(|| lock(&self.signals));
-        drop(front);
+        self.notify(front);
         let mut wait = false;
         if let Some(mut delivery) = delivery {
             for (frame, outcome) in &mut settled {
@@ -232,9 +231,11 @@ impl<V: Vfs> Shared<V> {
         }
     }
 
-    /// Wakes the threads that wait for a change.
-    fn notify(&self, front: &Front) {
-        if front.paused > 0 {
+    /// Gives the front back, and then wakes the threads that wait for a change: each needs it at once.
+    fn notify(&self, front: MutexGuard<'_, Front>) {
+        let is_awaited = front.paused > 0;
+        drop(front);
+        if is_awaited {
             self.changed.notify_all();
         }
     }
@@ -335,8 +336,7 @@ impl<V: Vfs> Shared<V> {
         assert_eq!(flight.span, 0, "a frame is written once");
         flight.span = span;
         *unwritten = unwritten.without(&flight.frame.content);
-        self.notify(&front);
-        drop(front);
+        self.notify(front);
         if early {
             self.complete(last, Ok(()))?;
             return Ok(None);
@@ -635,7 +635,7 @@ impl<V: Vfs> Drop for Turn<'_, V> {
     fn drop(&mut self) {
         let mut front = self.0.front();
         front.writing = false;
-        self.0.notify(&front);
+        self.0.notify(front);
     }
 }
 

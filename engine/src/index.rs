@@ -342,10 +342,11 @@ impl Index {
     /// The active segment's live entries, as its footer holds them: their places, and the runs over these.
     #[must_use]
     pub(crate) fn tables(&self) -> (Vec<EntryRef>, Vec<Run>) {
-        let (mut entries, mut runs) = (Vec::new(), Vec::new());
         let written = self.groups.iter().filter(|(_, g)| !g.active.is_empty());
         let mut written: Vec<_> = written.collect();
         written.sort_unstable_by_key(|(group, _)| **group);
+        let mut entries = Vec::with_capacity(written.iter().map(|(_, g)| g.places.len()).sum());
+        let mut runs = Vec::new();
         for (_, g) in written {
             let (before, first) = (count(entries.len()), runs.len());
             runs.extend(g.active.iter().map(|run| Run { start: before + run.start, ..*run }));

@@ -37,7 +37,7 @@ mod segments;
 pub(crate) mod spares;
 
 pub(crate) use readable::Readable;
-pub(crate) use segments::{Catalog, GIVEN_UP, Segments};
+pub(crate) use segments::{Catalog, GIVEN_UP, Pace, Segments};
 
 use file_cache::FileCache;
 use spares::{Opened, description};
@@ -212,7 +212,7 @@ impl<V: Vfs> Log<V> {
         }
         // Most items went on with a run.
         self.active.footer.runs = catalog.index.begun;
-        catalog.lengths.note_frame(header.payload_len as usize);
+        catalog.traffic.note_frame(header.payload_len as usize, end, self.active.header.size);
         drop(catalog);
         assert!(records.is_empty(), "each record of the frame was taken");
         assert_eq!(*position, header.last(), "the frame and the log count alike");
@@ -248,7 +248,7 @@ impl<V: Vfs> Log<V> {
         let segments = &self.segments;
         let (spares, open) = segments.catalog().prepared();
         if spares <= keep || open == 0 {
-            segments.add_spare(keep + 1)?;
+            segments.add_spare(keep + 1, Pace::AtOnce)?;
             segments.open_spares(1)?;
         }
         Ok(segments.catalog().take_spare().expect("the writer alone takes one"))
@@ -359,18 +359,16 @@ impl<V: Vfs> Log<V> {
         let ending = Ending { seal, next, position, chain, cut, lost: 0 };
         let place = self.active.header.place();
         let size = self.active.header.size;
-        let (mut bytes, mut trailer) = footer.encode(&place, &ending, ending.cut);
+        let span = footer.span(place.unit) as u64;
         let bound = self.active.footer_bound(&FooterBound::default());
-        assert!(bytes.len() as u64 <= bound, "a footer is within what was promised of it");
-        let last_place = u32::try_from(size - bytes.len() as u64).expect("a segment has 32-bit offsets");
+        assert!(span <= bound, "a footer is within what was promised of it");
+        let last_place = u32::try_from(size - span).expect("a segment has 32-bit offsets");
         assert!(last_place >= ending.cut, "the footer's room was kept free");
         let needed = !footer.runs.is_empty();
         let shortened = seal == Seal::Closed && needed && !V::planted(Bug::ClosedAtFullLength);
         let at = if shortened { ending.cut } else { last_place };
-        if !shortened {
-            (bytes, trailer) = footer.encode(&place, &ending, at);
-        }
-        let len = u64::from(at) + bytes.len() as u64;
+        let (bytes, trailer) = footer.encode(&place, &ending, at);
+        let len = u64::from(at) + span;
         assert!(len <= size, "a footer ends within its segment");
         let read = bytes.last_chunk().and_then(|last| Trailer::decode(last, &place, len));
         assert_eq!(read, Some(trailer), "a reader takes what is written");

@@ -15,12 +15,10 @@ use crate::types::{Epoch, GroupId, Identity, Index, Shape};
 /// Prepared segments that stand behind every entry: one for the next recovery, one that it may fill with
 /// entries of an unfinished frame, two that control records use in turn on a full disk.
 pub(crate) const RESERVED_SEGMENTS: usize = 4;
-/// Segments prepared before a batch needs them, beside the reserve. Where segments grow it is one.
-pub(crate) const SEGMENTS_AHEAD: usize = 2;
-/// So many prepared segments are kept when others are dead. More than are prepared ahead: a log that is
+/// So many prepared segments are kept when others are dead. More than the one that is prepared ahead: a log that is
 /// compacted as it grows then neither fills segments nor removes any, whichever comes first. Where segments grow, only
 /// while the store is busy.
-pub(crate) const SEGMENTS_KEPT: usize = RESERVED_SEGMENTS + 2 * SEGMENTS_AHEAD;
+pub(crate) const SEGMENTS_KEPT: usize = RESERVED_SEGMENTS + 4;
 
 /// Chunks of a snapshot that are packed or unpacked at once, if there are as many processors.
 pub(crate) const SNAPSHOT_THREADS: usize = 2;

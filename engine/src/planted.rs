@@ -59,6 +59,7 @@ bugs! {
     ResolvedAnew: "each call looks the store's directory up by its path again",
     HolesBelieved: "a prepared segment with holes is taken for whole",
     RecycledBeforeDurable: "a segment is recycled before what emptied it is durable",
+    ReleasedBeforeRemoved: "a dead segment is emptied before its removal is durable",
     MergedBeforeDurable: "a merge leaves an entry out before what dropped it is durable",
     MergedPastNeighbour: "a merge moves entries past a live segment that stays",
     MergedUnderReader: "a segment is still opened by its name while a merged one takes that name",

@@ -57,6 +57,12 @@ impl Right {
         state.given_back < state.asked
     }
 
+    /// Whether somebody waits for who has the right.
+    pub(crate) fn is_wanted(&self) -> bool {
+        let state = lock(&self.state);
+        state.given_back + 1 < state.asked
+    }
+
     /// Nobody gets the right any more. Waits for nobody who has it.
     pub(crate) fn withdraw(&self) {
         lock(&self.state).is_withdrawn = true;

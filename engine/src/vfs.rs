@@ -227,6 +227,11 @@ pub trait File: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Empties a file that has no name any more, a piece at a time. Its last close would give all blocks back at once, and
+    /// where the disk discards them the syncs of others wait that long. The removal must be durable, or a crash may bring
+    /// the name back with a part of the file. A hint; a file with a name stays as it is.
+    fn release(&self) {}
+
     /// Sets the length. A crash may undo it until [`File::sync_all`] returns.
     #[track_caller]
     fn set_len(&self, len: u64) -> io::Result<()>;

@@ -89,8 +89,15 @@ struct Node {
 /// The files of a store with three empty groups, and segments that a few large entries fill.
 fn new_store() -> Image {
     let disk = MemVfs::new();
-    Engine::create_in(&disk, &CreateOptions { segment_bytes: 512 << 10, first_segment_bytes: u64::MAX, ..CreateOptions::new(1, 1) })
-        .unwrap();
+    Engine::create_in(
+        &disk,
+        &CreateOptions {
+            segment_bytes: 512 << 10,
+            first_segment_bytes: u64::MAX,
+            ..CreateOptions::new(1, 1)
+        },
+    )
+    .unwrap();
     let (engine, _) =
         Engine::open_in(disk.clone(), Options { driver: Driver::Caller, ..Options::default() }).unwrap();
     GROUPS.into_iter().for_each(|group| engine.create_group(group).unwrap());

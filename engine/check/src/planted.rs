@@ -291,6 +291,10 @@ impl<F: File> File for PlantedFile<F> {
         call("allocate", true, || self.file.allocate(len))
     }
 
+    fn release(&self) {
+        self.file.release();
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         call("set_len", (), || self.file.set_len(len))
     }

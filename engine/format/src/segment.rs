@@ -460,13 +460,20 @@ impl Footer {
         apart && end as usize <= self.entries.len()
     }
 
+    /// How many bytes it takes, in whole units.
+    #[must_use]
+    pub fn span(&self, unit: u32) -> usize {
+        let tables = self.entries.len() * ENTRY_LEN + self.runs.len() * RUN_LEN;
+        (tables + self.state.len() + TrailerBytes::LEN).next_multiple_of(unit as usize)
+    }
+
     /// The footer's bytes, whole units, and its trailer; it starts at `at`.
     #[must_use]
     pub fn encode(&self, place: &Place, ending: &Ending, at: u32) -> (Vec<u8>, Trailer) {
         assert!(ending.cut.is_multiple_of(place.unit), "frames fill whole alignment units");
         assert!(at.is_multiple_of(place.unit), "a footer starts on an alignment unit");
         let salt = seed(place.salt());
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(self.span(place.unit));
         self.entries.iter().for_each(|entry| entry.append(&mut out));
         let runs = out.len();
         self.runs.iter().for_each(|run| run.encode(&mut out));
@@ -490,7 +497,7 @@ impl Footer {
             state_crc: crc(salt, &out[state..]),
             lost: ending.lost,
         };
-        out.resize((out.len() + TrailerBytes::LEN).next_multiple_of(place.unit as usize), 0);
+        out.resize(self.span(place.unit), 0);
         let start = out.len() - TrailerBytes::LEN;
         let [.., last] = trailer.parts();
         assert!(last.end <= u64::from(at) + start as u64, "the trailer stands behind all that it names");

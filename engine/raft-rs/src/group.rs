@@ -55,6 +55,12 @@ impl<V: Vfs> Group<V> {
         Ok(Self { held, sends_chunks: false, engine: engine.clone(), id, _claim: claim })
     }
 
+    /// The engine that holds the group.
+    #[must_use]
+    pub fn engine(&self) -> &Arc<Engine<V>> {
+        &self.engine
+    }
+
     /// Gives a new group its first configuration and its first state, as a snapshot at index 1 and term 1.
     /// Every node of the group begins with the same. `false` if the group has a snapshot already.
     ///

@@ -179,12 +179,17 @@ impl<V: Vfs> Written<V> {
         self.must_sync
     }
 
-    /// Waits until the batch is durable, if a ready of it must be; at once otherwise.
+    /// Waits until the batch is durable, if a ready of it must be; otherwise it returns at once, and the batch
+    /// goes along with the next sync ([`Ticket::defer`]).
     ///
     /// # Errors
     /// If it is not durable. Then the node must stop: no persisted message may go out.
     pub fn wait(self) -> Result<()> {
-        if self.must_sync { settled(self.ticket.wait()) } else { Ok(()) }
+        if self.must_sync {
+            return settled(self.ticket.wait());
+        }
+        self.ticket.defer();
+        Ok(())
     }
 
     /// Calls back exactly once when the batch is durable, or with the error that keeps it from it: on the

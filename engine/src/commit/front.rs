@@ -225,6 +225,8 @@ pub(crate) struct Front {
     pub(super) paused: usize,
     /// Something waits for durability that no caller waits for.
     pub(super) unattended: bool,
+    /// Something may be queued that was deferred, and the driver knows.
+    pub(super) lingers: bool,
     /// The reserve is to be filled.
     pub(super) upkeep: bool,
     /// The segment whose successors were asked for.
@@ -263,6 +265,7 @@ impl Front {
             tail,
             paused: 0,
             unattended: false,
+            lingers: false,
             upkeep: false,
             provided: SegmentId(0),
             blocked: Vec::new(),

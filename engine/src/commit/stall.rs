@@ -56,14 +56,14 @@ impl<V: Vfs> Shared<V> {
         let make = Arc::new(move || {
             // Where the host drives, a batch waits for every segment: small syncs would never find zeros.
             let waits = usize::from(shared.options.driver == Driver::Threads);
-            shared.segments.catalog().lengths.waiting += waits;
+            shared.segments.catalog().traffic.waiting += waits;
             let made = unwound(|| shared.supply(lack, durable));
-            shared.segments.catalog().lengths.waiting -= waits;
+            shared.segments.catalog().traffic.waiting -= waits;
             // Nobody listens any more if the store was given up.
             let _ = tell.send(made.unwrap_or_else(|e| Err(Error::io("prepare", "a segment")(e))));
             let mut front = shared.front();
             front.without_room.retain(|other| *other != begun);
-            shared.notify(&front);
+            shared.notify(front);
         });
         let aside = make.clone();
         if self.options.driver == Driver::Caller || Worker::start("seawall-room", move || aside()).is_err() {

@@ -67,6 +67,15 @@ impl<V: Vfs> Ticket<V> {
         self.call_back(callback, true);
     }
 
+    /// Lets the batch wait for the sync of a later one, where dropping the ticket begins a sync at once. For what is worth no
+    /// sync of its own, such as a commit index. If no later one is asked for, the store begins it within 20 ms; with
+    /// [`Driver::Caller`](crate::Driver::Caller) it never does.
+    pub fn defer(mut self) {
+        if self.gate.take().is_some() {
+            self.shared.defer();
+        }
+    }
+
     fn call_back(mut self, callback: impl Callback, at_once: bool) {
         self.gate = None;
         self.shared.on_durable(self.shared.front(), self.position, callback, at_once);

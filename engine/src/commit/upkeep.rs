@@ -10,41 +10,45 @@ use std::time::Duration;
 use super::{Front, Shared};
 use crate::error::{Error, Result};
 use crate::highwater::{self, HighWater};
-use crate::options::{Driver, RESERVED_SEGMENTS, SEGMENTS_AHEAD};
+use crate::log::Pace;
+use crate::options::{Driver, RESERVED_SEGMENTS};
 use crate::planted::Bug;
 use crate::snapshot::{self, collect};
 use crate::sync::{MutexGuard, unwound};
-use crate::types::{Digest, Position, SegmentId};
+use crate::types::{Digest, Position};
 use crate::vfs::Vfs;
+
+/// A batch that is deferred waits for company for twice as long at most.
+const LINGER: Duration = Duration::from_millis(10);
 
 impl<V: Vfs> Shared<V> {
     /// Recycles what is dead and durable, drops retired snapshots, then fills the reserve.
     pub(crate) fn maintain(&self) -> Result<()> {
-        self.provide(RESERVED_SEGMENTS)
+        self.provide(RESERVED_SEGMENTS, Pace::AtOnce)
     }
 
     /// As [`Shared::maintain`], until so many segments are prepared.
-    fn provide(&self, most: usize) -> Result<()> {
+    fn provide(&self, most: usize, pace: Pace) -> Result<()> {
         if let Some(cause) = &self.front().poison {
             return Err(Error::Poisoned { cause: cause.clone() });
         }
         // The mark comes first: it needs no room on a full disk.
-        let provided = self.reclaim().and_then(|()| self.mark_idle()).and_then(|()| self.prepare(most));
+        let provided = self.reclaim().and_then(|()| self.mark_idle()).and_then(|()| self.prepare(most, pace));
         provided.inspect_err(|e| self.poison_on(e))
     }
 
     /// Prepares segments, and opens the one that is needed next.
-    fn prepare(&self, most: usize) -> Result<()> {
-        while !self.segments.add_spare(most)? {}
+    fn prepare(&self, most: usize, pace: Pace) -> Result<()> {
+        while !self.segments.add_spare(most, pace)? {}
         self.segments.follow_entries()?;
         self.take_floor();
         self.segments.open_ahead(1)
     }
 
-    /// Asks for the successors of a segment when half of it is written.
+    /// Asks for the successor of a segment when half of it is written.
     pub(super) fn look_ahead(&self, front: &mut Front) {
         let tail = front.tail;
-        let due = front.taken() > tail.size / 2 && tail.spares < RESERVED_SEGMENTS + SEGMENTS_AHEAD;
+        let due = front.taken() > tail.size / 2 && tail.spares <= RESERVED_SEGMENTS + 1;
         if due && front.provided != tail.segment && self.options.driver == Driver::Threads {
             (front.provided, front.upkeep) = (tail.segment, true);
             self.upkeep.notify_one();
@@ -136,6 +140,8 @@ impl<V: Vfs> Shared<V> {
                 drop(front);
                 self.wait(last);
                 front = self.front();
+            } else if alive && front.lingers {
+                front = self.linger(front);
             } else {
                 front = self.rest(front);
             }
@@ -151,19 +157,33 @@ impl<V: Vfs> Shared<V> {
                 continue;
             }
             front.upkeep = false;
-            let ahead = match self.segments.shape.grows() {
-                // Until then a dead one may come.
-                true => usize::from(front.provided == front.tail.segment),
-                false => usize::from(front.provided > SegmentId(0)) * SEGMENTS_AHEAD,
-            };
+            // Until then a dead one may come.
+            let ahead = usize::from(front.provided == front.tail.segment);
             drop(front);
-            match unwound(|| self.provide(RESERVED_SEGMENTS + ahead)) {
+            match unwound(|| self.provide(RESERVED_SEGMENTS + ahead, Pace::Spread)) {
                 Ok(Ok(())) => {}
                 Ok(Err(e)) => tracing::warn!(%e, "the reserve is not full"),
                 Err(e) => self.poison(&e.to_string()),
             }
             front = self.front();
         }
+    }
+
+    /// Sees to it that what is queued becomes durable soon, if nobody asks for it before.
+    pub(super) fn defer(&self) {
+        if self.options.driver == Driver::Threads && !std::mem::replace(&mut self.front().lingers, true) {
+            self.work.notify_one();
+        }
+    }
+
+    /// Waits for something to do, for [`LINGER`] at most. Then what was queued before is due. A host that goes on to defer
+    /// need not wake this thread again.
+    fn linger<'a>(&'a self, front: MutexGuard<'a, Front>) -> MutexGuard<'a, Front> {
+        let seen = front.submitted;
+        let mut front = self.pause_on(&self.work, front, LINGER);
+        front.unattended |= front.written < seen;
+        front.lingers = front.submitted > seen;
+        front
     }
 
     /// Waits for something to do; has marked what is durable when nothing happens for as long as the host says.

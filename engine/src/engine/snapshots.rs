@@ -62,6 +62,20 @@ impl Drop for Place {
 }
 
 impl<V: Vfs> SnapshotWriter<'_, V> {
+    /// Writes all that a reader gives, and says how many bytes. As [`io::copy`], but the reader fills each chunk itself.
+    ///
+    /// # Errors
+    /// Those of `write`; or the reader's, after which `flush` succeeds and the snapshot has what was read until then.
+    pub fn read_from(&mut self, reader: impl io::Read) -> io::Result<u64> {
+        let read = self.builder.read_from(reader);
+        // The reader may be that of another snapshot, whose errors say nothing of this store.
+        read.inspect_err(|e| {
+            if self.builder.is_spent() {
+                self.engine.doubt(e);
+            }
+        })
+    }
+
     /// Publishes a snapshot of our own state machine: `id` must be an entry that we have. Durable on
     /// return; only then may a compaction rely on it.
     pub fn publish(self) -> Result<SnapshotPointer> {

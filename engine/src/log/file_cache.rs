@@ -5,7 +5,7 @@
 //! opened is passed over once. (H2) A
 //! segment is opened by its name, which is given once: what stands under it is that segment, or a copy with an
 //! entry repaired, or a merged one, or nothing, once it was recycled. (H3) Who reads keeps the description that it got: it reads the
-//! same file to the end, whatever becomes of the name. (H4) No lock is held over a call of the file system. I do
+//! same file, whatever becomes of the name, until that is used again or emptied. (H4) No lock is held over a call of the file system. I do
 //! not know what the files hold.
 
 use std::collections::VecDeque;

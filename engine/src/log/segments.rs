@@ -23,8 +23,11 @@ use crate::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Sh
 use crate::vfs::{File, Vfs};
 
 mod reserve;
+mod zeros;
 
 use reserve::Lengths;
+pub(crate) use zeros::Pace;
+use zeros::Traffic;
 
 /// Segments that no live entry needs, and the positions that made it so.
 type Dead<V> = Vec<(SegmentId, Position, Arc<Readable<V>>)>;
@@ -45,6 +48,8 @@ pub(crate) struct Catalog<V: Vfs> {
     spares: Vec<Spare<V>>,
     /// How long they are.
     pub lengths: Lengths,
+    /// What the appends do meanwhile.
+    pub traffic: Traffic,
     /// Names of prepared segments that come or go.
     moving: Vec<String>,
     /// Segments without a live entry, and the position that made it so.
@@ -234,6 +239,7 @@ impl<V: Vfs> Segments<V> {
             sealed: BTreeMap::new(),
             spares: Vec::new(),
             lengths: Lengths::new(shape),
+            traffic: Traffic::default(),
             moving: Vec::new(),
             dead: BTreeMap::new(),
             dropped: Position(0),
@@ -279,7 +285,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Prepares one more segment, unless there are as many, and makes its name durable. Says whether there are.
-    pub(crate) fn add_spare(&self, most: usize) -> Result<bool> {
+    pub(crate) fn add_spare(&self, most: usize, pace: Pace) -> Result<bool> {
         let _alone = alone(&self.keeping)?;
         let (len, floor) = {
             let catalog = self.catalog();
@@ -288,8 +294,8 @@ impl<V: Vfs> Segments<V> {
             }
             (catalog.next_length(&[]), catalog.lengths.floor)
         };
-        let spare = match self.make_spare(len) {
-            Err(Error::NoSpace { .. }) if len > floor => self.make_spare(floor),
+        let spare = match self.make_spare(len, pace) {
+            Err(Error::NoSpace { .. }) if len > floor => self.make_spare(floor, pace),
             made => made,
         }?;
         let mut catalog = self.catalog();
@@ -338,7 +344,7 @@ impl<V: Vfs> Segments<V> {
             if self.recycle_some(&alone(&self.keeping)?, durable)? {
                 continue;
             }
-            match self.add_spare(most) {
+            match self.add_spare(most, Pace::AtOnce) {
                 Err(Error::NoSpace { .. }) if self.catalog().unpin_dead() => {}
                 added => drop(added?),
             }
@@ -357,11 +363,16 @@ impl<V: Vfs> Segments<V> {
     pub(super) fn recycle_some(&self, _keeping: &Taken<'_>, durable: Position) -> Result<bool> {
         let dead = self.catalog().take_dead(durable);
         let mut renamed = Vec::new();
-        let mut result = Ok(());
+        let (mut result, mut removed) = (Ok(()), None);
         let mut dead = dead.into_iter();
         for (id, at, sealed) in dead.by_ref() {
-            let before = renamed.len();
-            result = self.retire(id, &sealed, &renamed).map(|spare| renamed.extend(spare));
+            result = sealed.file().and_then(|file| {
+                match self.retire(id, &sealed, &file, &renamed)? {
+                    Some(spare) => renamed.push(spare),
+                    None => removed = Some(file),
+                }
+                Ok(())
+            });
             self.note_move();
             if result.is_err() {
                 let mut catalog = self.catalog();
@@ -370,12 +381,14 @@ impl<V: Vfs> Segments<V> {
                 break;
             }
             metrics::counter!("seawall_segments_recycled").increment(1);
-            if renamed.len() == before {
+            if removed.is_some() {
                 break;
             }
         }
         // Those before one that could not be opened are prepared all the same.
-        let synced = if renamed.is_empty() { Ok(()) } else { self.vfs.sync_dir("") };
+        let is_changed =
+            !renamed.is_empty() || (removed.is_some() && !V::planted(Bug::ReleasedBeforeRemoved));
+        let synced = if is_changed { self.vfs.sync_dir("") } else { Ok(()) };
         let (mut catalog, has_more) = (self.catalog(), dead.len() > 0);
         for (id, at, sealed) in dead {
             catalog.dead.insert(id, at);
@@ -383,17 +396,24 @@ impl<V: Vfs> Segments<V> {
         }
         synced.map_err(Error::io("sync", "the directory"))?;
         renamed.into_iter().for_each(|spare| catalog.add(spare));
+        drop(catalog);
+        removed.inspect(|file| file.release());
         result.map(|()| has_more)
     }
 
     /// Gives a dead segment the name of a prepared one, or removes it. The name is not durable yet.
-    fn retire(&self, id: SegmentId, sealed: &Readable<V>, coming: &[Spare<V>]) -> Result<Option<Spare<V>>> {
+    fn retire(
+        &self,
+        id: SegmentId,
+        sealed: &Readable<V>,
+        file: &V::File,
+        coming: &[Spare<V>],
+    ) -> Result<Option<Spare<V>>> {
         assert_ne!(id, self.catalog().active, "what is written is still needed");
         let path = segment::file_name(id);
-        // Others see through a second name what is written into a file.
-        let file = sealed.file()?;
         let len = file.len().map_err(Error::io("stat", &path))?;
         let keep = self.catalog().wants(len, coming);
+        // Others see through a second name what is written into a file.
         let whole = file.is_shared().and_then(|shared| Ok(!shared && !file.has_hole()?));
         if !whole.map_err(Error::io("stat", &path))? || !keep {
             self.vfs.remove(&path).map_err(Error::io("remove", &path))?;

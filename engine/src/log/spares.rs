@@ -63,20 +63,25 @@ pub(crate) fn free_name(is_taken: impl Fn(&String) -> bool) -> String {
 }
 
 /// How a file gets its zeros.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Zeros {
     /// That takes as long as to write entries. A sync there then commits no metadata, which halves a small one.
     Written,
+    /// The same in smaller pieces. That takes longer still, and a batch that is synced meanwhile waits for less.
+    Spread,
     /// That takes no time, where the file system can do it.
     Allocated,
 }
 
-/// Asked before each piece of a file.
-type How<'a> = &'a dyn Fn() -> Zeros;
+/// Asked before each piece of a file, with the bytes that it has by then.
+type How<'a> = &'a dyn Fn(u64) -> Zeros;
+
+/// Bytes of a piece; a quarter of it where zeros are spread.
+const PIECE: u64 = 1 << 20;
 
 /// Creates a file of written zeros, synced. Its name is not durable yet.
 pub(crate) fn zero_fill<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
-    create_zeros(vfs, path, size, &|| Zeros::Written)
+    create_zeros(vfs, path, size, &|_| Zeros::Written)
 }
 
 fn create_zeros<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> Result<()> {
@@ -90,16 +95,21 @@ fn create_zeros<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> Result<
 /// Writes zeros over a prepared segment with holes, synced. What finds no room leaves it as little of a reserve as it was.
 pub(crate) fn fill_holes<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
     let file = vfs.open(path, Access::ReadWrite).map_err(Error::io("open", path))?;
-    write_zeros::<V>(&file, size, &|| Zeros::Written).map_err(Error::space(PREPARING, path))
+    write_zeros::<V>(&file, size, &|_| Zeros::Written).map_err(Error::space(PREPARING, path))
 }
 
 const PREPARING: &str = "preparing a segment";
 
 fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()> {
-    let zeros = vec![0; usize::try_from(size.min(1 << 20)).expect("small")];
+    let zeros = vec![0; usize::try_from(size.min(PIECE)).expect("small")];
     let mut at = 0;
-    while at < size && !(how() == Zeros::Allocated && allocate::<V>(file, size)?) {
-        let n = usize::try_from((size - at).min(zeros.len() as u64)).expect("small");
+    while at < size {
+        let piece = match how(at) {
+            Zeros::Allocated if allocate::<V>(file, size)? => break,
+            Zeros::Spread => PIECE / 4,
+            _ => PIECE,
+        };
+        let n = usize::try_from(piece.min(size - at)).expect("small");
         write_all_at::<V>(file, &zeros[..n], at)?;
         at += n as u64;
         // A batch that is synced meanwhile waits for no more than this.

@@ -351,7 +351,7 @@ fn place_fresh<V: Vfs>(
     match open().and_then(|file| settle::<V>(&file, &from, size)) {
         // Another user made it, who ran a command on the store: it holds nothing, and is made anew.
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
-            prepare(vfs, &from, size, &|| Zeros::Written)?;
+            prepare(vfs, &from, size, &|_| Zeros::Written)?;
         }
         settled => settled?,
     }

@@ -8,7 +8,7 @@
 //! [`ChunkUse::point`] and [`discard`](super::collect::discard).
 
 use std::collections::BTreeSet;
-use std::io;
+use std::io::{self, Read};
 use std::sync::Arc;
 
 use mincdc::{MinCdcHash4, SliceChunker};
@@ -174,6 +174,32 @@ impl<V: Vfs> SnapshotBuilder<V> {
         self.total + self.buffered() as u64
     }
 
+    /// Takes all that a reader gives, without a copy between; says how much. An error of the reader spends nothing.
+    pub(crate) fn read_from(&mut self, mut reader: impl Read) -> io::Result<u64> {
+        self.check_unspent()?;
+        let before = self.len();
+        loop {
+            let room = self.chunk_bytes - self.buffered();
+            self.buffer.reserve_exact(room);
+            if (&mut reader).take(room as u64).read_to_end(&mut self.buffer)? < room {
+                return Ok(self.len() - before);
+            }
+            self.cut_if_full()?;
+        }
+    }
+
+    fn cut_if_full(&mut self) -> io::Result<()> {
+        if self.buffered() < self.chunk_bytes {
+            return Ok(());
+        }
+        self.cut(self.boundary()).inspect_err(|_| self.abandon())
+    }
+
+    /// Whether it has failed, or is finished.
+    pub(crate) fn is_spent(&self) -> bool {
+        self.spent
+    }
+
     fn buffered(&self) -> usize {
         self.buffer.len() - ChunkBytes::LEN
     }
@@ -232,13 +258,7 @@ impl<V: Vfs> io::Write for SnapshotBuilder<V> {
         self.check_unspent()?;
         let taken = bytes.len().min(self.chunk_bytes - self.buffered());
         self.buffer.extend_from_slice(&bytes[..taken]);
-        if self.buffered() == self.chunk_bytes
-            && let Err(error) = self.cut(self.boundary())
-        {
-            self.abandon();
-            return Err(error);
-        }
-        Ok(taken)
+        self.cut_if_full().map(|()| taken)
     }
 
     /// Does nothing: where a chunk ends is given by the bytes alone.

@@ -158,6 +158,11 @@ impl File for MemFile {
         super::write_all_at::<MemVfs>(self, &zeros, end).map(|()| true)
     }
 
+    /// In one step, of which a crash may leave any length.
+    fn release(&self) {
+        let _ = self.file.set_len(0);
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.need_write(EINVAL)?;
         self.file.set_len(len)

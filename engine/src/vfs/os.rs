@@ -235,6 +235,12 @@ fn sync_all_of(_dir: &Beneath) -> io::Result<()> {
     Err(io::ErrorKind::PermissionDenied.into())
 }
 
+/// A path by which a file can be opened anew, whatever became of its name (proc(5)).
+#[cfg(target_os = "linux")]
+fn by_descriptor(file: &fs::File) -> String {
+    format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file))
+}
+
 /// Whether the page cache may have other bytes of a range than the disk (open(2), `O_DIRECT`).
 #[cfg(target_os = "linux")]
 fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<bool> {
@@ -242,7 +248,7 @@ fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<
 
     let mut options = fs::File::options();
     options.read(true).custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed());
-    let direct = options.open(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file)))?;
+    let direct = options.open(by_descriptor(file))?;
     let (start, end) = (bytes.start / PAGE * PAGE, bytes.end.min(file.metadata()?.len()));
     let small = |n: u64| usize::try_from(n).expect("64-bit");
     let piece = small(end.saturating_sub(start).clamp(1, 1 << 20).next_multiple_of(PAGE));
@@ -374,6 +380,15 @@ impl File for DirFile {
             Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => Ok(false),
             allocated => Ok(allocated.map(|()| true)?),
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn release(&self) {
+        const PIECE: u64 = 4 << 20;
+        let Some(about) = self.file.metadata().ok().filter(|about| about.nlink() == 0) else { return };
+        // This description may only read. What is left goes with the last close.
+        let Ok(file) = fs::File::options().write(true).open(by_descriptor(&self.file)) else { return };
+        let _ = (1..about.len().div_ceil(PIECE)).rev().try_for_each(|pieces| file.set_len(pieces * PIECE));
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

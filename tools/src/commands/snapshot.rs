@@ -222,10 +222,13 @@ impl Publish {
             };
             let (mut writer, bar) =
                 (place.said(engine.snapshot_writer(group, id, &membership))?, place.bar(input.len));
-            while let piece @ [_, ..] = input.bytes.fill_buf().map_err(|e| Failure::input(&input.name, &e))? {
-                let taken = writer.write(piece).map_err(|e| place.failed("writing", e))?;
-                input.bytes.consume(taken);
-                bar.inc(taken as u64);
+            loop {
+                match writer.read_from((&mut input.bytes).take(4 << 20)) {
+                    Ok(0) => break,
+                    Ok(taken) => bar.inc(taken),
+                    Err(e) if writer.flush().is_ok() => return Err(Failure::input(&input.name, &e)),
+                    Err(e) => return Err(place.failed("writing", e)),
+                }
             }
             place.said(writer.publish()).map(|_| (id, bar.position()))
         })?;

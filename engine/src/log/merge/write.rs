@@ -164,16 +164,15 @@ impl<V: Vfs> Merger<V> {
     /// Puts the new file in the place of its sources; `false` if the highest was recycled or pinned meanwhile.
     fn publish(&self, sources: &[&Source<V>], trailer: Trailer, runs: &[Run]) -> Attempt<bool> {
         let (segments, id) = (&*self.segments, trailer.segment);
-        // The last to go: to close a file that has no name frees its blocks, and nobody is to wait for that.
-        let (old, open);
-        let _no_repair = alone(&segments.exchanging)?;
+        let no_repair = alone(&segments.exchanging)?;
         let keeping = alone(&segments.keeping)?;
-        old = segments.catalog().sealed.get(&id).cloned();
+        let old = segments.catalog().sealed.get(&id).cloned();
         let Some(old) = old.as_ref().filter(|_| !segments.catalog().is_pinned(id)) else { return Ok(false) };
         // (J9) From here on the old file is not opened by its name.
-        open = segments.cache.pin(old.path.clone(), old.file().map_err(|e| Stop::Unreadable(id, e))?);
+        let file = old.file().map_err(|e| Stop::Unreadable(id, e))?;
+        let open = segments.cache.pin(old.path.clone(), file.clone());
         if !V::planted(Bug::MergedUnderReader) {
-            segments.catalog().sealed.insert(id, Readable::new(open.clone(), old.salt, old.trailer).into());
+            segments.catalog().sealed.insert(id, Readable::new(open, old.salt, old.trailer).into());
         }
         segments.vfs.rename(NEW_NAME, &old.path).map_err(Error::io("rename to", &old.path))?;
         segments.vfs.sync_dir("").map_err(Error::io("sync the directory for", &old.path))?;
@@ -185,9 +184,13 @@ impl<V: Vfs> Merger<V> {
                 Ok(true) => {}
                 Err(e @ Error::Io { .. }) => return Err(e.into()),
                 // What is left is dead, and goes with the next that are.
-                _ => return Ok(true),
+                _ => break,
             }
         }
+        // That takes long, and nobody is to wait for it.
+        drop((keeping, no_repair));
+        file.release();
+        Ok(true)
     }
 }
 

@@ -3,12 +3,13 @@
 //! I own the floor. (G11) No prepared segment is shorter than the floor, and admission lets through only what fits a
 //! segment of that length: so any of them serves a rotation or a recovery. (G12) The floor rises when the whole
 //! reserve is as long. A prepared segment gives way to a longer one when that is there, and open if it was: a batch
-//! that was taken keeps its room. (G13) A rotation takes the longest. (G14) Zeros are written while frames are small and no
-//! batch waits for another thread; the rest is allocated. I do not know what is queued (see commit).
+//! that was taken keeps its room. (G13) A rotation takes the longest. I do not know what is queued (see commit), nor
+//! how a segment gets its zeros (see zeros).
 
+use super::zeros::Pace;
 use super::{Catalog, Segments, alone};
 use crate::error::{Error, Result};
-use crate::log::spares::{Opened, Spare, Zeros, prepare};
+use crate::log::spares::{Opened, Spare, prepare};
 use crate::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
 use crate::planted::Bug;
 use crate::types::{SegmentId, Shape};
@@ -29,21 +30,12 @@ pub(crate) struct Lengths {
     pub taken: Option<(SegmentId, u64)>,
     /// Segments fill fast: dead ones of full size will soon be used again.
     pub is_busy: bool,
-    /// The payload of a frame, as a moving average.
-    payload: usize,
-    /// Batches that wait for another thread to make room.
-    pub waiting: usize,
 }
 
 impl Lengths {
     pub(super) fn new(shape: Shape) -> Self {
         let floor = shape.at_least(0);
-        Self { shape, floor, ahead: floor, taken: None, is_busy: false, payload: 0, waiting: 0 }
-    }
-
-    /// A frame with so much payload was written.
-    pub(crate) fn note_frame(&mut self, payload: usize) {
-        self.payload = (7 * self.payload + payload) / 8;
+        Self { shape, floor, ahead: floor, taken: None, is_busy: false }
     }
 
     /// The next segments for entries are to have so many bytes, or their full size.
@@ -98,14 +90,9 @@ impl<V: Vfs> Catalog<V> {
 
 impl<V: Vfs> Segments<V> {
     /// Prepares a segment, whose name is taken until it is added. For who has the right to.
-    pub(super) fn make_spare(&self, len: u64) -> Result<Spare<V>> {
+    pub(super) fn make_spare(&self, len: u64, pace: Pace) -> Result<Spare<V>> {
         let name = self.catalog().name_spare();
-        let prepared = prepare(&self.vfs, &name, len, &|| {
-            self.note_move();
-            let Lengths { payload, waiting, .. } = self.catalog().lengths;
-            // (G14) A frame of a piece loses less by a sync of metadata than its zeros would cost.
-            if waiting > 0 || payload >= V::PIECE { Zeros::Allocated } else { Zeros::Written }
-        });
+        let prepared = prepare(&self.vfs, &name, len, &self.zeros(len, pace));
         self.note_move();
         prepared.inspect_err(|_| self.catalog().give_back(&name))?;
         Ok(Spare { name, len, settled: true, opened: None })
@@ -144,7 +131,7 @@ impl<V: Vfs> Segments<V> {
                 catalog.spares.retain(|spare| spare.len >= floor);
             }
             drop(catalog);
-            self.exchange(self.make_spare(floor)?)?;
+            self.exchange(self.make_spare(floor, Pace::AtOnce)?)?;
         }
     }
 

@@ -153,6 +153,7 @@ impl File for OsFile {
         write_vectored_at(slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize>;
         begin_sync(offset: u64, len: u64);
         allocate(len: u64) -> io::Result<bool>;
+        release();
         set_len(len: u64) -> io::Result<()>;
         sync_data() -> io::Result<()>;
         sync_all() -> io::Result<()>;

@@ -1,7 +1,7 @@
 //! Three nodes of openraft in one process over one kind of store, and clients that write to the leader.
 //!
-//! I own the cluster and the clock. A write is acknowledged when openraft says so: two of three stores called
-//! it durable, and the leader's machine applied it. I do not know which store it is.
+//! I own the cluster. A write is acknowledged when openraft says so: two of three stores called
+//! it durable, and the leader's machine applied it. I do not know how a store keeps its entries.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,12 +9,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use hdrhistogram::Histogram;
 use openraft_0_10::storage::RaftLogStorage;
 use openraft_0_10::{self as openraft, BasicNode, Config, SnapshotPolicy};
-use seawall_conformance::for_openraft::{Machine, Types};
-use serde::Serialize;
+use seawall::Options;
+use seawall_bench::sample::Latencies;
+use seawall_conformance::cases::Subject;
+use seawall_conformance::for_openraft::{Log, Machine, Types};
+use seawall_conformance::place::Place;
+use seawall_openraft::{Node, v0_10};
 use wire::Wire;
+
+use crate::measure::{Load, Measurement, PATIENCE, Sample};
 
 #[path = "../../../engine/openraft/examples/cluster_0_10/wire.rs"]
 mod wire;
@@ -22,28 +27,6 @@ mod wire;
 type Raft = openraft::Raft<Types, Machine>;
 /// In one process a node's own handle answers for it.
 type Peer = Raft;
-
-/// How long the cluster may take for what is not measured.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-/// What is asked of the cluster.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Load {
-    /// How many clients write, each one entry after the other.
-    pub(crate) clients: usize,
-    /// Bytes of an entry.
-    pub(crate) bytes: usize,
-    /// How long is measured, after a quarter of it that is not.
-    pub(crate) seconds: f64,
-}
-
-/// What a run came to.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Sample {
-    pub(crate) writes_per_second: f64,
-    pub(crate) p50_micros: u64,
-    pub(crate) p99_micros: u64,
-}
 
 fn config() -> Result<Arc<Config>> {
     let config = Config {
@@ -57,16 +40,38 @@ fn config() -> Result<Arc<Config>> {
     Ok(Arc::new(config.validate()?))
 }
 
+/// Runs a cluster on seawall, through its own adapter.
+pub(crate) fn on_seawall(dir: &Path, load: Load) -> Result<Sample> {
+    run(dir, load, |id, dir| {
+        Node::create(dir, &crate::create_options(id))?;
+        Ok(v0_10::Log::<Types>::open(&Node::open(dir, 1, id, Options::default())?.0, 1)?)
+    })
+}
+
+/// Runs a cluster on a store of the conformance kit.
+pub(crate) fn on(subject: &dyn Subject, dir: &Path, load: Load) -> Result<Sample> {
+    run(dir, load, |_, dir| {
+        std::fs::create_dir_all(dir)?;
+        Ok(Log::new(subject.open(&Place::at(dir))?))
+    })
+}
+
 /// Runs three nodes, each over a store in a directory of its own below `dir`, under a load.
-pub(crate) async fn run<L: RaftLogStorage<Types>>(
+fn run<L: RaftLogStorage<Types>>(
     dir: &Path,
     load: Load,
     open: impl Fn(u64, &Path) -> Result<L>,
 ) -> Result<Sample> {
+    let logs = (1..=3).map(|id| open(id, &dir.join(id.to_string()))).collect::<Result<_>>()?;
+    // A runtime for each run: no task of one store is left when the next begins.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_time().build()?;
+    runtime.block_on(cluster(dir, load, logs))
+}
+
+async fn cluster(dir: &Path, load: Load, logs: Vec<impl RaftLogStorage<Types>>) -> Result<Sample> {
     let wire = Wire::default();
     let mut nodes = Vec::new();
-    for id in 1..=3 {
-        let log = open(id, &dir.join(id.to_string()))?;
+    for (id, log) in (1..).zip(logs) {
         let raft = Raft::new(id, config()?, wire.clone(), log, Machine::default()).await?;
         wire.nodes.lock().expect("no panic under the lock").insert(id, raft.clone());
         nodes.push(raft);
@@ -74,8 +79,9 @@ pub(crate) async fn run<L: RaftLogStorage<Types>>(
     let members: BTreeMap<u64, BasicNode> = (1..=3).map(|id| (id, BasicNode::default())).collect();
     nodes[0].initialize(members).await?;
     let leader = leader(&nodes).await?;
-    write(leader, Load { seconds: load.seconds / 4.0, ..load }).await?;
-    let sample = write(leader, load).await;
+    write(leader, load.warm_up()).await?;
+    let measurement = Measurement::begin(dir)?;
+    let sample = measurement.end(&write(leader, load).await?);
     wire.nodes.lock().expect("no panic under the lock").clear();
     for node in &nodes {
         node.shutdown().await?;
@@ -99,27 +105,21 @@ async fn leader(nodes: &[Raft]) -> Result<&Raft> {
 }
 
 /// Lets the clients write for a while.
-async fn write(leader: &Raft, load: Load) -> Result<Sample> {
-    let began = Instant::now();
-    let until = began + Duration::from_secs_f64(load.seconds);
+async fn write(leader: &Raft, load: Load) -> Result<Latencies> {
+    let until = load.until();
     let client = |raft: Raft| async move {
-        let mut latencies = Histogram::<u64>::new(3)?;
+        let mut latencies = Latencies::default();
         while Instant::now() < until {
             let sent = Instant::now();
             raft.client_write("x".repeat(load.bytes)).await?;
-            latencies.record(u64::try_from(sent.elapsed().as_micros())?)?;
+            latencies.record(sent.elapsed());
         }
         anyhow::Ok(latencies)
     };
     let clients: Vec<_> = (0..load.clients).map(|_| tokio::spawn(client(leader.clone()))).collect();
-    let mut latencies = Histogram::<u64>::new(3)?;
+    let mut latencies = Latencies::default();
     for client in clients {
-        latencies.add(client.await??)?;
+        latencies.add(&client.await??);
     }
-    ensure!(!latencies.is_empty(), "nothing was written");
-    Ok(Sample {
-        writes_per_second: latencies.len() as f64 / began.elapsed().as_secs_f64(),
-        p50_micros: latencies.value_at_quantile(0.5),
-        p99_micros: latencies.value_at_quantile(0.99),
-    })
+    Ok(latencies)
 }

@@ -1,0 +1,76 @@
+//! What is asked of a cluster, and how a run is measured.
+//!
+//! I own the clock and the counters, which are those of the whole process and the whole device: nothing else may use
+//! that meanwhile. I know no framework and no store.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use nix::sys::resource::{UsageWho, getrusage};
+pub(crate) use seawall_bench::cluster::Sample;
+use seawall_bench::device::Device;
+use seawall_bench::sample::Latencies;
+
+/// How long the cluster may take for what is not measured.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+
+/// What is asked of the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Load {
+    /// How many clients write, each one entry after the other.
+    pub(crate) clients: usize,
+    /// Bytes of an entry.
+    pub(crate) bytes: usize,
+    /// How long is measured.
+    pub(crate) seconds: f64,
+}
+
+impl Load {
+    /// What comes before, and is not measured.
+    pub(crate) fn warm_up(self) -> Self {
+        Self { seconds: self.seconds / 4.0, ..self }
+    }
+
+    /// When it ends if it begins now.
+    pub(crate) fn until(self) -> Instant {
+        Instant::now() + Duration::from_secs_f64(self.seconds)
+    }
+}
+
+/// A run that is under way.
+pub(crate) struct Measurement {
+    dir: PathBuf,
+    device: Device,
+    switches: f64,
+    began: Instant,
+}
+
+fn switches() -> Result<f64> {
+    Ok(getrusage(UsageWho::RUSAGE_SELF)?.voluntary_context_switches() as f64)
+}
+
+impl Measurement {
+    pub(crate) fn begin(dir: &Path) -> Result<Self> {
+        Ok(Self {
+            dir: dir.into(),
+            device: Device::under(dir)?,
+            switches: switches()?,
+            began: Instant::now(),
+        })
+    }
+
+    pub(crate) fn end(self, latencies: &Latencies) -> Result<Sample> {
+        ensure!(latencies.count() > 0, "nothing was written");
+        let (seconds, writes) = (self.began.elapsed().as_secs_f64(), latencies.count() as f64);
+        let device = Device::under(&self.dir)?;
+        Ok(Sample {
+            writes_per_second: writes / seconds,
+            p50_micros: latencies.quantile_us(0.5),
+            p99_micros: latencies.quantile_us(0.99),
+            switches: (switches()? - self.switches) / writes,
+            flushes: (device.flushes - self.device.flushes) / writes,
+            bytes: (device.bytes - self.device.bytes) / writes,
+        })
+    }
+}

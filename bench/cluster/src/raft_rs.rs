@@ -1,0 +1,146 @@
+//! Three nodes of raft-rs over one kind of store, a thread each, and clients that write to the leader.
+//!
+//! I own the loop of a node, which is that of the adapter's example and the same for each store. A write is acknowledged
+//! when the leader applies it, and its client then proposes the next. I do not know which store it is.
+
+pub(crate) mod stores;
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use raft::eraftpb::{ConfState, Entry, Message};
+use raft::{Config, RawNode, Ready, StateRole, Storage};
+use seawall_bench::sample::Latencies;
+
+use crate::measure::{Load, Measurement, PATIENCE, Sample};
+
+const NODES: [u64; 3] = [1, 2, 3];
+const TICK: Duration = Duration::from_millis(100);
+
+/// What the loop needs of a store besides reads.
+pub(crate) trait Store: Storage + Send + Sized {
+    /// A new store whose log begins after a snapshot at index 1.
+    fn create(dir: &Path, node: u64, members: ConfState) -> Result<Self>;
+    /// Writes what a ready says, durably if it must be.
+    fn persist(&self, ready: &Ready) -> Result<()>;
+    /// Writes a commit index, which needs no sync.
+    fn commit(&self, index: u64) -> Result<()>;
+}
+
+/// `None` ends a node.
+type Mail = Option<Message>;
+
+struct Node<S: Store> {
+    raw: RawNode<S>,
+    inbox: Receiver<Mail>,
+    peers: Vec<Sender<Mail>>,
+    ticked: Instant,
+}
+
+impl<S: Store> Node<S> {
+    /// Takes what has arrived, and waits for that if there is nothing to do. `false` at the end.
+    fn receive(&mut self) -> bool {
+        let first = if self.raw.has_ready() { None } else { self.inbox.recv_timeout(TICK).ok() };
+        for mail in first.into_iter().chain(self.inbox.try_iter()) {
+            let Some(message) = mail else { return false };
+            // Raft refuses what is out of date.
+            drop(self.raw.step(message));
+        }
+        if self.ticked.elapsed() >= TICK {
+            self.ticked = Instant::now();
+            self.raw.tick();
+        }
+        true
+    }
+
+    /// Handles a ready, if there is one; gives what is committed.
+    fn turn(&mut self) -> Result<Vec<Entry>> {
+        if !self.raw.has_ready() {
+            return Ok(Vec::new());
+        }
+        let mut ready = self.raw.ready();
+        self.send(ready.take_messages());
+        self.raw.store().persist(&ready)?;
+        self.send(ready.take_persisted_messages());
+        let mut committed = ready.take_committed_entries();
+        let mut light = self.raw.advance(ready);
+        light.commit_index().map_or(Ok(()), |index| self.raw.store().commit(index))?;
+        self.send(light.take_messages());
+        committed.append(&mut light.take_committed_entries());
+        self.raw.advance_apply();
+        Ok(committed)
+    }
+
+    fn send(&self, messages: Vec<Message>) {
+        for message in messages {
+            // A node that has ended takes nothing.
+            drop(self.peers[message.to as usize - 1].send(Some(message)));
+        }
+    }
+
+    fn follow(mut self) -> Result<()> {
+        while self.receive() {
+            self.turn()?;
+        }
+        Ok(())
+    }
+
+    fn lead(&mut self, dir: &Path, load: Load) -> Result<Sample> {
+        let until = Instant::now() + PATIENCE;
+        self.raw.campaign()?;
+        while self.turn()?.is_empty() {
+            ensure!(self.receive() && Instant::now() < until, "the first node is not elected");
+        }
+        self.write(load.warm_up())?;
+        let measurement = Measurement::begin(dir)?;
+        measurement.end(&self.write(load)?)
+    }
+
+    /// Lets the clients write for a while.
+    fn write(&mut self, load: Load) -> Result<Latencies> {
+        let (until, mut sent, mut latencies) = (load.until(), VecDeque::new(), Latencies::default());
+        loop {
+            ensure!(self.raw.raft.state == StateRole::Leader, "the first node leads no more");
+            while sent.len() < load.clients && Instant::now() < until {
+                sent.push_back(Instant::now());
+                self.raw.propose(Vec::new(), vec![b'x'; load.bytes])?;
+            }
+            if sent.is_empty() || !self.receive() {
+                return Ok(latencies);
+            }
+            let applied = self.turn()?.len();
+            sent.drain(..applied).for_each(|sent| latencies.record(sent.elapsed()));
+        }
+    }
+}
+
+/// Runs three nodes, each over a store in a directory of its own below `dir`, under a load.
+pub(crate) fn run<S: Store>(dir: &Path, load: Load) -> Result<Sample> {
+    let (peers, inboxes): (Vec<_>, Vec<_>) = NODES.map(|_| channel()).into_iter().unzip();
+    let node = |(id, inbox): (u64, _)| {
+        let store = S::create(&dir.join(id.to_string()), id, (NODES, []).into())?;
+        let config = Config {
+            id,
+            applied: 1,
+            heartbeat_tick: 2,
+            // A busy disk is no reason for an election.
+            election_tick: 40,
+            max_size_per_msg: 1 << 20,
+            batch_append: true,
+            ..Config::default()
+        };
+        let raw = RawNode::new(&config, store, &slog::Logger::root(slog::Discard, slog::o!()))?;
+        Ok(Node { raw, inbox, peers: peers.clone(), ticked: Instant::now() })
+    };
+    let mut nodes = NODES.into_iter().zip(inboxes).map(node).collect::<Result<Vec<_>>>()?;
+    let mut leader = nodes.remove(0);
+    std::thread::scope(|scope| {
+        let followers: Vec<_> = nodes.into_iter().map(|node| scope.spawn(|| node.follow())).collect();
+        let sample = leader.lead(dir, load);
+        peers.iter().for_each(|peer| drop(peer.send(None)));
+        followers.into_iter().try_for_each(|node| node.join().expect("a node does not panic")).and(sample)
+    })
+}

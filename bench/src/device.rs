@@ -1,0 +1,35 @@
+//! What a block device has taken so far.
+//!
+//! I own the reading of its counters (Documentation/block/stat.rst of Linux). They count for all who use the device.
+
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use nix::sys::stat::{major, minor};
+
+/// The counters of a device; NaN where it does not say.
+#[derive(Clone, Copy, Debug)]
+pub struct Device {
+    /// Bytes that were written.
+    pub bytes: f64,
+    /// Flushes of its cache. Syncs that come at once may share one.
+    pub flushes: f64,
+}
+
+impl Device {
+    /// Of the device that holds a directory, as of now.
+    pub fn under(dir: &Path) -> io::Result<Self> {
+        let device = dir.metadata()?.dev();
+        let counts =
+            std::fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)));
+        let field = |n| counts.as_ref().ok()?.split_whitespace().nth(n)?.parse().ok();
+        Ok(Self { bytes: field(6).unwrap_or(f64::NAN) * 512.0, flushes: field(15).unwrap_or(f64::NAN) })
+    }
+
+    /// As [`Device::under`], once nothing of its file system is left to be written.
+    pub fn synced(dir: &Path) -> io::Result<Self> {
+        nix::unistd::syncfs(std::fs::File::open(dir)?)?;
+        Self::under(dir)
+    }
+}

@@ -1,0 +1,149 @@
+//! `seawall-bench mixed`: the worst append while a store does everything that it can do.
+//!
+//! I own the load. One thread appends batches of many sizes to a hundred groups; others compact, write snapshots and scrub;
+//! the store rotates, and merges for two groups that never compact. A raw writer appends the same batches at the same
+//! time, and so meets the same disk. Then it does so alone.
+
+use std::io::Read;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use seawall::{CreateOptions, GroupId};
+use seawall_bench::raw::Raw;
+use seawall_bench::sample::Latencies;
+use seawall_bench::store::Store;
+use seawall_bench::subject::{Item, Subject};
+use seawall_bench::workload::Payloads;
+use serde_json::json;
+
+use crate::{print, print_head};
+
+const GROUPS: u64 = 100;
+/// The first so many never compact; the next has the snapshots.
+const SLOW: u64 = 2;
+const SNAPSHOT_BYTES: usize = 64 << 20;
+const HEAD: &str = "| appends of | seconds | batches | p50 ms | p99 ms | p99.9 ms | worst ms |\n|---|---:|---:|---:|---:|---:|---:|";
+
+/// What is done beside the appends, over and over, with the number of the turn.
+type Chore = fn(&Store, u64) -> Result<()>;
+
+/// Measure the worst append of a mixed load.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// How long the store runs.
+    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    seconds: u64,
+    /// How long the raw writer runs alone afterwards.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    alone: u64,
+    /// One JSON object a line instead of a table.
+    #[arg(long)]
+    json: bool,
+}
+
+impl Args {
+    /// Measures and prints each row.
+    pub(crate) fn run(&self, dir: &Path) -> Result<()> {
+        print_head(self.json, HEAD)?;
+        let dir = tempfile::tempdir_in(dir)?;
+        let store = Store::open(&dir.path().join("store"), GROUPS, &CreateOptions::new(1, 1))?;
+        let (raw, engine) = (Raw::new(dir.path(), 1)?, store.engine());
+        let end = Instant::now() + Duration::from_secs(self.seconds);
+        let (ours, beside, [compactions, snapshots, scrubs]) = std::thread::scope(|scope| {
+            let chores: [(u64, Chore); 3] = [(100, compact), (5_000, snapshot), (100, scrub)];
+            let store = &store;
+            let chores =
+                chores.map(|(pause, chore)| scope.spawn(move || repeat(pause, end, |n| chore(store, n))));
+            let (beside, ours) = (scope.spawn(|| append(&raw, end)), append(store, end));
+            (ours, beside.join().expect("no panic"), chores.map(|chore| chore.join().expect("no panic")))
+        });
+        self.print_row("seawall", self.seconds, &ours?)?;
+        self.print_row("raw, at the same time", self.seconds, &beside?)?;
+        let status = engine.status();
+        let (compactions, snapshots, scrubs, moved) =
+            (compactions?, snapshots?, scrubs?, status.merge.moved_bytes >> 20);
+        drop(store);
+        self.print_row(
+            "raw, alone",
+            self.alone,
+            &append(&raw, Instant::now() + Duration::from_secs(self.alone))?,
+        )?;
+        let done = format!(
+            "\n{} records, {compactions} compactions, {snapshots} snapshots of 64 MiB, {scrubs} scrubs of 4 MiB, {moved} MiB merged",
+            status.durable.0
+        );
+        Ok(print_head(self.json, &done)?)
+    }
+
+    fn print_row(&self, of: &str, seconds: u64, all: &Latencies) -> Result<()> {
+        let ([p50, p99, p999], batches) =
+            ([0.5, 0.99, 0.999].map(|share| all.quantile_us(share) / 1e3), all.count());
+        let worst = all.max_us() / 1e3;
+        let row = json!({
+            "of": of, "seconds": seconds, "batches": batches, "p50_ms": p50, "p99_ms": p99, "p999_ms": p999, "worst_ms": worst,
+        });
+        print(
+            self.json,
+            &row,
+            format_args!("| {of} | {seconds} | {batches} | {p50:.2} | {p99:.2} | {p999:.2} | {worst:.1} |"),
+        )
+    }
+}
+
+/// Calls after each pause of so many milliseconds, with the number of the call; says how many there were.
+fn repeat(pause: u64, end: Instant, mut call: impl FnMut(u64) -> Result<()>) -> Result<u64> {
+    let (pause, mut calls) = (Duration::from_millis(pause), 0);
+    while Instant::now() + pause < end {
+        std::thread::sleep(pause);
+        call(calls)?;
+        calls += 1;
+    }
+    Ok(calls)
+}
+
+/// Batches of 1 to 64 entries, of 256 bytes or 4 KiB; one in 500 has entries of 64 KiB.
+fn append(subject: &dyn Subject, end: Instant) -> Result<Latencies> {
+    let payloads = [256, 4 << 10, 64 << 10].map(|bytes| Payloads::new(64, bytes));
+    let (mut random, mut last, mut latencies) =
+        (fastrand::Rng::with_seed(1), [0; GROUPS as usize], Latencies::default());
+    repeat(1, end, |n| {
+        let data = &payloads[if n % 500 == 499 { 2 } else { usize::from(n % 4 == 3) }];
+        let (count, group) = (random.u64(1..=64), random.u64(..GROUPS));
+        let last = &mut last[group as usize];
+        let items: Vec<_> =
+            (*last + 1..=*last + count).map(|index| Item { group, index, data: data.get(index) }).collect();
+        *last += count;
+        let begun = Instant::now();
+        subject.append(&items).map(|()| latencies.record(begun.elapsed()))
+    })?;
+    Ok(latencies)
+}
+
+/// The groups take turns to give up all that they have.
+fn compact(store: &Store, turn: u64) -> Result<()> {
+    let group = SLOW + 1 + turn % (GROUPS - SLOW - 1);
+    let last = store.engine().group(GroupId(group))?.last.index.0;
+    if last == 0 { Ok(()) } else { store.forget(&[(group, last)]) }
+}
+
+/// No chunk of it is that of another.
+fn snapshot(store: &Store, seed: u64) -> Result<()> {
+    let (engine, group) = (store.engine(), GroupId(SLOW));
+    let last = engine.group(group)?.last;
+    let (mut writer, mut random) =
+        (engine.snapshot_writer(group, last, b"")?, fastrand::Rng::with_seed(seed));
+    // Half of it compresses.
+    let mut noise = [0; 32 << 10];
+    for _ in 0..SNAPSHOT_BYTES / 2 / noise.len() {
+        random.fill(&mut noise);
+        writer.read_from(noise.chain(&[0; 32 << 10][..]))?;
+    }
+    writer.publish()?;
+    Ok(engine.compact_prefix(group, last.index)?)
+}
+
+fn scrub(store: &Store, _: u64) -> Result<()> {
+    ensure!(store.engine().scrub(4 << 20)?.lost.is_empty(), "a scrub found damage");
+    Ok(())
+}
