@@ -4,7 +4,7 @@
 //! the store rotates, and merges for two groups that never compact. A raw writer appends the same batches at the same
 //! time, and so meets the same disk. Then it does so alone.
 
-use std::io::Read;
+use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -137,7 +137,8 @@ fn snapshot(store: &Store, seed: u64) -> Result<()> {
     let mut noise = [0; 32 << 10];
     for _ in 0..SNAPSHOT_BYTES / 2 / noise.len() {
         random.fill(&mut noise);
-        writer.read_from(noise.chain(&[0; 32 << 10][..]))?;
+        writer.write_all(&noise)?;
+        writer.write_all(&[0; 32 << 10])?;
     }
     writer.publish()?;
     Ok(engine.compact_prefix(group, last.index)?)

@@ -292,6 +292,9 @@ impl File for StallingFile {
     fn allocate(&self, len: u64) -> io::Result<bool> {
         self.inner.allocate(len)
     }
+    fn release(&self) {
+        self.inner.release();
+    }
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.inner.set_len(len)
     }

@@ -590,12 +590,12 @@ impl<V: Vfs> Shared<V> {
         assert!(front.frames.queue.is_empty(), "a closed store keeps no frame");
         self.tell(front, settled);
         let Threads { driver, upkeep, merger, watchers } = std::mem::take(&mut *lock(&self.threads));
-        let delivery = lock(&self.delivery).end();
-        let threads = [driver, upkeep, merger, delivery].into_iter().flatten().chain(watchers);
+        let threads = [driver, upkeep, merger].into_iter().flatten().chain(watchers);
         // A callback may itself drop the last handle: a thread does not wait for itself.
         for thread in threads.filter(|thread| !thread.is_current()) {
             drop(thread.join());
         }
+        delivery::end(&self.delivery);
         lock(&self.identity).take();
     }
 }

@@ -532,23 +532,31 @@ impl<V: Vfs> Records<V> {
     }
 
     fn look_once(&self, id: SegmentId) -> Result<Found> {
-        let mut found = Found { records: Vec::new(), last: self.last };
-        let path = file_name(id);
+        let (path, nothing) = (file_name(id), Found { records: Vec::new(), last: self.last });
         let file = match self.vfs.open(&path, Access::Read) {
-            Err(e) if is_moving(&e) => return Ok(found),
+            Err(e) if is_moving(&e) => return Ok(nothing),
             other => other.map_err(Error::io("open", &path))?,
         };
-        let mut fact = match facts::look::<V>(&file, id, &self.shape, Position(0), false) {
+        let found = self.read(&file, id, nothing);
+        // A merged segment may have taken its name and its live entries, and it was emptied.
+        if file.is_named(&path).is_ok_and(|is_named| !is_named) {
+            return Err(Error::io("read", &path)(std::io::ErrorKind::NotFound.into()));
+        }
+        found
+    }
+
+    fn read(&self, file: &V::File, id: SegmentId, mut found: Found) -> Result<Found> {
+        let mut fact = match facts::look::<V>(file, id, &self.shape, Position(0), false) {
             Err(Error::Io { source, .. }) if is_moving(&source) => return Ok(found),
             other => other?,
         };
         let scan = match fact.scan.take() {
             Some(scan) => Some(scan),
-            None => fact.walk::<V>(&file, &self.shape)?,
+            None => fact.walk::<V>(file, &self.shape)?,
         };
         let Some(scan) = scan else { return Ok(found) };
         let sealed_to = fact.footer.as_ref().map(|f| f.trailer.position);
-        let mut window = Window::new(&file).map_err(Error::io("read", &path))?;
+        let mut window = Window::new(file).map_err(Error::io("read", file_name(id)))?;
         for frame in &scan.frames {
             if sealed_to.is_some_and(|to| frame.header.first > to) {
                 break;

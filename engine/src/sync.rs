@@ -2,7 +2,7 @@
 //!
 //! I own three rules. Nobody panics because somebody else did: what a panic may have left half done, the owner of
 //! the lock says and sees to (see commit for the front and the log). Nobody waits for a thread of another process,
-//! nor for a call that hangs once the store is given up. Whatever blocks comes from here, so that a scheduler can
+//! nor for a call that hangs once the store is given up. What the commit queue blocks on comes from here, so that a scheduler can
 //! take its place. I know nothing of what is locked, nor of what a thread does.
 
 use std::any::Any;

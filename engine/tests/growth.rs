@@ -158,6 +158,35 @@ fn zeros_are_written_for_small_frames_unless_a_batch_waits_for_a_thread() {
     }
 }
 
+/// The appends go on from within each piece of zeros, so that they are always ahead.
+#[test]
+fn zeros_go_in_small_pieces_beside_appends_and_end_before_the_segment_does() {
+    let (vfs, engine) = fresh(4096, 4096, 4096);
+    engine.close().unwrap();
+    let (engine, (piece, pieces)) = (Arc::new(open(&vfs, Driver::Threads)), std::sync::mpsc::channel());
+    engine.maintain().unwrap();
+    let append =
+        |engine: &Engine<MemVfs>, count| (0..count).for_each(|_| durably(engine, entries(engine, 1, 8)));
+    let appender = Arc::downgrade(&engine);
+    let turn = Arc::new(std::sync::Mutex::new(()));
+    let (other, mine) = (turn.clone(), turn.lock().unwrap());
+    vfs.set_faults(Some(Arc::new(move |call| {
+        if call.kind == CallKind::Write && call.path.starts_with("spare") {
+            drop(other.lock());
+            append(&*appender.upgrade()?, 100);
+            piece.send((call.offset + call.bytes as u64, call.bytes)).unwrap();
+        }
+        None
+    })));
+    append(&engine, 520);
+    drop(mine);
+    // Of sixteen pieces; the simulated disk allocates by one write.
+    let written: Vec<_> =
+        pieces.iter().take_while(|(end, _)| *end < 4 << 20).map(|(_, bytes)| bytes).collect();
+    assert_eq!(written, [256 << 10; 4]);
+    assert_eq!(engine.status().segments, 1);
+}
+
 #[test]
 fn queued_batches_keep_their_segments_in_a_quiet_store() {
     let (vfs, _) = busy();

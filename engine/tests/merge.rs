@@ -126,6 +126,26 @@ fn entries_that_go_at_any_call_of_a_merge_stay_gone() {
 }
 
 #[test]
+fn a_dump_has_each_live_entry_at_whichever_of_its_calls_a_merge_comes() {
+    for at in 0.. {
+        let (disk, engine) = scattered(Driver::Caller, 16);
+        let (store, _) = Store::open_read_only_in(disk.clone()).unwrap();
+        let (engine, (merged, has_merged)) = (Arc::new(engine), std::sync::mpsc::channel());
+        let merger = Arc::downgrade(&engine);
+        disk.set_faults(Some(Arc::new(move |call| {
+            if call.number == at {
+                merged.send(merger.upgrade()?.merge(&MergePolicy::EAGER).unwrap().moved_bytes).unwrap();
+            }
+            None
+        })));
+        let dumped: Vec<_> =
+            store.records().unwrap().map(Result::unwrap).filter(|r| r.group == SLOW).collect();
+        let Ok(moved) = has_merged.try_recv() else { return assert!(at > 10) };
+        assert!(moved > 0 && (1..=16).all(|index| dumped.iter().any(|r| r.data == slow(index).data)), "{at}");
+    }
+}
+
+#[test]
 fn a_damaged_entry_stays_where_it_is_until_it_is_repaired() {
     let (disk, engine) = scattered(Driver::Caller, 40);
     for (name, content) in &disk.image().files {

@@ -225,6 +225,17 @@ const HOSTS: &[(&str, Host)] = &[
         node.call_all(&[SMALL; 2], || ());
         node.judge();
     }),
+    ("a deferred batch goes along with the next", |image| {
+        let node = Node::open(image, Options::default());
+        let (tell, syncs) = mpsc::channel();
+        node.engine.maintain().unwrap();
+        node.at_each(SYNCS, move || tell.send(()).ok().and(None));
+        node.submit(GROUPS[0], SMALL).unwrap().0.defer();
+        thread::yield_now();
+        node.call(GROUPS[0], &[SMALL]);
+        node.judge();
+        assert_eq!(syncs.try_iter().count(), 1);
+    }),
     ("a window of one entry", |image| {
         let node = Node::open(image, Options { max_in_flight_entries: 1, ..Options::default() });
         node.call_all(&[SMALL; 2], || ());
@@ -305,9 +316,11 @@ const HOSTS: &[(&str, Host)] = &[
                 tell.send(n).unwrap();
             });
         }
-        drop(tell);
+        let ((ticket, _), last) = (node.submit(GROUPS[0], SMALL).unwrap(), move |_| tell.send(4).unwrap());
+        let late = thread::spawn(|| ticket.on_durable(last));
         node.judge();
-        assert_eq!(told.iter().collect::<Vec<_>>(), [0, 1, 2, 3]);
+        late.join().unwrap();
+        assert_eq!(told.iter().take(5).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
     }),
     ("the host syncs the first frame last", |image| {
         let node = Node::open(
@@ -370,6 +383,7 @@ fn an_early_acknowledgement_is_found() {
 /// Wake-ups that only begin or end a wait for a time, of which shuttle knows nothing.
 const OF_TIMERS: &[(&str, &str)] = &[
     ("commit.rs complete", "an idle store is marked"),
+    ("commit/upkeep.rs defer", "a deferred batch is synced"),
     ("commit/merging.rs note_quarter", "a merge begins within a second"),
 ];
 

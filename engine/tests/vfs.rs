@@ -270,6 +270,22 @@ fn the_roots_directories_are_made_and_a_missing_root_is_seen() {
     assert!(OsVfs::at(dir.path().join("file/x")).create_root().is_err());
 }
 
+#[test]
+#[cfg(target_os = "linux")]
+fn a_file_is_released_only_when_its_last_name_is_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (vfs, other) = (OsVfs::at(dir.path()), dir.path().join("other"));
+    vfs.create("f").unwrap().set_len(9 << 20).unwrap();
+    let file = vfs.open("f", Access::Read).unwrap();
+    std::fs::hard_link(dir.path().join("f"), &other).unwrap();
+    vfs.remove("f").unwrap();
+    file.release();
+    assert_eq!(file.len().unwrap(), 9 << 20);
+    std::fs::remove_file(other).unwrap();
+    file.release();
+    assert_eq!(file.len().unwrap(), 4 << 20);
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn a_file_systems_kind_is_named() {

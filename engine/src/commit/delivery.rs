@@ -61,11 +61,20 @@ impl Delivery {
             }
         }
     }
+}
 
-    /// The thread, which ends when it has called all that it was given.
-    pub(super) fn end(&mut self) -> Option<Worker> {
-        self.thread.take().map(|(_, thread)| thread)
+/// Ends the thread when it has called all that it was given. What is handed over meanwhile is called after that.
+pub(super) fn end(delivery: &Mutex<Delivery>) {
+    let mut held = lock(delivery);
+    let Some((sender, thread)) = held.thread.take() else { return };
+    held.calling = true;
+    drop((held, sender));
+    // A callback may itself drop the last handle: a thread does not wait for itself.
+    if !thread.is_current() {
+        drop(thread.join());
     }
+    lock(delivery).calling = false;
+    call_waiting(delivery);
 }
 
 fn start() -> std::io::Result<Thread> {

@@ -284,15 +284,18 @@ impl Front {
     pub(crate) fn outcome(&self, position: Position) -> Option<Outcome> {
         if position <= self.durable {
             Some(Outcome::Durable)
-        } else if self.poison.is_none() && !self.closed {
+        } else if !self.has_ended() {
             None
         } else if position > self.written {
             Some(Outcome::NotDurable)
-        } else if self.poison.is_some() || self.frames.flights.is_empty() {
-            Some(Outcome::Unknown)
         } else {
-            None
+            Some(Outcome::Unknown)
         }
+    }
+
+    /// Whether nothing more becomes durable. What a closed store will never write is told after what it still syncs (C8).
+    fn has_ended(&self) -> bool {
+        self.poison.is_some() || (self.closed && self.frames.flights.is_empty())
     }
 
     pub(crate) fn in_flight(&self) -> usize {
@@ -399,9 +402,8 @@ impl Front {
             assert!(before < frame.last, "frames are settled in their order");
             settled.push((frame, Outcome::Durable));
         }
-        if self.poison.is_some() || self.closed {
-            // (C8) What a closed store will never write is told after what it still syncs.
-            let outcomes: Vec<_> = self.frames.iter().map_while(|frame| self.outcome(frame.last)).collect();
+        if self.has_ended() {
+            let outcomes: Vec<_> = self.frames.iter().filter_map(|frame| self.outcome(frame.last)).collect();
             let untold = self.frames.iter_mut().zip(outcomes);
             for (frame, outcome) in untold.filter(|(frame, _)| frame.gate.outcome().is_none()) {
                 let told = Frame {
@@ -413,7 +415,7 @@ impl Front {
                 settled.push((Box::new(told), outcome));
             }
         }
-        if self.closed && (self.poison.is_some() || self.frames.flights.is_empty()) {
+        if self.closed && self.has_ended() {
             self.frames.queue.clear();
         }
         settled

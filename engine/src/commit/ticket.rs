@@ -97,6 +97,24 @@ mod tests {
     use crate::{CreateOptions, Driver, Engine, GroupId, Options, WriteBatch};
 
     #[test]
+    fn what_is_deferred_becomes_durable_though_nobody_asks() {
+        let vfs = MemVfs::default();
+        Engine::create_in(&vfs, &CreateOptions::new(1, 1)).unwrap();
+        let (engine, _) = Engine::open_in(vfs, Options::default()).unwrap();
+        for group in 0..3 {
+            let mut batch = WriteBatch::new();
+            batch.create_group(GroupId(group));
+            let ticket = engine.write(batch).unwrap();
+            let (shared, position) = (ticket.shared.clone(), ticket.position);
+            ticket.defer();
+            let mut front = shared.front();
+            while front.durable < position {
+                front = shared.pause(front, None);
+            }
+        }
+    }
+
+    #[test]
     fn who_waits_no_longer_leaves_nothing_in_the_queue() {
         let vfs = MemVfs::default();
         Engine::create_in(&vfs, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) })

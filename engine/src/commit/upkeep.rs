@@ -180,7 +180,11 @@ impl<V: Vfs> Shared<V> {
     /// need not wake this thread again.
     fn linger<'a>(&'a self, front: MutexGuard<'a, Front>) -> MutexGuard<'a, Front> {
         let seen = front.submitted;
-        let mut front = self.pause_on(&self.work, front, LINGER);
+        let waited = self.work.wait_timeout_while(front, LINGER, |front| !front.unattended && !front.closed);
+        let Ok((mut front, _)) = waited else {
+            drop(waited);
+            return self.front();
+        };
         front.unattended |= front.written < seen;
         front.lingers = front.submitted > seen;
         front

@@ -9,7 +9,7 @@
 use std::ops::{ControlFlow, Range};
 
 use super::Engine;
-use super::submitted::{Source, check_bounds, find, read_found};
+use super::submitted::{Source, finder, read_found};
 use crate::error::{Error, Result};
 use crate::log::readable::Ahead;
 use crate::planted::Bug;
@@ -117,12 +117,8 @@ impl<V: Vfs> Engine<V> {
     /// with the first that is nowhere.
     fn view(&self, group: GroupId, range: Range<Index>) -> View<V> {
         let front = self.shared.front();
-        let find = |index| {
-            let line = front.groups.get(group).ok_or(Error::UnknownGroup { group })?;
-            check_bounds(group, &line.state, index)?;
-            find(&self.shared, &front, group, index)
-        };
-        let mut sources = Vec::new();
+        let mut find = finder(&self.shared, &front, group);
+        let mut sources = Vec::with_capacity(usize::try_from(range.end.0 - range.start.0).expect("a round"));
         for index in (range.start.0..range.end.0).map(Index) {
             let source = find(index);
             let ends = source.is_err();
@@ -135,10 +131,7 @@ impl<V: Vfs> Engine<V> {
     }
 
     fn source(&self, group: GroupId, index: Index) -> Result<Source<V>> {
-        let front = self.shared.front();
-        let line = front.groups.get(group).ok_or(Error::UnknownGroup { group })?;
-        check_bounds(group, &line.state, index)?;
-        find(&self.shared, &front, group, index)
+        finder(&self.shared, &self.shared.front(), group)(index)
     }
 
     /// What became of an entry whose bytes were read after the view: its segment may have been recycled.

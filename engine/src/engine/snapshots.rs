@@ -62,11 +62,12 @@ impl Drop for Place {
 }
 
 impl<V: Vfs> SnapshotWriter<'_, V> {
-    /// Writes all that a reader gives, and says how many bytes. As [`io::copy`], but the reader fills each chunk itself.
+    /// Writes all that a reader gives, and says how many bytes. As [`io::copy`], but faster: the threads that pack take turns
+    /// at the reader, and each chunk stays with one of them.
     ///
     /// # Errors
     /// Those of `write`; or the reader's, after which `flush` succeeds and the snapshot has what was read until then.
-    pub fn read_from(&mut self, reader: impl io::Read) -> io::Result<u64> {
+    pub fn read_from(&mut self, reader: impl io::Read + Send) -> io::Result<u64> {
         let read = self.builder.read_from(reader);
         // The reader may be that of another snapshot, whose errors say nothing of this store.
         read.inspect_err(|e| {

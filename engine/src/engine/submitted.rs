@@ -87,28 +87,31 @@ pub(super) fn read_found<V: Vfs>(find: impl Fn() -> Result<Source<V>>) -> Result
     }
 }
 
-/// Finds an entry of the submitted state.
-pub(super) fn find<V: Vfs>(
+/// What finds entries of a group in the submitted state. It locks the catalog when it first needs that, and until it is dropped.
+pub(super) fn finder<V: Vfs>(
     shared: &Shared<V>,
     front: &Front,
     group: GroupId,
-    index: Index,
-) -> Result<Source<V>> {
-    let frames = &front.frames;
-    if let Some(position) = front.groups.get(group).and_then(|line| line.pending(index, front.durable)) {
-        return match &front.poison {
-            Some(cause) => Err(Error::Poisoned { cause: cause.clone() }),
-            None => Ok(Source::Memory(frames.record(position).entry().expect("an entry is pending"))),
-        };
+) -> impl FnMut(Index) -> Result<Source<V>> {
+    let (line, mut catalog) = (front.groups.get(group), None);
+    let poisoned = || front.poison.clone().map(|cause| Err(Error::Poisoned { cause }));
+    move |index| {
+        let line = line.ok_or(Error::UnknownGroup { group })?;
+        check_bounds(group, &line.state, index)?;
+        if let Some(position) = line.pending(index, front.durable) {
+            let entry = || front.frames.record(position).entry().expect("an entry is pending");
+            return poisoned().unwrap_or_else(|| Ok(Source::Memory(entry())));
+        }
+        match catalog.get_or_insert_with(|| shared.segments.catalog()).locate(group, index) {
+            Some((reader, location)) => Ok(Source::Disk(reader, location)),
+            // Written but not durable operations of a poisoned handle took it away.
+            None => poisoned().unwrap_or_else(|| nowhere(group, index)),
+        }
     }
-    match (Written { shared, frames }).find(group, index) {
-        Some(source) => Ok(source),
-        // Written but not durable operations of a poisoned handle took it away.
-        None => match &front.poison {
-            Some(cause) => Err(Error::Poisoned { cause: cause.clone() }),
-            None => panic!("entry {index} of group {group} is within its bounds and nowhere"),
-        },
-    }
+}
+
+fn nowhere(group: GroupId, index: Index) -> ! {
+    panic!("entry {index} of group {group} is within its bounds and nowhere")
 }
 
 /// What was submitted before.
@@ -118,15 +121,10 @@ pub(super) struct Written<'a, V: Vfs> {
 }
 
 impl<V: Vfs> Written<'_, V> {
-    fn find(&self, group: GroupId, index: Index) -> Option<Source<V>> {
-        let (reader, location) = self.shared.segments.catalog().locate(group, index)?;
-        Some(Source::Disk(reader, location))
-    }
-
     /// Submission asks for nothing else, and of a handle that is not poisoned.
     fn known(&self, group: GroupId, index: Index) -> Source<V> {
-        let source = self.find(group, index);
-        source.unwrap_or_else(|| panic!("entry {index} of group {group} is within its bounds and nowhere"))
+        let found = self.shared.segments.catalog().locate(group, index);
+        found.map_or_else(|| nowhere(group, index), |(reader, location)| Source::Disk(reader, location))
     }
 }
 

@@ -8,7 +8,7 @@
 //! [`ChunkUse::point`] and [`discard`](super::collect::discard).
 
 use std::collections::BTreeSet;
-use std::io::{self, Read};
+use std::io;
 use std::sync::Arc;
 
 use mincdc::{MinCdcHash4, SliceChunker};
@@ -24,6 +24,8 @@ use crate::snapshot::writer::{Packer, Writer, Writers};
 use crate::sync::{Mutex, lock};
 use crate::types::Digest;
 use crate::vfs::Vfs;
+
+mod pull;
 
 /// What a file takes of a disk at least. To cut chunks shorter saves nothing.
 pub(crate) const BLOCK: usize = 4096;
@@ -174,27 +176,6 @@ impl<V: Vfs> SnapshotBuilder<V> {
         self.total + self.buffered() as u64
     }
 
-    /// Takes all that a reader gives, without a copy between; says how much. An error of the reader spends nothing.
-    pub(crate) fn read_from(&mut self, mut reader: impl Read) -> io::Result<u64> {
-        self.check_unspent()?;
-        let before = self.len();
-        loop {
-            let room = self.chunk_bytes - self.buffered();
-            self.buffer.reserve_exact(room);
-            if (&mut reader).take(room as u64).read_to_end(&mut self.buffer)? < room {
-                return Ok(self.len() - before);
-            }
-            self.cut_if_full()?;
-        }
-    }
-
-    fn cut_if_full(&mut self) -> io::Result<()> {
-        if self.buffered() < self.chunk_bytes {
-            return Ok(());
-        }
-        self.cut(self.boundary()).inspect_err(|_| self.abandon())
-    }
-
     /// Whether it has failed, or is finished.
     pub(crate) fn is_spent(&self) -> bool {
         self.spent
@@ -216,8 +197,8 @@ impl<V: Vfs> SnapshotBuilder<V> {
         chunks.next().expect("the buffer is full").len()
     }
 
-    /// Makes a chunk of the first bytes that are buffered.
-    fn cut(&mut self, len: usize) -> io::Result<()> {
+    /// Adds a chunk to those that the manifest will name.
+    fn list(&mut self, hash: Digest, len: usize) -> io::Result<ChunkRef> {
         if self.chunks.len() >= usize::try_from(MAX_CHUNKS).expect("at least 32-bit") {
             return Err(io::Error::new(
                 io::ErrorKind::FileTooLarge,
@@ -225,9 +206,15 @@ impl<V: Vfs> SnapshotBuilder<V> {
             ));
         }
         let raw_len = u32::try_from(len).expect("bounded by the chunk size");
-        let part = ChunkRef { hash: Digest::of(&self.buffer[ChunkBytes::LEN..][..len]), raw_len };
+        let part = ChunkRef { hash, raw_len };
         self.chunks.push(part);
         self.total += u64::from(raw_len);
+        Ok(part)
+    }
+
+    /// Makes a chunk of the first bytes that are buffered.
+    fn cut(&mut self, len: usize) -> io::Result<()> {
+        let part = self.list(Digest::of(&self.buffer[ChunkBytes::LEN..][..len]), len)?;
         if self.given.insert(part.hash) {
             let full = self.buffered() == self.chunk_bytes;
             if full && self.threads > 0 && self.others.is_none() {
@@ -258,7 +245,10 @@ impl<V: Vfs> io::Write for SnapshotBuilder<V> {
         self.check_unspent()?;
         let taken = bytes.len().min(self.chunk_bytes - self.buffered());
         self.buffer.extend_from_slice(&bytes[..taken]);
-        self.cut_if_full().map(|()| taken)
+        if self.buffered() == self.chunk_bytes {
+            self.cut(self.boundary()).inspect_err(|_| self.abandon())?;
+        }
+        Ok(taken)
     }
 
     /// Does nothing: where a chunk ends is given by the bytes alone.

@@ -158,7 +158,7 @@ impl File for MemFile {
         super::write_all_at::<MemVfs>(self, &zeros, end).map(|()| true)
     }
 
-    /// In one step, of which a crash may leave any length.
+    /// In one step. The engine alone asks, and of no file with a name.
     fn release(&self) {
         let _ = self.file.set_len(0);
     }

@@ -222,14 +222,10 @@ impl Publish {
             };
             let (mut writer, bar) =
                 (place.said(engine.snapshot_writer(group, id, &membership))?, place.bar(input.len));
-            loop {
-                match writer.read_from((&mut input.bytes).take(4 << 20)) {
-                    Ok(0) => break,
-                    Ok(taken) => bar.inc(taken),
-                    Err(e) if writer.flush().is_ok() => return Err(Failure::input(&input.name, &e)),
-                    Err(e) => return Err(place.failed("writing", e)),
-                }
-            }
+            match writer.read_from(bar.wrap_read(&mut input.bytes)) {
+                Err(e) if writer.flush().is_ok() => return Err(Failure::input(&input.name, &e)),
+                written => written.map_err(|e| place.failed("writing", e))?,
+            };
             place.said(writer.publish()).map(|_| (id, bar.position()))
         })?;
         if *json {
@@ -318,7 +314,7 @@ impl Place {
 /// A file, or standard input.
 struct Input {
     name: String,
-    bytes: BufReader<Box<dyn Read>>,
+    bytes: BufReader<Box<dyn Read + Send>>,
     len: Option<u64>,
 }
 
@@ -328,7 +324,8 @@ impl Input {
         let file = path.map(File::open).transpose().map_err(|e| Failure::input(&name, &e))?;
         let len =
             file.as_ref().and_then(|file| file.metadata().ok()).filter(|m| m.is_file()).map(|m| m.len());
-        let bytes: Box<dyn Read> = if let Some(file) = file { Box::new(file) } else { Box::new(io::stdin()) };
+        let bytes: Box<dyn Read + Send> =
+            if let Some(file) = file { Box::new(file) } else { Box::new(io::stdin()) };
         Ok(Self { name, bytes: BufReader::with_capacity(128 << 10, bytes), len })
     }
 }

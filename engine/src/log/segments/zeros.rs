@@ -27,7 +27,7 @@ const LATE: f64 = 0.875;
 /// Who asks for a spare.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// Somebody waits for it.
+    /// Somebody may wait for it.
     AtOnce,
     /// It is made in the background.
     Spread,
@@ -83,7 +83,7 @@ impl<V: Vfs> Segments<V> {
                 match traffic.urge(written as f64 / len as f64).filter(|_| spares >= RESERVED_SEGMENTS) {
                     Some(zeros) => return zeros,
                     None if !self.keeping.is_wanted() => thread::sleep(REST),
-                    // Who recycles or merges is not to wait for rests.
+                    // A compaction or a merge is not to wait for rests.
                     None if traffic.payload < WORTH_ZEROS => return Zeros::Written,
                     None => return Zeros::Allocated,
                 }

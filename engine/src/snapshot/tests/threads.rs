@@ -17,6 +17,16 @@ fn seal_on<V: Vfs>(vfs: &V, known: &Known, threads: usize, bytes: &[u8]) -> io::
     builder.finish()
 }
 
+/// The same, of which the middle comes from a reader.
+fn pull_on<V: Vfs>(vfs: &V, known: &Known, threads: usize, bytes: &[u8]) -> io::Result<SealedSnapshot> {
+    let mut builder = builder(vfs, known, 2, Some(1)).on_threads(threads);
+    let (start, end) = (bytes.len() / 9, bytes.len() - bytes.len() / 9);
+    builder.write_all(&bytes[..start])?;
+    assert_eq!(builder.read_from(&bytes[start..end])?, (end - start) as u64);
+    builder.write_all(&bytes[end..])?;
+    builder.finish()
+}
+
 /// Thirty chunks, some of them equal, and a short one.
 fn sample() -> Vec<u8> {
     [noise(64 * 10, 1), text(64 * 10), noise(64 * 10, 1), noise(5, 9)].concat()
@@ -32,6 +42,9 @@ fn the_files_are_those_of_one_thread() {
             let (vfs, known) = (disk(), Known::default());
             assert_eq!(seal_on(&vfs, &known, threads, bytes).unwrap(), expected);
             assert_eq!(vfs.durable_image().files, alone.durable_image().files);
+            let pulled = disk();
+            assert_eq!(pull_on(&pulled, &Known::default(), threads, bytes).unwrap(), expected);
+            assert_eq!(pulled.durable_image().files, alone.durable_image().files);
             for threads in [1, 2, 5] {
                 let reader = SnapshotReader::open(&vfs, &WHO, expected.digest).unwrap();
                 let mut back = Vec::new();
@@ -40,6 +53,25 @@ fn the_files_are_those_of_one_thread() {
             }
         }
     }
+}
+
+#[test]
+fn a_reader_that_fails_leaves_what_it_gave_and_the_cuts_are_those_of_writes() {
+    struct Broken;
+    impl Read for Broken {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            Err(io::ErrorKind::TimedOut.into())
+        }
+    }
+    let bytes = noise(300_000, 3);
+    let [mut written, mut pulled] = [0, 3].map(|threads| {
+        SnapshotBuilder::new(disk(), spec(2), None, 32 << 10, Known::default()).unwrap().on_threads(threads)
+    });
+    written.write_all(&bytes).unwrap();
+    let (first, rest) = bytes.split_at(200_001);
+    assert_eq!(pulled.read_from(first.chain(Broken)).unwrap_err().kind(), io::ErrorKind::TimedOut);
+    pulled.read_from(rest).unwrap();
+    assert_eq!(pulled.finish().unwrap(), written.finish().unwrap());
 }
 
 #[test]
@@ -57,13 +89,18 @@ fn the_manifest_comes_after_every_sync() {
 
 #[test]
 fn any_call_that_fails_once_changes_nothing() {
+    fail_each_call(|vfs, known| seal_on(vfs, known, 3, &sample()));
+    fail_each_call(|vfs, known| pull_on(vfs, known, 3, &sample()));
+}
+
+fn fail_each_call(seal: fn(&MemVfs, &Known) -> io::Result<SealedSnapshot>) {
     let mut failed = 0;
     for at in 0.. {
         let (vfs, known) = (disk(), Known::default());
         let older = publish(&vfs, &known, 1, &noise(64 * 3, 1));
         let before = vfs.image();
         let hit = fail_once(&vfs, at, EIO);
-        let result = seal_on(&vfs, &known, 3, &sample());
+        let result = seal(&vfs, &known);
         vfs.set_faults(None);
         let Some(kind) = *hit.lock().unwrap() else { break };
         if let Err(error) = result {
@@ -73,7 +110,7 @@ fn any_call_that_fails_once_changes_nothing() {
             failed += 1;
         }
         if kind != CallKind::SyncDir {
-            let digest = seal_on(&vfs, &known, 3, &sample()).unwrap().digest;
+            let digest = seal(&vfs, &known).unwrap().digest;
             assert_eq!(read(&power_loss(&vfs), digest).unwrap(), sample());
         }
     }
