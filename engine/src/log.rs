@@ -212,7 +212,9 @@ impl<V: Vfs> Log<V> {
         }
         // Most items went on with a run.
         self.active.footer.runs = catalog.index.begun;
-        catalog.traffic.note_frame(header.payload_len as usize, end, self.active.header.size);
+        // As admission counts it.
+        let taken = end + self.active.largest_state;
+        catalog.traffic.note_frame(header.payload_len as usize, taken, self.active.header.size);
         drop(catalog);
         assert!(records.is_empty(), "each record of the frame was taken");
         assert_eq!(*position, header.last(), "the frame and the log count alike");

@@ -173,12 +173,12 @@ fn zeros_go_in_small_pieces_beside_appends_and_end_before_the_segment_does() {
     vfs.set_faults(Some(Arc::new(move |call| {
         if call.kind == CallKind::Write && call.path.starts_with("spare") {
             drop(other.lock());
-            append(&*appender.upgrade()?, 100);
+            append(&*appender.upgrade()?, if call.bytes == 256 << 10 { 100 } else { 0 });
             piece.send((call.offset + call.bytes as u64, call.bytes)).unwrap();
         }
         None
     })));
-    append(&engine, 520);
+    append(&engine, 400);
     drop(mine);
     // Of sixteen pieces; the simulated disk allocates by one write.
     let written: Vec<_> =

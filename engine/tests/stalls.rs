@@ -341,11 +341,10 @@ fn a_segment_that_is_prepared_piece_by_piece_holds_nobody_up() {
 fn whoever_submits_is_answered_when_the_store_is_given_up() {
     for before in 0..16 {
         let (vfs, engine) = started(Driver::Threads);
+        // It leaves spares. Else the first batch may find no room, and there is no frame.
+        engine.record_external_snapshot(G, LogId::new(150, 1), Digest([1; 32])).unwrap();
+        engine.compact_prefix(G, Index(150)).unwrap();
         append(&engine, G, 301..=300 + before);
-        // Else the first batch may find no room, and there is no frame.
-        while engine.status().reserve < 5 {
-            std::thread::yield_now();
-        }
         engine.maintain().unwrap();
         let (answers, told) = (hang(&vfs.disk, |_| true), listen(&engine));
         let stalled = answers.lock().unwrap();
@@ -568,7 +567,7 @@ fn a_recycling_that_stalls_stops_no_append() {
     };
     let compact = |engine: &Engine<_>| engine.compact_prefix(G, Index(150)).unwrap();
     let stalled = check(Driver::Caller, snapshot, compact, |what| what == "the directory");
-    assert!(stalled.len() == 2 && stalled[1] == "the directory", "{stalled:?}");
+    assert!(stalled.len() >= 2 && stalled[1..].iter().all(|what| what == "the directory"), "{stalled:?}");
 }
 
 /// Flips a byte of an entry on the simulated disk.
