@@ -57,8 +57,9 @@ the first copy is there; the second counts where a second fault takes that
 a trailer that counts too much damage makes the next open look
     log/repair.rs exchange write_at 2
 a spare is given a segment's name, and the directory synced, before a byte is written to it
-    log/segments.rs recycle_some sync_dir; log/spares.rs prepare sync_dir
-    recovery/apply.rs clear_unfinished sync_dir
+    log/spares.rs prepare sync_dir; recovery/apply.rs clear_unfinished sync_dir
+the same; and an open needs nothing of a dead segment that was emptied
+    log/segments.rs recycle_some sync_dir
 the segment is then opened by its new name, which is not there
     log/segments.rs retire rename; recovery/apply.rs place_fresh rename
 the next open recycles what is left

@@ -386,9 +386,7 @@ impl<V: Vfs> Segments<V> {
             }
         }
         // Those before one that could not be opened are prepared all the same.
-        let is_changed =
-            !renamed.is_empty() || (removed.is_some() && !V::planted(Bug::ReleasedBeforeRemoved));
-        let synced = if is_changed { self.vfs.sync_dir("") } else { Ok(()) };
+        let synced = if renamed.is_empty() && removed.is_none() { Ok(()) } else { self.vfs.sync_dir("") };
         let (mut catalog, has_more) = (self.catalog(), dead.len() > 0);
         for (id, at, sealed) in dead {
             catalog.dead.insert(id, at);

@@ -175,6 +175,9 @@ impl<V: Vfs> Merger<V> {
             segments.catalog().sealed.insert(id, Readable::new(open, old.salt, old.trailer).into());
         }
         segments.vfs.rename(NEW_NAME, &old.path).map_err(Error::io("rename to", &old.path))?;
+        if V::planted(Bug::MergeEmptiesEarly) {
+            file.release();
+        }
         segments.vfs.sync_dir("").map_err(Error::io("sync the directory for", &old.path))?;
         let new = Readable::new(segments.cache.hold(old.path.clone()), old.salt, Some(trailer));
         let ids: Vec<SegmentId> = sources.iter().map(|source| source.trailer.segment).collect();
