@@ -74,7 +74,7 @@ fn compare(framework: &str, load: Load, rounds: u32, dir: &Path) -> Result<Vec<L
         samples.push(run(tempfile::tempdir_in(dir)?.path(), load)?);
         Ok(())
     })?;
-    let version = |package| seawall_bench::version(include_str!("../Cargo.lock"), package);
+    let version = |package: &str| seawall_bench::version(include_str!("../Cargo.lock"), package);
     let line = |(store, _, samples): &(&str, _, Vec<Sample>)| Line {
         framework: format!("{framework} {}", version(framework)),
         clients: load.clients,
