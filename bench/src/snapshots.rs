@@ -38,7 +38,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 50)]
     kills: usize,
     /// How often the writing is timed.
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     /// Chooses the places and the kills.
     #[arg(long, default_value_t = 1)]

@@ -133,6 +133,7 @@ impl<V: Vfs> Catalog<V> {
     pub(super) fn merged(&mut self, sources: &[SegmentId], runs: &[segment::Run], reader: Arc<Readable<V>>) {
         let (id, others) = sources.split_last().expect("a merge has a source");
         self.index.merged(sources, runs);
+        self.traffic.merged_in = Some(self.active);
         self.sealed.insert(*id, reader);
         self.dead.remove(id);
         self.note_emptied(self.dropped);
