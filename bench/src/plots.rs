@@ -106,7 +106,8 @@ fn page(dir: &Path, results: &Results) -> anyhow::Result<PathBuf> {
     let mut page = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><title>seawall, measured</title>\
          <style>body{{font:16px sans-serif;max-width:{WIDTH}px;margin:2em auto}}svg{{max-width:100%;height:auto}}</style>\
-         <h1>seawall, measured</h1><p>{}. A bar is the interval of 95 %. RESULTS.md has the figures and their commands.\n",
+         <h1>seawall, measured</h1><p>A bar is the interval of 95 %. RESULTS.md has the figures, their dates and commands.\n\
+         The durable appends are of {}.\n",
         escaped(&results.environment.to_string()),
     );
     for (start, title) in SECTIONS {
@@ -119,7 +120,7 @@ fn page(dir: &Path, results: &Results) -> anyhow::Result<PathBuf> {
             page += &format!("<h2>{title}</h2>\n{plots}");
         }
     }
-    page += "<h2>The engines</h2><ul>";
+    page += "<ul>";
     page.extend(results.engines.iter().map(|engine| format!("<li>{}\n", escaped(engine))));
     let path = dir.join("index.html");
     std::fs::write(&path, page + "</ul>\n").with_context(|| format!("writing {}", path.display()))?;
