@@ -264,7 +264,10 @@ fn older_segments<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
         let (entries, runs) = verdict.index.tables();
         verdict.index.seal(fact.id, &runs);
         let lost = lost::of_frames::<V>(fact.id, scan, taken, verdict);
-        let ending = Ending { seal: Seal::Recovered, next, position: cut, chain, cut: offset, lost };
+        // Where the segments between are gone, the cut is of records that never stood here.
+        let follows = successor.is_some_and(|h| h.previous == fact.id && !h.is_merged());
+        let position = if follows { cut } else { cut.min(scan.position) };
+        let ending = Ending { seal: Seal::Recovered, next, position, chain, cut: offset, lost };
         // The state at this cut is in the successor's checkpoint; without one here, this segment is
         // walked again should it ever be the newest.
         verdict.unsealed.push(Unsealed { at, entries, runs, ending, state: Vec::new() });
