@@ -1,11 +1,12 @@
 //! `seawall-bench crowd`: an open, a rotation and the memory of a group, by the number of groups.
 //!
 //! I own the store: default options, and in each group a vote, a snapshot pointer and an entry. Each open is a process
-//! of its own (see `seawall_bench::reopen`). A rotation is the wait for the append that begins a segment.
+//! of its own (see `seawall_bench::reopen`). A rotation is the wait for the append of 64 KiB that begins a segment, and what
+//! its thread writes meanwhile.
 
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use seawall::{
     CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, Options, Outcome, Vote, WriteBatch,
 };
@@ -40,6 +41,7 @@ struct Row {
     closed_ms: f64,
     unclosed_ms: f64,
     rotation_ms: f64,
+    rotation_kib: f64,
     bytes_a_group: u64,
     disk_mib: u64,
 }
@@ -47,13 +49,12 @@ struct Row {
 impl Args {
     /// Measures and prints each size.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
-        let head =
-            "| groups | open, ms | open without a close, ms | rotation, ms | memory a group, B | disk, MiB |";
-        print_head(self.json, &format!("{head}\n|---:|---:|---:|---:|---:|---:|"))?;
+        let head = "| groups | open, ms | open without a close, ms | rotation, ms | it writes, KiB | memory a group, B | disk, MiB |";
+        print_head(self.json, &format!("{head}\n|---:|---:|---:|---:|---:|---:|---:|"))?;
         for groups in &self.groups {
             let row = self.measure(dir, *groups)?;
-            let Row { closed_ms, unclosed_ms, rotation_ms, bytes_a_group, disk_mib, .. } = row;
-            let times = format!("{closed_ms:.1} | {unclosed_ms:.1} | {rotation_ms:.1}");
+            let Row { closed_ms, unclosed_ms, rotation_ms, rotation_kib, bytes_a_group, disk_mib, .. } = row;
+            let times = format!("{closed_ms:.1} | {unclosed_ms:.1} | {rotation_ms:.1} | {rotation_kib:.0}");
             print(self.json, &row, format_args!("| {groups} | {times} | {bytes_a_group} | {disk_mib} |"))?;
         }
         Ok(())
@@ -70,8 +71,8 @@ impl Args {
         let opens = (0..=self.rounds).map(open).collect::<anyhow::Result<Vec<Cost>>>()?;
         let ms: Vec<_> = opens.iter().map(|cost| cost.seconds * 1e3).collect();
         let (engine, _) = Engine::open(&store, Options::default())?;
-        let rotations =
-            (0..self.rounds).map(|_| rotate(&engine, &store)).collect::<anyhow::Result<Vec<_>>>()?;
+        let (rotations, written): (Vec<_>, Vec<_>) =
+            (0..self.rounds).map(|_| rotate(&engine, &store)).collect::<anyhow::Result<_>>()?;
         drop(engine);
         let (engine, report) = Engine::open(&store, Options::default())?;
         ensure!(!report.is_alarm(), "{report}");
@@ -83,8 +84,8 @@ impl Args {
             );
         }
         let bytes_a_group = (opens[1].anonymous_kib << 10) / groups;
-        let (closed_ms, rotation_ms) = (median(&ms[1..]), median(&rotations));
-        Ok(Row { groups, closed_ms, unclosed_ms: ms[0], rotation_ms, bytes_a_group, disk_mib })
+        let (closed_ms, rotation_ms, rotation_kib) = (median(&ms[1..]), median(&rotations), median(&written));
+        Ok(Row { groups, closed_ms, unclosed_ms: ms[0], rotation_ms, rotation_kib, bytes_a_group, disk_mib })
     }
 }
 
@@ -108,8 +109,8 @@ fn fill(engine: &Engine, groups: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Appends until another segment is begun; milliseconds of the append that began it, from when it was taken.
-fn rotate(engine: &Engine, store: &Path) -> anyhow::Result<f64> {
+/// Appends until another segment is begun; milliseconds and KiB of the append that began it, from when it was taken.
+fn rotate(engine: &Engine, store: &Path) -> anyhow::Result<(f64, f64)> {
     let newest = || -> anyhow::Result<_> {
         let paths = std::fs::read_dir(store)?.flatten().map(|entry| entry.path());
         Ok(paths.filter(|path| path.extension().is_some_and(|end| end == "seg")).max())
@@ -118,13 +119,20 @@ fn rotate(engine: &Engine, store: &Path) -> anyhow::Result<f64> {
     loop {
         let mut batch = WriteBatch::new();
         batch.append(group, Entry::command(engine.group(group)?.last.index.0 + 1, 1, data.get(0)));
-        let ticket = engine.write(batch)?;
+        let (ticket, written) = (engine.write(batch)?, written_kib()?);
         let ms = milliseconds(|| {
             ensure!(ticket.wait() == Outcome::Durable, "the store failed");
             Ok(())
         })?;
         if newest()? != before {
-            return Ok(ms);
+            return Ok((ms, written_kib()? - written));
         }
     }
+}
+
+/// What this thread has given to calls that write (proc_pid_io(5)).
+fn written_kib() -> anyhow::Result<f64> {
+    let counts = std::fs::read_to_string("/proc/thread-self/io")?;
+    let bytes = counts.lines().find_map(|line| line.strip_prefix("wchar: ")).context("a count of bytes")?;
+    Ok(bytes.parse::<f64>()? / 1024.0)
 }

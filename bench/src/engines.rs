@@ -47,6 +47,7 @@ pub(crate) const ENGINES: &[Engine] = &[
     own("seawall", "default options. It does not compress entries"),
     own("seawall-512", "alignment units of 512 bytes"),
     own("seawall-batched", "its host batches what waits, as for engines without callbacks"),
+    own("seawall-read", "its host asks for entries of its own (`read`), and not for a look at them (`scan`)"),
     peer(
         "raft-engine",
         "",
@@ -89,6 +90,7 @@ impl Engine {
         match (self.name, workload.shape) {
             ("raw-8", shape) => shape != Shape::Callers(1),
             ("seawall-batched", shape) => matches!(shape, Shape::Deep(_)),
+            ("seawall-read", _) => false,
             _ => true,
         }
     }

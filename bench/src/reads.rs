@@ -23,7 +23,7 @@ pub(crate) struct Args {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "seawall,raft-engine,lmdb,redb,sqlite,fjall,raft-log,sled"
+        default_value = "seawall,seawall-read,raft-engine,lmdb,redb,sqlite,fjall,raft-log,sled"
     )]
     engines: Vec<String>,
     /// MiB of entries of 1 KiB.

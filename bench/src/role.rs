@@ -14,7 +14,7 @@ use crate::fresh::Fresh;
 use crate::raw::Raw;
 use crate::reopen::{Fill, Of};
 use crate::serve::{Open, answer};
-use crate::store::{Batched, Store, at_full_size};
+use crate::store::{Batched, Owning, Store, at_full_size};
 use crate::subject::Subject;
 use crate::workload::Workload;
 
@@ -77,6 +77,7 @@ pub fn open(engine: &str, dir: &Path, groups: u64) -> anyhow::Result<Arc<dyn Sub
         "raw-growing" => Arc::new(Raw::growing(dir)?),
         "seawall" => Arc::new(store(4096)?),
         "seawall-batched" => Arc::new(Batched::new(store(4096)?)),
+        "seawall-read" => Arc::new(Owning(store(4096)?)),
         "seawall-512" => Arc::new(store(512)?),
         "seawall-full-size" => Arc::new(Store::open(&dir.join("store"), groups, &at_full_size())?),
         _ => anyhow::bail!("no engine {engine:?}"),

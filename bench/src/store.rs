@@ -111,6 +111,20 @@ impl Subject for Store {
     }
 }
 
+/// A store whose host keeps the entries that it reads.
+pub struct Owning(pub Store);
+
+impl Subject for Owning {
+    fn append(&self, items: &[Item]) -> anyhow::Result<()> {
+        self.0.append(items)
+    }
+
+    fn read(&self, group: u64, first: u64, count: u64) -> anyhow::Result<u64> {
+        let entries = self.0.engine().read(GroupId(group), Index(first)..Index(first + count), u64::MAX)?;
+        Ok(entries.iter().map(|entry| entry.data.len() as u64).sum())
+    }
+}
+
 /// A store with one group whose host batches what waits, as it would for an engine without callbacks.
 pub struct Batched {
     store: Store,

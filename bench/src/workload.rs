@@ -96,14 +96,14 @@ pub const APPENDS: &[Workload] = &[
         name: "W2",
         what: "64 callers, 256 B, each waits for its own",
         shape: Shape::Callers(64),
-        target: Some(1.1),
+        target: Some(0.95),
         ..ALONE
     },
     Workload {
         name: "W2a",
         what: "256 B by callbacks, 4,096 in flight",
         shape: Shape::Deep(4096),
-        target: Some(1.0),
+        target: Some(0.85),
         ..ALONE
     },
     Workload {

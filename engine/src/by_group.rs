@@ -2,15 +2,17 @@
 //!
 //! I own the engine's only hash table: records name groups in any order, and a tree of thousands costs
 //! more for each record than the record. (Y1) Its order is never seen: who walks over groups goes by
-//! their numbers. I do not know what is kept.
+//! their numbers. The table holds places alone, and the groups stand side by side: an empty bucket costs nine bytes, and a
+//! host that goes round its groups reads memory in order. I do not know what is kept.
 
-use rustc_hash::FxHashMap;
+use indexmap::IndexMap;
+use rustc_hash::FxBuildHasher;
 
 use crate::types::GroupId;
 
 /// One `T` a group.
 #[derive(Clone, Debug)]
-pub(crate) struct ByGroup<T>(FxHashMap<GroupId, T>);
+pub(crate) struct ByGroup<T>(IndexMap<GroupId, T, FxBuildHasher>);
 
 impl<T> ByGroup<T> {
     #[inline]
@@ -28,7 +30,7 @@ impl<T> ByGroup<T> {
     }
 
     pub(crate) fn remove(&mut self, group: GroupId) -> Option<T> {
-        self.0.remove(&group)
+        self.0.swap_remove(&group)
     }
 
     /// What the group has, or a new one.
@@ -63,7 +65,7 @@ fn sorted<T>(all: impl Iterator<Item = (GroupId, T)>) -> impl ExactSizeIterator<
 
 impl<T> Default for ByGroup<T> {
     fn default() -> Self {
-        Self(FxHashMap::default())
+        Self(IndexMap::default())
     }
 }
 

@@ -448,7 +448,7 @@ impl<V: Vfs> Shared<V> {
     /// Waits until the stream is settled up to a position, committing it on this thread if nobody
     /// else does.
     pub(crate) fn wait(self: &Arc<Self>, position: Position) -> Outcome {
-        let front = self.front();
+        let mut front = self.front();
         let Some(gate) = front.gate(position) else {
             return front.outcome(position).expect("what has no gate is settled");
         };
@@ -605,7 +605,7 @@ pub(crate) struct Turn<'a, V: Vfs>(&'a Shared<V>);
 
 impl<V: Vfs> Turn<'_, V> {
     /// As [`Log::repair`].
-    pub(crate) fn repair(&self, group: GroupId, entry: &Entry) -> Result<bool> {
+    pub(crate) fn repair(&self, group: GroupId, entry: &Entry) -> Result<Option<bool>> {
         self.change("repair", |log| log.repair(group, entry))
     }
 
@@ -618,7 +618,7 @@ impl<V: Vfs> Turn<'_, V> {
         let mut log = self.0.log();
         let changed = unwound(|| change(&mut log));
         let changed = changed.unwrap_or_else(|e| Err(Error::io(doing, "a segment")(e)));
-        // It may go on in a fresh segment.
+        // It may have gone on in a fresh segment.
         let tail = log.tail();
         drop(log);
         let mut front = self.0.front();

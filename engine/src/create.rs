@@ -84,7 +84,7 @@ pub(crate) fn unnamed<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<(V::Fi
     sync_names(vfs)?;
     let cache = FileCache::new(vfs);
     let segment = description(&cache, &file_name(first.segment))?;
-    let active = start_segment(&cache, segment, first, &state::encode(&Groups::new()), 0)?;
+    let active = start_segment(&cache, segment, first, state::encode(&Groups::new()), 0)?;
     Log::new(shape, cache, active, 0, high, journal)?.seal(Seal::Closed, SegmentId(0))?;
     Ok((file, identity))
 }

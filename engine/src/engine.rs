@@ -229,8 +229,8 @@ impl<V: Vfs> Engine<V> {
 
     /// Takes the batch if there is room for it.
     fn try_write(&self, batch: &mut WriteBatch) -> Result<Ticket<V>> {
-        let front = self.submit(batch)?;
-        Ok(Ticket::new(self.shared.clone(), &front))
+        let mut front = self.submit(batch)?;
+        Ok(Ticket::new(self.shared.clone(), &mut front))
     }
 
     fn submit(&self, batch: &mut WriteBatch) -> Result<MutexGuard<'_, Front>> {
@@ -242,16 +242,14 @@ impl<V: Vfs> Engine<V> {
         if self.replacement.is_some() {
             replacement::check_recovering::<V>(&front.groups, batch)?;
         }
-        let (written, batch) =
-            (Written { shared: &self.shared, frames: &front.frames }, std::mem::take(batch));
+        let written = Written { shared: &self.shared, frames: &front.frames };
         let Front { groups, draft, durable, submitted, .. } = front;
         let examined = examine::<V, _>(groups, &written, *durable, *submitted, batch, draft);
         examined.inspect_err(count_regression)?;
-        let passes = damage::still_lost::<V>(front).and_then(|left| {
-            self.check_state(front)?;
-            Ok(left)
-        });
-        front.blocked = passes.inspect_err(|_| front.draft.take_back(&mut front.groups))?;
+        if !front.blocked.is_empty() || front.draft.growth > 0 {
+            let left = damage::still_lost::<V>(front).and_then(|left| self.check_state(front).map(|()| left));
+            front.blocked = left.inspect_err(|_| front.draft.take_back(&mut front.groups))?;
+        }
         self.shared.accept(front);
         Ok(guard)
     }

@@ -2,7 +2,7 @@
 //!
 //! I own the look at every file of the directory, and all reading that an open decides by. (A1) Looking never changes. (A2) A read error is an
 //! error, never the end of a file. (A3) What is read is bounded by headers, trailers, run tables and
-//! the segments without a good footer. I do not know what a fact means (see recovery).
+//! the segments without a good footer, and the newest. I do not know what a fact means (see recovery).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -53,7 +53,7 @@ pub struct SegmentFact {
     pub footer: Option<FooterFact>,
     /// The trailer of a damaged footer.
     pub bad_footer: Option<Trailer>,
-    /// The state in its footer, of one in which the log may end.
+    /// The state at its end, of a sealed one in which the log may end.
     pub state: Option<Groups>,
     /// Damaged entries, of a sealed segment that is known to have some.
     pub rotten: Vec<Name>,
@@ -104,7 +104,7 @@ impl SegmentFact {
         self.footer.as_ref().map(|footer| &footer.trailer).or(self.bad_footer.as_ref())
     }
 
-    /// Reads the state at the end of a sealed segment.
+    /// Reads the state that a close left in the footer.
     pub fn sealed_state<F: File>(&self, file: &F) -> Result<Option<Groups>> {
         let (Some(footer), HeaderFact::Ours(header)) = (&self.footer, &self.header) else { return Ok(None) };
         let [_, _, part] = footer.trailer.parts();
@@ -120,7 +120,6 @@ impl SegmentFact {
         if table.map_err(Error::io("read", file_name(self.id)))?.is_none() {
             return Ok(Some("the entry table is damaged"));
         }
-        // A merged segment has none, nor an old one whose footer was made anew.
         Ok((footer.trailer.state_len > 0 && self.sealed_state(file)?.is_none())
             .then_some("the state is damaged"))
     }
@@ -219,8 +218,8 @@ impl<V: Vfs> Look<V> {
         Ok(())
     }
 
-    /// Reads the states that footers hold, from the newest segment down to the first in which the log can end. Where
-    /// the state is damaged, though trailer and runs are not, the segment is walked.
+    /// Finds the states of sealed segments, from the newest down to the first in which the log can end: in the footer, or by
+    /// the frames. One without a state counts as unsealed, though trailer and runs hold.
     fn read_states(&mut self, shape: &Shape) -> Result<()> {
         for at in (0..self.files.len()).rev() {
             let trailer = self.facts.segments[at].footer.as_ref().map(|footer| footer.trailer);
@@ -228,8 +227,17 @@ impl<V: Vfs> Look<V> {
                 let (file, [_, _, part]) = (self.file(at)?, trailer.parts());
                 let fact = &mut self.facts.segments[at];
                 let mut misread = std::mem::take(&mut fact.misread);
-                fact.state =
-                    read_checked(&*file, part, &mut misread, Option::is_some, || fact.sealed_state(&*file))?;
+                fact.state = if part.is_empty() {
+                    // All its frames were synced before the trailer.
+                    fact.floor = fact.floor.max(trailer.position);
+                    fact.walk::<V>(&file, shape)?.and_then(|scan| {
+                        let is_start = V::planted(Bug::SealedStateNotReplayed);
+                        let state = scan.state_at(if is_start { scan.header.cut } else { trailer.position });
+                        state.inspect(|_| misread.extend(scan.misread))
+                    })
+                } else {
+                    read_checked(&*file, part, &mut misread, Option::is_some, || fact.sealed_state(&*file))?
+                };
                 fact.misread = misread;
                 if fact.state.is_none() {
                     (fact.footer, fact.bad_footer) = (None, Some(trailer));

@@ -8,6 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use smallvec::SmallVec;
+
 use crate::by_group::ByGroup;
 use crate::record::Name;
 use crate::report::Lost;
@@ -38,8 +40,8 @@ fn entries(runs: &[Run]) -> u64 {
 #[derive(Clone, Debug, Default)]
 struct GroupIndex {
     sealed: Vec<SealedRun>,
-    /// Runs in the active segment; they start within `places`.
-    active: Vec<Run>,
+    /// Runs in the active segment; they start within `places`. Each entry looks at the last, and most groups have one.
+    active: SmallVec<[Run; 1]>,
     places: Vec<EntryRef>,
     /// The segment that was written when it compacted last, under this handle.
     compacted_in: SegmentId,
@@ -69,6 +71,7 @@ impl GroupIndex {
     }
 
     /// Drops what gives way to an entry of this name: its index and above, and other incarnations.
+    #[inline(never)]
     fn make_way(&mut self, name: &Name, mut dropped: impl FnMut(&SealedRun)) {
         self.truncate(name.id.index, &mut dropped);
         if self.first().is_some_and(|first| first.incarnation != name.incarnation) {
@@ -135,15 +138,15 @@ impl GroupIndex {
     #[inline]
     fn push(
         &mut self,
-        name: Name,
+        name: &Name,
         places: impl IntoIterator<Item = EntryRef>,
         dropped: impl FnMut(&SealedRun),
     ) -> bool {
         let last = self.active.last();
-        let goes_on = last.is_some_and(|last| last.name.goes_on_with(last.count, &name));
+        let goes_on = last.is_some_and(|last| last.name.goes_on_with(last.count, name));
         if !goes_on {
-            self.make_way(&name, dropped);
-            self.active.push(Run { name, count: 0, start: count(self.places.len()), step: 0 });
+            self.make_way(name, dropped);
+            self.active.push(Run { name: *name, count: 0, start: count(self.places.len()), step: 0 });
         }
         let before = self.places.len();
         self.places.extend(places);
@@ -170,6 +173,14 @@ pub(crate) enum Location {
 }
 
 impl Location {
+    /// Goes to the next entry of a sealed run.
+    #[inline]
+    pub(crate) fn step(&mut self) {
+        if let Location::Sealed(name, _, n) = self {
+            (name.id.index, *n) = (name.id.index.next(), *n + 1);
+        }
+    }
+
     /// The entry's name.
     #[must_use]
     pub(crate) fn name(&self) -> &Name {
@@ -267,7 +278,7 @@ impl Index {
 
     /// Entries with consecutive indexes were written to the active segment; `name` is the first's.
     #[inline]
-    pub(crate) fn push(&mut self, name: Name, places: impl IntoIterator<Item = EntryRef>) {
+    pub(crate) fn push(&mut self, name: &Name, places: impl IntoIterator<Item = EntryRef>) {
         let Self { groups, live, emptied, begun } = self;
         let group = groups.get_or_default(name.group);
         *begun += usize::from(group.push(name, places, |run| Self::drop_run(live, emptied, run)));
@@ -393,6 +404,14 @@ impl Index {
         Some(Location::Sealed(run.name.at(n), *segment, run.start + n))
     }
 
+    /// The last entry of the sealed run that holds an index.
+    #[must_use]
+    pub(crate) fn end_of_run(&self, group: GroupId, index: EntryIndex) -> Option<EntryIndex> {
+        let sealed = &self.groups.get(group)?.sealed;
+        let found = sealed.get(sealed.partition_point(|s| s.run.last() < index))?;
+        found.run.number(index).map(|_| found.run.last())
+    }
+
     /// Drops what no group owns any more.
     pub(crate) fn settle(&mut self, groups: &Groups) {
         let ids = self.groups.iter().map(|(id, _)| *id);
@@ -473,7 +492,7 @@ mod tests {
     fn filled(range: std::ops::RangeInclusive<u64>, segment: u64) -> Index {
         let mut index = Index::default();
         for i in range {
-            index.push(name(i, 1), [EntryRef { offset: u32::try_from(i).unwrap(), len: 0, crc: 0 }]);
+            index.push(&name(i, 1), [EntryRef { offset: u32::try_from(i).unwrap(), len: 0, crc: 0 }]);
         }
         seal(&mut index, SegmentId(segment));
         index
@@ -489,7 +508,7 @@ mod tests {
     #[test]
     fn the_newest_write_of_an_index_wins() {
         let mut index = filled(1..=10, 5);
-        index.push(name(4, 2), [EntryRef { offset: 0, len: 0, crc: 0 }]);
+        index.push(&name(4, 2), [EntryRef { offset: 0, len: 0, crc: 0 }]);
         assert_eq!([3, 4, 5].map(|i| at(&index, i)), [Some(5), Some(0), None]);
         seal(&mut index, SegmentId(6));
         assert_eq!([3, 4, 5].map(|i| at(&index, i)), [Some(5), Some(6), None]);
@@ -538,7 +557,7 @@ mod tests {
                     Step::Append { skipped, count, term } => {
                         next += skipped;
                         let places = (pushed..pushed + count).map(|n| EntryRef { offset: n, len: 0, crc: 0 });
-                        index.push(name(next, term), places);
+                        index.push(&name(next, term), places);
                         model.extend((0..count).map(|n| (next + u64::from(n), (term, pushed + n))));
                         (pushed, next) = (pushed + count, next + u64::from(count));
                     }
@@ -591,7 +610,7 @@ mod tests {
                             index.compact(GroupId(1), EntryIndex(purged));
                         }
                         let place = EntryRef { offset: 0, len: 0, crc: 0 };
-                        index.push(name(next, term), (0..count).map(|_| place));
+                        index.push(&name(next, term), (0..count).map(|_| place));
                         next += u64::from(count);
                     }
                     Step::Truncate(far) => {

@@ -7,7 +7,6 @@
 //! the record that emptied it is durable and a later segment's checkpoint is. I do not know what is
 //! acknowledged (see engine), nor how a log is found after a crash (see recovery).
 
-use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
@@ -21,9 +20,9 @@ use crate::highwater::{self, HighWater, HighWaterFile};
 use crate::options::RESERVED_SEGMENTS;
 use crate::planted::Bug;
 use crate::record::{Kind, Record};
-use crate::segment::{self, Ending, EntryRef, Footer, Header, HeaderFact, Seal, Trailer, TrailerBytes};
-use crate::space::{self, FooterBound, Space};
-use crate::state::{self, Checkpoint, Group};
+use crate::segment::{self, Ending, EntryRef, Footer, Header, Seal, Trailer, TrailerBytes};
+use crate::space::{FooterBound, Space};
+use crate::state::{self, Group};
 use crate::transition;
 use crate::types::{Digest, Epoch, Position, SegmentId, Shape, SnapshotOwner};
 use crate::vfs::{File, Vfs, write_all_at, write_parts_at};
@@ -35,9 +34,12 @@ pub(crate) mod readable;
 pub(crate) mod repair;
 mod segments;
 pub(crate) mod spares;
+mod start;
 
 pub(crate) use readable::Readable;
 pub(crate) use segments::{Catalog, GIVEN_UP, Pace, Segments};
+
+pub(crate) use start::start_segment;
 
 use file_cache::FileCache;
 use spares::{Opened, description};
@@ -199,16 +201,25 @@ impl<V: Vfs> Log<V> {
         self.active.footer = self.active.footer.and(&FooterBound::of(records, &encoded.directory));
         let end = u64::from(self.active.offset) + self.active.footer_bound(&FooterBound::default());
         assert!(end <= self.active.header.size, "the room of the footer stays free");
-        let mut offset = encoded.payload_offset();
-        let (mut records, mut sizes) = (records, &encoded.directory.sizes[..]);
+        let (mut records, mut sizes, mut offset) =
+            (records, &encoded.directory.sizes[..], encoded.payload_offset());
         let Self { segments, groups, position, .. } = self;
         let mut catalog = segments.catalog();
         for count in &encoded.directory.counts {
-            let (run, later) = records.split_at(*count as usize);
-            let (own, others) = sizes.split_at(run.len());
-            (records, sizes) = (later, others);
-            *position = take(&mut catalog, groups, *position, run, EntryRef::following(own, offset));
-            offset += own.iter().map(|(len, _)| len).sum::<u32>();
+            let run = records.split_off(..*count as usize).expect("the directory names these records");
+            let own = sizes.split_off(..run.len()).expect("and their sizes");
+            let (first, last) = (&run[0], &run[run.len() - 1]);
+            position.0 += run.len() as u64;
+            if first.name.kind.is_entry() {
+                catalog.index.push(&first.name, EntryRef::following(own, offset));
+            } else {
+                assert_eq!(run.len(), 1, "entries alone come in runs");
+                take_control(&mut catalog, groups, *position, last);
+            }
+            // Of a run of entries the last alone is seen in the state.
+            transition::apply(groups, *position, last);
+            catalog.note_emptied(*position);
+            offset = own.iter().fold(offset, |offset, (len, _)| offset + len);
         }
         // Most items went on with a run.
         self.active.footer.runs = catalog.index.begun;
@@ -274,7 +285,7 @@ impl<V: Vfs> Log<V> {
         let next = if V::planted(Bug::SegmentIdReused) { SegmentId(old.0 ^ 1) } else { self.newest.next() };
         // The name first: a durable seal then proves that the successor must be there.
         self.place_segment(&spare, next)?;
-        let state = self.seal(Seal::Rotated, next)?;
+        self.seal(Seal::Rotated, next)?;
         let header = Header {
             size,
             segment: next,
@@ -285,7 +296,7 @@ impl<V: Vfs> Log<V> {
             ..self.active.header
         };
         let segments = &self.segments;
-        self.active = start_segment(&segments.cache, file, header, &state, self.groups.len())?;
+        self.active = start_segment(&segments.cache, file, header, self.coded_state(), self.groups.len())?;
         let reader = self.active.reader.clone();
         if !V::planted(Bug::HeaderNotSynced) {
             self.active.sync()?;
@@ -340,22 +351,30 @@ impl<V: Vfs> Log<V> {
         Ok(())
     }
 
+    /// The state of every group.
+    fn coded_state(&self) -> Vec<u8> {
+        let coded = state::encode_each(self.groups.ascending());
+        assert!(
+            coded.len() as u64 <= self.active.largest_state,
+            "a state takes no more than was let through"
+        );
+        coded
+    }
+
     /// Writes the footer's tables and syncs them with the data; then the trailer, which makes them count,
     /// and syncs that. The footer of a segment that is left for good ends it: a close shortens the file, so that a
     /// restart costs no more space than what was written. One that no live entry needs keeps its length: the next
     /// open uses it again, and restarts on a full disk do not eat the reserve. So does one that a rotation ends, for
-    /// a sync of the length would cost more, and it will be used again. Gives the coded state.
-    pub(crate) fn seal(&mut self, seal: Seal, next: SegmentId) -> Result<Vec<u8>> {
+    /// a sync of the length would cost more, and it will be used again. Only a close writes the state: else the
+    /// successor's checkpoint has it.
+    pub(crate) fn seal(&mut self, seal: Seal, next: SegmentId) -> Result<()> {
         assert_eq!(seal == Seal::Closed, next == SegmentId(0), "a close alone names no successor");
         let (file, reader) = (self.active.file.clone(), self.active.reader.clone());
         let sync = || file.sync_data().map_err(Error::io("sync", &reader.path));
         let id = self.active.header.segment;
         let (entries, runs) = self.segments.catalog().index.tables();
-        let footer = Footer { entries, runs, state: state::encode_each(self.groups.ascending()) };
-        assert!(
-            footer.state.len() as u64 <= self.active.largest_state,
-            "a state takes no more than was let through"
-        );
+        let state = if seal == Seal::Closed { self.coded_state() } else { Vec::new() };
+        let footer = Footer { entries, runs, state };
         assert!(footer.adds_up(), "a reader takes what is written");
         let (position, chain, cut) = (self.position, self.active.chain, self.active.offset);
         let ending = Ending { seal, next, position, chain, cut, lost: 0 };
@@ -397,7 +416,7 @@ impl<V: Vfs> Log<V> {
         let before = catalog.sealed.insert(id, Arc::new(sealed));
         assert!(before.is_none() || V::planted(Bug::SegmentIdReused), "a segment is sealed once");
         catalog.note_emptied(self.position);
-        Ok(footer.state)
+        Ok(())
     }
 
     /// Bytes of the active segment that are taken, with the footer that it needs as it stands.
@@ -415,18 +434,14 @@ impl<V: Vfs> Log<V> {
     }
 }
 
-/// Takes the next records of the stream into state and index: one, or a run of entries. Gives the last position.
-fn take<V: Vfs>(
+/// Takes a control record into the catalog, before the state has it.
+fn take_control<V: Vfs>(
     catalog: &mut Catalog<V>,
-    groups: &mut ByGroup<Group>,
-    before: Position,
-    run: &[Record],
-    places: impl Iterator<Item = EntryRef>,
-) -> Position {
-    let record = run.last().expect("an item names a record");
-    let position = Position(before.0 + run.len() as u64);
+    groups: &ByGroup<Group>,
+    position: Position,
+    record: &Record,
+) {
     let name = &record.name;
-    assert!(run.len() == 1 || name.kind.is_entry(), "entries alone come in runs");
     if let Some(digest) = retired(groups, record) {
         assert!(catalog.retired.last().is_none_or(|(at, _)| *at < position), "the first was retired first");
         catalog.retired.push((position, digest));
@@ -436,7 +451,6 @@ fn take<V: Vfs>(
     }
     let index = &mut catalog.index;
     match name.kind {
-        Kind::Command | Kind::Membership => index.push(run[0].name, places),
         Kind::Truncate => index.truncate(name.group, name.id.index),
         Kind::Compact => {
             index.compact(name.group, name.id.index);
@@ -449,10 +463,6 @@ fn take<V: Vfs>(
         Kind::RemoveGroup => index.clear(name.group),
         _ => {}
     }
-    // Of a run of entries the last alone is seen in the state.
-    transition::apply(groups, position, record);
-    catalog.note_emptied(position);
-    position
 }
 
 /// An owned snapshot that this record makes needless.
@@ -463,79 +473,4 @@ fn retired(groups: &ByGroup<Group>, record: &Record) -> Option<Digest> {
     let new = record.pointer().map(|(pointer, _)| pointer.digest);
     let (_, old) = groups.get(record.name.group).and_then(|group| group.snapshot)?;
     (old.owner == SnapshotOwner::Owned && Some(old.digest) != new).then_some(old.digest)
-}
-
-/// Writes header and checkpoint of a segment whose name is durable, through a description that stays. Not synced.
-/// `state` is the coded state of so many groups.
-pub(crate) fn start_segment<V: Vfs>(
-    cache: &Arc<FileCache<V>>,
-    file: Arc<V::File>,
-    header: Header,
-    state: &[u8],
-    groups: usize,
-) -> Result<Active<V>> {
-    assert_eq!(space::fault(header.size, header.unit), None, "the format has such segments");
-    assert!(header.cut <= header.recovered_to, "what is written again is above the cut");
-    let ascends = header.previous < header.segment || V::planted(Bug::SegmentIdReused);
-    assert!(ascends, "a segment has a higher number than the one before");
-    let path = segment::file_name(header.segment);
-    let fail = |e| Error::Io { doing: "write the start of", path: path.clone(), source: e };
-    let place = header.place();
-    let space = Space::new(header.size, header.unit, u64::MAX);
-    let payload = Checkpoint::around(header.previous, header.recovered_to, &carried::<V>(state));
-    let draft = Draft {
-        kind: FrameKind::Checkpoint,
-        records: &[],
-        echo: &[],
-        state: &payload,
-        first: header.cut.next(),
-        mark: header.cut,
-        chain: header.chain,
-        offset: header.unit,
-        twin: true,
-        apart: usize::MAX,
-    };
-    let mut encoded = frame::encode(&draft, &place);
-    assert!(encoded.header.adds_up(header.unit), "a reader takes what is written");
-    let mut start = header.encode();
-    let read = Header::decode(&start, header.segment, &header.identity);
-    assert_eq!(read, HeaderFact::Ours(header), "a reader takes what is written");
-    start.extend_from_slice(&encoded.bytes);
-    write_all_at::<V>(&file, &start, 0).map_err(fail)?;
-    encoded.make_twin(place.salt());
-    let twin = u64::from(encoded.header.offset + encoded.header.twin);
-    write_all_at::<V>(&file, &encoded.bytes, twin).map_err(fail)?;
-    let offset = encoded.header.offset + encoded.header.span();
-    assert!(u64::from(offset) <= header.size, "a checkpoint fits a segment");
-    Ok(Active {
-        header,
-        offset,
-        chain: encoded.header.chain_after(),
-        echo: Vec::new(),
-        reader: Arc::new(Readable::new(cache.pin(path, file.clone()), place.salt(), None)),
-        file,
-        space,
-        footer: FooterBound::fresh(payload.len(), groups),
-        largest_state: payload.len() as u64,
-    })
-}
-
-/// The state that a checkpoint carries: all of it.
-fn carried<V: Vfs>(coded: &[u8]) -> Cow<'_, [u8]> {
-    let forgets = [
-        V::planted(Bug::CarryForgetsVote),
-        V::planted(Bug::CarryForgetsCommit),
-        V::planted(Bug::CarryForgetsSnapshot),
-    ];
-    if forgets.contains(&true) {
-        let mut groups = state::decode(coded).expect("a reader takes what is written");
-        for group in groups.values_mut() {
-            let [vote, commit, snapshot] = forgets;
-            group.vote.take_if(|_| vote);
-            group.snapshot.take_if(|_| snapshot);
-            group.commit = if commit { group.purged.index } else { group.commit };
-        }
-        return state::encode(&groups).into();
-    }
-    coded.into()
 }

@@ -9,14 +9,19 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use seawall_format::parts::Parts;
 
 use crate::checksum::crc;
 use crate::frame::{self, BAD_PADDING, BadFrame, Frame, FrameKind, Place, Probe};
 use crate::planted::Bug;
 use crate::record::{Item, Name, Record};
 use crate::segment::{EntryRef, Header, HeaderFact};
-use crate::state::Checkpoint;
-use crate::types::{Epoch, Position};
+use crate::state::{self, Checkpoint, Groups};
+use crate::transition;
+use crate::types::{Epoch, GroupId, Position};
 use crate::vfs::{File, Vfs, forget_around};
 
 /// Bytes read at once.
@@ -148,6 +153,8 @@ pub struct Scan {
     pub hollow: Vec<Hollow>,
     /// Offsets of frames for which their twin stood in.
     pub from_twin: Vec<u32>,
+    /// Parts of the checkpoint that were made of the others.
+    pub rebuilt: Vec<Range<u64>>,
     /// Headers beyond the end.
     pub later: Vec<Later>,
     /// Places whose bytes were wrong when they were first read.
@@ -173,6 +180,16 @@ impl Scan {
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.checkpoint.is_some() && self.position >= self.header.recovered_to
+    }
+
+    /// The state after the frame that ends at a position, if all is there and sound up to it.
+    #[must_use]
+    pub fn state_at(&self, position: Position) -> Option<Groups> {
+        let frames = &self.frames[..self.frames.partition_point(|frame| frame.header.first <= position)];
+        let end = frames.last().map_or(self.header.cut, |frame| frame.header.last());
+        let mut groups = self.checkpoint.as_ref()?.groups.clone();
+        let is_sound = replay(frames, &mut &self.controls[..], &mut groups).is_none();
+        (self.is_complete() && end == position && is_sound).then_some(groups)
     }
 
     /// Whether a batch was submitted to this segment, so that it had been complete.
@@ -219,6 +236,7 @@ pub fn scan<V: Vfs>(
             controls: Vec::new(),
             hollow: Vec::new(),
             from_twin: Vec::new(),
+            rebuilt: Vec::new(),
             later: Vec::new(),
             misread: Vec::new(),
         },
@@ -296,7 +314,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         let mut len = self.place.unit;
         if let Some(header) = self.probe(at)?.filter(|h| !h.is_twin && self.follows(h)) {
             match self.open(&header)? {
-                Ok(frame) => return self.accept(frame, at).map(|()| true),
+                Ok(frame) => return self.accept(frame, at),
                 Err(bad) => self.reason = Some(bad),
             }
             len = header.frame_len;
@@ -313,7 +331,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
             match self.open(&header)? {
                 Ok(frame) => {
                     self.scan.from_twin.push(at);
-                    return self.accept(frame, at).map(|()| true);
+                    return self.accept(frame, at);
                 }
                 Err(bad) => self.reason = self.reason.take().or(Some(bad)),
             }
@@ -328,7 +346,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         }
         let rotten = rotten(self.window, places(&frame), self.salt)?;
         self.scan.hollow.push(Hollow { frame: self.scan.frames.len(), rotten });
-        self.accept(*frame, at).map(|()| true)
+        self.accept(*frame, at)
     }
 
     fn probe(&mut self, at: u32) -> io::Result<Option<frame::Header>> {
@@ -356,14 +374,19 @@ impl<V: Vfs> Walk<'_, '_, V> {
         Ok(opened)
     }
 
-    fn accept(&mut self, frame: Frame, at: u32) -> io::Result<()> {
+    /// Takes a frame; `false` for a checkpoint of whose parts too many are missing.
+    fn accept(&mut self, frame: Frame, at: u32) -> io::Result<bool> {
         let header = frame.header;
+        let mut end = at + header.span();
         if header.kind == FrameKind::Checkpoint {
             assert!(self.scan.checkpoint.is_none(), "a segment has one checkpoint");
+            let unparsed = || io::Error::new(io::ErrorKind::InvalidData, "a checkpoint does not parse");
             let payload = self.window.get(u64::from(frame.payload_offset), header.payload_len as usize)?;
-            let Some(checkpoint) = Checkpoint::decode(payload) else {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "a checkpoint does not parse"));
-            };
+            let (mut checkpoint, parts) = Checkpoint::decode(payload).ok_or_else(unparsed)?;
+            if let Some(parts) = parts {
+                let Some(coded) = self.join(parts, &mut end)? else { return Ok(false) };
+                checkpoint.groups = state::decode(&coded).ok_or_else(unparsed)?;
+            }
             if !self.anchored {
                 self.anchored = true;
                 self.scan.header.previous = checkpoint.previous;
@@ -393,9 +416,40 @@ impl<V: Vfs> Walk<'_, '_, V> {
             self.scan.frames.push(frame);
         }
         self.scan.chain = header.chain_after();
-        self.scan.offset = at + header.span();
+        self.scan.offset = end;
         assert!(self.scan.offset.is_multiple_of(self.place.unit), "frames fill whole alignment units");
-        Ok(())
+        Ok(true)
+    }
+
+    /// The coded state whose parts begin at `at`, which is moved behind them; `None` if too many are missing.
+    fn join(&mut self, parts: Parts, at: &mut u32) -> io::Result<Option<Vec<u8>>> {
+        let stride = parts.stride(self.place.unit);
+        if u64::from(*at) + parts.span(self.place.unit) > self.window.file_len() {
+            return Ok(None);
+        }
+        let (mut bytes, mut missing, mut rebuilt) = (vec![0; parts.count() * parts.each()], vec![], vec![]);
+        for (place, part) in bytes.chunks_mut(parts.each()).enumerate() {
+            // (W6)
+            while !self.read_part(*at, part)? {
+                if !self.window.was_misread(u64::from(*at), stride as usize)? {
+                    missing.extend((!V::planted(Bug::PartsNotRebuilt)).then_some(place));
+                    rebuilt.push(u64::from(*at)..u64::from(*at + stride));
+                    break;
+                }
+            }
+            *at += stride;
+        }
+        Ok(parts.join(bytes, &missing).inspect(|_| self.scan.rebuilt = rebuilt))
+    }
+
+    /// Reads a part of the checkpoint; `false` if no valid frame with so many bytes stands there.
+    fn read_part(&mut self, at: u32, part: &mut [u8]) -> io::Result<bool> {
+        let is_part =
+            |h: &frame::Header| h.kind == FrameKind::Checkpoint && h.payload_len as usize == part.len();
+        let Some(header) = self.probe(at)?.filter(is_part) else { return Ok(false) };
+        let Ok(frame) = self.open(&header)? else { return Ok(false) };
+        part.copy_from_slice(self.window.get(u64::from(frame.payload_offset), part.len())?);
+        Ok(true)
     }
 
     /// Every believed header from here to the end of the file, but for those within a whole frame: its payload
@@ -484,8 +538,41 @@ pub(crate) fn records<F: File>(window: &mut Window<'_, F>, frame: &Frame) -> io:
     Ok(records)
 }
 
+/// Applies the records of frames to the state, which sees of a run of entries the last name and no bytes; gives
+/// the first record that does not follow from the state before it. `controls` begins with the bytes of the first
+/// frame's control records.
+pub(crate) fn replay(
+    frames: &[Frame],
+    controls: &mut &[u8],
+    groups: &mut Groups,
+) -> Option<(Position, GroupId)> {
+    let mut unsound = None;
+    for frame in frames {
+        let mut first = frame.header.first;
+        for item in &frame.items {
+            let Item { name, count, .. } = item;
+            let data = control_len(item).map_or_else(Arc::default, |len| {
+                let (bytes, rest) = controls.split_at(len as usize);
+                *controls = rest;
+                bytes.into()
+            });
+            let mut record = Record { name: *name, data };
+            let group = name.group;
+            if unsound.is_none() && !transition::follows(groups.get(&group), first, &record) {
+                unsound = Some((first, group));
+            }
+            let last = Position(first.0 + u64::from(count - 1));
+            record.name = name.at(count - 1);
+            transition::apply(groups, last, &record);
+            first = last.next();
+        }
+        assert_eq!(first, frame.header.last().next(), "a directory names each record of its frame");
+    }
+    unsound
+}
+
 /// How many bytes a control record has; `None` for entries.
-pub(crate) fn control_len(item: &Item) -> Option<u32> {
+fn control_len(item: &Item) -> Option<u32> {
     (!item.name.kind.is_entry()).then(|| item.sizes.iter().map(|(len, _)| len).sum())
 }
 

@@ -15,8 +15,8 @@ use crate::space::Content;
 use crate::state::{GROUP_WEIGHT, Group, VOTE_ROOM};
 use crate::transition;
 use crate::types::{
-    Digest, Entry, GroupId, Incarnation, Index, LeaderTag, LogId, Position, SnapshotOwner, SnapshotPointer,
-    Term, Vote,
+    Digest, END, Entry, GroupId, Incarnation, Index, LeaderTag, LogId, Position, SnapshotOwner,
+    SnapshotPointer, Term, Vote,
 };
 use crate::vfs::Vfs;
 
@@ -34,6 +34,8 @@ pub(crate) enum Op {
     Install(SnapshotPointer),
     /// No record: the engine itself made this batch, which a recovering group may take.
     Vouch,
+    /// What is left of an append whose entry became a record.
+    Taken,
 }
 
 impl Op {
@@ -146,6 +148,7 @@ impl WriteBatch {
     }
 
     /// What it asks for, for admission.
+    #[inline]
     pub(crate) fn weight(&self) -> Weight {
         let mut weight = Weight::default();
         weight.content.records = self.ops.len() as u64;
@@ -293,15 +296,16 @@ pub(crate) trait Present {
     fn entry(&self, group: GroupId, index: Index) -> Result<Entry>;
 }
 
-/// How a group was before an operation, or before several appends.
+/// How a group was before a control record.
 enum Before {
     Absent,
-    /// Its last entry, and how many runs were pending.
-    Appended(LogId, usize),
-    /// Its state, how many pending runs the operation left, and those that it took away.
+    /// Its state, how many pending runs the record left, and those that it took away.
     Changed(Box<Group>, usize, Runs),
     Removed(Box<SubmittedGroup>),
 }
+
+/// How a group ended before some appends: its last entry, and how many runs were pending.
+type End = (LogId, usize);
 
 /// What a batch became, until it is taken for good.
 #[derive(Default)]
@@ -313,26 +317,31 @@ pub(crate) struct Draft {
     pub(crate) bytes: u64,
     /// Bytes that the records add to the state of all groups.
     pub(crate) growth: i64,
-    undo: Vec<(GroupId, Before)>,
+    /// What to put back, in the order of the batch: an end, or else the next of `changed`.
+    undo: Vec<(GroupId, Option<End>)>,
+    changed: Vec<Before>,
 }
 
 impl Draft {
     /// Ready for the next batch.
+    #[inline]
     pub(crate) fn clear(&mut self) {
         self.records.clear();
         self.undo.clear();
+        self.changed.clear();
         (self.entries, self.bytes, self.growth) = (0, 0, 0);
     }
 
     /// Puts back what the batch changed.
     pub(crate) fn take_back(&mut self, groups: &mut SubmittedGroups) {
-        for (group, before) in self.undo.drain(..).rev() {
-            match before {
-                Before::Appended(last, kept) => {
-                    let line = groups.get_mut(group).expect("nothing removed it since");
-                    line.state.last = last;
-                    line.pending.truncate(kept);
-                }
+        for (group, end) in self.undo.drain(..).rev() {
+            if let Some((last, kept)) = end {
+                let line = groups.get_mut(group).expect("nothing removed it since");
+                line.state.last = last;
+                line.pending.truncate(kept);
+                continue;
+            }
+            match self.changed.pop().expect("each control record has one") {
                 Before::Changed(state, kept, cut) => {
                     let line = groups.get_mut(group).expect("nothing removed it since");
                     line.state = *state;
@@ -362,36 +371,38 @@ struct Examined<'a, P> {
 }
 
 /// Checks a batch against the submitted state, changes it and makes the records, the first of which gets
-/// the position after `last`; what is `durable` is not pending. A refusal changes nothing.
+/// the position after `last`; what is `durable` is not pending. The batch is used up; a refusal changes nothing else.
 pub(crate) fn examine<V: Vfs, P: Present>(
     groups: &mut SubmittedGroups,
     present: &P,
     durable: Position,
     last: Position,
-    batch: WriteBatch,
+    batch: &mut WriteBatch,
     draft: &mut Draft,
 ) -> Result<()> {
     let mut examined = Examined { groups, present, durable, next: last.next(), draft };
-    examined.all::<V>(batch.ops.into_iter()).inspect_err(|_| draft.take_back(groups))
+    examined.all::<V>(&mut batch.ops).inspect_err(|_| draft.take_back(groups))
 }
 
 const EMPTY: [u8; 0] = [];
 
 impl<P: Present> Examined<'_, P> {
-    fn all<V: Vfs>(&mut self, mut ops: smallvec::IntoIter<Ops>) -> Result<()> {
-        while let Some((group, op)) = ops.next() {
-            match op {
-                Op::Append(entry) => self.append(group, entry, &mut ops),
-                Op::Vote(vote) => self.vote::<V>(group, &vote),
-                Op::Commit(index) => self.commit(group, index),
-                Op::Truncate(from) => self.truncate(group, from),
-                Op::Compact(upto) => self.compact::<V>(group, upto),
-                Op::Create => self.create(group),
-                Op::Remove => self.remove(group),
-                Op::Snapshot(pointer) => self.snapshot::<V>(group, pointer),
-                Op::Install(pointer) => self.install::<V>(group, pointer),
-                Op::Vouch => Ok(()),
-            }?;
+    fn all<V: Vfs>(&mut self, mut ops: &mut [(GroupId, Op)]) -> Result<()> {
+        while let Some(&(group, ref op)) = ops.first() {
+            let mut done = 1;
+            match *op {
+                Op::Append(_) => done = self.append(ops)?,
+                Op::Vote(ref vote) => self.vote::<V>(group, vote)?,
+                Op::Commit(index) => self.commit(group, index)?,
+                Op::Truncate(from) => self.truncate(group, from)?,
+                Op::Compact(upto) => self.compact::<V>(group, upto)?,
+                Op::Create => self.create(group)?,
+                Op::Remove => self.remove(group)?,
+                Op::Snapshot(pointer) => self.snapshot::<V>(group, pointer)?,
+                Op::Install(pointer) => self.install::<V>(group, pointer)?,
+                Op::Vouch | Op::Taken => {}
+            }
+            ops = &mut ops[done..];
         }
         Ok(())
     }
@@ -440,7 +451,8 @@ impl<P: Present> Examined<'_, P> {
                 Before::Changed(state, kept, line.pending.drain(kept..).collect())
             }
         };
-        self.draft.undo.push((group, before));
+        self.draft.undo.push((group, None));
+        self.draft.changed.push(before);
         self.draft.bytes += record.data.len() as u64;
         self.draft.records.push(record);
     }
@@ -471,48 +483,56 @@ impl<P: Present> Examined<'_, P> {
         }
     }
 
-    /// Appends an entry, and those that come next in the batch if they are of the same group.
-    fn append(&mut self, group: GroupId, mut entry: Entry, ops: &mut smallvec::IntoIter<Ops>) -> Result<()> {
+    /// Appends the entry of the first operation, and those after it that go on with its group, index and term. Says how
+    /// many these are.
+    #[inline]
+    fn append(&mut self, ops: &mut [(GroupId, Op)]) -> Result<usize> {
+        let [(group, Op::Append(entry)), later @ ..] = &*ops else { unreachable!("the caller has seen it") };
+        let (group, id) = (*group, entry.id);
         let Some(line) = self.groups.get_mut(group) else { return Err(Error::UnknownGroup { group }) };
+        let last = line.state.last;
+        if id.index != last.index.next() || id.term < last.term || id.index > Index::LAST {
+            return self.append_elsewhere(group, entry).map(|()| 1);
+        }
+        let goes_on = |((of, op), index): &(&(GroupId, Op), u64)| {
+            *of == group && matches!(op, Op::Append(next) if next.id == LogId::new(*index, id.term.0))
+        };
+        let more = later.iter().zip(id.index.0 + 1..END).take_while(goes_on).count();
         let Draft { records, entries, bytes, undo, .. } = &mut *self.draft;
         if undo.last().is_none_or(|(of, _)| *of != group) {
             line.settle(self.durable);
-            undo.push((group, Before::Appended(line.state.last, line.pending.len())));
+            undo.push((group, Some((last, line.pending.len()))));
         }
-        let (first, incarnation) = (line.state.first(), line.state.incarnation);
-        loop {
-            let Entry { id, leader, kind, data } = entry;
-            let last = line.state.last;
-            if id.index < first {
-                return Err(Error::Compacted { group, index: id.index, first });
-            }
-            if id.index > last.index.next() {
-                return Err(Error::Gap { group, index: id.index, expected: last.index.next() });
-            }
-            check_index(group, id.index)?;
-            if id.index <= last.index {
-                return self.append_again(group, &Entry { id, leader, kind, data });
-            }
-            if id.term < last.term {
-                return Err(Error::TermRegression { group, offered: id, last });
-            }
-            line.push(id.index, self.next);
-            line.state.last = id;
-            *entries += 1;
+        line.push(id.index, self.next);
+        line.state.last = LogId::new(id.index.0 + more as u64, id.term.0);
+        let (incarnation, count) = (line.state.incarnation, 1 + more);
+        for (_, op) in &mut ops[..count] {
+            let Op::Append(Entry { id, leader, kind, data }) = std::mem::replace(op, Op::Taken) else {
+                unreachable!("just seen")
+            };
             *bytes += data.len() as u64;
             let name = Name { kind: Kind::of_entry(kind), group, incarnation, id, leader };
             records.push(Record { name, data });
-            self.next = self.next.next();
-            match ops.as_slice().first() {
-                Some((of, Op::Append(_))) if *of == group => {}
-                _ => return Ok(()),
-            }
-            let Some((_, Op::Append(next))) = ops.next() else { unreachable!("just seen") };
-            entry = next;
         }
+        *entries += count as u64;
+        self.next = Position(self.next.0 + count as u64);
+        Ok(count)
     }
 
-    fn append_again(&self, group: GroupId, entry: &Entry) -> Result<()> {
+    /// An entry that is not the next one is refused, unless it is there already.
+    #[cold]
+    fn append_elsewhere(&self, group: GroupId, entry: &Entry) -> Result<()> {
+        let (g, LogId { index, .. }) = (self.group(group)?, entry.id);
+        if index < g.first() {
+            return Err(Error::Compacted { group, index, first: g.first() });
+        }
+        if index > g.last.index.next() {
+            return Err(Error::Gap { group, index, expected: g.last.index.next() });
+        }
+        check_index(group, index)?;
+        if index > g.last.index {
+            return Err(Error::TermRegression { group, offered: entry.id, last: g.last });
+        }
         let present = self.term(group, entry.id.index)?;
         if present != entry.id.term {
             return Err(Error::WouldOverwrite { group, offered: entry.id, present });

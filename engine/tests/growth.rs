@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use seawall::vfs::Vfs;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
+use seawall::vfs::{Access, Vfs, write_all_at};
 use seawall::{
     CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, MergePolicy, Options,
     Outcome, Vote, WriteBatch,
@@ -60,6 +60,28 @@ fn compaction(engine: &Engine<MemVfs>) -> WriteBatch {
 
 fn durably(engine: &Engine<MemVfs>, batch: WriteBatch) {
     assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable, "{:?}", engine.status().poison);
+}
+
+/// A repair ends a long segment early, and the disk has room for a short one alone.
+#[test]
+fn what_is_queued_keeps_its_room_when_a_segment_is_sealed_early() {
+    for free in (0..160).step_by(16) {
+        let (vfs, engine) = fresh(16, 256, 512);
+        while lengths(&vfs, ".seg").last() != Some(&256) {
+            durably(&engine, entries(&engine, 1, 3000));
+        }
+        let rotten = Entry::command(engine.group(G).unwrap().last.index.0 + 1, 1, *b"these bytes rot");
+        engine.append(G, std::slice::from_ref(&rotten)).unwrap();
+        let (name, file) = vfs.image().files.into_iter().rfind(|(name, _)| name.ends_with(".seg")).unwrap();
+        let at = file.to_bytes().windows(rotten.data.len()).position(|bytes| *bytes == *rotten.data).unwrap();
+        write_all_at::<MemVfs>(&vfs.open(&name, Access::ReadWrite).unwrap(), b"?", at as u64).unwrap();
+        leave_free(&vfs, free * KIB);
+        let queued: Vec<_> = (0..40).map(|_| engine.write(entries(&engine, 1, 3000)).unwrap()).collect();
+        assert!(matches!(engine.repair(G, &rotten), Err(Error::NoSpace { .. })));
+        for ticket in queued {
+            assert_eq!(ticket.wait(), Outcome::Durable, "{free} KiB: {:?}", engine.status().poison);
+        }
+    }
 }
 
 #[test]

@@ -44,6 +44,22 @@ fn beside(write: impl FnOnce() + Send, read: impl Fn() + Sync) {
     });
 }
 
+/// Sealed entries are found a run at a time.
+#[test]
+fn a_read_leaves_a_sealed_run_where_queued_entries_replace_it() {
+    let engine = fresh();
+    engine.append(G, &[1, 2, 3, 4, 5].map(|index| entry(index, 1))).unwrap();
+    engine.seal_now().unwrap();
+    let mut batch = WriteBatch::new();
+    batch.truncate_suffix(G, Index(3)).append(G, entry(3, 2));
+    let _queued = engine.write(batch).unwrap();
+    assert_eq!(
+        engine.read(G, Index(1)..Index(4), u64::MAX).unwrap(),
+        [entry(1, 1), entry(2, 1), entry(3, 2)]
+    );
+    assert!(matches!(engine.read(G, Index(1)..Index(5), u64::MAX), Err(Error::PastEnd { .. })));
+}
+
 /// Entries of sealed segments, of the active one and pending ones, in order, until the reader breaks.
 #[test]
 fn a_scan_sees_what_a_read_sees() {

@@ -32,7 +32,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("submit", &["by_group", "error", "planted", "transition", "vfs"]),
     // Readers of segments, and the files beside them.
     ("footer", &["vfs"]),
-    ("scan", &["planted", "vfs"]),
+    ("scan", &["planted", "transition", "vfs"]),
     ("highwater", &["error", "sync", "vfs"]),
     ("evidence", &["error", "planted", "sync", "vfs"]),
     ("identity", &["error", "planted", "vfs"]),

@@ -55,9 +55,9 @@ const LIVES: &str = "
 const MERGES: &str =
     "scatter.6,merge.0 scatter.2,merge.2 scatter.6,merge.4 scatter.2,rot.141,merge.0,reopen.0
     scatter.2,fail-merge.200 scatter.2,fail-merge.192 scatter.2,fail-merge.193";
-/// Sequences in which the reserve grows, and the bugs of that.
+/// Sequences in which the reserve or the state grows, and the bugs of that.
 const GROWTH: &str = "grow.66 grow.1 grow.3 install.0,install.1,grow.2,vote.1,vote.1,vote.1,maintain.0 \
-                      grow.3,grow.3,no-space.4";
+                      grow.3,grow.3,no-space.4 grow.32";
 const OF_GROWTH: &[Bug] = &[
     Bug::FloorBeforeReserve,
     Bug::ReserveGivenUpFirst,
@@ -65,6 +65,8 @@ const OF_GROWTH: &[Bug] = &[
     Bug::StateOutgrowsReserve,
     Bug::RecoveryTakesShortest,
     Bug::AllocatedWithHoles,
+    Bug::PartsWithoutParity,
+    Bug::PartsNotRebuilt,
 ];
 /// Sequences whose writes are torn.
 const TORN: &str = "reopen.0 rotate.0";

@@ -341,12 +341,12 @@ fn merges(row: &mut Row, size: Size, piece: &Piece) {
 
 fn growth(row: &mut Row, size: Size, piece: &Piece) {
     row.what = "segments grow by entries, the reserve by the state or a batch: with room, with 0 to 240 free blocks, with \
-                each of 32 calls failing; power loss at every step"
+                each of 32 calls failing; a checkpoint in parts, and each of its pages damaged; power loss at every step"
         .into();
     let after =
         size.pick(&[""][..], &["", ",no-space.0", ",grow.2,close.0", ",compact.6,compact.7,rotate.0"]);
     // In strides, so that the first few are of every kind.
-    let salts = || (0..4).chain((0..192).map(|n| 64 + n * 37 % 192));
+    let salts = || (0..4).chain([32]).chain((0..192).map(|n| 64 + n * 37 % 192));
     sequences(row, piece, after.iter().flat_map(|a| salts().map(move |salt| format!("grow.{salt}{a}"))));
 }
 

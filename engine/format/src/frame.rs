@@ -32,7 +32,7 @@ pub fn twin_distance(frame_len: u64) -> u64 {
 pub enum FrameKind {
     /// One or more batches, as they were submitted.
     Batch = 1,
-    /// The state of every group as of the segment's start.
+    /// The state of every group as of the segment's start, or a part of it.
     Checkpoint = 2,
     /// As a batch, but moved here by a recovery, with its old positions.
     Rewritten = 3,

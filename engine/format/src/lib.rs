@@ -18,6 +18,7 @@ pub mod lengths;
 pub mod mend;
 pub mod merged;
 pub mod mirror;
+pub mod parts;
 pub mod record;
 pub mod segment;
 pub mod snapshot;

@@ -2,7 +2,7 @@
 //!
 //! I own the layout of the header and of the footer. (S1) The header takes the first alignment unit
 //! and names the cut of the predecessor: position and chain. (S2) The first frame is a checkpoint of
-//! every group as of that cut, with a twin. (S3) Bytes below a durable mark never change while they
+//! every group as of that cut, with a twin, or in parts. (S3) Bytes below a durable mark never change while they
 //! are needed. (S4) The footer's trailer is the last bytes of the file, which may be shorter than a segment
 //! and is never longer. (S5) What a footer claims is checked as it is read, against the file and row against
 //! row. I do not know other segments (see log) nor what a bad frame means (see recovery).
@@ -426,7 +426,7 @@ pub struct Footer {
     pub entries: Vec<EntryRef>,
     /// The live runs.
     pub runs: Vec<Run>,
-    /// The state of every group at the end of the segment.
+    /// The state of every group at the end of the segment, after a close; else nothing.
     pub state: Vec<u8>,
 }
 

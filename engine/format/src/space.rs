@@ -1,7 +1,7 @@
 //! How much of a segment what is written takes: one computation, for admission and for the writer.
 //!
 //! I own the bounds. (X1) Frames that [`Space::fits`] lets through fit a fresh segment, whatever they hold, with
-//! the state of every group that [`Space::state`] lets through, twice at its start and once in its footer.
+//! the state of every group that [`Space::state`] lets through, at its start and in the footer of a close.
 //! (X2) Each bound is above what is really written; who writes asserts it. I do not know what is written (see
 //! log), nor what is free on disk.
 
@@ -19,7 +19,7 @@ pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
 /// The part of a segment that the state of all groups may take.
 const STATE_SHARE: u64 = 8;
-/// The same where segments grow with the state: it stands there three times, and a vote of each group twice.
+/// The same where segments grow with the state: it stands there three times at most, and a vote of each group twice.
 const GROWING_STATE_SHARE: u64 = 5;
 /// The part of a segment that a frame, and a record in it, may take.
 const FRAME_SHARE: u64 = 4;
@@ -145,6 +145,8 @@ pub struct Space {
     record: u64,
     /// What the header and the largest checkpoint leave of a fresh segment, if they fit.
     started: Option<u64>,
+    /// Content of fewer bytes fits, whatever it is.
+    sure: u64,
     /// The largest content of a frame that admission forms.
     pub frame: u64,
 }
@@ -154,7 +156,7 @@ impl Space {
     #[must_use]
     pub fn new(size: u64, unit: u32, batch: u64) -> Self {
         let (unit, record) = (u64::from(unit), size / FRAME_SHARE);
-        Self { size, unit, state: 0, record, started: None, frame: batch.min(record) }
+        Self { size, unit, state: 0, record, started: None, sure: 0, frame: batch.min(record) }
             .with_state(size / STATE_SHARE)
     }
 
@@ -169,7 +171,10 @@ impl Space {
     #[must_use]
     pub fn with_state(&self, state: u64) -> Self {
         let start = self.unit + self.span(state + STATE_OVERHEAD, true);
-        Self { state, started: self.size.checked_sub(start), ..*self }
+        let space = Self { state, started: self.size.checked_sub(start), ..*self };
+        // A twin doubles it, the tables take less than twice as much again, and padding some units.
+        let left = space.spare(&Content::default(), 4 * self.unit + u64::from(frame::TWIN_DISTANCE));
+        Self { sure: left.map_or(0, |left| self.frame.min(left / 4)), ..space }
     }
 
     /// Bytes that a record may have where the host allows so many.
@@ -228,7 +233,7 @@ impl Space {
     #[must_use]
     #[inline]
     pub fn fits(&self, content: &Content) -> bool {
-        content.bytes() <= self.frame && self.spare(content, 0).is_some()
+        content.bytes() < self.sure || (content.bytes() <= self.frame && self.spare(content, 0).is_some())
     }
 
     /// The bytes of a batch that does not fit, and the limit that they are over.
@@ -310,5 +315,29 @@ pub fn fault(size: u64, unit: u32) -> Option<(&'static str, &'static str)> {
         Some(("segment_bytes", "must be a multiple of 4096"))
     } else {
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_surely_fits_does() {
+        for (size, unit) in
+            [16 << 10, 36 << 10, 64 << 10, 1 << 20].into_iter().flat_map(|size| [(size, 512), (size, 4096)])
+        {
+            let space = Space::new(size, unit, u64::MAX);
+            for bytes in RECORD..space.sure {
+                for (records, controls) in [(1, 0), (1, 1), (bytes / RECORD, 0), (bytes / RECORD, 1)] {
+                    let content =
+                        Content { records, entries: records - controls, payload: bytes - records * RECORD };
+                    assert!(
+                        space.spare(&content, 0).is_some(),
+                        "{content:?} in {size} bytes, units of {unit}"
+                    );
+                }
+            }
+        }
     }
 }

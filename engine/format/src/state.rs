@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::parts::Parts;
 use crate::record::{put_varint, take_varint};
 use crate::types::{
     Digest, END, GroupId, Incarnation, Index, LogId, Position, SegmentId, SnapshotOwner, SnapshotPointer,
@@ -153,12 +154,15 @@ impl Checkpoint {
         out
     }
 
-    /// Reads the payload of a checkpoint frame; `None` if the bytes are not exactly one.
+    /// Reads the payload of a checkpoint frame; `None` if the bytes are not exactly one. Where the state follows in parts,
+    /// it has no group yet.
     #[must_use]
-    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+    pub fn decode(mut bytes: &[u8]) -> Option<(Self, Option<Parts>)> {
         let previous = SegmentId(take_varint(&mut bytes).filter(|n| *n < END)?);
         let recovered_to = Position(take_varint(&mut bytes).filter(|n| *n < END)?);
-        Some(Self { previous, recovered_to, groups: decode(bytes)? })
+        let parts = Parts::decode(bytes);
+        let groups = if parts.is_some() { Groups::new() } else { decode(bytes)? };
+        Some((Self { previous, recovered_to, groups }, parts))
     }
 }
 

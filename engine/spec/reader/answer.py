@@ -167,7 +167,7 @@ def walk_text(found):
     return (
         f"{int(found.is_good)} {segment_header(found.header)} checkpoint {start} frames [{walked}]"
         f" end {found.offset} {found.position} {found.chain:x} hollow {found.hollow} twins {found.from_twin}"
-        f" later [{later}] broken {broken} mark {found.mark()} observed {found.observed()}"
+        f" rebuilt {found.rebuilt} later [{later}] broken {broken} mark {found.mark()} observed {found.observed()}"
         f" complete {int(found.is_complete())} live {int(found.was_live())}"
     )
 

@@ -73,12 +73,18 @@ class Segment:
         return found.header if found is not None and found.checkpoint is not None else None
 
     def state(self):
-        """Every group at the end; None unless it is sealed and the state holds."""
+        """Every group as the footer has it; None unless it is sealed and the state holds."""
         if self.footer is None:
             return None
         if self._state is None:
             self._state = (segments.sealed_state(self.data, self.footer[0], self.place),)
         return self._state[0]
+
+    def up_to_trailer(self):
+        """The same file, in which the trailer's position is a mark."""
+        other = copy(self)
+        other.floor, other._walk = max(self.floor, self.footer[0].position), None
+        return other
 
     def without_footer(self):
         """The same file, walked although a trailer and runs are there."""

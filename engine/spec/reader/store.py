@@ -24,7 +24,8 @@ OTHERS += ("BACKUP", "SHARED", "merge.new")
 MERGED = 2**63 - 1
 SEALED, WHOLE_TAIL, TORN = "sealed", "whole", "torn"
 # What redundancy made good.
-FOOTER, HEADER, CHECKPOINT, BATCH, PADDING, SLOTS = "footer", "header", "checkpoint", "batch", "padding", "slots"
+FOOTER, HEADER, CHECKPOINT, PART = "footer", "header", "checkpoint", "part"
+BATCH, PADDING, SLOTS = "batch", "padding", "slots"
 
 # An entry whose name is known and whose bytes do not hold.
 Rotten = namedtuple("Rotten", "segment group index name")
@@ -69,6 +70,8 @@ class Look:
         self.lost, self.repaired, self.unknown = [], [], []
         self.clean, self.tail, self.maybe = False, SEALED, None
         self.position = self.mark = self.stray = 0
+        # Every group at the end of the newest segment, if that is sealed.
+        self.sealed_state = None
         self.index, self.rotten, self.above, self.tables = Index(), [], [], {}
         self.high = files.highwater(directory.get("HIGHWATER", b""), self.shape.store)
         self._gather()
@@ -142,9 +145,16 @@ class Look:
         self._finish()
 
     def _footer_state(self, at):
-        """A candidate whose footer's state does not hold counts as one without a good footer."""
+        """A candidate whose state is not to be had counts as one without a good footer."""
         segment = self.segments[at]
-        if segment.footer is not None and segment.state() is None:
+        if segment.footer is None:
+            return
+        if segments.parts(segment.data, segment.footer[0])[2]:
+            self.sealed_state = segment.state()
+        else:
+            segment = segment.up_to_trailer()
+            self.sealed_state = _state_at(segment, segment.footer[0].position)
+        if self.sealed_state is None:
             self.segments[at] = segment.without_footer()
 
     def _standing(self, at):
@@ -228,7 +238,7 @@ class Look:
     def _take_newest(self):
         segment = self.segments[self.newest]
         if segment.footer is not None:
-            self.groups = self.after = segment.state()
+            self.groups = self.after = self.sealed_state
             self._take_footer(segment)
             self.position = self.mark = segment.footer[0].position
             self.clean = segment.footer[0].seal == CLOSED
@@ -303,7 +313,7 @@ class Look:
         """(group, incarnation, index, term) of entries that were in the log while a segment was written."""
         segment, state, known = self.segments[at], {}, []
         if segment.footer is not None:
-            state = segment.state() if at == self.newest else {}
+            state = self.sealed_state if at == self.newest else {}
             runs = (run for run in segment.footer[1] if 0 < run.step <= run.term + 1)
             known = [(run.group, run.incarnation, run.index - 1, run.term + 1 - run.step) for run in runs]
         elif (found := segment.walk()) is not None and found.checkpoint is not None:
@@ -356,6 +366,8 @@ class Look:
                 self.repaired.append((segment.id, HEADER))
             if found.was_live() and self.shape.unit in found.from_twin:
                 self.repaired.append((segment.id, CHECKPOINT))
+            if found.was_live() and found.rebuilt:
+                self.repaired.append((segment.id, PART))
             limit = found.mark() if after is None else min(after.cut, found.mark())
             if any(f.header.is_twin and f.header.last() <= limit for f in found.frames):
                 self.repaired.append((segment.id, BATCH))
@@ -398,6 +410,16 @@ def _holds(segment, group, index, name, place):
     found = segment.place or segment.walk().place
     value = mix(mix(mix(mix(mix(found.salt, group), name.incarnation), index), name.term), name.kind)
     return crc(value, segment.data[offset : offset + length]) == check
+
+
+def _state_at(segment, position):
+    """Every group after the frame that ends at a position; None unless all is there and sound up to it."""
+    found = segment.walk()
+    if found is None or not found.is_complete():
+        return None
+    frames, groups = [frame for frame in found.frames if frame.header.first <= position], copied(found.checkpoint[2])
+    end = frames[-1].header.last() if frames else found.header.cut
+    return groups if end == position and not _replay(segment.data, frames, groups) else None
 
 
 def _replay(data, frames, groups):

@@ -3,8 +3,11 @@
 I own which frames count, where the log ends, and the largest mark. I do not know other segments.
 """
 
+from functools import reduce
+from operator import xor
+
 import frames
-from coding import Bad, Cursor, u64
+from coding import Bad, Cursor, u64, up
 from frames import BATCH, CHECKPOINT, HOLLOW, MAGIC, WHOLE, Place
 from records import state
 from segments import OURS, Header
@@ -30,6 +33,8 @@ class Walk:
         self.hollow = []
         # Where a twin stood in for the first copy.
         self.from_twin = []
+        # Where a part of the checkpoint was made of the others.
+        self.rebuilt = []
         self.offset, self.position, self.chain = place.unit, found.cut, found.chain
         # What follows and is bad, so that the walk ends; its names may be there.
         self.broken = None
@@ -62,12 +67,12 @@ class Walk:
     def _step(self):
         at, self.broken = self.offset, None
         first = frames.header(self.data, at, self.place)
-        if first is not None and not first.is_twin and self._follows(first) and self._try(first):
-            return True
+        if first is not None and not first.is_twin and self._follows(first) and (frame := self._whole(first)):
+            return self._accept(frame)
         twin = next((f.header for f in self._surveyed() if f.header.is_twin and f.header.start() == at), None)
-        if twin is not None and self._follows(twin) and self._try(twin):
+        if twin is not None and self._follows(twin) and (frame := self._whole(twin)):
             self.from_twin.append(at)
-            return True
+            return self._accept(frame)
         if self.broken is None or self.broken.grade != HOLLOW:
             return False
         last = self.broken.header.last()
@@ -75,16 +80,14 @@ class Walk:
         if self.floor < last and not any(mark >= last for mark in marks):
             return False
         self.hollow.append(len(self.frames))
-        self._accept(self.broken)
-        return True
+        return self._accept(self.broken)
 
-    def _try(self, head):
+    def _whole(self, head):
         frame = frames.read(self.data, head, self.place)
         if frame.grade == WHOLE:
-            self._accept(frame)
-            return True
+            return frame
         self.broken = self.broken or frame
-        return False
+        return None
 
     def _follows(self, head):
         is_first = self.checkpoint is None
@@ -93,26 +96,62 @@ class Walk:
         return (is_first and not self.is_good) or (head.first == self.position + 1 and head.chain == self.chain)
 
     def _accept(self, frame):
+        """Goes on behind a frame, unless it is a checkpoint that lacks too many parts."""
         head = frame.header
-        if head.kind == CHECKPOINT:
-            self._start(head)
-        else:
+        end = head.start() + head.twin + head.length
+        if head.kind != CHECKPOINT:
             self.frames.append(frame)
             self.position = head.last()
-        self.chain = head.chain_after()
-        self.offset = head.start() + head.twin + head.length
+        elif (end := self._start(head, end)) is None:
+            return False
+        self.chain, self.offset = head.chain_after(), end
+        return True
 
-    def _start(self, head):
+    def _payload(self, head):
         at = head.at + frames.HEADER + head.directory + head.echo
-        cursor = Cursor(self.data[at : at + head.payload])
+        return self.data[at : at + head.payload]
+
+    def _start(self, head, end):
+        """Takes the checkpoint; gives where it ends, or None."""
+        cursor = Cursor(self._payload(head))
         try:
             previous, recovered_to = cursor.bounded(), cursor.bounded()
-            self.checkpoint = (previous, recovered_to, state(cursor.rest()))
+            coded = cursor.rest()
+            if len(coded) > 1 and coded[0] == 0:
+                coded, end = self._join(Cursor(coded[1:]), end)
+                if coded is None:
+                    return None
+            self.checkpoint = (previous, recovered_to, state(coded))
         except Bad:
             raise Unparsed from None
         if not self.is_good:
             self.header = Header(self.place.segment, self.place.epoch, previous, head.mark, head.chain, recovered_to)
         self.position = self.header.cut
+        return end
+
+    def _join(self, cursor, at):
+        """The state whose parts begin at `at`, or None; and where they end."""
+        length, each = cursor.number(), cursor.number()
+        if cursor.rest() or not each < length <= min(32 * each, 2**30):
+            raise Bad("no state is cut so")
+        stride = up(frames.HEADER + each, self.place.unit)
+        places = range(at, at + (up(length, each) // each + 2) * stride, stride)
+        parts = [self._part(place, each) for place in places]
+        if places.stop > len(self.data) or max(parts[0::2].count(None), parts[1::2].count(None)) > 1:
+            return None, None
+        for n, place in enumerate(places):
+            if parts[n] is None:
+                parts[n] = reduce(xor, (part for part in parts[n % 2 :: 2] if part is not None))
+                self.rebuilt.append(place)
+        return b"".join(part.to_bytes(each, "little") for part in parts)[:length], places.stop
+
+    def _part(self, at, each):
+        """The bytes of a part as one number; None if it is missing."""
+        head = frames.header(self.data, at, self.place)
+        if head is None or (head.kind, head.payload) != (CHECKPOINT, each):
+            return None
+        is_whole = frames.read(self.data, head, self.place).grade == WHOLE
+        return int.from_bytes(self._payload(head), "little") if is_whole else None
 
     def _surveyed(self):
         """Every frame with a valid header, from where this was first asked to the end of the file, but for

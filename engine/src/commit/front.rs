@@ -165,7 +165,11 @@ impl Frames {
     }
 
     /// The frame of a position that is not settled.
+    #[inline]
     pub(super) fn holding(&mut self, position: Position) -> &mut Frame {
+        if self.queue.back().is_some_and(|forming| forming.frame.last == position) {
+            return &mut self.queue.back_mut().expect("just seen").frame;
+        }
         self.iter_mut().find(|frame| frame.last >= position).expect("it is queued or in flight")
     }
 }
@@ -370,12 +374,8 @@ impl Front {
     }
 
     /// The gate of the frame that holds a position, unless it is settled.
-    pub(super) fn gate(&self, position: Position) -> Option<Arc<Gate>> {
-        if self.outcome(position).is_some() {
-            return None;
-        }
-        let holding = self.frames.iter().find(|frame| frame.last >= position);
-        Some(holding.expect("what is not settled is queued or in flight").gate.clone())
+    pub(super) fn gate(&mut self, position: Position) -> Option<Arc<Gate>> {
+        self.outcome(position).is_none().then(|| self.frames.holding(position).gate.clone())
     }
 
     /// Raises what is durable over the flights that are synced.

@@ -4,6 +4,8 @@
 //! when each segment that the queue may need is prepared and open. I make no call of the file system under the front's
 //! lock, and do not know how a segment is prepared (see log).
 
+use std::sync::Arc;
+
 use super::{Front, Shared};
 use crate::error::Result;
 use crate::log::{Catalog, Log, LogTail};
@@ -71,6 +73,29 @@ impl<V: Vfs> Shared<V> {
         let most = if shape.grows() { (keep + fresh).min(spares + 1) } else { keep + fresh };
         let open = most.saturating_sub(keep);
         (spares < keep + fresh || !are_open).then_some(Lack::Spares { most, open })
+    }
+
+    /// Goes on in a fresh segment, unless the active one holds no record; gives the last position that is sealed. What is
+    /// queued may have been counted against the room that is left: first it gets its room in fresh segments alone.
+    pub(crate) fn seal(self: &Arc<Self>) -> Result<Position> {
+        let turn = loop {
+            let (turn, mut front) = (self.turn()?, self.front());
+            let (before, entry) = (front.tail, Content { records: 1, entries: 1, payload: 0 });
+            // Until the turn is over, for the batches that come meanwhile too.
+            front.tail.taken = before.size;
+            let Some(lack) = self.missing_room(&mut front, &entry, 0) else { break turn };
+            front.tail = before;
+            drop((front, turn));
+            self.make_room(self.front(), lack)?;
+        };
+        let sealed = turn.change("seal", |log| {
+            if log.position > log.active.header.cut {
+                log.rotate(false)?;
+            }
+            Ok(log.position)
+        });
+        drop(turn);
+        sealed.inspect_err(|e| self.poison_on(e))
     }
 
     /// Makes what is missing.

@@ -22,7 +22,7 @@ pub struct Ticket<V: Vfs = OsVfs> {
 
 impl<V: Vfs> Ticket<V> {
     /// For what was submitted last.
-    pub(crate) fn new(shared: Arc<Shared<V>>, front: &Front) -> Self {
+    pub(crate) fn new(shared: Arc<Shared<V>>, front: &mut Front) -> Self {
         Self { shared, position: front.submitted, gate: front.gate(front.submitted) }
     }
 

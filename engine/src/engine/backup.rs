@@ -11,9 +11,7 @@ use super::Engine;
 use crate::backup::copy::Target;
 use crate::backup::files::Source;
 use crate::backup::{Backup, Bookmark, End};
-use crate::commit::Lack;
 use crate::error::{Error, Result};
-use crate::log::Log;
 use crate::planted::Bug;
 use crate::snapshot::reader::SnapshotReader;
 use crate::types::{Outcome, Position, SegmentId};
@@ -91,17 +89,9 @@ impl<V: Vfs> Engine<V> {
     /// # Errors
     /// `NoSpace` changes nothing: the reserve is not for this.
     pub fn seal_now(&self) -> Result<Position> {
-        let shared = &self.shared;
-        let submitted = shared.front().submitted;
+        let submitted = self.shared.front().submitted;
         self.await_position(submitted)?;
-        shared.make_room(shared.front(), Lack::Spares { most: Log::<V>::reserve(false) + 1, open: 1 })?;
-        let sealed = shared.turn()?.change("seal", |log| {
-            if log.position > log.active.header.cut {
-                log.rotate(false)?;
-            }
-            Ok(log.position)
-        });
-        sealed.inspect_err(|e| shared.poison_on(e))
+        self.shared.seal()
     }
 
     fn await_position(&self, position: Position) -> Result<()> {

@@ -63,12 +63,15 @@ impl<V: Vfs> Engine<V> {
             }
         }
         let repaired = turn.repair(group, entry);
-        if repaired.is_ok() {
+        if let Ok(Some(_)) = repaired {
             let mut front = self.shared.front();
             front.blocked = front.blocked.iter().flat_map(|lost| without(lost, group, index)).collect();
         }
         drop(turn);
-        repaired.inspect_err(|e| self.shared.poison_on(e))
+        match repaired.inspect_err(|e| self.shared.poison_on(e))? {
+            Some(was_written) => Ok(was_written),
+            None => self.shared.seal().and_then(|_| self.repair(group, entry)),
+        }
     }
 
     /// Reads entries again, about `max_bytes` of them, and checks them; goes on where the last call ended.
@@ -182,9 +185,6 @@ fn without(lost: &Lost, group: GroupId, index: Index) -> Vec<Lost> {
 /// What groups still lack after the batch that is examined; refuses one with a vote or an entry for such a
 /// group.
 pub(super) fn still_lost<V: Vfs>(front: &Front) -> Result<Vec<Lost>> {
-    if front.blocked.is_empty() {
-        return Ok(Vec::new());
-    }
     let left_of = |lost: &Lost| match left_of(front, lost) {
         Some(_) if V::planted(Bug::LossKeptWhole) => Some(lost.clone()),
         left => left,

@@ -8,6 +8,8 @@
 
 use std::ops::{ControlFlow, Range};
 
+use smallvec::SmallVec;
+
 use super::Engine;
 use super::submitted::{Source, finder, read_found};
 use crate::error::{Error, Result};
@@ -19,8 +21,15 @@ use crate::vfs::Vfs;
 /// Entries that are looked up at once.
 const ROUND: u64 = 1024;
 
-/// The last record that may have replaced entries of the group, and where each entry is.
-type View<V> = (Option<Position>, Vec<(Index, Result<Source<V>>)>);
+/// Where the entries of a range are, as of one moment.
+struct View<V: Vfs> {
+    /// The last record that may have replaced entries of the group.
+    cut: Option<Position>,
+    /// Neighbours, each with where the first of them is.
+    runs: SmallVec<[(Range<u64>, Source<V>); 1]>,
+    /// Why the entry after them is nowhere, if they are not all.
+    end: Result<()>,
+}
 
 impl<V: Vfs> Engine<V> {
     /// Reads a range of entries: all of it, or as many from its start as fit `max_bytes`, at least
@@ -33,32 +42,41 @@ impl<V: Vfs> Engine<V> {
         let mut first_cut = None;
         'view: while at < range.end {
             let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
-            let (cut, sources) = self.view(group, at..to);
+            let View { cut, runs, end } = self.view(group, at..to);
             if max_bytes == u64::MAX && cut != *first_cut.get_or_insert(cut) {
                 entries.clear();
                 (at, first_cut) = (range.start, None);
                 continue;
             }
             at = to;
-            for (index, source) in sources {
-                let source = source?;
-                let entry = match self.settle(group, index, source.take(&mut ahead)) {
-                    Err(Error::Damaged { .. }) if V::planted(Bug::DamageEndsRead) => return Ok(entries),
-                    entry => entry?,
-                };
-                // Another is there now, and the segment of the one in the view was used again.
-                if max_bytes == u64::MAX && (entry.id, entry.leader) != source.name() {
-                    entries.clear();
-                    (at, first_cut) = (range.start, None);
-                    continue 'view;
+            for (indexes, mut source) in runs {
+                for index in indexes.map(Index) {
+                    let entry = match source.take(&mut ahead) {
+                        // Its segment may have been recycled. If the damage is real, a second look says so too.
+                        Err(Error::Damaged { .. }) => match self.entry(group, index) {
+                            Err(Error::Damaged { .. }) if V::planted(Bug::DamageEndsRead) => {
+                                return Ok(entries);
+                            }
+                            // Another is there now.
+                            Ok(now) if max_bytes == u64::MAX && (now.id, now.leader) != source.name() => {
+                                entries.clear();
+                                (at, first_cut) = (range.start, None);
+                                continue 'view;
+                            }
+                            now => now?,
+                        },
+                        entry => entry?,
+                    };
+                    let size = entry.cost();
+                    if size > left && !entries.is_empty() {
+                        return Ok(entries);
+                    }
+                    left = left.saturating_sub(size);
+                    entries.push(entry);
+                    source.step();
                 }
-                let size = entry.cost();
-                if size > left && !entries.is_empty() {
-                    return Ok(entries);
-                }
-                left = left.saturating_sub(size);
-                entries.push(entry);
             }
+            end?;
         }
         Ok(entries)
     }
@@ -79,22 +97,25 @@ impl<V: Vfs> Engine<V> {
         let mut at = range.start;
         while at < range.end {
             let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
-            let (_, sources) = self.view(group, at..to);
+            let View { runs, end, .. } = self.view(group, at..to);
             at = to;
-            for (index, source) in sources {
-                let source = source?;
-                let flow = match source.view(&mut ahead) {
-                    // Recycled, or damaged: see `settle`.
-                    Err(Error::Damaged { .. }) => {
-                        let again = Source::<V>::Memory(self.entry(group, index)?);
-                        each(again.view(&mut Ahead::default())?)
+            for (indexes, mut source) in runs {
+                for index in indexes.map(Index) {
+                    let flow = match source.view(&mut ahead) {
+                        // Recycled, or damaged: a second look says which.
+                        Err(Error::Damaged { .. }) => {
+                            let again = Source::<V>::Memory(self.entry(group, index)?);
+                            each(again.view(&mut Ahead::default())?)
+                        }
+                        view => each(view?),
+                    };
+                    if flow.is_break() {
+                        return Ok(());
                     }
-                    view => each(view?),
-                };
-                if flow.is_break() {
-                    return Ok(());
+                    source.step();
                 }
             }
+            end?;
         }
         Ok(())
     }
@@ -113,34 +134,26 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// Where the entries of a range are, as of one moment, and the last record that may have replaced any; ends
-    /// with the first that is nowhere.
     fn view(&self, group: GroupId, range: Range<Index>) -> View<V> {
         let front = self.shared.front();
         let mut find = finder(&self.shared, &front, group);
-        let mut sources = Vec::with_capacity(usize::try_from(range.end.0 - range.start.0).expect("a round"));
-        for index in (range.start.0..range.end.0).map(Index) {
-            let source = find(index);
-            let ends = source.is_err();
-            sources.push((index, source));
-            if ends {
-                break;
+        let cut = front.groups.get(group).map(|line| line.cut);
+        let (mut runs, mut at) = (SmallVec::new(), range.start);
+        while at < range.end {
+            match find(at) {
+                Ok((source, last)) => {
+                    assert!(at <= last, "a run holds the entry that was asked for");
+                    runs.push((at.0..last.next().min(range.end).0, source));
+                    at = last.next();
+                }
+                Err(e) => return View { cut, runs, end: Err(e) },
             }
         }
-        (front.groups.get(group).map(|line| line.cut), sources)
+        View { cut, runs, end: Ok(()) }
     }
 
     fn source(&self, group: GroupId, index: Index) -> Result<Source<V>> {
-        finder(&self.shared, &self.shared.front(), group)(index)
-    }
-
-    /// What became of an entry whose bytes were read after the view: its segment may have been recycled.
-    fn settle(&self, group: GroupId, index: Index, read: Result<Entry>) -> Result<Entry> {
-        if !matches!(read, Err(Error::Damaged { .. })) {
-            return read;
-        }
-        // Still there: the damage is real, or the second look finds where it is now.
-        self.entry(group, index)
+        Ok(finder(&self.shared, &self.shared.front(), group)(index)?.0)
     }
 
     pub(super) fn entry(&self, group: GroupId, index: Index) -> Result<Entry> {

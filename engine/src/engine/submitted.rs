@@ -40,7 +40,16 @@ impl<V: Vfs> Source<V> {
         }
     }
 
+    /// Goes to the next entry of those that were found together.
+    #[inline]
+    pub(super) fn step(&mut self) {
+        if let Source::Disk(_, location) = self {
+            location.step();
+        }
+    }
+
     /// The entry, with bytes in `ahead` if they are on disk.
+    #[inline]
     pub(super) fn view<'a>(&'a self, ahead: &'a mut Ahead) -> Result<EntryView<'a>> {
         match self {
             Source::Memory(entry) => {
@@ -56,6 +65,7 @@ impl<V: Vfs> Source<V> {
     }
 
     /// As [`Source::read`], for who reads entries one after the other.
+    #[inline]
     pub(super) fn take(&self, ahead: &mut Ahead) -> Result<Entry> {
         let Source::Disk(reader, location) = self else { return self.read() };
         let (kind, data) = reader.read_ahead(location, ahead)?;
@@ -87,12 +97,13 @@ pub(super) fn read_found<V: Vfs>(find: impl Fn() -> Result<Source<V>>) -> Result
     }
 }
 
-/// What finds entries of a group in the submitted state. It locks the catalog when it first needs that, and until it is dropped.
+/// What finds an entry of a group in the submitted state, and the last that [`Source::step`] reaches from there. It
+/// locks the catalog when it first needs that, and until it is dropped.
 pub(super) fn finder<V: Vfs>(
     shared: &Shared<V>,
     front: &Front,
     group: GroupId,
-) -> impl FnMut(Index) -> Result<Source<V>> {
+) -> impl FnMut(Index) -> Result<(Source<V>, Index)> {
     let (line, mut catalog) = (front.groups.get(group), None);
     let poisoned = || front.poison.clone().map(|cause| Err(Error::Poisoned { cause }));
     move |index| {
@@ -100,10 +111,16 @@ pub(super) fn finder<V: Vfs>(
         check_bounds(group, &line.state, index)?;
         if let Some(position) = line.pending(index, front.durable) {
             let entry = || front.frames.record(position).entry().expect("an entry is pending");
-            return poisoned().unwrap_or_else(|| Ok(Source::Memory(entry())));
+            return poisoned().unwrap_or_else(|| Ok((Source::Memory(entry()), index)));
         }
-        match catalog.get_or_insert_with(|| shared.segments.catalog()).locate(group, index) {
-            Some((reader, location)) => Ok(Source::Disk(reader, location)),
+        let catalog = catalog.get_or_insert_with(|| shared.segments.catalog());
+        match catalog.locate(group, index) {
+            Some((reader, location @ Location::Active(..))) => Ok((Source::Disk(reader, location), index)),
+            Some((reader, location)) => {
+                let end = catalog.index.end_of_run(group, index).expect("it was just found");
+                // What is not written yet may have replaced the rest of the run.
+                Ok((Source::Disk(reader, location), end.min(line.durable_last(front.durable))))
+            }
             // Written but not durable operations of a poisoned handle took it away.
             None => poisoned().unwrap_or_else(|| nowhere(group, index)),
         }

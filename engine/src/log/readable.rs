@@ -63,7 +63,6 @@ impl<V: Vfs> Readable<V> {
         if len > UNASKED && offset + len as u64 > file.len().map_err(Error::io("stat", &self.path))? {
             return Err(self.damaged(offset, CUT));
         }
-        out.clear();
         out.resize(len, 0);
         self.fill(file, offset, out)
     }
@@ -88,6 +87,7 @@ impl<V: Vfs> Readable<V> {
         Ok(Entry { id: name.id, leader: name.leader, kind, data })
     }
 
+    #[inline]
     fn check(&self, name: &Name, at: EntryRef, data: &[u8]) -> Result<EntryKind> {
         assert_eq!(data.len(), at.len as usize, "an entry is read whole");
         if crc(name.seed(self.salt), data) != at.crc && !V::planted(Bug::ReadUnchecked) {
@@ -135,6 +135,7 @@ impl<V: Vfs> Readable<V> {
     }
 
     /// As [`Readable::read`], of the bytes alone, for who reads entries one after the other.
+    #[inline]
     pub(crate) fn read_ahead<'a>(
         &self,
         location: &Location,
@@ -172,18 +173,18 @@ impl<V: Vfs> Readable<V> {
         Ok(EntryRef::decode(&raw))
     }
 
-    /// Reads as many bytes as are asked for, or as there are and are needed, in place of what `out` held.
-    fn read_up_to(&self, offset: u64, needed: usize, asked: usize, out: &mut Vec<u8>) -> Result<()> {
+    /// Reads into the start of `out` as many bytes as are asked for, or as come at once, and at least those that are
+    /// needed. Says how many. Memory that `out` has is not cleared again.
+    fn read_up_to(&self, offset: u64, needed: usize, asked: usize, out: &mut Vec<u8>) -> Result<usize> {
         let file = self.file()?;
-        self.bytes_of(&file, offset, needed, out)?;
-        let mut len = needed;
-        out.resize(asked.max(needed), 0);
-        // What was not needed was not asked for: an error of it is that of who needs it.
-        while let Ok(more @ 1..) = file.read_at(&mut out[len..], offset + len as u64) {
-            len += more;
+        if needed < asked {
+            out.resize(out.len().max(asked), 0);
+            // An error of what is not needed is that of who needs it.
+            if let Some(len) = file.read_at(&mut out[..asked], offset).ok().filter(|len| *len >= needed) {
+                return Ok(len);
+            }
         }
-        out.truncate(len);
-        Ok(())
+        self.bytes_of(&file, offset, needed, out).map(|()| needed)
     }
 }
 
@@ -204,24 +205,32 @@ const GAP: u64 = 8 << 10;
 struct Block {
     salt: u64,
     offset: u64,
+    /// The first `len` are those at the offset.
     bytes: Vec<u8>,
+    len: usize,
     /// Where what was asked for last ended.
     end: u64,
 }
 
 impl Block {
+    #[inline]
     fn get<V: Vfs>(&mut self, of: &Readable<V>, offset: u64, len: usize) -> Result<&[u8]> {
-        let same = self.salt == of.salt;
-        let cached = self.offset + self.bytes.len() as u64;
-        if !same || offset < self.offset || offset + len as u64 > cached {
-            let follows = same && (self.end..self.end + GAP).contains(&offset);
-            self.salt = 0;
-            of.read_up_to(offset, len, if follows { BLOCK } else { len }, &mut self.bytes)?;
-            (self.salt, self.offset) = (of.salt, offset);
+        if self.salt != of.salt || offset < self.offset || offset + len as u64 > self.offset + self.len as u64
+        {
+            self.read(of, offset, len)?;
         }
         self.end = offset + len as u64;
         let at = usize::try_from(offset - self.offset).expect("within what was read");
         Ok(&self.bytes[at..at + len])
+    }
+
+    #[inline(never)]
+    fn read<V: Vfs>(&mut self, of: &Readable<V>, offset: u64, len: usize) -> Result<()> {
+        let follows = self.salt == of.salt && (self.end..self.end + GAP).contains(&offset);
+        self.salt = 0;
+        self.len = of.read_up_to(offset, len, if follows { BLOCK } else { len }, &mut self.bytes)?;
+        (self.salt, self.offset) = (of.salt, offset);
+        Ok(())
     }
 }
 

@@ -31,21 +31,19 @@ const PIECE: usize = 1 << 20;
 const DOING: &str = "repairing a segment";
 
 impl<V: Vfs> Log<V> {
-    /// Writes an entry's bytes again if they are damaged; says whether it did. Durable on return.
-    /// `NoSpace` and a refusal change nothing.
-    pub(crate) fn repair(&mut self, group: GroupId, entry: &Entry) -> Result<bool> {
-        let segments = self.segments.clone();
-        let _no_merge = alone(&segments.exchanging)?;
+    /// Writes an entry's bytes again if they are damaged; says whether it did. Durable on return. `None` if its segment
+    /// must be sealed first. That, `NoSpace` and a refusal change nothing.
+    pub(crate) fn repair(&self, group: GroupId, entry: &Entry) -> Result<Option<bool>> {
+        let _no_merge = alone(&self.segments.exchanging)?;
         let mismatch = |why| Error::RepairMismatch { group, offered: entry.id, why };
-        let missing = || mismatch("no such entry is in the log");
-        let (mut reader, mut location) =
-            self.segments.catalog().locate(group, entry.id.index).ok_or_else(missing)?;
+        let found = self.segments.catalog().locate(group, entry.id.index);
+        let (reader, location) = found.ok_or_else(|| mismatch("no such entry is in the log"))?;
         let name = *location.name();
         if (name.id, name.leader, name.kind) != (entry.id, entry.leader, Kind::of_entry(entry.kind)) {
             return Err(mismatch("an entry of another term, leader or kind is at this index"));
         }
         match reader.read(&location) {
-            Ok(present) if present == *entry => return Ok(false),
+            Ok(present) if present == *entry => return Ok(Some(false)),
             Ok(_) => return Err(Error::Conflict { group, id: entry.id }),
             Err(Error::Damaged { .. }) => {}
             Err(e) => return Err(e),
@@ -55,11 +53,7 @@ impl<V: Vfs> Log<V> {
         if at.len as usize != entry.data.len() || !holds {
             return Err(mismatch("these are not the bytes that were acknowledged"));
         }
-        if matches!(location, Location::Active(..)) {
-            self.rotate(false)?;
-            (reader, location) = self.segments.catalog().locate(group, entry.id.index).ok_or_else(missing)?;
-        }
-        let Location::Sealed(_, segment, _) = location else { return Err(missing()) };
+        let Location::Sealed(_, segment, _) = location else { return Ok(None) };
         let bytes = u64::from(at.offset)..u64::from(at.offset) + u64::from(at.len);
         quarantine::keep(&self.segments.vfs, &reader.path, &*reader.file()?, bytes.clone())?;
         let (group, index) = (name.group, name.id.index);
@@ -67,7 +61,7 @@ impl<V: Vfs> Log<V> {
         self.exchange(&reader, segment, Some((at, &entry.data)))?;
         metrics::counter!("seawall_entries_repaired").increment(1);
         tracing::warn!(group = group.0, index = entry.id.index.0, segment = segment.0, "repaired an entry");
-        Ok(true)
+        Ok(Some(true))
     }
 
     /// Where the bytes of an entry are, by a table that holds: another may name those of another entry, which would be

@@ -143,7 +143,7 @@ fn carry<V: Vfs>(
         Header { size, segment, epoch, previous: old.id, cut, chain, recovered_to, ..Header::first(shape) };
     let file = description(&look.cache, &file_name(segment))?;
     let active =
-        start_segment(&look.cache, file, header, &state::encode(&verdict.groups), verdict.groups.len())?;
+        start_segment(&look.cache, file, header, state::encode(&verdict.groups), verdict.groups.len())?;
     let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, journal)?;
     log.groups = std::mem::take(&mut verdict.groups).into_iter().collect();
     log.segments.catalog().begin(std::mem::take(&mut verdict.index), spares, floor);
@@ -408,7 +408,7 @@ fn reseal<V: Vfs>(
     assert_eq!(old.ending.seal, Seal::Recovered, "the trailer says who sealed it");
     let path = file_name(fact.id);
     let header = fact.known_header().expect("a walked segment has a header");
-    let footer = Footer { entries: old.entries.clone(), runs: old.runs.clone(), state: old.state.clone() };
+    let footer = Footer { entries: old.entries.clone(), runs: old.runs.clone(), state: Vec::new() };
     assert!(footer.adds_up(), "a reader takes what is written");
     let ending = Ending { next, ..old.ending };
     // Behind the frames above the cut: who copies the store meanwhile may have missed the segment that has them now.

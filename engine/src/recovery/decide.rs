@@ -4,7 +4,6 @@
 //! know what an open lets through (see recovery), nor what it writes (see apply).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::lost::{self, Rotten};
 use super::mended;
@@ -15,12 +14,11 @@ use crate::frame::Frame;
 use crate::highwater;
 use crate::index::Index;
 use crate::planted::Bug;
-use crate::record::{Item, Kind, Record};
+use crate::record::{Item, Kind};
 use crate::report::{Lost, MaybeAcked, RecoveryReport, Repair, Tail};
-use crate::scan::{Scan, control_len, items};
+use crate::scan::{Scan, items, replay};
 use crate::segment::{Ending, EntryRef, HeaderFact, Run, Seal, file_name};
-use crate::state::{self, Group, Groups};
-use crate::transition;
+use crate::state::{Group, Groups};
 use crate::types::{GroupId, Index as EntryNumber, Position, SegmentId, Shape};
 use crate::vfs::Vfs;
 
@@ -49,7 +47,7 @@ pub(crate) enum Standing {
 
 /// The decision table of the newest segment, tried from the highest number down.
 ///
-/// * sealed: a rotation, a close or a recovery ended it and synced it. Its state is in the footer.
+/// * sealed: a rotation, a close or a recovery ended it and synced it. Its state is in the footer, or follows from its frames.
 /// * complete: the plain case after a crash, exposed or not. If it was not exposed, its predecessor
 ///   holds the same records, and either answer gives the same state; this one needs no removal.
 /// * exposed but not complete: its start was synced before anything made it exposed (L11), so a
@@ -81,7 +79,6 @@ pub(super) struct Unsealed {
     pub(super) entries: Vec<EntryRef>,
     pub(super) runs: Vec<Run>,
     pub(super) ending: Ending,
-    pub(super) state: Vec<u8>,
 }
 
 /// What the facts mean. Nothing is done about it before it is accepted.
@@ -268,9 +265,7 @@ fn older_segments<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
         let follows = successor.is_some_and(|h| h.previous == fact.id && !h.is_merged());
         let position = if follows { cut } else { cut.min(scan.position) };
         let ending = Ending { seal: Seal::Recovered, next, position, chain, cut: offset, lost };
-        // The state at this cut is in the successor's checkpoint; without one here, this segment is
-        // walked again should it ever be the newest.
-        verdict.unsealed.push(Unsealed { at, entries, runs, ending, state: Vec::new() });
+        verdict.unsealed.push(Unsealed { at, entries, runs, ending });
     }
 }
 
@@ -295,7 +290,7 @@ fn take_frames(scan: &Scan, cut: Position, index: &mut Index) -> (u32, u64, usiz
 pub(super) fn take_entries(frame: &Frame, index: &mut Index) {
     for (Item { name, sizes, .. }, begin) in items(frame) {
         match name.kind {
-            Kind::Command | Kind::Membership => index.push(*name, EntryRef::following(sizes, begin)),
+            Kind::Command | Kind::Membership => index.push(name, EntryRef::following(sizes, begin)),
             Kind::Truncate => index.truncate(name.group, name.id.index),
             _ => {}
         }
@@ -339,7 +334,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     verdict.after = verdict.groups.clone();
     let unsound = unsound.or(replay(above, &mut controls, &mut verdict.after));
     assert!(controls.is_empty(), "each control record is replayed once");
-    verdict.report.lost.extend(unsound);
+    verdict.report.lost.extend(unsound.map(|(position, group)| Lost::Unsound { position, group }));
     verdict.above = above.to_vec();
     // Installs and removals dropped entries that the index has just taken.
     verdict.index.settle(&verdict.groups);
@@ -348,9 +343,8 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let lost = lost::of_frames::<V>(fact.id, scan, taken, verdict);
     let (next, position) = (SegmentId(0), verdict.mark);
     let ending = Ending { seal: Seal::Recovered, next, position, chain, cut: offset, lost };
-    let state = state::encode(&verdict.groups);
     assert!(verdict.unsealed.last().is_none_or(|old| old.at < verdict.newest), "the newest comes last");
-    verdict.unsealed.push(Unsealed { at: verdict.newest, entries, runs, ending, state });
+    verdict.unsealed.push(Unsealed { at: verdict.newest, entries, runs, ending });
     verdict.report.position = scan.position;
     let torn = scan.broken.is_some() || !scan.later.is_empty();
     verdict.report.tail = if torn { Tail::Torn } else { Tail::Whole };
@@ -359,35 +353,6 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     if V::planted(Bug::TornCalledCorrupt) && torn {
         verdict.report.lost.push(Lost::Unnamed { from: scan.position.next(), to: scan.observed() });
     }
-}
-
-/// Applies the records of frames to the state, which sees of a run of entries the last name and no bytes; gives
-/// the first record that does not follow from the state before it. `controls` begins with the bytes of the first
-/// frame's control records.
-fn replay(frames: &[Frame], controls: &mut &[u8], groups: &mut Groups) -> Option<Lost> {
-    let mut unsound = None;
-    for frame in frames {
-        let mut first = frame.header.first;
-        for item in &frame.items {
-            let Item { name, count, .. } = item;
-            let data = control_len(item).map_or_else(Arc::default, |len| {
-                let (bytes, rest) = controls.split_at(len as usize);
-                *controls = rest;
-                bytes.into()
-            });
-            let mut record = Record { name: *name, data };
-            let group = name.group;
-            if unsound.is_none() && !transition::follows(groups.get(&group), first, &record) {
-                unsound = Some(Lost::Unsound { position: first, group });
-            }
-            let last = Position(first.0 + u64::from(count - 1));
-            record.name = name.at(count - 1);
-            transition::apply(groups, last, &record);
-            first = last.next();
-        }
-        assert_eq!(first, frame.header.last().next(), "a directory names each record of its frame");
-    }
-    unsound
 }
 
 /// A rotated or recovered segment was sealed after its successor's name was durable.

@@ -55,6 +55,8 @@ pub(crate) fn mended(
     if exposed && scan.from_twin.contains(&unit) {
         mended.push((unit_at(unit), "the checkpoint, from its twin"));
     }
+    let parts = scan.rebuilt.iter().filter(|_| exposed);
+    mended.extend(parts.map(|part| (part.clone(), "a part of the checkpoint, from the others")));
     let limit = proven(fact, scan, next);
     let twins = scan.frames.iter().filter(|f| f.header.is_twin && f.header.last() <= limit);
     let first_copy = |frame: &Frame| frame.header.offset - frame.header.twin;

@@ -3,21 +3,24 @@
 //! I own what a store must bear after each, also after one that failed (P37): a restart and votes, with no block free.
 //! I do not explore crashes (see the core).
 
-use seawall::vfs::mem::{CallKind, Fault, MemVfs};
+use seawall::vfs::mem::{CallKind, Fault, MemVfs, PAGE};
 use seawall::{Entry, GroupId, Vote};
 use seawall_format::segment::{is_spare, parse_name};
 
 use super::faults::{EIO, leave_free};
 use super::{Host, open};
+use crate::media::changed;
+use crate::observe::observe;
 use crate::oracle::{Act, What};
 use crate::step::{GROUPS, payload, term_of};
+use crate::truth::frames;
 
 /// The calls by which prepared segments come and go.
 const CHANGING: &[CallKind] =
     &[CallKind::Create, CallKind::Write, CallKind::SyncAll, CallKind::SyncDir, CallKind::Remove];
 
 impl Host {
-    /// The two low bits say what grows. From 64 on few blocks are free; from 128 on a call fails instead.
+    /// The two low bits say what grows. From 32 to 63 the state does, until it is checkpointed in parts. From 64 on few blocks are free; from 128 on a call fails instead.
     pub(super) fn grow(&mut self, salt: u8) {
         let is_tried = !self.is_damaged();
         if salt >= 128 {
@@ -29,6 +32,7 @@ impl Host {
             leave_free(&self.disk.0, (salt >> 2 & 15) * 16);
         }
         match salt & 3 {
+            _ if (32..64).contains(&salt) => self.checkpoint_in_parts(),
             0 => self.lengthen(),
             // The state by two votes and by one; then a frame.
             1 => GROUPS[..2].iter().for_each(|id| self.vote_and_append(*id, 4000, None)),
@@ -61,6 +65,38 @@ impl Host {
         }
         if !self.faulty {
             self.fault("P37", "segments do not grow with use".into());
+        }
+    }
+
+    /// Two votes of almost the greatest length are such a state. They are given anew until a rotation has written it.
+    fn checkpoint_in_parts(&mut self) {
+        let bytes = usize::try_from(self.segment_bytes / 4 - 700).expect("small");
+        let newest =
+            |host: &Self| host.disk.0.image().files.into_keys().rfind(|name| parse_name(name).is_some());
+        let mut before = None;
+        for (n, id) in GROUPS[..2].iter().cycle().take(12).enumerate() {
+            self.vote_and_append(*id, bytes, None);
+            if n > 1 && newest(self) != before {
+                break;
+            }
+            before = newest(self);
+        }
+        if let Some(file) = newest(self).filter(|_| !self.faulty && !self.is_damaged() && self.works()) {
+            self.lose_each_page(&file);
+        }
+    }
+
+    /// No page of a segment's start costs anything, wherever it begins (P13).
+    fn lose_each_page(&mut self, file: &str) {
+        let image = self.disk.0.image();
+        let state = |image| {
+            let (engine, report) = open(&MemVfs::from_image(image)).map_err(|e| e.to_string())?;
+            observe(&engine).map(|state| (state, report.lost)).map_err(|e| e.text)
+        };
+        let (whole, end) = (state(image.clone()), frames(&image, file).first().map_or(0, |batch| batch.at));
+        let damaged = |at: &u64| changed(&image, file, |content| content.write(*at, &[0xa5; 4096]));
+        if let Some(at) = (0..end.saturating_sub(4095)).step_by(PAGE).find(|at| state(damaged(at)) != whole) {
+            self.fault("P13", format!("4,096 other bytes at {at} of {file} cost the state"));
         }
     }
 

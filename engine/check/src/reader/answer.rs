@@ -232,10 +232,11 @@ fn walk(scan: &Scan) -> String {
     let (observed, complete, live) =
         (scan.observed(), u8::from(scan.is_complete()), u8::from(scan.was_live()));
     let Scan { offset, position, chain, from_twin, .. } = scan;
+    let rebuilt: Vec<_> = scan.rebuilt.iter().map(|part| part.start).collect();
     format!(
         "{good} {header} checkpoint {checkpoint} frames [{walked}] end {offset} {position} {chain:x} hollow {hollow:?} \
-         twins {from_twin:?} later [{later}] broken {broken} mark {mark} observed {observed} complete {complete} live \
-         {live}"
+         twins {from_twin:?} rebuilt {rebuilt:?} later [{later}] broken {broken} mark {mark} observed {observed} \
+         complete {complete} live {live}"
     )
 }
 
@@ -306,6 +307,7 @@ fn made_good(what: &'static str) -> &'static str {
         "the footer, from the segment's frames" => "footer",
         "the header, from the checkpoint" => "header",
         "the checkpoint, from its twin" => "checkpoint",
+        "a part of the checkpoint, from the others" => "part",
         "a batch, from its twin" => "batch",
         "a batch's padding, which holds nothing" => "padding",
         "both slots, from the log" => "slots",

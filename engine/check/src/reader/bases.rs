@@ -66,6 +66,12 @@ impl Bases {
         let grown =
             [0, 2, 0].map(|salt| Step::new(Kind::Grow, salt)).into_iter().chain([Step::new(Kind::Reopen, 0)]);
         images.push(execute(&Sequence::of(grown.collect())).image);
+        // Checkpoints in parts. They come several times, for a case draws one store of all.
+        for salt in 32..36 {
+            let steps =
+                [Step::new(Kind::Grow, salt), Step::new(Kind::Append, salt), Step::new(Kind::Vote, salt)];
+            images.push(execute(&Sequence::of(steps.into())).image);
+        }
         for image in [images[0].clone(), images[2].clone(), images[PLAIN].clone()] {
             interrupted(&image, &mut images);
         }

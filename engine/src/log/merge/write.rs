@@ -58,7 +58,7 @@ impl<V: Vfs> Output<V> {
         write_all_at::<V>(file, &encoded.bytes, u64::from(*offset)).map_err(Error::space(DOING, NEW_NAME))?;
         file.sync_data().map_err(Error::space(DOING, NEW_NAME))?;
         let places = EntryRef::following(&encoded.directory.sizes, encoded.payload_offset());
-        records.iter().zip(places).for_each(|(record, at)| self.index.push(record.name, [at]));
+        records.iter().zip(places).for_each(|(record, at)| self.index.push(&record.name, [at]));
         (*offset, *chain) = (*offset + encoded.header.span(), encoded.header.chain_after());
         (self.position, *echo) = (encoded.header.last(), encoded.directory.echo);
         Ok(encoded.bytes.len() as u64)
@@ -122,7 +122,7 @@ impl<V: Vfs> Merger<V> {
             ..Header::first(&self.shape)
         };
         let started =
-            start_segment(&self.segments.cache, file.into(), header, &state::encode(&Groups::new()), 0);
+            start_segment(&self.segments.cache, file.into(), header, state::encode(&Groups::new()), 0);
         let started = started.map_err(|e| match e {
             Error::Io { source, .. } => Error::space(DOING, NEW_NAME)(source),
             other => other,

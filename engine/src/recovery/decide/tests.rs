@@ -77,6 +77,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
         controls: Vec::new(),
         hollow: Vec::new(),
         from_twin: Vec::new(),
+        rebuilt: Vec::new(),
         later: Vec::new(),
         misread: Vec::new(),
     };
