@@ -130,7 +130,7 @@ Truncated(h) == IF h = <<>> THEN {}
 -----------------------------------------------------------------------------
 NoFrame == [seg |-> 0, pos |-> 0, rec |-> [k |-> "-", e |-> 0], mark |-> 0, kd |-> "-"]
 NoHead == [seg |-> 0, cut |-> 0, rto |-> 0, hist |-> <<>>]
-NoFoot == [seg |-> 0, pos |-> 0, hist |-> <<>>, has |-> FALSE, by |-> "-", next |-> 0]
+NoFoot == [seg |-> 0, pos |-> 0, hist |-> <<>>, by |-> "-", next |-> 0]
 (* Names: -1 no file, 0 a spare, n segment n. *)
 Blank(name) == [n |-> Clean(name), h |-> Clean(NoHead), s |-> <<>>, t |-> Clean(NoFoot)]
 
@@ -173,13 +173,16 @@ LargestMark(G, H, s) ==
       proof == IF Bug = "LaterFrameProves"
                THEN {fs[i].pos - 1 : i \in {i \in DOMAIN fs : Belongs(fs[i], s)}} ELSE {}
       high == IF H.c.seg = s THEN {H.c.pos} ELSE {}
-  IN Max({HeadAt(G, s).cut} \union seen \union high \union proof)
+      foot == IF FootOk(G, s) THEN {FootAt(G, s).pos} ELSE {}
+  IN Max({HeadAt(G, s).cut} \union seen \union high \union foot \union proof)
+(* Look::read_states: a close leaves the state in the footer; else the frames must give it. *)
+Sealed(G, s) == FootOk(G, s) /\ (FootAt(G, s).by = "close" \/ Walked(G, s) >= Max({FootAt(G, s).pos, HeadAt(G, s).rto}))
 WasLive(G, s) == \E i \in DOMAIN Frames(G, s) : Frames(G, s)[i].seg = s /\ Frames(G, s)[i].kd = "b"
 Below(G, s) == {i \in Ids(G) : i < s}
 
 (* recovery::candidate and recovery::standing. *)
 Standing(G, H, s) ==
-  LET sealed == FootOk(G, s) /\ FootAt(G, s).has
+  LET sealed == Sealed(G, s)
       complete == HeadOk(G, s) /\ (Walked(G, s) >= HeadAt(G, s).rto \/ Bug = "RecoveredToIgnored")
       named == Below(G, s) # {} /\ LET b == Max(Below(G, s))
                                    IN FootOk(G, b) /\ FootAt(G, b).by = "rec" /\ FootAt(G, b).next = s
@@ -212,7 +215,7 @@ Decide(G, H) ==
       highest == Max(ids)
       head == HeadAt(G, newest)
       foot == FootAt(G, newest)
-      sealed == FootOk(G, newest) /\ foot.has
+      sealed == Sealed(G, newest)
       walked == Walked(G, newest)
       big == IF sealed THEN foot.pos ELSE LargestMark(G, H, newest)
       lost == ~sealed /\ big > walked /\ Bug # "RotTakenForTorn"
@@ -220,7 +223,8 @@ Decide(G, H) ==
       mark == IF sealed THEN foot.pos
               ELSE IF Bug = "SyncedNotRewritten" THEN walked ELSE low
       recs == Each(LAMBDA fr : fr.rec, SubSeq(Frames(G, newest), 1, walked - head.cut))
-      hist == IF sealed THEN foot.hist ELSE head.hist \o recs
+      hist == IF ~sealed THEN head.hist \o recs
+              ELSE IF foot.by = "close" THEN foot.hist ELSE Prefix(head.hist \o recs, foot.pos)
       strays == {G[f].h.c.seg : f \in {f \in Files : G[f].n.c = 0}}
       holes == {p \in Live(hist) : ~Present(G, p, hist[p], newest)}
       alarm == \/ lost
@@ -257,7 +261,7 @@ Fresh == IF AnyTime THEN Spares \union Absent
 InitWith(spares, epoch) ==
   /\ F = [f \in Files |->
             IF f = 1 THEN [n |-> Clean(1), h |-> Clean([NoHead EXCEPT !.seg = 1]), s |-> <<>>,
-                           t |-> Clean([NoFoot EXCEPT !.seg = 1, !.has = TRUE, !.by = "close"])]
+                           t |-> Clean([NoFoot EXCEPT !.seg = 1, !.by = "close"])]
             ELSE Blank(IF f <= 1 + spares THEN 0 ELSE -1)]
   /\ hw = Clean([seg |-> 1, pos |-> 0])
   /\ pc = "down" /\ act = 1 /\ nx = 1 /\ fl = <<>> /\ dur = 0 /\ iss = <<>> /\ acked = 0 /\ shown = 0
@@ -371,7 +375,7 @@ RotateSeal ==
   /\ pc = "rot1" /\ werr.seg # act
   /\ LET G == IF Bug = "NameNotSynced" THEN F ELSE SyncDir(F)
          old == IF Bug = "SealedBeforeData" THEN G[ActFile] ELSE SyncFile(G[ActFile])
-         foot == [seg |-> act, pos |-> Len(iss), hist |-> iss, has |-> TRUE, by |-> "rot", next |-> act + 1]
+         foot == [seg |-> act, pos |-> Len(iss), hist |-> <<>>, by |-> "rot", next |-> act + 1]
      IN F' = [G EXCEPT ![ActFile] = [old EXCEPT !.t = Put(@, foot)]]
   /\ pc' = "rot2"
   /\ UNCHANGED <<hw, act, nx, poison, werr, errors>> /\ Same
@@ -474,7 +478,7 @@ PowerLoss ==
 (* Engine::close. *)
 CloseSeal ==
   /\ pc = "up" /\ ~Poisoned /\ fl = <<>> /\ crashes < MaxCrashes
-  /\ LET foot == [seg |-> act, pos |-> Len(iss), hist |-> iss, has |-> TRUE, by |-> "close", next |-> 0]
+  /\ LET foot == [seg |-> act, pos |-> Len(iss), hist |-> iss, by |-> "close", next |-> 0]
      IN F' = [F EXCEPT ![ActFile].t = Put(@, foot)]
   /\ pc' = "cl1"
   /\ UNCHANGED <<hw, act, nx, poison, werr, errors>> /\ Same
@@ -566,8 +570,7 @@ RecTrailer ==
   /\ F' = [f \in Files |->
              IF F[f].n.c \in Needed(F)
              THEN LET s == F[f].n.c
-                      foot == [seg |-> s, pos |-> PlanLimit(F, s), hist |-> Prefix(res.hist, PlanLimit(F, s)),
-                               has |-> s = res.newest, by |-> "rec", next |-> Id]
+                      foot == [seg |-> s, pos |-> PlanLimit(F, s), hist |-> <<>>, by |-> "rec", next |-> Id]
                   IN [SyncFile(F[f]) EXCEPT !.t = Put(@, foot)]
              ELSE F[f]]
   /\ pc' = "rec5"

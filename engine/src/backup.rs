@@ -152,9 +152,14 @@ impl Backup {
             return Err(lacks(&view.report));
         }
         // Of the last frames a crash may have left the twin alone. Under a mark that would be called damage.
-        let frames = facts.segments[view.newest].scan.iter().flat_map(|scan| &scan.frames);
-        high.position =
-            frames.filter(|f| f.header.is_twin).fold(high.position, |low, f| low.min(f.header.mark));
+        if let Some(scan) = &facts.segments[view.newest].scan {
+            let twins = scan.frames.iter().filter(|f| f.header.is_twin);
+            high.position = twins.fold(high.position, |low, f| low.min(f.header.mark));
+            // So would the checkpoint that it tore in a recovery, once the segment is sealed.
+            if !scan.was_live() && (scan.from_twin.contains(&shape.unit) || !scan.rebuilt.is_empty()) {
+                high.position = scan.header.cut;
+            }
+        }
         high.epoch = facts.epoch;
         files.insert(highwater::NAME, high_water(&high, &shape));
         for fact in &facts.segments {
@@ -254,7 +259,9 @@ impl Backup {
     /// Whether a copy of a segment says the same, and each of its live entries holds.
     fn is_same(&self, known: &SegmentFact, copy: &SegmentFact) -> bool {
         let walk = |fact: &SegmentFact| {
-            fact.scan.as_ref().map(|scan| (scan.position, scan.chain, scan.from_twin.clone()))
+            fact.scan
+                .as_ref()
+                .map(|scan| (scan.position, scan.chain, scan.from_twin.clone(), scan.rebuilt.clone()))
         };
         let is_live = |name: &Name| match self.view.index.locate(name.group, name.id.index) {
             Some(Location::Sealed(_, segment, _)) => segment == known.id,

@@ -38,7 +38,6 @@ mod start;
 
 pub(crate) use readable::Readable;
 pub(crate) use segments::{Catalog, GIVEN_UP, Pace, Segments};
-
 pub(crate) use start::start_segment;
 
 use file_cache::FileCache;

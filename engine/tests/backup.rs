@@ -5,10 +5,11 @@ use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use seawall::backup::{Backup, Purpose};
+use seawall::backup::{Backup, BackupFile, Purpose};
 use seawall::vfs::Vfs;
-use seawall::vfs::mem::MemVfs;
+use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs};
 use seawall::{
     CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, Lost, Mirror, MirrorMode, Options, Store,
     Vote,
@@ -184,7 +185,7 @@ fn a_restored_node_votes_once_it_has_caught_up() {
 #[test]
 fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
     for ending in ["dropped", "closed", "truncated", "sealed"] {
-        let (vfs, options) = (MemVfs::new(), Options { driver: Driver::Caller, ..Options::default() });
+        let (vfs, options) = (MemVfs::new(), by_caller());
         Engine::create_in(&vfs, &small()).unwrap();
         let (engine, _) = Engine::open_in(vfs.clone(), options.clone()).unwrap();
         let append = |index, term| engine.append(G, &[Entry::command(index, term, [])]).unwrap();
@@ -215,5 +216,72 @@ fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
         };
         let to = Index(if goes_on { 2 } else { 3 });
         assert_eq!(report.lost, [Lost::Entries { group: G, from: Index(1), to, term: None }], "{ending}");
+    }
+}
+
+/// A store whose state is checkpointed in parts, and its last entry under no mark.
+fn with_a_large_state() -> (MemVfs, Engine<MemVfs>) {
+    let vfs = MemVfs::new();
+    Engine::create_in(
+        &vfs,
+        &CreateOptions { segment_bytes: 256 << 10, first_segment_bytes: u64::MAX, ..small() },
+    )
+    .unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), by_caller()).unwrap();
+    engine.create_group(G).unwrap();
+    engine.save_vote(G, Vote::new(1, 0, vec![7; 20_000])).unwrap();
+    engine.seal_now().unwrap();
+    engine.append(G, &[entry(1)]).unwrap();
+    (vfs, engine)
+}
+
+fn by_caller() -> Options {
+    Options { driver: Driver::Caller, ..Options::default() }
+}
+
+/// A byte of the checkpoint's first copy, and one of its second part.
+const IN_A_CHECKPOINT: [usize; 2] = [600, 10_000];
+
+fn newest_segment(image: &Image) -> (String, Vec<u8>) {
+    let (name, file) = image.files.iter().rfind(|(name, _)| name.ends_with(".seg")).unwrap();
+    (name.clone(), file.to_bytes())
+}
+
+#[test]
+fn a_copy_is_refused_that_needs_a_twin_or_a_parity() {
+    let (vfs, engine) = with_a_large_state();
+    let (backup, (name, bytes)) = (engine.backup().unwrap(), newest_segment(&vfs.image()));
+    let check = |bytes: Vec<u8>| {
+        let copy = BackupFile::new(backup.files()[&name].bytes(), move |out, at| {
+            out.copy_from_slice(&bytes[usize::try_from(at).unwrap()..][..out.len()]);
+            Ok(())
+        });
+        backup.check(&name, &copy)
+    };
+    check(bytes.clone()).unwrap();
+    for at in IN_A_CHECKPOINT {
+        let mut bytes = bytes.clone();
+        bytes[at] ^= 1;
+        assert!(matches!(check(bytes), Err(Error::Damaged { .. })), "byte {at}");
+    }
+}
+
+#[test]
+fn a_checkpoint_that_a_crash_of_a_recovery_tore_is_no_damage_in_a_backup() {
+    for at in IN_A_CHECKPOINT {
+        let crashed = MemVfs::from_image(with_a_large_state().0.image());
+        let is_sync = |call: &Call| call.kind == CallKind::SyncData && call.path.ends_with(".seg");
+        crashed.set_faults(Some(Arc::new(move |call| is_sync(call).then_some(Fault::Errno(5)))));
+        assert!(Engine::open_in(crashed.clone(), by_caller()).is_err());
+        let mut image = crashed.image();
+        let (name, mut bytes) = newest_segment(&image);
+        bytes[at] ^= 1;
+        image.put(&name, &bytes);
+        let restored = MemVfs::new();
+        let backup = Backup::of_vfs(MemVfs::from_image(image)).unwrap();
+        backup.write_in(&restored, Purpose::Original, &|_, _| ()).unwrap();
+        let (engine, report) = Engine::open_in(restored.clone(), by_caller()).unwrap();
+        assert!(!report.is_alarm() && engine.group(G).unwrap().last == entry(1).id, "{report}");
+        assert_eq!(Store::open_read_only_in(restored).unwrap().0.verify().unwrap().damage, [], "byte {at}");
     }
 }

@@ -52,8 +52,8 @@ the footer before names the newest segment too; the file counts where a second f
     highwater.rs raise write_at; highwater.rs raise sync_data
 after a crash the damage is there again, and is named and mended again
     the error of identity.rs mend sync_all
-the first copy is there; the second counts where a second fault takes that
-    log.rs put write_at 2; log.rs start_segment write_at 2
+the first copy is there, or all other parts; this one counts where a second fault takes those
+    log.rs put write_at 2; log/start.rs start_segment write_at 2
 a trailer that counts too much damage makes the next open look
     log/repair.rs exchange write_at 2
 a spare is given a segment's name, and the directory synced, before a byte is written to it

@@ -144,5 +144,5 @@ impl Backup {
 }
 
 fn no_frames(fact: &SegmentFact) -> Error {
-    Error::Damaged { file: file_name(fact.id), offset: 0, what: "the checkpoint and its twin do not hold" }
+    Error::Damaged { file: file_name(fact.id), offset: 0, what: "the checkpoint does not hold" }
 }

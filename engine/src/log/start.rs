@@ -1,6 +1,6 @@
 //! The start of a segment: its header and its checkpoint.
 //!
-//! I own their writes. (G14) A checkpoint survives one damaged page: a small one by its twin, a large one by the parity
+//! I own their writes. (G15) A checkpoint survives one damaged page: a small one by its twin, a large one by the parity
 //! of its parts. I sync nothing, and do not know why a segment begins (see log and recovery).
 
 use std::sync::Arc;

@@ -108,11 +108,37 @@ fn vouched(header: &Header, has_header: bool, bytes: &[u8]) -> (Vec<Range<usize>
     if let Some(trailer) = trailer {
         let tables = trailer.parts().map(|part| part.start as usize..part.end as usize);
         for (part, sum) in tables.into_iter().zip([trailer.table_crc, trailer.runs_crc, trailer.state_crc]) {
-            if bytes.get(part.clone()).is_some_and(|table| crc(seed(place.salt()), table) == sum) {
+            // An empty one would be shared with any file.
+            if bytes
+                .get(part.clone())
+                .is_some_and(|table| !table.is_empty() && crc(seed(place.salt()), table) == sum)
+            {
                 parts.push(part);
             }
         }
         parts.push(bytes.len() - TrailerBytes::LEN..bytes.len());
     }
     (parts, trailer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::segment::{Ending, Footer, Seal, file_name};
+    use crate::types::{Identity, Position};
+
+    /// Any two files share an empty table.
+    #[test]
+    fn an_older_copy_that_shares_no_byte_heals_nothing() {
+        let identity = Identity { store: [1; 16], cluster: 1, node: 1 };
+        let shape = Shape { identity, unit: 512, size: 16 << 10, halvings: 0 };
+        let header = Header::first(&shape);
+        let (seal, next, position) = (Seal::Rotated, SegmentId(2), Position(0));
+        let ending = Ending { seal, next, position, chain: 0, cut: 512, lost: 0 };
+        let (footer, _) = Footer::default().encode(&header.place(), &ending, 512);
+        let (damaged, older) = ([vec![0xff; 512], footer].concat(), [header.encode(), vec![0; 512]].concat());
+        let healed =
+            |in_step| patches(&file_name(header.segment), &shape, &damaged, &older, in_step).parts.len();
+        assert_eq!([true, false].map(healed), [1, 0]);
+    }
 }

@@ -87,7 +87,9 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
     for (number, (name, make)) in wanted.iter().enumerate() {
         bar.set_message(*name);
         let rows_left = u32::try_from(wanted.len() - number)?;
-        let share = end.map(|end| Instant::now() + (end - Instant::now()) / rows_left);
+        // A case of one row may take longer than all that was left.
+        let least = Duration::from_secs(args.seconds.unwrap_or(0)) / u32::try_from(4 * wanted.len())?;
+        let share = end.map(|end| Instant::now() + ((end - Instant::now()) / rows_left).max(least));
         let at = scored.rows.iter().position(|row| row.name == *name).unwrap_or_else(|| {
             scored.rows.push(scoreboard::Row::new(name));
             scored.rows.len() - 1
