@@ -218,8 +218,8 @@ pub struct Options {
     pub zstd_level: Option<i32>,
     /// The most bytes in a snapshot chunk before compression. 1 MiB by default. The content says where a chunk ends, after a quarter of
     /// this at least, and after 4 KiB. Give all nodes the same, or their own snapshots share no chunks.
-    /// While a snapshot is written there is memory
-    /// for about ten chunks, and for six while one is streamed; with [`Driver::Caller`] for two.
+    /// While a snapshot is written there is memory for about ten chunks, and with `read_from` for up to 3 MiB more on each of its
+    /// threads. While one is streamed there is for six; with [`Driver::Caller`] for two.
     pub chunk_bytes: u32,
     /// Bytes, before compression, of all snapshots that are on their way in. 256 GiB by default.
     pub max_incoming_bytes: u64,

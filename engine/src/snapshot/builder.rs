@@ -189,12 +189,11 @@ impl<V: Vfs> SnapshotBuilder<V> {
         if self.spent { Err(io::Error::other("the snapshot writer failed earlier")) } else { Ok(()) }
     }
 
-    /// Where the first chunk of a full buffer ends. The content says it, so that an insertion moves no later boundary.
-    fn boundary(&self) -> usize {
+    /// Where the first chunk of `chunk_bytes` or more ends. The content says it, so that an insertion moves no later boundary.
+    fn boundary(&self, raw: &[u8]) -> usize {
         let least = (self.chunk_bytes / 4).max(BLOCK).min(self.chunk_bytes);
-        let mut chunks =
-            SliceChunker::new(&self.buffer[ChunkBytes::LEN..], least, self.chunk_bytes, MinCdcHash4::new());
-        chunks.next().expect("the buffer is full").len()
+        let mut chunks = SliceChunker::new(raw, least, self.chunk_bytes, MinCdcHash4::new());
+        chunks.next().expect("there are bytes").len()
     }
 
     /// Adds a chunk to those that the manifest will name.
@@ -246,7 +245,7 @@ impl<V: Vfs> io::Write for SnapshotBuilder<V> {
         let taken = bytes.len().min(self.chunk_bytes - self.buffered());
         self.buffer.extend_from_slice(&bytes[..taken]);
         if self.buffered() == self.chunk_bytes {
-            self.cut(self.boundary()).inspect_err(|_| self.abandon())?;
+            self.cut(self.boundary(&self.buffer[ChunkBytes::LEN..])).inspect_err(|_| self.abandon())?;
         }
         Ok(taken)
     }

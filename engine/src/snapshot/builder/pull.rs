@@ -1,10 +1,11 @@
 //! A snapshot from a reader.
 //!
-//! I own the turns at the reader. Each thread reads, cuts, hashes and packs a chunk in memory of its own, so that no byte
-//! goes from one processor's cache to another's. (B2) The chunks are those that `write` makes of the same bytes. I do not
+//! I own the turns at the reader. Each thread reads, cuts, hashes and packs chunks in memory of its own, so that few bytes
+//! go from one processor's cache to another's. (B2) The chunks are those that `write` makes of the same bytes. I do not
 //! know how a file comes to be there (see writer).
 
 use std::io::{self, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef};
@@ -15,6 +16,9 @@ use crate::sync::{Mutex, lock, unwound};
 use crate::types::Digest;
 use crate::vfs::Vfs;
 
+/// What a turn reads beyond one chunk, at most. What follows its last cut is copied twice, so a longer turn copies less.
+const MOST_BEYOND: u64 = 3 << 20;
+
 /// What one thread has at a time.
 struct Turn<'a, V: Vfs, R> {
     builder: &'a mut SnapshotBuilder<V>,
@@ -24,29 +28,33 @@ struct Turn<'a, V: Vfs, R> {
 }
 
 impl<V: Vfs, R: Read> Turn<'_, V, R> {
-    /// Reads until the builder's buffer is full; says whether it is.
-    fn fill(&mut self) -> bool {
-        let (room, buffer) = (self.builder.chunk_bytes - self.builder.buffered(), &mut self.builder.buffer);
+    /// Reads until the builder's buffer has so many bytes, or the reader no more.
+    fn fill(&mut self, bytes: usize) {
+        let (room, buffer) = (bytes - self.builder.buffered(), &mut self.builder.buffer);
         if self.end.is_none() {
             buffer.reserve_exact(room);
             let read = self.reader.by_ref().take(room as u64).read_to_end(buffer);
             self.end = read.map(|len| (len < room).then_some(())).transpose();
         }
-        self.end.is_none()
     }
 
-    /// Reads the next chunk into `own`, behind room for its header, and lists it without a hash. Says its number and length.
-    fn next(&mut self, own: &mut Vec<u8>) -> io::Result<Option<(usize, u32)>> {
+    /// Reads the next chunks into `own`, behind room for a header, and lists them without a hash. Says their numbers and lengths.
+    fn next(&mut self, own: &mut Vec<u8>) -> io::Result<Vec<(usize, u32)>> {
         own.clone_from(&self.builder.buffer);
         std::mem::swap(own, &mut self.builder.buffer);
-        if !self.fill() {
-            return Ok(None);
-        }
-        let len = self.builder.boundary();
+        // The first turns are short, so that all threads have a share of a small snapshot.
+        let beyond = usize::try_from(MOST_BEYOND.min(self.builder.total / 8)).expect("at least 32-bit");
+        self.fill(self.builder.chunk_bytes + beyond);
         std::mem::swap(own, &mut self.builder.buffer);
-        self.builder.buffer.splice(ChunkBytes::LEN.., own[ChunkBytes::LEN + len..].iter().copied());
-        let ChunkRef { raw_len, .. } = self.builder.list(Digest([0; 32]), len)?;
-        Ok(Some((self.builder.chunks.len() - 1, raw_len)))
+        let (mut rest, mut chunks) = (&own[ChunkBytes::LEN..], Vec::new());
+        while rest.len() >= self.builder.chunk_bytes {
+            let len = self.builder.boundary(rest);
+            chunks.push((self.builder.chunks.len(), self.builder.list(Digest([0; 32]), len)?.raw_len));
+            rest = &rest[len..];
+        }
+        self.builder.buffer.truncate(ChunkBytes::LEN);
+        self.builder.buffer.extend_from_slice(rest);
+        Ok(chunks)
     }
 }
 
@@ -56,24 +64,35 @@ impl<V: Vfs> SnapshotBuilder<V> {
         self.check_unspent()?;
         let (before, writer, level) = (self.len(), self.writer.clone(), self.packer.level());
         let mut turn = Turn { builder: self, reader, end: None };
-        if !turn.fill() {
-            return turn.end.expect("that is why").map(|()| turn.builder.len() - before);
+        turn.fill(turn.builder.chunk_bytes);
+        if let Some(end) = turn.end {
+            return end.map(|()| self.len() - before);
         }
         let (others, given) = (1..turn.builder.threads, Mutex::new(std::mem::take(&mut turn.builder.given)));
-        let turn = Mutex::new(turn);
+        let (turn, failed) = (Mutex::new(turn), AtomicBool::new(false));
+        let goes_on = || !failed.load(Ordering::Relaxed);
         let work = || {
             let (mut own, mut packer, mut hashes) = (Vec::new(), Packer::new(level)?, Vec::new());
-            loop {
-                let Some((number, raw_len)) = lock(&turn).next(&mut own)? else { return Ok(hashes) };
-                let hash = Digest::of(&own[ChunkBytes::LEN..][..raw_len as usize]);
-                hashes.push((number, hash));
-                if lock(&given).insert(hash) {
-                    writer.place_chunk(&ChunkRef { hash, raw_len }, &mut own, &mut packer)?;
+            while goes_on() {
+                let chunks = lock(&turn).next(&mut own)?;
+                if chunks.is_empty() {
+                    break;
+                }
+                // A chunk's header takes the place of bytes that were placed before it.
+                let mut rest = &mut own[..];
+                for (number, raw_len) in chunks {
+                    let hash = Digest::of(&rest[ChunkBytes::LEN..][..raw_len as usize]);
+                    hashes.push((number, hash));
+                    if goes_on() && lock(&given).insert(hash) {
+                        writer.place_chunk(&ChunkRef { hash, raw_len }, rest, &mut packer)?;
+                    }
+                    rest = &mut rest[raw_len as usize..];
                 }
             }
+            Ok(hashes)
         };
         // Who fails stops the others.
-        let work = || unwound(work).flatten().inspect_err(|_| lock(&turn).end = Some(Ok(())));
+        let work = || unwound(work).flatten().inspect_err(|_| failed.store(true, Ordering::Relaxed));
         let hashes = std::thread::scope(|scope| {
             let thread = || std::thread::Builder::new().name("seawall-snapshot".into());
             let others: Vec<_> = others.flat_map(|_| thread().spawn_scoped(scope, work)).collect();
