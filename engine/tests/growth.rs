@@ -315,6 +315,19 @@ fn writers_go_on_while_the_reserve_is_exchanged() {
     }
 }
 
+/// A second one would be made while a batch waits, so without zeros; and the rotation would take that.
+#[test]
+fn a_short_queue_asks_for_one_segment_beside_the_reserve() {
+    for first in [16, 64] {
+        let (vfs, engine) = fresh(first, 64, 512);
+        for _ in 0..200 {
+            let tickets = [(); 3].map(|()| engine.write(entries(&engine, 1, 200)).unwrap());
+            assert!(lengths(&vfs, "spare").len() <= 5, "{:?}", lengths(&vfs, "spare"));
+            assert_eq!(tickets.map(|ticket| ticket.wait()), [Outcome::Durable; 3]);
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 

@@ -26,6 +26,7 @@ pub(crate) enum Lack {
 
 impl<V: Vfs> Shared<V> {
     /// What is missing for what is queued and this batch, which adds up to `growth` to the state.
+    #[inline]
     pub(crate) fn missing_room(&self, front: &mut Front, batch: &Content, growth: u64) -> Option<Lack> {
         let shape = &self.segments.shape;
         if shape.grows() {
@@ -42,27 +43,26 @@ impl<V: Vfs> Shared<V> {
         let control = batch.is_control();
         let content = front.unwritten().and(batch);
         let need = front.space.taken(&content, 1 + front.frames.queue.len() as u64);
-        let keep = Log::<V>::reserve(control);
-        // The frame that fits the active segment needs no other, but an entry there keeps the segment from
-        // being used again: the whole reserve must be behind it.
-        let behind =
-            |tail: &LogTail| control || V::planted(Bug::ReserveNotBehindEntries) || tail.spares >= keep;
-        let fits = need + front.taken() <= front.tail.size;
-        if fits && behind(&front.tail) {
+        if need + front.taken() <= front.tail.size && is_behind::<V>(&front.tail, control) {
             return None;
         }
+        self.missing_spares(front, &content, control, need)
+    }
+
+    /// As [`Shared::missing_room`], for all that is not written, which takes `need` bytes. The batch may be of `control` records.
+    fn missing_spares(&self, front: &mut Front, content: &Content, control: bool, need: u64) -> Option<Lack> {
+        let keep = Log::<V>::reserve(control);
         // There may be more by now.
         let mut catalog = self.segments.catalog();
         let spares = catalog.prepared().0;
         front.tail.spares = spares;
-        if fits {
-            return (!behind(&front.tail)).then_some(Lack::Spares { most: keep, open: 0 });
+        if need + front.taken() <= front.tail.size {
+            return (!is_behind::<V>(&front.tail, control)).then_some(Lack::Spares { most: keep, open: 0 });
         }
         if !control {
             catalog.lengths.ask_for(2 * need);
         }
-        let fresh =
-            if shape.grows() { longest_first(front, &content, &catalog) } else { of_the_floor(front, need) };
+        let fresh = longest_first(front, content, &catalog);
         front.is_of_reserve = spares < Log::<V>::reserve(false) + fresh;
         // Entries that are queued leave the whole reserve, however many they are.
         let after_entries = front.frames.queue.iter().rev().take_while(|forming| forming.control).count();
@@ -70,7 +70,7 @@ impl<V: Vfs> Shared<V> {
         let fresh = if is_covered { fresh.min(spares.max(RESERVED_SEGMENTS) - keep) } else { fresh };
         let are_open = catalog.open_in_turn() >= fresh || V::planted(Bug::OpenedWhenWritten);
         // The next one may be long enough for all.
-        let most = if shape.grows() { (keep + fresh).min(spares + 1) } else { keep + fresh };
+        let most = (keep + fresh).min(spares + 1);
         let open = most.saturating_sub(keep);
         (spares < keep + fresh || !are_open).then_some(Lack::Spares { most, open })
     }
@@ -132,6 +132,12 @@ impl<V: Vfs> Shared<V> {
     fn space_of(&self, len: u64) -> Space {
         Space::of(&self.segments.shape, len, self.space.frame)
     }
+}
+
+/// The frame that fits the active segment needs no other, but an entry there keeps the segment from being used again: the
+/// whole reserve must be behind it.
+fn is_behind<V: Vfs>(tail: &LogTail, control: bool) -> bool {
+    control || V::planted(Bug::ReserveNotBehindEntries) || tail.spares >= Log::<V>::reserve(control)
 }
 
 /// How many fresh segments frames of so many bytes need at most, if none is longer than the floor.
