@@ -21,8 +21,6 @@ use seawall_bench::stats::in_rounds;
 
 /// For how many milliseconds the syncs of an engine are counted.
 const COUNTED: u64 = 50;
-/// For how many an engine writes before it is measured, so that none is measured cold.
-const WARM_UP: u64 = 50;
 
 /// Compare engines on durable appends.
 #[derive(clap::Args)]
@@ -46,6 +44,9 @@ pub(crate) struct Args {
     /// Milliseconds of one measurement.
     #[arg(long)]
     milliseconds: Option<u64>,
+    /// Milliseconds for which each engine writes before it is measured. With few, a new store still prepares its files meanwhile.
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 50)]
+    warm_up: u64,
     /// Every sync takes so many microseconds longer, as on a slow disk; needs strace.
     #[arg(long, value_name = "MICROSECONDS")]
     slow: Option<u32>,
@@ -84,7 +85,12 @@ impl Args {
         let (engines, workloads) = (self.engines()?, self.workloads()?);
         let (rounds, milliseconds) = self.effort();
         let environment = Environment::of(dir)?;
-        let conditions = Conditions { slow_us: self.slow, neighbour: self.neighbour, busy: self.busy };
+        let conditions = Conditions {
+            slow_us: self.slow,
+            neighbour: self.neighbour,
+            busy: self.busy,
+            warm_up_ms: Some(self.warm_up),
+        };
         let mut left_out = Vec::new();
         let executables = executables(&engines, &mut left_out)?;
         let neighbour = self.neighbour.then(|| neighbour(dir)).transpose()?;
@@ -93,7 +99,7 @@ impl Args {
         for workload in workloads {
             let mut all = Vec::new();
             for (engine, executable) in executables.iter().filter(|(engine, _)| engine.takes(workload)) {
-                match start(engine.name, workload, executable, dir, self.slow) {
+                match start(engine.name, workload, executable, dir, self) {
                     Ok(served) => all.push((engine.name, served, Vec::new())),
                     Err(e) => leave_out(engine.name, Some(workload.name), &e, &mut left_out),
                 }
@@ -226,12 +232,12 @@ fn start(
     workload: &Workload,
     executable: &Path,
     dir: &Path,
-    slow: Option<u32>,
+    args: &Args,
 ) -> anyhow::Result<Served> {
     let home = Home::new(executable, dir, &["--engine", engine, "--workload", workload.name])?;
-    let opened = home.serve("serve", slow);
+    let opened = home.serve("serve", args.slow);
     let (mut served, ()) = opened.with_context(|| format!("{engine} on {}", workload.name))?;
-    served.ask::<Sample>(&WARM_UP)?;
+    served.ask::<Sample>(&args.warm_up)?;
     Ok(served)
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct Results {
     pub(crate) records: Vec<Record>,
 }
 
-/// What made it harder for all alike.
+/// What was so for all alike.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Conditions {
     /// How many microseconds longer each sync took.
@@ -43,6 +43,8 @@ pub(crate) struct Conditions {
     /// Whether each processor had other work.
     #[serde(default)]
     pub(crate) busy: bool,
+    /// For how many milliseconds each engine wrote before it was measured.
+    pub(crate) warm_up_ms: Option<u64>,
 }
 
 /// An engine that was not measured.
@@ -203,6 +205,9 @@ impl fmt::Display for Table<'_> {
         let Self(Results { environment, rounds, milliseconds, conditions, left_out, engines, .. }, rows) =
             self;
         writeln!(f, "{environment}, {rounds} rounds of {milliseconds} ms")?;
+        if let Some(milliseconds) = conditions.warm_up_ms {
+            writeln!(f, "Each engine wrote for {milliseconds} ms before.")?;
+        }
         if let Some(micros) = conditions.slow_us {
             writeln!(f, "Each sync took {micros} microseconds longer (strace).")?;
         }
