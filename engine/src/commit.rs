@@ -184,6 +184,7 @@ impl<V: Vfs> Shared<V> {
     }
 
     /// Takes the batch that was examined into the queue.
+    #[inline]
     pub(crate) fn accept(&self, front: &mut Front) {
         front.accept();
         if front.paused > 0 && front.may_write(self.options.max_syncs_in_flight as usize, false) {
@@ -503,6 +504,7 @@ impl<V: Vfs> Shared<V> {
 
     /// Calls back when the stream is settled up to a position: at once on the thread that settles it, or else on
     /// the delivery thread, if there is one.
+    #[inline]
     pub(crate) fn on_durable(
         &self,
         mut front: MutexGuard<'_, Front>,
@@ -531,9 +533,10 @@ impl<V: Vfs> Shared<V> {
         self.attend_to(self.front());
     }
 
+    #[inline]
     fn attend_to(&self, mut front: MutexGuard<'_, Front>) {
-        let led = front.frames.queue.back().is_none_or(|forming| forming.frame.gate.is_led());
-        let idle = led || front.closed || front.unattended;
+        let led = || front.frames.queue.back().is_none_or(|forming| forming.frame.gate.is_led());
+        let idle = front.unattended || front.closed || led();
         if self.options.driver == Driver::Threads && !idle {
             front.unattended = true;
             drop(front);

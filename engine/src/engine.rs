@@ -171,8 +171,7 @@ impl<V: Vfs> Engine<V> {
 
     /// Submits a batch. It is readable on return and durable when the ticket says so. Refused whole,
     /// with nothing changed, if a rule, a size or the admission window forbids it.
-    pub fn write(&self, batch: WriteBatch) -> Result<Ticket<V>> {
-        let mut batch = batch;
+    pub fn write(&self, mut batch: WriteBatch) -> Result<Ticket<V>> {
         self.try_write(&mut batch)
     }
 
@@ -180,17 +179,16 @@ impl<V: Vfs> Engine<V> {
     /// [`Error::TooLarge`], now and later.
     #[must_use]
     pub fn fits(&self, batch: &WriteBatch) -> bool {
-        self.check_sizes(batch, &batch.weight()).is_ok()
+        self.check_sizes(batch, batch.weight()).is_ok()
     }
 
     /// As [`Engine::write`] and then [`Ticket::on_durable`] in one step, for a host that keeps many small batches
     /// in flight: gives the batch's last position. Nobody is called back for a batch that is refused.
     pub fn write_then(
         &self,
-        batch: WriteBatch,
+        mut batch: WriteBatch,
         callback: impl FnOnce(Outcome) + Send + 'static,
     ) -> Result<Position> {
-        let mut batch = batch;
         let front = self.submit(&mut batch)?;
         let position = front.submitted;
         self.shared.on_durable(front, position, callback, false);
@@ -198,10 +196,9 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// As [`Engine::write`], but waits for admission.
-    pub fn write_timeout(&self, batch: WriteBatch, timeout: Duration) -> Result<Ticket<V>> {
+    pub fn write_timeout(&self, mut batch: WriteBatch, timeout: Duration) -> Result<Ticket<V>> {
         // None for a time that no clock reaches.
         let deadline = Instant::now().checked_add(timeout);
-        let mut batch = batch;
         loop {
             match self.try_write(&mut batch) {
                 Err(Error::Overloaded { .. }) => {}
@@ -235,9 +232,9 @@ impl<V: Vfs> Engine<V> {
 
     fn submit(&self, batch: &mut WriteBatch) -> Result<MutexGuard<'_, Front>> {
         let weight = batch.weight();
-        self.check_sizes(batch, &weight)?;
-        let group = batch.ops.first().map(|(group, _)| *group).unwrap_or_default();
-        let mut guard = self.admitted(group, &weight)?;
+        self.check_sizes(batch, weight)?;
+        let group = batch.ops().first().map(|(group, _)| *group).unwrap_or_default();
+        let mut guard = self.admitted(group, weight)?;
         let front = &mut *guard;
         if self.replacement.is_some() {
             replacement::check_recovering::<V>(&front.groups, batch)?;
@@ -390,7 +387,7 @@ impl<V: Vfs> Engine<V> {
 
     /// Stores a vote. Durable on return.
     pub fn save_vote(&self, group: GroupId, vote: Vote) -> Result<()> {
-        self.durably(group, Op::Vote(vote))
+        self.durably(group, Op::Vote(vote.into()))
     }
 
     /// Raises the commit index. Durable on return.

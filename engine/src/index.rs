@@ -142,23 +142,24 @@ impl GroupIndex {
         places: impl IntoIterator<Item = EntryRef>,
         dropped: impl FnMut(&SealedRun),
     ) -> bool {
-        let last = self.active.last();
-        let goes_on = last.is_some_and(|last| last.name.goes_on_with(last.count, name));
-        if !goes_on {
-            self.make_way(name, dropped);
-            self.active.push(Run { name: *name, count: 0, start: count(self.places.len()), step: 0 });
-        }
+        let (last, goes_on) = match self.active.last_mut() {
+            Some(last) if last.name.goes_on_with(last.count, name) => (last, true),
+            _ => {
+                self.make_way(name, dropped);
+                self.active.push(Run { name: *name, count: 0, start: count(self.places.len()), step: 0 });
+                (self.active.last_mut().expect("just pushed"), false)
+            }
+        };
         let before = self.places.len();
+        assert!((last.start + last.count) as usize == before, "the last run has the last places");
         self.places.extend(places);
-        let more = count(self.places.len() - before);
-        assert!(more > 0, "a run has an entry");
-        let last = self.active.last_mut().expect("there is one");
-        last.count += more;
-        assert_eq!((last.start + last.count) as usize, self.places.len(), "the last run has the last places");
+        assert!(self.places.len() > before, "a run has an entry");
+        last.count = count(self.places.len()) - last.start;
         !goes_on
     }
 }
 
+#[inline]
 fn count(n: usize) -> u32 {
     u32::try_from(n).expect("fits a segment")
 }

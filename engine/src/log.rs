@@ -207,18 +207,18 @@ impl<V: Vfs> Log<V> {
         for count in &encoded.directory.counts {
             let run = records.split_off(..*count as usize).expect("the directory names these records");
             let own = sizes.split_off(..run.len()).expect("and their sizes");
-            let (first, last) = (&run[0], &run[run.len() - 1]);
+            let last = run.last().expect("an item names a record");
             position.0 += run.len() as u64;
-            if first.name.kind.is_entry() {
-                catalog.index.push(&first.name, EntryRef::following(own, offset));
+            if last.name.kind.is_entry() {
+                // Of a run of entries the last alone is seen in the state.
+                transition::apply(groups, *position, last);
+                catalog.index.push(&run[0].name, EntryRef::following(own, &mut offset));
             } else {
                 assert_eq!(run.len(), 1, "entries alone come in runs");
                 take_control(&mut catalog, groups, *position, last);
+                offset += own[0].0;
             }
-            // Of a run of entries the last alone is seen in the state.
-            transition::apply(groups, *position, last);
             catalog.note_emptied(*position);
-            offset = own.iter().fold(offset, |offset, (len, _)| offset + len);
         }
         // Most items went on with a run.
         self.active.footer.runs = catalog.index.begun;
@@ -433,10 +433,10 @@ impl<V: Vfs> Log<V> {
     }
 }
 
-/// Takes a control record into the catalog, before the state has it.
+/// Takes a control record into the catalog, and then into the state.
 fn take_control<V: Vfs>(
     catalog: &mut Catalog<V>,
-    groups: &ByGroup<Group>,
+    groups: &mut ByGroup<Group>,
     position: Position,
     record: &Record,
 ) {
@@ -462,6 +462,7 @@ fn take_control<V: Vfs>(
         Kind::RemoveGroup => index.clear(name.group),
         _ => {}
     }
+    transition::apply(groups, position, record);
 }
 
 /// An owned snapshot that this record makes needless.

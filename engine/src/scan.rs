@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use seawall_format::parts::Parts;
 
-use crate::checksum::crc;
 use crate::frame::{self, BAD_PADDING, BadFrame, Frame, FrameKind, Place, Probe};
 use crate::planted::Bug;
 use crate::record::{Item, Name, Record};
@@ -518,7 +517,7 @@ fn holds<F: File>(window: &mut Window<'_, F>, name: &Name, at: EntryRef, salt: u
     let (offset, len) = (u64::from(at.offset), at.len as usize);
     loop {
         let data = window.get(offset, len)?;
-        if data.len() == len && crc(name.seed(salt), data) == at.crc {
+        if data.len() == len && name.checksum(salt, data) == at.crc {
             return Ok(true);
         }
         forget_around(window.file, offset..at.end());

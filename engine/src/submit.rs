@@ -12,181 +12,18 @@ use crate::error::{Error, Result};
 use crate::planted::Bug;
 use crate::record::{Kind, Name, Record};
 use crate::space::Content;
-use crate::state::{GROUP_WEIGHT, Group, VOTE_ROOM};
+use crate::state::Group;
 use crate::transition;
 use crate::types::{
-    Digest, END, Entry, GroupId, Incarnation, Index, LeaderTag, LogId, Position, SnapshotOwner,
-    SnapshotPointer, Term, Vote,
+    Entry, GroupId, Incarnation, Index, LeaderTag, LogId, Position, SnapshotOwner, SnapshotPointer, Term,
+    Vote,
 };
 use crate::vfs::Vfs;
 
-/// One operation of a batch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Op {
-    Append(Entry),
-    Vote(Vote),
-    Commit(Index),
-    Truncate(Index),
-    Compact(Index),
-    Create,
-    Remove,
-    Snapshot(SnapshotPointer),
-    Install(SnapshotPointer),
-    /// No record: the engine itself made this batch, which a recovering group may take.
-    Vouch,
-    /// What is left of an append whose entry became a record.
-    Taken,
-}
+mod batch;
 
-impl Op {
-    /// Bytes of the record's data.
-    fn payload(&self) -> usize {
-        match self {
-            Op::Append(entry) => entry.data.len(),
-            Op::Vote(vote) => vote.data.len() + 16,
-            Op::Snapshot(_) | Op::Install(_) => 34,
-            _ => 0,
-        }
-    }
-}
-
-/// Operations in their order, of which one takes no memory of its own.
-type Ops = [(GroupId, Op); 1];
-
-/// Operations over any groups that become durable together or not at all.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct WriteBatch {
-    pub(crate) ops: SmallVec<Ops>,
-}
-
-impl WriteBatch {
-    /// An empty batch.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// An empty batch with memory for so many operations.
-    #[must_use]
-    pub fn with_capacity(operations: usize) -> Self {
-        Self { ops: SmallVec::with_capacity(operations) }
-    }
-
-    #[inline]
-    pub(crate) fn push(&mut self, group: GroupId, op: Op) -> &mut Self {
-        self.ops.push((group, op));
-        self
-    }
-
-    /// Appends an entry at last + 1; the same entry again changes nothing.
-    #[inline]
-    pub fn append(&mut self, group: GroupId, entry: Entry) -> &mut Self {
-        self.push(group, Op::Append(entry))
-    }
-
-    /// Stores a vote whose key is above the stored one; the same vote again changes nothing.
-    pub fn vote(&mut self, group: GroupId, vote: Vote) -> &mut Self {
-        self.push(group, Op::Vote(vote))
-    }
-
-    /// Raises the commit index, up to the last index.
-    pub fn commit(&mut self, group: GroupId, index: Index) -> &mut Self {
-        self.push(group, Op::Commit(index))
-    }
-
-    /// Removes the entries from `from` on; none of them may be committed.
-    pub fn truncate_suffix(&mut self, group: GroupId, from: Index) -> &mut Self {
-        self.push(group, Op::Truncate(from))
-    }
-
-    /// Removes the entries up to `upto`, which a snapshot pointer must cover. Beyond the last entry
-    /// only the snapshot's own index is allowed; the next entry is then the one after it.
-    pub fn compact_prefix(&mut self, group: GroupId, upto: Index) -> &mut Self {
-        self.push(group, Op::Compact(upto))
-    }
-
-    /// Creates a group.
-    pub fn create_group(&mut self, group: GroupId) -> &mut Self {
-        self.push(group, Op::Create)
-    }
-
-    /// Removes a group with its log, vote and snapshot.
-    pub fn remove_group(&mut self, group: GroupId) -> &mut Self {
-        self.push(group, Op::Remove)
-    }
-
-    /// Records that the host holds a durable snapshot of its own.
-    pub fn external_snapshot(&mut self, group: GroupId, id: LogId, digest: Digest) -> &mut Self {
-        self.push(group, Op::Snapshot(SnapshotPointer { id, owner: SnapshotOwner::External, digest }))
-    }
-
-    /// How many operations it holds.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.ops.len()
-    }
-
-    /// Takes the operations from `at` on out, as a batch of their own.
-    ///
-    /// # Panics
-    /// If there are fewer.
-    #[must_use = "what was taken out is no longer part of the batch"]
-    pub fn split_off(&mut self, at: usize) -> Self {
-        Self { ops: self.ops.drain(at..).collect() }
-    }
-
-    /// Adds the operations of another batch behind its own.
-    pub fn join(&mut self, later: Self) -> &mut Self {
-        self.ops.extend(later.ops);
-        self
-    }
-
-    /// Whether it says nothing.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.ops.is_empty()
-    }
-
-    /// What it asks for, for admission.
-    #[inline]
-    pub(crate) fn weight(&self) -> Weight {
-        let mut weight = Weight::default();
-        weight.content.records = self.ops.len() as u64;
-        for (_, op) in &self.ops {
-            let bytes = op.payload() as u64;
-            weight.content.payload += bytes;
-            weight.largest = weight.largest.max(bytes);
-            match op {
-                Op::Append(_) => weight.content.entries += 1,
-                Op::Create => weight.growth += GROUP_WEIGHT,
-                Op::Vote(vote) => weight.growth += vote.data.len().saturating_sub(VOTE_ROOM) as u64,
-                _ => {}
-            }
-        }
-        weight
-    }
-
-    /// The largest payload and what it belongs to.
-    pub(crate) fn largest(&self) -> (u64, &'static str) {
-        let what = |op: &Op| match op {
-            Op::Append(_) => "entry",
-            Op::Vote(_) => "vote",
-            _ => "record",
-        };
-        let sizes = self.ops.iter().map(|(_, op)| (op.payload() as u64, what(op)));
-        sizes.max_by_key(|(size, _)| *size).unwrap_or((0, "batch"))
-    }
-}
-
-/// What a batch asks for.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Weight {
-    pub(crate) content: Content,
-    /// What it adds to the weight of the state at most.
-    pub(crate) growth: u64,
-    /// Payload bytes of the largest record.
-    pub(crate) largest: u64,
-}
+pub use batch::WriteBatch;
+pub(crate) use batch::{Op, Weight};
 
 /// A group as callers see it.
 #[derive(Clone, Debug)]
@@ -247,31 +84,30 @@ impl SubmittedGroup {
         if next < end { (runs, Some((next, Position(at.0 + settled)))) } else { (begun, None) }
     }
 
-    /// The next entry is pending.
+    /// The next entry is pending, and those that are durable by now need not be. Says how many runs there are without it.
     #[inline]
-    fn push(&mut self, index: Index, at: Position) {
-        match self.pending.last() {
-            Some((first, of)) if at.0 - of.0 == index.0 - first.0 => {}
-            _ => self.pending.push((index, at)),
-        }
-    }
-
-    /// Forgets the pending entries that are durable now.
-    #[inline]
-    fn settle(&mut self, durable: Position) {
+    fn push(&mut self, index: Index, at: Position, durable: Position) -> usize {
+        let goes_on = |(first, of): &Start| at.0 - of.0 == index.0 - first.0;
+        let is_short = !self.pending.spilled();
         // Most groups have one run, of which all is durable or nothing.
-        match self.pending[..] {
-            [(_, at)] if at > durable => {}
-            [(first, at)]
-                if self.state.last.index.0 <= first.0 + (durable.0 - at.0) && !self.pending.spilled() =>
-            {
-                self.pending.pop();
+        match &mut self.pending[..] {
+            [only] if only.1 > durable && goes_on(only) => 1,
+            [only] if only.1 <= durable && is_short && index.0 - only.0.0 <= durable.0 - only.1.0 + 1 => {
+                *only = (index, at);
+                0
             }
-            _ => self.settle_runs(durable),
+            _ => {
+                self.settle(durable);
+                let runs = self.pending.len();
+                if !self.pending.last().is_some_and(goes_on) {
+                    self.pending.push((index, at));
+                }
+                runs
+            }
         }
     }
 
-    fn settle_runs(&mut self, durable: Position) {
+    fn settle(&mut self, durable: Position) {
         let (runs, rest) = self.durable_runs(durable);
         if let Some(rest) = rest {
             self.pending[runs] = rest;
@@ -380,8 +216,13 @@ pub(crate) fn examine<V: Vfs, P: Present>(
     batch: &mut WriteBatch,
     draft: &mut Draft,
 ) -> Result<()> {
+    draft.records.reserve(batch.len());
     let mut examined = Examined { groups, present, durable, next: last.next(), draft };
-    examined.all::<V>(&mut batch.ops).inspect_err(|_| draft.take_back(groups))
+    if let Err(refusal) = examined.all::<V>(&mut batch.ops) {
+        draft.take_back(groups);
+        return Err(refusal);
+    }
+    Ok(())
 }
 
 const EMPTY: [u8; 0] = [];
@@ -389,9 +230,11 @@ const EMPTY: [u8; 0] = [];
 impl<P: Present> Examined<'_, P> {
     fn all<V: Vfs>(&mut self, mut ops: &mut [(GroupId, Op)]) -> Result<()> {
         while let Some(&(group, ref op)) = ops.first() {
-            let mut done = 1;
             match *op {
-                Op::Append(_) => done = self.append(ops)?,
+                Op::Append(_) => {
+                    ops = self.append(ops)?;
+                    continue;
+                }
                 Op::Vote(ref vote) => self.vote::<V>(group, vote)?,
                 Op::Commit(index) => self.commit(group, index)?,
                 Op::Truncate(from) => self.truncate(group, from)?,
@@ -402,7 +245,7 @@ impl<P: Present> Examined<'_, P> {
                 Op::Install(pointer) => self.install::<V>(group, pointer)?,
                 Op::Vouch | Op::Taken => {}
             }
-            ops = &mut ops[done..];
+            ops = &mut ops[1..];
         }
         Ok(())
     }
@@ -439,6 +282,8 @@ impl<P: Present> Examined<'_, P> {
                 Before::Removed(Box::new(line))
             }
             Some(line) => {
+                // Now, and not for a later entry of the batch: after a cut a run may seem durable that is not.
+                line.settle(self.durable);
                 let state = Box::new(line.state.clone());
                 let below = if kind == Kind::Truncate { line.runs_below(id.index) } else { 0 };
                 if matches!(kind, Kind::Truncate | Kind::Install) {
@@ -483,40 +328,41 @@ impl<P: Present> Examined<'_, P> {
         }
     }
 
-    /// Appends the entry of the first operation, and those after it that go on with its group, index and term. Says how
-    /// many these are.
+    /// Appends the entry of the first operation, and those after it that go on with its group, index and term. Gives the
+    /// operations that are left.
     #[inline]
-    fn append(&mut self, ops: &mut [(GroupId, Op)]) -> Result<usize> {
-        let [(group, Op::Append(entry)), later @ ..] = &*ops else { unreachable!("the caller has seen it") };
-        let (group, id) = (*group, entry.id);
+    fn append<'o>(&mut self, mut ops: &'o mut [(GroupId, Op)]) -> Result<&'o mut [(GroupId, Op)]> {
+        let [(group, Op::Append(entry)), ..] = &*ops else { unreachable!("the caller has seen it") };
+        let (group, mut id) = (*group, entry.id);
         let Some(line) = self.groups.get_mut(group) else { return Err(Error::UnknownGroup { group }) };
-        let last = line.state.last;
+        let Group { last, incarnation, .. } = line.state;
         if id.index != last.index.next() || id.term < last.term || id.index > Index::LAST {
-            return self.append_elsewhere(group, entry).map(|()| 1);
+            return self.append_elsewhere(group, entry).map(|()| &mut ops[1..]);
         }
-        let goes_on = |((of, op), index): &(&(GroupId, Op), u64)| {
-            *of == group && matches!(op, Op::Append(next) if next.id == LogId::new(*index, id.term.0))
-        };
-        let more = later.iter().zip(id.index.0 + 1..END).take_while(goes_on).count();
         let Draft { records, entries, bytes, undo, .. } = &mut *self.draft;
-        if undo.last().is_none_or(|(of, _)| *of != group) {
-            line.settle(self.durable);
-            undo.push((group, Some((last, line.pending.len()))));
-        }
-        line.push(id.index, self.next);
-        line.state.last = LogId::new(id.index.0 + more as u64, id.term.0);
-        let (incarnation, count) = (line.state.incarnation, 1 + more);
-        for (_, op) in &mut ops[..count] {
-            let Op::Append(Entry { id, leader, kind, data }) = std::mem::replace(op, Op::Taken) else {
+        undo.push((group, Some((last, line.push(id.index, self.next, self.durable)))));
+        while let Some((_, op)) = ops.split_off_first_mut() {
+            // So the record is made in its place, and not copied there.
+            assert!(records.len() < records.capacity(), "there is room for a record of each operation");
+            let Op::Append(Entry { leader, kind, data, .. }) = std::mem::replace(op, Op::Taken) else {
                 unreachable!("just seen")
             };
             *bytes += data.len() as u64;
-            let name = Name { kind: Kind::of_entry(kind), group, incarnation, id, leader };
-            records.push(Record { name, data });
+            records.push(Record {
+                name: Name { kind: Kind::of_entry(kind), group, incarnation, id, leader },
+                data,
+            });
+            let next = LogId::new(id.index.0 + 1, id.term.0);
+            if !matches!(ops, [(of, Op::Append(entry)), ..] if (*of, entry.id) == (group, next) && id.index < Index::LAST)
+            {
+                break;
+            }
+            id = next;
         }
-        *entries += count as u64;
-        self.next = Position(self.next.0 + count as u64);
-        Ok(count)
+        line.state.last = id;
+        *entries += id.index.0 - last.index.0;
+        self.next.0 += id.index.0 - last.index.0;
+        Ok(ops)
     }
 
     /// An entry that is not the next one is refused, unless it is there already.

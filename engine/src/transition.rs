@@ -76,27 +76,22 @@ pub(crate) fn follows(group: Option<&Group>, position: Position, record: &Record
 }
 
 /// Changes one group, or creates or removes it, as the record at `position` says.
-#[inline]
+#[inline(always)]
 pub(crate) fn apply(groups: &mut impl Table, position: Position, record: &Record) {
     let name = &record.name;
     match name.kind {
-        Kind::CreateGroup => {
-            groups.create(name.group, Group::new(name.incarnation));
-            return;
+        Kind::CreateGroup => groups.create(name.group, Group::new(name.incarnation)),
+        Kind::RemoveGroup => groups.remove(name.group),
+        _ => {
+            if let Some(group) = groups.group(name.group).filter(|g| g.incarnation == name.incarnation) {
+                change(group, position, record);
+            }
         }
-        Kind::RemoveGroup => {
-            groups.remove(name.group);
-            return;
-        }
-        _ => {}
-    }
-    if let Some(group) = groups.group(name.group).filter(|g| g.incarnation == name.incarnation) {
-        change(group, position, record);
     }
 }
 
 /// Changes a group as a record of its incarnation says that neither creates nor removes it.
-#[inline]
+#[inline(always)]
 pub(crate) fn change(group: &mut Group, position: Position, record: &Record) {
     let name = &record.name;
     match name.kind {

@@ -3,6 +3,8 @@
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
+use proptest::collection::vec;
+use proptest::prelude::*;
 use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::{
     CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome,
@@ -74,6 +76,87 @@ fn a_refused_batch_leaves_what_is_pending_as_it_was() {
     assert_eq!(terms(&engine), [1; 4]);
     assert_eq!(ticket.wait(), Outcome::Durable);
     assert_eq!(terms(&engine), [1; 4]);
+}
+
+/// One run of entries is durable in part. The batch cuts that part short, and comes back to the group.
+#[test]
+fn a_refused_truncation_makes_no_entry_durable() {
+    let engine = fresh(Driver::Caller);
+    engine.create_group(OTHER).unwrap();
+    drop(engine.write(entries(1..=5, 1)).unwrap());
+    let flush = engine.begin_flush().unwrap().unwrap();
+    drop(engine.write(entries(6..=10, 1)).unwrap());
+    flush.sync().acknowledge().unwrap();
+    let mut batch = WriteBatch::new();
+    batch
+        .truncate_suffix(G, Index(4))
+        .append(OTHER, entry(1, 2))
+        .append(G, entry(4, 2))
+        .append(G, entry(9, 2));
+    assert!(matches!(engine.write(batch), Err(Error::Gap { .. })));
+    assert_eq!(engine.group(G).unwrap().durable_last, Index(5));
+    assert_eq!(terms(&engine), [1; 10]);
+}
+
+/// A batch that is let through: for one of two groups an entry, a vote, or a truncation or a compaction of so many.
+fn valid(engine: &Engine<MemVfs>, term: u64, ops: &[(bool, u8, u64)]) -> WriteBatch {
+    let status = [G, OTHER].map(|group| engine.group(group).unwrap());
+    let mut bounds = status.map(|group| (group.purged.index.0, group.last.index.0));
+    let mut batch = WriteBatch::new();
+    for &(other, op, count) in ops {
+        let (group, (purged, last)) = (if other { OTHER } else { G }, &mut bounds[usize::from(other)]);
+        match op {
+            0 => batch.vote(group, Vote::new(term, 0, *b"me")),
+            1 => {
+                *last += count;
+                *purged = *last;
+                batch.external_snapshot(group, LogId::new(*last, 1), Digest([1; 32]));
+                batch.compact_prefix(group, Index(*last))
+            }
+            2..=4 => {
+                *last -= count.min(*last - *purged);
+                batch.truncate_suffix(group, Index(*last + 1))
+            }
+            _ => {
+                *last += 1;
+                batch.append(group, Entry::command(*last, 1, term.to_le_bytes()))
+            }
+        };
+    }
+    batch
+}
+
+proptest! {
+    /// Each batch is refused once, while frames are queued, written and durable.
+    #[test]
+    fn a_refused_batch_leaves_no_trace(
+        steps in vec(
+            (prop_oneof![vec((Just(false), Just(9), Just(0)), 1..4), vec((any::<bool>(), 0..10u8, 1..6u64), 1..8)], any::<bool>()),
+            1..30,
+        ),
+    ) {
+        let engine = opened(1 << 20, caller()).1;
+        engine.create_group(OTHER).unwrap();
+        let seen = || {
+            let read = |group| engine.read_present(group, Index(0)..Index::LAST, u64::MAX).unwrap();
+            (engine.status().groups, [G, OTHER].map(read))
+        };
+        let mut written = None;
+        for (term, (ops, flushes)) in (1..).zip(steps) {
+            let (before, batch) = (seen(), valid(&engine, term, &ops));
+            let mut refused = batch.clone();
+            refused.commit(GroupId(9), Index(1));
+            prop_assert!(matches!(engine.write(refused), Err(Error::UnknownGroup { .. })), "it is refused");
+            prop_assert_eq!(seen(), before);
+            drop(engine.write(batch).unwrap());
+            if flushes {
+                match written.take() {
+                    None => written = engine.begin_flush().unwrap(),
+                    Some(flush) => flush.sync().acknowledge().unwrap(),
+                }
+            }
+        }
+    }
 }
 
 #[test]

@@ -3,6 +3,8 @@
 //! I own functions of bytes and numbers. A CRC detects damage; the seed ties it to an identity; the chain ties a
 //! frame to all frames before it. I know no layout, but that most end with the CRC of all before.
 
+use std::sync::LazyLock;
+
 /// CRC-32 (IEEE) of `bytes`, begun at `seed`.
 #[must_use]
 #[inline]
@@ -12,12 +14,24 @@ pub fn crc(seed: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
+/// `crc(0, bytes)`, for many short ones: the processor's features are looked up once.
+#[inline]
+pub(crate) fn plain_crc(bytes: &[u8]) -> u32 {
+    static FRESH: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
+    let mut hasher = FRESH.clone();
+    hasher.update(bytes);
+    hasher.finalize()
+}
+
+/// 2^64 divided by the golden ratio. It is odd, so a product with it loses no bit.
+pub(crate) const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+
 /// Mixes a number into a running value. The finalizer of SplitMix64 (Steele, Lea and Flood,
 /// OOPSLA 2014): every input bit reaches every output bit, and no input is lost.
 #[must_use]
 #[inline]
 pub fn mix(value: u64, number: u64) -> u64 {
-    let mut z = value.rotate_left(29) ^ number.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let mut z = value.rotate_left(29) ^ number.wrapping_add(GOLDEN);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)

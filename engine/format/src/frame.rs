@@ -285,7 +285,7 @@ pub fn bad_payloads(items: &[Item], mut payload: &[u8], salt: u64) -> Vec<Name> 
             let (data, rest) = payload.split_at(*len as usize);
             payload = rest;
             let name = item.name.at(n);
-            if crc(name.seed(salt), data) != *sum {
+            if name.checksum(salt, data) != *sum {
                 bad.push(name);
             }
         }
@@ -410,7 +410,7 @@ pub fn encode_in(room: Room, draft: &Draft<'_>, place: &Place) -> Encoded {
     let directory_len = bytes.len() - HEADER_LEN;
     bytes.extend_from_slice(draft.echo);
     let payload = bytes.len();
-    let payload_len = directory.payload_len() + draft.state.len();
+    let payload_len = directory.payload_len + draft.state.len();
     let content = payload + payload_len;
     let frame_len = content.next_multiple_of(place.unit as usize);
     let twin = draft.twin || directory.wants_twin;

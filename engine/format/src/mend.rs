@@ -205,7 +205,7 @@ pub fn payloads(raw: &mut [u8], place: &Place) {
         for (n, (len, sum)) in (0..).zip(&mut item.sizes) {
             let end = payload + *len as usize;
             let Some(data) = raw.get(payload..end) else { return };
-            *sum = crc(item.name.at(n).seed(salt), data);
+            *sum = item.name.at(n).checksum(salt, data);
             payload = end;
         }
     }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use crate::checksum::{crc, mix, seed};
+use crate::checksum::{GOLDEN, mix, plain_crc, seed};
 use crate::layout::{Field, numbered};
 use crate::types::{
     Digest, END, Entry, EntryKind, GroupId, Incarnation, Index, LeaderTag, LogId, SnapshotOwner,
@@ -113,21 +113,19 @@ pub struct Name {
 }
 
 impl Name {
-    /// The seed of the payload's checksum: bytes pass under no other name and in no other segment.
+    /// The checksum of a payload under this name. Bytes pass under no other name and in no other segment.
     #[must_use]
     #[inline]
-    pub fn seed(&self, salt: u64) -> u32 {
-        self.seed_in(self.group_salt(salt))
+    pub fn checksum(&self, salt: u64, payload: &[u8]) -> u32 {
+        plain_crc(payload) ^ seed(mix(salt, self.number()))
     }
 
-    /// What the seeds of a group's records have in common.
-    fn group_salt(&self, salt: u64) -> u64 {
-        mix(mix(salt, self.group.0), self.incarnation.0)
-    }
-
+    /// All of the name but its leader in one number.
     #[inline]
-    fn seed_in(&self, group_salt: u64) -> u32 {
-        seed(mix(mix(mix(group_salt, self.id.index.0), self.id.term.0), self.kind as u64))
+    fn number(&self) -> u64 {
+        let Self { kind, group, incarnation, id, .. } = *self;
+        let fold = |number: u64, field| number.wrapping_mul(GOLDEN).wrapping_add(field);
+        [group.0, incarnation.0, id.term.0, kind as u64, id.index.0].into_iter().fold(0, fold)
     }
 
     /// Whether each of so many records in a run has an index that a log can have.
@@ -230,6 +228,8 @@ pub struct Directory {
     pub sizes: Vec<(u32, u32)>,
     /// The directory without lengths and checksums, for the next frame to repeat.
     pub echo: Vec<u8>,
+    /// Bytes of all records.
+    pub payload_len: usize,
     /// Whether there is a record that is no entry.
     pub control: bool,
     /// Whether a record wants the frame to be written twice.
@@ -237,61 +237,118 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Bytes of all records.
-    #[must_use]
-    pub fn payload_len(&self) -> usize {
-        self.sizes.iter().map(|(len, _)| *len as usize).sum()
-    }
-
     /// Writes the directory of these records to `out` and remembers it instead of the last one.
     pub fn write(&mut self, out: &mut Vec<u8>, records: &[Record], salt: u64) {
-        let Self { counts, sizes, echo, control, wants_twin } = self;
+        let Self { counts, sizes, echo, payload_len, control, wants_twin } = self;
         counts.clear();
         sizes.clear();
         echo.clear();
         (*control, *wants_twin) = (false, false);
-        for run in records.chunk_by(|a, b| a.name.kind.is_entry() && a.name.goes_on_with(1, &b.name)) {
+        // By themselves, so that the processor works on several at once.
+        sizes.extend(records.iter().map(|Record { name, data }| {
+            let len = u32::try_from(data.len()).expect("admission bounds a record's length");
+            (len, name.checksum(salt, data))
+        }));
+        *payload_len = sizes.iter().map(|(len, _)| *len as usize).sum();
+        let (mut sizes, mut coder) = (&sizes[..], Coder::new(out));
+        for run in records.chunk_by(|a, b| a.name.goes_on_with(1, &b.name) && a.name.kind.is_entry()) {
+            let name = &run[0].name;
             let count = u32::try_from(run.len()).expect("admission bounds the records of a frame");
-            let start = out.len();
-            put_name(out, &run[0].name, count);
-            echo.extend_from_slice(&out[start..]);
             counts.push(count);
-            *control |= !run[0].name.kind.is_entry();
-            *wants_twin |= run[0].name.kind.wants_twin();
-            let salt = run[0].name.group_salt(salt);
-            for record in run {
-                let size = u32::try_from(record.data.len()).expect("admission bounds a record's length");
-                let sum = crc(record.name.seed_in(salt), &record.data);
-                put_size(out, size, sum);
-                sizes.push((size, sum));
+            if !name.kind.is_entry() {
+                *control = true;
+                *wants_twin |= name.kind.wants_twin();
             }
+            let start = coder.name(name, count);
+            coder.repeat(start, echo);
+            let own = sizes.split_off(..run.len()).expect("each record has a size");
+            own.iter().for_each(|size| coder.size(*size));
         }
+        coder.flush();
     }
 }
 
 /// Writes a directory; an echo leaves lengths and checksums out.
 pub fn put_items(out: &mut Vec<u8>, items: &[Item], echo: bool) {
+    let mut coder = Coder::new(out);
     for item in items {
-        put_name(out, &item.name, item.count);
+        coder.name(&item.name, item.count);
         let sizes = if echo { &[][..] } else { &item.sizes };
-        sizes.iter().for_each(|(len, sum)| put_size(out, *len, *sum));
+        sizes.iter().for_each(|size| coder.size(*size));
+    }
+    coder.flush();
+}
+
+/// No name with its count, and no size, takes as many bytes.
+const LONGEST: u8 = 64;
+
+/// Codes the fields of a directory. They go through a buffer that every `u8` is within, so that a byte costs no look at a bound.
+struct Coder<'a> {
+    out: &'a mut Vec<u8>,
+    buffer: [u8; 256 + LONGEST as usize],
+    len: u8,
+}
+
+impl<'a> Coder<'a> {
+    fn new(out: &'a mut Vec<u8>) -> Self {
+        Self { out, buffer: [0; _], len: 0 }
+    }
+
+    /// Says where in the buffer it starts.
+    #[inline(always)]
+    fn name(&mut self, name: &Name, count: u32) -> u8 {
+        let Name { kind, group, incarnation, id, leader } = name;
+        let start = self.make_room();
+        let mut len = start;
+        let mut push = pusher(&mut self.buffer, &mut len);
+        push(*kind as u8);
+        for n in [group.0, incarnation.0, id.index.0, id.term.0] {
+            varint(n, &mut push);
+        }
+        push(u8::try_from(leader.as_bytes().len()).expect("a tag has up to 16 bytes"));
+        leader.as_bytes().iter().copied().for_each(&mut push);
+        varint(count.into(), push);
+        self.len = len;
+        start
+    }
+
+    #[inline]
+    fn size(&mut self, (bytes, sum): (u32, u32)) {
+        let mut len = self.make_room();
+        varint(bytes.into(), pusher(&mut self.buffer, &mut len));
+        self.buffer[usize::from(len)..][..4].copy_from_slice(&sum.to_le_bytes());
+        self.len = len + 4;
+    }
+
+    /// Copies the last name. A copy of a fixed length takes no call.
+    #[inline]
+    fn repeat(&self, start: u8, to: &mut Vec<u8>) {
+        let end = to.len() + usize::from(self.len - start);
+        to.extend_from_slice(&self.buffer[usize::from(start)..][..usize::from(LONGEST)]);
+        to.truncate(end);
+    }
+
+    #[inline]
+    fn make_room(&mut self) -> u8 {
+        if self.len > u8::MAX - LONGEST {
+            self.flush();
+        }
+        self.len
+    }
+
+    #[inline]
+    fn flush(&mut self) {
+        self.out.extend_from_slice(&self.buffer[..usize::from(std::mem::take(&mut self.len))]);
     }
 }
 
-fn put_name(out: &mut Vec<u8>, name: &Name, count: u32) {
-    let Name { kind, group, incarnation, id, leader } = name;
-    out.push(*kind as u8);
-    for n in [group.0, incarnation.0, id.index.0, id.term.0] {
-        put_varint(out, n);
+/// What puts one byte after the other into a buffer.
+#[inline]
+fn pusher(buffer: &mut [u8], len: &mut u8) -> impl FnMut(u8) {
+    |byte| {
+        buffer[usize::from(*len)] = byte;
+        *len += 1;
     }
-    out.push(u8::try_from(leader.as_bytes().len()).expect("a tag has up to 16 bytes"));
-    out.extend_from_slice(leader.as_bytes());
-    put_varint(out, u64::from(count));
-}
-
-fn put_size(out: &mut Vec<u8>, len: u32, sum: u32) {
-    put_varint(out, u64::from(len));
-    out.extend_from_slice(&sum.to_le_bytes());
 }
 
 /// Reads a directory that fills `bytes`; `None` if it is not one.
@@ -332,12 +389,17 @@ fn take_sizes(bytes: &mut &[u8], count: u32) -> Option<Vec<(u32, u32)>> {
 
 /// Writes an unsigned LEB128 number.
 #[inline]
-pub fn put_varint(out: &mut Vec<u8>, mut n: u64) {
+pub fn put_varint(out: &mut Vec<u8>, n: u64) {
+    varint(n, |byte| out.push(byte));
+}
+
+#[inline]
+fn varint(mut n: u64, mut push: impl FnMut(u8)) {
     while n >= 0x80 {
-        out.push((n & 0x7f) as u8 | 0x80);
+        push((n & 0x7f) as u8 | 0x80);
         n >>= 7;
     }
-    out.push(n as u8);
+    push(n as u8);
 }
 
 /// Reads an unsigned LEB128 number; `None` if it is cut short or over 64 bits.
@@ -388,7 +450,7 @@ mod tests {
         let items = take_items(&whole, false).unwrap();
         let sizes: Vec<_> = items.iter().flat_map(|i| i.sizes.clone()).collect();
         assert_eq!(sizes, directory.sizes);
-        let sum = |r: &Record| (u32::try_from(r.data.len()).unwrap(), crc(r.name.seed(9), &r.data));
+        let sum = |r: &Record| (u32::try_from(r.data.len()).unwrap(), r.name.checksum(9, &r.data));
         assert_eq!(sizes, records.iter().map(sum).collect::<Vec<_>>());
         let first = |item: &Item| (item.name, item.count);
         let names = [(0, 2), (2, 1), (3, 1), (4, 1)].map(|(n, count)| (records[n].name, count));
@@ -404,6 +466,42 @@ mod tests {
                 let short = take_items(&bytes[..cut], echo);
                 assert!(short.is_none_or(|s| s.len() < items.len()));
             }
+        }
+    }
+
+    #[test]
+    fn the_longest_name_is_coded_wherever_it_starts() {
+        let longest = Name {
+            group: GroupId(u64::MAX),
+            incarnation: Incarnation(u64::MAX),
+            id: LogId::new(END - u64::from(u32::MAX), u64::MAX),
+            leader: LeaderTag::new(&[0xff; 16]).unwrap(),
+            kind: Kind::Command,
+        };
+        let item = |name, count| Item { name, sizes: Vec::new(), count };
+        for short in 0..256 {
+            let mut items = vec![item(record(Kind::Commit, 1, b"").name, 1); short];
+            items.extend(vec![item(longest, u32::MAX); 5]);
+            let mut bytes = Vec::new();
+            put_items(&mut bytes, &items, true);
+            assert_eq!(take_items(&bytes, true), Some(items));
+        }
+    }
+
+    #[test]
+    fn bytes_pass_under_no_other_name_and_in_no_other_segment() {
+        let mut sums = std::collections::BTreeSet::new();
+        for n in 0..4u64.pow(6) {
+            let [salt, group, incarnation, index, term, kind] =
+                [0, 2, 4, 6, 8, 10].map(|shift| n >> shift & 3);
+            let name = Name {
+                kind: [Kind::Command, Kind::Membership, Kind::Vote, Kind::Commit][kind as usize],
+                group: GroupId(group),
+                incarnation: Incarnation(incarnation),
+                id: LogId::new(index, term),
+                leader: LeaderTag::NONE,
+            };
+            assert!(sums.insert(name.checksum(crate::checksum::salt([7; 16], salt, 1), b"")), "{name:?}");
         }
     }
 

@@ -7,6 +7,7 @@
 //! and is never longer. (S5) What a footer claims is checked as it is read, against the file and row against
 //! row. I do not know other segments (see log) nor what a bad frame means (see recovery).
 
+use std::borrow::BorrowMut;
 use std::ops::Range;
 
 use crate::FORMAT_VERSION;
@@ -200,7 +201,7 @@ layout! {
         pub offset: u32,
         /// Length in bytes.
         pub len: u32,
-        /// Checksum, seeded with the entry's name and the segment's salt.
+        /// As [`Name::checksum`] gives it with the segment's salt.
         pub crc: u32,
     }
 }
@@ -218,11 +219,13 @@ impl EntryRef {
         u64::from(self.offset) + u64::from(self.len)
     }
 
-    /// Those of entries that follow one another from an offset on, with these lengths and checksums.
-    pub fn following(sizes: &[(u32, u32)], mut offset: u32) -> impl Iterator<Item = Self> {
+    /// Those of entries that follow one another from an offset on, with these lengths and checksums. A borrowed offset
+    /// moves along.
+    pub fn following(sizes: &[(u32, u32)], mut offset: impl BorrowMut<u32>) -> impl Iterator<Item = Self> {
         sizes.iter().map(move |(len, crc)| {
-            let at = Self { offset, len: *len, crc: *crc };
-            offset += len;
+            let offset = offset.borrow_mut();
+            let at = Self { offset: *offset, len: *len, crc: *crc };
+            *offset += len;
             at
         })
     }

@@ -179,6 +179,7 @@ impl Space {
 
     /// Bytes that a record may have where the host allows so many.
     #[must_use]
+    #[inline]
     pub fn record(&self, most: u64) -> u64 {
         most.min(self.record)
     }

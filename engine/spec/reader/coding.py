@@ -6,6 +6,7 @@ I own `crc`, `mix`, salts, seeds and LEB128. I know no file and no record.
 from struct import Struct
 from zlib import crc32
 
+GOLDEN = 0x9E3779B97F4A7C15
 MASK = (1 << 64) - 1
 LOW = (1 << 32) - 1
 # What counts from 1 on is below this: positions, indexes, epochs, numbers of segments and of events.
@@ -25,7 +26,7 @@ def crc(seed_, data):
 
 def mix(value, number):
     """The 64-bit mixing function of salts, seeds and chains."""
-    z = ((value << 29 | value >> 35) & MASK) ^ ((number + 0x9E3779B97F4A7C15) & MASK)
+    z = ((value << 29 | value >> 35) & MASK) ^ ((number + GOLDEN) & MASK)
     z = ((z ^ z >> 30) * 0xBF58476D1CE4E5B9) & MASK
     z = ((z ^ z >> 27) * 0x94D049BB133111EB) & MASK
     return z ^ z >> 31

@@ -3,7 +3,7 @@
 I own what makes a frame valid. I do not know whether it counts (see walk).
 """
 
-from coding import END, LOW, ZEROS, Bad, crc, fields, mix, salt, up
+from coding import END, GOLDEN, LOW, MASK, ZEROS, Bad, crc, fields, mix, salt, up
 from records import MEMBERSHIP, items
 
 BATCH, CHECKPOINT, REWRITTEN = 1, 2, 3
@@ -126,21 +126,18 @@ def read(data, head, place):
     return frame
 
 
-def payload_seed(base, item, number):
-    """What the checksum of an item's record is begun with; `base` is `mix` up to the incarnation."""
-    return mix(mix(mix(base, item.index + number), item.term), item.kind)
-
-
-def item_base(place, item):
-    """`mix` over the salt and what all records of an item share."""
-    return mix(mix(place.salt, item.group), item.incarnation)
+def payload_checksum(salt, group, name, index, payload):
+    """Of the bytes of a record at an index; `name` has its incarnation, term and kind."""
+    number = 0
+    for field in (group, name.incarnation, name.term, name.kind, index):
+        number = (number * GOLDEN + field) & MASK
+    return crc(0, payload) ^ (mix(salt, number) & LOW)
 
 
 def _check_payloads(data, frame, at, place):
     for item in frame.items:
-        base = item_base(place, item)
         for number, (length, check) in enumerate(item.sizes):
-            if crc(payload_seed(base, item, number), data[at : at + length]) != check:
+            if payload_checksum(place.salt, item.group, item, item.index + number, data[at : at + length]) != check:
                 frame.bad.append(len(frame.places))
             frame.places.append((item, number, at, length, check))
             at += length

@@ -10,9 +10,9 @@ import evidence
 import files
 import segments
 import snapshots
-from coding import crc, mix
 from entries import Entry, Index, Name
 from facts import Refused, Segment, segment_number, spare, stray
+from frames import payload_checksum
 from records import (
     COMMIT, COMPACT, CREATE, INSTALL, MEMBERSHIP, OWNED, REMOVE, SNAPSHOT, TRUNCATE, VOTE, apply, copied, follows,
 )  # fmt: skip
@@ -408,8 +408,7 @@ def _holds(segment, group, index, name, place):
     if offset + length > len(segment.data):
         return False
     found = segment.place or segment.walk().place
-    value = mix(mix(mix(mix(mix(found.salt, group), name.incarnation), index), name.term), name.kind)
-    return crc(value, segment.data[offset : offset + length]) == check
+    return payload_checksum(found.salt, group, name, index, segment.data[offset : offset + length]) == check
 
 
 def _state_at(segment, position):

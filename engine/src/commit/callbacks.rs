@@ -57,6 +57,7 @@ impl Callbacks {
         self.0.is_empty()
     }
 
+    #[inline]
     pub(super) fn insert<F: Callback>(&mut self, position: Position, callback: F) {
         if let Some((end, run)) = self.0.last_mut().filter(|(end, _)| *end <= position)
             && let Some(run) = (&mut **run as &mut dyn Any).downcast_mut::<RunOf<F>>()
@@ -64,6 +65,10 @@ impl Callbacks {
             *end = position;
             return run.push((position, callback));
         }
+        self.begin_run(position, callback);
+    }
+
+    fn begin_run<F: Callback>(&mut self, position: Position, callback: F) {
         let mut at = self.0.partition_point(|(end, _)| *end <= position);
         if let Some(above) = self.0.get_mut(at).and_then(|(_, run)| run.split(position)) {
             let end = std::mem::replace(&mut self.0[at].0, position);

@@ -82,6 +82,7 @@ impl Frame {
     }
 
     /// Takes a batch in.
+    #[inline]
     fn take(&mut self, draft: &mut Draft, group: GroupId, last: Position) {
         assert!(self.last < last, "positions ascend");
         self.content = self.content.and(&draft.content());
@@ -89,6 +90,9 @@ impl Frame {
         if records.is_empty() {
             self.formed = Some(Instant::now());
             std::mem::swap(records, &mut draft.records);
+        } else if draft.records.len() == 1 {
+            // Takes no call to copy.
+            records.extend(draft.records.pop());
         } else {
             records.append(&mut draft.records);
         }
@@ -341,6 +345,7 @@ impl Front {
 
     /// Takes the batch that was examined into the queue; no frame that forms outgrows a fresh
     /// segment.
+    #[inline]
     pub(crate) fn accept(&mut self) {
         let Self { draft, space, frames: Frames { queue, unwritten, .. }, .. } = self;
         let Some(first) = draft.records.first() else { return draft.clear() };
@@ -355,17 +360,18 @@ impl Front {
         if let Some(line) = self.groups.get_mut(group) {
             line.share += draft.bytes;
         }
-        let may_join = |forming: &&Forming| forming.control || !self.is_of_reserve;
-        if queue
-            .back()
-            .filter(may_join)
-            .is_none_or(|forming| !space.fits(&forming.frame.content.and(&content)))
-        {
-            let frame = self.spare.pop().unwrap_or_default();
-            queue.push_back(Forming { frame, control: true, largest_state: 0 });
-        }
         *unwritten = unwritten.and(&content);
-        let forming = queue.back_mut().expect("just seen to");
+        let may_join = |forming: &Forming| {
+            (forming.control || !self.is_of_reserve) && space.fits(&forming.frame.content.and(&content))
+        };
+        let forming = match queue.back_mut() {
+            Some(forming) if may_join(forming) => forming,
+            _ => {
+                let frame = self.spare.pop().unwrap_or_default();
+                queue.push_back(Forming { frame, control: true, largest_state: 0 });
+                queue.back_mut().expect("just pushed")
+            }
+        };
         forming.control &= control;
         forming.largest_state = space.largest_state();
         forming.frame.take(draft, group, self.submitted);

@@ -124,7 +124,7 @@ impl<V: Vfs> Engine<V> {
 #[cold]
 pub(super) fn check_recovering<V: Vfs>(groups: &SubmittedGroups, batch: &WriteBatch) -> Result<()> {
     let mut created = BTreeSet::new();
-    for (group, op) in &batch.ops {
+    for (group, op) in batch.ops() {
         let promises = match op {
             Op::Vouch => return Ok(()),
             Op::Vote(_) => !V::planted(Bug::RecoveringVotes),

@@ -10,7 +10,6 @@ use std::io;
 use std::sync::Arc;
 
 use super::file_cache::CachedFile;
-use crate::checksum::crc;
 use crate::error::{Error, Result};
 use crate::index::Location;
 use crate::planted::Bug;
@@ -90,7 +89,7 @@ impl<V: Vfs> Readable<V> {
     #[inline]
     fn check(&self, name: &Name, at: EntryRef, data: &[u8]) -> Result<EntryKind> {
         assert_eq!(data.len(), at.len as usize, "an entry is read whole");
-        if crc(name.seed(self.salt), data) != at.crc && !V::planted(Bug::ReadUnchecked) {
+        if name.checksum(self.salt, data) != at.crc && !V::planted(Bug::ReadUnchecked) {
             return Err(self.damaged(u64::from(at.offset), "an entry fails its checksum"));
         }
         Ok(name.kind.entry().expect("the index holds entries"))

@@ -11,7 +11,6 @@ use seawall_format::layout::Field;
 
 use super::segments::alone;
 use super::{Log, Readable};
-use crate::checksum::crc;
 use crate::error::{Error, Result};
 use crate::footer;
 use crate::frame::Place;
@@ -49,7 +48,7 @@ impl<V: Vfs> Log<V> {
             Err(e) => return Err(e),
         }
         let at = self.place(&reader, &location)?;
-        let holds = crc(name.seed(reader.salt), &entry.data) == at.crc || V::planted(Bug::RepairUnchecked);
+        let holds = name.checksum(reader.salt, &entry.data) == at.crc || V::planted(Bug::RepairUnchecked);
         if at.len as usize != entry.data.len() || !holds {
             return Err(mismatch("these are not the bytes that were acknowledged"));
         }

@@ -183,7 +183,6 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     if let Some(what) = facts.evidence.fault(facts.evidence_reached()) {
         verdict.report.repaired.push(Repair { file: evidence::NAME.into(), what });
     }
-    verdict.index.settle(&verdict.groups);
     if !V::planted(Bug::HolesUnseen) {
         // Judged by the state that open returns: what its last records freed is recycled already.
         verdict.report.lost.extend(verdict.index.holes(&verdict.after, &entries_above(&verdict.above)));
@@ -309,6 +308,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
         verdict.report.tail = if verdict.report.clean { Tail::Sealed } else { Tail::Ended };
         verdict.report.position = verdict.mark;
         verdict.after = verdict.groups.clone();
+        verdict.index.settle(&verdict.groups);
         return;
     }
     let scan = fact.scan.as_ref().expect("a candidate that is not sealed was walked");
