@@ -135,8 +135,8 @@ pub(crate) trait Present {
 /// How a group was before a control record.
 enum Before {
     Absent,
-    /// Its state, how many pending runs the record left, and those that it took away.
-    Changed(Box<Group>, usize, Runs),
+    /// With the pending runs that the record took away; it left so many.
+    Changed(Box<SubmittedGroup>, usize),
     Removed(Box<SubmittedGroup>),
 }
 
@@ -178,11 +178,12 @@ impl Draft {
                 continue;
             }
             match self.changed.pop().expect("each control record has one") {
-                Before::Changed(state, kept, cut) => {
+                Before::Changed(before, kept) => {
                     let line = groups.get_mut(group).expect("nothing removed it since");
-                    line.state = *state;
-                    line.pending.truncate(kept);
-                    line.pending.extend(cut);
+                    let mut pending = std::mem::take(&mut line.pending);
+                    pending.truncate(kept);
+                    pending.extend(before.pending);
+                    *line = SubmittedGroup { pending, ..*before };
                 }
                 Before::Absent => drop(groups.remove(group)),
                 Before::Removed(line) => groups.insert(group, *line),
@@ -284,7 +285,7 @@ impl<P: Present> Examined<'_, P> {
             Some(line) => {
                 // Now, and not for a later entry of the batch: after a cut a run may seem durable that is not.
                 line.settle(self.durable);
-                let state = Box::new(line.state.clone());
+                let (state, share, cut) = (line.state.clone(), line.share, line.cut);
                 let below = if kind == Kind::Truncate { line.runs_below(id.index) } else { 0 };
                 if matches!(kind, Kind::Truncate | Kind::Install) {
                     line.cut = position;
@@ -293,7 +294,8 @@ impl<P: Present> Examined<'_, P> {
                 self.draft.growth += weight(&line.state) - weight(&state);
                 // An install or a compaction beyond the log: the next entry does not follow these.
                 let kept = if line.state.last == state.last { line.pending.len() } else { below };
-                Before::Changed(state, kept, line.pending.drain(kept..).collect())
+                let pending = line.pending.drain(kept..).collect();
+                Before::Changed(Box::new(SubmittedGroup { state, pending, share, cut }), kept)
             }
         };
         self.draft.undo.push((group, None));

@@ -443,7 +443,7 @@ fn what_is_done_to_stored_bytes_is_in_evidence() {
 
     // A copy of the identity rots: mended, set aside, and written down once.
     let mut image = vfs.image();
-    rot(&mut image, b"SEAWALL\0");
+    rot(&mut image, b"SEAWALL\x01");
     let vfs = MemVfs::from_image(image);
     let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
     assert!(report.is_alarm() && report.quarantined.len() == 1, "{report}");

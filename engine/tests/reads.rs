@@ -126,6 +126,31 @@ fn a_view_whose_entries_are_gone_is_begun_again() {
     assert_eq!(entries.iter().map(|entry| entry.id.term.0).collect::<Vec<_>>(), [199; 8]);
 }
 
+/// The truncation gets the position that the refused one would have had, between two views of one read.
+#[test]
+fn a_refused_truncation_hides_no_later_one_from_a_read() {
+    let (vfs, engine) = on_disk();
+    let engine = Arc::new(engine);
+    let from = |first: u64, term| {
+        let mut batch = WriteBatch::new();
+        batch.truncate_suffix(G, Index(first));
+        (first..=1030).for_each(|index| _ = batch.append(G, Entry::command(index, term, [0])));
+        batch
+    };
+    (1..=1030).for_each(|index| engine.append(G, &[Entry::command(index, 1, [0])]).unwrap());
+    assert!(engine.write(from(1020, 2).commit(GroupId(9), Index(1)).clone()).is_err());
+    let (writer, is_first) = (engine.clone(), AtomicBool::new(true));
+    vfs.set_faults(Some(Arc::new(move |call: &Call| {
+        if call.kind == CallKind::Read && is_first.swap(false, Ordering::Relaxed) {
+            drop(writer.write(from(1020, 2)).unwrap());
+        }
+        None
+    })));
+    let entries = engine.read(G, Index(1)..Index(1031), u64::MAX).unwrap();
+    vfs.set_faults(None);
+    assert_eq!(entries.iter().filter(|entry| entry.id.term.0 == 2).count(), 11);
+}
+
 #[test]
 fn a_read_without_a_limit_is_one_view_of_the_log() {
     let engine = fresh();

@@ -22,12 +22,13 @@ pub const FILE_LEN: usize = 8192;
 /// A feature bit that a writer must know: the store replaces a lost one.
 pub const REPLACEMENT: u32 = 1;
 
-const MAGIC: [u8; 8] = *b"SEAWALL\0";
+/// Until the version is final, the last byte rises with each change that would misread an earlier store.
+const MAGIC: [u8; 8] = *b"SEAWALL\x01";
 
 layout! {
     /// The bytes of a copy.
     pub struct CopyBytes {
-        /// `SEAWALL` and a zero.
+        /// `SEAWALL` and a byte of 1.
         magic: [u8; 8],
         /// The format version.
         version: u32,

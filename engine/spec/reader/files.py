@@ -23,7 +23,7 @@ NEWER, FEATURES, FOREIGN, DAMAGED = "newer", "features", "foreign", "damaged"
 
 def identity_copy(copy):
     """The shape that a copy of 4,096 bytes gives, or why it gives none."""
-    if copy[:8] != b"SEAWALL\0":
+    if copy[:8] != b"SEAWALL\x01":
         return FOREIGN
     length = u32(copy, 12)
     if not IDENTITY.size <= length <= len(copy) or crc(0, copy[: length - 4]) != u32(copy, length - 4):

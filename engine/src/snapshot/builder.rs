@@ -109,8 +109,8 @@ impl<V: Vfs> SnapshotBuilder<V> {
         Ok(builder)
     }
 
-    /// Packs, writes and syncs full chunks on so many threads of its own, each with memory for two chunks;
-    /// as many wait for them as there are threads. Without any, the caller's thread does it.
+    /// Packs, writes and syncs full chunks on so many threads of its own, each with memory for two chunks, or
+    /// for a turn at a reader; as many wait for them as there are threads. Without any, the caller's thread does it.
     #[must_use]
     pub(crate) fn on_threads(mut self, threads: usize) -> Self {
         self.threads = threads;
