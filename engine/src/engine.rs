@@ -303,9 +303,9 @@ impl<V: Vfs> Engine<V> {
         if load.entries + entries > widen(options.max_in_flight_entries) && load.entries > 0 {
             return overloaded(OverloadReason::Entries, 1);
         }
-        let share = front.groups.get(group).map_or(0, |line| line.share);
         let several = front.groups.len() > 1 && entries > 0;
-        if several && share > 0 && share + bytes > options.max_in_flight_bytes / 2 {
+        let share = if several { front.groups.get(group).map_or(0, |line| line.share) } else { 0 };
+        if share > 0 && share + bytes > options.max_in_flight_bytes / 2 {
             return overloaded(OverloadReason::GroupShare, share + bytes - options.max_in_flight_bytes / 2);
         }
         Ok(self.shared.missing_room(front, &weight.content, weight.growth))

@@ -85,7 +85,7 @@ impl SubmittedGroup {
     }
 
     /// The next entry is pending, and those that are durable by now need not be. Says how many runs there are without it.
-    #[inline]
+    #[inline(always)]
     fn push(&mut self, index: Index, at: Position, durable: Position) -> usize {
         let goes_on = |(first, of): &Start| at.0 - of.0 == index.0 - first.0;
         let is_short = !self.pending.spilled();
@@ -209,6 +209,7 @@ struct Examined<'a, P> {
 
 /// Checks a batch against the submitted state, changes it and makes the records, the first of which gets
 /// the position after `last`; what is `durable` is not pending. The batch is used up; a refusal changes nothing else.
+#[inline(always)]
 pub(crate) fn examine<V: Vfs, P: Present>(
     groups: &mut SubmittedGroups,
     present: &P,

@@ -245,7 +245,7 @@ impl Directory {
         echo.clear();
         (*control, *wants_twin) = (false, false);
         // By themselves, so that the processor works on several at once.
-        sizes.extend(records.iter().map(|Record { name, data }| {
+        sizes.extend(records.iter().map(move |Record { name, data }| {
             let len = u32::try_from(data.len()).expect("admission bounds a record's length");
             (len, name.checksum(salt, data))
         }));

@@ -82,7 +82,7 @@ impl Frame {
     }
 
     /// Takes a batch in.
-    #[inline]
+    #[inline(always)]
     fn take(&mut self, draft: &mut Draft, group: GroupId, last: Position) {
         assert!(self.last < last, "positions ascend");
         self.content = self.content.and(&draft.content());
@@ -90,9 +90,6 @@ impl Frame {
         if records.is_empty() {
             self.formed = Some(Instant::now());
             std::mem::swap(records, &mut draft.records);
-        } else if draft.records.len() == 1 {
-            // Takes no call to copy.
-            records.extend(draft.records.pop());
         } else {
             records.append(&mut draft.records);
         }
@@ -345,7 +342,7 @@ impl Front {
 
     /// Takes the batch that was examined into the queue; no frame that forms outgrows a fresh
     /// segment.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn accept(&mut self) {
         let Self { draft, space, frames: Frames { queue, unwritten, .. }, .. } = self;
         let Some(first) = draft.records.first() else { return draft.clear() };

@@ -54,6 +54,7 @@ pub struct WriteBatch {
 impl WriteBatch {
     /// An empty batch.
     #[must_use]
+    #[inline]
     pub fn new() -> Self {
         Self::default()
     }
@@ -115,6 +116,7 @@ impl WriteBatch {
 
     /// How many operations it holds.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> usize {
         self.ops.len()
     }
