@@ -17,6 +17,8 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use nix::sys::resource::{UsageWho, getrusage};
 use plotters::prelude::*;
+use seawall::vfs::os::OsVfs;
+use seawall::vfs::{File as _, Vfs, write_all_at};
 use seawall::{ChunkRef, CreateOptions, Digest, Entry, GroupId, LogId};
 use serde::Serialize;
 
@@ -193,7 +195,7 @@ impl Run<'_> {
     }
 
     fn writing(&mut self) -> Result<()> {
-        let (chunks, group, mut ratios) = (self.stores.chunks()?, GroupId(1), Vec::new());
+        let (chunks, group, mut rounds) = (self.stores.chunks()?, GroupId(1), Vec::new());
         for round in 0..self.args.rounds {
             let dir = tempfile::tempdir_in(self.stores.path(""))?;
             let create = CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) };
@@ -205,16 +207,20 @@ impl Run<'_> {
                 writer.read_from(File::open(&self.file)?)?;
                 Ok(writer.publish().map(drop)?)
             };
-            let theirs = || Ok(zstd_alone(&File::open(&self.file)?, &chunks, dir.path())?);
-            let (ways, mut times): ([&dyn Fn() -> Result<()>; 2], _) = ([&ours, &theirs], [0.0; 2]);
-            // Neither is always the first, and nothing of the one before is left for the disk to do.
-            for way in if round % 2 == 0 { [1, 0] } else { [0, 1] } {
+            let theirs = |window| Ok(zstd_alone(&File::open(&self.file)?, &chunks, dir.path(), window)?);
+            let ways: [&dyn Fn() -> Result<()>; 3] = [&ours, &|| theirs(1), &|| theirs(8)];
+            let mut times = [0.0; 3];
+            // None is always the first, and nothing of the one before is left for the disk to do.
+            for way in (0..3).cycle().skip((round % 3) as usize).take(3) {
                 nix::unistd::syncfs(File::open(dir.path())?)?;
                 times[way] = milliseconds(ways[way])?;
             }
-            ratios.push(times[1] / times[0]);
+            rounds.push(times);
         }
-        self.say("writing, of the speed of zstd alone", median(&ratios), Objective::AtLeast(0.9))
+        let beside =
+            |way: usize| median(&rounds.iter().map(|times| times[way] / times[0]).collect::<Vec<_>>());
+        self.say("writing, of the speed of zstd alone", beside(1), Objective::AtLeast(0.9))?;
+        self.say("the same, if zstd too put its syncs off for eight files", beside(2), Objective::None)
     }
 }
 
@@ -251,20 +257,33 @@ fn lacking(had: &[ChunkRef], wanted: &[ChunkRef]) -> Vec<u64> {
 }
 
 /// The same pieces at the same level on as many threads, a synced file for each. Nothing is cut, hashed or copied.
-fn zstd_alone(file: &File, chunks: &[ChunkRef], dir: &Path) -> io::Result<()> {
+/// A thread writes `window` files before it syncs them.
+fn zstd_alone(file: &File, chunks: &[ChunkRef], dir: &Path, window: usize) -> io::Result<()> {
+    let dir = dir.join(window.to_string());
+    fs::create_dir(&dir)?;
+    let vfs = OsVfs::at(&dir);
     let lengths = chunks.iter().map(|part| part.raw_len);
     let pieces =
         Mutex::new(lengths.scan(0, |at, len| Some((std::mem::replace(at, *at + u64::from(len)), len))));
     let work = || {
         let (mut zstd, mut raw, mut packed) =
             (zstd::bulk::Compressor::new(1)?, vec![0; 1 << 20], vec![0; 2 << 20]);
+        let (mut written, next) = (Vec::new(), || seawall_bench::lock(&pieces).next());
         loop {
-            let Some((at, len)) = seawall_bench::lock(&pieces).next() else { return io::Result::Ok(()) };
-            file.read_exact_at(&mut raw[..len as usize], at)?;
-            let len = zstd.compress_to_buffer(&raw[..len as usize], &mut packed[..])?;
-            let mut out = File::create(dir.join(at.to_string()))?;
-            out.write_all(&packed[..len])?;
-            out.sync_data()?;
+            for (at, len) in std::iter::from_fn(next).take(window) {
+                file.read_exact_at(&mut raw[..len as usize], at)?;
+                let len = zstd.compress_to_buffer(&raw[..len as usize], &mut packed[..])?;
+                let out = vfs.create(&at.to_string())?;
+                write_all_at::<OsVfs>(&out, &packed[..len], 0)?;
+                if window > 1 {
+                    out.begin_sync(0, len as u64);
+                }
+                written.push(out);
+            }
+            if written.is_empty() {
+                return io::Result::Ok(());
+            }
+            written.drain(..).try_for_each(|out| out.sync_data())?;
         }
     };
     std::thread::scope(|scope| {

@@ -137,7 +137,9 @@ pub enum Error {
         found: u64,
     },
     /// Bytes that were asked for are damaged.
-    #[error("{file} is damaged at byte {offset}: {what}; fetch the entry from a peer")]
+    #[error(
+        "{file} is damaged at byte {offset}: {what}; fetch an entry from a peer, and anything else from a backup"
+    )]
     Damaged {
         /// The file.
         file: String,

@@ -99,6 +99,7 @@ bugs! {
     DescriptionTooLate: "a sync uses a description that was opened after the writes",
     TruncateAckedEarly: "a truncation is acknowledged before it is durable",
     VoteAckedEarly: "a vote is acknowledged before it is durable",
+    RefusalMakesDurable: "entries that a refused batch truncated are called durable",
     VoteGoesBack: "an older vote replaces a newer one",
     SpareNotSettled: "a prepared segment's length is believed, though it may be in the cache only",
     AllocatedWithHoles: "a prepared segment gets its length, and no blocks",

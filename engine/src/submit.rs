@@ -238,11 +238,11 @@ impl<P: Present> Examined<'_, P> {
                     continue;
                 }
                 Op::Vote(ref vote) => self.vote::<V>(group, vote)?,
-                Op::Commit(index) => self.commit(group, index)?,
-                Op::Truncate(from) => self.truncate(group, from)?,
+                Op::Commit(index) => self.commit::<V>(group, index)?,
+                Op::Truncate(from) => self.truncate::<V>(group, from)?,
                 Op::Compact(upto) => self.compact::<V>(group, upto)?,
-                Op::Create => self.create(group)?,
-                Op::Remove => self.remove(group)?,
+                Op::Create => self.create::<V>(group)?,
+                Op::Remove => self.remove::<V>(group)?,
                 Op::Snapshot(pointer) => self.snapshot::<V>(group, pointer)?,
                 Op::Install(pointer) => self.install::<V>(group, pointer)?,
                 Op::Vouch | Op::Taken => {}
@@ -261,7 +261,7 @@ impl<P: Present> Examined<'_, P> {
     }
 
     /// Makes a control record and changes the group as it says.
-    fn emit(&mut self, group: GroupId, kind: Kind, id: LogId, data: impl Into<std::sync::Arc<[u8]>>) {
+    fn emit<V: Vfs>(&mut self, group: GroupId, kind: Kind, id: LogId, data: impl Into<std::sync::Arc<[u8]>>) {
         let position = self.next;
         self.next = position.next();
         let line = self.groups.get_mut(group);
@@ -285,7 +285,9 @@ impl<P: Present> Examined<'_, P> {
             }
             Some(line) => {
                 // Now, and not for a later entry of the batch: after a cut a run may seem durable that is not.
-                line.settle(self.durable);
+                if !V::planted(Bug::RefusalMakesDurable) {
+                    line.settle(self.durable);
+                }
                 let (state, share, cut) = (line.state.clone(), line.share, line.cut);
                 let below = if kind == Kind::Truncate { line.runs_below(id.index) } else { 0 };
                 if matches!(kind, Kind::Truncate | Kind::Install) {
@@ -403,24 +405,24 @@ impl<P: Present> Examined<'_, P> {
             }
         }
         let id = LogId { index: Index(0), term: vote.key.term };
-        self.emit(group, Kind::Vote, id, Record::vote_data(vote));
+        self.emit::<V>(group, Kind::Vote, id, Record::vote_data(vote));
         metrics::counter!("seawall_vote_writes").increment(1);
         Ok(())
     }
 
-    fn commit(&mut self, group: GroupId, index: Index) -> Result<()> {
+    fn commit<V: Vfs>(&mut self, group: GroupId, index: Index) -> Result<()> {
         let g = self.group(group)?;
         if index < g.commit || index > g.last.index {
             let (present, last) = (g.commit, g.last.index);
             return Err(Error::CommitOutOfRange { group, offered: index, present, last });
         }
         if index > g.commit {
-            self.emit(group, Kind::Commit, LogId { index, term: Term(0) }, EMPTY);
+            self.emit::<V>(group, Kind::Commit, LogId { index, term: Term(0) }, EMPTY);
         }
         Ok(())
     }
 
-    fn truncate(&mut self, group: GroupId, from: Index) -> Result<()> {
+    fn truncate<V: Vfs>(&mut self, group: GroupId, from: Index) -> Result<()> {
         let g = self.group(group)?;
         if from < g.first() {
             return Err(Error::Compacted { group, index: from, first: g.first() });
@@ -432,7 +434,7 @@ impl<P: Present> Examined<'_, P> {
             return Ok(());
         }
         let term = self.term(group, Index(from.0 - 1))?;
-        self.emit(group, Kind::Truncate, LogId { index: from, term }, EMPTY);
+        self.emit::<V>(group, Kind::Truncate, LogId { index: from, term }, EMPTY);
         Ok(())
     }
 
@@ -451,21 +453,21 @@ impl<P: Present> Examined<'_, P> {
             _ if upto == snapshot.index => snapshot.term,
             _ => return Err(Error::PastEnd { group, index: upto, last: g.last.index }),
         };
-        self.emit(group, Kind::Compact, LogId { index: upto, term }, EMPTY);
+        self.emit::<V>(group, Kind::Compact, LogId { index: upto, term }, EMPTY);
         Ok(())
     }
 
-    fn create(&mut self, group: GroupId) -> Result<()> {
+    fn create<V: Vfs>(&mut self, group: GroupId) -> Result<()> {
         if self.group(group).is_ok() {
             return Err(Error::GroupExists { group });
         }
-        self.emit(group, Kind::CreateGroup, LogId::default(), EMPTY);
+        self.emit::<V>(group, Kind::CreateGroup, LogId::default(), EMPTY);
         Ok(())
     }
 
-    fn remove(&mut self, group: GroupId) -> Result<()> {
+    fn remove<V: Vfs>(&mut self, group: GroupId) -> Result<()> {
         self.group(group)?;
-        self.emit(group, Kind::RemoveGroup, LogId::default(), EMPTY);
+        self.emit::<V>(group, Kind::RemoveGroup, LogId::default(), EMPTY);
         Ok(())
     }
 
@@ -499,7 +501,7 @@ impl<P: Present> Examined<'_, P> {
             }
             _ => {}
         }
-        self.emit(group, Kind::Snapshot, pointer.id, Record::pointer_data(&pointer, false));
+        self.emit::<V>(group, Kind::Snapshot, pointer.id, Record::pointer_data(&pointer, false));
         Ok(())
     }
 
@@ -511,7 +513,7 @@ impl<P: Present> Examined<'_, P> {
             return Err(Error::Committed { group, index: pointer.id.index, commit: g.commit });
         }
         let keep = keep == Some(true) || (keep == Some(false) && V::planted(Bug::SuffixKept));
-        self.emit(group, Kind::Install, pointer.id, Record::pointer_data(&pointer, keep));
+        self.emit::<V>(group, Kind::Install, pointer.id, Record::pointer_data(&pointer, keep));
         Ok(())
     }
 }

@@ -305,6 +305,7 @@ impl Host {
             Kind::Maintain => self.maintain(step.salt),
             Kind::Scatter => self.scatter(step.salt),
             Kind::Merge => self.merge(step.salt),
+            Kind::Refused if step.salt >= 128 => self.refuse_behind_queue(step.salt),
             kind if kind.is_fault() => self.inject(step),
             _ => self.planned(step),
         }
@@ -349,6 +350,27 @@ impl Host {
         if flush.is_some() {
             self.end_flush(flush);
         }
+    }
+
+    /// Entries are durable and the next are queued. A batch that would replace those is refused, and they are still not durable.
+    fn refuse_behind_queue(&mut self, salt: u8) {
+        let acts = self.append_acts(salt);
+        let id = acts[0].group;
+        if !self.batch(acts) {
+            return;
+        }
+        let (durable, acts) = (self.history.now().live().groups[&id].last.index, self.append_acts(salt));
+        if !self.issue(acts) {
+            return;
+        }
+        let refused = self.plan(salt, |planner| planner.refused_overwrite(durable.next()));
+        self.issue(refused);
+        self.poll();
+        let said = self.engine().group(id).map_or(durable, |group| group.durable_last);
+        if !self.tickets.is_empty() && said != durable {
+            self.fault("P1", format!("after a refusal {said} is called durable, and {durable} is"));
+        }
+        self.settle();
     }
 
     /// Runs a step that the planner turns into batches and snapshots.

@@ -36,7 +36,7 @@ const FAULTS: &str = "
     errno.5,fail.2 errno.5,fail.10 errno.5,fail.18 errno.5,fail.26 errno.5,fail.34
     storm.0 storm.6 stall.0
     rot.0 rot.4 rot.8 rotate.0,rot.4 rotate.0,rot.8
-    refused.22 compact.0,refused.14";
+    refused.22 refused.128 compact.0,refused.14";
 /// And these: snapshots and compactions, segments that are used again, restarts.
 const LIVES: &str = "
     group.1,group.2,group.1

@@ -63,7 +63,7 @@ table! {
         Scatter = ("scatter", 2),
         /// Merges whatever can be merged.
         Merge = ("merge", 5),
-        /// Operations that must be refused and change nothing.
+        /// Operations that must be refused and change nothing. From 128 on they overwrite entries that are queued.
         Refused = ("refused", 3),
         /// In a copy of the store, on a full disk, a header rots, and it is opened again and again. From 128 on something
         /// of the store itself rots beneath the open handle, and the next open makes it good.
@@ -439,6 +439,13 @@ impl<'a> Planner<'a> {
             whats.insert(0, What::Remove);
         }
         vec![of_guest(whats), of_guest(vec![next])]
+    }
+
+    /// Truncates, goes to another group, comes back with a new entry, and must be refused for a gap.
+    pub fn refused_overwrite(&mut self, from: Index) -> Vec<Act> {
+        let vote = self.higher_vote(pick(self.state, self.salt, 1), false);
+        let [good, bad] = [0, 2].map(|after| self.entry(from.0 + after, term_of(self.group), 10));
+        vec![self.act(What::Truncate(from)), vote, self.act(good), self.act(bad)]
     }
 
     /// A batch that must be refused.

@@ -154,11 +154,8 @@ impl<V: Vfs> SnapshotBuilder<V> {
         let bytes = manifest.encode();
         let digest = Digest::of(&bytes);
         let identity = self.spec.identity;
-        self.writer.place(
-            FileName::Manifest(digest),
-            || Ok(&bytes),
-            |vfs| read_manifest(vfs, &identity, digest).is_ok(),
-        )?;
+        let is_sound = |vfs: &V| read_manifest(vfs, &identity, digest).is_ok();
+        self.writer.in_window(|window| window.place(FileName::Manifest(digest), || Ok(&bytes), is_sound))?;
         self.writer.sync_names()?;
 
         lock(&self.known).sealed(digest, &manifest);
@@ -222,7 +219,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
             if full && let Some(others) = &self.others {
                 return others.give(part, &mut self.buffer);
             }
-            self.writer.place_chunk(&part, &mut self.buffer, &mut self.packer)?;
+            self.writer.in_window(|window| window.place_chunk(&part, &mut self.buffer, &mut self.packer))?;
         }
         self.buffer.drain(ChunkBytes::LEN..ChunkBytes::LEN + len);
         Ok(())

@@ -171,7 +171,7 @@ impl<V: Vfs> Incoming<V> {
     /// The file stays by the offer's hold. If the offer has ended meanwhile, it goes at once.
     fn place(&self, name: FileName, bytes: &[u8], is_sound: impl Fn(&V) -> bool) -> io::Result<()> {
         let writer = self.writer();
-        let placed = writer.place(name, || Ok(bytes), is_sound);
+        let placed = writer.in_window(|window| window.place(name, || Ok(bytes), is_sound));
         writer.abandon();
         placed
     }

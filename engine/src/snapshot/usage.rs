@@ -170,7 +170,7 @@ impl ChunkUse {
     }
 
     /// Claims a name for a builder, which then holds it; `None` while another one writes the file.
-    fn claim(&mut self, name: FileName) -> Option<Claim> {
+    pub(super) fn claim(&mut self, name: FileName) -> Option<Claim> {
         let replace = self.is_incomplete();
         let fresh = Usage { live: 0, held: 0, content: Content::Damaged };
         let known = self.files.contains_key(&name);

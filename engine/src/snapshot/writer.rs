@@ -3,10 +3,11 @@
 //! I own how a file comes to be there. (W1) A name is held in the table before its file is created. (W2) A
 //! file that is there already is used only if the table says that it is durable and its bytes are sound;
 //! else it is written anew. (W3) A file that cannot be written is given up at once, and no thread begins another one. (W4) Threads are gone
-//! when who started them goes on after [`Writers::finish`]. I do not know which files make a snapshot (see
+//! when who started them goes on after [`Writers::finish`]. (W5) A thread syncs what it has written before it waits for
+//! anything but the disk, for other builders may wait for those files. I do not know which files make a snapshot (see
 //! builder).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -20,6 +21,9 @@ use crate::snapshot::{DIR, SnapshotIo};
 use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use crate::sync::{Mutex, Worker, lock};
 use crate::vfs::{File, Vfs, write_all_at};
+
+/// The most files in a [`Window`]. Each takes a descriptor.
+const WINDOW: usize = 8;
 
 /// Writes the files of one snapshot.
 pub(super) struct Writer<V: Vfs> {
@@ -43,82 +47,52 @@ impl<V: Vfs> Writer<V> {
         Self { vfs, store, known, placed: Mutex::default() }
     }
 
-    /// Sees to it that a chunk's file is there, synced and held. `buffer` has room for the header, then the
-    /// raw bytes; more may follow.
-    pub(super) fn place_chunk(
+    /// Calls with a window, and syncs what is left in it. After an error its files are given up.
+    pub(super) fn in_window<T>(
         &self,
-        part: &ChunkRef,
-        buffer: &mut [u8],
-        packer: &mut Packer,
-    ) -> io::Result<()> {
-        let buffer = &mut buffer[..ChunkBytes::LEN + part.raw_len as usize];
-        self.place(
-            FileName::Chunk(part.hash),
-            || packer.pack(self.store, part, buffer),
-            |vfs| load_chunk(vfs, &self.store, part, &mut Scratch::default()).is_ok(),
-        )
+        call: impl FnOnce(&mut Window<'_, V>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut window = Window { writer: self, files: VecDeque::new() };
+        let done = call(&mut window).and_then(|done| window.sync().map(|()| done));
+        window.files.into_iter().for_each(|written| self.give_up(written.name));
+        done
     }
 
-    /// Sees to it that the file is there, synced and held. Its bytes are made only if it is not.
-    pub(super) fn place<'a>(
-        &self,
-        name: FileName,
-        bytes: impl FnOnce() -> io::Result<&'a [u8]>,
-        is_sound: impl Fn(&V) -> bool,
-    ) -> io::Result<()> {
-        loop {
-            match usage::claim(&self.known, name) {
-                Claim::Trust if is_sound(&self.vfs) => {
-                    lock(&self.placed).held.insert(name);
-                    return Ok(());
-                }
-                Claim::Trust => lock(&self.known).distrust(name),
-                Claim::Write { replace, repair } => {
-                    let mut placed = lock(&self.placed);
-                    placed.held.insert(name);
-                    placed.writing.insert(name);
-                    drop(placed);
-                    let written = bytes().and_then(|bytes| self.write_file(name, bytes, replace));
-                    written.inspect_err(|_| self.give_up(name))?;
-                    lock(&self.known).written(name);
-                    let mut placed = lock(&self.placed);
-                    placed.writing.remove(&name);
-                    if repair {
-                        placed.repaired.push(name.path());
-                    }
-                    return Ok(());
-                }
-            }
-        }
-    }
-
-    /// Writes and syncs a file; its name is not durable yet.
-    fn write_file(&self, name: FileName, bytes: &[u8], replace: bool) -> io::Result<()> {
-        let path = if replace { name.part_path() } else { name.path() };
-        let named = |error| SnapshotIo::named(&path, error);
-        let file = match self.vfs.create(&path) {
+    /// Creates and writes a file, and sends it on its way to the disk. `None` if there is nothing to sync.
+    fn write_file(&self, name: FileName, path: &str, bytes: &[u8]) -> io::Result<Option<V::File>> {
+        let file = match self.vfs.create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                if V::planted(Bug::StaleChunkReused) && !replace {
-                    return Ok(());
+                if V::planted(Bug::StaleChunkReused) && path == name.path() {
+                    return Ok(None);
                 }
                 // Nobody synced it, or the sync failed: its bytes may be in the cache and not on disk.
-                self.vfs.remove(&path).map_err(named)?;
-                self.vfs.create(&path).map_err(named)?
+                self.vfs.remove(path)?;
+                self.vfs.create(path)?
             }
-            created => created.map_err(named)?,
+            created => created?,
         };
-        write_all_at::<V>(&file, bytes, 0).map_err(named)?;
+        write_all_at::<V>(&file, bytes, 0)?;
+        file.begin_sync(0, bytes.len() as u64);
         let skipped = match name {
             FileName::Chunk(_) => V::planted(Bug::SnapshotDataNotSynced),
             FileName::Offer(_) => V::planted(Bug::TransferOfferNotSynced),
             FileName::Manifest(_) => V::planted(Bug::ManifestNotSynced),
         };
-        if !skipped {
-            file.sync_data().map_err(named)?;
+        Ok((!skipped).then_some(file))
+    }
+
+    /// Syncs a file and gives it its name, which is not durable yet.
+    fn sync_file(&self, Written { name, path, file, repair }: &Written<V>) -> io::Result<()> {
+        if let Some(file) = file {
+            file.sync_data()?;
         }
-        if replace {
-            self.vfs.rename(&path, &name.path()).map_err(named)?;
+        if *path != name.path() {
+            self.vfs.rename(path, &name.path())?;
         }
+        lock(&self.known).written(*name);
+        let mut placed = lock(&self.placed);
+        placed.writing.remove(name);
+        placed.repaired.extend(repair.then(|| name.path()));
         Ok(())
     }
 
@@ -179,6 +153,83 @@ impl<V: Vfs> Writer<V> {
     }
 }
 
+/// The files that one thread has written and not yet synced. The disk takes them while the next are packed, and their syncs
+/// then share the blocks of directory and inodes.
+pub(super) struct Window<'a, V: Vfs> {
+    writer: &'a Writer<V>,
+    files: VecDeque<Written<V>>,
+}
+
+struct Written<V: Vfs> {
+    name: FileName,
+    /// Where it stands until it is synced.
+    path: String,
+    file: Option<V::File>,
+    repair: bool,
+}
+
+impl<V: Vfs> Window<'_, V> {
+    /// As [`Window::place`] for a chunk. `buffer` has room for the header, then the raw bytes; more may follow.
+    pub(super) fn place_chunk(
+        &mut self,
+        part: &ChunkRef,
+        buffer: &mut [u8],
+        packer: &mut Packer,
+    ) -> io::Result<()> {
+        let (store, buffer) = (self.writer.store, &mut buffer[..ChunkBytes::LEN + part.raw_len as usize]);
+        self.place(
+            FileName::Chunk(part.hash),
+            || packer.pack(store, part, buffer),
+            |vfs| load_chunk(vfs, &store, part, &mut Scratch::default()).is_ok(),
+        )
+    }
+
+    /// Sees to it that the file is there and held, and synced when the window ends. Its bytes are made only if it is not there.
+    pub(super) fn place<'a>(
+        &mut self,
+        name: FileName,
+        bytes: impl FnOnce() -> io::Result<&'a [u8]>,
+        is_sound: impl Fn(&V) -> bool,
+    ) -> io::Result<()> {
+        let writer = self.writer;
+        let (replace, repair) = loop {
+            match self.claim(name)? {
+                Claim::Trust if is_sound(&writer.vfs) => {
+                    lock(&writer.placed).held.insert(name);
+                    return Ok(());
+                }
+                Claim::Trust => lock(&writer.known).distrust(name),
+                Claim::Write { replace, repair } => break (replace, repair),
+            }
+        };
+        let mut placed = lock(&writer.placed);
+        placed.held.insert(name);
+        placed.writing.insert(name);
+        drop(placed);
+        let path = if replace { name.part_path() } else { name.path() };
+        let write = |bytes| writer.write_file(name, &path, bytes).map_err(|e| SnapshotIo::named(&path, e));
+        let file = bytes().and_then(write).inspect_err(|_| writer.give_up(name))?;
+        self.files.push_back(Written { name, path, file, repair });
+        if self.files.len() < WINDOW { Ok(()) } else { self.sync() }
+    }
+
+    /// (W5)
+    fn claim(&mut self, name: FileName) -> io::Result<Claim> {
+        let free = lock(&self.writer.known).claim(name);
+        free.map_or_else(|| self.sync().map(|()| usage::claim(&self.writer.known, name)), Ok)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        while let Some(written) = self.files.pop_front() {
+            self.writer.sync_file(&written).map_err(|error| {
+                self.writer.give_up(written.name);
+                SnapshotIo::named(&written.path, error)
+            })?;
+        }
+        Ok(())
+    }
+}
+
 /// Makes the bytes of chunk files, one after the other.
 pub(super) struct Packer {
     zstd: Option<(i32, zstd::bulk::Compressor<'static>)>,
@@ -224,7 +275,7 @@ pub(super) struct Writers {
     threads: Vec<Worker>,
 }
 
-/// A chunk to be placed; `buffer` as in [`Writer::place_chunk`].
+/// A chunk to be placed; `buffer` as in [`Window::place_chunk`].
 struct Job {
     part: ChunkRef,
     buffer: Vec<u8>,
@@ -295,17 +346,24 @@ fn panicked() -> io::Error {
 }
 
 fn work<V: Vfs>(writer: &Writer<V>, jobs: &Mutex<Receiver<Job>>, common: &Mutex<Common>, mut packer: Packer) {
+    // (W5) Who holds the lock may wait for a job.
+    let ready = || jobs.try_lock().ok()?.try_recv().ok();
     loop {
-        let Ok(Job { part, mut buffer }) = lock(jobs).recv() else { return };
-        if !lock(common).stopped {
-            let placed = writer.place_chunk(&part, &mut buffer, &mut packer);
-            if let Err(error) = placed {
-                let mut common = lock(common);
-                common.stopped = true;
-                common.failed.get_or_insert(error);
+        let Ok(first) = lock(jobs).recv() else { return };
+        let placed = writer.in_window(|window| {
+            for Job { part, mut buffer } in std::iter::once(first).chain(std::iter::from_fn(ready)) {
+                if !lock(common).stopped {
+                    window.place_chunk(&part, &mut buffer, &mut packer)?;
+                }
+                buffer.clear();
+                lock(common).free.push(buffer);
             }
+            Ok(())
+        });
+        if let Err(error) = placed {
+            let mut common = lock(common);
+            common.stopped = true;
+            common.failed.get_or_insert(error);
         }
-        buffer.clear();
-        lock(common).free.push(buffer);
     }
 }

@@ -72,28 +72,36 @@ impl<V: Vfs> SnapshotBuilder<V> {
         let (turn, failed) = (Mutex::new(turn), AtomicBool::new(false));
         let goes_on = || !failed.load(Ordering::Relaxed);
         let work = || {
-            let (mut own, mut packer, mut hashes) = (Vec::new(), Packer::new(level)?, Vec::new());
+            let (mut own, mut packer, mut hashed) = (Vec::new(), Packer::new(level)?, Vec::new());
             while goes_on() {
                 let chunks = lock(&turn).next(&mut own)?;
                 if chunks.is_empty() {
                     break;
                 }
-                // A chunk's header takes the place of bytes that were placed before it.
-                let mut rest = &mut own[..];
+                // All at once: some processors slow down for a while after each use of their widest vectors.
+                let (first, mut rest) = (hashed.len(), &own[ChunkBytes::LEN..]);
                 for (number, raw_len) in chunks {
-                    let hash = Digest::of(&rest[ChunkBytes::LEN..][..raw_len as usize]);
-                    hashes.push((number, hash));
-                    if goes_on() && lock(&given).insert(hash) {
-                        writer.place_chunk(&ChunkRef { hash, raw_len }, rest, &mut packer)?;
-                    }
-                    rest = &mut rest[raw_len as usize..];
+                    let raw = rest.split_off(..raw_len as usize).expect("it was cut from these");
+                    hashed.push((number, ChunkRef { hash: Digest::of(raw), raw_len }));
                 }
+                // One for each turn: the reader may keep us waiting. (W5)
+                writer.in_window(|window| {
+                    // A chunk's header takes the place of bytes that were placed before it.
+                    let mut rest = &mut own[..];
+                    for (_, part) in &hashed[first..] {
+                        if goes_on() && lock(&given).insert(part.hash) {
+                            window.place_chunk(part, rest, &mut packer)?;
+                        }
+                        rest = &mut rest[part.raw_len as usize..];
+                    }
+                    Ok(())
+                })?;
             }
-            Ok(hashes)
+            Ok(hashed)
         };
         // Who fails stops the others.
         let work = || unwound(work).flatten().inspect_err(|_| failed.store(true, Ordering::Relaxed));
-        let hashes = std::thread::scope(|scope| {
+        let hashed = std::thread::scope(|scope| {
             let thread = || std::thread::Builder::new().name("seawall-snapshot".into());
             let others: Vec<_> = others.flat_map(|_| thread().spawn_scoped(scope, work)).collect();
             let others = others.into_iter().map(|other| other.join().expect("its panic was caught"));
@@ -101,8 +109,8 @@ impl<V: Vfs> SnapshotBuilder<V> {
         });
         let end = lock(&turn).end.take();
         drop(turn);
-        for (number, hash) in hashes.inspect_err(|_| self.abandon())?.into_iter().flatten() {
-            self.chunks[number].hash = hash;
+        for (number, part) in hashed.inspect_err(|_| self.abandon())?.into_iter().flatten() {
+            self.chunks[number] = part;
         }
         self.given = std::mem::take(&mut *lock(&given));
         end.expect("each thread went on to the end").map(|()| self.len() - before)

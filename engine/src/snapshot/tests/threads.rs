@@ -1,12 +1,13 @@
 //! Written and read on threads: the same files in the same order as far as a crash can tell, the same errors.
 
 use super::*;
-use std::sync::Condvar;
+use std::sync::{Barrier, Condvar};
 use std::time::Duration;
 
-use seawall_format::snapshot::ChunkRef;
+use seawall_format::snapshot::{ChunkRef, FileName};
 
 use crate::snapshot::ahead::Ahead;
+use crate::snapshot::writer::Writer;
 use crate::vfs::mem::Op;
 
 const EIO: i32 = 5;
@@ -76,21 +77,70 @@ fn a_reader_that_fails_leaves_what_it_gave_and_the_cuts_are_those_of_writes() {
 
 #[test]
 fn the_manifest_comes_after_every_sync() {
-    let (vfs, known) = (disk(), Known::default());
+    for seal in [seal_on, pull_on] {
+        let (vfs, known) = (disk(), Known::default());
+        vfs.record();
+        assert_eq!(seal(&vfs, &known, 4, &sample()).unwrap().chunks, 31);
+        let ops: Vec<_> = vfs.take_trace().steps.into_iter().map(|step| step.op).collect();
+        let syncs = |ops: &[Op]| ops.iter().filter(|op| matches!(op, Op::SyncData { .. })).count();
+        let manifest = |op: &Op| matches!(op, Op::Create { path, .. } if path.ends_with(".manifest"));
+        let (before, after) = ops.split_at(ops.iter().position(manifest).expect("there is a manifest"));
+        assert_eq!(syncs(before), 21, "each chunk once");
+        assert_eq!(syncs(after), 1, "the manifest");
+    }
+}
+
+#[test]
+fn a_thread_writes_eight_chunks_before_it_syncs_one_and_no_more() {
+    let vfs = disk();
     vfs.record();
-    assert_eq!(seal_on(&vfs, &known, 4, &sample()).unwrap().chunks, 31);
-    let ops: Vec<_> = vfs.take_trace().steps.into_iter().map(|step| step.op).collect();
-    let syncs = || ops.iter().enumerate().filter(|(_, op)| matches!(op, Op::SyncData { .. })).map(|(n, _)| n);
-    let manifest = |op: &Op| matches!(op, Op::Create { path, .. } if path.ends_with(".manifest"));
-    let manifest = ops.iter().position(manifest).expect("there is a manifest");
-    assert_eq!(syncs().filter(|n| *n < manifest).count(), 21, "each chunk once");
-    assert_eq!(syncs().filter(|n| *n > manifest).count(), 1, "the manifest");
+    pull_on(&vfs, &Known::default(), 0, &noise(64 * 200, 1)).unwrap();
+    let unsynced = vfs.take_trace().steps.into_iter().scan(0, |files, step| {
+        *files += i32::from(matches!(step.op, Op::Create { .. }));
+        *files -= i32::from(matches!(step.op, Op::SyncData { .. }));
+        Some(*files)
+    });
+    assert_eq!(unsynced.max(), Some(8));
+}
+
+/// (W5) Each has written the file that the other one needs next.
+#[test]
+fn a_thread_syncs_its_files_before_it_waits_for_those_of_another() {
+    let (vfs, known, both) = (disk(), Known::default(), Arc::new(Barrier::new(2)));
+    let (done, ends) = std::sync::mpsc::channel();
+    for order in [[1, 2], [2, 1]] {
+        let (writer, both, done) =
+            (Writer::new(vfs.clone(), WHO.store, known.clone()), both.clone(), done.clone());
+        let [own, other] = order.map(|n| FileName::Chunk(Digest([n; 32])));
+        std::thread::spawn(move || {
+            done.send(writer.in_window(|window| {
+                window.place(own, || Ok(b"bytes"), |_| true)?;
+                both.wait();
+                window.place(other, || Ok(b"bytes"), |_| true)
+            }))
+        });
+    }
+    for _ in 0..2 {
+        ends.recv_timeout(Duration::from_secs(60)).expect("they wait for each other").unwrap();
+    }
+}
+
+/// (W5) The host may go on with another snapshot that has the same chunks.
+#[test]
+fn threads_without_work_keep_no_file_unsynced() {
+    let (vfs, known, bytes) = (disk(), Known::default(), noise(64 * 5, 1));
+    let mut idle = builder(&vfs, &known, 1, None).on_threads(3);
+    idle.write_all(&bytes).unwrap();
+    let (done, end) = std::sync::mpsc::channel();
+    std::thread::spawn(move || done.send(seal_on(&vfs, &known, 0, &bytes)));
+    assert_eq!(end.recv_timeout(Duration::from_secs(60)).expect("it waits for the first").unwrap().chunks, 5);
 }
 
 #[test]
 fn any_call_that_fails_once_changes_nothing() {
     fail_each_call(|vfs, known| seal_on(vfs, known, 3, &sample()));
     fail_each_call(|vfs, known| pull_on(vfs, known, 3, &sample()));
+    fail_each_call(|vfs, known| pull_on(vfs, known, 0, &sample()));
 }
 
 fn fail_each_call(seal: fn(&MemVfs, &Known) -> io::Result<SealedSnapshot>) {
