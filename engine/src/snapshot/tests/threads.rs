@@ -94,7 +94,7 @@ fn the_manifest_comes_after_every_sync() {
 fn a_thread_writes_eight_chunks_before_it_syncs_one_and_no_more() {
     let vfs = disk();
     vfs.record();
-    pull_on(&vfs, &Known::default(), 0, &noise(64 * 200, 1)).unwrap();
+    assert_eq!(pull_on(&vfs, &Known::default(), 0, &noise(64 * 200, 1)).unwrap().chunks, 200);
     let unsynced = vfs.take_trace().steps.into_iter().scan(0, |files, step| {
         *files += i32::from(matches!(step.op, Op::Create { .. }));
         *files -= i32::from(matches!(step.op, Op::SyncData { .. }));
