@@ -352,16 +352,19 @@ impl Host {
         }
     }
 
-    /// Entries are durable and the next are queued. A batch that would replace those is refused, and they are still not durable.
+    /// A run of entries is durable in part. A batch that would replace the rest is refused, and that is still not durable.
     fn refuse_behind_queue(&mut self, salt: u8) {
         let acts = self.append_acts(salt);
         let id = acts[0].group;
-        if !self.batch(acts) {
-            return;
-        }
-        let (durable, acts) = (self.history.now().live().groups[&id].last.index, self.append_acts(salt));
         if !self.issue(acts) {
             return;
+        }
+        let Ok(flush) = self.begin_flush() else { return };
+        let (durable, acts) = (self.history.now().live().groups[&id].last.index, self.append_acts(salt));
+        let queued = self.issue(acts);
+        self.acknowledge(flush.map(|flush| flush.sync()));
+        if !queued || !self.works() {
+            return self.settle();
         }
         let refused = self.plan(salt, |planner| planner.refused_overwrite(durable.next()));
         self.issue(refused);
