@@ -31,7 +31,7 @@ const BACKUP: &str = "engine/src/backup/";
 const SAMPLED: u64 = 2000;
 /// More calls than any step makes that change the disk.
 const MOST_CALLS: u8 = 255;
-/// Sequences that come by a place, in which it is changed.
+/// Sequences that come by a place, in which it is changed; hints come on top.
 const TRIED: usize = 48;
 
 /// Places whose change nobody can see, below the reason why they are as they are. A sync that can be left out can fail;
@@ -314,11 +314,13 @@ fn visits(seed: u64, jobs: usize) -> Visits {
             if failed { failing } else { made }.push(sequence.clone());
         }
     }
+    let hints: Vec<_> = hints().collect();
     for sequences in visits.values_mut().flat_map(|(made, failed)| [made, failed]) {
         sequences.sort_by_key(|sequence| sequence.steps.len());
-        // Of the shorter half, for neighbours differ little.
+        // Of the shorter half, for neighbours differ little. And each hint: a corner must not depend on the luck of the draw.
         let apart = (sequences.len() / 2 / TRIED).max(1);
-        *sequences = std::mem::take(sequences).into_iter().step_by(apart).take(TRIED).collect();
+        let mut drawn = (0..).map(|n| n % apart == 0 && n / apart < TRIED);
+        sequences.retain(|sequence| drawn.next() == Some(true) || hints.contains(sequence));
     }
     visits
 }
