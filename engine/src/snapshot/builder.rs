@@ -1,7 +1,7 @@
 //! Writing a snapshot: bytes in, synced chunks and a synced manifest out.
 //!
-//! I own the order of a publication up to its pointer: each chunk is written and synced when it is
-//! full, on this thread or on another; [`SnapshotBuilder::finish`] waits for all of them, writes and syncs
+//! I own the order of a publication up to its pointer: each chunk is written when it is full, and synced
+//! with its window, on this thread or on another; [`SnapshotBuilder::finish`] waits for all of them, writes and syncs
 //! the manifest, then syncs the directory. (B1) After any error the builder is spent: its files are removed
 //! and no call on it succeeds; what went wrong with a chunk may be said by a later call. I do not know how a
 //! single file comes to be there (see writer), nor whether a pointer will be written: see
