@@ -77,6 +77,7 @@ bugs! {
     RecycledBeforeCarry: "old segments are recycled before the carried state is durable",
     CompactedUncovered: "a compaction goes beyond the durable snapshot",
     SnapshotDataNotSynced: "a snapshot is published before its chunks are synced",
+    WindowSyncsLastOnly: "of the chunks that are written together, the last alone is synced",
     SnapshotDirNotSynced: "a snapshot is published before the names of its files are durable",
     ManifestNotSynced: "a snapshot is published before its manifest is synced",
     ShortChunkAccepted: "a chunk that is too short is accepted, and its content not checked",

@@ -29,6 +29,8 @@ pub(crate) use seawall_format::snapshot::{DIR, SnapshotSpec};
 use seawall_format::snapshot::{Flaw, VERSION};
 use serde::Serialize;
 
+use crate::vfs::OutOfDescriptors;
+
 /// What is wrong with one file of a snapshot. The file's name is relative to the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[serde(tag = "fault", rename_all = "snake_case")]
@@ -160,6 +162,18 @@ impl SnapshotIo {
     fn named(file: &str, source: io::Error) -> io::Error {
         io::Error::new(not_retried(source.kind()), Self { file: file.to_owned(), source })
     }
+
+    /// Whether the file system failed to write or sync a file. A full disk is no such failure, nor a want of descriptors, nor what
+    /// a builder itself refuses: that a snapshot is too long, or that it failed before.
+    pub(crate) fn is_failure(error: &io::Error) -> bool {
+        let of_disk = error.get_ref().is_some_and(|inner| inner.is::<Self>());
+        of_disk && !crate::error::is_full(error) && OutOfDescriptors::carried(error).is_none()
+    }
+}
+
+/// The one to tell of the errors of two threads: the first, unless it would hide a failure.
+fn graver(first: io::Error, second: io::Error) -> io::Error {
+    if SnapshotIo::is_failure(&second) && !SnapshotIo::is_failure(&first) { second } else { first }
 }
 
 /// `Interrupted` invites `write_all` and `read_to_end` to call again; a failed sync must not be.

@@ -652,13 +652,12 @@ pub(super) fn write_snapshot<V: Vfs>(
         unreachable!("only snapshots are written so");
     };
     let mut writer = engine.snapshot_writer(act.group, snapshot.id, &snapshot.membership)?;
-    writer.write_all(&snapshot.content).map_err(|source| Error::Io {
-        doing: "write",
-        path: String::new(),
-        source,
-    })?;
+    // A reader's chunks are synced several at a time.
+    let (is_install, content) = (matches!(act.what, What::Install(_)), &snapshot.content[..]);
+    let written = if is_install { writer.write_all(content) } else { writer.read_from(content).map(drop) };
+    written.map_err(|source| Error::Io { doing: "write", path: String::new(), source })?;
     issue();
-    if matches!(act.what, What::Install(_)) { writer.install() } else { writer.publish() }
+    if is_install { writer.install() } else { writer.publish() }
 }
 
 /// What must be there of earlier damage after so many events.

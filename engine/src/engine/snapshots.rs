@@ -21,7 +21,7 @@ use crate::snapshot::{SnapshotIo, collect};
 use crate::submit::{Op, WriteBatch};
 use crate::sync::lock;
 use crate::types::{Digest, GroupId, LogId, Outcome, SnapshotOwner, SnapshotPointer};
-use crate::vfs::{Access, OutOfDescriptors, Vfs};
+use crate::vfs::{Access, Vfs};
 
 use super::Engine;
 
@@ -178,12 +178,9 @@ impl<V: Vfs> Engine<V> {
         Ok(pointer)
     }
 
-    /// Poisons if the file system failed to write or sync a snapshot's file. A full disk does not, nor does a want of
-    /// descriptors, nor what the builder itself refuses: that a snapshot is too long, or that it failed before.
+    /// Poisons if the file system failed to write or sync a snapshot's file.
     pub(super) fn doubt(&self, error: &io::Error) {
-        let of_disk = error.get_ref().is_some_and(|inner| inner.is::<SnapshotIo>());
-        let refused = crate::error::is_full(error) || OutOfDescriptors::carried(error).is_some();
-        if of_disk && !refused {
+        if SnapshotIo::is_failure(error) {
             self.shared.poison(&format!("writing a snapshot: {error}"));
         }
     }

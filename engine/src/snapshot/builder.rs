@@ -17,10 +17,10 @@ use seawall_format::snapshot::{
     ChunkBytes, ChunkRef, FileName, MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_MEMBERSHIP_BYTES, Manifest,
 };
 
-use crate::snapshot::SnapshotSpec;
 use crate::snapshot::reader::read_manifest;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::writer::{Packer, Writer, Writers};
+use crate::snapshot::{SnapshotSpec, graver};
 use crate::sync::{Mutex, lock};
 use crate::types::Digest;
 use crate::vfs::Vfs;
@@ -122,11 +122,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
     /// # Errors
     /// Of writing, syncing or naming a file, with the file's name. The files are removed then.
     pub(crate) fn finish(mut self) -> io::Result<SealedSnapshot> {
-        let sealed = self.seal();
-        if sealed.is_err() {
-            self.abandon();
-        }
-        sealed
+        self.seal().map_err(|error| self.fail(error))
     }
 
     /// Writes one chunk that a live snapshot names, if it is damaged, and makes it durable.
@@ -225,14 +221,17 @@ impl<V: Vfs> SnapshotBuilder<V> {
         Ok(())
     }
 
-    /// Gives all holds back and removes the files that nobody else needs.
-    fn abandon(&mut self) {
+    /// Gives all holds back and removes the files that nobody else needs. Says what a thread met that nobody was told.
+    fn abandon(&mut self) -> Option<io::Error> {
         self.spent = true;
-        if let Some(others) = self.others.take() {
-            // Its error is not the first one.
-            let _ = others.finish();
-        }
+        let untold = self.others.take().and_then(|others| others.finish().err());
         self.writer.abandon();
+        untold
+    }
+
+    /// Abandons after an error, and gives the one to tell.
+    fn fail(&mut self, error: io::Error) -> io::Error {
+        self.abandon().into_iter().fold(error, graver)
     }
 }
 
@@ -242,7 +241,7 @@ impl<V: Vfs> io::Write for SnapshotBuilder<V> {
         let taken = bytes.len().min(self.chunk_bytes - self.buffered());
         self.buffer.extend_from_slice(&bytes[..taken]);
         if self.buffered() == self.chunk_bytes {
-            self.cut(self.boundary(&self.buffer[ChunkBytes::LEN..])).inspect_err(|_| self.abandon())?;
+            self.cut(self.boundary(&self.buffer[ChunkBytes::LEN..])).map_err(|error| self.fail(error))?;
         }
         Ok(taken)
     }

@@ -2,8 +2,8 @@
 //!
 //! I own how a file comes to be there. (W1) A name is held in the table before its file is created. (W2) A
 //! file that is there already is used only if the table says that it is durable and its bytes are sound;
-//! else it is written anew. (W3) A file that cannot be written is given up at once, and no thread begins another one. (W4) Threads are gone
-//! when who started them goes on after [`Writers::finish`]. (W5) A thread syncs what it has written before it waits for
+//! else it is written anew. (W3) After an error or a panic a thread gives its unsynced files up at once. After an error no thread
+//! begins another one. (W4) Threads are gone when who started them goes on after [`Writers::finish`]. (W5) A thread syncs what it has written before it waits for
 //! anything but the disk, for other builders may wait for those files. I do not know which files make a snapshot (see
 //! builder).
 
@@ -17,7 +17,7 @@ use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName};
 use crate::planted::Bug;
 use crate::snapshot::reader::{Scratch, load_chunk};
 use crate::snapshot::usage::{self, ChunkUse, Claim};
-use crate::snapshot::{DIR, SnapshotIo};
+use crate::snapshot::{DIR, SnapshotIo, graver};
 use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use crate::sync::{Mutex, Worker, lock};
 use crate::vfs::{File, Vfs, write_all_at};
@@ -52,10 +52,8 @@ impl<V: Vfs> Writer<V> {
         &self,
         call: impl FnOnce(&mut Window<'_, V>) -> io::Result<T>,
     ) -> io::Result<T> {
-        let mut window = Window { writer: self, files: VecDeque::new() };
-        let done = call(&mut window).and_then(|done| window.sync().map(|()| done));
-        window.files.into_iter().for_each(|written| self.give_up(written.name));
-        done
+        let mut window = Window { writer: self, files: VecDeque::new(), begun: None };
+        call(&mut window).and_then(|done| window.sync().map(|()| done))
     }
 
     /// Creates and writes a file, and sends it on its way to the disk. `None` if there is nothing to sync.
@@ -158,6 +156,16 @@ impl<V: Vfs> Writer<V> {
 pub(super) struct Window<'a, V: Vfs> {
     writer: &'a Writer<V>,
     files: VecDeque<Written<V>>,
+    /// Claimed, and not written yet.
+    begun: Option<FileName>,
+}
+
+/// (W3)
+impl<V: Vfs> Drop for Window<'_, V> {
+    fn drop(&mut self) {
+        let names = self.files.drain(..).map(|written| written.name).chain(self.begun);
+        names.for_each(|name| self.writer.give_up(name));
+    }
 }
 
 struct Written<V: Vfs> {
@@ -207,8 +215,9 @@ impl<V: Vfs> Window<'_, V> {
         placed.writing.insert(name);
         drop(placed);
         let path = if replace { name.part_path() } else { name.path() };
-        let write = |bytes| writer.write_file(name, &path, bytes).map_err(|e| SnapshotIo::named(&path, e));
-        let file = bytes().and_then(write).inspect_err(|_| writer.give_up(name))?;
+        self.begun = Some(name);
+        let file = writer.write_file(name, &path, bytes()?).map_err(|e| SnapshotIo::named(&path, e))?;
+        self.begun = None;
         self.files.push_back(Written { name, path, file, repair });
         if self.files.len() < WINDOW { Ok(()) } else { self.sync() }
     }
@@ -220,11 +229,12 @@ impl<V: Vfs> Window<'_, V> {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        while let Some(written) = self.files.pop_front() {
-            self.writer.sync_file(&written).map_err(|error| {
-                self.writer.give_up(written.name);
-                SnapshotIo::named(&written.path, error)
-            })?;
+        if V::planted(Bug::WindowSyncsLastOnly) {
+            self.files.iter_mut().rev().skip(1).for_each(|written| written.file = None);
+        }
+        while let Some(written) = self.files.front() {
+            self.writer.sync_file(written).map_err(|error| SnapshotIo::named(&written.path, error))?;
+            self.files.pop_front();
         }
         Ok(())
     }
@@ -285,7 +295,7 @@ struct Job {
 #[derive(Default)]
 struct Common {
     free: Vec<Vec<u8>>,
-    /// The first error, until somebody was told.
+    /// The gravest error, until somebody was told.
     failed: Option<io::Error>,
     stopped: bool,
 }
@@ -329,15 +339,13 @@ impl Writers {
     /// Waits until all that was given is placed.
     ///
     /// # Errors
-    /// The first, if nobody was told.
+    /// The gravest of which nobody was told.
     pub(super) fn finish(self) -> io::Result<()> {
         let Self { jobs, common, threads } = self;
         drop(jobs);
         let ends: Vec<_> = threads.into_iter().map(Worker::join).collect();
-        if ends.iter().any(Result::is_err) {
-            return Err(panicked());
-        }
-        lock(&common).failed.take().map_or(Ok(()), Err)
+        let panics = ends.iter().filter(|end| end.is_err()).map(|_| panicked());
+        panics.chain(lock(&common).failed.take()).reduce(graver).map_or(Ok(()), Err)
     }
 }
 
@@ -363,7 +371,7 @@ fn work<V: Vfs>(writer: &Writer<V>, jobs: &Mutex<Receiver<Job>>, common: &Mutex<
         if let Err(error) = placed {
             let mut common = lock(common);
             common.stopped = true;
-            common.failed.get_or_insert(error);
+            common.failed = common.failed.take().into_iter().chain([error]).reduce(graver);
         }
     }
 }

@@ -11,6 +11,7 @@ use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef};
 
 use super::SnapshotBuilder;
+use crate::snapshot::graver;
 use crate::snapshot::writer::Packer;
 use crate::sync::{Mutex, lock, unwound};
 use crate::types::Digest;
@@ -43,7 +44,8 @@ impl<V: Vfs, R: Read> Turn<'_, V, R> {
         own.clone_from(&self.builder.buffer);
         std::mem::swap(own, &mut self.builder.buffer);
         // The first turns are short, so that all threads have a share of a small snapshot.
-        let beyond = usize::try_from(MOST_BEYOND.min(self.builder.total / 8)).expect("at least 32-bit");
+        let share = if self.builder.threads > 1 { self.builder.total / 8 } else { MOST_BEYOND };
+        let beyond = usize::try_from(MOST_BEYOND.min(share)).expect("at least 32-bit");
         self.fill(self.builder.chunk_bytes + beyond);
         std::mem::swap(own, &mut self.builder.buffer);
         let (mut rest, mut chunks) = (&own[ChunkBytes::LEN..], Vec::new());
@@ -105,11 +107,15 @@ impl<V: Vfs> SnapshotBuilder<V> {
             let thread = || std::thread::Builder::new().name("seawall-snapshot".into());
             let others: Vec<_> = others.flat_map(|_| thread().spawn_scoped(scope, work)).collect();
             let others = others.into_iter().map(|other| other.join().expect("its panic was caught"));
-            [work()].into_iter().chain(others).collect::<io::Result<Vec<_>>>()
+            [work()].into_iter().chain(others).fold(Ok(Vec::new()), |all, one| match (all, one) {
+                (Ok(all), Ok(one)) => Ok([all, one].concat()),
+                (Err(first), Err(second)) => Err(graver(first, second)),
+                (Err(error), _) | (_, Err(error)) => Err(error),
+            })
         });
         let end = lock(&turn).end.take();
         drop(turn);
-        for (number, part) in hashed.inspect_err(|_| self.abandon())?.into_iter().flatten() {
+        for (number, part) in hashed.map_err(|error| self.fail(error))? {
             self.chunks[number] = part;
         }
         self.given = std::mem::take(&mut *lock(&given));

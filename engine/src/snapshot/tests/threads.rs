@@ -7,10 +7,11 @@ use std::time::Duration;
 use seawall_format::snapshot::{ChunkRef, FileName};
 
 use crate::snapshot::ahead::Ahead;
-use crate::snapshot::writer::Writer;
+use crate::snapshot::writer::{Window, Writer};
 use crate::vfs::mem::Op;
 
 const EIO: i32 = 5;
+const ENOSPC: i32 = 28;
 
 fn seal_on<V: Vfs>(vfs: &V, known: &Known, threads: usize, bytes: &[u8]) -> io::Result<SealedSnapshot> {
     let mut builder = builder(vfs, known, 2, Some(1)).on_threads(threads);
@@ -134,6 +135,61 @@ fn threads_without_work_keep_no_file_unsynced() {
     let (done, end) = std::sync::mpsc::channel();
     std::thread::spawn(move || done.send(seal_on(&vfs, &known, 0, &bytes)));
     assert_eq!(end.recv_timeout(Duration::from_secs(60)).expect("it waits for the first").unwrap().chunks, 5);
+}
+
+/// (W3) Whichever call it is in.
+#[test]
+fn a_thread_that_panics_gives_its_files_up() {
+    let names = [1, 2].map(|n| FileName::Chunk(Digest([n; 32])));
+    for at in 0.. {
+        let (vfs, known) = (disk(), Known::default());
+        let writer = Writer::new(vfs.clone(), WHO.store, known.clone());
+        vfs.set_faults(Some(Arc::new(move |call| (call.number == at).then(|| panic!("in a call")))));
+        let place = |window: &mut Window<'_, _>| {
+            names.iter().try_for_each(|name| window.place(*name, || Ok(b"bytes"), |_| true))
+        };
+        if crate::sync::unwound(|| writer.in_window(place)).is_ok() {
+            return assert!(at >= 6, "each is created, written and synced");
+        }
+        assert!(names.iter().all(|name| known.lock().unwrap().claim(*name).is_some()), "call {at}");
+    }
+}
+
+/// One thread syncs while another finds the disk full. The host must hear of the sync, for that poisons.
+#[test]
+fn a_failed_sync_is_told_before_a_full_disk() {
+    let pull_all = |vfs: &MemVfs, known: &Known, threads, bytes: &[u8]| {
+        let mut builder = builder(vfs, known, 2, None).on_threads(threads);
+        builder.read_from(bytes).and_then(|_| builder.finish())
+    };
+    for seal in [seal_on, pull_on, pull_all] {
+        let (vfs, me) = (disk(), std::thread::current().id());
+        // Whether another thread is in a sync, and whether a file was given up since.
+        let (state, changed) = (Mutex::new((false, false)), Condvar::new());
+        vfs.set_faults(Some(Arc::new(move |call| {
+            let (mut held, is_me) = (state.lock().unwrap(), std::thread::current().id() == me);
+            match call.kind {
+                CallKind::SyncData if !held.0 && !is_me => {
+                    held.0 = true;
+                    changed.notify_all();
+                    // The others may have nothing left to create.
+                    drop(changed.wait_timeout_while(held, Duration::from_secs(1), |held| !held.1));
+                    Some(Fault::Errno(EIO))
+                }
+                CallKind::Create if held.0 || is_me => {
+                    drop(changed.wait_while(held, |held| !held.0));
+                    Some(Fault::Errno(ENOSPC))
+                }
+                kind => {
+                    held.1 |= kind == CallKind::Remove;
+                    changed.notify_all();
+                    None
+                }
+            }
+        })));
+        let error = seal(&vfs, &Known::default(), 2, &noise(64 * 400, 1)).unwrap_err();
+        assert!(!crate::error::is_full(&error), "{error}");
+    }
 }
 
 #[test]
