@@ -295,12 +295,15 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
     // Segments with an entry that a scrub found not to hold, and that no peer gave back since.
     let found = facts.evidence.unanswered().filter_map(|noted| parse_name(&noted.event.text));
     let suspects: BTreeSet<_> = found.filter(|_| !V::planted(Bug::FindingForgotten)).collect();
-    for name in vfs.list("").map_err(Error::io("list", "."))? {
-        if let Some(id) = parse_name(&name) {
+    let names = vfs.list("").map_err(Error::io("list", "."))?;
+    let ids: Vec<_> = names.iter().filter_map(|name| parse_name(name)).collect();
+    // Some at once, so that the disk works on all of them; so few that they stay open.
+    for ids in ids.chunks(V::OPEN_FILES.div_ceil(4)) {
+        let some = ids.iter().map(|id| begin_look(&cache, *id, shape)).collect::<Result<Vec<_>>>()?;
+        for (&id, cached) in ids.iter().zip(some) {
             let own = facts.high.filter(|high| high.segment == id);
             let floor = own.map_or(Position(0), |high| high.position);
-            let cached = cache.find(name.clone()).map_err(Error::io("open", &name))?;
-            let file = cached.open().map_err(Error::io("open", &name))?;
+            let file = cached.open().map_err(Error::io("open", cached.path()))?;
             let fact = look::<V>(&file, id, shape, floor, suspects.contains(&id))?;
             facts.epoch = fact.known_header().map_or(facts.epoch, |h| h.epoch.max(facts.epoch));
             // An unfinished file may get a higher number, never a lower one.
@@ -311,7 +314,10 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
             }
             facts.segments.push(fact);
             files.push(cached);
-        } else if is_spare(&name) {
+        }
+    }
+    for name in names.into_iter().filter(|name| parse_name(name).is_none()) {
+        if is_spare(&name) {
             look_at_spare(vfs, name, shape, &mut facts)?;
         } else if name == repair::NEW_NAME || name == seawall_format::merged::NEW_NAME {
             facts.stunted.push(name);
@@ -329,6 +335,16 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
     look.walk_to_cuts(shape)?;
     look.read_states(shape)?;
     Ok(look)
+}
+
+/// Opens a segment, and asks the disk for its two ends.
+fn begin_look<V: Vfs>(cache: &Arc<FileCache<V>>, id: SegmentId, shape: &Shape) -> Result<Arc<CachedFile<V>>> {
+    let (name, unit) = (file_name(id), u64::from(shape.unit));
+    let cached = cache.find(name.clone()).map_err(Error::io("open", &name))?;
+    let file = cached.open().map_err(Error::io("open", &name))?;
+    file.begin_read(0, unit);
+    file.begin_read(file.len().map_err(Error::io("stat", &name))?.saturating_sub(unit), unit);
+    Ok(cached)
 }
 
 /// Looks at a prepared segment.

@@ -198,6 +198,10 @@ pub trait File: Send + Sync + 'static {
     /// Reads up to `buf.len()` bytes; fewer is not an error, zero is the end of the file.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
 
+    /// Begins to read a range into the page cache, and waits for nothing (posix_fadvise(2), `POSIX_FADV_WILLNEED`). A hint: it
+    /// reports nothing, and hides no error from a later read.
+    fn begin_read(&self, _offset: u64, _len: u64) {}
+
     /// Lets the next read of a range ask the disk and not the page cache (posix_fadvise(2), `POSIX_FADV_DONTNEED`). What
     /// was written and is not on the disk yet stays: it did not come from there. But after a failed sync the cache alone
     /// may hold what it calls written. So the page in which the range begins stays, unless it is wrong within the

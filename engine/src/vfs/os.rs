@@ -330,6 +330,14 @@ impl File for DirFile {
         self.file.read_at(buf, offset)
     }
 
+    #[cfg(target_os = "linux")]
+    fn begin_read(&self, offset: u64, len: u64) {
+        // A length of zero would be all that follows.
+        if let Ok(len) = len.try_into() {
+            _ = rustix::fs::fadvise(&self.file, offset, Some(len), rustix::fs::Advice::WillNeed);
+        }
+    }
+
     /// The kernel drops no folio that is in the range in part, and one may have megabytes. So where the cache still says
     /// something else than the disk, all that it has of the file goes.
     #[cfg(target_os = "linux")]

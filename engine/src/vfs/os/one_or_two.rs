@@ -148,6 +148,7 @@ impl File for OsFile {
     passed_on! {
         len() -> io::Result<u64>;
         read_at(buf: &mut [u8], offset: u64) -> io::Result<usize>;
+        begin_read(offset: u64, len: u64);
         forget(offset: u64, len: u64);
         write_at(buf: &[u8], offset: u64) -> io::Result<usize>;
         write_vectored_at(slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize>;
