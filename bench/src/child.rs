@@ -21,7 +21,7 @@ pub(crate) fn build_peers(features: &[&str]) -> anyhow::Result<PathBuf> {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/Cargo.toml");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
-        .args(["build", "--release", "--quiet", "--message-format", "json-render-diagnostics"])
+        .args(["build", "--release", "--message-format", "json-render-diagnostics"])
         .arg("--manifest-path")
         .arg(&manifest)
         .args(["--features", &features.join(",")])
@@ -41,7 +41,7 @@ fn slowed(executable: &Path, slow: Option<u32>) -> Command {
     let Some(micros) = slow else { return Command::new(executable) };
     let mut strace = Command::new("strace");
     let syncs = "fdatasync,fsync,msync,sync_file_range";
-    strace.args(["-f", "-qq", "--seccomp-bpf", "-o", "/dev/null", "-e", &format!("trace={syncs}")]);
+    strace.args(["-f", "-qq", "--seccomp-bpf", "-o", "/dev/null", "-e", &format!("trace={syncs},getppid")]);
     strace.args(["-e", &format!("inject={syncs}:delay_exit={micros}"), "--"]).arg(executable);
     strace
 }

@@ -63,6 +63,8 @@ impl Run {
         let one = |caller: &Mutex<Caller>| -> anyhow::Result<Latencies> {
             let mut latencies = Latencies::default();
             let mut caller = lock(caller);
+            // The strace of `--slow` stops a new thread at every call, until that makes one which it traces.
+            std::hint::black_box(std::os::unix::process::parent_id());
             start.wait();
             while latencies.count() == 0 || !stop.load(Ordering::Relaxed) {
                 let begun = Instant::now();

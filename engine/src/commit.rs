@@ -29,12 +29,13 @@ use crate::planted::Bug;
 use crate::record::{Kind, Record};
 use crate::snapshot::usage::ChunkUse;
 use crate::space::{Content, Space};
-use crate::sync::{Condvar, Mutex, MutexGuard, Process, Worker, lock, unwound};
+use crate::sync::{Condvar, Mutex, MutexGuard, Process, Worker, lock, now, unwound};
 use crate::types::{Entry, Epoch, GroupId, Outcome, Position, SegmentId};
 use crate::vfs::{File, Vfs};
 
 mod awaited;
 mod callbacks;
+mod company;
 mod delivery;
 mod flush;
 mod front;
@@ -187,7 +188,8 @@ impl<V: Vfs> Shared<V> {
     #[inline]
     pub(crate) fn accept(&self, front: &mut Front) {
         front.accept();
-        if front.paused > 0 && front.may_write(self.options.max_syncs_in_flight as usize, false) {
+        let syncs = self.options.max_syncs_in_flight as usize;
+        if front.paused > 0 && front.may_write(syncs, false) && front.patience().is_none() {
             self.changed.notify_all();
         }
     }
@@ -475,10 +477,17 @@ impl<V: Vfs> Shared<V> {
 
     /// Waits for a frame; whoever is the first to wait for it writes it.
     fn follow(self: &Arc<Self>, gate: &Gate, position: Position) -> Outcome {
+        gate.callers.enter();
         if gate.outcome().is_none() && gate.lead() {
             drop(self.lead(self.front(), position));
         }
-        gate.wait()
+        let outcome = gate.wait();
+        if gate.callers.leave(now) {
+            // Under the lock the leader has counted them, and is asleep.
+            drop(self.front());
+            self.changed.notify_all();
+        }
+        outcome
     }
 
     /// Writes and syncs frames until the one with this position was taken.
@@ -488,8 +497,9 @@ impl<V: Vfs> Shared<V> {
         position: Position,
     ) -> MutexGuard<'a, Front> {
         while position > front.written && front.outcome(position).is_none() {
-            let Some(taken) = self.take(&mut front, false) else {
-                front = self.pause(front, None);
+            let patience = front.patience();
+            let Some(taken) = patience.is_none().then(|| self.take(&mut front, false)).flatten() else {
+                front = self.pause(front, patience);
                 continue;
             };
             drop(front);

@@ -57,7 +57,7 @@ impl Callbacks {
         self.0.is_empty()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn insert<F: Callback>(&mut self, position: Position, callback: F) {
         if let Some((end, run)) = self.0.last_mut().filter(|(end, _)| *end <= position)
             && let Some(run) = (&mut **run as &mut dyn Any).downcast_mut::<RunOf<F>>()

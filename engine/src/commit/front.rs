@@ -11,13 +11,14 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 
 use super::Callbacks;
+use super::company::{Callers, Company};
 use crate::log::{Log, LogTail};
 use crate::record::Record;
 use crate::report::Lost;
 use crate::space::{Content, Space};
 use crate::state::Groups;
 use crate::submit::{Draft, SubmittedGroup, SubmittedGroups};
-use crate::sync::OnceLock;
+use crate::sync::{OnceLock, now};
 use crate::types::{GroupId, Outcome, Position, SegmentId};
 use crate::vfs::Vfs;
 
@@ -27,6 +28,7 @@ pub(crate) struct Gate {
     /// Somebody has taken it upon himself to write the frame.
     led: AtomicBool,
     outcome: OnceLock<Outcome>,
+    pub(super) callers: Callers,
 }
 
 impl Gate {
@@ -228,6 +230,8 @@ pub(crate) struct Front {
     pub(crate) tail: LogTail,
     /// Threads that wait for any change.
     pub(super) paused: usize,
+    /// Whom the next frame waits for.
+    company: Company,
     /// Something waits for durability that no caller waits for.
     pub(super) unattended: bool,
     /// Something may be queued that was deferred, and the driver knows.
@@ -269,6 +273,7 @@ impl Front {
             spare: SmallVec::new(),
             tail,
             paused: 0,
+            company: Company::default(),
             unattended: false,
             lingers: false,
             upkeep: false,
@@ -340,6 +345,13 @@ impl Front {
             && (by_host || next.content.bytes() >= before.frame.content.bytes().max(WORTH_A_SYNC))
     }
 
+    /// How long the first frame of the queue waits for company at most; `None` if it does not (C17).
+    #[inline]
+    pub(super) fn patience(&self) -> Option<Duration> {
+        let is_small = |next: &Forming| next.frame.content.bytes() < WORTH_A_SYNC;
+        self.company.patience(now).filter(|_| self.frames.queue.front().is_some_and(is_small))
+    }
+
     /// Takes the batch that was examined into the queue; no frame that forms outgrows a fresh
     /// segment.
     #[inline(always)]
@@ -398,7 +410,13 @@ impl Front {
         let mut settled = SmallVec::new();
         let durable = |flight: &Flight, durable| flight.synced && flight.frame.last <= durable;
         while self.frames.flights.front().is_some_and(|flight| durable(flight, self.durable)) {
-            let Flight { mut frame, .. } = self.frames.flights.pop_front().expect("just seen");
+            let Flight { mut frame, begun, .. } = self.frames.flights.pop_front().expect("just seen");
+            // A lone caller is nobody's company, unless another is next.
+            let least = if self.frames.queue.is_empty() { 2 } else { 1 };
+            if let Some(begun) = begun.filter(|_| frame.gate.callers.count() >= least) {
+                let now = now();
+                self.company.note(&frame.gate, now - begun, now);
+            }
             self.forget(&mut frame);
             // (C8)
             let before = settled.last().map_or(Position(0), |(before, _): &Settled| before.last);

@@ -7,9 +7,17 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::panic::Location;
+use std::sync::LazyLock;
+use std::time::Instant;
 
 pub(crate) use shuttle::sync::{Mutex, MutexGuard, mpsc};
 pub(crate) use shuttle::thread;
+
+/// A clock that stands, so that a schedule can be replayed.
+pub(crate) fn now() -> Instant {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    *START
+}
 
 /// A place in the source that wakes a thread.
 type Place = &'static Location<'static>;
