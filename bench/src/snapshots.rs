@@ -196,10 +196,11 @@ impl Run<'_> {
 
     fn writing(&mut self) -> Result<()> {
         let (chunks, group, mut rounds) = (self.stores.chunks()?, GroupId(1), Vec::new());
+        let mut order = [0, 1, 2, 3];
         for round in 0..self.args.rounds {
-            let dir = tempfile::tempdir_in(self.stores.path(""))?;
+            let dir = self.stores.path(&format!("round-{round}"));
             let create = CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) };
-            let engine = seawall_bench::store::create(&dir.path().join("store"), &create)?;
+            let engine = seawall_bench::store::create(&dir, &create)?;
             engine.create_group(group)?;
             engine.append(group, &[Entry::command(1, 1, *b"")])?;
             let ours = || {
@@ -207,20 +208,35 @@ impl Run<'_> {
                 writer.read_from(File::open(&self.file)?)?;
                 Ok(writer.publish().map(drop)?)
             };
-            let theirs = |window| Ok(zstd_alone(&File::open(&self.file)?, &chunks, dir.path(), window)?);
-            let ways: [&dyn Fn() -> Result<()>; 3] = [&ours, &|| theirs(1), &|| theirs(8)];
-            let mut times = [0.0; 3];
-            // None is always the first, and nothing of the one before is left for the disk to do.
-            for way in (0..3).cycle().skip((round % 3) as usize).take(3) {
-                nix::unistd::syncfs(File::open(dir.path())?)?;
+            let theirs = |window| Ok(zstd_alone(&File::open(&self.file)?, &chunks, &dir, window)?);
+            let ways: [&dyn Fn() -> Result<()>; 4] =
+                [&ours, &|| zstd_command(&self.file, &dir), &|| theirs(1), &|| theirs(8)];
+            let mut times = [0.0; 4];
+            self.random.shuffle(&mut order);
+            for way in order {
+                // Nothing of the one before is left for the disk to do.
+                nix::unistd::syncfs(File::open(&dir)?)?;
                 times[way] = milliseconds(ways[way])?;
             }
             rounds.push(times);
+            drop(engine);
+            empty_files(&dir)?;
         }
         let beside =
             |way: usize| median(&rounds.iter().map(|times| times[way] / times[0]).collect::<Vec<_>>());
-        self.say("writing, of the speed of zstd alone", beside(1), Objective::AtLeast(0.9))?;
-        self.say("the same, if zstd too put its syncs off for eight files", beside(2), Objective::None)
+        let least = Objective::AtLeast(0.9);
+        self.say("writing, of the speed of the command zstd and one sync", beside(1), least)?;
+        self.say("writing, of the speed of zstd and a sync for each chunk", beside(2), least)?;
+        self.say("the same, if zstd too put its syncs off for eight files", beside(3), Objective::None)
+    }
+}
+
+/// Gives their space back and keeps them: after files were removed, ext4 without a journal takes longer to create the next.
+fn empty_files(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| empty_files(&entry?.path()))
+    } else {
+        File::create(path).map(drop)
     }
 }
 
@@ -254,6 +270,15 @@ fn fixed_chunks(file: &Path) -> Result<Vec<ChunkRef>> {
 fn lacking(had: &[ChunkRef], wanted: &[ChunkRef]) -> Vec<u64> {
     let mut had: BTreeSet<_> = had.iter().map(|part| part.hash).collect();
     wanted.iter().filter(|part| had.insert(part.hash)).map(|part| part.raw_len.into()).collect()
+}
+
+/// At the same level on as many threads, into one file.
+fn zstd_command(file: &Path, dir: &Path) -> Result<()> {
+    let out = File::create(dir.join("zstd"))?;
+    let mut zstd = Command::new("zstd");
+    let status = zstd.args(["-1", "-T3", "-q", "-c"]).arg(file).stdout(out.try_clone()?).status();
+    ensure!(status.context("starting zstd (Debian's package of that name)")?.success(), "zstd failed");
+    Ok(out.sync_all()?)
 }
 
 /// The same pieces at the same level on as many threads, a synced file for each. Nothing is cut, hashed or copied.

@@ -6,6 +6,7 @@
 mod measure;
 mod openraft;
 mod raft_rs;
+mod timeline;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -46,6 +47,9 @@ struct Arguments {
     /// Keeps the lines in this file as JSON, for `seawall-bench plots --clusters`
     #[arg(long)]
     keep: Option<PathBuf>,
+    /// Prints instead when the write of a lone client reaches each node of openraft, in microseconds
+    #[arg(long, conflicts_with_all = ["frameworks", "clients", "keep"])]
+    timeline: bool,
 }
 
 type Run = fn(&Path, Load) -> Result<Sample>;
@@ -86,13 +90,36 @@ fn compare(framework: &str, load: Load, rounds: u32, dir: &Path) -> Result<Vec<L
     Ok(stores.iter().map(line).collect())
 }
 
+/// Prints the timeline of each store of openraft.
+fn timelines(load: Load, rounds: u32, dir: &Path) -> Result<()> {
+    let timeline: &timeline::Timeline = Box::leak(Box::default());
+    let stores = CLUSTERS.iter().filter(|(of, ..)| *of == "openraft");
+    let mut stores: Vec<_> = stores.map(|(_, store, run)| (*store, run, Vec::new())).collect();
+    in_rounds(rounds, &mut stores, |(_, run, rows)| {
+        Device::synced(dir)?;
+        run(tempfile::tempdir_in(dir)?.path(), Load { timeline: Some(timeline), ..load })?;
+        rows.push(timeline.take().context("no write reached all nodes: raise --milliseconds")?);
+        Ok(())
+    })?;
+    println!("{}", timeline::HEAD);
+    for (store, _, rows) in stores {
+        let cells = timeline::medians(&rows).into_iter().flatten().map(|micros| format!(" {micros:.0} |"));
+        println!("| {store} |{}", cells.collect::<String>());
+    }
+    Ok(())
+}
+
 fn measure(arguments: Arguments) -> Result<()> {
-    let Arguments { dir, frameworks, rounds, milliseconds, bytes, clients, keep } = arguments;
+    let Arguments { dir, frameworks, rounds, milliseconds, bytes, clients, keep, timeline } = arguments;
     let (dir, mut all) = (dir.unwrap_or_else(std::env::temp_dir), Vec::new());
+    let alone = Load { clients: 1, bytes, seconds: f64::from(milliseconds) / 1e3, timeline: None };
+    if timeline {
+        return timelines(alone, rounds, &dir);
+    }
     println!("{HEAD}");
     for framework in &frameworks {
         for &clients in &clients {
-            let load = Load { clients, bytes, seconds: f64::from(milliseconds) / 1e3 };
+            let load = Load { clients, ..alone };
             all.extend(
                 compare(framework, load, rounds, &dir)?.into_iter().inspect(|line| println!("{line}")),
             );

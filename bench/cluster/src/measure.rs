@@ -12,6 +12,8 @@ pub(crate) use seawall_bench::cluster::Sample;
 use seawall_bench::device::Device;
 use seawall_bench::sample::Latencies;
 
+use crate::timeline::Timeline;
+
 /// How long the cluster may take for what is not measured.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -24,12 +26,14 @@ pub(crate) struct Load {
     pub(crate) bytes: usize,
     /// How long is measured.
     pub(crate) seconds: f64,
+    /// What is told of each write, under openraft.
+    pub(crate) timeline: Option<&'static Timeline>,
 }
 
 impl Load {
     /// What comes before, and is not measured.
     pub(crate) fn warm_up(self) -> Self {
-        Self { seconds: self.seconds / 4.0, ..self }
+        Self { seconds: self.seconds / 4.0, timeline: None, ..self }
     }
 
     /// When it ends if it begins now.

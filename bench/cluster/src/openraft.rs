@@ -20,6 +20,7 @@ use seawall_openraft::{Node, v0_10};
 use wire::Wire;
 
 use crate::measure::{Load, Measurement, PATIENCE, Sample};
+use crate::timeline::Timed;
 
 #[path = "../../../engine/openraft/examples/cluster_0_10/wire.rs"]
 mod wire;
@@ -72,6 +73,7 @@ async fn cluster(dir: &Path, load: Load, logs: Vec<impl RaftLogStorage<Types>>) 
     let wire = Wire::default();
     let mut nodes = Vec::new();
     for (id, log) in (1..).zip(logs) {
+        let log = Timed(log, load.timeline);
         let raft = Raft::new(id, config()?, wire.clone(), log, Machine::default()).await?;
         wire.nodes.lock().expect("no panic under the lock").insert(id, raft.clone());
         nodes.push(raft);
@@ -111,8 +113,11 @@ async fn write(leader: &Raft, load: Load) -> Result<Latencies> {
         let mut latencies = Latencies::default();
         while Instant::now() < until {
             let sent = Instant::now();
-            raft.client_write("x".repeat(load.bytes)).await?;
+            let answer = raft.client_write("x".repeat(load.bytes)).await?;
             latencies.record(sent.elapsed());
+            if let Some(timeline) = load.timeline {
+                timeline.answered(answer.log_id.index(), sent);
+            }
         }
         anyhow::Ok(latencies)
     };

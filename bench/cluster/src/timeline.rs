@@ -1,0 +1,121 @@
+//! The way of one write through a cluster of openraft: when each node's store got it, and called it durable.
+//!
+//! I own the moments and their medians. A store is heard through a channel and a task of its own, which makes each a little
+//! slower, and all alike. I know no store.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Mutex;
+use std::time::Instant;
+
+use openraft_0_10::OptionalSend;
+use openraft_0_10::entry::RaftEntry;
+use openraft_0_10::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft_0_10::type_config::TypeConfigExt;
+use openraft_0_10::type_config::alias::{EntryOf, LogIdOf, VoteOf};
+use seawall_bench::lock;
+use seawall_bench::stats::median;
+use seawall_conformance::for_openraft::Types;
+
+pub(crate) const HEAD: &str = "| store | leader: called | returned | durable | first follower: called | returned | durable | \
+                               second: called | returned | durable | answer |\n|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|";
+
+/// When a store's `append` was called, when it returned, and when it called back.
+type Append = [Instant; 3];
+
+/// What was seen of each index.
+#[derive(Debug, Default)]
+pub(crate) struct Timeline(Mutex<BTreeMap<u64, Write>>);
+
+#[derive(Debug, Default)]
+struct Write {
+    /// When the client sent it, and when it had its answer.
+    client: Option<[Instant; 2]>,
+    appends: Vec<Append>,
+}
+
+impl Write {
+    /// Microseconds from the client's call to each column of [`HEAD`]; `None` unless all were seen.
+    fn moments(self) -> Option<Vec<f64>> {
+        let ([sent, answered], mut appends) = (self.client?, <[Append; 3]>::try_from(self.appends).ok()?);
+        appends.sort_by_key(|[called, ..]| *called);
+        appends[1..].sort_by_key(|[.., durable]| *durable);
+        let all = appends.into_iter().flatten().chain([answered]);
+        Some(all.map(|moment| (moment - sent).as_secs_f64() * 1e6).collect())
+    }
+}
+
+impl Timeline {
+    /// The client has its answer now.
+    pub(crate) fn answered(&self, index: u64, sent: Instant) {
+        let client = Some([sent, Instant::now()]);
+        lock(&self.0).entry(index).or_default().client = client;
+    }
+
+    /// The median of each column, of the writes since the last call; `None` if no write reached all nodes.
+    pub(crate) fn take(&self) -> Option<Vec<f64>> {
+        let writes = std::mem::take(&mut *lock(&self.0));
+        medians(&writes.into_values().filter_map(Write::moments).collect::<Vec<_>>())
+    }
+}
+
+/// The median of each column; `None` without a row.
+pub(crate) fn medians(rows: &[Vec<f64>]) -> Option<Vec<f64>> {
+    let column = |n| median(&rows.iter().map(|row| row[n]).collect::<Vec<_>>());
+    Some((0..rows.first()?.len()).map(column).collect())
+}
+
+/// A store that tells a timeline of its appends, if there is one.
+pub(crate) struct Timed<L>(pub(crate) L, pub(crate) Option<&'static Timeline>);
+
+impl<L: RaftLogStorage<Types>> RaftLogStorage<Types> for Timed<L> {
+    type LogReader = L::LogReader;
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = EntryOf<Types>> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let Some(timeline) = self.1 else { return self.0.append(entries, callback).await };
+        let (entries, (tell, told)) = (entries.into_iter().collect::<Vec<_>>(), Types::oneshot());
+        let (indexes, called) = (entries.iter().map(RaftEntry::index).collect::<Vec<_>>(), Instant::now());
+        self.0.append(entries, IOFlushed::signal(tell)).await?;
+        let returned = Instant::now();
+        tokio::spawn(async move {
+            let result = told.await.unwrap_or_else(|e| Err(io::Error::other(e)));
+            let append = [called, returned, Instant::now()];
+            callback.io_completed(result);
+            let mut writes = lock(&timeline.0);
+            indexes.into_iter().for_each(|index| writes.entry(index).or_default().appends.push(append));
+        });
+        Ok(())
+    }
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        self.0.get_log_state().await
+    }
+
+    async fn get_log_reader(&mut self) -> Self::LogReader {
+        self.0.get_log_reader().await
+    }
+
+    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
+        self.0.save_vote(vote).await
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
+        self.0.save_committed(committed).await
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<Types>>> {
+        self.0.read_committed().await
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
+        self.0.truncate_after(last).await
+    }
+
+    async fn purge(&mut self, upto: LogIdOf<Types>) -> io::Result<()> {
+        self.0.purge(upto).await
+    }
+}
