@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use super::front::Gate;
 
+/// For less it does not pay to sleep once more.
+const SHORTEST: Duration = Duration::from_micros(250);
 /// A frame that stalled says nothing of the next.
 const LONGEST: Duration = Duration::from_millis(10);
 
@@ -68,7 +70,7 @@ impl Company {
             self.each = (7 * self.each + all / count) / 8;
         }
         let most = LONGEST.min(took / 2);
-        self.until = (self.each * count <= most).then(|| now + most);
+        self.until = (SHORTEST.max(self.each * count) <= most).then(|| now + most);
     }
 
     /// How long a leader sleeps at most, unless the last of them wakes it; `None` if it need not.
@@ -108,5 +110,13 @@ mod tests {
         assert_eq!(frames(&mut company, MS / 2), [Some(MS); 30]);
         assert_eq!(frames(&mut company, 3 * MS)[5..], [None; 25]);
         assert_eq!(frames(&mut company, MS / 2)[20..], [Some(MS); 10]);
+    }
+
+    #[test]
+    fn nobody_is_waited_for_after_a_quick_sync() {
+        let (mut company, gate, now) = (Company::default(), Arc::<Gate>::default(), Instant::now());
+        gate.callers.enter();
+        company.note(&gate, MS / 4, now);
+        assert_eq!(company.patience(|| now), None);
     }
 }
