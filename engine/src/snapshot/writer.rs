@@ -2,10 +2,10 @@
 //!
 //! I own how a file comes to be there. (W1) A name is held in the table before its file is created. (W2) A
 //! file that is there already is used only if the table says that it is durable and its bytes are sound;
-//! else it is written anew. (W3) After an error or a panic a thread gives its unsynced files up at once. After an error no thread
-//! begins another one. (W4) Threads are gone when who started them goes on after [`Writers::finish`]. (W5) A thread syncs what it has written before it waits for
-//! anything but the disk, for other builders may wait for those files. I do not know which files make a snapshot (see
-//! builder).
+//! else it is written anew. (W3) After an error or a panic a thread gives its unsynced files up at once. After an error no
+//! thread begins another one. (W4) Threads are gone when who started them goes on after [`Writers::finish`]. (W5) A thread syncs
+//! what it has written before it waits for anything but the disk, for other builders may wait for those files. I do not know which
+//! files make a snapshot (see builder).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;

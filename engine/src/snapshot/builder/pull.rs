@@ -107,11 +107,9 @@ impl<V: Vfs> SnapshotBuilder<V> {
             let thread = || std::thread::Builder::new().name("seawall-snapshot".into());
             let others: Vec<_> = others.flat_map(|_| thread().spawn_scoped(scope, work)).collect();
             let others = others.into_iter().map(|other| other.join().expect("its panic was caught"));
-            [work()].into_iter().chain(others).fold(Ok(Vec::new()), |all, one| match (all, one) {
-                (Ok(all), Ok(one)) => Ok([all, one].concat()),
-                (Err(first), Err(second)) => Err(graver(first, second)),
-                (Err(error), _) | (_, Err(error)) => Err(error),
-            })
+            let (mut hashed, ends) = (Vec::new(), [work()].into_iter().chain(others));
+            let errors = ends.filter_map(|end| end.map(|own| hashed.extend(own)).err());
+            errors.reduce(graver).map_or(Ok(hashed), Err)
         });
         let end = lock(&turn).end.take();
         drop(turn);
