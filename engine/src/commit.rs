@@ -29,7 +29,7 @@ use crate::planted::Bug;
 use crate::record::{Kind, Record};
 use crate::snapshot::usage::ChunkUse;
 use crate::space::{Content, Space};
-use crate::sync::{Condvar, Mutex, MutexGuard, Process, Worker, lock, now, unwound};
+use crate::sync::{Condvar, Mutex, MutexGuard, Process, Worker, lock, unwound};
 use crate::types::{Entry, Epoch, GroupId, Outcome, Position, SegmentId};
 use crate::vfs::{File, Vfs};
 
@@ -482,7 +482,7 @@ impl<V: Vfs> Shared<V> {
             drop(self.lead(self.front(), position));
         }
         let outcome = gate.wait();
-        if gate.callers.leave(now) {
+        if gate.callers.leave(company::now) {
             // Under the lock the leader has counted them, and is asleep.
             drop(self.front());
             self.changed.notify_all();

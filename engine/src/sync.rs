@@ -14,18 +14,12 @@ use std::sync::PoisonError;
 pub(crate) mod scheduled;
 
 #[cfg(feature = "shuttle")]
-pub(crate) use scheduled::{Condvar, Mutex, MutexGuard, OnceLock, mpsc, now, thread};
+pub(crate) use scheduled::{Condvar, Mutex, MutexGuard, OnceLock, mpsc, thread};
 #[cfg(not(feature = "shuttle"))]
 pub(crate) use std::{
     sync::{Condvar, Mutex, MutexGuard, OnceLock, mpsc},
     thread,
 };
-
-/// The time, where it decides whether a thread waits.
-#[cfg(not(feature = "shuttle"))]
-pub(crate) fn now() -> std::time::Instant {
-    std::time::Instant::now()
-}
 
 /// Takes a lock, whatever became of who held it last.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

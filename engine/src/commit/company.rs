@@ -5,7 +5,7 @@
 //! that the last frame took; never longer. Only speed hangs on this. I do not know whether they write again.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::front::Gate;
@@ -14,6 +14,12 @@ use super::front::Gate;
 const SHORTEST: Duration = Duration::from_micros(250);
 /// A frame that stalled says nothing of the next.
 const LONGEST: Duration = Duration::from_millis(10);
+
+/// Under shuttle the clock stands, so that a schedule can be replayed; and it is ahead, so that every disk seems slow.
+pub(super) fn now() -> Instant {
+    static STILL: LazyLock<Instant> = LazyLock::new(|| Instant::now() + Duration::from_secs(1 << 20));
+    if cfg!(feature = "shuttle") { *STILL } else { Instant::now() }
+}
 
 /// The threads that wait for one frame, its leader among them.
 #[derive(Default)]
@@ -45,7 +51,7 @@ impl Callers {
         if is_last {
             self.left.get_or_init(now);
         }
-        is_last && self.is_awaited.load(SeqCst)
+        is_last && self.is_awaited.swap(false, SeqCst)
     }
 }
 
@@ -98,6 +104,8 @@ mod tests {
             assert_eq!(company.patience(|| now + 2 * MS), None, "no longer than half a frame");
             let wakes = [(); 4].map(|()| gate.callers.leave(|| now + leaving));
             assert_eq!(wakes, [false, false, false, patience.is_some()]);
+            gate.callers.enter();
+            assert!(!gate.callers.leave(|| now), "a late ticket wakes nobody");
             assert_eq!(company.patience(|| now), None, "all have left");
             patience
         };

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 
 use super::Callbacks;
-use super::company::{Callers, Company};
+use super::company::{Callers, Company, now};
 use crate::log::{Log, LogTail};
 use crate::record::Record;
 use crate::report::Lost;
 use crate::space::{Content, Space};
 use crate::state::Groups;
 use crate::submit::{Draft, SubmittedGroup, SubmittedGroups};
-use crate::sync::{OnceLock, now};
+use crate::sync::OnceLock;
 use crate::types::{GroupId, Outcome, Position, SegmentId};
 use crate::vfs::Vfs;
 

@@ -7,17 +7,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::panic::Location;
-use std::sync::LazyLock;
-use std::time::{Duration, Instant};
 
 pub(crate) use shuttle::sync::{Mutex, MutexGuard, mpsc};
 pub(crate) use shuttle::thread;
-
-/// A clock that stands, so that a schedule can be replayed. It is ahead, so that every disk seems slow.
-pub(crate) fn now() -> Instant {
-    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    *START + Duration::from_secs(1 << 20)
-}
 
 /// A place in the source that wakes a thread.
 type Place = &'static Location<'static>;
