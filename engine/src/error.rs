@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::report::{Lost, RecoveryReport};
 use crate::sides::{Side, SideFault};
 use crate::types::{GroupId, Identity, Index, LogId, Term, VoteKey};
-use crate::vfs::{OutOfDescriptors, Unusual};
+use crate::vfs::{OutOfDescriptors, Unusual, is_full};
 
 /// A result of this library.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -465,9 +465,4 @@ fn unusual(e: &io::Error) -> Option<&'static str> {
         Some(unusual) => Some(unusual.0),
         None => unusual(inner.source()?.downcast_ref()?),
     }
-}
-
-/// Whether an error is ENOSPC or EDQUOT.
-pub(crate) fn is_full(e: &io::Error) -> bool {
-    matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -20,16 +20,13 @@ pub(crate) mod usage;
 pub(crate) mod wire;
 mod writer;
 
-#[cfg(test)]
-mod tests;
-
 use std::io;
 
 pub(crate) use seawall_format::snapshot::{DIR, SnapshotSpec};
 use seawall_format::snapshot::{Flaw, VERSION};
 use serde::Serialize;
 
-use crate::vfs::OutOfDescriptors;
+use crate::vfs::{OutOfDescriptors, is_full};
 
 /// What is wrong with one file of a snapshot. The file's name is relative to the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
@@ -167,7 +164,7 @@ impl SnapshotIo {
     /// a builder itself refuses: that a snapshot is too long, or that it failed before.
     pub(crate) fn is_failure(error: &io::Error) -> bool {
         let of_disk = error.get_ref().is_some_and(|inner| inner.is::<Self>());
-        of_disk && !crate::error::is_full(error) && OutOfDescriptors::carried(error).is_none()
+        of_disk && !is_full(error) && OutOfDescriptors::carried(error).is_none()
     }
 }
 
@@ -180,3 +177,6 @@ fn graver(first: io::Error, second: io::Error) -> io::Error {
 fn not_retried(kind: io::ErrorKind) -> io::ErrorKind {
     if kind == io::ErrorKind::Interrupted { io::ErrorKind::Other } else { kind }
 }
+
+#[cfg(test)]
+mod tests;

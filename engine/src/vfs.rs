@@ -51,6 +51,11 @@ impl From<Unusual> for io::Error {
     }
 }
 
+/// Whether an error is ENOSPC or EDQUOT.
+pub(crate) fn is_full(e: &io::Error) -> bool {
+    matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// A call that found no file descriptor free, and did nothing. Carried by an [`io::Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutOfDescriptors(&'static str);

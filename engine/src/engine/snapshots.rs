@@ -98,12 +98,11 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
 
     fn finish(self, op: fn(SnapshotPointer) -> Op) -> Result<SnapshotPointer> {
         let Self { engine, builder, group, id, place: _place } = self;
-        let sealed = builder.finish().inspect_err(|e| engine.doubt(e)).map_err(|e| {
-            match crate::error::is_full(&e) {
+        let sealed =
+            builder.finish().inspect_err(|e| engine.doubt(e)).map_err(|e| match crate::vfs::is_full(&e) {
                 true => Error::NoSpace { doing: "writing a snapshot" },
                 false => Error::io("write", SNAPSHOTS)(e),
-            }
-        })?;
+            })?;
         engine.point_to(group, id, sealed.digest, op).inspect(|_| engine.end_stale_offers())
     }
 }

@@ -274,7 +274,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
 
     fn failed(&self, error: io::Error) -> Error {
         self.engine.doubt(&error);
-        if crate::error::is_full(&error) {
+        if crate::vfs::is_full(&error) {
             self.cancel();
         }
         Error::space("receiving a snapshot", SNAPSHOTS)(error)

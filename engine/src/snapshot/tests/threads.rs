@@ -188,7 +188,7 @@ fn a_failed_sync_is_told_before_a_full_disk() {
             }
         })));
         let error = seal(&vfs, &Known::default(), 2, &noise(64 * 400, 1)).unwrap_err();
-        assert!(!crate::error::is_full(&error), "{error}");
+        assert!(!crate::vfs::is_full(&error), "{error}");
     }
 }
 
