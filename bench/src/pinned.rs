@@ -1,7 +1,8 @@
 //! `seawall-bench pinned`: the disk and the appends of a store in which a few groups never compact.
 //!
 //! I own the workload: each batch has an entry for every group, and the groups take turns to compact all that they have.
-//! It runs with merging and without, in turns, and again with no slow group. The disk is what `du` says of the whole store.
+//! It runs without merging, with it, and without it again, which shows the noise. Then all that with no slow group. The disk is
+//! what `du` says of the whole store.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -16,12 +17,14 @@ use seawall_bench::store::durably;
 use serde::Serialize;
 
 use crate::{print, print_head};
-use seawall_bench::stats::median;
+use seawall_bench::stats::{Estimate, in_rounds, median};
 
 const BYTES: u64 = 256;
+/// Where the entries a second stand among the figures of a run.
+const RATE: usize = 5;
 const MIB: f64 = (1 << 20) as f64;
-const HEAD: &str = "| slow groups | merging | live MiB | bound | disk at most | at the end | moved | entries/s | p99 ms | worst ms |\n\
-                    |---:|---|---:|---:|---:|---:|---:|---:|---:|---:|";
+const HEAD: &str = "| slow groups | merging | live MiB | bound | disk at most | at the end | moved | entries/s | of the first | 95 % | p99 ms | worst ms |\n\
+                    |---:|---|---:|---:|---:|---:|---:|---:|---:|---|---:|---:|";
 
 /// Measure the disk and the appends of a store in which a few groups never compact.
 #[derive(clap::Args)]
@@ -57,6 +60,8 @@ struct Row {
     end_mib: f64,
     moved_mib: f64,
     entries_per_second: f64,
+    /// That, to the first row of as many slow groups in the same round.
+    ratio: Estimate,
     p99_ms: f64,
     worst_ms: f64,
 }
@@ -65,20 +70,17 @@ impl Args {
     /// Measures and prints each row.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         print_head(self.json, HEAD)?;
-        for slow in [self.slow, 0] {
-            let mut runs = [Vec::new(), Vec::new()];
-            for turn in 0..2 * self.rounds {
-                // Off, on, on, off: neither is always the first.
-                let merging = turn.div_ceil(2) % 2 == 1;
-                runs[usize::from(merging)].push(self.measure(
-                    tempfile::tempdir_in(dir)?.path(),
-                    slow,
-                    merging,
-                )?);
-            }
-            for (merging, runs) in [false, true].into_iter().zip(runs) {
+        for slow in [self.slow, 0].into_iter().take(if self.slow == 0 { 1 } else { 2 }) {
+            let mut all = [false, true, false].map(|merging| (merging, Vec::new()));
+            in_rounds(self.rounds, &mut all, |(merging, runs)| {
+                runs.push(self.measure(tempfile::tempdir_in(dir)?.path(), slow, *merging)?);
+                Ok(())
+            })?;
+            let column = |runs: &[[f64; 8]], n: usize| runs.iter().map(|run| run[n]).collect::<Vec<_>>();
+            for &(merging, ref runs) in &all {
+                let ratio = Estimate::of_ratios(&column(runs, RATE), &column(&all[0].1, RATE));
                 let [live_mib, bound_mib, most_mib, end_mib, moved_mib, entries_per_second, p99_ms, worst_ms] =
-                    std::array::from_fn(|n| median(&runs.iter().map(|run| run[n]).collect::<Vec<_>>()));
+                    std::array::from_fn(|n| median(&column(runs, n)));
                 let row = Row {
                     slow,
                     merging,
@@ -88,12 +90,13 @@ impl Args {
                     end_mib,
                     moved_mib,
                     entries_per_second,
+                    ratio,
                     p99_ms,
                     worst_ms,
                 };
                 let text = format_args!(
                     "| {slow} | {merging} | {live_mib:.0} | {bound_mib:.0} | {most_mib:.0} | {end_mib:.0} | {moved_mib:.0} | \
-                     {entries_per_second:.0} | {p99_ms:.1} | {worst_ms:.1} |"
+                     {entries_per_second:.0} | {ratio} | {p99_ms:.1} | {worst_ms:.1} |"
                 );
                 print(self.json, &row, text)?;
             }
