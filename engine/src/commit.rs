@@ -5,10 +5,9 @@
 //! was opened before the writes it covers (L9). (C3) A batch is acknowledged when its own sync and
 //! those of all earlier ones returned success. (C4) The first failed write or sync poisons: what is
 //! not acknowledged is Unknown, what was never written NotDurable, and this handle never says
-//! Durable again. (C5) Every callback is called once, in position order, under no lock. (C6) The first
-//! caller that waits for a frame leads it: it writes and syncs it; the others sleep until it is settled,
-//! and all wake by one call. (C12) A thread that panics while it writes or syncs, or while it changes the state,
-//! poisons like a failed write; nobody else panics for it, and nobody waits for ever. I do not know what a record means.
+//! Durable again. (C5) Every callback is called once, in position order, under no lock. (C12) A thread that panics while it
+//! writes or syncs, or while it changes the state, poisons like a failed write; nobody else panics for it, and nobody waits
+//! for ever. I do not know what a record means, nor which thread writes a frame (see leading).
 //!
 //! Nobody waits for a write or a sync but who asked for durability, or for room: they are made under no lock but the
 //! log's, which the writer alone takes (C13). Lock order: front, then catalog or delivery; log, then catalog.
@@ -30,7 +29,7 @@ use crate::record::{Kind, Record};
 use crate::snapshot::usage::ChunkUse;
 use crate::space::{Content, Space};
 use crate::sync::{Condvar, Mutex, MutexGuard, Process, Worker, lock, unwound};
-use crate::types::{Entry, Epoch, GroupId, Outcome, Position, SegmentId};
+use crate::types::{Entry, Epoch, GroupId, Position, SegmentId};
 use crate::vfs::{File, Vfs};
 
 mod awaited;
@@ -39,6 +38,7 @@ mod company;
 mod delivery;
 mod flush;
 mod front;
+mod leading;
 mod merging;
 mod room;
 mod stall;
@@ -51,7 +51,7 @@ use callbacks::{Callback, Callbacks};
 use delivery::{Delivery, call_waiting};
 use flush::Written;
 pub use flush::{Flush, Synced};
-use front::{Flight, Forming, Frame, Gate, Settled};
+use front::{Flight, Forming, Frame, Settled};
 pub(crate) use front::{Frames, Front};
 pub(crate) use room::Lack;
 pub use ticket::Ticket;
@@ -221,7 +221,7 @@ impl<V: Vfs> Shared<V> {
             }
         }
         for (frame, outcome) in &settled {
-            frame.gate.open(*outcome);
+            frame.gate.tell(*outcome);
         }
         if signal {
             call_waiting(&self.signals);
@@ -448,70 +448,6 @@ impl<V: Vfs> Shared<V> {
         drop(file);
     }
 
-    /// Waits until the stream is settled up to a position, committing it on this thread if nobody
-    /// else does.
-    pub(crate) fn wait(self: &Arc<Self>, position: Position) -> Outcome {
-        let mut front = self.front();
-        let Some(gate) = front.gate(position) else {
-            return front.outcome(position).expect("what has no gate is settled");
-        };
-        drop(front);
-        self.follow(&gate, position)
-    }
-
-    /// As [`Shared::wait`], but for so long at most, and never on this thread.
-    pub(crate) fn wait_for(&self, position: Position, most: Duration) -> Option<Outcome> {
-        // None for a time that no clock reaches.
-        let deadline = Instant::now().checked_add(most);
-        self.attend();
-        let mut front = self.front();
-        loop {
-            let outcome = front.outcome(position);
-            let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            if outcome.is_some() || left.is_some_and(|left| left.is_zero()) {
-                return outcome;
-            }
-            front = self.pause(front, left);
-        }
-    }
-
-    /// Waits for a frame; whoever is the first to wait for it writes it.
-    fn follow(self: &Arc<Self>, gate: &Gate, position: Position) -> Outcome {
-        gate.callers.enter();
-        if gate.outcome().is_none() && gate.lead() {
-            drop(self.lead(self.front(), position));
-        }
-        let outcome = gate.wait();
-        if gate.callers.leave(company::now) {
-            // Under the lock the leader has counted them, and is asleep.
-            drop(self.front());
-            self.changed.notify_all();
-        }
-        outcome
-    }
-
-    /// Writes and syncs frames until the one with this position was taken.
-    fn lead<'a>(
-        self: &'a Arc<Self>,
-        mut front: MutexGuard<'a, Front>,
-        position: Position,
-    ) -> MutexGuard<'a, Front> {
-        while position > front.written && front.outcome(position).is_none() {
-            let patience = front.patience();
-            let Some(taken) = patience.is_none().then(|| self.take(&mut front, false)).flatten() else {
-                front = self.pause(front, patience);
-                continue;
-            };
-            drop(front);
-            if let Ok(Some(flush)) = self.write(taken) {
-                // An error has poisoned the store: everybody is told by outcomes.
-                drop(flush.sync().acknowledge());
-            }
-            front = self.front();
-        }
-        front
-    }
-
     /// Calls back when the stream is settled up to a position: at once on the thread that settles it, or else on
     /// the delivery thread, if there is one.
     #[inline]
@@ -535,22 +471,6 @@ impl<V: Vfs> Shared<V> {
         drop(to);
         if wait {
             call_waiting(delivery);
-        }
-    }
-
-    /// Sees to it that what is queued becomes durable although nobody waits.
-    pub(crate) fn attend(&self) {
-        self.attend_to(self.front());
-    }
-
-    #[inline]
-    fn attend_to(&self, mut front: MutexGuard<'_, Front>) {
-        let led = || front.frames.queue.back().is_none_or(|forming| forming.frame.gate.is_led());
-        let idle = front.unattended || front.closed || led();
-        if self.options.driver == Driver::Threads && !idle {
-            front.unattended = true;
-            drop(front);
-            self.work.notify_one();
         }
     }
 

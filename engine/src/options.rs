@@ -103,9 +103,9 @@ impl CreateOptions {
 /// Who does the work that no caller waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Driver {
-    /// Background threads: one commits what nobody waits for, one prepares and recycles segments, one merges them, one
-    /// delivers callbacks once there are any; up to three more while a snapshot is written, up to two while one is streamed,
-    /// and one for each batch that waits for room. A mirror has three more.
+    /// Background threads: one commits what nobody waits for, and for many callers at once; one prepares and recycles segments,
+    /// one merges them, one delivers callbacks once there are any; up to three more while a snapshot is written, up to two while
+    /// one is streamed, and one for each batch that waits for room. A mirror has three more.
     #[default]
     Threads,
     /// Nothing runs in the background: `wait`, `begin_flush` and `maintain` do everything on the

@@ -1,14 +1,14 @@
 //! A small frame waits for the callers that the last one has woken.
 //!
 //! I own that wait. Without it callers that write in a loop fall into two halves, which take turns at the disk and pay a sync
-//! each. (C17) A leader waits only for threads that are woken already, and only if they are likely to run within half the time
-//! that the last frame took; never longer. Only speed hangs on this. I do not know whether they write again.
+//! each. (C17) A leader waits only for threads whose frame is settled, and only if they are likely to run within half the time
+//! that it took; never longer. Only speed hangs on this. I do not know whether they write again.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::front::Gate;
+use super::leading::Gate;
 
 /// For less it does not pay to sleep once more.
 const SHORTEST: Duration = Duration::from_micros(250);

@@ -5,56 +5,21 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
 use super::Callbacks;
-use super::company::{Callers, Company, now};
+use super::company::{Company, now};
+use super::leading::Gate;
 use crate::log::{Log, LogTail};
 use crate::record::Record;
 use crate::report::Lost;
 use crate::space::{Content, Space};
 use crate::state::Groups;
 use crate::submit::{Draft, SubmittedGroup, SubmittedGroups};
-use crate::sync::OnceLock;
 use crate::types::{GroupId, Outcome, Position, SegmentId};
 use crate::vfs::Vfs;
-
-/// Opens when a frame is settled, for all who wait for it at once.
-#[derive(Default)]
-pub(crate) struct Gate {
-    /// Somebody has taken it upon himself to write the frame.
-    led: AtomicBool,
-    outcome: OnceLock<Outcome>,
-    pub(super) callers: Callers,
-}
-
-impl Gate {
-    /// Takes the frame over; says whether nobody had.
-    pub(super) fn lead(&self) -> bool {
-        !self.led.swap(true, Ordering::Relaxed)
-    }
-
-    pub(super) fn is_led(&self) -> bool {
-        self.led.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn outcome(&self) -> Option<Outcome> {
-        self.outcome.get().copied()
-    }
-
-    pub(super) fn wait(&self) -> Outcome {
-        *self.outcome.wait()
-    }
-
-    /// An outcome that is settled stays: two threads that find it may both say so.
-    pub(super) fn open(&self, outcome: Outcome) {
-        let said = self.outcome.get_or_init(|| outcome);
-        assert_eq!(*said, outcome, "an outcome never changes");
-    }
-}
 
 /// A frame from its first record until it is settled. It stays in one box while it moves from queue to queue.
 #[derive(Default)]
@@ -75,6 +40,10 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
+    fn is_small(&self) -> bool {
+        self.content.bytes() < WORTH_A_SYNC
+    }
+
     /// A record of it.
     fn record(&self, position: Position) -> &Record {
         assert!(position <= self.last, "the frame goes as far");
@@ -197,6 +166,9 @@ pub(super) type Settled = (Box<Frame>, Outcome);
 /// Bytes of a frame that gains more from a sync at once than from the company of the next batches.
 const WORTH_A_SYNC: u64 = 64 << 10;
 
+/// Fewer callers do not keep the next leader from a processor: to wake the driver then costs a tenth. Shuttle runs few threads.
+const CROWD: u32 = if cfg!(feature = "shuttle") { 1 } else { 8 };
+
 /// Frames whose memory is kept for the next ones: of one that forms, one that is written, one that is synced.
 const KEPT_FRAMES: usize = 3;
 
@@ -232,7 +204,7 @@ pub(crate) struct Front {
     pub(super) paused: usize,
     /// Whom the next frame waits for.
     company: Company,
-    /// Something waits for durability that no caller waits for.
+    /// Something is queued that the driver is to write.
     pub(super) unattended: bool,
     /// Something may be queued that was deferred, and the driver knows.
     pub(super) lingers: bool,
@@ -345,11 +317,22 @@ impl Front {
             && (by_host || next.content.bytes() >= before.frame.content.bytes().max(WORTH_A_SYNC))
     }
 
+    /// Whether a position is in the next frame, that and the one before it are small, and many callers wait for that one.
+    pub(super) fn is_behind_crowd(&self, position: Position) -> bool {
+        let (Some(before), Some(next)) = (self.frames.flights.back(), self.frames.queue.front()) else {
+            return false;
+        };
+        let (before, next) = (&before.frame, &next.frame);
+        let is_next = before.last < position && position <= next.last;
+        is_next && next.is_small() && before.is_small() && before.gate.callers.count() >= CROWD
+    }
+
     /// How long the first frame of the queue waits for company at most; `None` if it does not (C17).
     #[inline]
     pub(super) fn patience(&self) -> Option<Duration> {
-        let is_small = |next: &Forming| next.frame.content.bytes() < WORTH_A_SYNC;
-        self.company.patience(now).filter(|_| self.frames.queue.front().is_some_and(is_small))
+        self.company
+            .patience(now)
+            .filter(|_| self.frames.queue.front().is_some_and(|next| next.frame.is_small()))
     }
 
     /// Takes the batch that was examined into the queue; no frame that forms outgrows a fresh

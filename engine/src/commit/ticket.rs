@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::front::{Front, Gate};
-use super::{Callback, Shared};
+use super::leading::Gate;
+use super::{Callback, Front, Shared};
 use crate::types::{Outcome, Position};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
@@ -14,7 +14,7 @@ use crate::vfs::os::OsVfs;
 /// A submitted batch. Dropping it cancels nothing.
 #[must_use = "the batch may be lost in a crash until the ticket says Durable"]
 pub struct Ticket<V: Vfs = OsVfs> {
-    shared: Arc<Shared<V>>,
+    pub(super) shared: Arc<Shared<V>>,
     position: Position,
     /// `None` if it was settled from the start, or is attended.
     gate: Option<Arc<Gate>>,

@@ -1,6 +1,6 @@
 //! What is done for the store when nobody waits for it.
 //!
-//! I own the loops of two threads. The driver commits what no caller waits for; the other fills the reserve,
+//! I own the loops of two threads. The driver commits what no caller does; the other fills the reserve,
 //! removes what is needed no more, and marks what is durable once nothing happens. (C9) Nothing here holds the
 //! front for the length of a write or a sync. (C10) No batch waits for the second thread.
 
@@ -137,9 +137,7 @@ impl<V: Vfs> Shared<V> {
             let alive = front.poison.is_none();
             if alive && front.unattended {
                 let last = front.submitted;
-                drop(front);
-                self.wait(last);
-                front = self.front();
+                front = self.lead(front, last);
             } else if alive && front.lingers {
                 front = self.linger(front);
             } else {
