@@ -340,7 +340,7 @@ struct Source {
 
 impl Source {
     fn new(path: &str, text: &str) -> Self {
-        let code = text.split("#[cfg(test)]").next().unwrap_or_default();
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         let code: Vec<&str> = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
         Self { path: path.to_owned(), text: text.to_owned(), code: code.join("\n") }
     }
@@ -546,4 +546,6 @@ fn the_checks_can_fail() {
     let source =
         Source::new("engine/src/x.rs", "// crate::vfs\n#[cfg(test)]\nmod tests { use crate::vfs; }\n");
     assert_eq!(edges(&source.code), Vec::<&str>::new(), "comments and tests are not edges");
+    let source = Source::new("engine/src/x.rs", "#[cfg(test)]\nmod tests;\nuse crate::vfs;\n");
+    assert_eq!(edges(&source.code), ["vfs"], "tests in a file of their own hide nothing");
 }
