@@ -168,6 +168,16 @@ impl SnapshotIo {
     }
 }
 
+/// What was `read` of a file, or its fault. A want of descriptors says nothing of the file, and is the error.
+pub(crate) fn judged<T>(read: Result<T, SnapshotFault>) -> io::Result<Result<T, SnapshotFault>> {
+    if let Err(SnapshotFault::Unreadable { file, reason, .. }) = &read
+        && let Some(out) = OutOfDescriptors::of_text(reason)
+    {
+        return Err(SnapshotIo::named(file, io::Error::other(out)));
+    }
+    Ok(read)
+}
+
 /// The one to tell of the errors of two threads: the first, unless it would hide a failure.
 fn graver(first: io::Error, second: io::Error) -> io::Error {
     if SnapshotIo::is_failure(&second) && !SnapshotIo::is_failure(&first) { second } else { first }

@@ -63,18 +63,23 @@ pub struct OutOfDescriptors(&'static str);
 /// The kernel's numbers, the same on Linux and macOS.
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
+const LIMITS: [(i32, &str); 2] = [
+    (EMFILE, "this process has as many files open as `ulimit -n` (RLIMIT_NOFILE) allows"),
+    (ENFILE, "the system has as many files open as the sysctl fs.file-max allows"),
+];
 
 impl OutOfDescriptors {
     /// The error of a call that opens or makes a file or lists a directory, and that did nothing if it found no
     /// descriptor. Of other calls a number says nothing: they may have done half.
     #[must_use]
     pub fn of_opening(error: io::Error) -> io::Error {
-        let limit = match error.raw_os_error() {
-            Some(EMFILE) => "this process has as many files open as `ulimit -n` (RLIMIT_NOFILE) allows",
-            Some(ENFILE) => "the system has as many files open as the sysctl fs.file-max allows",
-            _ => return error,
-        };
-        io::Error::other(Self(limit))
+        let limit = LIMITS.into_iter().find(|(number, _)| error.raw_os_error() == Some(*number));
+        limit.map_or(error, |(_, limit)| io::Error::other(Self(limit)))
+    }
+
+    /// The one that an error was, of which only the text is kept.
+    pub(crate) fn of_text(text: &str) -> Option<Self> {
+        LIMITS.into_iter().find(|(_, limit)| text.ends_with(limit)).map(|(_, limit)| Self(limit))
     }
 
     /// What an error carries, itself or in what it wraps.

@@ -1,8 +1,9 @@
 //! Transfers of snapshots: bad input, bounds, threads, and where chunks end. Crashes are in the checker's row "transfer".
 
 use std::io::{Read, Write};
+use std::sync::Arc;
 
-use seawall::vfs::mem::MemVfs;
+use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs};
 use seawall::{
     ChunkRef, CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Received,
     Refusal, SnapshotSender,
@@ -330,4 +331,30 @@ fn a_chunk_that_another_snapshot_brought_meanwhile_is_not_asked_for() {
     assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 4);
     drop(store(&engine, 1, &noise(5, 512)));
     assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 3);
+}
+
+#[test]
+fn a_chunk_that_no_descriptor_is_free_for_is_not_asked_for() {
+    let (engine, vfs) = node(2, options());
+    store(&engine, 1, &noise(5, 2048));
+    let (receiver, manifest) = (engine.snapshot_receiver(GROUP), peer(5).manifest());
+    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Open).then_some(Fault::Errno(24)))));
+    let refused = receiver.offer(&manifest);
+    assert!(matches!(refused, Err(Error::OutOfDescriptors { .. })), "{refused:?}");
+    vfs.set_faults(None);
+    assert_eq!(receiver.offer(&manifest).unwrap(), []);
+}
+
+#[test]
+fn an_open_that_finds_no_descriptor_keeps_what_has_arrived() {
+    let ((engine, vfs), sender) = (node(2, options()), peer(5));
+    let receiver = engine.snapshot_receiver(GROUP);
+    let parts = receiver.offer(&sender.manifest()).unwrap();
+    receiver.put(&sender.chunk(parts[0].hash).unwrap()).unwrap();
+    drop(engine);
+    let is_of_offer = |call: &Call| call.kind == CallKind::Open && call.path.ends_with(".offer");
+    vfs.set_faults(Some(Arc::new(move |call| is_of_offer(call).then_some(Fault::Errno(24)))));
+    assert!(matches!(Engine::open_in(vfs.clone(), options()), Err(Error::OutOfDescriptors { .. })));
+    vfs.set_faults(None);
+    assert_eq!(open(&vfs).snapshot_receiver(GROUP).offer(&sender.manifest()).unwrap(), parts[1..]);
 }

@@ -17,7 +17,7 @@ use crate::recovery;
 use crate::report::Lost;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::builder::SnapshotBuilder;
-use crate::snapshot::{SnapshotIo, collect};
+use crate::snapshot::{SnapshotIo, collect, judged};
 use crate::submit::{Op, WriteBatch};
 use crate::sync::lock;
 use crate::types::{Digest, GroupId, LogId, Outcome, SnapshotOwner, SnapshotPointer};
@@ -209,7 +209,8 @@ impl<V: Vfs> Engine<V> {
         let part = reader.chunks().iter().find(|part| part.hash == hash).copied();
         let why = "no chunk of the group's snapshot has these bytes";
         let part = part.ok_or(Error::RepairMismatch { group, offered: reader.id(), why })?;
-        let Err(fault) = reader.read_chunk(&part) else { return Ok(false) };
+        let read = judged(reader.read_chunk(&part)).map_err(Error::io("read", SNAPSHOTS))?;
+        let Err(fault) = read else { return Ok(false) };
         let vfs = shared.segments.vfs.clone();
         let path = fault.file();
         match vfs.open(path, Access::Read) {

@@ -150,8 +150,8 @@ impl<V: Vfs> SnapshotBuilder<V> {
         let bytes = manifest.encode();
         let digest = Digest::of(&bytes);
         let identity = self.spec.identity;
-        let is_sound = |vfs: &V| read_manifest(vfs, &identity, digest).is_ok();
-        self.writer.in_window(|window| window.place(FileName::Manifest(digest), || Ok(&bytes), is_sound))?;
+        let read = |vfs: &V| read_manifest(vfs, &identity, digest).map(drop);
+        self.writer.in_window(|window| window.place(FileName::Manifest(digest), || Ok(&bytes), read))?;
         self.writer.sync_names()?;
 
         lock(&self.known).sealed(digest, &manifest);

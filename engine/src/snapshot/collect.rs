@@ -52,14 +52,14 @@ pub(crate) fn load<V: Vfs>(vfs: &V, identity: &Identity, live: &[Digest]) -> Chu
 /// not be read, chunks stay, for they may be its own. So does what `hold` holds, which sees the names first.
 ///
 /// # Errors
-/// Of listing or removing, with the name.
+/// Of `hold`; of listing or removing, with the name.
 pub(crate) fn sweep<V: Vfs>(
     vfs: &V,
     table: &mut ChunkUse,
-    hold: impl FnOnce(&[String], &mut ChunkUse),
+    hold: impl FnOnce(&[String], &mut ChunkUse) -> io::Result<()>,
 ) -> io::Result<Swept> {
     let listed = vfs.list(DIR).map_err(|error| SnapshotIo::named(DIR, error))?;
-    hold(&listed, table);
+    hold(&listed, table)?;
     let mut swept = Swept::default();
     let mut present = BTreeSet::new();
     for entry in listed {

@@ -16,6 +16,7 @@ use crate::snapshot::collect::release_all;
 use crate::snapshot::reader::{Scratch, load_chunk, read_manifest_as};
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::writer::Writer;
+use crate::snapshot::{SnapshotFault, judged};
 use crate::sync::{Mutex, lock};
 use crate::types::{Digest, GroupId, Identity};
 use crate::vfs::Vfs;
@@ -44,18 +45,18 @@ pub(crate) struct Incoming<V: Vfs> {
 }
 
 /// At an open, before the sweep: holds the files of the newest offer of each group that `is_wanted`. One that cannot be read
-/// is a left-over.
+/// is a left-over, unless descriptors lack.
 pub(crate) fn resume<V: Vfs>(
     vfs: &V,
     identity: &Identity,
     listed: &[String],
     table: &mut ChunkUse,
     is_wanted: impl Fn(Digest, &SnapshotSpec) -> bool,
-) {
+) -> io::Result<()> {
     let mut newest = BTreeMap::<GroupId, (Digest, Manifest)>::new();
     for name in listed.iter().filter_map(|entry| FileName::parse(entry)) {
         if let FileName::Offer(digest) = name
-            && let Ok((manifest, _)) = read_manifest_as(vfs, identity, name)
+            && let Ok((manifest, _)) = judged(read_manifest_as(vfs, identity, name))?
             && is_wanted(digest, &manifest.spec)
             && newest.get(&manifest.spec.group).is_none_or(|(_, other)| other.spec.id < manifest.spec.id)
             && !V::planted(Bug::TransferSweptAtOpen)
@@ -67,6 +68,7 @@ pub(crate) fn resume<V: Vfs>(
         names(*digest, &manifest.distinct()).for_each(|name| table.want(name));
     }
     table.resumed = newest.into_values().collect();
+    Ok(())
 }
 
 /// The offer first: it is removed first.
@@ -97,7 +99,7 @@ impl<V: Vfs> Incoming<V> {
     /// Makes the offer durable.
     pub(crate) fn note(&self) -> io::Result<()> {
         let (name, identity) = (FileName::Offer(self.digest), &self.manifest.spec.identity);
-        self.place(name, &self.manifest.encode(), |vfs| read_manifest_as(vfs, identity, name).is_ok())?;
+        self.place(name, &self.manifest.encode(), |vfs| read_manifest_as(vfs, identity, name).map(drop))?;
         self.sync_names()
     }
 
@@ -109,7 +111,7 @@ impl<V: Vfs> Incoming<V> {
         let brought = self.that_are(Arrival::Missing).into_iter().filter(is_synced);
         for part in brought.chain(self.that_are(Arrival::Unknown)) {
             let is_synced = is_synced(&part);
-            let arrival = match load_chunk(&self.vfs, self.store(), &part, &mut scratch) {
+            let arrival = match judged(load_chunk(&self.vfs, self.store(), &part, &mut scratch))? {
                 Ok(()) if is_synced || V::planted(Bug::TransferTrustsCache) => Arrival::Synced,
                 Ok(()) => Arrival::Left,
                 Err(_) if is_synced && V::planted(Bug::TransferSharesRot) => Arrival::Synced,
@@ -120,7 +122,7 @@ impl<V: Vfs> Incoming<V> {
         // Not before the end, so that it is done once however often the node restarts.
         if self.that_are(Arrival::Missing).is_empty() {
             for part in self.that_are(Arrival::Left) {
-                let is_sound = load_chunk(&self.vfs, self.store(), &part, &mut scratch).is_ok();
+                let is_sound = judged(load_chunk(&self.vfs, self.store(), &part, &mut scratch))?.is_ok();
                 if is_sound {
                     self.place_chunk(&part, &scratch.stored)?;
                 }
@@ -164,14 +166,19 @@ impl<V: Vfs> Incoming<V> {
 
     fn place_chunk(&self, part: &ChunkRef, stored: &[u8]) -> io::Result<()> {
         self.place(FileName::Chunk(part.hash), &part.file(*self.store(), stored), |vfs| {
-            load_chunk(vfs, self.store(), part, &mut Scratch::default()).is_ok()
+            load_chunk(vfs, self.store(), part, &mut Scratch::default())
         })
     }
 
     /// The file stays by the offer's hold. If the offer has ended meanwhile, it goes at once.
-    fn place(&self, name: FileName, bytes: &[u8], is_sound: impl Fn(&V) -> bool) -> io::Result<()> {
+    fn place(
+        &self,
+        name: FileName,
+        bytes: &[u8],
+        read: impl Fn(&V) -> Result<(), SnapshotFault>,
+    ) -> io::Result<()> {
         let writer = self.writer();
-        let placed = writer.in_window(|window| window.place(name, || Ok(bytes), is_sound));
+        let placed = writer.in_window(|window| window.place(name, || Ok(bytes), read));
         writer.abandon();
         placed
     }

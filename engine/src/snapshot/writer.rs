@@ -17,7 +17,7 @@ use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName};
 use crate::planted::Bug;
 use crate::snapshot::reader::{Scratch, load_chunk};
 use crate::snapshot::usage::{self, ChunkUse, Claim};
-use crate::snapshot::{DIR, SnapshotIo, graver};
+use crate::snapshot::{DIR, SnapshotFault, SnapshotIo, graver, judged};
 use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use crate::sync::{Mutex, Worker, lock};
 use crate::vfs::{File, Vfs, write_all_at};
@@ -188,7 +188,7 @@ impl<V: Vfs> Window<'_, V> {
         self.place(
             FileName::Chunk(part.hash),
             || packer.pack(store, part, buffer),
-            |vfs| load_chunk(vfs, &store, part, &mut Scratch::default()).is_ok(),
+            |vfs| load_chunk(vfs, &store, part, &mut Scratch::default()),
         )
     }
 
@@ -197,16 +197,18 @@ impl<V: Vfs> Window<'_, V> {
         &mut self,
         name: FileName,
         bytes: impl FnOnce() -> io::Result<&'a [u8]>,
-        is_sound: impl Fn(&V) -> bool,
+        read: impl Fn(&V) -> Result<(), SnapshotFault>,
     ) -> io::Result<()> {
         let writer = self.writer;
         let (replace, repair) = loop {
             match self.claim(name)? {
-                Claim::Trust if is_sound(&writer.vfs) => {
-                    lock(&writer.placed).held.insert(name);
-                    return Ok(());
-                }
-                Claim::Trust => lock(&writer.known).distrust(name),
+                Claim::Trust => match judged(read(&writer.vfs)) {
+                    Ok(Err(_)) => lock(&writer.known).distrust(name),
+                    sound_or_unread => {
+                        lock(&writer.placed).held.insert(name);
+                        return sound_or_unread.map(drop);
+                    }
+                },
                 Claim::Write { replace, repair } => break (replace, repair),
             }
         };

@@ -83,7 +83,7 @@ fn survives_left_overs<const BUG: usize>() -> bool {
 
     let buggy = Buggy::<BUG>(vfs.clone());
     let mut table = load(&buggy, &WHO, &[]);
-    sweep(&buggy, &mut table, |_, _| ()).unwrap();
+    sweep(&buggy, &mut table, |_, _| Ok(())).unwrap();
     let digest = publish(&buggy, &Arc::new(Mutex::new(table)), 1, &noise(200, 1));
     read(&power_loss(&vfs), digest).is_ok_and(|bytes| bytes == noise(200, 1))
 }

@@ -6,6 +6,7 @@ use crate::snapshot::collect::{load, sweep};
 use crate::vfs::mem::SyncFailure;
 
 const EIO: i32 = 5;
+const EMFILE: i32 = 24;
 const ENOSPC: i32 = 28;
 
 /// An older snapshot, and the bytes of a newer one that shares a chunk with it.
@@ -79,6 +80,18 @@ fn any_call_that_fails_once_changes_nothing() {
         }
     }
     assert_eq!(failed, 2 * (3 * 3 + 1), "create, write and sync of three files, and the directory");
+}
+
+#[test]
+fn a_chunk_that_no_descriptor_is_free_for_is_not_called_damaged() {
+    let (vfs, known, _, newer) = shared();
+    vfs.set_faults(Some(Arc::new(|call| {
+        matches!(call.kind, CallKind::Open | CallKind::Create).then_some(Fault::Errno(EMFILE))
+    })));
+    let error = seal(&vfs, &known, 2, &newer).unwrap_err();
+    assert!(crate::vfs::OutOfDescriptors::carried(&error).is_some(), "{error}");
+    vfs.set_faults(None);
+    assert_eq!(seal(&vfs, &known, 2, &newer).unwrap().repaired, [""; 0]);
 }
 
 #[test]
@@ -176,7 +189,7 @@ fn a_left_over_is_written_anew() {
         // The same kernel, another process.
         let mut table = load(&vfs, &WHO, &[]);
         if swept {
-            assert_eq!(sweep(&vfs, &mut table, |_, _| ()).unwrap().removed, 3);
+            assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().removed, 3);
             assert_eq!(files(&vfs.image()), [""; 0]);
         }
         let known = Arc::new(Mutex::new(table));

@@ -23,7 +23,7 @@ fn retiring_keeps_what_is_shared() {
     assert_eq!(files(&vfs.image()), [""; 0]);
     let after = power_loss(&vfs);
     let mut table = load(&after, &WHO, &[]);
-    sweep(&after, &mut table, |_, _| ()).unwrap();
+    sweep(&after, &mut table, |_, _| Ok(())).unwrap();
     assert_eq!(files(&after.image()), [""; 0], "what a crash brings back is swept");
 }
 
@@ -64,7 +64,7 @@ fn a_retirement_may_overtake_its_pointer() {
     assert_eq!(publish(&vfs, &known, 2, &parts(&[2, 3])), sealed);
     assert_eq!(known.lock().unwrap().pointers(sealed), 1);
     let mut table = load(&vfs, &WHO, &[shared]);
-    assert_eq!(sweep(&vfs, &mut table, |_, _| ()).unwrap().removed, 2);
+    assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().removed, 2);
     assert_eq!(read(&vfs, shared).unwrap(), parts(&[1, 2]));
 }
 
@@ -148,14 +148,14 @@ fn a_sweep_removes_our_left_overs_and_nothing_else() {
     let vfs = MemVfs::from_image(image);
     vfs.track();
     let mut table = load(&vfs, &WHO, &[live]);
-    let swept = sweep(&vfs, &mut table, |_, _| ()).unwrap();
+    let swept = sweep(&vfs, &mut table, |_, _| Ok(())).unwrap();
     assert_eq!(swept, Swept { removed: 4 + 2, unknown: others.clone(), missing: vec![] });
     let mut after = vfs.image();
     for other in &others {
         assert!(after.files.remove(&format!("{DIR}/{other}")).is_some());
     }
     assert_eq!(after, before);
-    assert_eq!(sweep(&vfs, &mut table, |_, _| ()).unwrap().removed, 0);
+    assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().removed, 0);
     // The counts are those of a table that saw the snapshot being made.
     retire(&vfs, &Mutex::new(table), live).unwrap();
     assert_eq!(vfs.image().files.len(), others.len());
@@ -168,7 +168,10 @@ fn a_sweep_names_missing_chunks() {
     let gone = format!("{DIR}/{}.chunk", Digest::of(&noise(64, 2)));
     vfs.remove(&gone).unwrap();
     let mut table = load(&vfs, &WHO, &[live]);
-    assert_eq!(sweep(&vfs, &mut table, |_, _| ()).unwrap().missing, [SnapshotFault::Missing { file: gone }]);
+    assert_eq!(
+        sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().missing,
+        [SnapshotFault::Missing { file: gone }]
+    );
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     vfs.track();
     let mut table = load(&vfs, &WHO, &[bad, good]);
     assert_eq!((table.faults().len(), table.pointers(bad)), (1, 1));
-    assert_eq!(sweep(&vfs, &mut table, |_, _| ()).unwrap(), Swept { removed: 2, ..Swept::default() });
+    assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap(), Swept { removed: 2, ..Swept::default() });
     let known = Arc::new(Mutex::new(table));
     retire(&vfs, &known, good).unwrap();
     assert_eq!(vfs.image().files.keys().filter(|name| name.ends_with("chunk")).count(), 3);
@@ -198,7 +201,11 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     let after = power_loss(&vfs);
     assert_eq!(read(&after, bad).unwrap(), parts(&[1, 2]));
     let mut table = load(&after, &WHO, &[bad]);
-    assert_eq!(sweep(&after, &mut table, |_, _| ()).unwrap().removed, 1, "now the third chunk is nobody's");
+    assert_eq!(
+        sweep(&after, &mut table, |_, _| Ok(())).unwrap().removed,
+        1,
+        "now the third chunk is nobody's"
+    );
 }
 
 #[test]
@@ -251,7 +258,7 @@ fn a_failed_removal_is_swept_at_the_next_open() {
     assert!(error.to_string().starts_with(&format!("{DIR}/{digest}.manifest")), "{error}");
     vfs.set_faults(None);
     let vfs = killed(&vfs);
-    assert_eq!(sweep(&vfs, &mut load(&vfs, &WHO, &[]), |_, _| ()).unwrap().removed, 3);
+    assert_eq!(sweep(&vfs, &mut load(&vfs, &WHO, &[]), |_, _| Ok(())).unwrap().removed, 3);
 }
 
 #[test]

@@ -115,9 +115,9 @@ fn a_thread_syncs_its_files_before_it_waits_for_those_of_another() {
         let [own, other] = order.map(|n| FileName::Chunk(Digest([n; 32])));
         std::thread::spawn(move || {
             done.send(writer.in_window(|window| {
-                window.place(own, || Ok(b"bytes"), |_| true)?;
+                window.place(own, || Ok(b"bytes"), |_| Ok(()))?;
                 both.wait();
-                window.place(other, || Ok(b"bytes"), |_| true)
+                window.place(other, || Ok(b"bytes"), |_| Ok(()))
             }))
         });
     }
@@ -146,7 +146,7 @@ fn a_thread_that_panics_gives_its_files_up() {
         let writer = Writer::new(vfs.clone(), WHO.store, known.clone());
         vfs.set_faults(Some(Arc::new(move |call| (call.number == at).then(|| panic!("in a call")))));
         let place = |window: &mut Window<'_, _>| {
-            names.iter().try_for_each(|name| window.place(*name, || Ok(b"bytes"), |_| true))
+            names.iter().try_for_each(|name| window.place(*name, || Ok(b"bytes"), |_| Ok(())))
         };
         if crate::sync::unwound(|| writer.in_window(place)).is_ok() {
             return assert!(at >= 6, "each is created, written and synced");
