@@ -140,7 +140,8 @@ impl Args {
         let mut wanted = named(&self.engines, |_| true)?;
         if wanted.is_empty() {
             let is_quick = |e: &Engine| {
-                e.peer.unwrap_or_default().is_empty() && !["seawall-full-size", GROWING].contains(&e.name)
+                e.peer.unwrap_or_default().is_empty()
+                    && !["seawall-full-size", "raw-crc", GROWING].contains(&e.name)
             };
             let is_usual = |e: &&Engine| if self.quick { is_quick(e) } else { self.heavy || e.name != HEAVY };
             wanted.extend(ENGINES.iter().filter(is_usual));

@@ -70,6 +70,7 @@ pub(crate) const ENGINES: &[Engine] = &[
     peer("sled", "more", "sled", "`flush` after each batch, which makes nothing durable"),
     peer("rocksdb", HEAVY, "rocksdb", "`sync = true`"),
     own("seawall-full-size", "segments have their full size from the start"),
+    own("raw-crc", "as raw, with a length and a CRC-32 for each entry"),
     own(GROWING, "as raw, into a file that each write makes longer"),
 ];
 

@@ -4,6 +4,7 @@
 //! It runs without merging, with it, and without it again, which shows the noise. Then all that with no slow group. The disk is
 //! what `du` says of the whole store.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -70,7 +71,7 @@ impl Args {
     /// Measures and prints each row.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         print_head(self.json, HEAD)?;
-        for slow in [self.slow, 0].into_iter().take(if self.slow == 0 { 1 } else { 2 }) {
+        for slow in BTreeSet::from([self.slow, 0]).into_iter().rev() {
             let mut all = [false, true, false].map(|merging| (merging, Vec::new()));
             in_rounds(self.rounds, &mut all, |(merging, runs)| {
                 runs.push(self.measure(tempfile::tempdir_in(dir)?.path(), slow, *merging)?);

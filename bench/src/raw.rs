@@ -1,7 +1,7 @@
 //! The raw limit: pwrite and fdatasync into a file that was filled with zeros before.
 //!
 //! I own the file and the way in which many callers share a sync. No framing, no checksum, no index, no
-//! memory of what was written: what a log cannot beat with as many syncs in flight. I do not know
+//! memory of what was written: what a log cannot beat with as many syncs in flight. Checksums may be asked for. I do not know
 //! seawall.
 
 use std::fs::File;
@@ -9,6 +9,8 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use crc32fast::Hasher;
 
 use crate::lock;
 use crate::subject::{Item, Subject};
@@ -25,6 +27,8 @@ pub struct Raw {
     end: usize,
     /// Syncs that may run at once.
     most: usize,
+    /// If there is one, each entry has its length and its checksum before it.
+    crc: Option<Hasher>,
     state: Mutex<State>,
     freed: Condvar,
 }
@@ -52,13 +56,19 @@ impl Raw {
             file.write_all(&zeros)?;
         }
         file.sync_all()?;
-        Ok(Self { file, end: FILE_BYTES, most, state: Mutex::default(), freed: Condvar::new() })
+        Ok(Self { file, end: FILE_BYTES, most, crc: None, state: Mutex::default(), freed: Condvar::new() })
     }
 
     /// An empty file that each write makes longer: the limit of a log that has nothing prepared.
     pub fn growing(dir: &Path) -> anyhow::Result<Self> {
         let file = tempfile::tempfile_in(dir)?;
-        Ok(Self { file, end: usize::MAX, most: 1, state: Mutex::default(), freed: Condvar::new() })
+        Ok(Self { file, end: usize::MAX, most: 1, crc: None, state: Mutex::default(), freed: Condvar::new() })
+    }
+
+    /// The same with the least that any log does: a length and a CRC-32 for each entry.
+    #[must_use]
+    pub fn with_checksums(self) -> Self {
+        Self { crc: Some(Hasher::new()), ..self }
     }
 
     /// Writes the forming batch as soon as a sync is free, and says what became of it.
@@ -85,7 +95,16 @@ impl Subject for Raw {
     fn append(&self, items: &[Item]) -> anyhow::Result<()> {
         let mut state = lock(&self.state);
         let leads = state.forming.bytes.is_empty();
-        items.iter().for_each(|item| state.forming.bytes.extend_from_slice(&item.data));
+        let bytes = &mut state.forming.bytes;
+        for Item { data, .. } in items {
+            if let Some(mut crc) = self.crc.clone() {
+                crc.update(data);
+                bytes.extend_from_slice(
+                    &((data.len() as u64) << 32 | u64::from(crc.finalize())).to_le_bytes(),
+                );
+            }
+            bytes.extend_from_slice(data);
+        }
         let outcome = state.forming.outcome.clone();
         if leads {
             self.lead(state);

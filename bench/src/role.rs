@@ -74,6 +74,7 @@ pub fn open(engine: &str, dir: &Path, groups: u64) -> anyhow::Result<Arc<dyn Sub
     Ok(match engine {
         "raw" => Arc::new(Raw::new(dir, 1)?),
         "raw-8" => Arc::new(Raw::new(dir, 8)?),
+        "raw-crc" => Arc::new(Raw::new(dir, 1)?.with_checksums()),
         "raw-growing" => Arc::new(Raw::growing(dir)?),
         "seawall" => Arc::new(store(4096)?),
         "seawall-batched" => Arc::new(Batched::new(store(4096)?)),
