@@ -169,8 +169,7 @@ impl Backup {
         for (_, digest, _) in owned(view.groups.iter().map(|(id, group)| (*id, group))) {
             let path = FileName::Manifest(digest).path();
             files.insert(&path, source.file(&path)?.tagged(digest));
-            let reader = SnapshotReader::open(&files, &shape.identity, digest)
-                .map_err(|fault| Error::Snapshot { fault })?;
+            let reader = SnapshotReader::open(&files, &shape.identity, digest)?;
             chunks.extend(reader.chunks().iter().map(|chunk| (chunk.hash, *chunk)));
         }
         for hash in chunks.keys() {
@@ -238,7 +237,7 @@ impl Backup {
                 FileName::Chunk(hash) => verify_chunk(&alone, identity, &self.chunks[&hash]),
                 FileName::Offer(_) => return Err(damaged("a backup holds no offer")),
             };
-            return holds.map_err(|fault| Error::Snapshot { fault });
+            return holds.map_err(Error::from);
         }
         let holds = match parse_name(path).and_then(|id| self.fact(id)) {
             Some(known) => {

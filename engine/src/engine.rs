@@ -274,6 +274,7 @@ impl<V: Vfs> Engine<V> {
             match (self.shared.make_room(front, lack), lack) {
                 // It may add less than it seems: a long vote in place of another.
                 (Err(Error::NoSpace { .. }), Lack::Floor(_)) if weight.growth > 0 => weight.growth = 0,
+                (Err(Error::NoSpace { .. }), _) if self.try_end_stale_offers() => {}
                 (made, _) => made?,
             }
         }
@@ -475,6 +476,7 @@ impl<V: Vfs> Engine<V> {
     ) -> Result<SnapshotWriter<'_, V>> {
         let incarnation = self.group(group)?.incarnation;
         let (place, threads) = Place::take(&self.writers)?;
+        self.try_end_stale_offers();
         let (identity, membership) = (self.shape.identity, membership.to_vec());
         let spec = SnapshotSpec { identity, group, incarnation, id, membership };
         let vfs = self.shared.segments.vfs.clone();
@@ -497,8 +499,7 @@ impl<V: Vfs> Engine<V> {
         let pointer = pointer.ok_or(Error::NoSnapshot { group })?;
         let vfs = self.shared.segments.vfs.clone();
         let known = &self.shared.snapshots;
-        let reader = SnapshotReader::open_pinned(&vfs, &self.shape.identity, pointer.digest, known);
-        let reader = reader.map_err(|fault| Error::Snapshot { fault })?;
+        let reader = SnapshotReader::open_pinned(&vfs, &self.shape.identity, pointer.digest, known)?;
         Ok(reader.on_threads(self.shared.options.unpacking_threads()))
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::report::{Lost, RecoveryReport};
 use crate::sides::{Side, SideFault};
+use crate::snapshot::SnapshotFault;
 use crate::types::{GroupId, Identity, Index, LogId, Term, VoteKey};
 use crate::vfs::{OutOfDescriptors, Unusual, is_full};
 
@@ -421,7 +422,7 @@ pub enum Error {
     #[error("{fault}; {}", fault.advice())]
     Snapshot {
         /// Which, and how.
-        fault: crate::snapshot::SnapshotFault,
+        fault: SnapshotFault,
     },
     /// A call of the operating system failed; what was asked for was not done.
     #[error("{doing} {path}: {source}")]
@@ -433,6 +434,18 @@ pub enum Error {
         /// The error.
         source: io::Error,
     },
+}
+
+impl From<SnapshotFault> for Error {
+    /// A want of descriptors is no fault of the snapshot.
+    fn from(fault: SnapshotFault) -> Self {
+        match fault {
+            SnapshotFault::Unreadable { file, descriptors: Some(out), .. } => {
+                Self::OutOfDescriptors { doing: "open", path: file, limit: out.limit() }
+            }
+            fault => Self::Snapshot { fault },
+        }
+    }
 }
 
 impl Error {

@@ -41,7 +41,7 @@ pub fn read<V: Vfs>(file: &V::File) -> Result<Identified> {
         let len = file.len().map_err(Error::io("stat", NAME))?;
         let len = usize::try_from(len).unwrap_or(FILE_LEN).min(FILE_LEN);
         read_exact_at(file, &mut raw[..len], 0).map_err(Error::io("read", NAME))?;
-        Ok(identify(&raw, len))
+        Ok::<_, Error>(identify(&raw, len))
     })?;
     found.map(|found| Identified { misread, ..found })
 }
@@ -155,6 +155,6 @@ pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
 
 /// Writes both copies as they must be.
 pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
-    write_all_at::<V>(file, whole, 0).map_err(Error::io("write", NAME))?;
+    write_all_at::<V>(file, whole, 0).map_err(Error::space("mending the identity", NAME))?;
     file.sync_all().map_err(Error::io("sync", NAME))
 }

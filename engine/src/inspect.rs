@@ -332,7 +332,7 @@ impl<V: Vfs> Store<V> {
         let pointer = self.known(group)?.snapshot.map(|(_, p)| p).filter(|p| p.owner == SnapshotOwner::Owned);
         let pointer = pointer.ok_or(Error::NoSnapshot { group })?;
         let reader = SnapshotReader::open(&self.vfs, &self.identified.shape.identity, pointer.digest);
-        reader.map_err(|fault| Error::Snapshot { fault })
+        reader.map_err(Error::from)
     }
 
     /// Every record that stands in a segment, live or not, in the order of the stream. Records that

@@ -147,14 +147,15 @@ pub struct MergePolicy {
     pub amplification: f64,
     /// So many dead bytes are left alone. 32 MiB by default.
     pub dead_bytes: u64,
-    /// A store is busy until no segment was sealed for so long. 10 s by default. With [`Driver::Caller`] no time passes.
+    /// A store is busy until no segment was sealed for so long, or the disk has no room for one. 10 s by default. With
+    /// [`Driver::Caller`] no time passes: a host that knows its store to be quiet merges with zero.
     ///
     /// A busy store neither counts nor merges a segment whose entries die fast, so that all would be gone eight segments
     /// later; unless few are left and a slow group has some of them. Nor one of the last four whose groups have all
     /// compacted within those. With [`Driver::Threads`] it also keeps up to four
     /// dead segments for reuse, unless the disk is nearly full. A quiet or closed store keeps one.
     pub age: Duration,
-    /// How fast a merge writes, with [`Driver::Threads`]. 128 MiB by default. Appends never wait for it: where it falls
+    /// How fast a merge writes, with [`Driver::Threads`]. 128 MiB by default. That slows no append down: where a merge falls
     /// behind, the store grows.
     pub bytes_per_second: u64,
 }
@@ -208,7 +209,8 @@ pub struct Options {
     /// for which no append waits. `None` by default; needs [`Driver::Threads`], elsewhere `maintain` does it.
     pub mark_when_idle: Option<Duration>,
     /// So many of the newest sealed segments are pinned until an archive [has them](crate::Engine::archived), also over
-    /// restarts. Beyond that, and on a full disk, a pin is given up with a warning. 0 by default: there is no archive.
+    /// restarts. Beyond that, and on a full disk, pins are given up. Each segment that goes before the archive has said that it
+    /// has it brings a warning; an open forgets what was said, so push soon after it. 0 by default: there is no archive.
     pub unarchived_segments: u32,
     /// Who does the work that no caller waits for.
     pub driver: Driver,
@@ -223,6 +225,9 @@ pub struct Options {
     pub chunk_bytes: u32,
     /// Bytes, before compression, of all snapshots that are on their way in. 256 GiB by default.
     pub max_incoming_bytes: u64,
+    /// A transfer without a call for so long has lost its peer. It is given up by the next offer or snapshot writer of any group, by a
+    /// batch that finds the disk full, or by `maintain`. The time begins anew at an open. 10 minutes by default.
+    pub max_incoming_idle: Duration,
     /// Bytes of chunks, as they travel, that the store sends and receives in a second. No limit by default.
     pub transfer_bytes_per_second: Option<std::num::NonZeroU64>,
     /// A second directory that holds the same. `None` by default.
@@ -247,6 +252,7 @@ impl Default for Options {
             zstd_level: Some(1),
             chunk_bytes: 1 << 20,
             max_incoming_bytes: 256 << 30,
+            max_incoming_idle: Duration::from_secs(600),
             transfer_bytes_per_second: None,
             mirror: None,
         }

@@ -138,7 +138,7 @@ pub(crate) fn check_snapshots<V: Vfs>(
                     misread.extend(Misread::all(&FileName::Manifest(digest).path(), &reader.misread));
                     reader.chunks().iter().all(|c| there(&c.hash))
                 }
-                Err(fault @ SnapshotFault::Unreadable { .. }) => return Err(Error::Snapshot { fault }),
+                Err(fault @ SnapshotFault::Unreadable { .. }) => return Err(fault.into()),
                 Err(_) => false,
             });
         }

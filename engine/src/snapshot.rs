@@ -81,6 +81,9 @@ pub enum SnapshotFault {
         kind: io::ErrorKind,
         /// The error's text.
         reason: String,
+        /// The limit that was reached, if no descriptor was free. That says nothing of the file.
+        #[serde(skip)]
+        descriptors: Option<OutOfDescriptors>,
     },
 }
 
@@ -121,7 +124,12 @@ impl SnapshotFault {
     fn unreadable(file: &str, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::NotFound => Self::Missing { file: file.to_owned() },
-            kind => Self::Unreadable { file: file.to_owned(), kind, reason: error.to_string() },
+            kind => Self::Unreadable {
+                file: file.to_owned(),
+                kind,
+                reason: error.to_string(),
+                descriptors: OutOfDescriptors::carried(error),
+            },
         }
     }
 }
@@ -170,12 +178,12 @@ impl SnapshotIo {
 
 /// What was `read` of a file, or its fault. A want of descriptors says nothing of the file, and is the error.
 pub(crate) fn judged<T>(read: Result<T, SnapshotFault>) -> io::Result<Result<T, SnapshotFault>> {
-    if let Err(SnapshotFault::Unreadable { file, reason, .. }) = &read
-        && let Some(out) = OutOfDescriptors::of_text(reason)
-    {
-        return Err(SnapshotIo::named(file, io::Error::other(out)));
+    match read {
+        Err(SnapshotFault::Unreadable { file, descriptors: Some(out), .. }) => {
+            Err(SnapshotIo::named(&file, io::Error::other(out)))
+        }
+        read => Ok(read),
     }
-    Ok(read)
 }
 
 /// The one to tell of the errors of two threads: the first, unless it would hide a failure.

@@ -77,11 +77,6 @@ impl OutOfDescriptors {
         limit.map_or(error, |(_, limit)| io::Error::other(Self(limit)))
     }
 
-    /// The one that an error was, of which only the text is kept.
-    pub(crate) fn of_text(text: &str) -> Option<Self> {
-        LIMITS.into_iter().find(|(_, limit)| text.ends_with(limit)).map(|(_, limit)| Self(limit))
-    }
-
     /// What an error carries, itself or in what it wraps.
     #[must_use]
     pub fn carried(error: &io::Error) -> Option<Self> {

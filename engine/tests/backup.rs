@@ -1,4 +1,7 @@
-//! Checkpoints on a real file system, which alone has hard links and writers that do not wait. Crashes are the checker's.
+//! Checkpoints on a real file system, which alone has hard links and writers that do not wait. Crashes are the checker's, and `engine/check/links`'.
+
+#[path = "shared/told.rs"]
+mod told;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -217,6 +220,42 @@ fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
         let to = Index(if goes_on { 2 } else { 3 });
         assert_eq!(report.lost, [Lost::Entries { group: G, from: Index(1), to, term: None }], "{ending}");
     }
+}
+
+#[test]
+fn a_segment_that_goes_before_the_archive_has_it_is_counted() {
+    let restart = |vfs: &MemVfs| {
+        Engine::open_in(vfs.clone(), Options { unarchived_segments: 3, ..by_caller() }).unwrap().0
+    };
+    // Segments that went while the store did this, of a store with a dead one that is pinned.
+    let gone = |then: &dyn Fn(&MemVfs, Engine<MemVfs>)| {
+        let vfs = MemVfs::new();
+        Engine::create_in(&vfs, &small()).unwrap();
+        let engine = restart(&vfs);
+        engine.create_group(G).unwrap();
+        engine.archived(&engine.backup().unwrap().bookmark().unwrap());
+        engine.append(G, &[entry(1)]).and_then(|()| engine.seal_now()).unwrap();
+        engine.truncate_suffix(G, Index(1)).unwrap();
+        told::told("seawall_pins_given_up", || then(&vfs, engine))
+    };
+    let push = |engine: &Engine<MemVfs>| {
+        engine.archived(&engine.backup().unwrap().bookmark().unwrap());
+        engine.maintain().unwrap();
+    };
+    let restarts = |count, vfs: &MemVfs, engine| {
+        drop(engine);
+        (0..count).for_each(|_| drop(restart(vfs)));
+        restart(vfs)
+    };
+    assert_eq!(gone(&|_, engine| push(&engine)), 0);
+    assert_eq!(gone(&|vfs, engine| push(&restarts(1, vfs, engine))), 0);
+    assert_eq!(gone(&|vfs, engine| drop(restarts(2, vfs, engine))), 1, "each open begins a segment");
+    let fill = |vfs: &MemVfs, engine| {
+        let engine = restarts(0, vfs, engine);
+        vfs.set_capacity(Some(0));
+        (1..60).for_each(|term| engine.save_vote(G, Vote::new(term, 0, [])).unwrap());
+    };
+    assert!(gone(&fill) >= 2, "those of the open before, too");
 }
 
 /// A store whose state is checkpointed in parts, and its last entry under no mark.

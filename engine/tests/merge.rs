@@ -1,5 +1,8 @@
 //! Merging from outside: beside writers and readers, on a full disk, past damage, and by itself.
 
+#[path = "shared/told.rs"]
+mod told;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
@@ -176,6 +179,53 @@ fn a_full_disk_says_what_a_merge_needs_and_so_much_is_enough() {
     for index in 41..200 {
         engine.maintain().and_then(|()| round(&engine, index)).unwrap();
     }
+}
+
+#[test]
+fn a_full_disk_waits_for_no_entry_to_die() {
+    let (disk, engine) = scattered(Driver::Caller, 40);
+    let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
+    disk.set_capacity(Some(1 << 20));
+    assert_eq!(engine.merge(&patient).unwrap().moved_bytes, 0);
+    disk.set_capacity(Some((1 << 20) - (disk.available_space().unwrap() - SEGMENT / 2) / 512));
+    assert!(engine.merge(&patient).unwrap().moved_bytes > 0);
+}
+
+#[test]
+fn an_archive_holds_no_merge_back_on_a_full_disk_and_each_segment_is_missed_once() {
+    let (disk, _) = scattered(Driver::Caller, 40);
+    let options = Options { driver: Driver::Caller, unarchived_segments: 100, ..Options::default() };
+    let (engine, _) = Engine::open_in(disk.clone(), options).unwrap();
+    disk.set_capacity(Some(1 << 20));
+    assert!(engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap().contains("archive"));
+    disk.set_capacity(Some((1 << 20) - (disk.available_space().unwrap() - SEGMENT / 2) / 512));
+    let before = engine.status().segments;
+    let missed = told::told("seawall_pins_given_up", || {
+        assert!(engine.merge(&MergePolicy::EAGER).unwrap().moved_bytes > 0);
+        disk.set_capacity(None);
+        engine.truncate_suffix(SLOW, Index(1)).and_then(|()| engine.maintain()).unwrap();
+    });
+    assert_eq!(missed, (before - engine.status().segments) as u64);
+}
+
+#[test]
+fn space_amplification_is_told_whether_or_not_anything_is_merged() {
+    let told = |during: &dyn Fn()| f64::from_bits(told::told("seawall_space_amplification", during));
+    let (disk, engine) = scattered(Driver::Caller, 0);
+    for index in 1..=40 {
+        let fast: Vec<_> = (index * 20 - 19..=index * 20).map(|n| Entry::command(n, 1, [7; 400])).collect();
+        engine.append(SLOW, &[Entry::command(index, 1, [7; 400])]).unwrap();
+        engine.append(FAST, &fast).unwrap();
+    }
+    engine.truncate_suffix(FAST, Index(1)).unwrap();
+    drop(engine);
+    let options = Options { driver: Driver::Caller, merge: None, ..Options::default() };
+    let (engine, _) = Engine::open_in(disk, options).unwrap();
+    let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
+    // One entry in 21 is live.
+    assert!((15.0..30.0).contains(&told(&|| engine.maintain().unwrap())));
+    assert!((15.0..30.0).contains(&told(&|| drop(engine.merge(&patient)))));
+    assert!((1.0..2.0).contains(&told(&|| drop(engine.merge(&MergePolicy::EAGER)))));
 }
 
 #[test]

@@ -2,8 +2,10 @@
 
 use std::io::{Read, Write};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs};
+use seawall::vfs::mem::{CallKind, Fault, MemVfs};
 use seawall::{
     ChunkRef, CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Received,
     Refusal, SnapshotSender,
@@ -288,6 +290,34 @@ fn leaders_that_send_at_once_leave_one_whole_snapshot() {
 }
 
 #[test]
+fn the_offer_of_a_peer_that_vanished_gives_its_space_back() {
+    let sender = peer(5);
+    for (idle, offers) in [(Duration::MAX, 1), (Duration::ZERO, 0)] {
+        let (engine, vfs) = node(2, Options { max_incoming_idle: idle, ..options() });
+        let receiver = engine.snapshot_receiver(GROUP);
+        let parts = receiver.offer(&sender.manifest()).unwrap();
+        receiver.put(&sender.chunk(parts[0].hash).unwrap()).unwrap();
+        assert_eq!(receiver.offer(&sender.manifest()).unwrap(), parts[1..], "a peer that returns goes on");
+        engine.maintain().unwrap();
+        let files = vfs.image().files.keys().filter(|path| path.starts_with("snapshots/")).count();
+        assert_eq!((engine.incoming_snapshots().len(), files), (offers, 2 * offers));
+    }
+}
+
+#[test]
+fn an_offer_that_was_left_makes_way_for_the_log_and_takes_nothing_that_was_received() {
+    let ((engine, vfs), sender) =
+        (node(2, Options { max_incoming_idle: Duration::ZERO, ..options() }), peer(5));
+    let received = receive(&engine, &sender).unwrap();
+    vfs.set_capacity(Some(0));
+    let filled = (1..).try_for_each(|index| engine.append(GROUP, &[Entry::command(index, 1, [7; 30_000])]));
+    assert!(matches!(filled, Err(Error::NoSpace { .. })) && engine.incoming_snapshots().is_empty());
+    vfs.set_capacity(None);
+    engine.snapshot_receiver(GROUP).install(received).unwrap();
+    assert_eq!(engine.snapshot_reader(GROUP).unwrap().damaged_chunks(), []);
+}
+
+#[test]
 fn an_insertion_moves_no_later_boundary() {
     for driver in [Driver::Caller, Driver::Threads] {
         let ((leader, _), (engine, _)) =
@@ -333,28 +363,39 @@ fn a_chunk_that_another_snapshot_brought_meanwhile_is_not_asked_for() {
     assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 3);
 }
 
-#[test]
-fn a_chunk_that_no_descriptor_is_free_for_is_not_asked_for() {
-    let (engine, vfs) = node(2, options());
-    store(&engine, 1, &noise(5, 2048));
-    let (receiver, manifest) = (engine.snapshot_receiver(GROUP), peer(5).manifest());
-    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Open).then_some(Fault::Errno(24)))));
-    let refused = receiver.offer(&manifest);
-    assert!(matches!(refused, Err(Error::OutOfDescriptors { .. })), "{refused:?}");
-    vfs.set_faults(None);
-    assert_eq!(receiver.offer(&manifest).unwrap(), []);
+/// Opens a store, and has it read each of its files for a snapshot: to resume an offer and to repair. Gives what an offer lacks.
+fn read_each_file(vfs: &MemVfs, offered: &[u8], own: &[u8]) -> seawall::Result<Vec<ChunkRef>> {
+    let (engine, report) = Engine::open_in(vfs.clone(), options())?;
+    assert!(!report.is_alarm(), "{report}");
+    let missing = engine.snapshot_receiver(GROUP).offer(offered)?;
+    assert!(!engine.repair_chunk(GROUP, own)?, "the chunk is sound");
+    Ok(missing)
 }
 
 #[test]
-fn an_open_that_finds_no_descriptor_keeps_what_has_arrived() {
-    let ((engine, vfs), sender) = (node(2, options()), peer(5));
+fn whichever_call_finds_no_descriptor_no_file_of_a_snapshot_is_accused_or_lost() {
+    let ((engine, before), sender) = (node(2, options()), peer(5));
+    let (own, offered) = (noise(5, 512), sender.manifest());
+    drop(store(&engine, 1, &own));
     let receiver = engine.snapshot_receiver(GROUP);
-    let parts = receiver.offer(&sender.manifest()).unwrap();
+    let parts = receiver.offer(&offered).unwrap();
     receiver.put(&sender.chunk(parts[0].hash).unwrap()).unwrap();
     drop(engine);
-    let is_of_offer = |call: &Call| call.kind == CallKind::Open && call.path.ends_with(".offer");
-    vfs.set_faults(Some(Arc::new(move |call| is_of_offer(call).then_some(Fault::Errno(24)))));
-    assert!(matches!(Engine::open_in(vfs.clone(), options()), Err(Error::OutOfDescriptors { .. })));
-    vfs.set_faults(None);
-    assert_eq!(open(&vfs).snapshot_receiver(GROUP).offer(&sender.manifest()).unwrap(), parts[1..]);
+    for nth in 0.. {
+        let (vfs, opened) = (before.copy(), Arc::new(AtomicUsize::new(0)));
+        let count = opened.clone();
+        vfs.set_faults(Some(Arc::new(move |call| {
+            let opens = matches!(call.kind, CallKind::Create | CallKind::Open | CallKind::List);
+            (opens && count.fetch_add(1, Ordering::Relaxed) == nth).then_some(Fault::Errno(24))
+        })));
+        match read_each_file(&vfs, &offered, &own) {
+            Ok(missing) => assert_eq!(missing, parts[1..], "call {nth}"),
+            Err(e) => assert!(matches!(e, Error::OutOfDescriptors { .. }), "call {nth}: {e:?}"),
+        }
+        vfs.set_faults(None);
+        assert_eq!(read_each_file(&vfs, &offered, &own).unwrap(), parts[1..], "after call {nth}");
+        if opened.load(Ordering::Relaxed) <= nth {
+            break;
+        }
+    }
 }

@@ -32,9 +32,8 @@ impl Archive {
     pub fn push<V: Vfs>(&self, engine: &Engine<V>) -> Result<Pushed> {
         let backup = engine.backup()?;
         let pushed = self.push_backup(&backup)?;
-        let bookmark = backup.bookmark()?;
-        drop(backup);
-        engine.archived(&bookmark);
+        // While the backup holds them: none goes before the store has heard of it.
+        engine.archived(&backup.bookmark()?);
         Ok(pushed)
     }
 

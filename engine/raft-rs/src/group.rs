@@ -4,7 +4,7 @@
 //! snapshot. What readies say is written by the writer.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::sync::{Arc, Mutex};
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
@@ -241,14 +241,21 @@ impl<V: Vfs> Storage for Group<V> {
         if pointer.id.index.0 < request_index {
             return Err(unavailable());
         }
+        // raft-rs asks again after this error, and panics after any other.
+        let later = |e| match e {
+            seawall::Error::OutOfDescriptors { .. } => unavailable(),
+            e => failed(e),
+        };
         let (spec, data) = if self.sends_chunks {
-            let sender = self.engine.snapshot_sender(self.id).map_err(failed)?;
+            let sender = self.engine.snapshot_sender(self.id).map_err(later)?;
             let named = (sender.spec().clone(), sender.manifest());
             self.held().senders.insert(to, sender);
             named
         } else {
-            let (mut reader, mut data) = (self.snapshot_reader()?, Vec::new());
-            reader.read_to_end(&mut data)?;
+            let (reader, mut data) = (self.engine.snapshot_reader(self.id).map_err(later)?, Vec::new());
+            for part in reader.chunks() {
+                data.extend(reader.read_chunk(part).map_err(|fault| later(fault.into()))?);
+            }
             (reader.spec().clone(), data)
         };
         let mut snapshot = Snapshot::default();

@@ -276,6 +276,19 @@ fn a_snapshot_of_the_leader_switches_log_state_and_configuration() {
 }
 
 #[test]
+fn a_leader_without_a_free_descriptor_sends_its_snapshot_later() {
+    let vfs = created();
+    let group = Group::open(&open(&vfs), 1).unwrap();
+    group.bootstrap(&voters(), b"all of it").unwrap();
+    for end in [".manifest", ".chunk"] {
+        vfs.set_faults(Some(Arc::new(move |call| {
+            (call.kind == CallKind::Open && call.path.ends_with(end)).then_some(Fault::Errno(24))
+        })));
+        assert_eq!(group.snapshot(0, 3), Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable)));
+    }
+}
+
+#[test]
 fn a_snapshot_authorises_a_compaction_and_a_compacted_index_is_told_so() {
     let vfs = created();
     let engine = open(&vfs);

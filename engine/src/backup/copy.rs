@@ -40,7 +40,7 @@ impl<V: Vfs> Target<'_, V> {
     /// Makes the directory a copy; durable on return.
     pub(crate) fn write(&self, backup: &Backup) -> Result<Position> {
         let lock = self.claim()?;
-        let write = || {
+        let write = || -> Result<Position> {
             fill::<V>(&lock, NEW_NAME, &backup.files[NAME], &|_| ())?;
             sync_names(self.vfs, "")?;
             self.vfs.create_dir(SNAPSHOTS).map_err(Error::space(DOING, SNAPSHOTS))?;

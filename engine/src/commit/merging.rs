@@ -85,6 +85,7 @@ impl<V: Vfs> Shared<V> {
         }
         // A panic in the middle leaves names and what we know of them apart.
         let merged = unwound(|| self.merger.step(policy, &mut pace));
+        self.merger.measure();
         merged.unwrap_or_else(|e| Err(Error::io("merge", "segments")(e))).inspect_err(|e| self.poison_on(e))
     }
 

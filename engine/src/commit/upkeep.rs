@@ -34,6 +34,10 @@ impl<V: Vfs> Shared<V> {
         }
         // The mark comes first: it needs no room on a full disk.
         let provided = self.reclaim().and_then(|()| self.mark_idle()).and_then(|()| self.prepare(most, pace));
+        // Else who merges does it.
+        if self.options.merge.is_none() {
+            self.merger.measure();
+        }
         provided.inspect_err(|e| self.poison_on(e))
     }
 

@@ -64,8 +64,7 @@ impl<V: Vfs> Engine<V> {
         let hold = |digest| {
             SnapshotReader::open_pinned(&segments.vfs, &self.shape.identity, digest, &shared.snapshots)
         };
-        let held: std::result::Result<Vec<_>, _> = backup.snapshots().map(hold).collect();
-        let held = held.map_err(|fault| Error::Snapshot { fault })?;
+        let held = backup.snapshots().map(hold).collect::<std::result::Result<Vec<_>, _>>()?;
         if !V::planted(Bug::BackupSnapshotsNotPinned) {
             backup.pins.push(Arc::new(std::sync::Mutex::new(held)));
         }

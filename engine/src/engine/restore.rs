@@ -139,7 +139,7 @@ impl<V: Vfs> Engine<V> {
                 let reader = old.snapshot_reader(id)?;
                 let mut writer = self.snapshot_writer(id, pointer.id, reader.membership())?;
                 for chunk in reader.chunks() {
-                    let raw = reader.read_chunk(chunk).map_err(|fault| Error::Snapshot { fault })?;
+                    let raw = reader.read_chunk(chunk)?;
                     std::io::Write::write_all(&mut writer, &raw)
                         .map_err(Error::space("restoring", SNAPSHOTS))?;
                 }

@@ -1,14 +1,16 @@
 //! A snapshot from one store to another, over whatever carries bytes (P39, P40).
 //!
 //! I own which offers are taken and for how long. (T1) A group has one offer, the last that came; it holds its chunks before
-//! the one before it lets go. (T2) Offers are bounded in number, in chunks and in bytes. (T3) Nothing changes for the group
+//! the one before it lets go. (T2) Offers are bounded in number, chunks, bytes and idle time. (T3) Nothing changes for the group
 //! before [`Received`] is installed, and no later offer takes its files away. I know no transport, and no file (see
 //! snapshot).
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef, MAX_CHUNKS, Manifest};
@@ -76,7 +78,7 @@ impl<V: Vfs> SnapshotSender<V> {
         let at = self.parts.binary_search_by_key(&hash, |part| part.hash);
         let at =
             at.map_err(|_| Error::Transfer { group: self.reader.group(), refusal: Refusal::ForeignChunk })?;
-        let bytes = self.reader.chunk_file(&self.parts[at]).map_err(|fault| Error::Snapshot { fault })?;
+        let bytes = self.reader.chunk_file(&self.parts[at])?;
         self.throttle.as_ref().inspect(|throttle| throttle.pass(bytes.len()));
         metrics::counter!("seawall_transfer_sent_bytes").increment(bytes.len() as u64);
         Ok(bytes)
@@ -108,8 +110,8 @@ impl<V: Vfs> Received<V> {
 
 impl<V: Vfs> SnapshotReceiver<'_, V> {
     /// Begins a transfer or goes on with it, and names the chunks that the store lacks. Durable on return. Another manifest
-    /// takes the place of the last one, and keeps the chunks that both name. Chunks that are here are read and verified,
-    /// once for each manifest and open.
+    /// takes the place of the last one, and keeps the chunks that both name. So does an older one, for a new leader may
+    /// have no other. Chunks that are here are read and verified, once for each manifest and open.
     ///
     /// # Errors
     /// [`Error::Transfer`], [`Error::StaleSnapshot`]; [`Error::Overloaded`] while too much else is on its way in.
@@ -171,7 +173,8 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         count_install(installed, watch, received.reader.len())
     }
 
-    /// Gives the transfer up, if there is one, and its space back: for a peer that will not return. A crash may bring it back.
+    /// Gives the transfer up, if there is one, and its space back, sooner than
+    /// [`max_incoming_idle`](crate::Options::max_incoming_idle) does. A crash may bring it back.
     pub fn cancel(&self) {
         self.engine.end_offers(|incoming| incoming.manifest.spec.group == self.group);
     }
@@ -196,9 +199,11 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         Ok((Digest::of(&manifest.encode()), manifest))
     }
 
-    fn begin(&self, digest: Digest, manifest: Manifest) -> Result<Arc<Incoming<V>>> {
+    fn begin(&self, digest: Digest, manifest: Manifest) -> Result<AtWork<V>> {
         let Engine { shared, transfers, .. } = self.engine;
         let is_replaced = |old: &Incoming<V>| old.manifest.spec.group == self.group && old.digest != digest;
+        // However idle it was, it keeps its chunks for this one.
+        let _last = lock(&transfers.offers).get(&self.group).map(Offer::at_work);
         self.engine.end_offers(|old| V::planted(Bug::TransferBeginsAnew) && is_replaced(old));
         let mut offers = lock(&transfers.offers);
         let mut replaced = None;
@@ -208,7 +213,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
             replaced = offers.insert(self.group, Offer::new(incoming));
         }
         let offer = offers.get_mut(&self.group).expect("found or inserted");
-        let incoming = offer.incoming.clone();
+        let incoming = offer.at_work();
         let mut noted = if offer.since.is_none() { incoming.note() } else { Ok(()) };
         if let Some(old) = replaced.filter(|_| !V::planted(Bug::TransferKeepsReplaced)) {
             // Synced, or the next open might take the old offer for the last one.
@@ -247,7 +252,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         }
         // Under the lock: the chunks are there for as long as the offer is.
         let builder = match lock(&transfers.offers).get(&self.group) {
-            Some(offer) if Arc::ptr_eq(&offer.incoming, &incoming) => {
+            Some(offer) if Arc::ptr_eq(&offer.incoming, &incoming.0) => {
                 SnapshotBuilder::of_synced(vfs.clone(), &incoming.manifest, known.clone())
             }
             _ => return Err(self.refuse(Refusal::NotOffered)),
@@ -257,15 +262,13 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         let reader = SnapshotReader::open_pinned(vfs, &self.engine.identity(), digest, known);
         collect::discard(vfs, known, digest).map_err(Error::io("drop", SNAPSHOTS))?;
         metrics::histogram!("seawall_transfer_seconds").record(since.elapsed());
-        Ok(Received { reader: reader.map_err(|fault| Error::Snapshot { fault })?, digest })
+        Ok(Received { reader: reader?, digest })
     }
 
-    fn offered(&self) -> std::result::Result<(Arc<Incoming<V>>, Stopwatch), Refusal> {
+    fn offered(&self) -> std::result::Result<(AtWork<V>, Stopwatch), Refusal> {
         let offers = lock(&self.engine.transfers.offers);
-        offers
-            .get(&self.group)
-            .and_then(|offer| Some((offer.incoming.clone(), offer.since?)))
-            .ok_or(Refusal::NotOffered)
+        let offer = offers.get(&self.group).and_then(|offer| Some((offer.at_work(), offer.since?)));
+        offer.ok_or(Refusal::NotOffered)
     }
 
     fn refuse(&self, refusal: Refusal) -> Error {
@@ -291,17 +294,45 @@ struct Offer<V: Vfs> {
     incoming: Arc<Incoming<V>>,
     /// Since this handle made it durable.
     since: Option<Stopwatch>,
+    /// Since the last call ended that was at work on it.
+    idle: Arc<Mutex<Stopwatch>>,
 }
 
 impl<V: Vfs> Offer<V> {
     fn new(incoming: Incoming<V>) -> Self {
-        Self { incoming: Arc::new(incoming), since: None }
+        Self { incoming: Arc::new(incoming), since: None, idle: Arc::new(Mutex::new(Stopwatch::start())) }
+    }
+
+    fn at_work(&self) -> AtWork<V> {
+        AtWork(self.incoming.clone(), self.idle.clone())
+    }
+
+    /// Whether its peer has vanished.
+    fn is_left(&self, most: Duration) -> bool {
+        Arc::strong_count(&self.idle) == 1 && lock(&self.idle).elapsed() >= most
+    }
+}
+
+/// An offer, for as long as a call is at work on it. That is no idle time.
+struct AtWork<V: Vfs>(Arc<Incoming<V>>, Arc<Mutex<Stopwatch>>);
+
+impl<V: Vfs> Deref for AtWork<V> {
+    type Target = Incoming<V>;
+
+    fn deref(&self) -> &Incoming<V> {
+        &self.0
+    }
+}
+
+impl<V: Vfs> Drop for AtWork<V> {
+    fn drop(&mut self) {
+        *lock(&self.1) = Stopwatch::start();
     }
 }
 
 /// The transfers of one handle.
 pub(super) struct Transfers<V: Vfs> {
-    /// Taken before the front's lock and the table's. No append takes it.
+    /// Taken before the front's lock and the table's. No append waits for it.
     offers: Mutex<BTreeMap<GroupId, Offer<V>>>,
     throttle: Option<Arc<Throttle>>,
     closed: Arc<AtomicBool>,
@@ -349,24 +380,41 @@ impl<V: Vfs> Engine<V> {
         lock(&self.transfers.offers).values().map(|offer| offer.incoming.manifest.spec.clone()).collect()
     }
 
-    /// Ends the offers that can be installed no more.
+    /// Ends the offers that can be installed no more, or whose peer has vanished.
     pub(super) fn end_stale_offers(&self) {
         self.end_offers(|_| false);
     }
 
+    /// As [`Engine::end_stale_offers`], for who needs room, and waits for no transfer. Says whether there was one.
+    #[cold]
+    pub(super) fn try_end_stale_offers(&self) -> bool {
+        self.check_unpoisoned().is_ok()
+            && self.transfers.offers.try_lock().is_ok_and(|mut offers| self.end_among(&mut offers, |_| false))
+    }
+
     /// Ends these offers, and the stale ones. A poisoned handle leaves them to the next open: its disk may not answer.
     fn end_offers(&self, is_meant: impl Fn(&Incoming<V>) -> bool) {
-        if self.check_unpoisoned().is_err() {
-            return;
+        if self.check_unpoisoned().is_ok() {
+            self.end_among(&mut lock(&self.transfers.offers), is_meant);
         }
-        lock(&self.transfers.offers).retain(|_, Offer { incoming, .. }| {
-            let ends = is_meant(incoming) || self.check_current(&incoming.manifest.spec).is_err();
+    }
+
+    fn end_among(
+        &self,
+        offers: &mut BTreeMap<GroupId, Offer<V>>,
+        is_meant: impl Fn(&Incoming<V>) -> bool,
+    ) -> bool {
+        let before = offers.len();
+        offers.retain(|_, offer| {
+            let (is_left, incoming) = (offer.is_left(self.shared.options.max_incoming_idle), &offer.incoming);
+            let ends = is_left || is_meant(incoming) || self.check_current(&incoming.manifest.spec).is_err();
             if ends && let Err(e) = incoming.end() {
                 metrics::counter!("seawall_reclaim_failures").increment(1);
                 tracing::warn!(%e, "space was not reclaimed");
             }
             !ends
         });
+        offers.len() < before
     }
 
     /// Whether the group is still the one that a snapshot is for, and has no newer one.

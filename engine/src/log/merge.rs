@@ -207,8 +207,12 @@ impl<V: Vfs> Merger<V> {
         let mut all: Vec<_> = old.filter_map(source).collect();
         let lately = SegmentId(catalog.active.0.saturating_sub(LATELY + 1));
         drop(catalog);
-        if all.iter().map(|source| self.len(source)).sum::<u64>() <= policy.dead_bytes {
+        if all.iter().map(|source| self.len(&source.trailer)).sum::<u64>() <= policy.dead_bytes {
             return Vec::new();
+        }
+        // Where entries are refused the log comes no further, and no segment would ever be seen to stay.
+        if is_busy && self.is_full() {
+            return all.into_iter().map(|source| Source { is_dying: false, ..source }).collect();
         }
         // Between two compactions nothing dies.
         for source in all.iter_mut().filter(|s| is_busy && !s.is_dying && s.trailer.segment > lately) {
@@ -221,8 +225,14 @@ impl<V: Vfs> Merger<V> {
         all
     }
 
-    fn len(&self, source: &Source<V>) -> u64 {
-        let [.., state] = source.trailer.parts();
+    /// Whether the disk has no room for another segment.
+    fn is_full(&self) -> bool {
+        let len = self.shape.size.max(self.segments.catalog().lengths.floor);
+        self.segments.vfs.available_space().is_ok_and(|free| free < len)
+    }
+
+    fn len(&self, trailer: &Trailer) -> u64 {
+        let [.., state] = trailer.parts();
         (state.end + TrailerBytes::LEN as u64).next_multiple_of(self.shape.unit.into())
     }
 
@@ -247,7 +257,7 @@ impl<V: Vfs> Merger<V> {
             };
             let (least, most) = (known.least(source), known.weight);
             candidates.push(Candidate {
-                len: self.len(source),
+                len: self.len(&source.trailer),
                 least,
                 most,
                 lasting: most / known.entries * lasting,
@@ -265,12 +275,18 @@ impl<V: Vfs> Merger<V> {
             Choice::NoRoom(needed) => {
                 Some(format!("the disk is full: free {needed} bytes, and more come back"))
             }
+            // (G21)
+            Choice::Held(at) if all[at].is_pinned && self.is_full() => {
+                let catalog = &mut *self.segments.catalog();
+                catalog.pins.give_up(catalog.active);
+                return Ok(true);
+            }
             Choice::Held(at) if all[at].is_pinned => {
                 Some(format!("{} waits for a backup or the archive", all[at].reader.path))
             }
             Choice::Held(at) => weighed[&all[at].trailer.segment].failed.as_ref().map(|(why, _)| why.clone()),
         };
-        self.tell(&candidates, held);
+        self.tell(held);
         let Choice::Merge(chosen) = choice else { return Ok(false) };
         let mut sources: Vec<_> = all[chosen].iter().collect();
         if V::planted(Bug::MergedPastNeighbour) && sources.len() > 2 {
@@ -285,7 +301,7 @@ impl<V: Vfs> Merger<V> {
     /// How many entries of a dying segment will stay, once few are left; until then 0. A compaction takes the oldest
     /// entries first, so those stay whose group has older ones that do.
     fn left_to_slow_groups(&self, source: &Source<V>, all: &[Source<V>]) -> u64 {
-        let each = self.len(source) / u64::from(source.trailer.entries.max(1));
+        let each = self.len(&source.trailer) / u64::from(source.trailer.entries.max(1));
         if each * source.entries > self.shape.size / LAST_FEW {
             return 0;
         }
@@ -303,9 +319,24 @@ impl<V: Vfs> Merger<V> {
         self.live_runs(source).into_iter().flatten().filter(is_slow).map(|run| u64::from(run.count)).sum()
     }
 
-    fn tell(&self, all: &[Candidate], held: Option<String>) {
-        let (len, live) = all.iter().fold((0, 0), |(len, live), c| (len + c.len, live + c.least));
-        metrics::gauge!("seawall_space_amplification").set(len.max(1) as f64 / live.max(1) as f64);
+    /// Tells operators how many bytes the sealed segments with live entries have for each live one. Of a segment that was not weighed, the share of its
+    /// entries that are live counts.
+    pub(crate) fn measure(&self) {
+        // Else a merge is under way, and this is asked when it ends.
+        let Ok(weighed) = self.weighed.try_lock() else { return };
+        let (catalog, mut all, mut live) = (self.segments.catalog(), 0, 0);
+        for trailer in catalog.sealed.values().filter_map(|sealed| sealed.trailer) {
+            let Some(entries) = catalog.index.live_entries(trailer.segment) else { continue };
+            let len = self.len(&trailer);
+            let known = weighed.get(&trailer.segment).filter(|known| known.failed.is_none());
+            let (whole, of) =
+                known.map_or((len, trailer.entries.into()), |known| (known.weight, known.entries));
+            (all, live) = (all + len, live + whole * entries / of.max(1));
+        }
+        metrics::gauge!("seawall_space_amplification").set(all.max(1) as f64 / live.max(1) as f64);
+    }
+
+    fn tell(&self, held: Option<String>) {
         let before = std::mem::replace(&mut lock(&self.status).held, held.clone());
         if let (None, Some(why)) = (before, held) {
             tracing::warn!(why, "segments are not merged");

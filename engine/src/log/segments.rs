@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::file_cache::FileCache;
-use super::pins::Pins;
+use super::pins::{Pins, tell_missed};
 use super::readable::Readable;
 use super::spares::{Opened, Spare, free_name, settle};
 use crate::error::{Error, Result};
@@ -381,6 +381,7 @@ impl<V: Vfs> Segments<V> {
                 catalog.sealed.insert(id, sealed);
                 break;
             }
+            self.note_gone(id, false);
             metrics::counter!("seawall_segments_recycled").increment(1);
             if removed.is_some() {
                 break;
@@ -398,6 +399,14 @@ impl<V: Vfs> Segments<V> {
         drop(catalog);
         removed.inspect(|file| file.release());
         result.map(|()| has_more)
+    }
+
+    /// A segment was recycled, or a merged one has its name.
+    pub(super) fn note_gone(&self, id: SegmentId, is_merged: bool) {
+        let is_missed = self.catalog().pins.is_missed(id, is_merged);
+        if is_missed {
+            tell_missed(id);
+        }
     }
 
     /// Gives a dead segment the name of a prepared one, or removes it. The name is not durable yet.

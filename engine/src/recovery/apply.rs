@@ -76,7 +76,7 @@ pub(crate) fn apply<V: Vfs>(
     let live: Vec<Digest> = owned(log.groups.ascending()).map(|(_, digest, _)| digest).collect();
     let mut usage = collect::load(vfs, &shape.identity, &live);
     if let Some(fault) = usage.faults().iter().find(|f| matches!(f, SnapshotFault::Unreadable { .. })) {
-        return Err(Error::Snapshot { fault: fault.clone() });
+        return Err(fault.clone().into());
     }
     let is_wanted = |digest, spec: &SnapshotSpec| {
         let group = log.groups.get(spec.group).filter(|group| group.incarnation == spec.incarnation);
@@ -204,9 +204,7 @@ fn pins<V: Vfs>(vfs: &V, most: u32, active: &Header) -> Pins {
     let mut pins = Pins::new(most, active.segment);
     let is_full = most > 0 && !vfs.available_space().is_ok_and(|free| free >= active.size);
     if is_full || V::planted(Bug::BackupPinsEndAtOpen) {
-        metrics::counter!("seawall_pins_given_up").increment(1);
-        tracing::warn!("the disk is full: segments are unpinned, and the archive may get a gap");
-        pins.archived(active.segment);
+        pins.give_up(active.segment);
     }
     pins
 }

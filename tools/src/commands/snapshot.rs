@@ -291,7 +291,7 @@ impl Place {
     /// An error of a snapshot's reader or writer.
     fn failed(&self, doing: &'static str, error: io::Error) -> Failure {
         let error = match error.downcast::<SnapshotFault>() {
-            Ok(fault) => Error::Snapshot { fault },
+            Ok(fault) => fault.into(),
             Err(e) if e.kind() == io::ErrorKind::StorageFull => Error::NoSpace { doing },
             Err(source) => Error::Io { doing, path: "the snapshot".into(), source },
         };

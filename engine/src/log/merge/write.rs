@@ -182,6 +182,7 @@ impl<V: Vfs> Merger<V> {
         let new = Readable::new(segments.cache.hold(old.path.clone()), old.salt, Some(trailer));
         let ids: Vec<SegmentId> = sources.iter().map(|source| source.trailer.segment).collect();
         segments.catalog().merged(&ids, runs, Arc::new(new));
+        segments.note_gone(id, true);
         loop {
             match segments.recycle_some(&keeping, Position(0)) {
                 Ok(true) => {}
