@@ -14,6 +14,7 @@ mod life;
 pub mod live;
 mod pins;
 
+pub(crate) use copies::restores;
 use life::{Judged, OPERATIONS};
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
@@ -38,6 +39,10 @@ pub enum Case {
     Crashed(usize),
     /// After each operation, a copy lacks one segment after the other.
     Lacking,
+    /// Somebody copies all files at once, before each call.
+    AtOnce,
+    /// Somebody copies a file while so many operations change it.
+    Spliced(usize),
     /// The archive never comes.
     Bounded,
     /// Nor does it on a full disk.
@@ -58,7 +63,8 @@ pub fn of_calls() -> Vec<Case> {
 #[must_use]
 pub fn cases(stride: usize) -> Vec<Case> {
     let series = || (1..OPERATIONS).step_by(stride);
-    let mut all = vec![Case::Bounded, Case::Full, Case::Lacking];
+    let mut all = vec![Case::Bounded, Case::Full, Case::Lacking, Case::AtOnce];
+    all.extend(series().map(Case::Spliced));
     all.extend(series().map(Case::Rewound));
     all.extend(PURPOSES.map(Case::Rotting));
     all.extend(PURPOSES.map(|purpose| Case::Written(purpose, copies::TAKEN)));
@@ -81,6 +87,8 @@ impl Case {
                 Self::Rewound(every) => pins::rewound(every),
                 Self::Crashed(operation) => pins::crashed(operation),
                 Self::Lacking => live::lacking(),
+                Self::AtOnce => live::at_once(),
+                Self::Spliced(operations) => live::spliced(operations),
                 Self::Bounded => pins::bounded(),
                 Self::Full => pins::full(),
             }

@@ -6,6 +6,7 @@
 //! is compared with the model's. I do not explore crashes (see the core) nor judge what comes back
 //! after one (see judge).
 
+mod backup;
 mod faults;
 mod growth;
 mod merge;
@@ -13,16 +14,15 @@ mod options;
 mod overlap;
 mod restart;
 mod rot;
+mod snapshots;
 mod stalled;
 
-use std::io::Write;
 use std::mem::ManuallyDrop;
 use std::sync::{Arc, Mutex};
 
-use seawall::vfs::Vfs;
 use seawall::vfs::mem::Image;
 use seawall::{CreateOptions, Engine, Error, Ticket, WriteBatch};
-use seawall::{Entry, GroupId, Index, Outcome, Position, SnapshotPointer};
+use seawall::{Entry, GroupId, Index, Outcome, Position, SnapshotFault};
 
 use super::generate::Sequence;
 use super::judge::{difference, false_alarm, p22, silent};
@@ -36,6 +36,8 @@ use crashcheck_core::subject::Violation;
 use crashcheck_core::trace::Trace;
 pub use options::{create_options, open, open_options};
 pub use rot::{damages, heal};
+use snapshots::receive_snapshot;
+pub(crate) use snapshots::write_snapshot;
 pub use stalled::{stall, stalls};
 
 /// The value of every mark: they are counted, not read.
@@ -128,8 +130,8 @@ pub(super) struct Host {
     kept: Vec<(usize, Arc<Kept>)>,
     /// Peers have all that is damaged.
     is_with_peers: bool,
-    /// The disk before an open that finds damage.
-    before_open: Option<Image>,
+    /// The cache and the disk before an open that finds damage. After a failed sync they differ, and it may read either.
+    before_open: Option<[Image; 2]>,
     recording: bool,
     positions: Vec<Option<Position>>,
     /// Batches whose outcome is not known yet, with their tickets.
@@ -301,6 +303,7 @@ impl Host {
             Kind::Stall => self.stall(step.salt),
             Kind::Crowd => self.crowd(step.salt),
             Kind::Grow => self.grow(step.salt),
+            Kind::Backup => self.back_up(step.salt),
             Kind::Rot => self.rot(step.salt),
             Kind::Maintain => self.maintain(step.salt),
             Kind::Scatter => self.scatter(step.salt),
@@ -380,7 +383,7 @@ impl Host {
     pub(super) fn planned(&mut self, step: Step) {
         for acts in self.plan(step.salt, |planner| planner.plan(step.kind)) {
             if acts[0].what.is_written() {
-                self.snapshot(&acts[0]);
+                self.snapshot(&acts[0], step.kind);
             } else {
                 self.batch(acts);
             }
@@ -501,7 +504,7 @@ impl Host {
             Error::NoSpace { .. } | Error::OutOfDescriptors { .. } if self.faulty => {}
             Error::Poisoned { .. } | Error::NotAcknowledged { .. } if self.faulty => self.poisoned = true,
             // A failed read or a refused file fails that call only.
-            Error::Io { .. } if self.faulty => {
+            Error::Io { .. } | Error::Snapshot { fault: SnapshotFault::Unreadable { .. } } if self.faulty => {
                 self.poisoned |= self.engine.as_ref().is_none_or(|e| e.status().poison.is_some());
             }
             e => self.fault("P12", format!("{doing} failed without a reason: {e}")),
@@ -525,13 +528,14 @@ impl Host {
     }
 
     /// Publishes or installs a snapshot.
-    fn snapshot(&mut self, act: &Act) {
+    fn snapshot(&mut self, act: &Act, kind: Kind) {
         // The writer borrows the handle, which is not dropped in a panic: that may panic again.
         let engine = ManuallyDrop::new(self.engine.take().expect("a handle is open"));
         let expected = self.refuses(std::slice::from_ref(act));
         let number = self.history.now().issued;
         // The batch counts as issued when all bytes are there.
-        let result = write_snapshot(&engine, act, || {
+        let store = if kind == Kind::Transfer { receive_snapshot } else { write_snapshot };
+        let result = store(&engine, act, || {
             if expected.is_none() {
                 self.event(Event::Issue(vec![act.clone()]));
                 self.positions.push(None);
@@ -573,20 +577,17 @@ impl Host {
     pub(super) fn rotate(&mut self, salt: u8) {
         let names = |host: &Self| host.disk.0.image().files.into_keys().collect::<Vec<_>>();
         let before = names(self);
-        for _ in 0..8 * self.stretch {
+        // A large state takes segments beyond their size.
+        let newest = self.disk.0.image().files.into_iter().rfind(|(name, _)| name.ends_with(".seg"));
+        let len = newest.map_or(0, |(_, file)| file.len);
+        let most = (8 * self.stretch).max(len / 1_900 + 1);
+        for _ in 0..most {
             let acts = self.plan(salt, |planner| planner.filler());
             if !self.batch(acts) || names(self) != before {
                 return;
             }
         }
-        self.fault(
-            "P17",
-            format!(
-                "{} batches of 1,900 bytes fit into a segment of {}",
-                8 * self.stretch,
-                self.segment_bytes
-            ),
-        );
+        self.fault("P17", format!("{most} batches of 1,900 bytes fit into a segment of {len}"));
     }
 
     fn append_acts(&mut self, salt: u8) -> Vec<Act> {
@@ -637,27 +638,6 @@ pub(super) fn write_batch(acts: &[Act]) -> WriteBatch {
         };
     }
     batch
-}
-
-/// Writes an owned snapshot, and publishes or installs it; `issue` is called in between.
-///
-/// # Errors
-/// Those of the engine.
-pub(super) fn write_snapshot<V: Vfs>(
-    engine: &Engine<V>,
-    act: &Act,
-    issue: impl FnOnce(),
-) -> Result<SnapshotPointer, Error> {
-    let (What::Snapshot(snapshot) | What::Install(snapshot)) = &act.what else {
-        unreachable!("only snapshots are written so");
-    };
-    let mut writer = engine.snapshot_writer(act.group, snapshot.id, &snapshot.membership)?;
-    // A reader's chunks are synced several at a time.
-    let (is_install, content) = (matches!(act.what, What::Install(_)), &snapshot.content[..]);
-    let written = if is_install { writer.write_all(content) } else { writer.read_from(content).map(drop) };
-    written.map_err(|source| Error::Io { doing: "write", path: String::new(), source })?;
-    issue();
-    if is_install { writer.install() } else { writer.publish() }
 }
 
 /// What must be there of earlier damage after so many events.

@@ -185,7 +185,7 @@ impl Plan {
         let mut random = Random::new(self.seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ number);
         let off = random.next() & random.next();
         let mut all = Kind::ALL.to_vec();
-        all.retain(|kind| *kind != Kind::Grow);
+        all.retain(|kind| kind.weight() > 0);
         // The numbers of a seed know these two behind `Storm`.
         all.sort_by_key(|kind| if matches!(kind, Kind::Stall | Kind::Crowd) { Kind::Storm } else { *kind });
         let on = all.iter().enumerate().filter(|(i, _)| off >> i & 1 == 0);
@@ -201,6 +201,12 @@ impl Plan {
         if random.below(6) == 0 {
             let at = random.index(steps.len());
             steps[at].kind = Kind::Grow;
+        }
+        for step in steps.iter_mut().filter(|step| step.kind == Kind::Install) {
+            step.kind = *random.pick(&[Kind::Install, Kind::Transfer]);
+        }
+        if random.below(6) == 0 {
+            steps.insert(random.index(steps.len() + 1), Step::new(Kind::Backup, random.salt()));
         }
         Sequence { from_nothing, unit, ..Sequence::of(steps) }
     }

@@ -245,7 +245,7 @@ impl Hunter {
             return Some(kill);
         }
         let plan = Plan::new(seed, 2, 2);
-        let short = (0..60).map(|number| plan.sequence(number));
+        let short = (0..64).map(|number| plan.sequence(number));
         self.all(hints().chain(short), 0)
             .or_else(|| self.torn())
             .or_else(|| self.all(hints(), 1))

@@ -68,7 +68,9 @@ fn sequences(seed: u64) -> impl Iterator<Item = Sequence> {
     let plan = Plan::new(seed, 2, 2);
     let all = (0..).map(move |number| plan.sequence(number));
     let is_sound = |step: &Step| {
-        !step.kind.is_fault() && ![Kind::End, Kind::Grow, Kind::Rot, Kind::Merge].contains(&step.kind)
+        !step.kind.is_fault()
+            && step.kind.weight() > 0
+            && ![Kind::End, Kind::Rot, Kind::Merge].contains(&step.kind)
     };
     let sound = all.filter(move |s| s.steps.iter().all(is_sound));
     sound.map(|s| Sequence { from_nothing: true, unit: 512, prefix_known: false, ..s })

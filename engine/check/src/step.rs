@@ -70,6 +70,10 @@ table! {
         Rot = ("rot", 4),
         /// Segments grow by entries, or the reserve by the state or a batch. A sequence with it has a store that can.
         Grow = ("grow", 0),
+        /// As `install`, of a snapshot that comes from a peer chunk by chunk.
+        Transfer = ("transfer", 0),
+        /// A backup is held while two steps are made. It is restored, and a later one to where each of them ended.
+        Backup = ("backup", 0),
         /// A sync fails in one of four ways; then the handle goes on, and the store is opened again.
         FailSync = ("fail-sync", 4),
         /// A write is interrupted.
@@ -98,7 +102,7 @@ impl Kind {
         self.known().0
     }
 
-    /// How often it is drawn, in parts of the sum of all weights.
+    /// How often it is drawn, in parts of the sum of all weights. A kind without weight is put in afterwards.
     #[must_use]
     pub fn weight(self) -> u64 {
         self.known().1
@@ -113,8 +117,11 @@ impl Kind {
     /// Whether it is a truncation, a compaction, a snapshot or an install.
     #[must_use]
     pub fn is_structural(self) -> bool {
-        use Kind::{CompactExternal, CompactOwned, Install, Overwrite, Publish, Scatter, Truncate};
-        matches!(self, Truncate | Overwrite | CompactExternal | CompactOwned | Publish | Install | Scatter)
+        use Kind::{CompactExternal, CompactOwned, Install, Overwrite, Publish, Scatter, Transfer, Truncate};
+        matches!(
+            self,
+            Truncate | Overwrite | CompactExternal | CompactOwned | Publish | Install | Transfer | Scatter
+        )
     }
 }
 
@@ -207,7 +214,7 @@ impl<'a> Planner<'a> {
             Kind::CompactExternal => self.compact_external(),
             Kind::CompactOwned => self.publish(true),
             Kind::Publish => self.publish(false),
-            Kind::Install => vec![vec![self.install()]],
+            Kind::Install | Kind::Transfer => vec![vec![self.install()]],
             Kind::Group => self.guest(),
             Kind::End => self.end(),
             Kind::Refused => vec![self.refused()],

@@ -8,7 +8,7 @@ use crashcheck_core::replay::replay;
 use seawall::internals::Bug;
 use seawall_check::campaign::{crash_failure, first_failure};
 use seawall_check::certificate::{parse_replay, sequence_text};
-use seawall_check::execute::execute;
+use seawall_check::execute::{Run, execute};
 use seawall_check::generate::{Plan, Sequence};
 use seawall_check::media::{FileDamage, Known, Outcome, damaged_files, flip};
 use seawall_check::mutants::{hints, hunt};
@@ -39,6 +39,31 @@ fn every_kind_is_produced_and_a_third_is_structural() {
 fn an_overlap_leaves_nothing_queued() {
     let run = execute(&parse_replay("4096:stall.182,overlap.160,reopen.31").unwrap().0);
     assert!(run.wrong.is_empty(), "{:?}", run.wrong);
+}
+
+/// A campaign spends its time on the crashes of few sequences. Without them there is time for rare mixes of steps.
+#[test]
+fn the_living_handle_passes_sampled_sequences() {
+    let plan = Plan::new(1, 1, 2);
+    let count = std::env::var("SEAWALL_SEQUENCES").map_or(500, |count| count.parse().unwrap());
+    let sampled = (plan.enumerated()..).take(count).map(|number| plan.sequence(number));
+    let once_failed = [
+        "4096:grow.42",
+        "rot.169,rot.28",
+        "grow.52,stall.27,rotate.93,interrupt.49,read-error.18,crowd.188,overwrite.101,truncate.51,rotate.113",
+        "grow.39,restarts.133",
+        "fail-merge.131,compact-owned.69,rot.224,compact-owned.238,compact.108,fail.237",
+        "rot.137,publish.55,merge.102,fail.133",
+        "compact.156,rot.174,publish.23,no-space.28",
+        "grow.62,storm.49,maintain.229,rotate.253,overlap.208,restarts.20,commit.189,merge.144",
+        "4096:rot.137,fail-sync.243",
+        "fail.244,rotate.161,fail.214,overlap.8,group.75,short-write.233",
+        "rotate.64,rot.187,rotate.52,rotate.12,truncate.136,no-space.49",
+    ];
+    let once_failed = once_failed.map(|text| parse_replay(text).unwrap().0);
+    let runs = once_failed.into_iter().chain(sampled).map(|sequence| execute(&sequence));
+    let told = |run: Run| Some(format!("{}: {}", sequence_text(&run.sequence), run.wrong.first()?.text));
+    assert_eq!(runs.filter_map(told).collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]

@@ -319,8 +319,8 @@ impl<V: Vfs> Merger<V> {
         self.live_runs(source).into_iter().flatten().filter(is_slow).map(|run| u64::from(run.count)).sum()
     }
 
-    /// Tells operators how many bytes the sealed segments with live entries have for each live one. Of a segment that was not weighed, the share of its
-    /// entries that are live counts.
+    /// Tells operators how many bytes the sealed segments with live entries have for each live one. Of a segment that was not
+    /// weighed, the share of its entries that are live counts.
     pub(crate) fn measure(&self) {
         // Else a merge is under way, and this is asked when it ends.
         let Ok(weighed) = self.weighed.try_lock() else { return };

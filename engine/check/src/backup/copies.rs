@@ -27,7 +27,7 @@ fn write(backup: &Backup, disk: &MemVfs, purpose: Purpose) -> seawall::Result<Po
 }
 
 /// Writes a backup, which must hold this state.
-pub(super) fn restores(backup: &Backup, state: &State) -> Judged {
+pub(crate) fn restores(backup: &Backup, state: &State) -> Judged {
     let disk = MemVfs::new();
     must("write", write(backup, &disk, Purpose::Original))?;
     judge(disk.image(), Purpose::Original, state, true)

@@ -1,7 +1,8 @@
 //! A copy that somebody else makes of a store that runs, file by file: cp, rsync, tar.
 //!
 //! I own the mixes. Each name is copied at an instant of its own, at which it may not be there. The copy must open with a
-//! state that the store had meanwhile, or name what it lacks (P41). No file changes while it is copied.
+//! state that the store had meanwhile, or name what it lacks (P41). A copy of one instant lacks nothing. In a mix no file changes
+//! while it is copied; in a splice one does.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,7 +12,7 @@ use crashcheck_core::subject::Violation;
 use seawall::Error;
 use seawall::vfs::mem::{Call, Content, Image, MemVfs};
 
-use super::life::{Judged, Life, OPERATIONS, PAST, ensure, must};
+use super::life::{self, Judged, Life, OPERATIONS, PAST, ensure, holds, must};
 use crate::execute::open;
 use crate::judge::{difference, p22};
 use crate::observe::observe;
@@ -25,8 +26,8 @@ pub struct Span {
     versions: Vec<(String, Vec<Option<Content>>)>,
 }
 
-/// Every span with at most so many mixes: with an instant before each call, and longer ones with one after each operation.
-pub fn spans(most: u64) -> Result<Vec<Span>, Violation> {
+/// The disk before each operation and after the last, and before each call of each.
+fn instants() -> Judged<(Vec<Image>, Vec<Vec<Image>>)> {
     let (mut life, seen) = (Life::new(0)?, Arc::new(Mutex::new(Vec::new())));
     let (disk, noted) = (life.disk.clone(), seen.clone());
     life.disk.set_faults(Some(Arc::new(move |_: &Call| {
@@ -41,6 +42,12 @@ pub fn spans(most: u64) -> Result<Vec<Span>, Violation> {
         within[n - 1].dedup();
     }
     life.disk.set_faults(None);
+    Ok((ends, within))
+}
+
+/// Every span with at most so many mixes: with an instant before each call, and longer ones with one after each operation.
+pub fn spans(most: u64) -> Result<Vec<Span>, Violation> {
+    let (ends, within) = instants()?;
     let mut spans = Vec::new();
     for (is_fine, from) in
         [false, true].into_iter().flat_map(|is_fine| (0..OPERATIONS).map(move |from| (is_fine, from)))
@@ -53,6 +60,42 @@ pub fn spans(most: u64) -> Result<Vec<Span>, Violation> {
         spans.extend((from + 1..=OPERATIONS).map(span).take_while(|span| span.mixes() <= most).last());
     }
     Ok(spans)
+}
+
+/// Copies all files at once, before each call: as a snapshot of a volume does.
+pub(super) fn at_once() -> Judged<u64> {
+    let ((_, within), mut cases) = (instants()?, 0);
+    for (n, image) in within.into_iter().enumerate().flat_map(|(n, all)| all.into_iter().map(move |i| (n, i)))
+    {
+        holds(
+            &life::open(&MemVfs::from_image(image), 0)?,
+            &PAST.1[n..=n + 1],
+            "P41",
+            "a copy of one instant",
+        )?;
+        cases += 1;
+    }
+    Ok(cases)
+}
+
+/// One file is read up to a sector, and the rest of it so many operations later. The others are copied before it, or after.
+pub(super) fn spliced(operations: usize) -> Judged<u64> {
+    let ((ends, _), mut cases) = (instants()?, 0);
+    for (from, (early, late)) in ends.iter().zip(&ends[operations..]).enumerate() {
+        for (name, old) in &early.files {
+            let Some(new) = late.files.get(name).filter(|new| *new != old) else { continue };
+            let (old, new) = (old.to_bytes(), new.to_bytes());
+            let differs = |at: &usize| old.get(at - 512..*at) != new.get(at - 512..*at);
+            for at in (512..old.len().min(new.len())).step_by(512).filter(differs) {
+                for mut image in [early.clone(), late.clone()] {
+                    image.put(name, &[&old[..at], &new[at..]].concat());
+                    Span::of(from..from + operations, &[&image]).judge(0)?;
+                    cases += 1;
+                }
+            }
+        }
+    }
+    Ok(cases)
 }
 
 /// Leaves out each segment after each operation. No span reaches that far back.
@@ -109,7 +152,9 @@ impl Span {
 
     fn opens(&self, image: Image) -> Judged {
         let (engine, report) = match open(&MemVfs::from_image(image)) {
-            Err(Error::Corrupt { .. }) => return Ok(()),
+            Err(Error::Corrupt { report }) => {
+                return ensure(!report.lost.is_empty(), "P41", || format!("nothing is named: {report}"));
+            }
             opened => must("open", opened)?,
         };
         let allowed = &PAST.1[self.operations.start..=self.operations.end];

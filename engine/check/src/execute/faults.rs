@@ -139,6 +139,10 @@ impl Host {
 
     /// One write is interrupted or short: nothing may come of it.
     fn disturb_write(&mut self, salt: u8, fault: Fault) {
+        // An earlier error may have struck after its batch was acknowledged.
+        if self.engine().status().poison.is_some() {
+            return self.reopen(false);
+        }
         self.arm(u64::from(salt & 3), &[CallKind::Write], fault);
         self.inner(2 + (salt >> 2) % 6);
         self.disarm();

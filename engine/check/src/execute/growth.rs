@@ -3,7 +3,7 @@
 //! I own what a store must bear after each, also after one that failed (P37): a restart and votes, with no block free.
 //! I do not explore crashes (see the core).
 
-use seawall::vfs::mem::{CallKind, Fault, MemVfs, PAGE};
+use seawall::vfs::mem::{CallKind, Fault, MemVfs};
 use seawall::{Entry, GroupId, Vote};
 use seawall_format::segment::{is_spare, parse_name};
 
@@ -86,7 +86,7 @@ impl Host {
         }
     }
 
-    /// No page of a segment's start costs anything, wherever it begins (P13).
+    /// No page of a segment's start costs anything, at whichever unit it begins (P13).
     fn lose_each_page(&mut self, file: &str) {
         let image = self.disk.0.image();
         let state = |image| {
@@ -94,8 +94,9 @@ impl Host {
             observe(&engine).map(|state| (state, report.lost)).map_err(|e| e.text)
         };
         let (whole, end) = (state(image.clone()), frames(&image, file).first().map_or(0, |batch| batch.at));
+        let unit = usize::try_from(self.unit).expect("small");
         let damaged = |at: &u64| changed(&image, file, |content| content.write(*at, &[0xa5; 4096]));
-        if let Some(at) = (0..end.saturating_sub(4095)).step_by(PAGE).find(|at| state(damaged(at)) != whole) {
+        if let Some(at) = (0..end.saturating_sub(4095)).step_by(unit).find(|at| state(damaged(at)) != whole) {
             self.fault("P13", format!("4,096 other bytes at {at} of {file} cost the state"));
         }
     }

@@ -92,10 +92,12 @@ impl Host {
         self.maintain(0);
         let (image, state) = (self.disk.0.image(), self.history.now().live().clone());
         let sealed = image.files.iter().filter(|(name, _)| name.ends_with(".seg")).rev().skip(1);
-        let (len, files) = sealed.fold((0, 0), |(len, files), (_, content)| (len + content.len, files + 1));
         // Each entry here is a run of its own, and in frames as small as these the padding may double it.
         let entries = state.groups.values().flat_map(|group| group.entries.values());
         let live: u64 = entries.map(|entry| entry.data.len() as u64 + 211).sum();
+        // One that grew with the state may hold more than a merged one can.
+        let sealed = sealed.filter(|(_, content)| content.len.min(2 * live) <= self.segment_bytes);
+        let (len, files) = sealed.fold((0, 0), |(len, files), (_, content)| (len + content.len, files + 1));
         if len > 2 * live + files * (4_500 + 4 * self.unit) || held.is_some() {
             self.fault(
                 "P36",

@@ -6,7 +6,7 @@
 use std::io::Write;
 
 use seawall::Epoch;
-use seawall::vfs::mem::MemVfs;
+use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{Engine, Error, RecoveryReport};
 
 use super::{Host, heal, open};
@@ -104,7 +104,10 @@ impl Host {
         let half = RESTARTS / 2;
         let grown = after[RESTARTS - 1].saturating_sub(after[half - 1]);
         // Header, checkpoint, frame and footer take so many units, which is most of the smallest segments.
-        let most = (self.segment_bytes * 3 / 4).max(5 * self.unit);
+        let votes = self.history.now().live().groups.values().filter_map(|group| group.vote.as_ref());
+        // The state stands in the checkpoint, in its twin and in the footer.
+        let state = 3 * votes.map(|vote| vote.data.len() as u64).sum::<u64>();
+        let most = (self.segment_bytes * 3 / 4).max(5 * self.unit) + state;
         if !self.poisoned && grown > half as u64 * most {
             self.fault("P11", format!("{half} restarts with an entry each took {grown} bytes: {after:?}"));
         }
@@ -115,7 +118,13 @@ impl Host {
         self.tickets.clear();
         self.called.lock().expect("no panic under the lock").clear();
         self.uncalled = 0;
-        match self.try_open() {
+        let mut opened = self.try_open();
+        // Damaged bytes are set aside first, and that needs room.
+        if self.is_damaged() && matches!(opened, Err(Error::NoSpace { .. })) {
+            self.disk.0.set_capacity(None);
+            opened = self.try_open();
+        }
+        match opened {
             Ok((engine, report)) => self.opened(engine, &report),
             // After a sync that lied the error may come now, and a refusal is an answer.
             Err(_) if self.history.now().lied => {}
@@ -124,7 +133,7 @@ impl Host {
     }
 
     pub(crate) fn try_open(&mut self) -> Result<(Engine<PlantedVfs>, RecoveryReport), Error> {
-        self.before_open = self.is_damaged().then(|| self.disk.0.image());
+        self.before_open = self.is_damaged().then(|| [self.disk.0.image(), self.disk.0.durable_image()]);
         open(&self.disk.0)
     }
 
@@ -154,8 +163,9 @@ impl Host {
             let text = difference(&moment.allowed, &seen);
             return self.fault("P1", format!("reopened without a power loss, and {text}"));
         };
-        let before = self.before_open.take();
-        let wrong = before.and_then(|before| false_copy(&before, &self.disk.0.image(), &report.quarantined));
+        let false_by = |before: &Image| false_copy(before, &self.disk.0.image(), &report.quarantined);
+        let wrong =
+            self.before_open.take().and_then(|[cached, durable]| false_by(&durable).and(false_by(&cached)));
         if let Some(wrong) = wrong {
             self.fault("P23", wrong);
         }

@@ -231,7 +231,10 @@ impl Host {
             self.surprise("repair", &e);
             return false;
         }
-        self.compare();
+        // Else an error may be armed, and strike the judge's read.
+        if !self.faulty {
+            self.compare();
+        }
         if self.is_with_peers {
             self.event(Event::Healed);
             self.note_kept();
@@ -276,6 +279,10 @@ impl Host {
     /// reserve, so that once the header is mended all is as it was.
     fn rot_on_full_disk(&mut self, salt: u8) {
         self.maintain(0);
+        // Other damage would have to be set aside too.
+        if self.is_damaged() {
+            return;
+        }
         let image = self.disk.0.image();
         let segments: Vec<&String> = image.files.keys().filter(|name| name.ends_with(".seg")).collect();
         let name = segments[usize::from(salt >> 2) % segments.len()];

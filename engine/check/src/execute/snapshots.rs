@@ -1,0 +1,50 @@
+//! How a snapshot comes into a store: through a writer, or from a peer.
+//!
+//! I own those calls. `issue` is called when all bytes are there, before the pointer is submitted. I judge nothing (see execute).
+
+use std::io::Write;
+
+use seawall::vfs::Vfs;
+use seawall::{CreateOptions, Engine, Error, SnapshotPointer};
+
+use super::{create_options, open};
+use crate::oracle::{Act, What};
+use crate::planted::PlantedVfs;
+
+/// Publishes or installs the snapshot of an act.
+pub(crate) fn write_snapshot<V: Vfs>(
+    engine: &Engine<V>,
+    act: &Act,
+    issue: impl FnOnce(),
+) -> Result<SnapshotPointer, Error> {
+    let (What::Snapshot(snapshot) | What::Install(snapshot)) = &act.what else {
+        unreachable!("only snapshots are written so");
+    };
+    let mut writer = engine.snapshot_writer(act.group, snapshot.id, &snapshot.membership)?;
+    // A reader's chunks are synced several at a time.
+    let (is_install, content) = (matches!(act.what, What::Install(_)), &snapshot.content[..]);
+    let written = if is_install { writer.write_all(content) } else { writer.read_from(content).map(drop) };
+    written.map_err(|source| Error::Io { doing: "write", path: String::new(), source })?;
+    issue();
+    if is_install { writer.install() } else { writer.publish() }
+}
+
+/// Installs it in a peer, and from there by a transfer.
+pub(super) fn receive_snapshot(
+    engine: &Engine<PlantedVfs>,
+    act: &Act,
+    issue: impl FnOnce(),
+) -> Result<SnapshotPointer, Error> {
+    let disk = PlantedVfs::default();
+    Engine::create_in(&disk, &CreateOptions { node: 4, seed: Some([4; 16]), ..create_options(512) })?;
+    let (peer, _) = open(&disk.0)?;
+    peer.create_group(act.group)?;
+    write_snapshot(&peer, act, || ())?;
+    let (sender, receiver) = (peer.snapshot_sender(act.group)?, engine.snapshot_receiver(act.group));
+    for part in receiver.offer(&sender.manifest())? {
+        receiver.put(&sender.chunk(part.hash)?)?;
+    }
+    let received = receiver.finish(&sender.manifest())?;
+    issue();
+    receiver.install(received)
+}
