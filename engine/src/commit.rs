@@ -12,6 +12,7 @@
 //! Nobody waits for a write or a sync but who asked for durability, or for room: they are made under no lock but the
 //! log's, which the writer alone takes (C13). Lock order: front, then catalog or delivery; log, then catalog.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LockResult, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,7 @@ use crate::error::{Error, Result};
 use crate::evidence::Journal;
 use crate::frame::{self, FrameKind};
 use crate::highwater;
+use crate::identity::{self, Feature};
 use crate::log::merge::Merger;
 use crate::log::{Log, LogTail, Segments};
 use crate::options::{Driver, Options};
@@ -29,13 +31,14 @@ use crate::record::{Kind, Record};
 use crate::snapshot::usage::ChunkUse;
 use crate::space::{Content, Space};
 use crate::sync::{Condvar, Mutex, MutexGuard, Process, Worker, lock, unwound};
-use crate::types::{Entry, Epoch, GroupId, Position, SegmentId};
+use crate::types::{Digest, Epoch, Position, SegmentId};
 use crate::vfs::{File, Vfs};
 
 mod awaited;
 mod callbacks;
 mod company;
 mod delivery;
+mod findings;
 mod flush;
 mod front;
 mod leading;
@@ -90,13 +93,18 @@ pub(crate) struct Shared<V: Vfs> {
     /// What the longest segments hold.
     pub(crate) space: Space,
     pub(crate) snapshots: Arc<Mutex<ChunkUse>>,
+    /// Chunks that a read found corrupt, and that were not verified since.
+    pub(crate) suspect_chunks: Mutex<BTreeSet<Digest>>,
+    /// Held while a caller changes the identity or records a finding. A snapshot reader may do that after its handle was
+    /// dropped, so the store is not unlocked meanwhile.
+    small_files: Mutex<()>,
     threads: Mutex<Threads>,
     process: Process,
     /// Callbacks that may block, and those that may not.
     delivery: Mutex<Delivery>,
     signals: Mutex<Delivery>,
     /// Holds the lock of the store, until the handle goes.
-    identity: Mutex<Option<V::File>>,
+    identity: Mutex<Option<Arc<V::File>>>,
 }
 
 #[derive(Default)]
@@ -133,11 +141,13 @@ impl<V: Vfs> Shared<V> {
             options,
             space,
             snapshots: Arc::new(Mutex::new(snapshots)),
+            suspect_chunks: Mutex::default(),
+            small_files: Mutex::default(),
             threads: Mutex::default(),
             process: Process::this(),
             delivery: Mutex::new(Delivery::on_a_thread()),
             signals: Mutex::new(Delivery::at_hand()),
-            identity: Mutex::new(Some(identity)),
+            identity: Mutex::new(Some(identity.into())),
         }
     }
 
@@ -147,7 +157,32 @@ impl<V: Vfs> Shared<V> {
 
     /// Whether the file that holds the lock still has this name.
     pub(crate) fn lock_is_named(&self, name: &str) -> bool {
-        lock(&self.identity).as_ref().is_none_or(|file| file.is_named(name).unwrap_or(true))
+        let is_named =
+            || lock(&self.identity).as_ref().is_none_or(|file| file.is_named(name).unwrap_or(true));
+        // While a feature is being enabled, the name may belong to the next lock file already.
+        is_named() || self.small_files.try_lock().map_or(true, |_idle| is_named())
+    }
+
+    /// Records a format feature in the identity file, and moves the lock to the new file.
+    pub(crate) fn add_feature(&self, feature: Feature) -> Result<()> {
+        let _alone = lock(&self.small_files);
+        self.check_writable()?;
+        let (vfs, old) = (&self.segments.vfs, lock(&self.identity).clone().ok_or(Error::Closed)?);
+        let added = identity::replace(vfs, &*old, feature).and_then(|new| {
+            *lock(&self.identity) = Some(new.into());
+            identity::sync_name(vfs)
+        });
+        added.inspect_err(|e| self.poison_on(e))
+    }
+
+    /// Fails if the handle is poisoned or closed.
+    pub(crate) fn check_writable(&self) -> Result<()> {
+        let front = self.front();
+        match &front.poison {
+            Some(cause) => Err(Error::Poisoned { cause: cause.clone() }),
+            None if front.closed => Err(Error::Closed),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn log(&self) -> MutexGuard<'_, Log<V>> {
@@ -529,6 +564,7 @@ impl<V: Vfs> Shared<V> {
             drop(thread.join());
         }
         delivery::end(&self.delivery);
+        drop(lock(&self.small_files));
         lock(&self.identity).take();
     }
 }
@@ -537,11 +573,6 @@ impl<V: Vfs> Shared<V> {
 pub(crate) struct Turn<'a, V: Vfs>(&'a Shared<V>);
 
 impl<V: Vfs> Turn<'_, V> {
-    /// As [`Log::repair`].
-    pub(crate) fn repair(&self, group: GroupId, entry: &Entry) -> Result<Option<bool>> {
-        self.change("repair", |log| log.repair(group, entry))
-    }
-
     /// Changes the files of the log.
     pub(crate) fn change<T>(
         &self,

@@ -8,23 +8,20 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU32, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use crate::commit::{Flush, Front, Lack, Shared, Ticket};
 use crate::error::{Error, OverloadReason, Result};
 use crate::facts::gather;
 use crate::identity;
+use crate::log::Priority;
 use crate::mirror::Tended;
 use crate::options::{CreateOptions, Driver, Options};
 use crate::planted::Bug;
 use crate::recovery::{self, Recovered};
-use crate::report::{Misread, RecoveryReport};
+use crate::report::{Lost, Misread, RecoveryReport};
 use crate::segment::Seal;
-use crate::snapshot::DIR as SNAPSHOTS;
-use crate::snapshot::SnapshotSpec;
-use crate::snapshot::builder::SnapshotBuilder;
-use crate::snapshot::reader::SnapshotReader;
 use crate::space::{Content, Space};
 use crate::status::{GroupStatus, Status};
 use crate::submit::{Op, SubmittedGroup, Weight, WriteBatch, examine};
@@ -39,18 +36,20 @@ use crate::vfs::os::OsVfs;
 mod backup;
 mod claim;
 mod damage;
+mod features;
 mod mirror;
 mod pinned;
 mod reads;
+mod repair;
 mod replacement;
 mod restore;
 mod snapshots;
+mod space;
 mod submitted;
 mod transfer;
 
 pub use claim::Claim;
 pub use damage::Scrubbed;
-use snapshots::Place;
 pub use snapshots::SnapshotWriter;
 use submitted::Written;
 pub use transfer::{Received, SnapshotReceiver, SnapshotSender};
@@ -60,8 +59,12 @@ pub struct Engine<V: Vfs = OsVfs> {
     shared: Arc<Shared<V>>,
     shape: Shape,
     epoch: Epoch,
+    /// The bits of the store's format features.
+    features: AtomicU32,
     /// Where the last scrub ended; held by the one that runs.
     scrubbed: Mutex<Option<damage::Scrub>>,
+    /// Corrupt entries that a read has recorded, and that the next scrub is still to report.
+    found_by_reads: Mutex<BTreeMap<(GroupId, Index), Lost>>,
     /// Unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
     transfers: transfer::Transfers<V>,
@@ -120,7 +123,7 @@ impl<V: Vfs> Engine<V> {
         let shape = found.shape;
         options.check_expected(&shape.identity)?;
         let space = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes));
-        let Recovered { log, mut report, blocking, usage } = recovery::again_if_vanished(|| {
+        let (Recovered { log, mut report, blocking, usage }, suspects) = recovery::again_if_vanished(|| {
             let look = gather(&vfs, &shape)?;
             if look.facts.is_side {
                 return Err(Error::OneSide);
@@ -133,10 +136,14 @@ impl<V: Vfs> Engine<V> {
             let misread = &mut verdict.report.misread;
             misread.extend(Misread::all(identity::NAME, &found.misread));
             let has_snapshots = look.facts.has_snapshots;
-            let snapshots = recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
+            let mut snapshots =
+                recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
+            let suspects =
+                recovery::check_suspects(&vfs, &look.facts, &shape, &verdict.after, &mut snapshots)?;
             let plan = recovery::accept(verdict, &look.facts, snapshots, &options)?;
             check_state(state, &space)?;
             recovery::apply(&vfs, (&lock, found), &look, plan, &options)
+                .map(|recovered| (recovered, suspects))
         })?;
         metrics::gauge!("commit_index_monotonic").set(1.0);
         metrics::counter!("seawall_invariant_violations").absolute(0);
@@ -145,14 +152,29 @@ impl<V: Vfs> Engine<V> {
         let mut front = Front::new(&log, &space);
         front.blocked = blocking;
         let shared = Arc::new(Shared::new(front, log, options, space, usage, lock));
+        *crate::sync::lock(&shared.suspect_chunks) = suspects;
+        shared.note_snapshot_sizes();
         shared.attend_reserve().inspect_err(|_| shared.shut())?;
         let caveat = shared.segments.vfs.caveat().map_err(Error::io("look at", "the file system"))?;
         report.caveat = caveat.or(report.caveat);
-        let (scrubbed, writers, claims) = Default::default();
+        let (scrubbed, found_by_reads, writers, claims) = Default::default();
         let replacement = found.is_replacement.then(Mutex::default);
         let transfers = transfer::Transfers::new(&shared);
+        let (features, mirror) = (found.features.into(), None);
         Ok((
-            Self { shared, shape, epoch, scrubbed, writers, transfers, claims, replacement, mirror: None },
+            Self {
+                shared,
+                shape,
+                epoch,
+                features,
+                scrubbed,
+                found_by_reads,
+                writers,
+                transfers,
+                claims,
+                replacement,
+                mirror,
+            },
             report,
         ))
     }
@@ -271,7 +293,7 @@ impl<V: Vfs> Engine<V> {
         loop {
             let mut front = self.shared.front();
             let Some(lack) = self.admit(&mut front, group, &weight)? else { return Ok(front) };
-            match (self.shared.make_room(front, lack), lack) {
+            match (self.shared.make_room(front, lack, priority(&weight)), lack) {
                 // It may add less than it seems: a long vote in place of another.
                 (Err(Error::NoSpace { .. }), Lack::Floor(_)) if weight.growth > 0 => weight.growth = 0,
                 (Err(Error::NoSpace { .. }), _) if self.try_end_stale_offers() => {}
@@ -308,6 +330,9 @@ impl<V: Vfs> Engine<V> {
         let share = if several { front.groups.get(group).map_or(0, |line| line.share) } else { 0 };
         if share > 0 && share + bytes > options.max_in_flight_bytes / 2 {
             return overloaded(OverloadReason::GroupShare, share + bytes - options.max_in_flight_bytes / 2);
+        }
+        if front.is_in_headroom && priority(weight) == Priority::Normal {
+            return Ok(Some(Lack::Headroom));
         }
         Ok(self.shared.missing_room(front, &weight.content, weight.growth))
     }
@@ -457,50 +482,11 @@ impl<V: Vfs> Engine<V> {
             mirror.maintain();
         }
         self.end_stale_offers();
+        self.try_recheck_snapshots();
         // First, for on a full disk it makes room.
         let policy = self.shared.options.merge.filter(|_| self.shared.options.driver == Driver::Caller);
         let merged = policy.map_or(Ok(false), |policy| self.shared.merge(&policy));
         self.shared.maintain().and(merged.map(drop))
-    }
-
-    /// A writer for a snapshot of a group at `id`. Nothing counts until it is published or installed. At most 64
-    /// may be unfinished, and the first four of them have threads of their own.
-    ///
-    /// # Errors
-    /// `Overloaded` if there are as many already.
-    pub fn snapshot_writer(
-        &self,
-        group: GroupId,
-        id: LogId,
-        membership: &[u8],
-    ) -> Result<SnapshotWriter<'_, V>> {
-        let incarnation = self.group(group)?.incarnation;
-        let (place, threads) = Place::take(&self.writers)?;
-        self.try_end_stale_offers();
-        let (identity, membership) = (self.shape.identity, membership.to_vec());
-        let spec = SnapshotSpec { identity, group, incarnation, id, membership };
-        let vfs = self.shared.segments.vfs.clone();
-        let options = &self.shared.options;
-        let known = self.shared.snapshots.clone();
-        let builder = SnapshotBuilder::new(vfs, spec, options.zstd_level, options.chunk_bytes, known);
-        let builder = builder.map_err(Error::io("start", SNAPSHOTS))?;
-        let builder = builder.on_threads(if threads { options.packing_threads() } else { 0 });
-        Ok(SnapshotWriter { engine: self, builder, group, id, place })
-    }
-
-    /// The pointer to a group's snapshot.
-    pub fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotPointer>> {
-        Ok(self.group(group)?.snapshot)
-    }
-
-    /// A reader of a group's owned snapshot.
-    pub fn snapshot_reader(&self, group: GroupId) -> Result<SnapshotReader<V>> {
-        let pointer = self.snapshot(group)?.filter(|p| p.owner == SnapshotOwner::Owned);
-        let pointer = pointer.ok_or(Error::NoSnapshot { group })?;
-        let vfs = self.shared.segments.vfs.clone();
-        let known = &self.shared.snapshots;
-        let reader = SnapshotReader::open_pinned(&vfs, &self.shape.identity, pointer.digest, known)?;
-        Ok(reader.on_threads(self.shared.options.unpacking_threads()))
     }
 
     /// How the store stands; works on a poisoned handle too.
@@ -615,6 +601,11 @@ impl<V: Vfs> Drop for Engine<V> {
         self.shared.shut();
         self.mirror.as_deref().inspect(|mirror| mirror.end());
     }
+}
+
+/// Whether a batch may take the space that is kept for the next snapshot.
+fn priority(weight: &Weight) -> Priority {
+    if weight.is_urgent || weight.content.is_control() { Priority::Urgent } else { Priority::Normal }
 }
 
 /// The state of all groups must fit a checkpoint.

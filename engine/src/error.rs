@@ -346,6 +346,14 @@ pub enum Error {
         /// The group.
         group: GroupId,
     },
+    /// A snapshot writer or a guarded batch was made for a group that has been removed since. Nothing was changed.
+    #[error(
+        "group {group} was removed and created again since this handle was made; drop the handle and make a new one"
+    )]
+    StaleHandle {
+        /// The group.
+        group: GroupId,
+    },
     /// The group is there already.
     #[error("group {group} exists already")]
     GroupExists {

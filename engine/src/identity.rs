@@ -1,11 +1,10 @@
 //! The identity file: whose store this is, kept twice, and the inode that the lock is on.
 //!
-//! I own the file `IDENTITY`. (D1) It is written once, by `create`, whose last step gives it its
-//! name: a store without it was never finished, or is damaged. (D2) It holds two copies 4 KiB apart;
-//! either is enough. I do not know segments.
+//! `create` gives the file its name as its last step, so a store without it was never finished, or is corrupt (D1). The
+//! file holds two copies 4 KiB apart, and either is enough (D2). Enabling a feature replaces the whole file by a rename.
 
 use seawall_format::FORMAT_VERSION;
-use seawall_format::identity::{Copy, SECOND_COPY, decode};
+use seawall_format::identity::{Copy, EXACT_PAYLOADS, SECOND_COPY, decode, features, with_features};
 pub(crate) use seawall_format::identity::{FILE_LEN, NAME, NEW_NAME, REPLACEMENT, encode};
 
 use crate::error::{Error, Result};
@@ -17,6 +16,28 @@ use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, write_all_at};
 /// How often others get a turn before a lock counts as held, or a file as left.
 const TURNS: usize = 200;
 
+/// An optional part of the storage format. A release that does not know a feature refuses a store that has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Feature {
+    /// `seawall-openraft` may store payloads in its own encoding, which preserves every serde value and stores bytes at
+    /// their own size. Without it, payloads are MessagePack.
+    ExactPayloads,
+}
+
+impl Feature {
+    pub(crate) fn bit(self) -> u32 {
+        match self {
+            Self::ExactPayloads => EXACT_PAYLOADS,
+        }
+    }
+
+    pub(crate) fn all_in(bits: u32) -> Vec<Self> {
+        [Self::ExactPayloads].into_iter().filter(|feature| bits & feature.bit() != 0).collect()
+    }
+}
+
 /// The identity as it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identified {
@@ -26,6 +47,8 @@ pub struct Identified {
     pub mend: Option<Vec<u8>>,
     /// Whether the store replaces a lost one.
     pub is_replacement: bool,
+    /// The bits of its [`Feature`]s.
+    pub features: u32,
     /// Feature bits that a writer must know, and this program does not.
     pub unknown_to_write: u32,
     /// Where bytes were wrong when they were first read.
@@ -57,6 +80,7 @@ fn identify(raw: &[u8], len: usize) -> Result<Identified> {
                 shape: *shape,
                 mend,
                 is_replacement,
+                features: features(whole),
                 unknown_to_write,
                 misread: Vec::new(),
             });
@@ -157,4 +181,29 @@ pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
 pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
     write_all_at::<V>(file, whole, 0).map_err(Error::space("mending the identity", NAME))?;
     file.sync_all().map_err(Error::io("sync", NAME))
+}
+
+/// Replaces the identity file with one that also has `feature`, and returns the new file with the lock on it. The caller
+/// holds the lock on `old`, and must [`sync_name`] before it relies on the feature.
+pub(crate) fn replace<V: Vfs>(vfs: &V, old: &V::File, feature: Feature) -> Result<V::File> {
+    const DOING: &str = "enabling a format feature";
+    let mut raw = vec![0; FILE_LEN];
+    read_exact_at(old, &mut raw, 0).map_err(Error::io("read", NAME))?;
+    let whole = identify(&raw, FILE_LEN)?.mend.unwrap_or(raw);
+    match vfs.remove(NEW_NAME) {
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(Error::io("remove", NEW_NAME)(e)),
+        _ => {}
+    }
+    let file = vfs.create(NEW_NAME).map_err(Error::space(DOING, NEW_NAME))?;
+    lock_new::<V>(&file)?;
+    write_all_at::<V>(&file, &with_features(&whole, feature.bit()), 0)
+        .map_err(Error::space(DOING, NEW_NAME))?;
+    file.sync_all().map_err(Error::space(DOING, NEW_NAME))?;
+    vfs.rename(NEW_NAME, NAME).map_err(Error::io("rename to", NAME))?;
+    Ok(file)
+}
+
+/// Makes what [`replace`] did durable.
+pub(crate) fn sync_name<V: Vfs>(vfs: &V) -> Result<()> {
+    vfs.sync_dir("").map_err(Error::io("sync the directory for", NAME))
 }

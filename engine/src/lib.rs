@@ -73,6 +73,7 @@ pub mod vfs;
 pub use commit::{Flush, Synced, Ticket, TicketFuture};
 pub use engine::{Claim, Engine, Received, Scrubbed, SnapshotReceiver, SnapshotSender, SnapshotWriter};
 pub use error::{Error, OverloadReason, Result};
+pub use identity::Feature;
 pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store, VerifyReport};
 pub use options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, Witness};
 pub use report::{Lost, MaybeAcked, Misread, RecoveryReport, Repair, Tail};
@@ -89,7 +90,7 @@ pub use sides::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
 pub use snapshot::SnapshotFault;
 pub use snapshot::reader::SnapshotReader;
 pub use snapshot::wire::{Refusal, is_manifest};
-pub use status::{GroupStatus, MergeStatus, Status};
+pub use status::{GroupStatus, MergeStatus, SpaceStatus, Status};
 pub use submit::WriteBatch;
 
 #[cfg(doctest)]

@@ -37,7 +37,7 @@ pub(crate) mod spares;
 mod start;
 
 pub(crate) use readable::Readable;
-pub(crate) use segments::{Catalog, GIVEN_UP, Pace, Segments};
+pub(crate) use segments::{Catalog, GIVEN_UP, Pace, Priority, Segments};
 pub(crate) use start::start_segment;
 
 use file_cache::FileCache;
@@ -260,7 +260,7 @@ impl<V: Vfs> Log<V> {
         let segments = &self.segments;
         let (spares, open) = segments.catalog().prepared();
         if spares <= keep || open == 0 {
-            segments.add_spare(keep + 1, Pace::AtOnce)?;
+            segments.add_spare(keep + 1, Pace::AtOnce, Priority::Urgent)?;
             segments.open_spares(1)?;
         }
         Ok(segments.catalog().take_spare().expect("the writer alone takes one"))

@@ -8,33 +8,28 @@
 //! nor what becomes of the log later (see engine).
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 mod apply;
 mod decide;
 mod lost;
 mod mended;
+mod snapshots;
 mod stale;
 
 pub(crate) use apply::{Recovered, apply};
 pub(crate) use decide::{Verdict, decide};
 pub(crate) use mended::{mended, proven, was_rotated};
-
-use seawall_format::snapshot::FileName;
+pub(crate) use snapshots::{check_chunks, check_snapshots, check_suspects, owned};
 
 use crate::error::{Error, Result};
 use crate::facts::Facts;
 use crate::index::Index;
 use crate::options::{Options, RecoveryPolicy, Witness};
-use crate::report::{Lost, Misread, RecoveryReport};
+use crate::report::{Lost, RecoveryReport};
 use crate::scan::Vanished;
 use crate::segment::EntryRef;
-use crate::snapshot::DIR as SNAPSHOTS;
-use crate::snapshot::SnapshotFault;
-use crate::snapshot::reader::SnapshotReader;
-use crate::state::{Group, Groups};
-use crate::types::{Digest, FULL, GroupId, Index as EntryNumber, SegmentId, Shape, SnapshotOwner};
-use crate::vfs::Vfs;
+use crate::state::Groups;
+use crate::types::{FULL, Index as EntryNumber, SegmentId};
 
 /// A verdict that an open goes on with. [`accept`] alone makes one.
 pub(crate) struct Plan {
@@ -108,55 +103,6 @@ fn check_witness(facts: &Facts, verdict: &Verdict, witness: &Witness) -> Result<
         }
     }
     Ok(())
-}
-
-/// Checks that every owned snapshot's manifest holds and its chunks are there; names those that are
-/// not, and notes in `misread` where a manifest was wrong at first. The chunks' bytes are checked when they are read.
-pub(crate) fn check_snapshots<V: Vfs>(
-    vfs: &V,
-    shape: &Shape,
-    groups: &Groups,
-    has_directory: bool,
-    misread: &mut Vec<Misread>,
-) -> Result<Vec<Lost>> {
-    if !has_directory {
-        return Ok(vec![Lost::File { name: SNAPSHOTS.into() }]);
-    }
-    let mut names = None;
-    let mut lost = Vec::new();
-    // Nothing is read twice because it is named twice.
-    let mut whole = BTreeMap::new();
-    for (group, digest, index) in owned(groups.iter().map(|(id, g)| (*id, g))) {
-        if names.is_none() {
-            names = Some(vfs.list(SNAPSHOTS).map_err(Error::io("list", SNAPSHOTS))?);
-        }
-        let names: &Vec<String> = names.as_ref().expect("just listed");
-        let there = |hash: &Digest| names.binary_search(&format!("{hash}.chunk")).is_ok();
-        if let Entry::Vacant(unknown) = whole.entry(digest) {
-            unknown.insert(match SnapshotReader::open(vfs, &shape.identity, digest) {
-                Ok(reader) => {
-                    misread.extend(Misread::all(&FileName::Manifest(digest).path(), &reader.misread));
-                    reader.chunks().iter().all(|c| there(&c.hash))
-                }
-                Err(fault @ SnapshotFault::Unreadable { .. }) => return Err(fault.into()),
-                Err(_) => false,
-            });
-        }
-        if !whole[&digest] {
-            lost.push(Lost::SnapshotPointer { group, index });
-        }
-    }
-    Ok(lost)
-}
-
-/// The owned snapshots that pointers name.
-pub(crate) fn owned<'a>(
-    groups: impl Iterator<Item = (GroupId, &'a Group)>,
-) -> impl Iterator<Item = (GroupId, Digest, EntryNumber)> {
-    groups.filter_map(|(id, g)| {
-        let (_, p) = g.snapshot.filter(|(_, p)| p.owner == SnapshotOwner::Owned)?;
-        Some((id, p.digest, p.id.index))
-    })
 }
 
 /// What a read-only open sees: the state with everything that was written, marked by the reader.

@@ -128,6 +128,11 @@ impl Lost {
             Self::Unnamed { .. } | Self::State { .. } | Self::File { .. } => None,
         }
     }
+
+    /// Whether this entry is among the lost ones.
+    pub(crate) fn holds_entry(&self, group: GroupId, index: Index) -> bool {
+        matches!(self, Self::Entries { group: of, from, to, .. } if *of == group && (*from..=*to).contains(&index))
+    }
 }
 
 /// Damage that redundancy made good.

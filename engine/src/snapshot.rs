@@ -14,6 +14,7 @@
 mod ahead;
 pub(crate) mod builder;
 pub(crate) mod collect;
+pub(crate) mod footprint;
 pub(crate) mod incoming;
 pub(crate) mod reader;
 pub(crate) mod usage;
@@ -23,7 +24,7 @@ mod writer;
 use std::io;
 
 pub(crate) use seawall_format::snapshot::{DIR, SnapshotSpec};
-use seawall_format::snapshot::{Flaw, VERSION};
+use seawall_format::snapshot::{FileName, Flaw, VERSION};
 use serde::Serialize;
 
 use crate::vfs::{OutOfDescriptors, is_full};
@@ -101,6 +102,12 @@ impl SnapshotFault {
         }
     }
 
+    /// The file, if it is corrupt or missing. A failed read and a newer format are no corruption.
+    pub(crate) fn corrupt_file(&self) -> Option<FileName> {
+        let is_corrupt = !matches!(self, Self::Unreadable { .. } | Self::Unsupported { .. });
+        parse_path(self.file()).filter(|_| is_corrupt)
+    }
+
     /// What to do about it.
     pub(crate) fn advice(&self) -> &'static str {
         match self {
@@ -146,6 +153,11 @@ impl From<SnapshotFault> for io::Error {
         };
         io::Error::new(kind, fault)
     }
+}
+
+/// The snapshot file at a path that is relative to the store.
+pub(crate) fn parse_path(path: &str) -> Option<FileName> {
+    FileName::parse(path.strip_prefix(DIR)?.strip_prefix('/')?)
 }
 
 fn kind_name<S: serde::Serializer>(kind: &io::ErrorKind, s: S) -> Result<S::Ok, S::Error> {

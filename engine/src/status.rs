@@ -46,6 +46,20 @@ pub struct MergeStatus {
     pub held: Option<String>,
 }
 
+/// How much room the log has left: see [`Engine::space`](crate::Engine::space).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct SpaceStatus {
+    /// Free bytes of the file system.
+    pub available_bytes: u64,
+    /// How many of them the log leaves for the next snapshot.
+    pub snapshot_headroom_bytes: u64,
+    /// About how many more bytes the log can take before entries are refused, preallocated segments included.
+    pub appendable_bytes: u64,
+    /// The log can grow by less than a quarter of its size, or by less than its shortest segment.
+    pub is_low: bool,
+}
+
 /// A store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Status {

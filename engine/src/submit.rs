@@ -245,7 +245,10 @@ impl<P: Present> Examined<'_, P> {
                 Op::Remove => self.remove::<V>(group)?,
                 Op::Snapshot(pointer) => self.snapshot::<V>(group, pointer)?,
                 Op::Install(pointer) => self.install::<V>(group, pointer)?,
-                Op::Vouch | Op::Taken => {}
+                Op::Expect(expected) if self.group(group)?.incarnation != expected => {
+                    return Err(Error::StaleHandle { group });
+                }
+                Op::Expect(_) | Op::Vouch | Op::Taken => {}
             }
             ops = &mut ops[1..];
         }

@@ -632,7 +632,7 @@ fn a_snapshot_is_healed_chunk_by_chunk() {
         assert_eq!(engine.lost().len(), left);
     }
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
-    assert_eq!(acts(&vfs), [Act::Created, Act::RestoredChunk, Act::RestoredChunk]);
+    assert_eq!(acts(&vfs), [Act::Created, Act::Found, Act::Found, Act::RestoredChunk, Act::RestoredChunk]);
     let kept = vfs.image().files.keys().filter(|n| n.starts_with("quarantine/")).count();
     assert_eq!(kept, 1, "the one that was there is set aside");
     drop(engine);

@@ -77,13 +77,15 @@ fn a_disk_that_errs_is_an_error_and_no_damage() {
     assert!(matches!(error, Error::Snapshot { fault: SnapshotFault::Unreadable { .. } }), "{error:?}");
     assert!(error.to_string().ends_with("mend that, then try again"), "{error}");
     vfs.set_faults(None);
+    assert_eq!(engine.lost(), []);
+    engine.append(G, &[entry(LAST + 1)]).unwrap();
     let files = vfs.list("snapshots").unwrap();
     let manifest = files.iter().find(|name| name.ends_with(".manifest")).unwrap();
     vfs.remove(&format!("snapshots/{manifest}")).unwrap();
     let error = engine.snapshot_reader(G).map(drop).unwrap_err();
     assert!(error.to_string().ends_with("fetch the snapshot from a peer"), "{error}");
     assert_eq!(read(1).unwrap(), [entry(1)]);
-    engine.append(G, &[entry(LAST + 1)]).unwrap();
+    assert!(matches!(engine.append(G, &[entry(LAST + 2)]), Err(Error::Blocked { .. })));
 }
 
 #[test]

@@ -167,6 +167,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "error",
             "evidence",
             "highwater",
+            "identity",
             "log",
             "options",
             "planted",

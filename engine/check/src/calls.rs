@@ -38,7 +38,7 @@ const TRIED: usize = 48;
 /// of some it is only the error that can be ignored, or only the absence that is not seen.
 pub const EXPLAINED: &str = "\
 the file is then created, which fails as long as it is there
-    evidence.rs open remove; log/repair.rs exchange remove; log/spares.rs prepare remove
+    evidence.rs open remove; log/repair.rs replace remove; identity.rs replace remove; log/spares.rs prepare remove
     snapshot/writer.rs write_file remove
 the new segment's name is synced, in the same directory, before any byte is changed that an event names
     evidence.rs open sync_dir; highwater.rs open_or_create sync_dir
@@ -55,7 +55,7 @@ after a crash the damage is there again, and is named and mended again
 the first copy is there, or all other parts; this one counts where a second fault takes those
     log.rs put write_at 2; log/start.rs start_segment write_at 2
 a trailer that counts too much damage makes the next open look
-    log/repair.rs exchange write_at 2
+    log/repair.rs write_copy write_at 2
 a spare is given a segment's name, and the directory synced, before a byte is written to it
     log/spares.rs prepare sync_dir; recovery/apply.rs clear_unfinished sync_dir
 the same; and an open needs nothing of a dead segment that was emptied
@@ -72,7 +72,9 @@ the first sync of a frame makes the length durable; this one keeps that short
     log/spares.rs settle sync_all
 keeps the syncs of others short; all of the file is synced in the end
     log/spares.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
-    the absence of log/merge/write.rs put sync_data
+    the absence of log/merge/write.rs put sync_data; log/repair.rs copy sync_data
+no sequence enables a feature: engine/tests/features.rs judges each crash state and each failing call of that
+    identity.rs replace sync_all; identity.rs sync_name sync_dir
 to sync a directory makes its own name durable on the file systems that are known
     quarantine.rs keep sync_dir
 it matters after an earlier open that could neither sync the copy nor remove it

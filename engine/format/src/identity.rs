@@ -22,6 +22,11 @@ pub const FILE_LEN: usize = 8192;
 /// A feature bit that a writer must know: the store replaces a lost one.
 pub const REPLACEMENT: u32 = 1;
 
+/// A feature bit that a reader must know: the openraft adapter's payloads may be in its exact encoding.
+pub const EXACT_PAYLOADS: u32 = 1;
+/// The feature bits for readers that this program knows.
+const KNOWN_FEATURES: u32 = EXACT_PAYLOADS;
+
 /// Until the version is final, the last byte rises with each change that would misread an earlier store.
 const MAGIC: [u8; 8] = *b"SEAWALL\x01";
 
@@ -82,6 +87,26 @@ pub fn encode(shape: &Shape, read_only: u32) -> Vec<u8> {
     twice(&raw)
 }
 
+/// The feature bits that a reader must know, of a file that [`Copy::Good`] holds.
+#[must_use]
+pub fn features(file: &[u8]) -> u32 {
+    CopyBytes::take(&mut &file[..]).map_or(0, |copy| copy.refuse)
+}
+
+/// A file that [`Copy::Good`] holds, with more feature bits that a reader must know. All other bytes stay.
+///
+/// # Panics
+/// If it is no such file.
+#[must_use]
+pub fn with_features(file: &[u8], bits: u32) -> Vec<u8> {
+    let mut copy = CopyBytes::take(&mut &file[..]).expect("a good copy");
+    let mut raw = file[..copy.length as usize].to_vec();
+    copy.refuse |= bits;
+    copy.put(&mut &mut raw[..]);
+    seal(&mut raw, 0);
+    twice(&raw)
+}
+
 /// The file that holds a copy twice.
 fn twice(copy: &[u8]) -> Vec<u8> {
     let mut file = vec![0; FILE_LEN];
@@ -125,8 +150,8 @@ pub fn decode(raw: &[u8]) -> Copy {
     if copy.version != FORMAT_VERSION {
         return Copy::Newer(copy.version);
     }
-    if copy.refuse != 0 {
-        return Copy::Features(copy.refuse);
+    if copy.refuse & !KNOWN_FEATURES != 0 {
+        return Copy::Features(copy.refuse & !KNOWN_FEATURES);
     }
     let CopyBytes { unit, halvings, cluster, node, store, read_only, .. } = copy;
     let size = u64::from(copy.size);

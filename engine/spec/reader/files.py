@@ -31,7 +31,7 @@ def identity_copy(copy):
     if u32(copy, 8) != VERSION:
         return NEWER
     _, _, _, _, _, refuse, unit, size, halvings, cluster, node, store, _ = IDENTITY.unpack_from(copy)
-    if refuse:
+    if refuse & ~1:
         return FEATURES
     if unit not in (512, 4096) or size % 4096 or size > LARGEST or size >> halvings < SMALLEST:
         return DAMAGED

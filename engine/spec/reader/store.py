@@ -383,7 +383,9 @@ class Look:
             if pointer is None or pointer[3] != OWNED:
                 continue
             found = self.snapshots.manifest(pointer[4])
-            if isinstance(found, str) or any(chunk_path(hash_) not in self.files for hash_, _ in found.chunks):
+            if isinstance(found, str) or found.incarnation != self.groups[id_].incarnation:
+                self.lost.append(("snapshot", id_, pointer[1]))
+            elif any(chunk_path(hash_) not in self.files for hash_, _ in found.chunks):
                 self.lost.append(("snapshot", id_, pointer[1]))
 
     def entry(self, group, index):

@@ -16,7 +16,6 @@ use crate::log::{Log, LogTail};
 use crate::record::Record;
 use crate::report::Lost;
 use crate::space::{Content, Space};
-use crate::state::Groups;
 use crate::submit::{Draft, SubmittedGroup, SubmittedGroups};
 use crate::types::{GroupId, Outcome, Position, SegmentId};
 use crate::vfs::Vfs;
@@ -196,6 +195,8 @@ pub(crate) struct Front {
     pub(crate) space: Space,
     /// The batch that is examined may need a segment of the reserve: it shares no frame with entries.
     pub(super) is_of_reserve: bool,
+    /// An urgent batch took space that is kept for the next snapshot. Ordinary entries must not use the rest of it.
+    pub(crate) is_in_headroom: bool,
     /// Memory for the next frames.
     spare: SmallVec<[Box<Frame>; KEPT_FRAMES]>,
     /// What the next frames find, as of the last one that was written; there may be more spares by now.
@@ -242,6 +243,7 @@ impl Front {
             peak: log.shape.grows().then_some(state),
             space: Space::of(&log.shape, log.segments.catalog().lengths.floor, limits.frame),
             is_of_reserve: false,
+            is_in_headroom: false,
             spare: SmallVec::new(),
             tail,
             paused: 0,
@@ -255,11 +257,6 @@ impl Front {
             latest: Instant::now(),
             without_room: Vec::new(),
         }
-    }
-
-    /// The state of every group, as submitted.
-    pub(crate) fn states(&self) -> Groups {
-        self.groups.ascending().map(|(id, line)| (id, line.state.clone())).collect()
     }
 
     /// What became of the stream up to a position, if it is settled.

@@ -7,11 +7,13 @@
 use std::sync::Arc;
 
 use super::{Front, Shared};
-use crate::error::Result;
-use crate::log::{Catalog, Log, LogTail};
+use crate::error::{Error, Result};
+use crate::log::{Catalog, Log, LogTail, Priority, Segments};
 use crate::options::{Driver, RESERVED_SEGMENTS};
 use crate::planted::Bug;
+use crate::snapshot::footprint;
 use crate::space::{Content, Space};
+use crate::sync::lock;
 use crate::types::Position;
 use crate::vfs::Vfs;
 
@@ -22,6 +24,8 @@ pub(crate) enum Lack {
     Floor(u64),
     /// So many segments must be prepared, and so many of them open.
     Spares { most: usize, open: usize },
+    /// The space that is kept for the next snapshot must be free again.
+    Headroom,
 }
 
 impl<V: Vfs> Shared<V> {
@@ -86,7 +90,7 @@ impl<V: Vfs> Shared<V> {
             let Some(lack) = self.missing_room(&mut front, &entry, 0) else { break turn };
             front.tail = before;
             drop((front, turn));
-            self.make_room(self.front(), lack)?;
+            self.make_room(self.front(), lack, Priority::Urgent)?;
         };
         let sealed = turn.change("seal", |log| {
             if log.position > log.active.header.cut {
@@ -99,14 +103,31 @@ impl<V: Vfs> Shared<V> {
     }
 
     /// Makes what is missing.
-    pub(super) fn supply(&self, lack: Lack, durable: Position) -> Result<()> {
+    pub(super) fn supply(&self, lack: Lack, durable: Position, priority: Priority) -> Result<()> {
+        self.measure_snapshots();
+        match self.try_supply(lack, durable, Priority::Normal) {
+            Err(Error::NoSpace { .. }) if priority == Priority::Urgent && self.segments.has_headroom() => {
+                self.try_supply(lack, durable, Priority::Urgent)?;
+                self.front().is_in_headroom = true;
+                Ok(())
+            }
+            supplied => supplied,
+        }
+    }
+
+    fn try_supply(&self, lack: Lack, durable: Position, priority: Priority) -> Result<()> {
         match lack {
+            Lack::Headroom => {
+                self.segments.recycle(durable)?;
+                self.segments.check_headroom(0, priority)?;
+                self.front().is_in_headroom = false;
+            }
             Lack::Floor(floor) => {
                 self.segments.recycle(durable)?;
-                self.segments.raise_floor(floor)?;
+                self.segments.raise_floor(floor, priority)?;
             }
             Lack::Spares { most, open } => {
-                self.segments.provide(most, open, durable)?;
+                self.segments.provide(most, open, durable, priority)?;
                 // Nobody else may do it.
                 if self.options.driver == Driver::Caller {
                     self.segments.follow_entries()?;
@@ -115,6 +136,23 @@ impl<V: Vfs> Shared<V> {
         }
         self.take_floor();
         Ok(())
+    }
+
+    /// Updates the headroom after a snapshot was added or removed.
+    pub(crate) fn note_snapshot_sizes(&self) {
+        self.segments
+            .headroom
+            .set_largest_snapshot(lock(&self.snapshots).largest().map_or(0, |(_, bytes)| bytes));
+    }
+
+    /// When the disk gets tight, replaces the upper bound of the largest snapshot with what its files really take.
+    pub(super) fn measure_snapshots(&self) {
+        let Segments { vfs, shape, headroom, .. } = &*self.segments;
+        let is_tight =
+            |bound: u64| vfs.available_space().is_ok_and(|free| free / 4 < bound.saturating_add(shape.size));
+        if let Some(bytes) = footprint::measure_largest(vfs, &self.snapshots, is_tight) {
+            headroom.set_largest_snapshot(bytes);
+        }
     }
 
     /// Gives back the segments that a busy store kept, unless a batch may need one.

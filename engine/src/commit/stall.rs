@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::{Front, Lack, Shared};
 use crate::error::{Error, Result};
-use crate::log::GIVEN_UP;
+use crate::log::{GIVEN_UP, Priority};
 use crate::options::Driver;
 use crate::sync::{MutexGuard, Worker, lock, mpsc, unwound};
 use crate::types::Position;
@@ -48,7 +48,12 @@ impl<V: Vfs> Shared<V> {
 
     /// Makes room for a batch, which waits for it. A thread of its own makes the calls, which may hang,
     /// if there are to be threads: whoever submits is then answered all the same.
-    pub(crate) fn make_room(self: &Arc<Self>, mut front: MutexGuard<'_, Front>, lack: Lack) -> Result<()> {
+    pub(crate) fn make_room(
+        self: &Arc<Self>,
+        mut front: MutexGuard<'_, Front>,
+        lack: Lack,
+        priority: Priority,
+    ) -> Result<()> {
         let (durable, begun) = (front.durable, front.begin());
         front.without_room.push(begun);
         drop(front);
@@ -57,7 +62,7 @@ impl<V: Vfs> Shared<V> {
             // Where the host drives, a batch waits for every segment: small syncs would never find zeros.
             let waits = usize::from(shared.options.driver == Driver::Threads);
             shared.segments.catalog().traffic.waiting += waits;
-            let made = unwound(|| shared.supply(lack, durable));
+            let made = unwound(|| shared.supply(lack, durable, priority));
             shared.segments.catalog().traffic.waiting -= waits;
             // Nobody listens any more if the store was given up.
             let _ = tell.send(made.unwrap_or_else(|e| Err(Error::io("prepare", "a segment")(e))));

@@ -32,10 +32,16 @@ impl<V: Vfs> Ticket<V> {
         self.position
     }
 
-    /// The outcome, if it is settled.
+    /// The outcome, or `None` while the batch is in flight. Never blocks on the disk. Polling makes a background thread
+    /// write and sync the batch; with [`Driver::Caller`](crate::Driver::Caller) the application must flush it.
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
-        self.shared.front().outcome(self.position)
+        let front = self.shared.front();
+        let outcome = front.outcome(self.position);
+        if self.position > front.written {
+            self.shared.attend_to(front);
+        }
+        outcome
     }
 
     /// Waits for the outcome. A lone caller writes and syncs on its own thread.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{Front, Shared};
 use crate::error::{Error, Result};
 use crate::highwater::{self, HighWater};
-use crate::log::Pace;
+use crate::log::{Pace, Priority};
 use crate::options::{Driver, RESERVED_SEGMENTS};
 use crate::planted::Bug;
 use crate::snapshot::{self, collect};
@@ -43,7 +43,8 @@ impl<V: Vfs> Shared<V> {
 
     /// Prepares segments, and opens the one that is needed next.
     fn prepare(&self, most: usize, pace: Pace) -> Result<()> {
-        while !self.segments.add_spare(most, pace)? {}
+        self.measure_snapshots();
+        while !self.segments.add_spare(most, pace, Priority::Normal)? {}
         self.segments.follow_entries()?;
         self.take_floor();
         self.segments.open_ahead(1)
@@ -104,6 +105,7 @@ impl<V: Vfs> Shared<V> {
         while let Some(digest) = self.next_retired(durable) {
             collect::retire(&self.segments.vfs, &self.snapshots, digest)
                 .map_err(Error::io("drop", snapshot::DIR))?;
+            self.note_snapshot_sizes();
         }
         Ok(())
     }

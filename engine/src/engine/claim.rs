@@ -25,7 +25,8 @@ pub struct Claim {
 
 impl<V: Vfs> Engine<V> {
     /// Claims a group for one consensus instance, so that two that were given the same number by mistake do
-    /// not write into one log. Writes nothing.
+    /// not write into one log. Writes nothing. A claim is on the id and outlasts a removal of the group, so guard its
+    /// batches with [`WriteBatch::expect_incarnation`](crate::WriteBatch::expect_incarnation).
     ///
     /// # Errors
     /// [`Error::GroupInUse`] while an earlier claim lives.

@@ -1,19 +1,16 @@
-//! Groups with damage: what they may not do, and how they are healed.
+//! Groups that have lost acknowledged data: the scrub that finds them, and what they may not do.
 //!
-//! I own the list of what single groups lack. (E6) A group that lacks something takes no vote and no entry.
-//! (E7) Something is off the list when a repair wrote it, or an operation that was let through made it
-//! needless. I do not know how damage is found (see recovery) or written over (see log).
+//! A group with a loss accepts no vote and no entry (E6). A loss is forgotten when the data verifies again, or when an
+//! accepted operation makes it unnecessary (E7).
 
 use super::Engine;
-use super::submitted::check_bounds;
 use crate::commit::Front;
 use crate::error::{Error, Result};
-use crate::evidence::{Act, Event};
 use crate::planted::Bug;
 use crate::record::Kind;
 use crate::report::Lost;
 use crate::sync::lock;
-use crate::types::{Entry, GroupId, Index};
+use crate::types::{GroupId, Index};
 use crate::vfs::Vfs;
 
 /// A round of scrubbing: the groups that were there when it began and are not done, the next last, and where
@@ -30,48 +27,17 @@ pub struct Scrubbed {
     pub bytes: u64,
     /// Entries read.
     pub entries: u64,
-    /// What is damaged and was not known to be.
+    /// Corrupt entries that neither the open nor an earlier scrub has reported.
     pub lost: Vec<Lost>,
     /// The last entry was reached; the next call begins with the first.
     pub wrapped: bool,
 }
 
 impl<V: Vfs> Engine<V> {
-    /// What groups lack of what was acknowledged, since the open or a repair. Empty for a sound store.
+    /// The acknowledged data that is corrupt or missing, as found by the open, a scrub or any read. Empty for a sound store.
     #[must_use]
     pub fn lost(&self) -> Vec<Lost> {
         self.shared.front().blocked.clone()
-    }
-
-    /// Gives back an entry whose bytes were damaged, as a peer has it. Taken only if identity, length and
-    /// checksum are those of the entry that was acknowledged; `false` if the bytes hold already.
-    /// **The peer must be trusted**: of an entry the store keeps a CRC-32, which finds accidents, and other
-    /// bytes of the same length with the same CRC-32 are easily made. A host whose peers may lie checks the
-    /// entry itself, or installs a snapshot. Durable on return. The damaged bytes are kept in `quarantine/`. Writes the whole segment again.
-    ///
-    /// # Errors
-    /// `Damaged` if it is the table of entries that rotted. After a scrub the next open makes that anew, from the log.
-    pub fn repair(&self, group: GroupId, entry: &Entry) -> Result<bool> {
-        let turn = self.shared.turn()?;
-        let index = entry.id.index;
-        {
-            let front = self.shared.front();
-            let line = front.groups.get(group).ok_or(Error::UnknownGroup { group })?;
-            check_bounds(group, &line.state, index)?;
-            if line.pending(index, front.durable).is_some() {
-                return Ok(false);
-            }
-        }
-        let repaired = turn.repair(group, entry);
-        if let Ok(Some(_)) = repaired {
-            let mut front = self.shared.front();
-            front.blocked = front.blocked.iter().flat_map(|lost| without(lost, group, index)).collect();
-        }
-        drop(turn);
-        match repaired.inspect_err(|e| self.shared.poison_on(e))? {
-            Some(was_written) => Ok(was_written),
-            None => self.shared.seal().and_then(|_| self.repair(group, entry)),
-        }
     }
 
     /// Reads entries again, about `max_bytes` of them, and checks them; goes on where the last call ended.
@@ -84,11 +50,20 @@ impl<V: Vfs> Engine<V> {
         while done.bytes < max_bytes {
             let Some((group, index)) = self.next_entry(&mut scrub) else {
                 done.wrapped = true;
+                self.try_recheck_snapshots();
                 break;
             };
-            match self.entry(group, index) {
-                Ok(entry) => done.bytes += entry.data.len() as u64,
-                Err(Error::Damaged { .. }) => done.lost.extend(self.found_rotten(group, index)?),
+            match self.entry_unrecorded(group, index) {
+                Ok(entry) => {
+                    done.bytes += entry.data.len() as u64;
+                    self.forget_lost_entry(group, index);
+                }
+                Err(Error::Damaged { .. }) => {
+                    let found_by_read = lock(&self.found_by_reads).remove(&(group, index));
+                    let found = self.record_corrupt(group, index)?.or(found_by_read);
+                    metrics::counter!("seawall_scrub_damaged").increment(found.is_some().into());
+                    done.lost.extend(found);
+                }
                 // Compacted, truncated or removed since.
                 Err(Error::Compacted { .. } | Error::PastEnd { .. } | Error::UnknownGroup { .. }) => continue,
                 Err(e) => {
@@ -128,52 +103,26 @@ impl<V: Vfs> Engine<V> {
         None
     }
 
-    /// Blocks the group of an entry whose bytes are damaged.
-    fn found_rotten(&self, group: GroupId, index: Index) -> Result<Option<Lost>> {
-        let term = Some(self.term(group, index)?);
+    /// Blocks the group of an entry that a read found corrupt. Returns the loss unless it was known, or the entry is gone.
+    pub(super) fn record_corrupt(&self, group: GroupId, index: Index) -> Result<Option<Lost>> {
+        let Ok(term) = self.term(group, index) else { return Ok(None) };
+        self.shared.found_corrupt_entry(group, index, term)
+    }
+
+    /// Takes an entry that has verified off the list of losses.
+    pub(super) fn forget_lost_entry(&self, group: GroupId, index: Index) {
         let mut front = self.shared.front();
-        let known = |lost: &Lost| matches!(lost, Lost::Entries { group: of, from, to, .. } if *of == group && (*from..=*to).contains(&index));
-        if front.blocked.iter().any(known) {
-            return Ok(None);
+        if front.blocked.iter().any(|lost| lost.holds_entry(group, index)) {
+            front.blocked = front.blocked.iter().flat_map(|lost| without(lost, group, index)).collect();
+            lock(&self.found_by_reads).remove(&(group, index));
         }
-        metrics::counter!("seawall_scrub_damaged").increment(1);
-        tracing::error!(group = group.0, index = index.0, "an entry is damaged");
-        let lost = Lost::Entries { group, from: index, to: index, term };
-        add(&mut front.blocked, lost.clone());
-        let poisoned = front.poison.is_some();
-        drop(front);
-        if !poisoned {
-            let found = self.shared.segments.catalog().locate(group, index);
-            let file = found.map(|(reader, _)| reader.path.clone()).unwrap_or_default();
-            let noted =
-                self.shared.journal.note(Event { group, index, ..Event::new(Act::Found, file, 0..0) });
-            noted.inspect_err(|e| self.shared.poison_on(e))?;
-        }
-        Ok(Some(lost))
-    }
-
-    /// Repairs entries one by one, from a peer that must be trusted; says how many were written. Those before an error stay repaired.
-    pub fn repair_range(&self, group: GroupId, entries: &[Entry]) -> Result<u64> {
-        entries.iter().try_fold(0, |done, entry| Ok(done + u64::from(self.repair(group, entry)?)))
-    }
-}
-
-/// Adds a lost entry, to the range that it follows if there is one.
-fn add(blocked: &mut Vec<Lost>, lost: Lost) {
-    if let (Some(Lost::Entries { group, to, term, .. }), Lost::Entries { group: of, from, term: in_term, .. }) =
-        (blocked.last_mut(), &lost)
-        && (*group, to.next(), *term) == (*of, *from, *in_term)
-    {
-        *to = *from;
-    } else {
-        blocked.push(lost);
     }
 }
 
 /// What is left of a loss when one entry is back.
 fn without(lost: &Lost, group: GroupId, index: Index) -> Vec<Lost> {
     match lost {
-        Lost::Entries { group: of, from, to, term } if *of == group && (*from..=*to).contains(&index) => {
+        Lost::Entries { from, to, term, .. } if lost.holds_entry(group, index) => {
             let parts = [(*from, Index(index.0 - 1)), (index.next(), *to)];
             let left = parts.into_iter().filter(|(from, to)| from <= to);
             left.map(|(from, to)| Lost::Entries { group, from, to, term: *term }).collect()

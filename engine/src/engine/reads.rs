@@ -15,6 +15,7 @@ use super::submitted::{Source, finder, read_found};
 use crate::error::{Error, Result};
 use crate::log::readable::Ahead;
 use crate::planted::Bug;
+use crate::sync::lock;
 use crate::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
 use crate::vfs::Vfs;
 
@@ -34,6 +35,9 @@ struct View<V: Vfs> {
 impl<V: Vfs> Engine<V> {
     /// Reads a range of entries: all of it, or as many from its start as fit `max_bytes`, at least
     /// one. Each counts as its bytes and [`Entry::OVERHEAD`], so that many empty ones are bounded too.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`] for a corrupt entry. It is added to [`Engine::lost`], and its group is blocked until it is repaired.
     pub fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut ahead = Ahead::default();
@@ -156,7 +160,19 @@ impl<V: Vfs> Engine<V> {
         Ok(finder(&self.shared, &self.shared.front(), group)(index)?.0)
     }
 
-    pub(super) fn entry(&self, group: GroupId, index: Index) -> Result<Entry> {
+    /// Reads one entry, and records it as lost if it is corrupt.
+    fn entry(&self, group: GroupId, index: Index) -> Result<Entry> {
+        let read = self.entry_unrecorded(group, index);
+        // The group is blocked even if the audit log cannot be written. The caller needs the read's own error.
+        if let Err(Error::Damaged { .. }) = read
+            && let Ok(Some(lost)) = self.record_corrupt(group, index)
+        {
+            lock(&self.found_by_reads).insert((group, index), lost);
+        }
+        read
+    }
+
+    pub(super) fn entry_unrecorded(&self, group: GroupId, index: Index) -> Result<Entry> {
         read_found(|| self.source(group, index))
     }
 

@@ -71,6 +71,8 @@ impl<V: Vfs> Engine<V> {
     /// As [`Engine::append`]; [`Error::StaleVote`] for a vote below the entry's term. Earlier entries may be stored then.
     /// Go on after [`GroupStatus::last`](crate::GroupStatus::last), as after a crash.
     pub fn catch_up(&self, group: GroupId, committed: &[Entry], vote: impl Fn(&Entry) -> Vote) -> Result<()> {
+        // Before the tokens: they prove nothing for a group that is created after them.
+        let incarnation = self.group(group)?.incarnation;
         let Some((seen, [first, second])) = self.tokens(group)? else { return Ok(()) };
         let find = |token: &str| {
             let holds = |entry: &Entry| entry.data.windows(token.len()).any(|part| part == token.as_bytes());
@@ -82,7 +84,7 @@ impl<V: Vfs> Engine<V> {
         };
         let batch_of = |entry: &Entry| {
             let mut batch = WriteBatch::new();
-            batch.push(group, Op::Vouch).append(group, entry.clone());
+            batch.expect_incarnation(group, incarnation).push(group, Op::Vouch).append(group, entry.clone());
             batch
         };
         let mut end = batch_of(last);

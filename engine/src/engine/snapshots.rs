@@ -11,28 +11,27 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::commit::throttle::Stopwatch;
 use crate::error::{Error, OverloadReason, Result};
-use crate::evidence::{Act, Event};
-use crate::quarantine;
-use crate::recovery;
-use crate::report::Lost;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::builder::SnapshotBuilder;
-use crate::snapshot::{SnapshotIo, collect, judged};
+use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::{SnapshotFault, SnapshotIo, SnapshotSpec, collect};
 use crate::submit::{Op, WriteBatch};
 use crate::sync::lock;
-use crate::types::{Digest, GroupId, LogId, Outcome, SnapshotOwner, SnapshotPointer};
-use crate::vfs::{Access, Vfs};
+use crate::types::{Digest, GroupId, Incarnation, LogId, Outcome, SnapshotOwner, SnapshotPointer};
+use crate::vfs::Vfs;
 
 use super::Engine;
 
 /// A snapshot that is being written: chunks go to disk as they fill.
 pub struct SnapshotWriter<'a, V: Vfs> {
-    pub(super) engine: &'a Engine<V>,
-    pub(super) builder: SnapshotBuilder<V>,
-    pub(super) group: GroupId,
-    pub(super) id: LogId,
+    engine: &'a Engine<V>,
+    builder: SnapshotBuilder<V>,
+    group: GroupId,
+    /// The group may be removed and created again before the snapshot is finished.
+    incarnation: Incarnation,
+    id: LogId,
     /// Its place among the unfinished ones.
-    pub(super) place: Place,
+    place: Place,
 }
 
 /// Snapshots that may be written at once.
@@ -41,11 +40,11 @@ const MAX_WRITERS: usize = 64;
 const MAX_WITH_THREADS: usize = 4;
 
 /// A place among the unfinished writers of an engine, and since when. Given back when it is dropped.
-pub(super) struct Place(Arc<AtomicUsize>, Stopwatch);
+struct Place(Arc<AtomicUsize>, Stopwatch);
 
 impl Place {
     /// Takes one; says too whether the writer may have threads.
-    pub(super) fn take(unfinished: &Arc<AtomicUsize>) -> Result<(Self, bool)> {
+    fn take(unfinished: &Arc<AtomicUsize>) -> Result<(Self, bool)> {
         let before = unfinished.fetch_add(1, Ordering::Relaxed);
         let place = Self(unfinished.clone(), Stopwatch::start());
         if before < MAX_WRITERS {
@@ -97,13 +96,13 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
     }
 
     fn finish(self, op: fn(SnapshotPointer) -> Op) -> Result<SnapshotPointer> {
-        let Self { engine, builder, group, id, place: _place } = self;
+        let Self { engine, builder, group, incarnation, id, place: _place } = self;
         let sealed =
             builder.finish().inspect_err(|e| engine.doubt(e)).map_err(|e| match crate::vfs::is_full(&e) {
                 true => Error::NoSpace { doing: "writing a snapshot" },
                 false => Error::io("write", SNAPSHOTS)(e),
             })?;
-        engine.point_to(group, id, sealed.digest, op).inspect(|_| engine.end_stale_offers())
+        engine.point_to((group, incarnation), id, sealed.digest, op).inspect(|_| engine.end_stale_offers())
     }
 }
 
@@ -120,7 +119,7 @@ pub(super) fn count_failure(error: &Error) {
     let reason = match error {
         Error::Transfer { refusal, .. } => refusal.reason(),
         Error::OutOfRange { .. } => "malformed",
-        Error::UnknownGroup { .. } => "foreign",
+        Error::UnknownGroup { .. } | Error::StaleHandle { .. } => "foreign",
         Error::StaleSnapshot { .. } => "stale",
         Error::Committed { .. } => "conflict",
         Error::Overloaded { .. } => "overloaded",
@@ -131,10 +130,88 @@ pub(super) fn count_failure(error: &Error) {
 }
 
 impl<V: Vfs> Engine<V> {
+    /// A writer for a snapshot of a group at `id`. Nothing counts until it is published or installed, which fails with
+    /// [`Error::StaleHandle`] if the group was removed and created again meanwhile. At most 64 writers may be unfinished,
+    /// and the first four of them have threads of their own.
+    ///
+    /// # Errors
+    /// `Overloaded` if there are as many already.
+    pub fn snapshot_writer(
+        &self,
+        group: GroupId,
+        id: LogId,
+        membership: &[u8],
+    ) -> Result<SnapshotWriter<'_, V>> {
+        let incarnation = self.group(group)?.incarnation;
+        let (place, threads) = Place::take(&self.writers)?;
+        self.try_end_stale_offers();
+        let (identity, membership) = (self.shape.identity, membership.to_vec());
+        let spec = SnapshotSpec { identity, group, incarnation, id, membership };
+        let vfs = self.shared.segments.vfs.clone();
+        let options = &self.shared.options;
+        let known = self.shared.snapshots.clone();
+        let builder = SnapshotBuilder::new(vfs, spec, options.zstd_level, options.chunk_bytes, known);
+        let builder = builder.map_err(Error::io("start", SNAPSHOTS))?;
+        let builder = builder.on_threads(if threads { options.packing_threads() } else { 0 });
+        Ok(SnapshotWriter { engine: self, builder, group, incarnation, id, place })
+    }
+
+    /// The pointer to a group's snapshot.
+    pub fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotPointer>> {
+        Ok(self.group(group)?.snapshot)
+    }
+
+    /// A reader of a group's owned snapshot. It keeps returning that snapshot, even if the snapshot is replaced or the
+    /// group removed meanwhile. Corruption that it finds is added to [`Engine::lost`] and blocks the group.
+    pub fn snapshot_reader(&self, group: GroupId) -> Result<SnapshotReader<V>> {
+        loop {
+            let digest = self.snapshot(group)?.map(|pointer| pointer.digest).unwrap_or(Digest([0; 32]));
+            let shared = Arc::downgrade(&self.shared);
+            let observer = move |fault: &SnapshotFault| {
+                shared.upgrade().inspect(|shared| shared.found_corrupt_snapshot(group, digest, fault));
+            };
+            let opened = self.open_snapshot(group);
+            if self.snapshot(group)?.is_some_and(|pointer| pointer.digest != digest) {
+                // It was replaced meanwhile, and its files may be gone.
+                continue;
+            }
+            if let Err(Error::Snapshot { fault }) = &opened {
+                observer(fault);
+            }
+            return Ok(opened?
+                .observed_by(Box::new(observer))
+                .on_threads(self.shared.options.unpacking_threads()));
+        }
+    }
+
+    /// A reader that records no corruption.
+    pub(super) fn open_snapshot(&self, group: GroupId) -> Result<SnapshotReader<V>> {
+        let status = self.group(group)?;
+        let pointer = status.snapshot.filter(|p| p.owner == SnapshotOwner::Owned);
+        let pointer = pointer.ok_or(Error::NoSnapshot { group })?;
+        let (vfs, known) = (&self.shared.segments.vfs, &self.shared.snapshots);
+        let reader = SnapshotReader::open_pinned(vfs, &self.shape.identity, pointer.digest, known)?;
+        reader.check_incarnation(status.incarnation)?;
+        Ok(reader)
+    }
+
     /// Writes the pointer to a sealed snapshot, whose holds it takes over.
     pub(super) fn point_to(
         &self,
-        group: GroupId,
+        group: (GroupId, Incarnation),
+        id: LogId,
+        digest: Digest,
+        op: fn(SnapshotPointer) -> Op,
+    ) -> Result<SnapshotPointer> {
+        let pointed = self.write_pointer(group, id, digest, op);
+        self.shared.note_snapshot_sizes();
+        self.try_recheck_snapshots();
+        pointed
+    }
+
+    fn write_pointer(
+        &self,
+        (group, incarnation): (GroupId, Incarnation),
         id: LogId,
         digest: Digest,
         op: fn(SnapshotPointer) -> Op,
@@ -144,7 +221,7 @@ impl<V: Vfs> Engine<V> {
         let pointing = lock(&self.transfers.pointing);
         let before = self.snapshot(group).ok().flatten();
         let mut batch = WriteBatch::new();
-        batch.push(group, op(pointer));
+        batch.expect_incarnation(group, incarnation).push(group, op(pointer));
         let vfs = shared.segments.vfs.clone();
         let discard = || {
             // The disk may not answer. The next open removes them.
@@ -182,53 +259,6 @@ impl<V: Vfs> Engine<V> {
         if SnapshotIo::is_failure(error) {
             self.shared.poison(&format!("writing a snapshot: {error}"));
         }
-    }
-
-    /// Gives back a chunk of a group's owned snapshot, as a peer has it: a file of the snapshot with the same
-    /// bytes before compression. Taken only if the manifest names a chunk with this hash; `false` if that
-    /// chunk holds already. Durable on return. What stood there is kept in `quarantine/`, and the group is
-    /// blocked no more once every chunk is there. A lost manifest is not healed so: install a snapshot.
-    ///
-    /// The damaged chunks are listed by [`SnapshotReader::damaged_chunks`], and a peer's are given
-    /// by [`SnapshotReader::read_chunk`].
-    ///
-    /// [`SnapshotReader::damaged_chunks`]: crate::SnapshotReader::damaged_chunks
-    /// [`SnapshotReader::read_chunk`]: crate::SnapshotReader::read_chunk
-    pub fn repair_chunk(&self, group: GroupId, raw: &[u8]) -> Result<bool> {
-        let repaired = self.restore_chunk(group, raw);
-        repaired.inspect_err(|e| self.shared.poison_on(e))
-    }
-
-    fn restore_chunk(&self, group: GroupId, raw: &[u8]) -> Result<bool> {
-        let shared = &self.shared;
-        if let Some(cause) = &shared.front().poison {
-            return Err(Error::Poisoned { cause: cause.clone() });
-        }
-        let reader = self.snapshot_reader(group)?;
-        let hash = Digest::of(raw);
-        let part = reader.chunks().iter().find(|part| part.hash == hash).copied();
-        let why = "no chunk of the group's snapshot has these bytes";
-        let part = part.ok_or(Error::RepairMismatch { group, offered: reader.id(), why })?;
-        let read = judged(reader.read_chunk(&part)).map_err(Error::io("read", SNAPSHOTS))?;
-        let Err(fault) = read else { return Ok(false) };
-        let vfs = shared.segments.vfs.clone();
-        let path = fault.file();
-        match vfs.open(path, Access::Read) {
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-            Err(e) => return Err(Error::io("open", path)(e)),
-            Ok(file) => drop(quarantine::keep(&vfs, path, &file, 0..u64::MAX)?),
-        }
-        let event = Event::new(Act::RestoredChunk, path, 0..u64::from(part.raw_len));
-        shared.journal.note(Event { group, ..event })?;
-        let spec = reader.spec().clone();
-        let chunk_bytes = part.raw_len.max(1);
-        let builder = SnapshotBuilder::new(vfs.clone(), spec, None, chunk_bytes, shared.snapshots.clone());
-        builder.and_then(|builder| builder.restore(raw)).map_err(Error::space("repairing a chunk", path))?;
-        let groups = shared.front().states();
-        let lost = recovery::check_snapshots(&vfs, &self.shape, &groups, true, &mut Vec::new())?;
-        let mut front = shared.front();
-        front.blocked.retain(|known| !matches!(known, Lost::SnapshotPointer { .. }) || lost.contains(known));
-        Ok(true)
     }
 }
 

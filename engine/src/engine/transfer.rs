@@ -12,8 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use seawall_format::layout::Field;
-use seawall_format::snapshot::{ChunkBytes, ChunkRef, MAX_CHUNKS, Manifest};
+use seawall_format::snapshot::{ChunkRef, MAX_CHUNKS, Manifest};
 
 use super::Engine;
 use super::snapshots::{count_failure, count_install};
@@ -21,14 +20,15 @@ use crate::commit::Shared;
 use crate::commit::throttle::{Stopwatch, Throttle};
 use crate::error::{Error, OverloadReason, Result};
 use crate::planted::Bug;
-use crate::snapshot::builder::{BLOCK, SnapshotBuilder};
+use crate::snapshot::builder::SnapshotBuilder;
+use crate::snapshot::footprint::most_bytes;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::wire::{self, Refusal};
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotSpec, collect};
 use crate::submit::Op;
 use crate::sync::{Mutex, lock};
-use crate::types::{Digest, GroupId, Index, SnapshotPointer};
+use crate::types::{Digest, GroupId, Incarnation, Index, SnapshotPointer};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
@@ -86,10 +86,13 @@ impl<V: Vfs> SnapshotSender<V> {
 }
 
 /// Takes a peer's snapshot for one group. The store remembers the transfer, over restarts too; this is only a way to it, and
-/// may be made anew for each message, on any thread. Every call blocks.
+/// may be made anew for each message, on any thread. Every call blocks. If the group is removed and created again, the
+/// receiver refuses every call with [`Refusal::OtherIncarnation`].
 pub struct SnapshotReceiver<'a, V: Vfs = OsVfs> {
     engine: &'a Engine<V>,
     group: GroupId,
+    /// `None` if the group did not exist yet.
+    incarnation: Option<Incarnation>,
 }
 
 /// A snapshot that has arrived whole and does not count yet. It can be installed whatever is offered meanwhile.
@@ -137,6 +140,9 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         self.engine.transfers.throttle.as_ref().inspect(|throttle| throttle.pass(chunk.len()));
         let is_new = incoming.put(&part, stored).map_err(|e| self.failed(e)).inspect_err(count_failure)?;
         metrics::counter!("seawall_transfer_received_bytes").increment(chunk.len() as u64);
+        if lock(&self.engine.shared.suspect_chunks).contains(&part.hash) {
+            self.engine.try_recheck_snapshots();
+        }
         Ok(is_new)
     }
 
@@ -145,7 +151,8 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     /// # Errors
     /// [`Refusal::Incomplete`]; [`Refusal::NotOffered`] if this is not the manifest that was offered last.
     pub fn finish(&self, manifest: &[u8]) -> Result<Received<V>> {
-        self.examine(manifest).and_then(|(digest, _)| self.seal(digest)).inspect_err(count_failure)
+        let received = self.examine(manifest).and_then(|(digest, _)| self.seal(digest));
+        received.inspect(|_| self.engine.try_recheck_snapshots()).inspect_err(count_failure)
     }
 
     /// Switches snapshot, log and membership in one step, as [`SnapshotWriter::install`](crate::SnapshotWriter::install) does,
@@ -154,18 +161,19 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     /// # Errors
     /// [`Error::StaleSnapshot`] and [`Error::Committed`] end the transfer, and change nothing else.
     pub fn install(&self, received: Received<V>) -> Result<SnapshotPointer> {
-        let (&Self { engine, group }, id, watch) = (self, received.spec().id, Stopwatch::start());
+        let (&Self { engine, group, .. }, id, watch) = (self, received.spec().id, Stopwatch::start());
         let _span = tracing::info_span!("install", group = group.0, index = id.index.0).entered();
         let point = || {
             if received.spec().group != group {
                 return Err(self.refuse(Refusal::OtherGroup(received.spec().group)));
             }
+            self.check_not_stale().map_err(|refusal| self.refuse(refusal))?;
             engine.check_current(received.spec())?;
             // It may be of another handle.
             if !lock(&engine.shared.snapshots).hold(received.digest) {
                 return Err(self.refuse(Refusal::NotOffered));
             }
-            engine.point_to(group, id, received.digest, Op::Install)
+            engine.point_to((group, received.spec().incarnation), id, received.digest, Op::Install)
         };
         let installed = point();
         let is_over = matches!(installed, Ok(_) | Err(Error::Committed { .. }));
@@ -176,7 +184,17 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     /// Gives the transfer up, if there is one, and its space back, sooner than
     /// [`max_incoming_idle`](crate::Options::max_incoming_idle) does. A crash may bring it back.
     pub fn cancel(&self) {
-        self.engine.end_offers(|incoming| incoming.manifest.spec.group == self.group);
+        if self.check_not_stale().is_ok() {
+            self.engine.end_offers(|incoming| incoming.manifest.spec.group == self.group);
+        }
+    }
+
+    /// Refuses a receiver that was made for an earlier group with the same id.
+    fn check_not_stale(&self) -> std::result::Result<(), Refusal> {
+        match (self.incarnation, self.engine.group(self.group)) {
+            (Some(own), Ok(now)) if own != now.incarnation => Err(Refusal::OtherIncarnation),
+            _ => Ok(()),
+        }
     }
 
     /// A peer's manifest as this store would keep it, and its digest then.
@@ -195,6 +213,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         if spec.identity != identity {
             (spec.identity, spec.incarnation) = (identity, self.engine.group(self.group)?.incarnation);
         }
+        self.check_not_stale().map_err(|refusal| self.refuse(refusal))?;
         self.engine.check_current(spec)?;
         Ok((Digest::of(&manifest.encode()), manifest))
     }
@@ -266,6 +285,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     }
 
     fn offered(&self) -> std::result::Result<(AtWork<V>, Stopwatch), Refusal> {
+        self.check_not_stale()?;
         let offers = lock(&self.engine.transfers.offers);
         let offer = offers.get(&self.group).and_then(|offer| Some((offer.at_work(), offer.since?)));
         offer.ok_or(Refusal::NotOffered)
@@ -282,12 +302,6 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         }
         Error::space("receiving a snapshot", SNAPSHOTS)(error)
     }
-}
-
-/// What the chunks of a snapshot take of a disk, if none is shared or compressed.
-fn most_bytes(manifest: &Manifest) -> u64 {
-    let file = |part: &ChunkRef| (ChunkBytes::LEN + part.raw_len as usize).next_multiple_of(BLOCK) as u64;
-    manifest.chunks.iter().map(file).sum()
 }
 
 struct Offer<V: Vfs> {
@@ -371,7 +385,11 @@ impl<V: Vfs> Engine<V> {
     /// The receiver of a peer's snapshot for a group.
     #[must_use]
     pub fn snapshot_receiver(&self, group: GroupId) -> SnapshotReceiver<'_, V> {
-        SnapshotReceiver { engine: self, group }
+        SnapshotReceiver {
+            engine: self,
+            group,
+            incarnation: self.group(group).ok().map(|status| status.incarnation),
+        }
     }
 
     /// The snapshots that were offered, and neither installed nor given up; by group.

@@ -228,7 +228,7 @@ impl<V: Vfs> Merger<V> {
     /// Whether the disk has no room for another segment.
     fn is_full(&self) -> bool {
         let len = self.shape.size.max(self.segments.catalog().lengths.floor);
-        self.segments.vfs.available_space().is_ok_and(|free| free < len)
+        self.segments.free_for_log().is_ok_and(|free| free < len)
     }
 
     fn len(&self, trailer: &Trailer) -> u64 {

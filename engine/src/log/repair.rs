@@ -1,17 +1,20 @@
-//! Gives a damaged entry its bytes back.
+//! Replaces a sealed segment with a copy in which corrupt entries are repaired.
 //!
-//! I own the exchange of a sealed segment's file for one that holds. (G5) Only bytes that have the length and the
-//! checksum of what was acknowledged are taken, and only where a table that holds says where they belong; a CRC-32
-//! finds accidents, not forgeries. (G6) The damaged bytes are in quarantine and the act is in evidence, durably, before
-//! the file changes. (G7) The new file is whole and synced before it takes the name, so a crash leaves the one or the
-//! other. I do not know who asks.
+//! Bytes are accepted only if they have the length and checksum of the acknowledged entry, and only at a place that an
+//! intact entry table gives (G5). The corrupt bytes are in quarantine, and the repair is in the audit log, before the file
+//! changes (G6). The copy is complete and synced before it takes the segment's name, so a crash leaves the old file or
+//! the new one (G7). Copying holds no lock that an append takes.
+
+use std::ops::Range;
+use std::sync::Arc;
 
 use seawall_format::evidence::{Act, Event};
 use seawall_format::layout::Field;
 
-use super::segments::alone;
-use super::{Log, Readable};
+use super::Readable;
+use super::segments::{Segments, alone};
 use crate::error::{Error, Result};
+use crate::evidence::Journal;
 use crate::footer;
 use crate::frame::Place;
 use crate::index::Location;
@@ -20,6 +23,7 @@ use crate::quarantine;
 use crate::record::Kind;
 use crate::scan::Window;
 use crate::segment::{self, EntryRef, Trailer, TrailerBytes};
+use crate::sync::Taken;
 use crate::types::{Entry, GroupId, SegmentId};
 use crate::vfs::{File, Vfs, read_checked, tell_misread, write_all_at};
 
@@ -29,47 +33,66 @@ pub(crate) const NEW_NAME: &str = "repair.new";
 const PIECE: usize = 1 << 20;
 const DOING: &str = "repairing a segment";
 
-impl<V: Vfs> Log<V> {
-    /// Writes an entry's bytes again if they are damaged; says whether it did. Durable on return. `None` if its segment
-    /// must be sealed first. That, `NoSpace` and a refusal change nothing.
-    pub(crate) fn repair(&self, group: GroupId, entry: &Entry) -> Result<Option<bool>> {
-        let _no_merge = alone(&self.segments.exchanging)?;
-        let mismatch = |why| Error::RepairMismatch { group, offered: entry.id, why };
-        let found = self.segments.catalog().locate(group, entry.id.index);
-        let (reader, location) = found.ok_or_else(|| mismatch("no such entry is in the log"))?;
+/// A verified copy of a corrupt entry, and where it belongs.
+pub(crate) struct Patch<'a> {
+    pub group: GroupId,
+    pub entry: &'a Entry,
+    pub at: EntryRef,
+}
+
+impl Patch<'_> {
+    fn bytes(&self) -> Range<u64> {
+        u64::from(self.at.offset)..self.at.end()
+    }
+}
+
+/// The entry table that was verified last, so that neighbouring entries do not read it again.
+#[derive(Default)]
+pub(crate) struct Tables(Option<(SegmentId, Vec<EntryRef>)>);
+
+impl<V: Vfs> Segments<V> {
+    /// Keeps merges and other repairs from replacing a sealed segment.
+    pub(crate) fn exclude_merges(&self) -> Result<Taken<'_>> {
+        alone(&self.exchanging)
+    }
+
+    /// Checks a peer's copy against the entry at `location`. `None` if the stored entry is intact.
+    pub(crate) fn examine<'a>(
+        &self,
+        reader: &Readable<V>,
+        location: &Location,
+        entry: &'a Entry,
+        tables: &mut Tables,
+    ) -> Result<Option<Patch<'a>>> {
         let name = *location.name();
+        let mismatch = |why| Error::RepairMismatch { group: name.group, offered: entry.id, why };
         if (name.id, name.leader, name.kind) != (entry.id, entry.leader, Kind::of_entry(entry.kind)) {
             return Err(mismatch("an entry of another term, leader or kind is at this index"));
         }
-        match reader.read(&location) {
-            Ok(present) if present == *entry => return Ok(Some(false)),
-            Ok(_) => return Err(Error::Conflict { group, id: entry.id }),
+        match reader.read(location) {
+            Ok(present) if present == *entry => return Ok(None),
+            Ok(_) => return Err(Error::Conflict { group: name.group, id: entry.id }),
             Err(Error::Damaged { .. }) => {}
             Err(e) => return Err(e),
         }
-        let at = self.place(&reader, &location)?;
+        let at = self.place(reader, location, tables)?;
         let holds = name.checksum(reader.salt, &entry.data) == at.crc || V::planted(Bug::RepairUnchecked);
         if at.len as usize != entry.data.len() || !holds {
             return Err(mismatch("these are not the bytes that were acknowledged"));
         }
-        let Location::Sealed(_, segment, _) = location else { return Ok(None) };
-        let bytes = u64::from(at.offset)..u64::from(at.offset) + u64::from(at.len);
-        quarantine::keep(&self.segments.vfs, &reader.path, &*reader.file()?, bytes.clone())?;
-        let (group, index) = (name.group, name.id.index);
-        self.journal.note(Event { group, index, ..Event::new(Act::Restored, &reader.path, bytes) })?;
-        self.exchange(&reader, segment, Some((at, &entry.data)))?;
-        metrics::counter!("seawall_entries_repaired").increment(1);
-        tracing::warn!(group = group.0, index = entry.id.index.0, segment = segment.0, "repaired an entry");
-        Ok(Some(true))
+        Ok(Some(Patch { group: name.group, entry, at }))
     }
 
-    /// Where the bytes of an entry are, by a table that holds: another may name those of another entry, which would be
-    /// written over. The entry itself may be sound.
-    fn place(&self, reader: &Readable<V>, location: &Location) -> Result<EntryRef> {
+    /// Where the bytes of an entry are. The whole table is verified first: a corrupt row may point at another entry, which
+    /// the repair would overwrite.
+    fn place(&self, reader: &Readable<V>, location: &Location, tables: &mut Tables) -> Result<EntryRef> {
         let (Some(trailer), Location::Sealed(_, _, n)) = (&reader.trailer, location) else {
             return Ok(reader.place(location)?.1);
         };
         let Trailer { store, segment, epoch, .. } = *trailer;
+        if let Some((_, table)) = tables.0.as_ref().filter(|(id, _)| *id == segment) {
+            return Ok(table[*n as usize]);
+        }
         let place = Place { store, segment, epoch, unit: self.shape.unit };
         let ([part, ..], file, mut misread) = (trailer.parts(), reader.file()?, Vec::new());
         let table = read_checked(&*file, part, &mut misread, Option::is_some, || {
@@ -78,55 +101,103 @@ impl<V: Vfs> Log<V> {
         let table = table.map_err(Error::io("read", &reader.path))?;
         tell_misread(&reader.path, &misread);
         if let Some(table) = table {
-            return Ok(table[*n as usize]);
+            return Ok(tables.0.insert((segment, table)).1[*n as usize]);
         }
-        let what = "the entry table is damaged: after a scrub, the next open makes it anew";
+        let what = "the entry table is corrupt: the next open rebuilds it";
         Err(Error::Damaged { file: reader.path.clone(), offset: u64::from(trailer.footer), what })
     }
 
-    /// Puts a copy of the segment, with an entry's bytes if there is one, in its place.
-    pub(crate) fn exchange(
+    /// Repairs entries of one sealed segment, given in the order of their offsets. Durable on return. `false` if a
+    /// compaction has recycled the segment meanwhile. After `NoSpace` the segment is unchanged.
+    pub(crate) fn repair(
+        &self,
+        _no_merge: &Taken<'_>,
+        journal: &Journal<V>,
+        segment: SegmentId,
+        patches: &[Patch<'_>],
+    ) -> Result<bool> {
+        let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(false) };
+        for run in patches.chunk_by(|a, b| a.bytes().end == b.bytes().start) {
+            let bytes = run[0].bytes().start..run[run.len() - 1].bytes().end;
+            let kept =
+                reader.file().and_then(|file| quarantine::keep(&self.vfs, &reader.path, &*file, bytes));
+            if kept.is_err() && !self.catalog().sealed.contains_key(&segment) {
+                return Ok(false);
+            }
+            kept?;
+        }
+        for patch in patches {
+            let (group, index) = (patch.group, patch.entry.id.index);
+            journal.note(Event { group, index, ..Event::new(Act::Restored, &reader.path, patch.bytes()) })?;
+        }
+        let is_replaced = self.replace(&reader, segment, patches)?;
+        if is_replaced {
+            metrics::counter!("seawall_entries_repaired").increment(patches.len() as u64);
+            tracing::warn!(segment = segment.0, entries = patches.len(), "repaired entries");
+        }
+        Ok(is_replaced)
+    }
+
+    /// Replaces a sealed segment with a patched copy. `false` if the segment was recycled meanwhile.
+    pub(crate) fn replace(
         &self,
         reader: &Readable<V>,
         segment: SegmentId,
-        entry: Option<(EntryRef, &[u8])>,
-    ) -> Result<()> {
-        let path = segment::file_name(segment);
-        let vfs = &self.segments.vfs;
+        patches: &[Patch<'_>],
+    ) -> Result<bool> {
+        let (path, vfs) = (segment::file_name(segment), &self.vfs);
         match vfs.remove(NEW_NAME) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                 return Err(Error::io("remove", NEW_NAME)(e));
             }
             _ => {}
         }
-        let file = vfs.create(NEW_NAME).map_err(Error::space(DOING, NEW_NAME))?;
-        copy::<V>(&path, &*reader.file()?, &file).map_err(Error::space(DOING, &path))?;
-        // One damaged entry less.
-        let trailer =
-            reader.trailer.map(|t| Trailer { lost: t.lost.saturating_sub(entry.is_some().into()), ..t });
-        let patch = || {
-            if let Some((at, data)) = entry {
-                // (G5)
-                assert_eq!(data.len(), at.len as usize, "a repair has the length of what was acknowledged");
-                write_all_at::<V>(&file, data, u64::from(at.offset))?;
-            }
-            if let Some(trailer) = &trailer {
-                let end = file.len()? - TrailerBytes::LEN as u64;
-                write_all_at::<V>(&file, &trailer.encode(reader.salt), end)?;
-            }
-            file.sync_all()
-        };
-        patch().map_err(Error::space(DOING, NEW_NAME))?;
+        let repaired = u32::try_from(patches.len()).expect("a segment has 32-bit offsets");
+        let trailer = reader.trailer.map(|t| Trailer { lost: t.lost.saturating_sub(repaired), ..t });
+        let written = write_copy(vfs, reader, patches, trailer);
+        // Nothing recycles the segment from here on.
+        let keeping = alone(&self.keeping)?;
+        let is_recycled = !self.catalog().sealed.contains_key(&segment);
+        if is_recycled || matches!(written, Err(Error::NoSpace { .. })) {
+            drop(vfs.remove(NEW_NAME));
+            return if is_recycled { Ok(false) } else { written.map(|()| false) };
+        }
+        written?;
         vfs.rename(NEW_NAME, &path).map_err(Error::io("rename to", &path))?;
         vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
         // Not through the description of the damaged file.
         let stale = V::planted(Bug::StaleDescription);
-        let cached = if stale { reader.cached.clone() } else { self.segments.cache.hold(path) };
-        let readable = Readable::new(cached, reader.salt, trailer);
-        let before = self.segments.catalog().sealed.insert(segment, std::sync::Arc::new(readable));
+        let cached = if stale { reader.cached.clone() } else { self.cache.hold(path) };
+        let before =
+            self.catalog().sealed.insert(segment, Arc::new(Readable::new(cached, reader.salt, trailer)));
+        // Freeing the old file may take long.
+        drop(keeping);
         drop(before);
-        Ok(())
+        Ok(true)
     }
+}
+
+/// Writes and syncs the patched copy of a segment.
+fn write_copy<V: Vfs>(
+    vfs: &V,
+    reader: &Readable<V>,
+    patches: &[Patch<'_>],
+    trailer: Option<Trailer>,
+) -> Result<()> {
+    let file = vfs.create(NEW_NAME).map_err(Error::space(DOING, NEW_NAME))?;
+    copy::<V>(&reader.path, &*reader.file()?, &file).map_err(Error::space(DOING, &reader.path))?;
+    let patch = || {
+        for Patch { entry, at, .. } in patches {
+            assert_eq!(entry.data.len(), at.len as usize, "a repair has the length of what was acknowledged");
+            write_all_at::<V>(&file, &entry.data, u64::from(at.offset))?;
+        }
+        if let Some(trailer) = &trailer {
+            let end = file.len()? - TrailerBytes::LEN as u64;
+            write_all_at::<V>(&file, &trailer.encode(reader.salt), end)?;
+        }
+        file.sync_all()
+    };
+    patch().map_err(Error::space(DOING, NEW_NAME))
 }
 
 /// Copies a file that may be damaged elsewhere too. So checksums do not say whether it was read right: two reads in a
@@ -139,6 +210,10 @@ fn copy<V: Vfs>(path: &str, from: &V::File, to: &V::File) -> std::io::Result<()>
         let piece = window.get(at, PIECE)?;
         write_all_at::<V>(to, piece, at)?;
         at += piece.len() as u64;
+        // An append that is synced meanwhile waits for one piece at most.
+        if at < window.file_len() {
+            to.sync_data()?;
+        }
     }
     tell_misread(path, &window.misread);
     Ok(())

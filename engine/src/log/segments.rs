@@ -22,9 +22,12 @@ use crate::sync::{Mutex, MutexGuard, Right, Taken, lock};
 use crate::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Shape};
 use crate::vfs::{File, Vfs};
 
+mod headroom;
 mod reserve;
 mod zeros;
 
+use headroom::Headroom;
+pub(crate) use headroom::Priority;
 use reserve::Lengths;
 pub(crate) use zeros::Pace;
 use zeros::Traffic;
@@ -207,6 +210,8 @@ pub(crate) struct Segments<V: Vfs> {
     pub cache: Arc<FileCache<V>>,
     /// What never changes.
     pub shape: Shape,
+    /// The space that is left free for the next snapshot.
+    pub headroom: Headroom,
     /// Descriptions to have ready in each segment.
     descriptions: u32,
     catalog: Mutex<Catalog<V>>,
@@ -248,9 +253,21 @@ impl<V: Vfs> Segments<V> {
             pins: Pins::default(),
         };
         let (vfs, catalog) = (cache.vfs.clone(), Mutex::new(catalog));
-        let (keeping, merging, exchanging, opening) = Default::default();
+        let (headroom, keeping, merging, exchanging, opening) = Default::default();
         let moved = Mutex::new(Instant::now());
-        Ok(Self { vfs, cache, shape, descriptions, catalog, keeping, merging, exchanging, opening, moved })
+        Ok(Self {
+            vfs,
+            cache,
+            shape,
+            headroom,
+            descriptions,
+            catalog,
+            keeping,
+            merging,
+            exchanging,
+            opening,
+            moved,
+        })
     }
 
     /// What is known in memory. Locked for no call of the file system.
@@ -286,7 +303,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Prepares one more segment, unless there are as many, and makes its name durable. Says whether there are.
-    pub(crate) fn add_spare(&self, most: usize, pace: Pace) -> Result<bool> {
+    pub(crate) fn add_spare(&self, most: usize, pace: Pace, priority: Priority) -> Result<bool> {
         let _alone = alone(&self.keeping)?;
         let (len, floor) = {
             let catalog = self.catalog();
@@ -295,8 +312,8 @@ impl<V: Vfs> Segments<V> {
             }
             (catalog.next_length(&[]), catalog.lengths.floor)
         };
-        let spare = match self.make_spare(len, pace) {
-            Err(Error::NoSpace { .. }) if len > floor => self.make_spare(floor, pace),
+        let spare = match self.make_spare(len, pace, if len > floor { Priority::Normal } else { priority }) {
+            Err(Error::NoSpace { .. }) if len > floor => self.make_spare(floor, pace, priority),
             made => made,
         }?;
         let mut catalog = self.catalog();
@@ -336,7 +353,13 @@ impl<V: Vfs> Segments<V> {
 
     /// Sees to it that so many segments are prepared, of those that are dead and then new ones, and so many of them
     /// open.
-    pub(crate) fn provide(&self, most: usize, open: usize, durable: Position) -> Result<()> {
+    pub(crate) fn provide(
+        &self,
+        most: usize,
+        open: usize,
+        durable: Position,
+        priority: Priority,
+    ) -> Result<()> {
         loop {
             // Waits for nobody who makes one if there are enough.
             if self.catalog().prepared().0 >= most {
@@ -345,7 +368,7 @@ impl<V: Vfs> Segments<V> {
             if self.recycle_some(&alone(&self.keeping)?, durable)? {
                 continue;
             }
-            match self.add_spare(most, Pace::AtOnce) {
+            match self.add_spare(most, Pace::AtOnce, priority) {
                 Err(Error::NoSpace { .. }) if self.catalog().unpin_dead() => {}
                 added => drop(added?),
             }

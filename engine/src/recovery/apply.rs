@@ -223,12 +223,12 @@ fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
         }
         let reader = catalog.sealed[&header.segment].clone();
         drop(catalog);
-        match log.exchange(&reader, header.segment, None) {
+        match log.segments.replace(&reader, header.segment, &[]) {
             Err(Error::NoSpace { .. }) => {
                 drop(log.segments.vfs.remove(crate::log::repair::NEW_NAME));
                 log.segments.catalog().dead.retain(|id, _| !sources.contains(id));
             }
-            exchanged => exchanged?,
+            exchanged => drop(exchanged?),
         }
     }
     Ok(())

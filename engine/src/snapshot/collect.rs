@@ -100,7 +100,7 @@ pub(crate) fn sweep<V: Vfs>(
 pub(crate) fn retire<V: Vfs>(vfs: &V, known: &Mutex<ChunkUse>, digest: Digest) -> io::Result<()> {
     let mut table = lock(known);
     let unneeded = table.unpoint(digest);
-    left_over(remove_all(vfs, &unneeded))
+    left_over(remove_all(vfs, &unneeded).and_then(|()| resume(vfs, &mut table)))
 }
 
 /// Gives up a sealed snapshot whose pointer record was certainly not written.
@@ -113,7 +113,30 @@ pub(crate) fn retire<V: Vfs>(vfs: &V, known: &Mutex<ChunkUse>, digest: Digest) -
 pub(crate) fn discard<V: Vfs>(vfs: &V, known: &Mutex<ChunkUse>, digest: Digest) -> io::Result<()> {
     let mut table = lock(known);
     let names = table.names_of(digest);
-    left_over(release_all(vfs, &mut table, &names))
+    left_over(release_all(vfs, &mut table, &names).and_then(|()| resume(vfs, &mut table)))
+}
+
+/// Reads the manifests again that the open could not read, and counts those that are intact by now.
+pub(crate) fn reload<V: Vfs>(vfs: &V, identity: &Identity, known: &Mutex<ChunkUse>) -> io::Result<()> {
+    let unreadable = lock(known).unreadable();
+    for digest in unreadable {
+        if let Ok((manifest, _)) = read_manifest(vfs, identity, digest) {
+            lock(known).recovered(digest, &manifest);
+        }
+    }
+    left_over(resume(vfs, &mut lock(known)))
+}
+
+/// Once the last unreadable manifest is replaced or gone, removes the chunks that were left because they might be its own.
+fn resume<V: Vfs>(vfs: &V, table: &mut ChunkUse) -> io::Result<()> {
+    if !table.is_sweep_due() {
+        return Ok(());
+    }
+    let listed = vfs.list(DIR).map_err(|error| SnapshotIo::named(DIR, error))?;
+    let names = listed.iter().filter_map(|entry| FileName::parse(entry));
+    let unneeded: Vec<_> =
+        names.filter(|name| matches!(name, FileName::Chunk(_)) && !table.needs(*name)).collect();
+    remove_all(vfs, &unneeded).map(|()| table.swept())
 }
 
 /// What no descriptor was free for is left to the next open, which sweeps it: nobody waits for it.

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -23,6 +24,9 @@ use crate::sync::{Mutex, lock};
 use crate::types::{Digest, GroupId, Identity, Incarnation, LogId};
 use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, tell_misread};
 
+/// Records a fault that a reader found.
+pub(crate) type FaultObserver = Box<dyn Fn(&SnapshotFault) + Send + Sync>;
+
 /// Streams one snapshot through [`io::Read`], or without a copy through [`io::BufRead`]. An error of a read wraps a [`SnapshotFault`]; the
 /// reader stays where it was.
 pub struct SnapshotReader<V: Vfs> {
@@ -38,6 +42,7 @@ pub struct SnapshotReader<V: Vfs> {
     given: usize,
     /// Where the manifest was wrong when it was first read.
     pub(crate) misread: Vec<u64>,
+    observer: Option<AssertUnwindSafe<FaultObserver>>,
     /// Gives the hold on the files back.
     _pin: Option<Pin<V>>,
 }
@@ -58,6 +63,7 @@ impl<V: Vfs> SnapshotReader<V> {
             next: 0,
             given: 0,
             misread,
+            observer: None,
             _pin: None,
         })
     }
@@ -90,6 +96,17 @@ impl<V: Vfs> SnapshotReader<V> {
         Ok(reader)
     }
 
+    /// Reports each fault that a read finds.
+    pub(crate) fn observed_by(self, observer: FaultObserver) -> Self {
+        Self { observer: Some(AssertUnwindSafe(observer)), ..self }
+    }
+
+    fn report(&self, fault: &SnapshotFault) {
+        if let Some(AssertUnwindSafe(observer)) = &self.observer {
+            observer(fault);
+        }
+    }
+
     /// The last entry that the snapshot covers.
     #[must_use]
     pub fn id(&self) -> LogId {
@@ -112,6 +129,15 @@ impl<V: Vfs> SnapshotReader<V> {
     #[must_use]
     pub fn membership(&self) -> &[u8] {
         &self.manifest.spec.membership
+    }
+
+    /// Refuses a snapshot that was taken of an earlier group with the same id.
+    pub(crate) fn check_incarnation(&self, incarnation: Incarnation) -> Result<(), SnapshotFault> {
+        if self.incarnation() == incarnation {
+            return Ok(());
+        }
+        let path = FileName::Manifest(Digest::of(&self.manifest.encode())).path();
+        Err(SnapshotFault::of(Flaw::Foreign("a snapshot of a group that was removed"), &path))
     }
 
     /// The number of raw bytes.
@@ -146,21 +172,24 @@ impl<V: Vfs> SnapshotReader<V> {
     /// What is wrong with the chunk's file.
     pub fn read_chunk(&self, part: &ChunkRef) -> Result<Vec<u8>, SnapshotFault> {
         let mut scratch = Scratch::default();
-        load_chunk(&self.vfs, &self.manifest.spec.identity.store, part, &mut scratch)?;
+        load_chunk(&self.vfs, &self.manifest.spec.identity.store, part, &mut scratch)
+            .inspect_err(|fault| self.report(fault))?;
         Ok(scratch.raw)
     }
 
     /// The verified bytes of a chunk's file.
     pub(crate) fn chunk_file(&self, part: &ChunkRef) -> Result<Vec<u8>, SnapshotFault> {
         let (mut scratch, store) = (Scratch::default(), self.manifest.spec.identity.store);
-        load_chunk(&self.vfs, &store, part, &mut scratch)?;
+        load_chunk(&self.vfs, &store, part, &mut scratch).inspect_err(|fault| self.report(fault))?;
         Ok(part.file(store, &scratch.stored))
     }
 
     /// Reads every chunk and lists those that are damaged.
     #[must_use]
     pub fn damaged_chunks(&self) -> Vec<(ChunkRef, SnapshotFault)> {
-        self.damaged_of(&mut BTreeMap::new())
+        let damaged = self.damaged_of(&mut BTreeMap::new());
+        damaged.iter().for_each(|(_, fault)| self.report(fault));
+        damaged
     }
 
     /// As [`damaged_chunks`](Self::damaged_chunks), but reads no chunk of which it is known whether it holds.
@@ -223,7 +252,7 @@ impl<V: Vfs> io::BufRead for SnapshotReader<V> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.given == self.scratch.raw.len() && self.next < self.manifest.chunks.len() {
             self.given = 0;
-            self.load_next()?;
+            self.load_next().inspect_err(|fault| self.report(fault))?;
             self.next += 1;
         }
         Ok(&self.scratch.raw[self.given..])

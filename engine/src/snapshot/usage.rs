@@ -8,7 +8,7 @@
 //!
 //! I touch no file: who removes one asks me and does so before the lock is given back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,6 +16,7 @@ use std::sync::atomic::AtomicBool;
 use seawall_format::snapshot::{FileName, Manifest};
 
 use crate::snapshot::SnapshotFault;
+use crate::snapshot::footprint::{Footprint, most_bytes};
 use crate::sync::{Condvar, Mutex, lock};
 use crate::types::Digest;
 use crate::vfs::OutOfDescriptors;
@@ -47,6 +48,7 @@ struct ChunkList {
     counted: bool,
     /// Pointers that were retired before whoever made them durable said so.
     overtaken: u32,
+    footprint: Footprint,
 }
 
 /// The reference counts of the chunks and manifests; one for each store, under one lock.
@@ -56,6 +58,10 @@ pub struct ChunkUse {
     manifests: BTreeMap<Digest, ChunkList>,
     /// Of live manifests that could not be read: their chunks are not known.
     faults: Vec<SnapshotFault>,
+    /// A manifest was unreadable, so chunks that nobody needs may have been left on disk.
+    needs_sweep: bool,
+    /// The manifests by their footprint.
+    by_size: BTreeSet<(u64, Digest)>,
     names_in_doubt: bool,
     changed: Arc<Condvar>,
     /// The offers whose files the open holds, until the handle takes them over.
@@ -129,7 +135,7 @@ impl ChunkUse {
         for hash in &chunks {
             self.files.entry(FileName::Chunk(*hash)).or_insert(usage).live += 1;
         }
-        self.manifests.insert(digest, ChunkList { chunks, counted: true, overtaken: 0 });
+        self.list(digest, manifest, chunks, true);
     }
 
     /// Counts a durable pointer to a manifest that cannot be read.
@@ -137,6 +143,65 @@ impl ChunkUse {
         let usage = Usage { live: 0, held: 0, content: Content::Damaged };
         self.files.entry(FileName::Manifest(digest)).or_insert(usage).live += 1;
         self.faults.push(fault);
+        self.needs_sweep = true;
+    }
+
+    /// The live manifests that could not be read.
+    pub(super) fn unreadable(&self) -> Vec<Digest> {
+        let names = self.faults.iter().filter_map(SnapshotFault::corrupt_file);
+        names
+            .filter_map(|name| if let FileName::Manifest(digest) = name { Some(digest) } else { None })
+            .collect()
+    }
+
+    /// A live manifest that could not be read is intact again: counts its chunks.
+    pub(super) fn recovered(&mut self, digest: Digest, manifest: &Manifest) {
+        if self.pointers(digest) > 0 && !self.manifests.contains_key(&digest) {
+            for hash in distinct(manifest) {
+                let unverified = Usage { live: 0, held: 0, content: Content::Damaged };
+                self.files.entry(FileName::Chunk(hash)).or_insert(unverified);
+            }
+            self.sealed(digest, manifest);
+        }
+    }
+
+    /// A manifest no longer suspends the removal of chunks.
+    fn clear_fault(&mut self, digest: Digest) {
+        if !self.faults.is_empty() {
+            let path = FileName::Manifest(digest).path();
+            self.faults.retain(|fault| fault.file() != path);
+        }
+    }
+
+    /// Whether chunks were left for an unreadable manifest, and all manifests are known again.
+    pub(super) fn is_sweep_due(&self) -> bool {
+        self.needs_sweep && !self.is_incomplete()
+    }
+
+    pub(super) fn swept(&mut self) {
+        self.needs_sweep = false;
+    }
+
+    fn list(&mut self, digest: Digest, manifest: &Manifest, chunks: Vec<Digest>, counted: bool) {
+        let footprint = Footprint { bytes: most_bytes(manifest), is_measured: false };
+        self.manifests.insert(digest, ChunkList { chunks, counted, overtaken: 0, footprint });
+        self.by_size.insert((footprint.bytes, digest));
+    }
+
+    /// The snapshot that takes the most space, and its bytes.
+    pub(crate) fn largest(&self) -> Option<(Digest, u64)> {
+        self.by_size.last().map(|&(bytes, digest)| (digest, bytes))
+    }
+
+    pub(super) fn is_measured(&self, digest: Digest) -> bool {
+        self.manifests.get(&digest).is_some_and(|list| list.footprint.is_measured)
+    }
+
+    pub(super) fn set_footprint(&mut self, digest: Digest, footprint: Footprint) {
+        if let Some(list) = self.manifests.get_mut(&digest) {
+            self.by_size.remove(&(std::mem::replace(&mut list.footprint, footprint).bytes, digest));
+            self.by_size.insert((footprint.bytes, digest));
+        }
     }
 
     /// A pointer is gone. Returns what nobody needs any more, the manifest first.
@@ -154,6 +219,7 @@ impl ChunkUse {
         if usage.live > 0 {
             return unneeded;
         }
+        self.clear_fault(digest);
         let chunks = match self.manifests.get_mut(&digest) {
             Some(list) if list.counted => {
                 list.counted = false;
@@ -237,7 +303,8 @@ impl ChunkUse {
         // A pointer names it already if the open could not read it. Now its chunks are known.
         let (chunks, counted) = (distinct(manifest), self.pointers(digest) > 0);
         chunks.iter().for_each(|hash| self.usage(FileName::Chunk(*hash)).live += u32::from(counted));
-        self.manifests.insert(digest, ChunkList { chunks, counted, overtaken: 0 });
+        self.list(digest, manifest, chunks, counted);
+        self.clear_fault(digest);
     }
 
     /// The manifest's name and those of its chunks.
@@ -304,7 +371,9 @@ impl ChunkUse {
         self.files.remove(&name);
         match name {
             FileName::Manifest(digest) => {
-                self.manifests.remove(&digest);
+                if let Some(list) = self.manifests.remove(&digest) {
+                    self.by_size.remove(&(list.footprint.bytes, digest));
+                }
                 Some(name)
             }
             FileName::Offer(_) => Some(name),

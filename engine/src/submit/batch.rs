@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use crate::space::Content;
 use crate::state::{GROUP_WEIGHT, VOTE_ROOM};
-use crate::types::{Digest, Entry, GroupId, Index, LogId, SnapshotOwner, SnapshotPointer, Vote};
+use crate::types::{Digest, Entry, GroupId, Incarnation, Index, LogId, SnapshotOwner, SnapshotPointer, Vote};
 
 /// One operation of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub(crate) enum Op {
     Install(SnapshotPointer),
     /// No record: the engine itself made this batch, which a recovering group may take.
     Vouch,
+    /// No record: the batch is refused unless the group is this incarnation.
+    Expect(Incarnation),
     /// What is left of an append whose entry became a record.
     Taken,
 }
@@ -114,6 +116,22 @@ impl WriteBatch {
         self.push(group, Op::Snapshot(SnapshotPointer { id, owner: SnapshotOwner::External, digest }))
     }
 
+    /// Refuses the whole batch with [`Error::StaleHandle`](crate::Error::StaleHandle) unless the group is this
+    /// [incarnation](crate::GroupStatus::incarnation) at this point of the batch. Writes nothing.
+    ///
+    /// A batch refers to a group by its id alone. Add this guard if the group may be removed and created again before the
+    /// batch is submitted.
+    pub fn expect_incarnation(&mut self, group: GroupId, incarnation: Incarnation) -> &mut Self {
+        self.push(group, Op::Expect(incarnation))
+    }
+
+    /// Lets the batch use the disk space that is kept for the next snapshot. Use it only for the few small entries without
+    /// which a node cannot make progress, such as a new leader's empty entry or a membership change.
+    pub fn urgent(&mut self) -> &mut Self {
+        self.weight.is_urgent = true;
+        self
+    }
+
     /// How many operations it holds.
     #[must_use]
     #[inline]
@@ -127,19 +145,20 @@ impl WriteBatch {
     /// If there are fewer.
     #[must_use = "what was taken out is no longer part of the batch"]
     pub fn split_off(&mut self, at: usize) -> Self {
-        let later = Self::of(self.ops.drain(at..).collect());
-        *self = Self::of(std::mem::take(&mut self.ops));
+        let later = Self::of(self.ops.drain(at..).collect(), self.weight.is_urgent);
+        *self = Self::of(std::mem::take(&mut self.ops), self.weight.is_urgent);
         later
     }
 
-    fn of(ops: SmallVec<Ops>) -> Self {
-        let mut weight = Weight::default();
+    fn of(ops: SmallVec<Ops>, is_urgent: bool) -> Self {
+        let mut weight = Weight { is_urgent, ..Weight::default() };
         ops.iter().for_each(|(_, op)| weight.add(op));
         Self { ops, weight }
     }
 
     /// Adds the operations of another batch behind its own.
     pub fn join(&mut self, later: Self) -> &mut Self {
+        self.weight.is_urgent |= later.weight.is_urgent;
         for (group, op) in later.ops {
             self.push(group, op);
         }
@@ -184,11 +203,16 @@ pub(crate) struct Weight {
     pub(crate) growth: u64,
     /// Payload bytes of the largest record.
     pub(crate) largest: u64,
+    /// Whether it may use the space that is kept for the next snapshot.
+    pub(crate) is_urgent: bool,
 }
 
 impl Weight {
     #[inline]
     fn add(&mut self, op: &Op) {
+        if let Op::Expect(_) = op {
+            return;
+        }
         let bytes = op.payload() as u64;
         self.content.records += 1;
         self.content.payload += bytes;

@@ -7,7 +7,7 @@
 //! how a segment gets its zeros (see zeros).
 
 use super::zeros::Pace;
-use super::{Catalog, Segments, alone};
+use super::{Catalog, Priority, Segments, alone};
 use crate::error::{Error, Result};
 use crate::log::spares::{Opened, Spare, prepare};
 use crate::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
@@ -90,7 +90,8 @@ impl<V: Vfs> Catalog<V> {
 
 impl<V: Vfs> Segments<V> {
     /// Prepares a segment, whose name is taken until it is added. For who has the right to.
-    pub(super) fn make_spare(&self, len: u64, pace: Pace) -> Result<Spare<V>> {
+    pub(super) fn make_spare(&self, len: u64, pace: Pace, priority: Priority) -> Result<Spare<V>> {
+        self.check_headroom(len, priority)?;
         let name = self.catalog().name_spare();
         let prepared = prepare(&self.vfs, &name, len, &self.zeros(len, pace));
         self.note_move();
@@ -101,14 +102,14 @@ impl<V: Vfs> Segments<V> {
     /// Makes the reserve as long as the entries ask for, if there is room.
     pub(crate) fn follow_entries(&self) -> Result<()> {
         let reserve = self.catalog().lengths.reserve();
-        match self.raise_floor(reserve) {
+        match self.raise_floor(reserve, Priority::Normal) {
             Err(Error::NoSpace { .. } | Error::OutOfDescriptors { .. }) => Ok(()),
             raised => raised,
         }
     }
 
     /// Makes every prepared segment so long at least. After an error the floor is as it was, and no segment is missing.
-    pub(crate) fn raise_floor(&self, floor: u64) -> Result<()> {
+    pub(crate) fn raise_floor(&self, floor: u64, priority: Priority) -> Result<()> {
         if self.catalog().lengths.floor >= floor {
             return Ok(());
         }
@@ -131,7 +132,7 @@ impl<V: Vfs> Segments<V> {
                 catalog.spares.retain(|spare| spare.len >= floor);
             }
             drop(catalog);
-            self.exchange(self.make_spare(floor, Pace::AtOnce)?)?;
+            self.exchange(self.make_spare(floor, Pace::AtOnce, priority)?)?;
         }
     }
 
@@ -165,8 +166,7 @@ impl<V: Vfs> Segments<V> {
     #[must_use]
     pub(crate) fn keeps_too_much(&self) -> bool {
         let has_surplus = self.catalog().has_surplus();
-        has_surplus
-            && self.vfs.available_space().is_ok_and(|free| free < SEGMENTS_KEPT as u64 * self.shape.size)
+        has_surplus && self.free_for_log().is_ok_and(|free| free < SEGMENTS_KEPT as u64 * self.shape.size)
     }
 
     /// Gives back the segments that were kept while the store was busy. `idle` gives what keeps batches from being taken, if

@@ -1,0 +1,177 @@
+//! Repair of corrupt entries and snapshot chunks with copies from a peer.
+//!
+//! A group is unblocked as soon as its data verifies again, whichever call made it so.
+
+use std::collections::BTreeMap;
+
+use super::Engine;
+use super::submitted::{Source, finder};
+use crate::error::{Error, Result};
+use crate::evidence::{Act, Event};
+use crate::index::Location;
+use crate::log::repair::{Patch, Tables};
+use crate::quarantine;
+use crate::recovery;
+use crate::report::Lost;
+use crate::snapshot::builder::SnapshotBuilder;
+use crate::snapshot::{DIR as SNAPSHOTS, collect, judged};
+use crate::sync::lock;
+use crate::types::{Digest, Entry, GroupId, SegmentId};
+use crate::vfs::{Access, Vfs};
+
+/// The corrupt entries among those that were offered.
+#[derive(Default)]
+struct Plan<'a> {
+    /// Those of sealed segments, by segment and offset.
+    patches: BTreeMap<SegmentId, BTreeMap<u32, Patch<'a>>>,
+    /// Whether one is in the active segment, which must be sealed first.
+    needs_seal: bool,
+    /// Why an entry was refused. Later ones were not examined.
+    refusal: Option<Error>,
+}
+
+impl<V: Vfs> Engine<V> {
+    /// Replaces a corrupt entry with a peer's copy. Returns `false` if the stored entry is intact. Durable on return.
+    ///
+    /// The copy is accepted only if its identity, length and checksum are those of the acknowledged entry. **The peer must
+    /// be trusted**: the checksum is a CRC-32, which detects accidents but is easy to forge. If peers may lie, verify the
+    /// entry yourself or install a snapshot.
+    ///
+    /// The corrupt bytes are kept in `quarantine/`. The entry's whole segment is copied, so repair several entries in one
+    /// call of [`Engine::repair_range`] or [`Engine::repair_all`]. Other groups keep writing meanwhile.
+    ///
+    /// # Errors
+    /// `Damaged` if the segment's entry table is corrupt. The next open rebuilds it from the log.
+    pub fn repair(&self, group: GroupId, entry: &Entry) -> Result<bool> {
+        self.repair_all([(group, entry)]).map(|repaired| repaired > 0)
+    }
+
+    /// As [`Engine::repair_all`], for entries of one group.
+    pub fn repair_range(&self, group: GroupId, entries: &[Entry]) -> Result<u64> {
+        self.repair_all(entries.iter().map(|entry| (group, entry)))
+    }
+
+    /// As [`Engine::repair`] for each entry, but copies each affected segment only once. Returns how many entries were
+    /// corrupt. If an entry is refused, those before it are still repaired.
+    pub fn repair_all<'a>(&self, entries: impl IntoIterator<Item = (GroupId, &'a Entry)>) -> Result<u64> {
+        let entries: Vec<_> = entries.into_iter().collect();
+        let repaired = crate::sync::unwound(|| self.repair_entries(&entries));
+        let repaired = repaired.unwrap_or_else(|e| Err(Error::io("repair", "a segment")(e)));
+        repaired.inspect_err(|e| self.shared.poison_on(e))
+    }
+
+    fn repair_entries(&self, entries: &[(GroupId, &Entry)]) -> Result<u64> {
+        let (shared, mut repaired) = (&self.shared, 0);
+        loop {
+            let exchanging = shared.segments.exclude_merges()?;
+            shared.check_writable()?;
+            let plan = self.plan(entries);
+            if plan.needs_seal {
+                drop(exchanging);
+                shared.seal()?;
+                continue;
+            }
+            for (segment, patches) in plan.patches {
+                let patches: Vec<_> = patches.into_values().collect();
+                let replaced = shared.segments.repair(&exchanging, &shared.journal, segment, &patches);
+                // Poisoned before another repair or a merge can build on the files.
+                if replaced.inspect_err(|e| shared.poison_on(e))? {
+                    patches
+                        .iter()
+                        .for_each(|patch| self.forget_lost_entry(patch.group, patch.entry.id.index));
+                    repaired += patches.len() as u64;
+                }
+            }
+            return plan.refusal.map_or(Ok(repaired), Err);
+        }
+    }
+
+    fn plan<'a>(&self, entries: &[(GroupId, &'a Entry)]) -> Plan<'a> {
+        let (mut plan, mut tables) = (Plan::default(), Tables::default());
+        let examined = entries.iter().try_for_each(|&(group, entry)| {
+            let (source, _) = finder(&self.shared, &self.shared.front(), group)(entry.id.index)?;
+            let Source::Disk(reader, location) = source else { return Ok(()) };
+            match (self.shared.segments.examine(&reader, &location, entry, &mut tables)?, location) {
+                (None, _) => self.forget_lost_entry(group, entry.id.index),
+                // A segment is in the index as sealed before its rotation has ended.
+                (Some(patch), Location::Sealed(_, id, _)) if id < self.shared.segments.catalog().active => {
+                    plan.patches.entry(id).or_default().insert(patch.at.offset, patch);
+                }
+                (Some(_), _) => plan.needs_seal = true,
+            }
+            Ok(())
+        });
+        Plan { refusal: examined.err(), ..plan }
+    }
+
+    /// Replaces a corrupt or missing chunk of a group's snapshot with a peer's copy, as [`SnapshotReader::read_chunk`]
+    /// returns it. Returns `false` if the stored chunk is intact. Durable on return.
+    ///
+    /// [`SnapshotReader::damaged_chunks`] lists what to fetch. The copy is accepted only if the manifest lists its hash.
+    /// The corrupt file is kept in `quarantine/`. A lost manifest cannot be repaired this way: install a snapshot.
+    ///
+    /// [`SnapshotReader::damaged_chunks`]: crate::SnapshotReader::damaged_chunks
+    /// [`SnapshotReader::read_chunk`]: crate::SnapshotReader::read_chunk
+    pub fn repair_chunk(&self, group: GroupId, raw: &[u8]) -> Result<bool> {
+        let repaired =
+            self.restore_chunk(group, raw).and_then(|done| self.recheck_snapshots().map(|()| done));
+        repaired.inspect_err(|e| self.shared.poison_on(e))
+    }
+
+    fn restore_chunk(&self, group: GroupId, raw: &[u8]) -> Result<bool> {
+        let shared = &self.shared;
+        shared.check_writable()?;
+        let reader = self.open_snapshot(group)?;
+        let hash = Digest::of(raw);
+        let part = reader.chunks().iter().find(|part| part.hash == hash).copied();
+        let why = "no chunk of the group's snapshot has these bytes";
+        let part = part.ok_or(Error::RepairMismatch { group, offered: reader.id(), why })?;
+        let read = judged(reader.read_chunk(&part)).map_err(Error::io("read", SNAPSHOTS))?;
+        let Err(fault) = read else { return Ok(false) };
+        let vfs = shared.segments.vfs.clone();
+        let path = fault.file();
+        match vfs.open(path, Access::Read) {
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
+            Err(e) => return Err(Error::io("open", path)(e)),
+            Ok(file) => drop(quarantine::keep(&vfs, path, &file, 0..u64::MAX)?),
+        }
+        let event = Event::new(Act::RestoredChunk, path, 0..u64::from(part.raw_len));
+        shared.journal.note(Event { group, ..event })?;
+        let spec = reader.spec().clone();
+        let builder = SnapshotBuilder::new(vfs, spec, None, part.raw_len.max(1), shared.snapshots.clone());
+        builder.and_then(|builder| builder.restore(raw)).map_err(Error::space("repairing a chunk", path))?;
+        lock(&shared.suspect_chunks).remove(&hash);
+        Ok(true)
+    }
+
+    /// Unblocks the groups whose snapshots are intact again. Chunks are shared, so any snapshot that is written or
+    /// received may have replaced the corrupt file of another.
+    pub(super) fn recheck_snapshots(&self) -> Result<()> {
+        let (shared, vfs) = (&self.shared, &self.shared.segments.vfs);
+        let front = shared.front();
+        let is_snapshot = |lost: &&Lost| matches!(lost, Lost::SnapshotPointer { .. });
+        let before: Vec<Lost> = front.blocked.iter().filter(is_snapshot).cloned().collect();
+        if before.is_empty() || front.poison.is_some() {
+            return Ok(());
+        }
+        let ids = before.iter().filter_map(Lost::group);
+        let groups = ids.filter_map(|id| Some((id, front.groups.get(id)?.state.clone()))).collect();
+        drop(front);
+        let suspects = lock(&shared.suspect_chunks).clone();
+        let mut left = recovery::check_snapshots(vfs, &self.shape, &groups, true, &mut Vec::new())?;
+        let (corrupt, intact) = recovery::check_chunks(vfs, &self.shape, &groups, &suspects)?;
+        left.extend(corrupt);
+        lock(&shared.suspect_chunks).retain(|hash| !intact.contains(hash));
+        collect::reload(vfs, &self.shape.identity, &shared.snapshots)
+            .map_err(Error::io("sweep", SNAPSHOTS))?;
+        shared.front().blocked.retain(|lost| !before.contains(lost) || left.contains(lost));
+        Ok(())
+    }
+
+    /// As [`Engine::recheck_snapshots`], after a call that has succeeded whatever this finds.
+    pub(super) fn try_recheck_snapshots(&self) {
+        if let Err(e) = self.recheck_snapshots() {
+            tracing::warn!(%e, "corrupt snapshots were not checked again");
+        }
+    }
+}

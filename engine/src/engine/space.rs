@@ -1,0 +1,54 @@
+//! Size limits and free space, for applications that refuse a proposal before the log would have to.
+
+use super::Engine;
+use crate::error::{Error, Result};
+use crate::space::Content;
+use crate::status::SpaceStatus;
+use crate::vfs::Vfs;
+
+/// What an adapter may put into a batch along with one entry: a vote, a commit index, a truncation, a snapshot pointer.
+const COMPANIONS: Content = Content { records: 8, entries: 0, payload: 256 };
+
+impl<V: Vfs> Engine<V> {
+    /// The largest [`Entry::data`](crate::Entry::data) that this store accepts, in a batch with a few control records.
+    /// It depends only on the options and the segment size.
+    #[must_use]
+    pub fn max_entry_bytes(&self) -> u64 {
+        let space = &self.shared.space;
+        let fits = |payload| space.fits(&COMPANIONS.and(&Content { records: 1, entries: 1, payload }));
+        let (mut least, mut most) = (0, space.record(self.shared.options.max_entry_bytes.into()));
+        if fits(most) {
+            return most;
+        }
+        while least < most {
+            let middle = most - (most - least) / 2;
+            if fits(middle) { least = middle } else { most = middle - 1 }
+        }
+        least
+    }
+
+    /// How much room the log has left. Costs one `statvfs` call.
+    ///
+    /// # Errors
+    /// The file system does not report its free space.
+    pub fn space(&self) -> Result<SpaceStatus> {
+        let tail = self.shared.front().tail;
+        let unused = tail.size.saturating_sub(tail.taken);
+        self.shared.segments.space(unused).map_err(Error::io("read the free space of", "the file system"))
+    }
+
+    /// The early warning of a full disk: see [`SpaceStatus::is_low`]. While it is true, refuse new proposals, take a
+    /// snapshot and compact the log. Cheap enough to call for each proposal.
+    #[must_use]
+    pub fn is_low_on_space(&self) -> bool {
+        self.space().is_ok_and(|space| space.is_low)
+    }
+
+    /// Keeps at least this many bytes free for the next snapshot, until the store is closed.
+    ///
+    /// The store estimates the next snapshot from those that it holds. Call this if your snapshots are stored elsewhere
+    /// on the same disk, or if the first one will be large.
+    pub fn set_snapshot_headroom(&self, bytes: u64) {
+        self.shared.segments.headroom.request(bytes);
+    }
+}

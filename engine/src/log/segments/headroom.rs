@@ -1,0 +1,130 @@
+//! The free space that the log leaves for the next snapshot.
+//!
+//! Only a snapshot allows compaction, so a log that filled its disk could never shrink. The log therefore treats the
+//! disk as full while the headroom is still free: it preallocates no segment there, entries are refused, and control
+//! records continue in the reserve. This is policy. Nothing that is stored depends on it.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::{Catalog, Segments};
+use crate::error::{Error, Result};
+use crate::options::RESERVED_SEGMENTS;
+use crate::status::SpaceStatus;
+use crate::vfs::Vfs;
+
+/// The next snapshot may be larger than the last by this fraction of it,
+const SNAPSHOT_GROWTH: u64 = 4;
+/// and by this fraction of the log that was written since.
+const LOG_GROWTH: u64 = 8;
+/// The estimate never exceeds this multiple of the live log. Without the cap, a store whose snapshot is too large to fit
+/// twice would refuse all entries, although its next snapshot may share most chunks with the last.
+const MOST_PER_LOG_BYTE: u64 = 16;
+/// Space is low when the log can grow by less than this fraction of its size.
+const LOW: u64 = 4;
+
+/// Whether a new segment may take the headroom.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Priority {
+    /// For ordinary entries: no.
+    Normal,
+    /// For control records, repairs and urgent batches: yes, with a segment of the minimum length.
+    Urgent,
+}
+
+/// What is known about the size of the next snapshot.
+#[derive(Default)]
+pub(crate) struct Headroom {
+    /// Bytes on disk of the largest snapshot, or an upper bound.
+    largest_snapshot: AtomicU64,
+    /// What the application asked for.
+    requested: AtomicU64,
+}
+
+impl Headroom {
+    pub(crate) fn request(&self, bytes: u64) {
+        self.requested.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_largest_snapshot(&self, bytes: u64) {
+        self.largest_snapshot.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The bytes to leave free, with so many live bytes in the log.
+    fn wanted(&self, log: u64) -> u64 {
+        let last = self.largest_snapshot.load(Ordering::Relaxed);
+        last.saturating_add(last / SNAPSHOT_GROWTH + log / LOG_GROWTH)
+            .max(self.requested.load(Ordering::Relaxed))
+    }
+
+    /// The bytes that even a segment of the minimum length must leave free.
+    fn required(&self, log: u64) -> u64 {
+        self.wanted(log)
+            .min(log.saturating_mul(MOST_PER_LOG_BYTE))
+            .max(self.requested.load(Ordering::Relaxed))
+    }
+}
+
+impl<V: Vfs> Catalog<V> {
+    /// Estimates the bytes that compacting every sealed segment would free.
+    fn live_bytes(&self) -> u64 {
+        let trailers = self.sealed.values().filter_map(|sealed| sealed.trailer);
+        let live = trailers.filter_map(|trailer| {
+            let entries = self.index.live_entries(trailer.segment)?;
+            Some(u64::from(trailer.cut) * entries / u64::from(trailer.entries.max(1)))
+        });
+        live.sum()
+    }
+}
+
+impl<V: Vfs> Segments<V> {
+    /// Refuses a new segment of `len` bytes that would take the headroom.
+    pub(crate) fn check_headroom(&self, len: u64, priority: Priority) -> Result<()> {
+        let (log, floor) = {
+            let catalog = self.catalog();
+            (catalog.live_bytes(), catalog.lengths.floor)
+        };
+        let keep = match priority {
+            Priority::Urgent => 0,
+            Priority::Normal if len > floor => self.headroom.wanted(log),
+            Priority::Normal => self.headroom.required(log),
+        };
+        // If the free space is unknown, the write finds out.
+        if keep > 0 && self.vfs.available_space().is_ok_and(|free| free < keep.saturating_add(len)) {
+            return Err(Error::NoSpace {
+                doing: "keeping room for the next snapshot (take one and compact the log)",
+            });
+        }
+        Ok(())
+    }
+
+    /// Whether any space is kept for a snapshot.
+    pub(crate) fn has_headroom(&self) -> bool {
+        self.headroom.wanted(self.catalog().live_bytes()) > 0
+    }
+
+    /// The free bytes of the disk that the log may take.
+    pub(crate) fn free_for_log(&self) -> io::Result<u64> {
+        let log = self.catalog().live_bytes();
+        Ok(self.vfs.available_space()?.saturating_sub(self.headroom.required(log)))
+    }
+
+    /// How much room the log has, with so many bytes unused in the active segment.
+    pub(crate) fn space(&self, unused: u64) -> io::Result<SpaceStatus> {
+        let available_bytes = self.vfs.available_space()?;
+        let catalog = self.catalog();
+        let (log, floor, spares) = (catalog.live_bytes(), catalog.lengths.floor, catalog.spares.len());
+        let surplus: u64 = catalog.spare_lengths().take(spares.saturating_sub(RESERVED_SEGMENTS)).sum();
+        let dead = catalog.dead.keys().filter_map(|id| catalog.sealed.get(id)?.trailer);
+        let recyclable: u64 = dead.map(|trailer| u64::from(trailer.footer)).sum();
+        drop(catalog);
+        let snapshot_headroom_bytes = self.headroom.required(log);
+        let free = available_bytes.saturating_sub(snapshot_headroom_bytes).saturating_add(recyclable);
+        // No entry is accepted before the reserve is complete.
+        let missing = RESERVED_SEGMENTS.saturating_sub(spares) as u64 * floor;
+        let appendable_bytes =
+            free.checked_sub(missing).map_or(0, |free| free.saturating_add(surplus + unused));
+        let is_low = appendable_bytes < floor.max(log / LOW);
+        Ok(SpaceStatus { available_bytes, snapshot_headroom_bytes, appendable_bytes, is_low })
+    }
+}

@@ -1,0 +1,119 @@
+//! Checks the owned snapshots that groups point to. Reads only.
+//!
+//! An open verifies each manifest and that its chunks exist. It reads a chunk only if the audit log says that an earlier
+//! read found it corrupt.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use seawall_format::snapshot::FileName;
+
+use crate::error::{Error, Result};
+use crate::evidence::Act;
+use crate::facts::Facts;
+use crate::report::{Lost, Misread};
+use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, parse_path};
+use crate::state::{Group, Groups};
+use crate::types::{Digest, GroupId, Index, Shape, SnapshotOwner};
+use crate::vfs::Vfs;
+
+/// Returns the snapshots whose manifest is corrupt or belongs to another incarnation of the group, or that lack a chunk.
+/// Notes in `misread` where a manifest was wrong on the first read.
+pub(crate) fn check_snapshots<V: Vfs>(
+    vfs: &V,
+    shape: &Shape,
+    groups: &Groups,
+    has_directory: bool,
+    misread: &mut Vec<Misread>,
+) -> Result<Vec<Lost>> {
+    if !has_directory {
+        return Ok(vec![Lost::File { name: SNAPSHOTS.into() }]);
+    }
+    let mut names = None;
+    let mut lost = Vec::new();
+    // The incarnation of each complete snapshot. A manifest that many pointers name is read once.
+    let mut complete = BTreeMap::new();
+    for (group, digest, index) in owned(groups.iter().map(|(id, g)| (*id, g))) {
+        if names.is_none() {
+            names = Some(vfs.list(SNAPSHOTS).map_err(Error::io("list", SNAPSHOTS))?);
+        }
+        let names: &Vec<String> = names.as_ref().expect("just listed");
+        let there = |hash: &Digest| names.binary_search(&format!("{hash}.chunk")).is_ok();
+        if let Entry::Vacant(unknown) = complete.entry(digest) {
+            unknown.insert(intact(SnapshotReader::open(vfs, &shape.identity, digest))?.and_then(|reader| {
+                misread.extend(Misread::all(&FileName::Manifest(digest).path(), &reader.misread));
+                reader.chunks().iter().all(|c| there(&c.hash)).then(|| reader.incarnation())
+            }));
+        }
+        if complete[&digest] != Some(groups[&group].incarnation) {
+            lost.push(Lost::SnapshotPointer { group, index });
+        }
+    }
+    Ok(lost)
+}
+
+/// Adds to `lost` the snapshots with a chunk that the audit log lists as corrupt and that still is. Returns the listed
+/// chunks that did not verify.
+pub(crate) fn check_suspects<V: Vfs>(
+    vfs: &V,
+    facts: &Facts,
+    shape: &Shape,
+    groups: &Groups,
+    lost: &mut Vec<Lost>,
+) -> Result<BTreeSet<Digest>> {
+    let mut suspects = BTreeSet::new();
+    for noted in facts.evidence.events.iter().filter(|_| facts.has_snapshots) {
+        match (noted.event.act, parse_path(&noted.event.text)) {
+            (Act::Found, Some(FileName::Chunk(hash))) => suspects.insert(hash),
+            (Act::RestoredChunk, Some(FileName::Chunk(hash))) => suspects.remove(&hash),
+            _ => false,
+        };
+    }
+    let (mut corrupt, intact) = check_chunks(vfs, shape, groups, &suspects)?;
+    corrupt.retain(|found| !lost.contains(found));
+    lost.extend(corrupt);
+    Ok(&suspects - &intact)
+}
+
+/// Reads the suspects among the chunks of each snapshot, up to the first that is corrupt. Returns the snapshots that have
+/// one, and the suspects that verified.
+pub(crate) fn check_chunks<V: Vfs>(
+    vfs: &V,
+    shape: &Shape,
+    groups: &Groups,
+    suspects: &BTreeSet<Digest>,
+) -> Result<(Vec<Lost>, BTreeSet<Digest>)> {
+    let (mut lost, mut verified) = (Vec::new(), BTreeSet::new());
+    for (group, digest, index) in
+        owned(groups.iter().map(|(id, g)| (*id, g))).filter(|_| !suspects.is_empty())
+    {
+        let Some(reader) = intact(SnapshotReader::open(vfs, &shape.identity, digest))? else { continue };
+        for part in reader.chunks().iter().filter(|part| suspects.contains(&part.hash)) {
+            if !verified.contains(&part.hash) && intact(reader.read_chunk(part))?.is_none() {
+                lost.push(Lost::SnapshotPointer { group, index });
+                break;
+            }
+            verified.insert(part.hash);
+        }
+    }
+    Ok((lost, verified))
+}
+
+/// What was read, or `None` if the file is corrupt or missing. A failed read says nothing about the file, and is an error.
+fn intact<T>(read: std::result::Result<T, SnapshotFault>) -> Result<Option<T>> {
+    match read {
+        Err(fault @ SnapshotFault::Unreadable { .. }) => Err(fault.into()),
+        read => Ok(read.ok()),
+    }
+}
+
+/// The owned snapshots that pointers name.
+pub(crate) fn owned<'a>(
+    groups: impl Iterator<Item = (GroupId, &'a Group)>,
+) -> impl Iterator<Item = (GroupId, Digest, Index)> {
+    groups.filter_map(|(id, g)| {
+        let (_, p) = g.snapshot.filter(|(_, p)| p.owner == SnapshotOwner::Owned)?;
+        Some((id, p.digest, p.id.index))
+    })
+}
