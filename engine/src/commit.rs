@@ -48,6 +48,7 @@ mod stall;
 pub(crate) mod throttle;
 mod ticket;
 mod upkeep;
+mod uptime;
 
 pub use awaited::TicketFuture;
 use callbacks::{Callback, Callbacks};

@@ -16,6 +16,7 @@ use crate::error::{Error, OverloadReason, Result};
 use crate::facts::gather;
 use crate::identity;
 use crate::log::Priority;
+use crate::log::spares::{self, SHARED_BLOCKS};
 use crate::mirror::Tended;
 use crate::options::{CreateOptions, Driver, Options};
 use crate::planted::Bug;
@@ -142,8 +143,10 @@ impl<V: Vfs> Engine<V> {
                 recovery::check_suspects(&vfs, &look.facts, &shape, &verdict.after, &mut snapshots)?;
             let plan = recovery::accept(verdict, &look.facts, snapshots, &options)?;
             check_state(state, &space)?;
-            recovery::apply(&vfs, (&lock, found), &look, plan, &options)
-                .map(|recovered| (recovered, suspects))
+            let is_unshared = spares::unshare(&vfs, look.facts.spares.iter().map(|(name, _)| name.clone()));
+            let mut recovered = recovery::apply(&vfs, (&lock, found), &look, plan, &options)?;
+            recovered.report.caveat = (!is_unshared).then_some(SHARED_BLOCKS).or(recovered.report.caveat);
+            Ok((recovered, suspects))
         })?;
         metrics::gauge!("commit_index_monotonic").set(1.0);
         metrics::counter!("seawall_invariant_violations").absolute(0);
@@ -483,6 +486,9 @@ impl<V: Vfs> Engine<V> {
         }
         self.end_stale_offers();
         self.try_recheck_snapshots();
+        if self.shared.check_writable().is_ok() && !self.shared.segments.unshare() {
+            tracing::warn!("{SHARED_BLOCKS}");
+        }
         // First, for on a full disk it makes room.
         let policy = self.shared.options.merge.filter(|_| self.shared.options.driver == Driver::Caller);
         let merged = policy.map_or(Ok(false), |policy| self.shared.merge(&policy));
@@ -528,7 +534,7 @@ impl<V: Vfs> Engine<V> {
 
     /// Calls back, from a thread of its own, when a frame is written and synced for as long as `limit`, or a batch waits
     /// for room of which nothing more was prepared for as long; once for each, with how long that is by then. A limit
-    /// below a millisecond counts as one. What the host may do: step down as a leader, and [`Engine::abandon`]. The callback
+    /// below a millisecond counts as one, and time in which the process was paused does not count. What the host may do: step down as a leader, and [`Engine::abandon`]. The callback
     /// lives as long as the engine, so it holds a `Weak` of it at most.
     ///
     /// # Errors

@@ -166,6 +166,13 @@ pub trait Vfs: Clone + Send + Sync + 'static {
     /// Bytes that an unprivileged writer may still take.
     fn available_space(&self) -> io::Result<u64>;
 
+    /// Gives a file blocks of its own where it shares them with a copy (a reflink, as `cp -a` makes on xfs). A write to a
+    /// shared block needs free space, so a preallocated file that has any reserves nothing. No byte of the file changes. Does
+    /// nothing where blocks are never shared, or always copied on write.
+    fn unshare_blocks(&self, _path: &str) -> io::Result<()> {
+        Ok(())
+    }
+
     /// What this file system cannot promise whatever is synced, in words for an operator.
     fn caveat(&self) -> io::Result<Option<&'static str>> {
         Ok(None)

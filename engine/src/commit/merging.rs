@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::{Front, Shared};
 use crate::error::{Error, Result};
 use crate::log::merge::Pace;
+use crate::log::spares::SHARED_BLOCKS;
 use crate::options::{Driver, MergePolicy};
 use crate::sync::{MutexGuard, lock, unwound};
 use crate::types::Position;
@@ -103,7 +104,7 @@ impl<V: Vfs> Shared<V> {
     pub(super) fn keep_merging(self: Arc<Self>) {
         let Some(policy) = &self.options.merge else { return };
         let mut front = self.front();
-        let mut seen = front.tail.quarter();
+        let (mut seen, mut was_unshared) = (front.tail.quarter(), true);
         while !front.closed && front.poison.is_none() {
             if front.tail.quarter() == seen {
                 front = self.pause_on(&self.grown, front, ROUND);
@@ -114,6 +115,13 @@ impl<V: Vfs> Shared<V> {
             // Of a compaction in a batch nobody else hears until a segment is needed.
             if has_dead {
                 self.ask_for_upkeep();
+            }
+            // A busy store soon writes over its reserve anyway.
+            if is_quiet {
+                let is_unshared = self.segments.unshare();
+                if std::mem::replace(&mut was_unshared, is_unshared) && !is_unshared {
+                    tracing::warn!("{SHARED_BLOCKS}");
+                }
             }
             // An error stands in the status.
             while let Ok(true) = self.merge(policy) {}

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::uptime::Uptime;
 use super::{Front, Lack, Shared};
 use crate::error::{Error, Result};
 use crate::log::{GIVEN_UP, Priority};
@@ -14,6 +15,9 @@ use crate::options::Driver;
 use crate::sync::{MutexGuard, Worker, lock, mpsc, unwound};
 use crate::types::Position;
 use crate::vfs::Vfs;
+
+/// The watching thread wakes this often within the limit, so a pause of the process counts for this fraction of it at most.
+const SLICES: u32 = 8;
 
 impl Front {
     /// Begins what may stall. No two begin at the same instant, so that it names them.
@@ -91,23 +95,25 @@ impl<V: Vfs> Shared<V> {
     ) -> std::io::Result<()> {
         // Else a thread would look all the time.
         let limit = limit.max(Duration::from_millis(1));
-        let shared = self.clone();
-        let watcher = Worker::start("seawall-watch", move || shared.watch(limit, callback))?;
+        let (shared, uptime) = (self.clone(), Uptime::new(Instant::now()));
+        let watcher = Worker::start("seawall-watch", move || shared.watch(limit, uptime, callback))?;
         lock(&self.threads).watchers.push(watcher);
         Ok(())
     }
 
-    fn watch(&self, limit: Duration, mut callback: impl FnMut(Duration)) {
-        let mut told = Vec::new();
+    fn watch(&self, limit: Duration, mut uptime: Uptime, mut callback: impl FnMut(Duration)) {
+        let (mut told, slice) = (Vec::new(), limit / SLICES);
         let mut front = self.front();
         while !front.closed {
             let under_way: Vec<_> = front.under_way(self.segments.moved()).collect();
             told.retain(|told| under_way.iter().any(|(begun, _)| begun == told));
             let untold = under_way.into_iter().filter(|(begun, _)| !told.contains(begun));
-            let next = untold.min_by_key(|(_, since)| *since);
-            let held = next.map_or(Duration::ZERO, |(_, since)| since.elapsed());
+            let (next, now) = (untold.min_by_key(|(_, since)| *since), Instant::now());
+            let since = next.map_or(now, |(_, since)| since);
+            uptime.tick(now, slice, since);
+            let held = uptime.since(since);
             if held < limit {
-                front = self.pause_on(&self.watched, front, limit - held);
+                front = self.pause_on(&self.watched, front, slice.min(limit - held));
                 continue;
             }
             told.extend(next.map(|(begun, _)| begun));

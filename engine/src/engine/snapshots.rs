@@ -271,3 +271,36 @@ impl<V: Vfs> std::io::Write for SnapshotWriter<'_, V> {
         self.builder.flush()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vfs::mem::MemVfs;
+    use crate::{CreateOptions, Index, Lost, Options, Store};
+
+    /// Release 7ededbd could store such a pointer.
+    #[test]
+    fn an_open_reports_a_snapshot_of_another_incarnation() {
+        let (vfs, group, id) = (MemVfs::new(), GroupId(1), LogId::new(5, 1));
+        Engine::create_in(&vfs, &CreateOptions::new(1, 1)).unwrap();
+        let open = || Engine::open_in(vfs.clone(), Options::default()).unwrap().0;
+        let engine = open();
+        engine.create_group(group).unwrap();
+        let stale = engine.snapshot_writer(group, id, b"").unwrap();
+        engine.remove_group(group).and_then(|()| engine.create_group(group)).unwrap();
+        SnapshotWriter { incarnation: engine.group(group).unwrap().incarnation, ..stale }.install().unwrap();
+        engine.close().unwrap();
+
+        let lost = [Lost::SnapshotPointer { group, index: Index(5) }];
+        assert_eq!(Store::open_read_only_in(vfs.clone()).unwrap().1.lost, lost);
+        let engine = open();
+        assert_eq!(engine.lost(), lost);
+        let refused = engine.snapshot_reader(group);
+        assert!(
+            matches!(refused, Err(Error::Snapshot { fault: SnapshotFault::Foreign { .. } })),
+            "{refused:?}"
+        );
+        engine.snapshot_writer(group, id, b"").unwrap().install().unwrap();
+        assert_eq!(engine.lost(), []);
+    }
+}

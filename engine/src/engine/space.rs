@@ -2,7 +2,8 @@
 
 use super::Engine;
 use crate::error::{Error, Result};
-use crate::space::Content;
+use crate::options::RESERVED_SEGMENTS;
+use crate::space::{Content, Space};
 use crate::status::SpaceStatus;
 use crate::vfs::Vfs;
 
@@ -42,6 +43,22 @@ impl<V: Vfs> Engine<V> {
     #[must_use]
     pub fn is_low_on_space(&self) -> bool {
         self.space().is_ok_and(|space| space.is_low)
+    }
+
+    /// Whether an entry of this size can be appended without getting near a full disk. Unlike [`Engine::is_low_on_space`],
+    /// this counts the longer reserve segments that the first large entry needs.
+    #[must_use]
+    pub fn has_room_for(&self, entry_bytes: u64) -> bool {
+        let content =
+            COMPANIONS.and(&Content { records: 1, entries: 1, payload: entry_bytes.min(u32::MAX.into()) });
+        let holds = |len| Space::of(&self.shape, len, self.shared.space.frame).fits(&content);
+        let floor = self.shared.segments.catalog().lengths.floor;
+        let needed = if holds(floor) {
+            entry_bytes
+        } else {
+            self.shape.shortest(holds) * (RESERVED_SEGMENTS as u64 + 1)
+        };
+        self.space().ok().is_none_or(|space| !space.is_low && space.appendable_bytes >= needed)
     }
 
     /// Keeps at least this many bytes free for the next snapshot, until the store is closed.

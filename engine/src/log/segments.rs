@@ -446,7 +446,7 @@ impl<V: Vfs> Segments<V> {
         let keep = self.catalog().wants(len, coming);
         // Others see through a second name what is written into a file.
         let whole = file.is_shared().and_then(|shared| Ok(!shared && !file.has_hole()?));
-        if !whole.map_err(Error::io("stat", &path))? || !keep {
+        if !whole.map_err(Error::io("stat", &path))? || !keep || self.vfs.unshare_blocks(&path).is_err() {
             self.vfs.remove(&path).map_err(Error::io("remove", &path))?;
             return Ok(None);
         }

@@ -12,7 +12,8 @@ use super::file_cache::FileCache;
 use crate::error::{Error, Result};
 use crate::planted::Bug;
 use crate::segment::spare_name;
-use crate::vfs::{Access, File, Vfs, write_all_at};
+use crate::vfs::{Access, File, OutOfDescriptors, Vfs, write_all_at};
+use crate::{evidence, highwater};
 
 /// A prepared segment whose name is durable.
 pub(crate) struct Spare<V: Vfs> {
@@ -135,6 +136,19 @@ pub(crate) fn prepare<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> R
     }
     create_zeros(vfs, path, size, how)?;
     vfs.sync_dir("").map_err(Error::io("sync the directory for", path))
+}
+
+/// What the open reports, and an open store logs, when [`unshare`] fails.
+pub(crate) const SHARED_BLOCKS: &str = "the reserve shares blocks with a copy of the store (a reflink), and they could not be \
+                                        replaced: on a full disk votes may fail too. Free some space, or remove the copy";
+
+/// Gives these segments, and the small files that are overwritten in place, blocks of their own. Returns whether all of
+/// them have that now. A file that is gone needs none.
+pub(crate) fn unshare<V: Vfs>(vfs: &V, segments: impl IntoIterator<Item = String>) -> bool {
+    let names = [highwater::NAME, evidence::NAME].map(String::from).into_iter().chain(segments);
+    let failures = names.filter_map(|name| vfs.unshare_blocks(&name).err());
+    failures.filter(|e| e.kind() != io::ErrorKind::NotFound && OutOfDescriptors::carried(e).is_none()).count()
+        == 0
 }
 
 /// Makes the length of a prepared file durable, whatever became of the process or the sync that prepared

@@ -32,7 +32,7 @@ fn a_batch_is_weighed_divided_and_joined() {
     assert!(batch.is_empty());
     batch.append(group, Entry::command(1, 1, vec![7; 10])).vote(group, Vote::new(1, 0, [7; 30]));
     batch.commit(group, Index(1));
-    let Weight { content, largest, growth } = *batch.weight();
+    let Weight { content, largest, growth, .. } = *batch.weight();
     assert_eq!(growth, 0, "each group has room for such a vote");
     assert_eq!(content, Content { records: 3, entries: 1, payload: 10 + 46 });
     assert_eq!((largest, batch.largest()), (46, (46, "vote")));

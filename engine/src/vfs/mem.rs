@@ -38,6 +38,13 @@ impl Deref for MemVfs {
     }
 }
 
+/// A store's directory on a disk that [`crashcheck_core::disk::record`] or [`crashcheck_core::disk::explore`] hands out.
+impl From<Disk> for MemVfs {
+    fn from(disk: Disk) -> Self {
+        Self { disk, ..Self::default() }
+    }
+}
+
 impl MemVfs {
     /// An empty disk.
     #[must_use]

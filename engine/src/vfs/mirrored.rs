@@ -134,6 +134,11 @@ impl<V: Vfs> Vfs for Mirrored<V> {
         Ok(self.stream.answering().iter().find_map(|dir| dir.vfs.caveat().ok()?))
     }
 
+    fn unshare_blocks(&self, path: &str) -> io::Result<()> {
+        let each = self.stream.answering().into_iter().map(|dir| dir.vfs.unshare_blocks(path));
+        each.fold(Ok(()), Result::and)
+    }
+
     fn entropy(&self) -> io::Result<[u8; 16]> {
         self.look("", |dir| dir.vfs.entropy())
     }

@@ -212,6 +212,26 @@ impl Vfs for OsDir {
         })
     }
 
+    #[cfg(target_os = "linux")]
+    fn unshare_blocks(&self, path: &str) -> io::Result<()> {
+        use rustix::fs::{FallocateFlags, fallocate};
+
+        if kind_of_open(self.root.dir()?)? != FileSystemKind::Xfs {
+            return Ok(());
+        }
+        let file = &self.open(path, Access::Again)?.file;
+        let (mut from, len) = (0, file.metadata()?.len());
+        while let Some(extent) = next_extent(file, from..len)? {
+            if extent.is_shared {
+                let file = &self.open(path, Access::ReadWrite)?.file;
+                fallocate(file, FallocateFlags::UNSHARE_RANGE | FallocateFlags::KEEP_SIZE, 0, len)?;
+                return Ok(());
+            }
+            from = extent.bytes.end;
+        }
+        Ok(())
+    }
+
     fn entropy(&self) -> io::Result<[u8; 16]> {
         let mut bytes = [0; 16];
         fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
@@ -269,9 +289,31 @@ fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<
 }
 
 /// Whether all of a file from an offset on has blocks, written or not; `SEEK_HOLE` takes those that are not for holes.
-/// Source: Documentation/filesystems/fiemap.rst of Linux.
 #[cfg(target_os = "linux")]
 fn is_allocated(file: &fs::File, mut from: u64) -> io::Result<bool> {
+    let about = file.metadata()?;
+    while from < about.len() {
+        match next_extent(file, from..about.len()) {
+            Ok(Some(extent)) if extent.bytes.contains(&from) => from = extent.bytes.end,
+            Ok(_) => return Ok(false),
+            // Less exact: blocks of metadata count too.
+            Err(_) => return Ok(about.blocks() * 512 >= about.len()),
+        }
+    }
+    Ok(true)
+}
+
+/// A part of a file that has blocks.
+#[cfg(target_os = "linux")]
+struct Extent {
+    bytes: std::ops::Range<u64>,
+    /// Another file has the same blocks.
+    is_shared: bool,
+}
+
+/// The first extent that overlaps a range. Source: Documentation/filesystems/fiemap.rst of Linux.
+#[cfg(target_os = "linux")]
+fn next_extent(file: &fs::File, range: std::ops::Range<u64>) -> io::Result<Option<Extent>> {
     use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 
     /// `struct fiemap` with one `struct fiemap_extent`.
@@ -283,25 +325,21 @@ fn is_allocated(file: &fs::File, mut from: u64) -> io::Result<bool> {
         mapped: u32,
         room: u32,
         reserved: u32,
-        extent: [u64; 7],
+        extent: [u64; 5],
+        extent_flags: [u32; 4],
     }
     const FS_IOC_FIEMAP: Opcode = opcode::read_write::<[u64; 4]>(b'f', 11);
+    const FIEMAP_EXTENT_SHARED: u32 = 0x2000;
 
-    let about = file.metadata()?;
-    while from < about.len() {
-        let mut map = Map { range: [from, about.len() - from], room: 1, ..Map::default() };
-        // SAFETY: the kernel writes a header of 32 bytes and `room` extents of 56, and any bytes are a `Map`.
-        if unsafe { ioctl(file, Updater::<FS_IOC_FIEMAP, Map>::new(&mut map)) }.is_err() {
-            // Less exact: blocks of metadata count too.
-            return Ok(about.blocks() * 512 >= about.len());
-        }
-        let [start, _, len, ..] = map.extent;
-        if map.mapped == 0 || !(start..start + len).contains(&from) {
-            return Ok(false);
-        }
-        from = start + len;
+    if range.is_empty() {
+        return Ok(None);
     }
-    Ok(true)
+    let mut map = Map { range: [range.start, range.end - range.start], room: 1, ..Map::default() };
+    // SAFETY: the kernel writes a header of 32 bytes and `room` extents of 56, and any bytes are a `Map`.
+    unsafe { ioctl(file, Updater::<FS_IOC_FIEMAP, Map>::new(&mut map)) }?;
+    let ([start, _, len, ..], [flags, ..]) = (map.extent, map.extent_flags);
+    Ok((map.mapped > 0)
+        .then_some(Extent { bytes: start..start + len, is_shared: flags & FIEMAP_EXTENT_SHARED != 0 }))
 }
 
 /// An open file description of the real file system.

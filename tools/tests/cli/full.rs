@@ -6,7 +6,7 @@ use std::process::Command;
 
 use seawall::vfs::os::OsVfs;
 use seawall::vfs::{Access, File as _, Vfs};
-use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Options, Vote};
+use seawall::{CreateOptions, Driver, Engine, Entry, Error, GroupId, Options, Vote};
 
 use crate::{Bench, Mounted, run};
 
@@ -49,5 +49,53 @@ fn an_allocated_reserve_takes_votes_and_restarts_on_a_full_disk() {
         assert!(!longer.has_hole().unwrap());
         longer.set_len(most + 4096).unwrap();
         assert!(longer.has_hole().unwrap(), "{mkfs}: a hole behind what is allocated");
+    }
+}
+
+/// `cp -a` on xfs shares all blocks with the copy, so that overwriting the reserve would need free space.
+#[test]
+fn a_reflink_copy_does_not_void_the_reserve() {
+    for is_running in [false, true] {
+        let home = Bench::new();
+        let image = home.file("disk", b"");
+        File::create(&image).unwrap().set_len(300 << 20).unwrap();
+        // Where this fails, the mount says so.
+        let _ = Command::new("mkfs.xfs").args(["-q", "-m", "reflink=1", &image]).status();
+        let Some(disk) = Mounted::new(&["-o", "loop", &image]) else { return };
+        let (store, vfs) = (disk.0.path().join("store"), OsVfs::at(disk.0.path()));
+        let copy = || {
+            let mut cp = Command::new("cp");
+            assert!(
+                cp.args(["-a", "--reflink=always"])
+                    .arg(&store)
+                    .arg(disk.0.path().join("copy"))
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+        };
+        Engine::create(&store, &CreateOptions::new(1, 1)).unwrap();
+        let open = || Engine::open(&store, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+        let (mut engine, _) = open();
+        engine.create_group(G).unwrap();
+        (1..=50).for_each(|index| engine.append(G, &[Entry::command(index, 1, vec![7; 20_000])]).unwrap());
+        engine.maintain().unwrap();
+        if is_running {
+            copy();
+            engine.maintain().unwrap();
+        } else {
+            engine.close().unwrap();
+            copy();
+            let (reopened, report) = open();
+            assert_eq!(report.caveat, None);
+            engine = reopened;
+        }
+        assert!(vfs.create("most").unwrap().allocate(vfs.available_space().unwrap() - (2 << 20)).unwrap());
+        let mut rest = File::create(disk.0.path().join("rest")).unwrap();
+        while rest.write_all(&[7; 1024]).is_ok() {}
+        for term in 1..=300 {
+            let voted = engine.save_vote(G, Vote::new(term, 0, []));
+            assert!(voted.is_ok(), "copied while running: {is_running}; vote {term}: {voted:?}");
+        }
     }
 }

@@ -9,7 +9,7 @@
 use super::zeros::Pace;
 use super::{Catalog, Priority, Segments, alone};
 use crate::error::{Error, Result};
-use crate::log::spares::{Opened, Spare, prepare};
+use crate::log::spares::{Opened, Spare, prepare, unshare};
 use crate::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
 use crate::planted::Bug;
 use crate::types::{SegmentId, Shape};
@@ -160,6 +160,16 @@ impl<V: Vfs> Segments<V> {
         drop((catalog, opening));
         self.delete(&gone)?;
         opened
+    }
+
+    /// Replaces the blocks that a copy of the running store shares with the active segment and the reserve. Returns whether
+    /// none is left.
+    pub(crate) fn unshare(&self) -> bool {
+        let catalog = self.catalog();
+        let spares = catalog.spares.iter().map(|spare| spare.name.clone());
+        let names: Vec<String> = std::iter::once(catalog.reader.path.clone()).chain(spares).collect();
+        drop(catalog);
+        unshare(&self.vfs, names)
     }
 
     /// Whether segments are kept for reuse on a disk that is nearly full.

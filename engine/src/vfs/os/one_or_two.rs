@@ -118,6 +118,7 @@ impl Vfs for OsVfs {
         remove(path: &str) -> io::Result<()>;
         sync_dir(dir: &str) -> io::Result<()>;
         available_space() -> io::Result<u64>;
+        unshare_blocks(path: &str) -> io::Result<()>;
         caveat() -> io::Result<Option<&'static str>>;
         entropy() -> io::Result<[u8; 16]>;
     }

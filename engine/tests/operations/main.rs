@@ -1,0 +1,91 @@
+//! Situations that a running node meets: handles that outlive their group, corruption found by reads, repairs, a disk
+//! that the log fills, polled tickets, a paused process, and format features.
+
+mod corruption;
+mod features;
+mod handles;
+mod headroom;
+mod waiting;
+
+use std::io::{Read, Write};
+
+use seawall::vfs::mem::MemVfs;
+use seawall::vfs::{Access, Vfs, write_all_at};
+use seawall::{CreateOptions, Driver, Engine, Entry, GroupId, LogId, Options, SnapshotWriter};
+
+const G: GroupId = GroupId(1);
+const OTHER: GroupId = GroupId(2);
+
+fn options() -> Options {
+    Options { driver: Driver::Caller, chunk_bytes: 4096, ..Options::default() }
+}
+
+fn open(vfs: &MemVfs) -> Engine<MemVfs> {
+    Engine::open_in(vfs.clone(), options()).unwrap().0
+}
+
+/// A store of a node with two empty groups.
+fn store_of(node: u64, segment_bytes: u64) -> (MemVfs, Engine<MemVfs>) {
+    let vfs = MemVfs::new();
+    let create =
+        CreateOptions { segment_bytes, unit: 512, first_segment_bytes: 0, ..CreateOptions::new(1, node) };
+    Engine::create_in(&vfs, &create).unwrap();
+    let engine = open(&vfs);
+    [G, OTHER].into_iter().for_each(|group| engine.create_group(group).unwrap());
+    (vfs, engine)
+}
+
+fn store() -> (MemVfs, Engine<MemVfs>) {
+    store_of(1, 64 << 10)
+}
+
+/// Bytes that do not compress, and differ for each seed.
+fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+fn entry(group: GroupId, index: u64, len: usize) -> Entry {
+    Entry::command(index, 1, noise(group.0 << 32 | index, len))
+}
+
+fn append(engine: &Engine<MemVfs>, group: GroupId, len: usize) -> seawall::Result<()> {
+    engine.append(group, &[entry(group, engine.group(group)?.last.index.0 + 1, len)])
+}
+
+fn writer<'a>(
+    engine: &'a Engine<MemVfs>,
+    group: GroupId,
+    index: u64,
+    state: &[u8],
+) -> SnapshotWriter<'a, MemVfs> {
+    let mut writer = engine.snapshot_writer(group, LogId::new(index, 1), b"").unwrap();
+    writer.write_all(state).unwrap();
+    writer
+}
+
+fn snapshot_of(engine: &Engine<MemVfs>, group: GroupId) -> std::io::Result<Vec<u8>> {
+    let mut state = Vec::new();
+    engine.snapshot_reader(group).map_err(std::io::Error::other)?.read_to_end(&mut state)?;
+    Ok(state)
+}
+
+fn files(vfs: &MemVfs, suffix: &str) -> Vec<String> {
+    vfs.image().files.into_keys().filter(|name| name.ends_with(suffix)).collect()
+}
+
+/// Flips one bit of a file. A second call flips it back.
+fn flip(vfs: &MemVfs, name: &str, at: usize) {
+    let byte = vfs.read(name).unwrap()[at] ^ 1;
+    write_all_at::<MemVfs>(&vfs.open(name, Access::ReadWrite).unwrap(), &[byte], at as u64).unwrap();
+}
+
+/// The file and offset at which some bytes are stored.
+fn find(vfs: &MemVfs, bytes: &[u8]) -> (String, usize) {
+    let place = |name: String| {
+        let at = vfs.read(&name).unwrap().windows(bytes.len()).position(|window| window == bytes)?;
+        Some((name, at))
+    };
+    files(vfs, "").into_iter().find_map(place).expect("the bytes are stored")
+}
