@@ -18,6 +18,7 @@ pub mod escape;
 pub mod manual;
 pub mod names;
 mod terminal;
+pub mod values;
 
 pub use terminal::{bar, busy};
 
@@ -71,12 +72,12 @@ pub const EXIT_CODES: &str = "Exit codes: 0 all that was checked holds; 1 a find
 4 nothing was measured.";
 
 /// The command line, or how the program ends without one: after help, or with a complaint. Help begins with the
-/// `examples` (see [`manual`]).
+/// `examples` (see [`manual`]). Every path argument has a leading `~` expanded (see [`values`]).
 ///
 /// # Errors
 /// If there is nothing to run.
 pub fn parse<C: Parser>(words: impl IntoIterator<Item = OsString>, examples: &str) -> Result<C, ExitCode> {
-    let matches = manual::whole(C::command(), examples).try_get_matches_from(words);
+    let matches = values::with_paths(manual::whole(C::command(), examples)).try_get_matches_from(words);
     if let Ok(Some((_, given))) = matches.as_ref().map(clap::ArgMatches::subcommand) {
         let has = |flag| matches!(given.try_get_one(flag), Ok(Some(true)));
         ASKED.get_or_init(|| Asked { quiet: has("quiet"), json: has("json") });
