@@ -89,13 +89,13 @@ pub(crate) fn unnamed<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<(V::Fi
     Ok((file, identity))
 }
 
-/// A sync on a network file system is the server's word; that must be said aloud.
+/// Refuses NFS. Other network file systems have always been accepted, so the open's caveat reports them instead.
 pub(crate) fn refuse_network(dir: &Path) -> Result<()> {
     let there = dir.ancestors().find(|a| a.exists()).unwrap_or(Path::new("."));
     let there = if there.as_os_str().is_empty() { Path::new(".") } else { there };
     let kind = file_system_kind(there).map_err(Error::io("look at", there.display().to_string()))?;
     if kind == FileSystemKind::Nfs {
-        let why = "must be set to use a network file system";
+        let why = "must be set to use NFS, a network file system";
         return Err(Error::InvalidOption { option: "allow_any_file_system", why });
     }
     Ok(())

@@ -45,7 +45,8 @@ pub struct CreateOptions {
     /// The store's sixteen bytes of identity; drawn at random when absent. Fix it to get the same
     /// bytes for the same operations.
     pub seed: Option<[u8; 16]>,
-    /// Accepts a network file system, on which the durability of a sync is the server's word.
+    /// Accepts NFS. Other network file systems and FUSE are accepted without it. On all of them a sync is only as
+    /// durable as the server or driver makes it, which [`RecoveryReport::caveat`](crate::RecoveryReport::caveat) reports.
     pub allow_any_file_system: bool,
     /// The node had a store before, which is lost or refused. Each group is then recovering from its creation, over
     /// restarts and crashes, until it has caught up ([`Engine::rejoin_token`](crate::Engine::rejoin_token)). No process

@@ -7,7 +7,6 @@
 //! that system leaves the data in the drive's cache. I do not know what the files hold.
 #![expect(unsafe_code, reason = "sync_file_range and FIEMAP have no safe wrapper")]
 
-use std::fmt;
 use std::fs::{self, DirBuilder};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
@@ -20,9 +19,12 @@ use rustix::process::{Pid, getpid};
 use super::{Access, File, Vfs};
 
 mod beneath;
+mod kind;
 mod one_or_two;
 
 use beneath::Beneath;
+use kind::kind_of_open;
+pub use kind::{FileSystemKind, file_system_kind};
 pub use one_or_two::{OsFile, OsVfs};
 
 #[cfg(not(target_pointer_width = "64"))]
@@ -202,14 +204,7 @@ impl Vfs for OsDir {
     }
 
     fn caveat(&self) -> io::Result<Option<&'static str>> {
-        Ok(match kind_of_open(self.root.dir()?)? {
-            FileSystemKind::Tmpfs => Some("the files are in memory: nothing survives a power loss"),
-            FileSystemKind::Nfs => Some("a sync is as durable as the server makes it"),
-            FileSystemKind::Btrfs | FileSystemKind::Zfs => {
-                Some("the file system copies on write: the reserve may not last on a full disk")
-            }
-            _ => None,
-        })
+        Ok(kind_of_open(self.root.dir()?)?.caveat())
     }
 
     fn entropy(&self) -> io::Result<[u8; 16]> {
@@ -450,84 +445,6 @@ impl File for DirFile {
             Err(e) => Err(e),
         }
     }
-}
-
-/// What a directory lies on, as far as durability differs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum FileSystemKind {
-    /// ext4, or ext2 and ext3, which carry the same magic number.
-    Ext4,
-    /// xfs.
-    Xfs,
-    /// btrfs: copy on write, so that a written zero reserves nothing.
-    Btrfs,
-    /// ZFS: as btrfs.
-    Zfs,
-    /// A disk in memory: a sync keeps nothing.
-    Tmpfs,
-    /// A server's disk: locks and syncs mean what the server says.
-    Nfs,
-    /// Any other.
-    Other,
-}
-
-impl fmt::Display for FileSystemKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Ext4 => "ext4",
-            Self::Xfs => "xfs",
-            Self::Btrfs => "btrfs",
-            Self::Zfs => "zfs",
-            Self::Tmpfs => "tmpfs",
-            Self::Nfs => "nfs",
-            Self::Other => "other",
-        })
-    }
-}
-
-/// The kind of file system that holds `path`, or its nearest parent that is there.
-pub fn file_system_kind(path: impl AsRef<Path>) -> io::Result<FileSystemKind> {
-    let path = path.as_ref();
-    let there = path.ancestors().find(|dir| dir.exists());
-    kind_of(match there {
-        Some(dir) if !dir.as_os_str().is_empty() => dir,
-        _ => Path::new("."),
-    })
-}
-
-#[cfg(target_os = "linux")]
-fn kind_of(path: &Path) -> io::Result<FileSystemKind> {
-    Ok(kind(&rustix::fs::statfs(path)?))
-}
-
-#[cfg(target_os = "linux")]
-fn kind_of_open(dir: &Beneath) -> io::Result<FileSystemKind> {
-    Ok(kind(&rustix::fs::fstatfs(dir.as_fd())?))
-}
-
-#[cfg(target_os = "linux")]
-fn kind(stat: &rustix::fs::StatFs) -> FileSystemKind {
-    // linux/magic.h, XFS_SUPER_MAGIC from the xfs headers, ZFS_SUPER_MAGIC from those of OpenZFS.
-    match stat.f_type {
-        0xEF53 => FileSystemKind::Ext4,
-        0x5846_5342 => FileSystemKind::Xfs,
-        0x9123_683E => FileSystemKind::Btrfs,
-        0x2FC1_2FC1 => FileSystemKind::Zfs,
-        0x0102_1994 => FileSystemKind::Tmpfs,
-        0x6969 => FileSystemKind::Nfs,
-        _ => FileSystemKind::Other,
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn kind_of(_path: &Path) -> io::Result<FileSystemKind> {
-    Ok(FileSystemKind::Other)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn kind_of_open(_dir: &Beneath) -> io::Result<FileSystemKind> {
-    Ok(FileSystemKind::Other)
 }
 
 #[cfg(test)]

@@ -131,6 +131,9 @@ fn file_system(place: &Place) -> (Level, String) {
         _ if place.is_remote() => {
             (Level::Note, format!("{file_system}: a sync is as durable as its server makes it"))
         }
+        _ if file_system.starts_with("fuse") || file_system == "virtiofs" => {
+            (Level::Note, format!("{file_system}: a sync is as durable as its user-space driver makes it"))
+        }
         _ => (Level::Ok, here),
     }
 }

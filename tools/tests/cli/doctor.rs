@@ -94,6 +94,16 @@ fn a_file_system_that_answers_syncs_and_writes_nothing_is_found_out() {
 }
 
 #[test]
+fn a_fuse_mount_is_reported_by_the_doctor_and_by_the_library() {
+    use seawall::vfs::Vfs;
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let Some(_mounted) = liar::mount(home.path()) else { return };
+    let caveat = seawall::vfs::os::OsVfs::at(home.path()).caveat().expect("statfs works");
+    assert!(caveat.is_some_and(|caveat| caveat.contains("FUSE")), "{caveat:?}");
+    assert_eq!(finding(&doctor(home.path()), "file system").0, "note");
+}
+
+#[test]
 fn a_place_that_cannot_be_written_to_is_an_error_with_a_next_step() {
     let ran = doctor(Path::new("/proc")).expect_code(4);
     assert!(ran.err().contains("next: "), "{}", ran.all());

@@ -66,7 +66,8 @@ impl Place {
 
     /// Whether the bytes are another machine's by what the file system is.
     pub(super) fn is_remote(&self) -> bool {
-        matches!(self.file_system.as_str(), "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "ceph")
+        let remote = ["nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "afs", "coda", "lustre", "gpfs", "beegfs"];
+        remote.contains(&self.file_system.as_str())
     }
 
     /// What was written since the machine started, to the place's disks or else to all.
