@@ -4,6 +4,8 @@
 //!
 #![doc = include_str!("../README.md")]
 
+#[cfg(feature = "metrics-0_25")]
+mod forward;
 mod names;
 mod reading;
 mod recorder;
