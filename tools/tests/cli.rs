@@ -20,6 +20,7 @@ mod cli {
     pub(crate) mod status;
     pub(crate) mod top;
     pub(crate) mod usage;
+    pub(crate) mod values;
     pub(crate) mod verify;
 }
 

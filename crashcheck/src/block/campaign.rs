@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Args;
+use crashcheck_console::values;
 use nix::mount::MsFlags;
 use serde::Serialize;
 
@@ -38,8 +39,8 @@ pub struct Settings {
     /// The file system
     #[arg(long, value_enum, default_value = "ext4")]
     pub fs: FileSystem,
-    /// MiB of the device: 16 for ext4, 32 for xfs, 128 for btrfs unless given
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=16384))]
+    /// The size of the device: 16M for ext4, 32M for xfs, 128M for btrfs unless given; a plain number is MiB
+    #[arg(long, value_parser = values::within(values::whole_mib, 1..=16384, "from 1 MiB to 16 GiB"))]
     pub size_mib: Option<u64>,
     /// More arguments of mkfs, separated by spaces
     #[arg(long, default_value = "", allow_hyphen_values = true)]
@@ -51,12 +52,12 @@ pub struct Settings {
     /// How states are judged
     #[command(flatten)]
     pub checker: Checker,
-    /// How long the workload may take, in seconds
-    #[arg(long, default_value_t = 300)]
-    pub workload_seconds: u64,
+    /// How long the workload may take, such as 90 or 10m
+    #[arg(long, default_value = "300", value_parser = values::seconds)]
+    pub workload_seconds: Duration,
     /// Where writes are torn: nowhere, so that each write of the device is whole or absent, or one write of a state at
-    /// a multiple of so many bytes
-    #[arg(long, value_parser = ["none", "512", "4096"], default_value = "none")]
+    /// a multiple of this size: none, 512 or 4096
+    #[arg(long, value_parser = tears, default_value = "none")]
     tears: String,
     /// Try every subset of up to this many writes in doubt
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=16))]
@@ -67,24 +68,33 @@ pub struct Settings {
     /// Stop after this many states
     #[arg(long)]
     pub states: Option<u64>,
-    /// Stop after this many seconds of checking
-    #[arg(long)]
-    pub seconds: Option<u64>,
+    /// Stop after checking for this long, such as 90 or 10m
+    #[arg(long, value_parser = values::seconds)]
+    pub seconds: Option<Duration>,
     /// Devices at once: four unless given, one for btrfs
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub jobs: Option<u16>,
-    /// The most MiB that the log may hold
-    #[arg(long, default_value_t = 1024)]
+    /// How large the log may grow, such as 2G; a plain number is MiB
+    #[arg(long, default_value = "1024", value_parser = values::whole_mib)]
     pub max_log_mib: u64,
     /// Keep the log here, in the format of dm-log-writes, for a device of zeros
     #[arg(long, value_name = "LOG")]
     pub save: Option<PathBuf>,
-    /// Read a log in the format of dm-log-writes instead of running a workload
+    /// Read a log in the format of dm-log-writes instead of running a workload; `-` is standard input
+    #[arg(value_hint = values::FILE_OR_STDIN)]
     #[arg(long, value_name = "LOG", conflicts_with_all = ["save", "workload"], required_unless_present = "workload")]
     pub load: Option<PathBuf>,
     /// The program and its arguments; it runs in the mount point, and {} in an argument is its path
     #[arg(last = true)]
     pub workload: Vec<String>,
+}
+
+fn tears(text: &str) -> Result<String, &'static str> {
+    match values::bytes::<u64>(text) {
+        Ok(size @ (512 | 4096)) => Ok(size.to_string()),
+        _ if text == "none" => Ok(text.to_owned()),
+        _ => Err("give none, 512 or 4096"),
+    }
 }
 
 /// Options of mount that take nothing away from who looks at a stranger's file system.
@@ -199,7 +209,7 @@ pub struct Recorded {
 /// If that cannot be done here ([`Missing`](crate::block::mounts::Missing)), or [`Stopped`].
 pub fn record(settings: &Settings) -> anyhow::Result<Recorded> {
     if let Some(path) = &settings.load {
-        let mut input = BufReader::new(File::open(path).with_context(|| path.display().to_string())?);
+        let mut input = BufReader::new(values::open(path).with_context(|| path.display().to_string())?);
         let entries = log::read(&mut input).with_context(|| path.display().to_string())?;
         return Ok(Recorded { base: Disk::zeros(settings.size()), entries });
     }
@@ -225,7 +235,7 @@ fn record_in(mounts: &Mounts, settings: &Settings) -> anyhow::Result<Recorded> {
     let [stdout, stderr] = recording.outputs()?;
     let words: Vec<OsString> =
         settings.workload.iter().map(|word| word.replace("{}", MOUNTED).into()).collect();
-    let limit = Duration::from_secs(settings.workload_seconds);
+    let limit = settings.workload_seconds;
     let ended = supervised::run(&words, limit, &mut [], |command| {
         command.stdout(stdout).stderr(stderr);
     });
@@ -234,7 +244,7 @@ fn record_in(mounts: &Mounts, settings: &Settings) -> anyhow::Result<Recorded> {
     match ended? {
         Some(status) if status.success() => Ok(Recorded { base, entries }),
         Some(status) => Err(broken(format!("the workload failed: {status}"))),
-        None => Err(broken(format!("the workload took longer than {} s", settings.workload_seconds))),
+        None => Err(broken(format!("the workload took longer than {} s", limit.as_secs_f64()))),
     }
 }
 
@@ -320,7 +330,7 @@ fn generate(
     let mut generated = 0;
     let is_over = |states: usize| {
         settings.states.is_some_and(|most| states as u64 >= most)
-            || settings.seconds.is_some_and(|seconds| started.elapsed() >= Duration::from_secs(seconds))
+            || settings.seconds.is_some_and(|limit| started.elapsed() >= limit)
     };
     for bounds in timeline.passes(&settings.bounds()) {
         for place in &timeline.places {

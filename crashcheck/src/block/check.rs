@@ -13,6 +13,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use clap::Args;
+use crashcheck_console::values;
 use serde::{Deserialize, Serialize};
 
 use crate::block::mounts::file;
@@ -31,9 +32,9 @@ pub struct Checker {
     /// part is read, which is no pass
     #[arg(long)]
     check: Option<String>,
-    /// How long each step of a state may take, in seconds: to mount it, to judge it, to unmount it
-    #[arg(long, default_value_t = 20)]
-    check_seconds: u64,
+    /// How long each step of a state may take, such as 20 or 2m: to mount it, to judge it, to unmount it
+    #[arg(long, default_value = "20", value_parser = values::seconds)]
+    check_seconds: Duration,
 }
 
 /// What is said of a state.
@@ -66,7 +67,7 @@ impl Checker {
     /// How long each step of a state may take.
     #[must_use]
     pub fn limit(&self) -> Duration {
-        Duration::from_secs(self.check_seconds)
+        self.check_seconds
     }
 
     /// Judges what is mounted.
@@ -86,7 +87,7 @@ impl Checker {
         Ok(match ended? {
             Some(status) if status.success() => Verdict::Holds,
             Some(status) => Verdict::Fails(reason(status, words[0].bytes())),
-            None => Verdict::Fails(format!("the checker took longer than {} s", self.check_seconds)),
+            None => Verdict::Fails(format!("the checker took longer than {} s", self.limit().as_secs_f64())),
         })
     }
 }

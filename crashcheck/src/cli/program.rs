@@ -38,7 +38,7 @@ use crate::program::trace_writer::Onward;
 use crate::program::tracer::{self, Stops};
 use crate::program::worker::{self, WORK};
 use crate::program::{classes, explore, file, page, place, ratchet, report, rights, sandbox};
-use crashcheck_console::names;
+use crashcheck_console::{names, values};
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::replay::Paths;
 
@@ -79,12 +79,12 @@ struct WorkloadArgs {
     /// The directory that the command writes to; what is in it is durable before
     #[arg(long)]
     dir: PathBuf,
-    /// How many MiB a recording may have: what DIR held and what was written, without holes
-    #[arg(long, default_value_t = 1024, value_name = "MIB")]
+    /// How large a recording may be: what DIR held and what was written, without holes; a plain number is MiB
+    #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes)]
     limit: u64,
-    /// How many seconds the command may run
-    #[arg(long, value_name = "SECONDS")]
-    time_limit: Option<u64>,
+    /// How long the command may run; a plain number is seconds
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+    time_limit: Option<Duration>,
     /// Who sees what the command does: a file system over DIR, or a tracer alone
     #[arg(long, value_enum, default_value = "fuse")]
     by: Recorder,
@@ -150,8 +150,8 @@ fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
     Options {
         dir: args.dir.clone(),
         command: user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
-        limit: args.limit << 20,
-        patience: args.time_limit.map(Duration::from_secs),
+        limit: args.limit,
+        patience: args.time_limit,
         stacks: !args.no_stacks,
         output: [Onward::Stdout, Onward::Stderr].map(|to| if quiet { Onward::Nowhere } else { to }),
         stops: match args.by {
@@ -251,7 +251,7 @@ fn incomplete(recorded: &Recorded, args: &WorkloadArgs) -> Option<String> {
         End::Ended => None,
         End::Full => Some(format!(
             "the recording reached its limit of {} MiB: raise --limit, or record less",
-            args.limit
+            args.limit as f64 / f64::from(1 << 20)
         )),
         End::TooLong => Some(
             "the command ran longer than --time-limit says and was ended: raise that, or record less"
@@ -296,14 +296,15 @@ struct CheckArgs {
     /// Run it as this user, without root's rights, on states that are that user's
     #[arg(long, value_name = "NAME", value_parser = Rights::of)]
     user: Option<Rights>,
-    /// How many milliseconds it may take for one state
-    #[arg(long, default_value_t = 10_000, value_name = "MS")]
+    /// How long it may take for one state; a plain number is milliseconds
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = values::whole_millis)]
     check_limit: u64,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct ExploreArgs {
-    /// The recording
+    /// The recording; `-` is standard input
+    #[arg(value_hint = values::FILE_OR_STDIN)]
     trace: PathBuf,
     /// Where states are shown, for a recording that somebody else made
     #[arg(long, value_name = "DIR")]
@@ -333,9 +334,9 @@ struct SearchArgs {
     /// Lose units of 4096 bytes as a whole, not of 512
     #[arg(long)]
     blocks: bool,
-    /// Stop after this many seconds; random states fill them up, and if something failed, its explanation
-    #[arg(long)]
-    seconds: Option<u32>,
+    /// Stop after this time, such as 90 or 10m; random states fill it up, and if something failed, its explanation
+    #[arg(long, value_parser = budget)]
+    seconds: Option<Duration>,
     /// Stop after this many states; random states fill them up
     #[arg(long)]
     states: Option<u64>,
@@ -389,6 +390,12 @@ fn read_at(trace: &Path, at: Option<&Path>) -> anyhow::Result<Recording> {
     Ok(recording)
 }
 
+/// A path at which workers can read the recording again. One from standard input is kept in the returned file.
+fn rereadable(trace: &Path, recording: &Recording) -> anyhow::Result<(PathBuf, Option<place::MemoryFile>)> {
+    let held = values::is_stdin(trace).then(|| file::held(recording)).transpose()?;
+    Ok((held.as_ref().map_or_else(|| trace.to_owned(), place::MemoryFile::path), held))
+}
+
 fn place_of(recording: &Recording) -> PathBuf {
     PathBuf::from(names::name(&recording.origin.dir))
 }
@@ -434,13 +441,19 @@ fn explore_options(
         profile: args.profile,
         unit: unit(args.blocks),
         reach: Reach { omissions: usize::from(args.k), tears: tears(args.tears), seed: args.seed },
-        time: args.seconds.map(|seconds| Duration::from_secs(seconds.into())),
+        time: args.seconds,
         states: args.states,
         fail_fast: args.fail_fast,
         jobs: args.jobs.map_or_else(all, usize::from),
         nested: args.nested,
         ..explore::Options::new(trace.to_owned(), place_of(recording), checker)
     }
+}
+
+/// Parses the time that a search may take.
+fn budget(text: &str) -> Result<Duration, String> {
+    let range = Duration::ZERO..=Duration::from_secs(u32::MAX.into());
+    values::within(values::seconds, range, "at most 136 years")(text)
 }
 
 fn unit(blocks: bool) -> Unit {
@@ -460,7 +473,8 @@ pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
     args.search.fits()?;
     let recording = read_at(&args.trace, args.at.as_deref())?;
     let checker = checker_options(&args.checker, &recording.origin)?;
-    let options = explore_options(&args.search, &args.trace, &recording, checker);
+    let (trace, _held) = rereadable(&args.trace, &recording)?;
+    let options = explore_options(&args.search, &trace, &recording, checker);
     let options = explore::Options { resume: args.resume, ..options };
     if options.nested > 0 && !options.checker.parts.is_empty() {
         bail!(Usage("--nested takes one directory: show these as one, with --at DIR".into()));
@@ -534,7 +548,8 @@ fn ratchet(
 pub(super) struct ReplayArgs {
     /// The state, as a finding names it
     id: String,
-    /// The recording
+    /// The recording; `-` is standard input
+    #[arg(value_hint = values::FILE_OR_STDIN)]
     trace: PathBuf,
     /// Where: a directory that is not there yet
     #[arg(long, value_name = "DIR")]
@@ -584,7 +599,8 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
 
 #[derive(Args, Debug)]
 pub(super) struct ShowArgs {
-    /// The recording
+    /// The recording; `-` is standard input
+    #[arg(value_hint = values::FILE_OR_STDIN)]
     trace: PathBuf,
     /// End with one line of JSON
     #[arg(long)]

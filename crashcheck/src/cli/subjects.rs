@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 
-use crate::console::{Exit, bar, complain, print, print_json};
+use crate::console::{Exit, bar, complain, print, print_json, values};
 use crate::escape;
 use crate::program::report::Verdict;
 use crate::program::rights::Rights;
@@ -49,8 +49,9 @@ pub(super) struct SubjectsArgs {
     /// Generate the workloads, for the subjects that have an adapter
     #[arg(long)]
     generated: bool,
-    /// How many seconds the states of one subject are tried, at most
-    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..))]
+    /// How long the states of one subject are tried at most, such as 15 or 2m
+    #[arg(long, default_value = "15")]
+    #[arg(value_parser = values::within(values::whole_seconds, 1..=u64::MAX, "more than 0"))]
     seconds: u64,
     /// Run them as this user; nobody, unless this is not root
     #[arg(long, value_name = "NAME", value_parser = Rights::of)]

@@ -9,7 +9,7 @@
 //! unpack to more with a zstd frame that says nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::io::Read;
 use std::ops::Range;
 use std::path::Path;
 
@@ -130,7 +130,9 @@ fn check(recording: &Recording) -> anyhow::Result<()> {
 /// # Errors
 /// If there is none, or it cannot be used.
 pub fn read(path: &Path) -> anyhow::Result<Recording> {
-    let bytes = fs::read(path).with_context(|| path.display().to_string())?;
+    let mut bytes = Vec::new();
+    let read = crashcheck_console::values::open(path).and_then(|mut file| file.read_to_end(&mut bytes));
+    read.with_context(|| path.display().to_string())?;
     let mut recording = decode(&bytes, path)?;
     recording.origin.here =
         place::key(false).is_some_and(|key| bytes[SEAL_AT] == seal(&key, &bytes[HASH_AT]));

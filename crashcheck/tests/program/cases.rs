@@ -19,6 +19,7 @@ pub(crate) const CASES: &[(&str, fn())] = &[
     ("a_rename_without_a_sync_is_found_and_the_sync_is_named", rename_without_sync),
     ("a_file_sync_alone_leaves_the_name_in_doubt", rename_with_file_sync),
     ("a_rename_with_both_syncs_passes", rename_with_syncs),
+    ("options_take_units_a_dash_and_a_tilde", typed_values),
     ("stores_into_a_mapping_are_recorded", mapping),
     ("an_msync_covers_its_range_alone", msync_ranges),
     ("threads_that_unmap_beside_calls_are_recorded", unmapping::is_recorded),
@@ -469,6 +470,28 @@ fn fail_fast() {
     assert!(!symptoms(&json).is_empty());
     // No clock has so many seconds.
     bench.explore("check-publish", &["--fail-fast", "--seconds", "18446744073709551615"]).ends(2);
+}
+
+fn typed_values() {
+    let bench = Bench::new();
+    let ran = bench.record_shell(&["--limit", "512K"], "head -c 1000000 /dev/zero > data/big").ends(4);
+    assert!(ran.err.contains("limit of 0.5 MiB"), "{}", ran.err);
+    let ran = bench.record_shell(&["--time-limit", "200ms"], "sleep 600").ends(4);
+    assert!(ran.err.contains("--time-limit"), "{}", ran.err);
+
+    let bench = Bench::of("publish-synced");
+    let piped = |arguments: &[&str]| -> super::tool::Ran {
+        let mut command = bench.command(arguments);
+        command.stdin(fs::File::open(bench.trace()).unwrap()).output().unwrap().into()
+    };
+    let check = play("check-publish");
+    let explore =
+        ["explore", "-", "--check", &check, "--check-limit", "1m", "--seconds", "10m", "--states", "200"];
+    piped(&explore).ends(0);
+    assert_eq!(piped(&["mutate-syncs", "-", "--json", "--check", &check]).ends(0).json()["missed"], 6);
+    assert_eq!(piped(&["show", "-", "--json"]).json(), bench.run(&["show", "run.trace", "--json"]).json());
+    let mut show = bench.command(&["show", "~/run.trace"]);
+    assert!(show.env("HOME", bench.home.path()).current_dir("/").output().unwrap().status.success());
 }
 
 fn dropped_syncs() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
-use crashcheck_console::{self as console, EXIT_CODES, Exit, bar, complain, print, print_json};
+use crashcheck_console::{self as console, EXIT_CODES, Exit, bar, complain, print, print_json, values};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::profile::Profile;
 use crashcheck_core::replay::replay;
@@ -118,8 +118,8 @@ struct HuntArgs {
     /// Only those whose names hold this
     #[arg(long, value_name = "NAME", default_value = "")]
     row: String,
-    /// Give up on one after this many seconds; unless given, on a planted bug after 120, on a call after 20
-    #[arg(long)]
+    /// Give up on one after this time; unless given, on a planted bug after 2m, on a call after 20s
+    #[arg(long, value_parser = values::whole_seconds)]
     seconds: Option<u64>,
     #[command(flatten)]
     common: Common,
@@ -203,8 +203,8 @@ struct ExploreArgs {
     /// Crash inside the recoveries of one run in so many
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
     nested_every: u64,
-    /// Stop after this many seconds (60 unless another limit is given)
-    #[arg(long)]
+    /// Stop after this time, such as 90 or 10m (60 seconds unless another limit is given)
+    #[arg(long, value_parser = values::whole_seconds)]
     seconds: Option<u64>,
     /// Stop after this many states
     #[arg(long = "states", value_name = "N")]
@@ -239,8 +239,8 @@ struct ReplicasArgs {
     /// Go on with this case
     #[arg(long, default_value_t = 0)]
     resume: u64,
-    /// Stop after this many seconds
-    #[arg(long)]
+    /// Stop after this time, such as 90 or 10m
+    #[arg(long, value_parser = values::whole_seconds)]
     seconds: Option<u64>,
     #[command(flatten)]
     common: Common,

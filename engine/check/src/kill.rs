@@ -51,8 +51,9 @@ pub struct Settings {
     /// Where: a directory without a store; a temporary one unless given
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Bytes in a segment
-    #[arg(long, default_value_t = 1 << 20)]
+    /// The size of a segment, in bytes or with a unit such as K or M
+    #[arg(long, default_value = "1M", value_name = "SIZE")]
+    #[arg(value_parser = crashcheck_console::values::bytes::<u64>)]
     pub segment_bytes: u64,
     /// Names the operations and the moments of the kills
     #[arg(long, default_value_t = 1)]

@@ -34,6 +34,14 @@ fn usage_is_2_and_says_what_to_do() {
 }
 
 #[test]
+fn sizes_and_durations_take_units() {
+    check(&["explore", "--seconds", "10m", "--states", "300", "--max-units", "6", "--nested", "0"], 0);
+    // An error in a later option shows that the size was accepted.
+    let output = check(&["kill", "--segment-bytes", "64K", "--dir", "-"], 2);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("write ./-"));
+}
+
+#[test]
 fn help_is_0_and_names_the_exit_codes() {
     let output = check(&["explore", "--help"], 0);
     assert!(String::from_utf8_lossy(&output.stdout).contains("Exit codes"));

@@ -4,13 +4,13 @@
 //! durable; after an error I say how far that is. An entry waits for others no longer than it is told to. The indexes follow the group's last, the term is
 //! that of the last entry unless the command line gives a higher one.
 
-use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
+use crashcheck_console::values;
 use indicatif::ProgressBar;
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Options, Outcome, WriteBatch};
 use seawall_monitor::{Monitor, Recorder, SOCKET};
@@ -22,7 +22,8 @@ use crate::exit::{Exit, Failure};
 pub(crate) struct Args {
     /// The store's directory.
     dir: PathBuf,
-    /// What to append [default: standard input].
+    /// What to append [default: `-`, standard input].
+    #[arg(value_hint = values::FILE_OR_STDIN)]
     file: Option<PathBuf>,
     /// The group; created if the store does not have it.
     #[arg(long, default_value_t = 1)]
@@ -42,9 +43,9 @@ pub(crate) struct Args {
     /// How many entries are made durable together.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     batch: u64,
-    /// How many milliseconds an entry waits for others to be made durable with it.
-    #[arg(long, default_value_t = 200, value_name = "MS")]
-    wait: u64,
+    /// How long an entry waits for others to be made durable with it; a plain number is milliseconds.
+    #[arg(long, default_value = "200ms", value_name = "DURATION", value_parser = values::millis)]
+    wait: Duration,
     /// One entry with all bytes of the input, instead of an entry for each line.
     #[arg(long)]
     whole_file: bool,
@@ -118,14 +119,10 @@ impl Args {
     }
 
     fn input(&self) -> Result<(String, Box<dyn BufRead + Send>), Failure> {
-        let Some(path) = &self.file else {
-            return Ok((
-                "standard input".to_owned(),
-                Box::new(BufReader::with_capacity(1 << 16, io::stdin())),
-            ));
-        };
-        let name = path.display().to_string();
-        let file = File::open(path).map_err(|e| Failure::input(&name, &e))?;
+        let path = self.file.as_deref().unwrap_or("-".as_ref());
+        let name =
+            if values::is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() };
+        let file = values::open(path).map_err(|e| Failure::input(&name, &e))?;
         Ok((name, Box::new(BufReader::with_capacity(1 << 16, file))))
     }
 }
@@ -251,12 +248,11 @@ impl<'a> Sink<'a> {
 
     /// Takes the whole input; a last batch that is not full stays pending. None has more bytes than the store takes.
     fn take(&mut self, source: &Entries, args: &Args, batch_bytes: u64) -> Result<(), Failure> {
-        let wait = Duration::from_millis(args.wait);
         let mut begun = Instant::now();
         loop {
             let next = match self.pending.is_empty() {
                 true => source.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                false => source.recv_timeout(wait.saturating_sub(begun.elapsed())),
+                false => source.recv_timeout(args.wait.saturating_sub(begun.elapsed())),
             };
             let data = match next {
                 Ok(data) => data?,

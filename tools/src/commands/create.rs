@@ -7,6 +7,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use crashcheck_console::escape::path;
+use crashcheck_console::values;
 use seawall::{CreateOptions, Engine};
 
 use crate::exit::{Exit, Failure};
@@ -23,14 +24,14 @@ pub(crate) struct Args {
     /// The node within the cluster that the store belongs to.
     #[arg(long)]
     node: u64,
-    /// The size of a segment file in bytes [default: the library's, 67108864].
-    #[arg(long)]
+    /// The size of a segment file, in bytes or with a unit such as K, M or G [default: 64M].
+    #[arg(long, value_name = "SIZE", value_parser = values::bytes::<u64>)]
     segment_bytes: Option<u64>,
-    /// The size that segments begin with; with that of --segment-bytes none grows [default: the library's, 262144].
-    #[arg(long)]
+    /// The size that segments begin with; with that of --segment-bytes none grows [default: 256K].
+    #[arg(long, value_name = "SIZE", value_parser = values::bytes::<u64>)]
     first_segment_bytes: Option<u64>,
-    /// The alignment unit in bytes, 512 or 4096 [default: the library's, 4096].
-    #[arg(long)]
+    /// The alignment unit, 512 or 4K [default: 4K].
+    #[arg(long, value_name = "SIZE", value_parser = values::bytes::<u32>)]
     unit: Option<u32>,
     /// This node had a store, which is lost: each group votes only after it has caught up with the other nodes.
     #[arg(long)]

@@ -10,6 +10,7 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use crashcheck_console::escape::word;
+use crashcheck_console::values;
 use indicatif::{ProgressBar, ProgressStyle};
 use seawall::vfs::os::OsVfs;
 use seawall::{Engine, Error, GroupId, Index, LogId, Options, SnapshotFault, SnapshotOwner, SnapshotReader};
@@ -48,21 +49,22 @@ enum Command {
     Export {
         #[command(flatten)]
         place: Place,
-        /// Only the chunks whose hashes are the lines of this file or pipe, as `import --ask` writes them.
-        #[arg(long, value_name = "FILE")]
+        /// Only the chunks whose hashes are the lines of this file, pipe or `-`, as `import --ask` writes them.
+        #[arg(long, value_name = "FILE", value_hint = values::FILE_OR_STDIN)]
         only: Option<PathBuf>,
     },
     /// Receive what `export` printed, and install it: the log then begins after it (writes).
     Import {
         #[command(flatten)]
         report: Report,
-        /// What `export` printed [default: standard input].
+        /// What `export` printed [default: `-`, standard input].
+        #[arg(value_hint = values::FILE_OR_STDIN)]
         file: Option<PathBuf>,
         /// Write the hashes of the missing chunks to this file or pipe, for `export --only`.
         #[arg(long, value_name = "FILE")]
         ask: Option<PathBuf>,
-        /// Take no more bytes a second.
-        #[arg(long, value_name = "BYTES")]
+        /// Receive at most this many bytes a second, such as 50M.
+        #[arg(long, value_name = "SIZE", value_parser = values::bytes::<NonZeroU64>)]
         rate: Option<NonZeroU64>,
     },
     /// Give up an import that broke off, and free its space (writes).
@@ -94,7 +96,8 @@ struct Report {
 struct Publish {
     #[command(flatten)]
     report: Report,
-    /// The bytes [default: standard input].
+    /// The bytes [default: `-`, standard input].
+    #[arg(value_hint = values::FILE_OR_STDIN)]
     file: Option<PathBuf>,
     /// The last entry that the snapshot covers [default: the group's last].
     #[arg(long)]
@@ -320,6 +323,7 @@ struct Input {
 
 impl Input {
     fn open(path: Option<&Path>) -> Result<Self, Failure> {
+        let path = path.filter(|path| !values::is_stdin(path));
         let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());
         let file = path.map(File::open).transpose().map_err(|e| Failure::input(&name, &e))?;
         let len =

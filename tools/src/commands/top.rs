@@ -10,20 +10,24 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use console::{Term, truncate_str};
+use crashcheck_console::values;
 
 use super::ask;
 use crate::exit::{Exit, Failure};
 use crate::print::json;
 use view::View;
 
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Watch a store that runs: rates, syncs, space, damage (writes nothing).
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The store's directory; its host must have started a monitor.
     dir: PathBuf,
-    /// Milliseconds between two views.
-    #[arg(long, default_value_t = 1000, value_name = "MS", value_parser = clap::value_parser!(u64).range(10..))]
-    interval: u64,
+    /// The time between two views; a plain number is milliseconds.
+    #[arg(long, default_value = "1s", value_name = "DURATION")]
+    #[arg(value_parser = values::within(values::millis, MIN_INTERVAL..=Duration::MAX, "at least 10ms"))]
+    interval: Duration,
     /// End after so many views [default: never on a terminal, else 1].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
@@ -38,7 +42,7 @@ impl Args {
         let terminal = Term::stdout();
         let mut view = View::new(ask(&self.dir)?);
         for _ in 0..self.count.unwrap_or(if terminal.is_term() { u64::MAX } else { 1 }) {
-            std::thread::sleep(Duration::from_millis(self.interval));
+            std::thread::sleep(self.interval);
             let reading = ask(&self.dir)?;
             if self.json {
                 json(out, &reading)?;

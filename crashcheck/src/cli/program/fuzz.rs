@@ -28,7 +28,7 @@ use crate::program::rights::{self, Rights};
 use crate::program::trace_writer::Onward;
 use crate::program::tracer::Stops;
 use crate::program::{file, place, sandbox};
-use crashcheck_console::names;
+use crashcheck_console::{names, values};
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::Op;
 use crashcheck_core::workload::{self, Plan, REOPEN, Searched, Tried, abridged, listing};
@@ -59,19 +59,19 @@ pub(crate) struct FuzzArgs {
     /// Then so many random ones
     #[arg(long, default_value_t = 100, value_name = "PROGRAMS")]
     random: u16,
-    /// The lengths of values
+    /// The lengths of values, such as 8,4K
     #[arg(long, default_value = "8,5000", value_name = "BYTES", value_delimiter = ',')]
-    #[arg(value_parser = clap::value_parser!(u16).range(4..=50_000))]
+    #[arg(value_parser = values::within(values::bytes::<u16>, 4..=50_000, "from 4 to 50000 bytes"))]
     sizes: Vec<u16>,
     /// How many crash states are tried for each operation, at most
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     states: u32,
-    /// Stop after this many seconds
-    #[arg(long, default_value_t = 600)]
-    seconds: u32,
-    /// How many milliseconds one run of the adapter may take
-    #[arg(long, default_value_t = 10_000, value_name = "MS")]
-    check_limit: u32,
+    /// Stop after this time, such as 90 or 10m
+    #[arg(long, default_value = "600", value_parser = super::budget)]
+    seconds: Duration,
+    /// How long one run of the adapter may take; a plain number is milliseconds
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = values::whole_millis)]
+    check_limit: u64,
     /// What order the file system keeps
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
@@ -144,7 +144,7 @@ struct Adapter<'a> {
 impl Adapter<'_> {
     /// The time that is left, unless it is over.
     fn left(&self) -> Option<Duration> {
-        let left = Duration::from_secs(self.args.seconds.into()).checked_sub(self.begun.elapsed());
+        let left = self.args.seconds.checked_sub(self.begun.elapsed());
         left.filter(|_| !self.stop.load(Ordering::Relaxed))
     }
 
@@ -160,7 +160,7 @@ impl Adapter<'_> {
             dir: self.dir.into(),
             command: self.command("apply", program).into_iter().map(OsString::from).collect(),
             limit: LIMIT_MIB << 20,
-            patience: Some(left.min(Duration::from_millis(self.args.check_limit.into()))),
+            patience: Some(left.min(Duration::from_millis(self.args.check_limit))),
             stops: Some(Stops::Syncs),
             stacks: true,
             output: [Onward::Nowhere, Onward::Stderr],
@@ -208,7 +208,7 @@ impl Adapter<'_> {
             command: self.command("dump", &[]),
             expect: Some(args.expect.clone()),
             cwd: Some(recording.origin.cwd.clone()),
-            limit_millis: args.check_limit.into(),
+            limit_millis: args.check_limit,
             user: args.user,
             ..CheckerOptions::default()
         };

@@ -30,7 +30,7 @@ use crate::program::report::{class_text, count};
 use crate::program::trace_writer::Onward;
 use crate::program::tracer::{self, Stops};
 use crate::program::{file, place, record, sandbox};
-use crashcheck_console::names;
+use crashcheck_console::{names, values};
 use crashcheck_core::profile::Profile;
 
 /// What stands under `mount --help`.
@@ -67,21 +67,22 @@ pub(crate) struct MountArgs {
     /// Whether a sector is torn inside as well: 1 or 0
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=1), conflicts_with = "lose_all")]
     tears: u8,
-    /// Answer with EIO for so many milliseconds before the command is killed
-    #[arg(long, value_name = "MS")]
-    eio: Option<u32>,
+    /// Answer with EIO for this long before the command is killed; a plain number is milliseconds
+    #[arg(long, value_name = "DURATION", value_parser = values::millis)]
+    eio: Option<Duration>,
     /// Let one call of the run fail, such as fsync:EIO:3 (see `fault --help`)
     #[arg(long, value_name = "CALL:ERROR:NTH", value_parser = fault)]
     fail: Option<Fault>,
-    /// Let one sync of each boot hang for so many milliseconds, such as 3:5000, while other calls go on
-    #[arg(long, value_name = "NTH:MS", value_parser = hang)]
+    /// Let one sync of each boot hang, such as 3:5s, while other calls go on; a plain number is milliseconds
+    #[arg(long, value_name = "NTH:DURATION", value_parser = hang)]
     hang: Option<(u64, Duration)>,
     /// Flip so many bits in the files of the first DIR, before each boot but the first
     #[arg(long, default_value_t = 0, value_name = "BITS")]
     flip: u8,
-    /// How many MiB the disk holds before it is full
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
-    disk: Option<u32>,
+    /// How much the disk holds before it is full; a plain number is MiB
+    #[arg(long, value_name = "SIZE")]
+    #[arg(value_parser = values::within(values::mib_as_bytes, 1..=u64::MAX, "more than 0"))]
+    disk: Option<u64>,
     /// Plant a bug, to see that it is found: syncs of directories do nothing
     #[arg(long)]
     drop_dir_syncs: bool,
@@ -90,12 +91,12 @@ pub(crate) struct MountArgs {
     /// Keep the recording that led to the last power loss, for explore, replay and show
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// How many MiB the recording of a boot may have
-    #[arg(long, default_value_t = 1024, value_name = "MIB")]
-    limit: u32,
-    /// How many seconds a boot may last
-    #[arg(long, value_name = "SECONDS")]
-    time_limit: Option<u64>,
+    /// How large the recording of a boot may be; a plain number is MiB
+    #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes)]
+    limit: u64,
+    /// How long a boot may last; a plain number is seconds
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+    time_limit: Option<Duration>,
     /// Keep the command's output to itself, and tell only of a power loss that fails
     #[arg(long)]
     quiet: bool,
@@ -116,9 +117,9 @@ fn calls(text: &str) -> Result<RangeInclusive<u32>, &'static str> {
 }
 
 fn hang(text: &str) -> Result<(u64, Duration), &'static str> {
-    match text.split_once(':').map(|(nth, millis)| (nth.parse(), millis.parse())) {
-        Some((Ok(nth @ 1..), Ok(millis))) => Ok((nth, Duration::from_millis(millis))),
-        _ => Err("give which sync, from 1, and milliseconds, such as 3:5000"),
+    match text.split_once(':').map(|(nth, time)| (nth.parse(), values::millis(time))) {
+        Some((Ok(nth @ 1..), Ok(time))) => Ok((nth, time)),
+        _ => Err("give which sync, from 1, and for how long, such as 3:5s"),
     }
 }
 
@@ -185,14 +186,14 @@ fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
     if args.losses > 1 && matches!(args.checker.expect, Some(Expect::Kv | Expect::Consensus)) {
         bail!(Usage("--expect kv and consensus judge one power loss: for more, use --check alone".into()));
     }
-    let (user, limit) = (args.checker.user, u64::from(args.limit) << 20);
+    let (user, limit) = (args.checker.user, args.limit);
     Ok(Options {
         record: record::Options {
             dir: args.dirs[0].clone(),
             parts,
             command: user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
             limit,
-            patience: args.time_limit.map(Duration::from_secs),
+            patience: args.time_limit,
             stops: Some(Stops::Syncs),
             stacks: true,
             fault: args.fail.clone(),
@@ -202,11 +203,7 @@ fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
             cwd: Some(std::env::current_dir().context("the working directory")?),
             ..record::Options::default()
         },
-        plan: Plan {
-            eio: args.eio.map(|millis| Duration::from_millis(millis.into())),
-            hang: args.hang,
-            ..Plan::default()
-        },
+        plan: Plan { eio: args.eio, hang: args.hang, ..Plan::default() },
         after: args.after.clone(),
         seed: args.seed,
         profile: args.profile,
@@ -214,7 +211,7 @@ fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
         tears: args.tears == 1,
         flips: args.flip,
         // Allocated space costs memory, and nothing of the limit.
-        disk: args.disk.map_or(4 * limit, |mib| u64::from(mib) << 20),
+        disk: args.disk.unwrap_or(limit.saturating_mul(4)),
         user,
     })
 }

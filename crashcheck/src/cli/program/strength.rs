@@ -20,7 +20,7 @@ use crate::program::recording::Origin;
 use crate::program::report::Verdict;
 use crate::program::tracer::Stops;
 use crate::program::{explore, record, sandbox};
-use crashcheck_console::names;
+use crashcheck_console::{names, values};
 use crashcheck_core::profile::Profile;
 
 /// What stands under `mutate-syncs --help`.
@@ -41,7 +41,8 @@ explored as far as a pass needs.";
 /// The arguments of `mutate-syncs`.
 #[derive(Args, Debug)]
 pub(crate) struct MutateArgs {
-    /// The recording
+    /// The recording; `-` is standard input
+    #[arg(value_hint = values::FILE_OR_STDIN)]
     trace: PathBuf,
     /// Where states are shown, for a recording that somebody else made
     #[arg(long, value_name = "DIR")]
@@ -63,9 +64,10 @@ pub(crate) struct MutateArgs {
 pub(crate) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
     let recording = read_at(&args.trace, args.at.as_deref())?;
     let checker = checker_options(&args.checker, &recording.origin)?;
+    let (trace, _held) = super::rereadable(&args.trace, &recording)?;
     let options = explore::Options {
         profile: args.profile,
-        ..explore::Options::new(args.trace.clone(), place_of(&recording), checker)
+        ..explore::Options::new(trace, place_of(&recording), checker)
     };
     sandbox::enter()?;
     guard_all(&options.at, &options.checker.parts)?;
@@ -140,9 +142,9 @@ pub(crate) struct FaultArgs {
     /// What order the file system keeps
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
-    /// How many seconds a run may take
-    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
-    time_limit: u64,
+    /// How long a run may take; a plain number is seconds
+    #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = values::seconds)]
+    time_limit: std::time::Duration,
     /// End with one line of JSON
     #[arg(long)]
     json: bool,
@@ -177,7 +179,7 @@ fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
             dir: args.dir.clone(),
             command: args.checker.user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
             limit: 256 << 20,
-            patience: Some(std::time::Duration::from_secs(args.time_limit)),
+            patience: Some(args.time_limit),
             stops: Some(Stops::Syncs),
             stacks: true,
             ..record::Options::default()

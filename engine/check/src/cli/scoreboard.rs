@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use clap::Args;
 use crashcheck_console::escape;
-use crashcheck_console::{Exit, bar, complain, print, print_json};
+use crashcheck_console::{Exit, bar, complain, print, print_json, values};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -21,8 +21,8 @@ pub(super) struct ScoreboardArgs {
     /// Only the rows whose names hold this
     #[arg(long, value_name = "NAME", default_value = "")]
     row: String,
-    /// Share so many seconds out among the rows
-    #[arg(long)]
+    /// Share this time out among the rows, such as 90 or 10m
+    #[arg(long, value_parser = values::whole_seconds)]
     seconds: Option<u64>,
     /// Go on where this file says, and note in it every minute how far it came
     #[arg(long, value_name = "FILE")]

@@ -67,6 +67,7 @@ pub(super) fn import(
     rate: Option<NonZeroU64>,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    let file = file.filter(|path| !crashcheck_console::values::is_stdin(path));
     let inode =
         |path: &Path| path.metadata().ok().filter(Metadata::is_file).map(|found| (found.dev(), found.ino()));
     if ask.and_then(inode).is_some_and(|ask| inode(file.unwrap_or("/dev/stdin".as_ref())) == Some(ask)) {
