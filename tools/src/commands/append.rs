@@ -293,7 +293,10 @@ impl<'a> Sink<'a> {
 
     /// One batch; or two halves, if the store's segments are too small for it.
     fn write(&mut self, entries: &[Entry]) -> Result<(), Failure> {
-        let Some(last) = entries.last() else { return Ok(()) };
+        // An empty input still creates the group, so that it reads back as empty.
+        if entries.is_empty() && !self.create {
+            return Ok(());
+        }
         let mut batch = WriteBatch::new();
         if self.create {
             batch.create_group(self.group);
@@ -319,7 +322,7 @@ impl<'a> Sink<'a> {
             ));
         }
         self.create = false;
-        self.durable = last.id.index.0;
+        self.durable = entries.last().map_or(self.durable, |last| last.id.index.0);
         Ok(())
     }
 }

@@ -38,6 +38,11 @@ fn a_dash_is_standard_input_where_a_file_is_read_and_refused_elsewhere() {
 }
 
 #[test]
+fn an_empty_input_reads_back_as_empty() {
+    assert_eq!(Bench::with_lines("").run("read", &[], b"").expect_code(0).out(), "");
+}
+
+#[test]
 fn a_tilde_is_the_home_directory_and_never_a_new_directory() {
     let bench = Bench::with_lines("a\n");
     let (here, home) = (bench.dir.path(), bench.dir.path().join("home"));
