@@ -1,8 +1,8 @@
-//! Backups: the files of a store as of one position, wherever their bytes lie.
+//! Backups: the files of a store as of one position, wherever their bytes are stored.
 //!
-//! I own which bytes make up a store at a position (P41). They are its sealed segments, the frames of the newest one, and
-//! the snapshots that pointers name. A backup is judged as an open judges a directory, and each copy of a file is checked.
-//! I never write to the store, and pin nothing: [`Engine::backup`](crate::Engine::backup) does.
+//! A backup consists of the sealed segments, the frames of the newest segment, and the snapshots that pointers refer to. It
+//! is judged by the same code as an open. This module never writes to the store and pins nothing:
+//! [`Engine::backup`](crate::Engine::backup) does that.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -10,30 +10,33 @@ use std::path::Path;
 use std::sync::Arc;
 
 use seawall_format::highwater::{FILE_LEN, SECOND_SLOT};
-use seawall_format::snapshot::{ChunkRef, FileName};
+use seawall_format::snapshot::ChunkRef;
 
 use crate::error::{Error, Result};
-use crate::facts::{self, Facts, SegmentFact, gather};
+use crate::facts::{Facts, SegmentFact, gather};
 use crate::highwater::{self, HighWater};
-use crate::index::Location;
 use crate::inspect::identify;
-use crate::record::Name;
 use crate::recovery::{self, View, owned};
 use crate::report::RecoveryReport;
 use crate::segment::{Seal, file_name, parse_name};
-use crate::snapshot::reader::{SnapshotReader, verify_chunk};
 use crate::types::{Digest, Identity, Position, SegmentId, Shape};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 use crate::{evidence, identity};
 
+mod check;
 pub(crate) mod copy;
+pub(crate) mod entries;
 pub(crate) mod files;
+mod member;
 mod past;
+mod snapshots;
+pub(crate) mod target;
 
 pub use files::BackupFile;
 use files::{Files, Source};
 pub use past::{Bookmark, Continuity};
+pub use target::refuse_inside_store;
 
 /// How often a writer in another process may change files under a backup before it fails.
 const ATTEMPTS: usize = 32;
@@ -52,12 +55,26 @@ pub enum Purpose {
     Original,
 }
 
+/// What a backup was taken from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A store that this process has open.
+    Engine,
+    /// A directory that may be a node's store.
+    Directory,
+    /// A checkpoint or an archive, which nobody writes to.
+    Backup,
+}
+
 /// The files of a store as of one position.
 pub struct Backup {
     pub(crate) files: Files,
     pub(crate) shape: Shape,
     facts: Facts,
-    view: View,
+    /// Its report lists only losses that block single groups.
+    pub(crate) view: View,
+    origin: Origin,
+    caveat: Option<&'static str>,
     /// The last position that was certainly durable in the store.
     durable: Position,
     chunks: BTreeMap<Digest, ChunkRef>,
@@ -65,6 +82,8 @@ pub struct Backup {
     pub(crate) pins: Vec<Arc<dyn Any + Send + Sync>>,
     /// Looks at the store again, where nothing does.
     again: Option<Box<dyn Fn() -> Result<Self> + Send + Sync>>,
+    /// Of an open mirror: the same backup as each member has it, for when the member that is read is corrupt.
+    pub(crate) members: Option<Box<dyn Fn() -> Vec<Self> + Send + Sync>>,
 }
 
 /// Where a log ends.
@@ -76,22 +95,43 @@ pub(crate) struct End {
     pub position: Position,
 }
 
+/// What an open would find in a directory.
+pub(crate) struct Found {
+    facts: Facts,
+    view: View,
+    /// Whether more is lost than the payloads of entries, so that a writable open would be refused.
+    is_broken: bool,
+}
+
 impl Backup {
     /// A backup of the store or the checkpoint in a directory, with all that was acknowledged before the call. Another
-    /// process may write there: see [`Backup::with_retries`]. A side of a mirror is refused, for it may be behind.
+    /// process may write there: see [`Backup::with_retries`]. A member of a mirror is refused, because it may be behind:
+    /// see [`Backup::of_member`].
+    ///
+    /// Corruption that only blocks single groups is not an error here, so that the other groups can be
+    /// [restored](Backup::write_to).
     pub fn of(dir: impl AsRef<Path>) -> Result<Self> {
         Self::of_vfs(OsVfs::at(dir))
     }
 
     /// As [`Backup::of`], on any file system.
     pub fn of_vfs<V: Vfs>(vfs: V) -> Result<Self> {
+        Self::of_directory(vfs, false)
+    }
+
+    fn of_directory<V: Vfs>(vfs: V, accepts_member: bool) -> Result<Self> {
+        let caveat = if accepts_member { member::caveat(&vfs)? } else { None };
         let shape = identify(&vfs)?.shape;
-        let (mut before, mut attempts) = (String::new(), 1..ATTEMPTS);
+        let (mut before, mut lost, mut attempts) = (String::new(), Vec::new(), 1..ATTEMPTS);
         loop {
-            match Self::look_from_outside(&vfs, &shape) {
-                Ok(found) => {
-                    return Ok(Self { again: Some(Box::new(move || Self::of_vfs(vfs.clone()))), ..found });
+            match Self::look_from_outside(&vfs, &shape, Origin::Directory, accepts_member) {
+                Ok(found) if found.view.report.lost.is_empty() || found.view.report.lost == lost => {
+                    let again = move || Self::of_directory(vfs.clone(), accepts_member);
+                    return Ok(Self { again: Some(Box::new(again)), caveat, ..found });
                 }
+                // A writer may just have replaced that snapshot. A loss counts when two attempts in a row agree on it.
+                Ok(found) if attempts.next().is_some() => lost = found.view.report.lost,
+                Ok(found) => return Err(lacks(&found.view.report)),
                 // The name of a spare may come and go twice.
                 Err(Error::Io { .. }) if attempts.next().is_some() => {}
                 Err(e) if e.to_string() != before && attempts.next().is_some() => before = e.to_string(),
@@ -100,16 +140,22 @@ impl Backup {
         }
     }
 
-    fn look_from_outside<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Self> {
-        let (facts, View { newest, report, .. }) = look(vfs, shape)?;
-        if facts.is_side {
+    fn look_from_outside<V: Vfs>(
+        vfs: &V,
+        shape: &Shape,
+        origin: Origin,
+        accepts_member: bool,
+    ) -> Result<Self> {
+        let found = look(vfs, shape)?;
+        let Found { facts, view: View { newest, report, .. }, is_broken } = &found;
+        if facts.is_side && !accepts_member {
             return Err(Error::OneSide);
         }
         // Frames that are written while the log is walked look like damage before them. But then it has grown since.
-        if !report.lost.is_empty() && look(vfs, shape)?.1.report.position <= report.position {
-            return Err(lacks(&report));
+        if *is_broken && look(vfs, shape)?.view.report.position <= report.position {
+            return Err(lacks(report));
         }
-        let fact = &facts.segments[newest];
+        let fact = &facts.segments[*newest];
         let len = match (&fact.footer, &fact.scan) {
             // Its footer would name a successor.
             (Some(footer), _) if footer.trailer.seal != Seal::Closed => footer.trailer.cut.into(),
@@ -117,24 +163,31 @@ impl Backup {
             _ => fact.len,
         };
         let end = End { segment: fact.id, len, position: report.position };
-        let backup = Self::assemble(&Source::of(vfs), facts.segments.iter().map(|fact| fact.id), end)?;
-        Ok(Self {
-            durable: report.maybe_acked.map_or(end.position, |maybe| maybe.above.min(end.position)),
-            ..backup
-        })
+        let durable = report.maybe_acked.map_or(end.position, |maybe| maybe.above.min(end.position));
+        let origin = if facts.is_backup { Origin::Backup } else { origin };
+        let segments: Vec<_> = facts.segments.iter().map(|fact| fact.id).collect();
+        // A backup normally ends exactly there already, and its newest segment need not be read again.
+        let is_exact = origin == Origin::Backup
+            && (segments.last(), fact.len) == (Some(&end.segment), end.len)
+            && facts.high.is_some_and(|high| (high.segment, high.position) == (end.segment, end.position));
+        let known = is_exact.then_some(found);
+        Ok(Self { durable, ..Self::assemble(&Source::of(vfs), segments.into_iter(), end, origin, known)? })
     }
 
     /// The backup that had these [files](Backup::files). Reads what an open would.
     pub fn from_files(files: BTreeMap<String, BackupFile>) -> Result<Self> {
         let files = Files::from(files);
-        Self::look_from_outside(&files, &identify(&files)?.shape)
+        Self::look_from_outside(&files, &identify(&files)?.shape, Origin::Backup, false)
     }
 
-    /// Takes the segments up to an end, and what else a store needs with them.
+    /// Takes the segments up to an end, and what else a store needs with them. `known` is what an open would find in
+    /// exactly these files, if the caller has it.
     pub(crate) fn assemble(
         source: &Source,
         segments: impl Iterator<Item = SegmentId>,
         end: End,
+        origin: Origin,
+        known: Option<Found>,
     ) -> Result<Self> {
         let mut files = Files::default();
         files.insert(identity::NAME, source.copy(identity::NAME, identity::FILE_LEN as u64)?);
@@ -147,10 +200,8 @@ impl Backup {
         let shape = identify(&files)?.shape;
         let mut high = HighWater { segment: end.segment, position: end.position, ..HighWater::default() };
         files.insert(highwater::NAME, high_water(&high, &shape));
-        let (facts, view) = look(&files, &shape)?;
-        if !view.report.lost.is_empty() || view.report.position != end.position {
-            return Err(lacks(&view.report));
-        }
+        let Found { facts, mut view, .. } =
+            known.map_or_else(|| look(&files, &shape), Ok)?.ending_at(end.position)?;
         // Of the last frames a crash may have left the twin alone. Under a mark that would be called damage.
         if let Some(scan) = &facts.segments[view.newest].scan {
             let twins = scan.frames.iter().filter(|f| f.header.is_twin);
@@ -165,18 +216,21 @@ impl Backup {
         for fact in &facts.segments {
             files.settle(fact, &shape);
         }
-        let mut chunks = BTreeMap::new();
-        for (_, digest, _) in owned(view.groups.iter().map(|(id, group)| (*id, group))) {
-            let path = FileName::Manifest(digest).path();
-            files.insert(&path, source.file(&path)?.tagged(digest));
-            let reader = SnapshotReader::open(&files, &shape.identity, digest)?;
-            chunks.extend(reader.chunks().iter().map(|chunk| (chunk.hash, *chunk)));
-        }
-        for hash in chunks.keys() {
-            let path = FileName::Chunk(*hash).path();
-            files.insert(&path, source.file(&path)?.tagged(*hash));
-        }
-        Ok(Self { files, shape, facts, view, durable: end.position, chunks, pins: Vec::new(), again: None })
+        let chunks = snapshots::add(&mut files, source, &shape.identity, &mut view)?;
+        let (durable, pins) = (end.position, Vec::new());
+        Ok(Self {
+            files,
+            shape,
+            facts,
+            view,
+            origin,
+            caveat: None,
+            durable,
+            chunks,
+            pins,
+            again: None,
+            members: None,
+        })
     }
 
     /// Whose store it is of.
@@ -198,12 +252,12 @@ impl Backup {
     }
 
     /// Calls with this backup. If that fails and a writer in another process has changed the store since, calls with a
-    /// newer one, up to 32 times.
+    /// newer one, up to 32 times. If it is of an open mirror, calls with the files of each member in turn.
     pub fn with_retries<T, E>(
         &self,
         mut call: impl FnMut(&Self) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let mut newer = None;
+        let (mut newer, mut members) = (None, self.members.iter().flat_map(|members| members()));
         for _ in 1..ATTEMPTS {
             let tried = newer.as_ref().unwrap_or(self);
             let error = match call(tried) {
@@ -216,59 +270,15 @@ impl Backup {
                     .iter()
                     .any(|(path, file)| now.files.get(path).map(BackupFile::tag) != Some(file.tag()))
             };
-            newer = Some(self.again.as_ref().and_then(|again| again().ok()).filter(differs).ok_or(error)?);
+            let again = || self.again.as_ref().and_then(|again| again().ok()).filter(differs);
+            newer = Some(members.next().or_else(again).ok_or(error)?);
         }
         call(newer.as_ref().unwrap_or(self))
-    }
-
-    /// Reads a copy of one of the files, and checks that it holds all that the store needs of it.
-    ///
-    /// # Errors
-    /// `Damaged` or `Snapshot` if it does not: the store's own file is damaged, or was recycled while it was copied.
-    pub fn check(&self, path: &str, copy: &BackupFile) -> Result<()> {
-        let damaged = |what| Error::Damaged { file: path.to_owned(), offset: 0, what };
-        let own = self.files.get(path).filter(|own| own.bytes() == copy.bytes());
-        let own = own.ok_or_else(|| damaged("the backup has no file of this name and length"))?;
-        let alone = Files::from(BTreeMap::from([(path.to_owned(), copy.clone())]));
-        let identity = &self.shape.identity;
-        if let Some(name) = path.rsplit('/').next().and_then(FileName::parse) {
-            let holds = match name {
-                FileName::Manifest(digest) => SnapshotReader::open(&alone, identity, digest).map(drop),
-                FileName::Chunk(hash) => verify_chunk(&alone, identity, &self.chunks[&hash]),
-                FileName::Offer(_) => return Err(damaged("a backup holds no offer")),
-            };
-            return holds.map_err(Error::from);
-        }
-        let holds = match parse_name(path).and_then(|id| self.fact(id)) {
-            Some(known) => {
-                self.is_same(known, &facts::look::<Files>(copy, known.id, &self.shape, known.floor, true)?)
-            }
-            None => {
-                own.to_vec().and_then(|own| Ok(own == copy.to_vec()?)).map_err(Error::io("read", path))?
-            }
-        };
-        holds.then_some(()).ok_or_else(|| damaged("what was read for a backup fails its checksums"))
     }
 
     fn fact(&self, id: SegmentId) -> Option<&SegmentFact> {
         let segments = &self.facts.segments;
         segments.binary_search_by_key(&id, |fact| fact.id).ok().map(|at| &segments[at])
-    }
-
-    /// Whether a copy of a segment says the same, and each of its live entries holds.
-    fn is_same(&self, known: &SegmentFact, copy: &SegmentFact) -> bool {
-        let walk = |fact: &SegmentFact| {
-            fact.scan
-                .as_ref()
-                .map(|scan| (scan.position, scan.chain, scan.from_twin.clone(), scan.rebuilt.clone()))
-        };
-        let is_live = |name: &Name| match self.view.index.locate(name.group, name.id.index) {
-            Some(Location::Sealed(_, segment, _)) => segment == known.id,
-            other => other.is_some(),
-        };
-        let hollow = copy.scan.iter().flat_map(|scan| &scan.hollow).flat_map(|hollow| &hollow.rotten);
-        (&known.header, &known.footer, walk(known)) == (&copy.header, &copy.footer, walk(copy))
-            && !hollow.map(|(name, _)| name).chain(&copy.rotten).any(is_live)
     }
 
     /// Whether the state needs this file. Other segments hold the past alone.
@@ -300,10 +310,19 @@ impl std::fmt::Debug for Backup {
     }
 }
 
-fn look<V: Vfs>(vfs: &V, shape: &Shape) -> Result<(Facts, View)> {
+impl Found {
+    /// Requires that a writable open would succeed, with the log ending at this position.
+    fn ending_at(self, position: Position) -> Result<Self> {
+        let is_right = !self.is_broken && self.view.report.position == position;
+        if is_right { Ok(self) } else { Err(lacks(&self.view.report)) }
+    }
+}
+
+fn look<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Found> {
     let facts = gather(vfs, shape)?.facts;
-    let view = recovery::view(&facts, recovery::decide::<V>(&facts, shape)?);
-    Ok((facts, view))
+    let verdict = recovery::decide::<V>(&facts, shape)?;
+    let is_broken = !verdict.report.lost.is_empty();
+    Ok(Found { view: recovery::view(&facts, verdict), facts, is_broken })
 }
 
 fn lacks(report: &RecoveryReport) -> Error {

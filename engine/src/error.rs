@@ -81,6 +81,17 @@ pub enum Error {
         "this is a backup, and its node may have voted since; open it read-only, or restore it into another directory"
     )]
     IsBackup,
+    /// The target of a checkpoint, a push or a restore is inside a store's directory. Nothing was changed.
+    #[error("the target is inside the store {}; choose a directory outside of it", store.display())]
+    InsideStore {
+        /// The store's directory.
+        store: std::path::PathBuf,
+    },
+    /// The directory is a member of a mirror that is being overwritten from the other member.
+    #[error(
+        "this member of a mirror is behind: its resync has not finished; use the other member, or wait for the resync"
+    )]
+    MemberBehind,
     /// A backup cannot be taken back to this position.
     #[error("position {position} cannot be restored: {why}; take one at which a backup ends")]
     NotInBackup {

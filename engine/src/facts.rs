@@ -446,11 +446,15 @@ fn read_footer<F: File>(fact: &mut SegmentFact, file: &F, header: &Header, suspe
             footer::read_table(file, &trailer, &place)
         })?;
         let Some(table) = table else { return Ok(()) };
-        let names = runs.iter().flat_map(|run| (0..run.count).map(|n| (run.name.at(n), run.start + n)));
-        let entries = names.map(|(name, at)| (name, table[at as usize]));
+        // The table is ordered by group. Read in file order, or each group would read the whole segment again.
+        let place_of = |(run, n): &(&Run, u32)| table[(run.start + n) as usize];
+        let mut rows: Vec<_> = runs.iter().flat_map(|run| (0..run.count).map(move |n| (run, n))).collect();
+        rows.sort_unstable_by_key(|row| place_of(row).offset);
+        let entries = rows.iter().map(|row| (row.0.name.at(row.1), place_of(row)));
         let mut window = Window::new(file)?;
         let rotten = rotten(&mut window, entries, place.salt())?;
         fact.rotten = rotten.into_iter().map(|(name, _)| name).collect();
+        fact.rotten.sort_unstable_by_key(|name| (name.group, name.id.index));
         misread.append(&mut window.misread);
     }
     fact.bad_footer = None;

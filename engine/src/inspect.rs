@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use seawall_format::snapshot::FileName;
 use serde::Serialize;
 
 use crate::error::{Error, Result};
@@ -407,19 +408,29 @@ fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified
     let mut alarms: BTreeSet<_> = out.damage.iter().map(|damage| alarm(damage, None)).collect();
     // Nothing is read or named twice because two pointers name it.
     let (mut seen, mut known, mut files) = (Seen::default(), BTreeMap::new(), BTreeSet::new());
+    let mut incarnations = BTreeMap::new();
     for (group, digest, _) in owned(groups.iter().map(|(id, g)| (*id, g))) {
         out.snapshots += 1;
         let pointer = groups[&group].snapshot.map(|(position, _)| position);
+        let incarnation = *incarnations.entry(digest).or_insert_with(|| {
+            SnapshotReader::open(vfs, &shape.identity, digest).ok().map(|reader| reader.incarnation())
+        });
+        if let Some(found) = incarnation.filter(|found| *found != groups[&group].incarnation) {
+            let what = format!(
+                "the snapshot of group {group} belongs to incarnation {} of it, which was removed",
+                found.0
+            );
+            let damage = whole_file(vfs, &FileName::Manifest(digest).path(), what);
+            alarms.insert(alarm(&damage, pointer));
+            out.damage.push(damage);
+        }
         if let Some(first) = known.get(&digest) {
             alarms.extend(Option::as_ref(first).map(|damage| alarm(damage, pointer)));
             continue;
         }
         let mut first = None;
         for fault in seen.verify(vfs, &shape.identity, digest) {
-            // A file that is gone has no bytes to name.
-            let len = vfs.open(fault.file(), Access::Read).and_then(|file| file.len()).unwrap_or(0);
-            let file = fault.file().to_owned();
-            let damage = Damage { file, from: 0, to: len, what: fault.to_string() };
+            let damage = whole_file(vfs, fault.file(), fault.to_string());
             alarms.insert(alarm(&damage, pointer));
             first.get_or_insert_with(|| damage.clone());
             if files.insert(damage.file.clone()) {
@@ -429,6 +440,12 @@ fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified
         known.insert(digest, first);
     }
     Ok((out, alarms))
+}
+
+/// Damage of all bytes of a file, which has none if it is missing.
+fn whole_file<V: Vfs>(vfs: &V, file: &str, what: String) -> Damage {
+    let len = vfs.open(file, Access::Read).and_then(|file| file.len()).unwrap_or(0);
+    Damage { file: file.to_owned(), from: 0, to: len, what }
 }
 
 /// Names what is damaged of a segment, where a crash cannot have been. Without a verdict, nothing is excused.

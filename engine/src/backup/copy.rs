@@ -1,19 +1,25 @@
 //! Writes a backup into a directory.
 //!
-//! I own the order. (B1) The identity gets its name last, when each file was read back, checked and synced: a directory
-//! is whole, or says that it is not. (B2) What fails gives its space back. I do not know where the bytes come from.
+//! The identity file gets its name last, after every file was read back, checked and synced, so a directory is either
+//! complete or reports that it is not. A copy that fails frees its space. Corruption that a restore carries over is recorded
+//! in the copy in a form that every open detects.
 
 use std::collections::BTreeMap;
 use std::io;
 
+use seawall_format::layout::Field;
+
+use super::entries::{CorruptEntry, entry_table};
 use super::files::{Source, small};
-use super::{Backup, BackupFile};
+use super::{Backup, BackupFile, Purpose, look};
 use crate::error::{Error, Result};
-use crate::facts::{BACKUP, LOST_AND_FOUND};
+use crate::facts::{self, BACKUP, LOST_AND_FOUND, SegmentFact};
 use crate::identity::{self, NAME, NEW_NAME};
+use crate::index::Location;
 use crate::planted::Bug;
+use crate::segment::{Trailer, TrailerBytes, file_name, parse_name};
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::types::{Digest, Position};
+use crate::types::{Digest, Position, Shape};
 use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 
 const DOING: &str = "writing a backup";
@@ -28,8 +34,7 @@ const PIECE: u64 = 1 << 20;
 /// A directory that is being written.
 pub(crate) struct Target<'a, V: Vfs> {
     pub vfs: &'a V,
-    /// Whether a writable open is to refuse it.
-    pub is_marked: bool,
+    pub purpose: Purpose,
     /// Gives a file of the store a second name here, if it can.
     pub link: &'a dyn Fn(&str) -> Result<bool>,
     /// Hears how many bytes are done, and of how many.
@@ -39,15 +44,16 @@ pub(crate) struct Target<'a, V: Vfs> {
 impl<V: Vfs> Target<'_, V> {
     /// Makes the directory a copy; durable on return.
     pub(crate) fn write(&self, backup: &Backup) -> Result<Position> {
+        backup.check_for(self.purpose)?;
         let lock = self.claim()?;
         let write = || -> Result<Position> {
             fill::<V>(&lock, NEW_NAME, &backup.files[NAME], &|_| ())?;
             sync_names(self.vfs, "")?;
             self.vfs.create_dir(SNAPSHOTS).map_err(Error::space(DOING, SNAPSHOTS))?;
-            if self.is_marked && !V::planted(Bug::BackupNotMarked) {
-                self.create(BACKUP, &BackupFile::holding(NOTE.into()), &|_| ())?;
+            if self.purpose == Purpose::Checkpoint && !V::planted(Bug::BackupNotMarked) {
+                create(self.vfs, BACKUP, &BackupFile::holding(NOTE.into()), &|_| ())?;
             }
-            let mut there = BTreeMap::new();
+            let mut there = Copied::default();
             let position = backup.with_retries(|backup| self.copy(backup, &mut there))?;
             sync_names(self.vfs, SNAPSHOTS)?;
             if !V::planted(Bug::BackupNamedEarly) {
@@ -76,8 +82,10 @@ impl<V: Vfs> Target<'_, V> {
         identity::lock_new::<V>(&file).map(|()| file)
     }
 
-    /// Copies what an earlier attempt has not left `there`, with the tag of each file that was checked.
-    fn copy(&self, backup: &Backup, there: &mut BTreeMap<String, Option<Digest>>) -> Result<Position> {
+    /// Copies the files that earlier attempts have not.
+    fn copy(&self, backup: &Backup, copied: &mut Copied) -> Result<Position> {
+        backup.check_for(self.purpose)?;
+        let Copied { there, has_corruption } = copied;
         let files = backup.files.iter().filter(|(path, _)| *path != NAME && backup.needs(path));
         let files: BTreeMap<_, _> = files.collect();
         for (path, tag) in there.clone() {
@@ -98,22 +106,91 @@ impl<V: Vfs> Target<'_, V> {
                     // The count of its names is an attribute.
                     sync(&self.vfs.open(path, Access::Read).map_err(Error::io("open", path))?, path)?;
                 } else {
-                    self.create(path, file, &|at| (self.progress)(done + at, total))?;
+                    create(self.vfs, path, file, &|at| (self.progress)(done + at, total))?;
                 }
                 if !V::planted(Bug::BackupBelieved) {
-                    backup.check(path, &Source::of(self.vfs).file(path)?)?;
+                    *has_corruption |= self.read_back(backup, path)?;
                 }
                 there.insert(path.clone(), file.tag());
             }
             done += file.bytes();
             (self.progress)(done, total);
         }
+        if *has_corruption {
+            look(self.vfs, &backup.shape)?.ending_at(backup.position())?;
+        }
         Ok(backup.position())
     }
 
-    fn create(&self, path: &str, from: &BackupFile, progress: &dyn Fn(u64)) -> Result<()> {
-        fill::<V>(&self.vfs.create(path).map_err(Error::space(DOING, path))?, path, from, progress)
+    /// Checks the copy of a file. Returns `true` if it has corruption of the backup that this purpose carries over.
+    fn read_back(&self, backup: &Backup, path: &str) -> Result<bool> {
+        let copy = Source::of(self.vfs).file(path)?;
+        let Err(error) = backup.check(path, &copy) else { return Ok(false) };
+        if !backup.carries_corruption(self.purpose) || !backup.is_cause_of(&error, path, &copy)? {
+            return Err(error);
+        }
+        let Some(id) = parse_name(path) else {
+            // An open notices a missing snapshot file, but does not read the chunks.
+            return self.vfs.remove(path).map(|()| true).map_err(Error::io("remove", path));
+        };
+        let file = self.vfs.open(path, Access::ReadWrite).map_err(Error::io("open", path))?;
+        let fact = facts::look::<V>(&file, id, &backup.shape, Position(0), true)?;
+        flag_segment::<V>(&file, &fact, fact.rotten.len()).map(|()| true)
     }
+}
+
+/// What the attempts at a copy have written so far.
+#[derive(Default)]
+struct Copied {
+    /// The files, with the tag of each one that was checked.
+    there: BTreeMap<String, Option<Digest>>,
+    has_corruption: bool,
+}
+
+/// Records in the trailer that a segment has corrupt entries, so that every open reads its entries. A segment without a
+/// trailer is read in any case.
+fn flag_segment<V: Vfs>(file: &V::File, fact: &SegmentFact, entries: usize) -> Result<()> {
+    let (Some(trailer), Some(header)) = (fact.trailer(), fact.known_header()) else { return Ok(()) };
+    let (path, lost) = (file_name(fact.id), u32::try_from(entries.max(1)).expect("entries of one segment"));
+    let bytes = Trailer { lost, ..*trailer }.encode(header.place().salt());
+    write_all_at::<V>(file, &bytes, fact.len - TrailerBytes::LEN as u64)
+        .map_err(Error::space(DOING, &path))?;
+    sync(file, &path)
+}
+
+/// Turns the placeholders in a closed, unfinished store back into the corrupt entries that they stand for.
+pub(crate) fn revert_placeholders<V: Vfs>(vfs: &V, shape: &Shape, entries: &[CorruptEntry]) -> Result<()> {
+    if entries.is_empty() {
+        return Ok(());
+    }
+    let found = look(vfs, shape)?;
+    let mut by_segment = BTreeMap::<_, Vec<_>>::new();
+    for entry in entries {
+        let Some(Location::Sealed(_, segment, row)) = found.view.index.locate(entry.group, entry.index)
+        else {
+            let what = "an entry that was just restored is not in the log";
+            return Err(Error::Damaged { file: file_name(found.facts.segments[0].id), offset: 0, what });
+        };
+        by_segment.entry(segment).or_default().push((row, entry));
+    }
+    for fact in &found.facts.segments {
+        let Some(entries) = by_segment.get(&fact.id) else { continue };
+        let path = file_name(fact.id);
+        let file = vfs.open(&path, Access::ReadWrite).map_err(Error::io("open", &path))?;
+        let table = entry_table::<V>(&file, fact, &found.view, shape)?;
+        for (row, entry) in entries {
+            let at = table[*row as usize].end() - entry.tail.len() as u64;
+            write_all_at::<V>(&file, &entry.tail, at).map_err(Error::space(DOING, &path))?;
+        }
+        flag_segment::<V>(&file, fact, entries.len())?;
+        sync(&file, &path)?;
+    }
+    Ok(())
+}
+
+/// Creates a file with these contents and syncs it.
+pub(crate) fn create<V: Vfs>(vfs: &V, path: &str, from: &BackupFile, progress: &dyn Fn(u64)) -> Result<()> {
+    fill::<V>(&vfs.create(path).map_err(Error::space(DOING, path))?, path, from, progress)
 }
 
 /// Writes a file and syncs it.
@@ -133,7 +210,7 @@ fn sync(file: &impl File, path: &str) -> Result<()> {
     file.sync_all().map_err(Error::space(DOING, path))
 }
 
-fn sync_names<V: Vfs>(vfs: &V, dir: &str) -> Result<()> {
+pub(crate) fn sync_names<V: Vfs>(vfs: &V, dir: &str) -> Result<()> {
     vfs.sync_dir(dir).map_err(Error::io("sync", "the directory of a backup"))
 }
 

@@ -47,7 +47,7 @@ impl BackupFile {
         self.tag
     }
 
-    pub(super) fn holding(bytes: Vec<u8>) -> Self {
+    pub(crate) fn holding(bytes: Vec<u8>) -> Self {
         Self::new(bytes.len() as u64, move |out, at| {
             out.copy_from_slice(&bytes[small(at)..][..out.len()]);
             Ok(())

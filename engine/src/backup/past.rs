@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use seawall_format::snapshot::FileName;
 use serde::{Deserialize, Serialize};
 
 use super::files::{Files, Source};
@@ -104,7 +105,13 @@ impl Backup {
             is_complete
         });
         let fact = fact.ok_or(absent("it is before both backups"))?;
-        let last = self.boundaries(fact)?.into_iter().rfind(|(end, _)| end.position <= limit);
+        let boundaries = self.boundaries(fact)?;
+        let (walked, _) = *boundaries.last().ok_or_else(|| no_frames(fact))?;
+        if fact.footer.as_ref().is_some_and(|footer| walked.position < footer.trailer.position.min(limit)) {
+            let what = "a frame before the position is corrupt";
+            return Err(Error::Damaged { file: file_name(fact.id), offset: walked.len, what });
+        }
+        let last = boundaries.into_iter().rfind(|(end, _)| end.position <= limit);
         let (end, _) = last.ok_or_else(|| no_frames(fact))?;
         // Older segments as they were then: they may hold less by now.
         let older =
@@ -113,12 +120,12 @@ impl Backup {
             self.files.iter().filter(|(path, _)| parse_name(path).is_none_or(|id| id.0 >= earlier.segment));
         let files = older.chain(newer).map(|(path, file)| (path.clone(), file.clone()));
         let files = Files::from(files.collect::<BTreeMap<_, _>>());
-        match Self::assemble(&Source::of(&files), files.keys().filter_map(|path| parse_name(path)), end) {
-            Err(Error::Io { path, .. }) if !files.contains_key(&path) => {
-                Err(absent("a snapshot of that time came and went between two backups"))
-            }
-            found => Ok(Self { pins: self.pins.clone(), ..found? }),
+        let segments = files.keys().filter_map(|path| parse_name(path));
+        let found = Self::assemble(&Source::of(&files), segments, end, self.origin, None)?;
+        if found.snapshots().any(|digest| !files.contains_key(&FileName::Manifest(digest).path())) {
+            return Err(absent("a snapshot of that time came and went between two backups"));
         }
+        Ok(Self { pins: self.pins.clone(), caveat: self.caveat, ..found })
     }
 
     fn segments_since(&self, earlier: &Bookmark) -> impl DoubleEndedIterator<Item = &SegmentFact> {

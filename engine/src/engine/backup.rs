@@ -10,8 +10,9 @@ use std::sync::Arc;
 use super::Engine;
 use crate::backup::copy::Target;
 use crate::backup::files::Source;
-use crate::backup::{Backup, Bookmark, End};
+use crate::backup::{Backup, Bookmark, End, Origin, Purpose, target};
 use crate::error::{Error, Result};
+use crate::identity;
 use crate::planted::Bug;
 use crate::snapshot::reader::SnapshotReader;
 use crate::types::{Outcome, Position, SegmentId};
@@ -27,8 +28,10 @@ impl Engine<OsVfs> {
     ///
     /// # Errors
     /// Those of the other directory leave the store as it is. What was begun there says [`Error::CreationIncomplete`].
+    /// [`Error::InsideStore`] if the directory is inside this store's.
     pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Position> {
         let (segments, to, shares) = (&self.shared.segments, OsVfs::at(dir), OnceCell::new());
+        target::refuse_inside(&to, &self.shape.identity)?;
         let link = |path: &str| {
             if shares.get().is_none() {
                 let agreed =
@@ -39,7 +42,8 @@ impl Engine<OsVfs> {
             // A full disk ends pins. Who recycles a file then must see its second name.
             segments.undisturbed(|| shares.get() == Some(&true) && segments.vfs.link(path, &to))
         };
-        Target { vfs: &to, is_marked: true, link: &link, progress: &|_, _| () }.write(&self.backup()?)
+        Target { vfs: &to, purpose: Purpose::Checkpoint, link: &link, progress: &|_, _| () }
+            .write(&self.backup()?)
     }
 }
 
@@ -60,7 +64,15 @@ impl<V: Vfs> Engine<V> {
         drop(everything);
         self.await_position(end.position)?;
         let sealed: Vec<_> = segments.catalog().sealed.keys().copied().collect();
-        let mut backup = Backup::assemble(&Source::of(&segments.vfs), sealed.into_iter(), end)?;
+        let of = move |vfs: &V| {
+            let backup =
+                Backup::assemble(&Source::of(vfs), sealed.iter().copied(), end, Origin::Engine, None)?;
+            backup.check_lost().map(|()| backup)
+        };
+        let (whole, vfs) = (of(&segments.vfs), segments.vfs.clone());
+        let members = move || vfs.copies(identity::NAME).iter().flat_map(&of).collect::<Vec<_>>();
+        let mut backup = whole.or_else(|e| members().pop().ok_or(e))?;
+        backup.members = Some(Box::new(members));
         let hold = |digest| {
             SnapshotReader::open_pinned(&segments.vfs, &self.shape.identity, digest, &shared.snapshots)
         };

@@ -1,34 +1,49 @@
-//! A directory from a backup.
+//! Writes a backup into a directory, as a checkpoint or as a node's store.
 //!
-//! I own what a node may keep of its own past (P42). Its votes are stale, and so may be each entry that was not known to be
-//! committed. So a replacement takes from a backup what it would take from a peer, under a new identity, and P31 holds of
-//! it. I do not know how files are copied (see backup).
+//! A node's votes in a backup are stale, and so may be each entry that was not known to be committed. A replacement therefore
+//! gets only what it could get from a peer, under a new identity: the snapshots, and the committed entries after them.
 
+use std::cell::Cell;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
+use seawall_format::identity::with_features;
+use seawall_format::snapshot::FileName;
+
 use super::Engine;
-use crate::backup::copy::{Target, clear, finish};
-use crate::backup::files::Files;
-use crate::backup::{Backup, Purpose};
+use crate::backup::copy::{Target, clear, create, finish, revert_placeholders, sync_names};
+use crate::backup::entries::CorruptEntry;
+use crate::backup::{Backup, BackupFile, Purpose, target};
+use crate::commit::Lack;
 use crate::error::{Error, Result};
 use crate::identity;
-use crate::inspect::Store;
+use crate::inspect::identify;
+use crate::log::Priority;
 use crate::options::{CreateOptions, Driver, Options};
 use crate::planted::Bug;
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::status::GroupStatus;
+use crate::space::Space;
+use crate::state::Group;
 use crate::submit::{Op, WriteBatch};
-use crate::types::{Digest, GroupId, Identity, Index, Position, Shape, SnapshotOwner, Vote};
-use crate::vfs::Vfs;
+use crate::types::{
+    Digest, GroupId, Identity, Incarnation, Index, Position, Shape, SnapshotOwner, SnapshotPointer, Vote,
+};
 use crate::vfs::os::OsVfs;
+use crate::vfs::{Vfs, read_exact_at};
 
 impl Backup {
     /// Writes it into a directory that is missing or empty, and gives the position that was taken. Durable on return.
     /// `progress` hears how much is done, and of how much.
     ///
+    /// A corrupt entry, or a corrupt or missing snapshot file, does not fail a restore. It is logged, every open of the new
+    /// directory reports it in [`RecoveryReport::lost`](crate::RecoveryReport::lost), and its group is blocked until it is
+    /// [repaired](Engine::repair). It does fail a [checkpoint](Purpose::Checkpoint) of a node's store, and any write of an
+    /// [`Engine::backup`]: repair that store first.
+    ///
     /// # Errors
-    /// What was begun gives its space back, and says [`Error::CreationIncomplete`], as after a crash.
+    /// [`Error::InsideStore`] changes nothing. Otherwise what was begun gives its space back, and says
+    /// [`Error::CreationIncomplete`], as after a crash.
     pub fn write_to(
         &self,
         dir: impl AsRef<Path>,
@@ -48,14 +63,15 @@ impl Backup {
         purpose: Purpose,
         progress: &dyn Fn(u64, u64),
     ) -> Result<Position> {
+        target::refuse_inside(vfs, &self.shape.identity)?;
         if purpose == Purpose::Replacement && !V::planted(Bug::BackupKeepsVotes) {
             return self.replace(vfs, progress).map(|()| self.position());
         }
-        Target { vfs, is_marked: purpose == Purpose::Checkpoint, link: &|_| Ok(false), progress }.write(self)
+        Target { vfs, purpose, link: &|_| Ok(false), progress }.write(self)
     }
 
     fn replace<V: Vfs>(&self, vfs: &V, progress: &dyn Fn(u64, u64)) -> Result<()> {
-        let (old, _) = Store::open_read_only_in(self.files.clone())?;
+        self.check_for(Purpose::Replacement)?;
         let Shape { identity: Identity { cluster, node, store }, unit, size, .. } = self.shape;
         // Not the old one's, also where entropy is simulated.
         let fresh = Digest::of(&[store, vfs.entropy().map_err(Error::io("read", "entropy"))?].concat());
@@ -69,7 +85,7 @@ impl Backup {
             vfs,
             &CreateOptions { segment_bytes: size, unit, seed, replacement: true, ..usual },
         )?;
-        // Whatever the old store took. `take` keeps what is in flight small.
+        // Whatever the old store took. The loader keeps what is in flight small.
         let options = Options {
             driver: Driver::Caller,
             max_entry_bytes: u32::MAX,
@@ -78,30 +94,130 @@ impl Backup {
             ..Options::default()
         };
         let fill = || {
+            self.copy_features::<V>(&lock)?;
             let found = identity::read::<V>(&lock)?;
             let (new, _) = Engine::open_locked(vfs.clone(), lock, &found, options)?;
-            let groups =
-                old.groups().into_iter().map(|id| Ok((id, old.group(id)?))).collect::<Result<Vec<_>>>()?;
-            let steps = |group: &GroupStatus| 1 + group.commit.0.saturating_sub(covered(group).0);
-            let (mut done, total) = (0, groups.iter().map(|(_, group)| steps(group)).sum());
-            for (id, group) in &groups {
-                new.take(&old, *id, group, &|entries| progress(done + entries, total))?;
-                done += steps(group);
-            }
-            new.close()
+            let corrupt = Loader { backup: self, new: &new, queued: Cell::new(0) }.load(progress)?;
+            new.close()?;
+            revert_placeholders(vfs, &found.shape, &corrupt)
         };
         fill().inspect_err(|_| clear(vfs))?;
         finish(vfs)
     }
+
+    /// Gives the unfinished identity file of a replacement the format features that the entries may depend on.
+    fn copy_features<V: Vfs>(&self, file: &V::File) -> Result<()> {
+        let (features, mut bytes) = (identify(&self.files)?.features, vec![0; identity::FILE_LEN]);
+        if features == 0 {
+            return Ok(());
+        }
+        read_exact_at(file, &mut bytes, 0).map_err(Error::io("read", identity::NEW_NAME))?;
+        identity::mend::<V>(file, &with_features(&bytes, features))
+    }
 }
 
-/// The last index that a group's snapshot covers.
-fn covered(group: &GroupStatus) -> Index {
-    group.snapshot.map_or(Index(0), |snapshot| snapshot.id.index)
+/// The most bytes that wait for a sync. A segment is left when the next frame does not fit, so large frames waste space.
+const MAX_QUEUED_BYTES: u64 = 1 << 20;
+/// About what admission counts for a record besides its payload.
+const RECORD_BYTES: u64 = 256;
+
+/// Fills an empty replacement from a backup.
+struct Loader<'a, V: Vfs> {
+    backup: &'a Backup,
+    new: &'a Engine<V>,
+    /// Bytes that were submitted since the last sync.
+    queued: Cell<u64>,
 }
 
-/// Bytes of entries that are read at once, and that wait for a sync.
-const AT_ONCE: u64 = 4 << 20;
+impl<V: Vfs> Loader<'_, V> {
+    /// Writes all groups, then all snapshots, then all entries, then the commit indexes. Returns the entries that were
+    /// written as placeholders.
+    fn load(&self, progress: &dyn Fn(u64, u64)) -> Result<Vec<CorruptEntry>> {
+        let (groups, vfs) = (&self.backup.view.groups, &self.new.shared.segments.vfs);
+        let wanted = || groups.iter().map(|(id, group)| (*id, kept_entries::<V>(group)));
+        let entries: u64 =
+            wanted().map(|(_, range)| range.end().next().0.saturating_sub(range.start().0)).sum();
+        let (mut done, total) = (0, (groups.len() + self.backup.chunks().len()) as u64 + entries);
+        let mut step = || {
+            done += 1;
+            progress(done, total);
+        };
+        self.reserve_for(groups.len() as u64)?;
+        for (id, group) in groups {
+            self.submit(*id, Op::Create, 0)?;
+            if let Some((_, pointer)) = group.snapshot {
+                self.submit(*id, Op::Install(self.copy_manifest(*id, pointer)?), 0)?;
+            }
+            step();
+        }
+        for chunk in self.backup.chunks() {
+            if let Some(file) = self.backup.chunk_for(chunk, self.new.shape.identity.store)? {
+                create(vfs, &FileName::Chunk(chunk.hash).path(), &file, &|_| ())?;
+            }
+            step();
+        }
+        sync_names(vfs, SNAPSHOTS)?;
+        // A frame with these records is written twice. No entry may share it: that would double its size, and leave a second
+        // copy of a placeholder.
+        self.sync()?;
+        let corrupt = self.backup.visit_entries(wanted(), |group, entry| {
+            step();
+            let bytes = entry.data.len() as u64;
+            self.submit(group, Op::Append(entry), bytes)
+        })?;
+        for (group, range) in wanted().filter(|(_, range)| !range.is_empty()) {
+            self.submit(group, Op::Commit(*range.end()), 0)?;
+        }
+        self.sync().map(|()| corrupt)
+    }
+
+    /// Sizes the reserved segments for the state of all groups at once. Growing them step by step would leave a segment of
+    /// each smaller size behind.
+    fn reserve_for(&self, groups: u64) -> Result<()> {
+        let (shape, state) = (&self.new.shape, groups * Group::new(Incarnation(0)).weight());
+        let floor = shape.shortest(|len| Space::of(shape, len, u64::MAX).state() >= state);
+        self.new.shared.make_room(self.new.shared.front(), Lack::Floor(floor), Priority::Urgent)
+    }
+
+    /// Writes the manifest of an owned snapshot under the new identity, and returns the pointer to it. If the backup has lost
+    /// the manifest, the pointer refers to no file, which blocks the group.
+    fn copy_manifest(&self, group: GroupId, pointer: SnapshotPointer) -> Result<SnapshotPointer> {
+        if pointer.owner != SnapshotOwner::Owned {
+            return Ok(pointer);
+        }
+        let Some(mut manifest) = self.backup.manifest(group, pointer.digest)? else { return Ok(pointer) };
+        manifest.spec.identity = self.new.shape.identity;
+        manifest.spec.incarnation = self.new.group(group)?.incarnation;
+        let bytes = manifest.encode();
+        let (digest, vfs) = (Digest::of(&bytes), &self.new.shared.segments.vfs);
+        create(vfs, &FileName::Manifest(digest).path(), &BackupFile::holding(bytes), &|_| ())?;
+        Ok(SnapshotPointer { digest, ..pointer })
+    }
+
+    fn submit(&self, group: GroupId, op: Op, payload: u64) -> Result<()> {
+        let (bytes, segment) = (payload + RECORD_BYTES, self.new.shared.front().tail.size);
+        // Admission prepares segments for all that is queued, so a long queue would take more space than the store needs.
+        if self.queued.get() + bytes > MAX_QUEUED_BYTES.min(segment / 4) {
+            self.sync()?;
+        }
+        let mut batch = WriteBatch::new();
+        // The old store may have used the space that is kept for the next snapshot, too.
+        batch.urgent().push(group, Op::Vouch).push(group, op);
+        self.queued.set(self.queued.get() + bytes);
+        self.new.write_timeout(batch, Duration::MAX).map(drop)
+    }
+
+    fn sync(&self) -> Result<()> {
+        self.queued.set(0);
+        self.new.commit_batch(WriteBatch::new())
+    }
+}
+
+/// The entries that a replacement keeps: the committed ones after the snapshot.
+fn kept_entries<V: Vfs>(group: &Group) -> RangeInclusive<Index> {
+    let covered = group.snapshot.map_or(Index(0), |(_, pointer)| pointer.id.index);
+    covered.next()..=if V::planted(Bug::BackupKeepsUncommitted) { group.last.index } else { group.commit }
+}
 
 impl<V: Vfs> Engine<V> {
     /// Says of a group that no consensus runs on it, as on one that only keeps snapshots. A [restore](Purpose::Replacement)
@@ -117,47 +233,41 @@ impl<V: Vfs> Engine<V> {
         batch.push(group, Op::Vouch).vote(group, Vote::new(0, 0, []));
         self.commit_batch(batch)
     }
+}
 
-    /// Gives a replacement a group's snapshot, and the committed entries after it.
-    fn take(
-        &self,
-        old: &Store<Files>,
-        id: GroupId,
-        group: &GroupStatus,
-        progress: &dyn Fn(u64),
-    ) -> Result<()> {
-        let submit = |op| {
-            let mut batch = WriteBatch::new();
-            batch.push(id, Op::Vouch).push(id, op);
-            let ticket = self.write_timeout(batch, Duration::MAX)?;
-            let waiting = self.shared.front().load.bytes;
-            if waiting < AT_ONCE.min(self.shape.size / 4) { Ok(()) } else { self.await_durable(&ticket) }
-        };
-        submit(Op::Create)?;
-        match group.snapshot {
-            Some(pointer) if pointer.owner == SnapshotOwner::Owned => {
-                let reader = old.snapshot_reader(id)?;
-                let mut writer = self.snapshot_writer(id, pointer.id, reader.membership())?;
-                for chunk in reader.chunks() {
-                    let raw = reader.read_chunk(chunk)?;
-                    std::io::Write::write_all(&mut writer, &raw)
-                        .map_err(Error::space("restoring", SNAPSHOTS))?;
-                }
-                writer.install()?;
-            }
-            Some(pointer) => submit(Op::Install(pointer))?,
-            None => {}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inspect::Store;
+    use crate::report::Lost;
+    use crate::types::LogId;
+    use crate::vfs::mem::MemVfs;
+
+    /// An earlier release let a writer install a snapshot into a group that had been created again since.
+    #[test]
+    fn a_snapshot_of_a_removed_group_is_reported_and_not_adopted() {
+        let (vfs, group) = (MemVfs::new(), GroupId(1));
+        Engine::create_in(&vfs, &CreateOptions::new(1, 1)).unwrap();
+        let options = Options { driver: Driver::Caller, ..Options::default() };
+        let (engine, _) = Engine::open_in(vfs.clone(), options).unwrap();
+        engine.create_group(group).unwrap();
+        let pointer = engine.snapshot_writer(group, LogId::new(5, 1), b"").unwrap().install().unwrap();
+        let path = FileName::Manifest(pointer.digest).path();
+        let manifest = BackupFile::holding(vfs.read(&path).unwrap());
+        engine.remove_group(group).and_then(|()| engine.create_group(group)).unwrap();
+        engine.durably(group, Op::Install(pointer)).and_then(|()| engine.close()).unwrap();
+        create(&vfs, &path, &manifest, &|_| ()).unwrap();
+
+        let damage = Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage;
+        assert!(
+            matches!(&damage[..], [only] if only.file == path && only.what.contains("incarnation")),
+            "{damage:?}"
+        );
+        for purpose in [Purpose::Original, Purpose::Replacement] {
+            let to = MemVfs::new();
+            Backup::of_vfs(vfs.clone()).unwrap().write_in(&to, purpose, &|_, _| ()).unwrap();
+            let (_, report) = Store::open_read_only_in(to).unwrap();
+            assert_eq!(report.lost, [Lost::SnapshotPointer { group, index: Index(5) }]);
         }
-        let last = if V::planted(Bug::BackupKeepsUncommitted) { group.last.index } else { group.commit };
-        let mut taken = covered(group);
-        while taken < last {
-            for entry in old.read(id, taken.next()..last.next(), AT_ONCE)? {
-                taken = entry.id.index;
-                submit(Op::Append(entry))?;
-            }
-            submit(Op::Commit(taken))?;
-            progress(taken.0 - covered(group).0);
-        }
-        Ok(())
     }
 }

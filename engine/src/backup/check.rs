@@ -1,0 +1,141 @@
+//! Checks a copy of a backup's file, and decides what its corruption means.
+//!
+//! A backup of a node's store fails on corruption, because the store can still be repaired from a peer. A restore has no
+//! better source, so it carries the corruption over, and the restored store blocks the affected groups.
+
+use std::collections::BTreeMap;
+
+use seawall_format::snapshot::FileName;
+
+use super::files::{Files, small};
+use super::{Backup, BackupFile, Origin, Purpose, lacks};
+use crate::error::{Error, Result};
+use crate::facts::{self, SegmentFact};
+use crate::index::Location;
+use crate::record::Name;
+use crate::segment::{file_name, parse_name};
+use crate::snapshot::SnapshotFault;
+use crate::snapshot::reader::{SnapshotReader, verify_chunk};
+use crate::vfs::{File, read_exact_at};
+
+/// Bytes that are compared at once.
+const PIECE: u64 = 1 << 20;
+
+impl Backup {
+    /// Reads a copy of one of the files, and checks that it holds all that the store needs of it.
+    ///
+    /// # Errors
+    /// `Damaged` or `Snapshot` if it does not: the store's own file is damaged, or was recycled while it was copied.
+    pub fn check(&self, path: &str, copy: &BackupFile) -> Result<()> {
+        let damaged = |what| Error::Damaged { file: path.to_owned(), offset: 0, what };
+        let own = self.files.get(path).filter(|own| own.bytes() == copy.bytes());
+        let own = own.ok_or_else(|| damaged("the backup has no file of this name and length"))?;
+        let alone = Files::from(BTreeMap::from([(path.to_owned(), copy.clone())]));
+        let identity = &self.shape.identity;
+        if let Some(name) = path.rsplit('/').next().and_then(FileName::parse) {
+            let holds = match name {
+                FileName::Manifest(digest) => SnapshotReader::open(&alone, identity, digest).map(drop),
+                FileName::Chunk(hash) => verify_chunk(&alone, identity, &self.chunks[&hash]),
+                FileName::Offer(_) => return Err(damaged("a backup holds no offer")),
+            };
+            return holds.map_err(Error::from);
+        }
+        let holds = match parse_name(path).and_then(|id| self.fact(id)) {
+            Some(known) => {
+                self.is_same(known, &facts::look::<Files>(copy, known.id, &self.shape, known.floor, true)?)
+            }
+            None => {
+                own.to_vec().and_then(|own| Ok(own == copy.to_vec()?)).map_err(Error::io("read", path))?
+            }
+        };
+        holds.then_some(()).ok_or_else(|| damaged("what was read for a backup fails its checksums"))
+    }
+
+    /// Checks that no group is known to have lost an entry or a snapshot file. Reads nothing. Call it before you store the
+    /// [files](Backup::files) somewhere, because a missing file is not among them.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`], which lists what is lost.
+    pub fn check_lost(&self) -> Result<()> {
+        if self.view.report.lost.is_empty() { Ok(()) } else { Err(lacks(&self.view.report)) }
+    }
+
+    /// Whether writing it for this purpose is a restore, as opposed to a backup of a node's store.
+    pub(crate) fn carries_corruption(&self, purpose: Purpose) -> bool {
+        match self.origin {
+            Origin::Engine => false,
+            Origin::Directory => purpose != Purpose::Checkpoint,
+            Origin::Backup => true,
+        }
+    }
+
+    /// Refuses or logs the losses that are known already.
+    pub(crate) fn check_for(&self, purpose: Purpose) -> Result<()> {
+        self.check_lost().or_else(|e| self.carry_over(e, purpose))
+    }
+
+    /// Returns the error, unless this purpose carries corruption over.
+    pub(crate) fn carry_over(&self, error: Error, purpose: Purpose) -> Result<()> {
+        if !self.carries_corruption(purpose) {
+            return Err(error);
+        }
+        tracing::error!(%error, "the backup is corrupt; an open of the restored store reports what is lost");
+        Ok(())
+    }
+
+    /// Whether a failed check of a copy is due to corruption in the backup itself. The alternatives are a failed or wrong
+    /// read or write, and a file that a writer has reused since.
+    pub(super) fn is_cause_of(&self, error: &Error, path: &str, copy: &BackupFile) -> Result<bool> {
+        let segment = parse_name(path).and_then(|id| self.fact(id));
+        let is_corruption = match error {
+            Error::Damaged { .. } => segment.is_some(),
+            Error::Snapshot { fault } => is_corruption(fault),
+            _ => false,
+        };
+        Ok(is_corruption
+            && are_equal(&self.files[path], copy).map_err(Error::io("read", path))?
+            && segment.map_or(Ok(true), |known| self.is_unchanged(known))?)
+    }
+
+    /// Whether a segment's file still holds that segment.
+    pub(super) fn is_unchanged(&self, known: &SegmentFact) -> Result<bool> {
+        let file = &self.files[&file_name(known.id)];
+        Ok(facts::look::<Files>(file, known.id, &self.shape, known.floor, false)?.header == known.header)
+    }
+
+    /// Whether a copy of a segment says the same, and each of its live entries holds.
+    fn is_same(&self, known: &SegmentFact, copy: &SegmentFact) -> bool {
+        let walk = |fact: &SegmentFact| {
+            fact.scan
+                .as_ref()
+                .map(|scan| (scan.position, scan.chain, scan.from_twin.clone(), scan.rebuilt.clone()))
+        };
+        let is_live = |name: &Name| match self.view.index.locate(name.group, name.id.index) {
+            Some(Location::Sealed(_, segment, _)) => segment == known.id,
+            other => other.is_some(),
+        };
+        let hollow = copy.scan.iter().flat_map(|scan| &scan.hollow).flat_map(|hollow| &hollow.rotten);
+        (&known.header, &known.footer, walk(known)) == (&copy.header, &copy.footer, walk(copy))
+            && !hollow.map(|(name, _)| name).chain(&copy.rotten).any(is_live)
+    }
+}
+
+/// Whether the file was read, and its bytes are wrong.
+pub(super) fn is_corruption(fault: &SnapshotFault) -> bool {
+    !matches!(fault, SnapshotFault::Unreadable { .. } | SnapshotFault::Missing { .. })
+}
+
+/// Reads the original again, past the page cache, and compares it with its copy.
+fn are_equal(original: &BackupFile, copy: &BackupFile) -> std::io::Result<bool> {
+    original.forget(0, original.bytes());
+    for at in (0..original.bytes()).step_by(small(PIECE)) {
+        let read = |file: &BackupFile| {
+            let mut piece = vec![0; small(PIECE.min(original.bytes() - at))];
+            read_exact_at(file, &mut piece, at).map(|()| piece)
+        };
+        if read(original)? != read(copy)? {
+            return Ok(false);
+        }
+    }
+    Ok(original.bytes() == copy.bytes())
+}

@@ -1,0 +1,55 @@
+//! Backups of one member of a mirror.
+//!
+//! A member records only its own role. If the mirror goes on without it, only the other member records that. So a member
+//! is refused if its role proves that it is behind, and the backup has a caveat unless its role proves that it is not.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use seawall_format::mirror::{NAME, Role};
+
+use super::Backup;
+use crate::error::{Error, Result};
+use crate::vfs::mirrored::badge;
+use crate::vfs::os::OsVfs;
+use crate::vfs::{Access, Vfs};
+
+impl Backup {
+    /// As [`Backup::of`], but the directory may also be one member of a mirror. Checkpoints and restores of it are ordinary,
+    /// unmirrored directories. Show the [caveat](Backup::caveat) to the operator. In the process that has the mirror open,
+    /// use [`Engine::backup`](crate::Engine::backup), which is never behind.
+    ///
+    /// # Errors
+    /// [`Error::MemberBehind`] if the member is being resynced.
+    pub fn of_member(dir: impl AsRef<Path>) -> Result<Self> {
+        Self::of_directory(OsVfs::at(dir), true)
+    }
+
+    /// Why the backup may lack acknowledged writes, if it was taken from a member of a mirror.
+    #[must_use]
+    pub fn caveat(&self) -> Option<&'static str> {
+        self.caveat
+    }
+}
+
+/// Why a directory may be behind the other member of its mirror. `None` if it is not, or is not a member.
+pub(super) fn caveat<V: Vfs>(vfs: &V) -> Result<Option<&'static str>> {
+    let file = match vfs.open(NAME, Access::Read) {
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
+        file => file.map_err(Error::io("open", NAME))?,
+    };
+    let Some(badge) = badge::read(&file).map_err(Error::io("read", NAME))? else {
+        let what = "this member's role in the mirror is unknown, so use the other member";
+        return Err(Error::Damaged { file: NAME.into(), offset: 0, what });
+    };
+    match badge.role {
+        Role::Copy => Err(Error::MemberBehind),
+        Role::Alone => Ok(None),
+        Role::Awaited | Role::Closed => {
+            Ok(Some("this is one member of a mirror; it is behind if the store has run without it"))
+        }
+        Role::Trailing => Ok(Some(
+            "this is a member of a mirror that writes do not wait for; the other member may have more acknowledged writes",
+        )),
+    }
+}

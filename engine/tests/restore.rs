@@ -1,0 +1,348 @@
+//! What backups and restores cost with many groups, what a restore makes of a corrupt backup, and where it may write.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::os::unix::fs::{FileExt, symlink};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use seawall::backup::{Backup, Purpose};
+use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, PAGE};
+use seawall::{
+    CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, LogId, Lost, Mirror, MirrorMode, Options,
+    Outcome, Store, Term, WriteBatch,
+};
+
+const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
+
+fn open(vfs: &MemVfs) -> Engine<MemVfs> {
+    let options =
+        Options { driver: Driver::Caller, zstd_level: None, chunk_bytes: 4096, ..Options::default() };
+    Engine::open_in(vfs.clone(), options).unwrap().0
+}
+
+fn create(options: &CreateOptions) -> (MemVfs, Engine<MemVfs>) {
+    let vfs = MemVfs::new();
+    Engine::create_in(&vfs, options).unwrap();
+    let engine = open(&vfs);
+    (vfs, engine)
+}
+
+fn written(backup: &Backup, purpose: Purpose) -> MemVfs {
+    let to = MemVfs::new();
+    assert_eq!(backup.write_in(&to, purpose, &|_, _| ()).unwrap(), backup.position());
+    to
+}
+
+fn entry(group: u64, index: u64, len: usize) -> Entry {
+    let text = format!("<{group}/{index}>");
+    Entry::command(index, 1, text.bytes().cycle().take(len).collect::<Vec<_>>())
+}
+
+/// Gives each group three committed entries, in turns.
+fn fill(engine: &Engine<MemVfs>, groups: u64, len: usize) {
+    for index in 0..=3 {
+        for first in (1..=groups).step_by(100) {
+            let mut batch = WriteBatch::new();
+            for group in first..=groups.min(first + 99) {
+                match index {
+                    0 => batch.create_group(GroupId(group)),
+                    _ => batch
+                        .append(GroupId(group), entry(group, index, len))
+                        .commit(GroupId(group), Index(index)),
+                };
+            }
+            assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+        }
+    }
+}
+
+/// Counts the bytes that are read from a disk from now on.
+fn count_reads(vfs: &MemVfs) -> Arc<AtomicU64> {
+    let read = Arc::new(AtomicU64::new(0));
+    let counted = read.clone();
+    vfs.set_faults(Some(Arc::new(move |call: &Call| {
+        counted.fetch_add(if call.kind == CallKind::Read { call.bytes as u64 } else { 0 }, Relaxed);
+        None
+    })));
+    read
+}
+
+#[test]
+fn each_byte_is_read_about_once_however_many_groups_there_are() {
+    let full = 8 << 20;
+    let (vfs, engine) =
+        create(&CreateOptions { segment_bytes: full, first_segment_bytes: full, ..CreateOptions::new(1, 1) });
+    fill(&engine, 600, 4_000);
+    engine.seal_now().unwrap();
+    let read = count_reads(&vfs);
+    let (backup, copy) = (engine.backup().unwrap(), MemVfs::new());
+    let size: u64 = backup.files().values().map(|file| file.bytes()).sum();
+    let check = |what: &str, read: &AtomicU64| {
+        let times = read.swap(0, Relaxed) as f64 / size as f64;
+        println!("{what}: {times:.2} times {size} bytes");
+        assert!(times < 1.5, "{what} reads each byte {times:.1} times");
+    };
+    let read_back = count_reads(&copy);
+    backup.write_in(&copy, Purpose::Checkpoint, &|_, _| ()).unwrap();
+    check("a checkpoint, from the store", &read);
+    check("a checkpoint, from the copy", &read_back);
+    for purpose in PURPOSES {
+        written(&Backup::of_vfs(copy.clone()).unwrap(), purpose);
+        check(&format!("a restore as {purpose:?}"), &read_back);
+    }
+    assert_eq!(Store::open_read_only_in(copy).unwrap().0.verify().unwrap().damage, []);
+    check("verify", &read_back);
+}
+
+#[test]
+fn a_restore_fits_where_the_store_did() {
+    for (groups, len) in [(1, 20_000), (300, 2_000), (3_000, 100), (6_000, 10)] {
+        let (vfs, engine) = create(&CreateOptions::new(1, 1));
+        fill(&engine, groups, len);
+        let blocks =
+            |image: Image| image.files.values().map(|file| file.len.div_ceil(PAGE as u64)).sum::<u64>();
+        let (backup, limit) = (engine.backup().unwrap(), blocks(vfs.image()));
+        for purpose in [Purpose::Original, Purpose::Replacement] {
+            let to = MemVfs::new();
+            to.set_capacity(Some(limit));
+            let restored = backup.write_in(&to, purpose, &|_, _| ());
+            assert!(restored.is_ok(), "{groups} groups as {purpose:?} in {limit} blocks: {restored:?}");
+            println!("{groups} groups as {purpose:?}: {} of {limit} blocks", blocks(to.image()));
+            let (store, _) = Store::open_read_only_in(to).unwrap();
+            for group in 1..=groups {
+                let entries = store.read(GroupId(group), Index(1)..Index(4), u64::MAX).unwrap();
+                assert!(entries.into_iter().eq((1..=3).map(|index| entry(group, index, len))));
+            }
+        }
+    }
+}
+
+const SNAPSHOT_ID: LogId = LogId { index: Index(1), term: Term(1) };
+
+fn snapshot_bytes(group: u64) -> Vec<u8> {
+    (0..1_000).flat_map(|n| format!("[state {group}.{n}]").into_bytes()).collect()
+}
+
+/// Three groups with a snapshot and three entries each, in a segment that ends in this way.
+fn three_groups(ending: &str) -> MemVfs {
+    let (vfs, engine) = create(&CreateOptions { segment_bytes: 256 << 10, ..CreateOptions::new(1, 1) });
+    let mut batch = WriteBatch::new();
+    (1..=3).for_each(|group| _ = batch.create_group(GroupId(group)));
+    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    for group in 1..=3 {
+        engine.append(GroupId(group), &[1, 2, 3].map(|index| entry(group, index, 50))).unwrap();
+        engine.commit(GroupId(group), Index(3)).unwrap();
+        let mut writer = engine.snapshot_writer(GroupId(group), SNAPSHOT_ID, b"members").unwrap();
+        writer.write_all(&snapshot_bytes(group)).unwrap();
+        writer.publish().unwrap();
+    }
+    match ending {
+        "rotated" => drop(engine.seal_now().unwrap()),
+        "closed" => engine.close().unwrap(),
+        _ => {}
+    }
+    vfs
+}
+
+fn checkpoint(ending: &str) -> Image {
+    written(&Backup::of_vfs(three_groups(ending)).unwrap(), Purpose::Checkpoint).image()
+}
+
+/// The file that holds these bytes, and where.
+fn find(image: &Image, needle: &[u8]) -> (String, usize) {
+    let within = |path: &String| {
+        let at = image.read(path)?.windows(needle.len()).position(|bytes| bytes == needle)?;
+        Some((path.clone(), at))
+    };
+    image.files.keys().find_map(within).unwrap()
+}
+
+fn flip(image: &mut Image, (path, at): (String, usize)) {
+    let mut bytes = image.read(&path).unwrap();
+    bytes[at] ^= 1;
+    image.put(&path, &bytes);
+}
+
+/// Restores a corrupt backup. Only group 2 may be blocked, by exactly this loss, until it is repaired.
+fn check_blocked(image: &Image, lost: &Lost, repair: impl Fn(&Engine<MemVfs>)) {
+    for purpose in PURPOSES {
+        let mut to = written(&Backup::of_vfs(MemVfs::from_image(image.clone())).unwrap(), purpose);
+        assert_eq!(Store::open_read_only_in(to.clone()).unwrap().1.lost, [lost.clone()], "{purpose:?}");
+        if purpose == Purpose::Checkpoint {
+            to = written(&Backup::of_vfs(to).unwrap(), Purpose::Original);
+        }
+        drop(open(&to));
+        let engine = open(&to);
+        assert_eq!(engine.lost(), [lost.clone()], "{purpose:?}");
+        assert_eq!(engine.group(GroupId(2)).unwrap().recovering, purpose == Purpose::Replacement);
+        repair(&engine);
+        assert_eq!(engine.lost(), [], "{purpose:?}");
+        for group in 1..=3 {
+            let entries = engine.read(GroupId(group), Index(2)..Index(4), u64::MAX).unwrap();
+            assert_eq!(entries, [2, 3].map(|index| entry(group, index, 50)));
+            let mut state = Vec::new();
+            engine.snapshot_reader(GroupId(group)).unwrap().read_to_end(&mut state).unwrap();
+            assert!(state == snapshot_bytes(group));
+        }
+        engine.close().unwrap();
+        assert_eq!(Store::open_read_only_in(to).unwrap().0.verify().unwrap().damage, [], "{purpose:?}");
+    }
+}
+
+#[test]
+fn a_corrupt_entry_in_a_backup_blocks_its_group_alone() {
+    for (ending, index) in [("active", 2), ("active", 3), ("rotated", 2), ("closed", 3)] {
+        let (mut image, sound) = (checkpoint(ending), entry(2, index, 50));
+        let place = find(&image, &sound.data);
+        flip(&mut image, place);
+        let lost =
+            Lost::Entries { group: GroupId(2), from: Index(index), to: Index(index), term: Some(Term(1)) };
+        check_blocked(&image, &lost, |engine| {
+            let read = engine.read(GroupId(2), Index(index)..Index(index + 1), u64::MAX);
+            assert!(matches!(read, Err(Error::Damaged { .. })), "{read:?}");
+            let other = Entry::command(index, 1, [0; 50]);
+            assert!(matches!(engine.repair(GroupId(2), &other), Err(Error::RepairMismatch { .. })));
+            assert!(engine.repair(GroupId(2), &sound).unwrap());
+        });
+    }
+}
+
+#[test]
+fn a_corrupt_or_missing_snapshot_file_in_a_backup_blocks_its_group_alone() {
+    let (sound, lost) = (checkpoint("active"), Lost::SnapshotPointer { group: GroupId(2), index: Index(1) });
+    let (peer, _) = Store::open_read_only_in(MemVfs::from_image(sound.clone())).unwrap();
+    let reader = peer.snapshot_reader(GroupId(2)).unwrap();
+    let (chunk, digest) = (reader.chunks()[1], peer.group(GroupId(2)).unwrap().snapshot.unwrap().digest);
+    for path in [format!("snapshots/{}.chunk", chunk.hash), format!("snapshots/{digest}.manifest")] {
+        let (mut corrupt, mut missing) = (sound.clone(), sound.clone());
+        flip(&mut corrupt, (path.clone(), 150));
+        missing.files.remove(&path).unwrap();
+        for image in [corrupt, missing] {
+            check_blocked(&image, &lost, |engine| {
+                if path.ends_with(".chunk") {
+                    return assert!(
+                        engine.repair_chunk(GroupId(2), &reader.read_chunk(&chunk).unwrap()).unwrap()
+                    );
+                }
+                let mut writer = engine.snapshot_writer(GroupId(2), SNAPSHOT_ID, b"from a peer").unwrap();
+                writer.write_all(&snapshot_bytes(2)).unwrap();
+                writer.install().unwrap();
+            });
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_entry_table_in_a_backup_loses_nothing() {
+    let mut image = checkpoint("closed");
+    let (path, at) = find(&image, &entry(2, 2, 50).data);
+    let row = [u32::try_from(at).unwrap(), 50].map(u32::to_le_bytes).concat();
+    let place = find(&image, &row);
+    assert_eq!(place.0, path);
+    flip(&mut image, place);
+    for purpose in [Purpose::Original, Purpose::Replacement] {
+        let engine = open(&written(&Backup::of_vfs(MemVfs::from_image(image.clone())).unwrap(), purpose));
+        assert_eq!(engine.lost(), []);
+        assert_eq!(engine.read(GroupId(2), Index(2)..Index(3), 0).unwrap(), [entry(2, 2, 50)]);
+    }
+}
+
+#[test]
+fn no_checkpoint_is_made_of_a_corrupt_store() {
+    for ending in ["active", "closed"] {
+        let mut image = three_groups(ending).image();
+        let place = find(&image, &entry(2, 2, 50).data);
+        flip(&mut image, place);
+        let made = Backup::of_vfs(MemVfs::from_image(image))
+            .and_then(|backup| backup.write_in(&MemVfs::new(), Purpose::Checkpoint, &|_, _| ()));
+        assert!(matches!(made, Err(Error::Corrupt { .. } | Error::Damaged { .. })), "{ending}: {made:?}");
+    }
+}
+
+#[test]
+fn a_read_error_blocks_no_group() {
+    let image = checkpoint("rotated");
+    for purpose in PURPOSES {
+        for failing in 0.. {
+            let (from, to) = (MemVfs::from_image(image.clone()), MemVfs::new());
+            let (backup, reads) = (Backup::of_vfs(from.clone()).unwrap(), Arc::new(AtomicU64::new(0)));
+            let counted = reads.clone();
+            from.set_faults(Some(Arc::new(move |call: &Call| {
+                (call.kind == CallKind::Read && counted.fetch_add(1, Relaxed) == failing)
+                    .then_some(Fault::Errno(5))
+            })));
+            if backup.write_in(&to, purpose, &|_, _| ()).is_ok() {
+                assert_eq!(Store::open_read_only_in(to).unwrap().1.lost, [], "{purpose:?}, read {failing}");
+            }
+            if reads.load(Relaxed) <= failing {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_target_inside_the_store_is_refused() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("store");
+    Engine::create(&dir, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
+    let (engine, _) = Engine::open(&dir, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+    symlink("store/snapshots", home.path().join("link")).unwrap();
+    symlink("store/absent", home.path().join("dangling")).unwrap();
+    let names = || [&dir, &dir.join("snapshots"), home.path()].map(|dir| fs::read_dir(dir).unwrap().count());
+    let before = names();
+    for target in [
+        "store/a",
+        "store/a/b",
+        "store/snapshots",
+        "link/a",
+        "link/../a",
+        "dangling",
+        "new/../store/a",
+        "store/new/../../a",
+    ] {
+        let to = home.path().join(target);
+        let restores = PURPOSES.map(|purpose| Backup::of(&dir).unwrap().write_to(&to, purpose, &|_, _| ()));
+        for refused in restores.into_iter().chain([engine.checkpoint(&to)]) {
+            assert!(matches!(refused, Err(Error::InsideStore { .. })), "{target}: {refused:?}");
+        }
+        assert_eq!(names(), before, "{target}");
+    }
+    engine.checkpoint(dir.join("../store2")).unwrap();
+}
+
+#[test]
+fn a_checkpoint_of_a_mirror_is_made_from_the_member_that_is_not_corrupt() {
+    for (corrupt, is_sealed) in [(0, false), (0, true), (1, false), (1, true)] {
+        let home = tempfile::tempdir().unwrap();
+        let [members @ .., copy] = ["first", "second", "copy"].map(|name| home.path().join(name));
+        Engine::create(&members[0], &CreateOptions::new(1, 1)).unwrap();
+        fs::create_dir(&members[1]).unwrap();
+        let mirror = Some(Mirror::new(&members[1], MirrorMode::Both));
+        let options = Options { mirror, driver: Driver::Caller, ..Options::default() };
+        let (engine, _) = Engine::open(&members[0], options).unwrap();
+        (0..30).for_each(|_| engine.maintain().unwrap());
+        let sound = entry(1, 1, 50);
+        engine.create_group(GroupId(1)).unwrap();
+        engine.append(GroupId(1), std::slice::from_ref(&sound)).unwrap();
+        is_sealed.then(|| engine.seal_now().unwrap());
+        let spoil = |path: PathBuf| {
+            let at = fs::read(&path).ok()?.windows(50).position(|bytes| *bytes == *sound.data)?;
+            fs::File::options()
+                .write(true)
+                .open(path)
+                .and_then(|file| file.write_all_at(b"?", at as u64))
+                .ok()
+        };
+        assert_eq!(
+            fs::read_dir(&members[corrupt]).unwrap().filter_map(|file| spoil(file.unwrap().path())).count(),
+            1
+        );
+        engine.checkpoint(&copy).unwrap();
+        let (store, _) = Store::open_read_only(&copy).unwrap();
+        assert_eq!(store.verify().unwrap().damage, []);
+        assert_eq!(store.read(GroupId(1), Index(1)..Index(2), 0).unwrap(), [sound]);
+    }
+}
