@@ -1,6 +1,7 @@
 //! The errors, named by what the caller does next.
 //!
-//! I own the kinds and their words. After any of them the archive holds the points that it held.
+//! I own the kinds and their words. After any of them the archive holds the points that it held, except those that a prune
+//! was asked to remove.
 
 use seawall::Position;
 
@@ -17,6 +18,9 @@ pub enum Error {
         /// What it must be.
         why: &'static str,
     },
+    /// The target of a restore is inside the archive's directory. Nothing was changed.
+    #[error("the target is inside the archive; choose a directory outside of it")]
+    InsideArchive,
     /// No push was ever finished there.
     #[error("nothing is archived here; check the place")]
     Empty,

@@ -3,7 +3,7 @@
 //! ```
 //! use seawall::backup::Purpose;
 //! use seawall::{CreateOptions, Engine, GroupId, Options};
-//! use seawall_archive::Archive;
+//! use seawall_archive::{Archive, Retention};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let home = tempfile::tempdir()?;
@@ -15,30 +15,36 @@
 //! let archive = Archive::create(&place)?;
 //! let pushed = archive.push(&engine)?; // now and then, on a thread of its own
 //! archive.restore(Some(pushed.point.position), &restored, Purpose::Replacement)?;
+//! archive.prune(&Retention::keep_last(100))?;
 //! # Ok(()) }
 //! ```
 //!
 //! Every call blocks. In a program with Tokio, make them by `spawn_blocking`.
 
+mod blocks;
 mod error;
 mod objects;
 mod place;
 mod point;
+mod prune;
 mod push;
 mod restore;
+mod send;
 
 use std::sync::Arc;
 
 pub use error::{Error, Result};
 pub use object_store;
 pub use point::Point;
-pub use push::Pushed;
+pub use prune::{Pruned, Retention};
+pub use push::{Format, Pushed};
 pub use restore::Verified;
 
 /// The archive of one store.
 pub struct Archive {
     objects: Arc<objects::Objects>,
-    progress: Box<dyn Fn(u64, u64) + Send + Sync>,
+    progress: Arc<dyn Fn(u64, u64) + Send + Sync>,
+    format: Option<Format>,
 }
 
 impl Archive {
@@ -48,13 +54,20 @@ impl Archive {
     }
 
     fn of(objects: objects::Objects) -> Self {
-        Self { objects: Arc::new(objects), progress: Box::new(|_, _| ()) }
+        Self { objects: Arc::new(objects), progress: Arc::new(|_, _| ()), format: None }
     }
 
     /// Tells how much of a step is done, and of how much.
     #[must_use]
     pub fn with_progress(self, progress: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {
-        Self { progress: Box::new(progress), ..self }
+        Self { progress: Arc::new(progress), ..self }
+    }
+
+    /// Changes the archive to this format with the next push. Without this call a new archive is
+    /// [incremental](Format::Incremental), and an existing one keeps its format.
+    #[must_use]
+    pub fn with_format(self, format: Format) -> Self {
+        Self { format: Some(format), ..self }
     }
 }
 

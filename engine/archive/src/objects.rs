@@ -1,104 +1,83 @@
-//! Objects, and blocks that are named by their hash.
+//! Every call of the object storage.
 //!
-//! I own every call of the storage. No object is read that is longer than a block, and no block is given out unchecked.
-//! I do not know what they hold.
+//! No object is read that is longer than a block. A put succeeds only if the storage has the object.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::time::Duration;
 
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use seawall::Digest;
-use seawall::backup::BackupFile;
-use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
+use crate::blocks::{BLOCK, Block};
 use crate::{Error, Result};
 
-/// Where blocks are.
-pub(crate) const BLOCKS: &str = "blocks";
-/// Bytes in a block, but for the last of a file.
-pub(crate) const BLOCK: usize = 2 << 20;
-/// Blocks that are on their way at once.
+/// Requests that run at once.
 const IN_FLIGHT: usize = 6;
-/// Blocks that were read and are kept.
-const CACHED: usize = 4;
-
-/// Bytes, as the blocks that hold them.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Blocks {
-    pub bytes: u64,
-    pub hashes: Vec<String>,
-}
-
-impl Blocks {
-    /// Each block's hash and length.
-    pub(crate) fn each(&self) -> impl Iterator<Item = (&String, usize)> {
-        self.hashes.iter().enumerate().map(|(n, hash)| (hash, self.len_of(n)))
-    }
-
-    fn len_of(&self, n: usize) -> usize {
-        BLOCK.min(small(self.bytes) - n * BLOCK)
-    }
-
-    /// Whether a writer can have said this.
-    pub(crate) fn adds_up(&self, most: u64) -> bool {
-        self.bytes <= most
-            && small(self.bytes).div_ceil(BLOCK) == self.hashes.len()
-            && self.hashes.iter().all(|hash| Digest::parse(hash).is_some())
-    }
-
-    /// A file of these blocks. `load` gives one by its hash, offset and length, checked.
-    pub(crate) fn file(
-        self,
-        cache: Arc<Cache>,
-        load: impl Fn(&str, u64, usize) -> io::Result<Vec<u8>> + Send + Sync + 'static,
-    ) -> BackupFile {
-        BackupFile::new(self.bytes, move |mut out, offset| {
-            let (mut at, mut cache) = (small(offset), cache.lock().unwrap_or_else(PoisonError::into_inner));
-            while !out.is_empty() {
-                let (hash, len) = (&self.hashes[at / BLOCK], self.len_of(at / BLOCK));
-                let known = cache.iter().position(|(name, block)| name == hash && block.len() == len);
-                let (name, block) = match known.and_then(|known| cache.remove(known)) {
-                    Some(known) => known,
-                    None => (hash.clone(), load(hash, (at - at % BLOCK) as u64, len)?),
-                };
-                at += io::Write::write(&mut out, &block[at % BLOCK..])?;
-                cache.push_front((name, block));
-                cache.truncate(CACHED);
-            }
-            Ok(())
-        })
-    }
-}
-
-/// The blocks that were used last.
-pub(crate) type Cache = Mutex<VecDeque<(String, Vec<u8>)>>;
-
-pub(crate) fn small(n: u64) -> usize {
-    usize::try_from(n).expect("64-bit")
-}
-
-pub(crate) fn hash(bytes: &[u8]) -> String {
-    Digest::of(bytes).to_string()
-}
+/// The pauses before a put that met a conflict is sent again.
+const PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_millis(20), Duration::from_millis(100)];
 
 /// A text after a line with its hash.
 pub(crate) fn with_hash(text: &str) -> Vec<u8> {
-    format!("{}\n{text}", hash(text.as_bytes())).into_bytes()
+    format!("{}\n{text}", Digest::of(text.as_bytes())).into_bytes()
 }
 
-pub(crate) fn block_name(hash: &str) -> String {
-    format!("{BLOCKS}/{hash}")
+/// A storage, and its directory if it is one.
+#[derive(Clone)]
+struct Storage(Arc<dyn ObjectStore>, Option<Arc<Path>>);
+
+impl Storage {
+    async fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        // The storage would follow a link, and wait for a pipe.
+        if self
+            .1
+            .as_ref()
+            .is_some_and(|dir| dir.join(name).symlink_metadata().is_ok_and(|found| !found.is_file()))
+        {
+            return Err(Error::damaged(name, "is not a regular file"));
+        }
+        match self.0.get(&name.into()).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Ok(object) if object.meta.size > BLOCK as u64 => {
+                Err(Error::damaged(name, "is longer than any object"))
+            }
+            object => Ok(Some(object?.bytes().await?.into())),
+        }
+    }
+
+    /// Whether an object has these bytes; `None` if there is no such object.
+    async fn has(&self, name: &str, bytes: &[u8]) -> Result<Option<bool>> {
+        match self.get(name).await {
+            Err(Error::Damaged { .. }) => Ok(Some(false)),
+            found => Ok(found?.map(|found| found == bytes)),
+        }
+    }
+
+    /// `AlreadyExists` proves nothing: it may answer a put that was sent twice, or be an HTTP 409 for which nothing was
+    /// stored. So the object is read back.
+    async fn put(&self, name: &str, bytes: &[u8], mode: PutMode) -> Result<bool> {
+        let mut pauses = PAUSES.into_iter();
+        loop {
+            let conflict =
+                match self.0.put_opts(&name.into(), bytes.to_vec().into(), mode.clone().into()).await {
+                    Err(conflict @ object_store::Error::AlreadyExists { .. }) => conflict,
+                    put => return Ok(put.map(|_| true)?),
+                };
+            match self.has(name, bytes).await? {
+                Some(is_ours) if is_ours || mode == PutMode::Create => return Ok(is_ours),
+                _ => std::thread::sleep(pauses.next().ok_or(conflict)?),
+            }
+        }
+    }
 }
 
-/// A storage, and what drives it.
+/// A storage, and the runtime that drives it.
 pub(crate) struct Objects {
-    storage: Arc<dyn ObjectStore>,
-    /// Its directory, if it is one.
-    dir: Option<Arc<Path>>,
+    storage: Storage,
     runtime: Option<Runtime>,
 }
 
@@ -111,103 +90,119 @@ impl Drop for Objects {
 
 impl Objects {
     pub(crate) fn new(storage: Arc<dyn ObjectStore>, dir: Option<Arc<Path>>) -> Result<Self> {
-        Ok(Self { storage, dir, runtime: Some(Builder::new_current_thread().enable_all().build()?) })
+        let runtime = Some(Builder::new_current_thread().enable_all().build()?);
+        Ok(Self { storage: Storage(storage, dir), runtime })
     }
 
     fn runtime(&self) -> &Runtime {
         self.runtime.as_ref().expect("it goes with the storage")
     }
 
+    /// The archive's directory, if it is in one.
+    pub(crate) fn dir(&self) -> Option<&Path> {
+        self.storage.1.as_deref()
+    }
+
     pub(crate) fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
-        self.runtime().block_on(get(&self.storage, self.dir.as_deref(), name))
+        self.runtime().block_on(self.storage.get(name))
     }
 
     /// The text of an object that was put [`with_hash`].
     pub(crate) fn text(&self, name: &str) -> Result<Option<String>> {
         let Some(bytes) = self.get(name)? else { return Ok(None) };
         match String::from_utf8_lossy(&bytes).split_once('\n') {
-            Some((said, text)) if said == hash(text.as_bytes()) => Ok(Some(text.to_owned())),
+            Some((said, text)) if said == Digest::of(text.as_bytes()).to_string() => {
+                Ok(Some(text.to_owned()))
+            }
             _ => Err(Error::damaged(name, "fails its hash")),
         }
     }
 
-    pub(crate) fn block(&self, known: &str, len: usize) -> Result<Vec<u8>> {
-        let name = block_name(known);
-        let block = self.get(&name)?.ok_or_else(|| Error::damaged(&name, "is missing"))?;
-        if block.len() == len && hash(&block) == known {
-            Ok(block)
+    /// The bytes of a block, checked against its hash.
+    pub(crate) fn block(&self, block: &Block) -> Result<Vec<u8>> {
+        let name = block.path();
+        let bytes = self.get(&name)?.ok_or_else(|| Error::damaged(&name, "is missing"))?;
+        if bytes.len() == block.len && Digest::of(&bytes) == block.hash {
+            Ok(bytes)
         } else {
             Err(Error::damaged(&name, "fails its hash"))
         }
     }
 
-    /// Puts an object; `false` if the mode forbids it.
-    pub(crate) fn put(&self, name: &str, bytes: &[u8], mode: PutMode) -> Result<bool> {
-        match self.runtime().block_on(self.storage.put_opts(&name.into(), bytes.to_vec().into(), mode.into()))
-        {
+    /// Stores an object, in place of any other of that name.
+    pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        self.runtime().block_on(self.storage.put(name, bytes, PutMode::Overwrite)).map(drop)
+    }
+
+    /// Stores an object, or returns `false` if there is a different one of that name.
+    pub(crate) fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        self.runtime().block_on(self.storage.put(name, bytes, PutMode::Create))
+    }
+
+    /// Whether the storage accepts a conditional put of an object that exists with these bytes.
+    pub(crate) fn ignores_conditions(&self, name: &str, bytes: Vec<u8>) -> Result<bool> {
+        match self.runtime().block_on(self.storage.0.put_opts(
+            &name.into(),
+            bytes.into(),
+            PutMode::Create.into(),
+        )) {
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
             put => Ok(put.map(|_| true)?),
         }
     }
 
-    /// The last parts of the names below a prefix, and the lengths.
-    pub(crate) fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>> {
-        let listed = self.runtime().block_on(self.storage.list_with_delimiter(Some(&prefix.into())))?;
-        Ok(listed
-            .objects
-            .iter()
-            .filter_map(|object| Some((object.location.filename()?.to_owned(), object.size)))
-            .collect())
-    }
-
-    pub(crate) fn uploads(&self) -> Uploads<'_> {
-        Uploads { objects: self, running: JoinSet::new(), sent: 0 }
+    /// The objects below a prefix, by the last part of their names.
+    pub(crate) fn list(&self, prefix: &str) -> Result<BTreeMap<String, ObjectMeta>> {
+        let listed = self.runtime().block_on(self.storage.0.list_with_delimiter(Some(&prefix.into())))?;
+        let named = |object: ObjectMeta| Some((object.location.filename()?.to_owned(), object));
+        Ok(listed.objects.into_iter().filter_map(named).collect())
     }
 }
 
-async fn get(storage: &Arc<dyn ObjectStore>, dir: Option<&Path>, name: &str) -> Result<Option<Vec<u8>>> {
-    // The storage would follow a link, and wait for a pipe.
-    if dir.is_some_and(|dir| dir.join(name).symlink_metadata().is_ok_and(|found| !found.is_file())) {
-        return Err(Error::damaged(name, "is not a regular file"));
-    }
-    match storage.get(&name.into()).await {
-        Err(object_store::Error::NotFound { .. }) => Ok(None),
-        Ok(object) if object.meta.size > BLOCK as u64 => {
-            Err(Error::damaged(name, "is longer than any object"))
-        }
-        object => Ok(Some(object?.bytes().await?.into())),
-    }
-}
-
-/// Blocks on their way.
-pub(crate) struct Uploads<'a> {
-    objects: &'a Objects,
+/// Requests that run concurrently.
+pub(crate) struct Requests {
     running: JoinSet<Result<u64>>,
+    objects: Arc<Objects>,
     sent: u64,
 }
 
-impl Uploads<'_> {
-    /// Sees to it that the storage has a block. One that is there is compared: no name is trusted.
-    pub(crate) fn begin(&mut self, hash: &str, block: Vec<u8>) -> Result<()> {
-        self.wait_until(IN_FLIGHT - 1)?;
-        let (storage, name, len) = (self.objects.storage.clone(), block_name(hash), block.len() as u64);
-        let dir = self.objects.dir.clone();
-        let upload = async move {
-            match get(&storage, dir.as_deref(), &name).await {
-                Ok(Some(there)) if there == block => return Ok(0),
-                Ok(_) | Err(Error::Damaged { .. }) => {}
-                Err(e) => return Err(e),
-            }
-            // Whoever else puts this name puts these bytes.
-            Ok(storage.put(&name.into(), block.into()).await.map(|_| len)?)
-        };
-        self.running.spawn_on(upload, self.objects.runtime().handle());
-        Ok(())
+impl Requests {
+    pub(crate) fn new(objects: &Arc<Objects>) -> Self {
+        Self { objects: objects.clone(), running: JoinSet::new(), sent: 0 }
     }
 
-    /// Waits for all, and says how many bytes were sent.
-    pub(crate) fn finish(mut self) -> Result<u64> {
+    /// Begins to store a block. If there is an object of that name, it is compared first.
+    pub(crate) fn upload(&mut self, block: &Block, bytes: Vec<u8>) -> Result<()> {
+        let (storage, name) = (self.objects.storage.clone(), block.path());
+        self.begin(async move {
+            if storage.has(&name, &bytes).await? == Some(true) {
+                return Ok(0);
+            }
+            // Whoever else puts this name puts these bytes.
+            storage.put(&name, &bytes, PutMode::Overwrite).await.map(|_| bytes.len() as u64)
+        })
+    }
+
+    /// Begins to delete an object, which may be gone already.
+    pub(crate) fn delete(&mut self, name: String) -> Result<()> {
+        let Storage(storage, _) = self.objects.storage.clone();
+        self.begin(async move {
+            match storage.delete(&name.into()).await {
+                Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(0),
+                Err(e) => Err(e.into()),
+            }
+        })
+    }
+
+    /// Waits for all requests, and returns the bytes that were uploaded so far.
+    pub(crate) fn finish(&mut self) -> Result<u64> {
         self.wait_until(0).map(|()| self.sent)
+    }
+
+    fn begin(&mut self, request: impl Future<Output = Result<u64>> + Send + 'static) -> Result<()> {
+        self.wait_until(IN_FLIGHT - 1)?;
+        self.running.spawn_on(request, self.objects.runtime().handle());
+        Ok(())
     }
 
     fn wait_until(&mut self, left: usize) -> Result<()> {

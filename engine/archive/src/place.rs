@@ -10,7 +10,8 @@ use object_store::local::LocalFileSystem;
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 
-use crate::objects::{BLOCKS, Objects};
+use crate::blocks::BLOCKS;
+use crate::objects::Objects;
 use crate::point::POINTS;
 use crate::{Archive, Error, Result};
 
@@ -34,9 +35,11 @@ impl Archive {
         }
     }
 
-    /// As [`Archive::open`], but the directories that are missing are made, for their owner alone.
+    /// As [`Archive::open`], but the directories that are missing are made, for their owner alone. A directory inside a
+    /// store is refused.
     pub fn create(place: impl AsRef<Path>) -> Result<Self> {
         if url(place.as_ref()).is_none() {
+            seawall::backup::refuse_inside_store(&place)?;
             OsVfs::at(&place).create_root()?;
             let below = [BLOCKS, POINTS].map(|name| place.as_ref().join(name));
             below

@@ -1,25 +1,28 @@
 //! Points: what each push leaves.
 //!
-//! I own their names and bytes. A point is put once, after all that it names, and never changed. Numbers count from 1
-//! without a hole, and `LATEST` says how far they have come: so one that is gone is missed.
+//! A point is put once, after all the blocks that it refers to, and never changed. Numbers count up without a hole from the
+//! oldest point that was not pruned. `LATEST` holds the newest number, so that the loss of any point is detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use object_store::PutMode;
 use seawall::Position;
 use seawall::backup::Bookmark;
 use serde::{Deserialize, Serialize};
 
-use crate::objects::{BLOCK, Blocks, block_name, hash, with_hash};
+use crate::blocks::{Block, Blocks};
+use crate::objects::{Objects, with_hash};
 use crate::{Archive, Error, Result};
 
 /// Whose archive it is.
 pub(crate) const OWNER: &str = "OWNER";
 pub(crate) const LATEST: &str = "LATEST";
 pub(crate) const POINTS: &str = "points";
-const VERSION: u32 = 1;
+/// The version of a point whose blocks are all [plain](Blocks::is_plain), and which every release reads.
+const PLAIN: &str = "1";
+/// The version of any other point.
+pub(crate) const EXTENDED: &str = "1.1";
 /// No list of files is longer: a million files fit.
-const MAX_LIST_BYTES: u64 = 320 << 20;
+pub(crate) const MAX_LIST_BYTES: u64 = 320 << 20;
 /// No file of a store is longer.
 const MAX_FILE_BYTES: u64 = 4 << 30;
 
@@ -27,7 +30,7 @@ const MAX_FILE_BYTES: u64 = 4 << 30;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Point {
-    /// Its number, from 1.
+    /// Its number, from 1. A [prune](Archive::prune) skips one.
     pub number: u64,
     /// The last position that it holds.
     pub position: Position,
@@ -47,12 +50,39 @@ pub(crate) struct Record {
     pub bytes: u64,
     pub bookmark: Bookmark,
     pub list: Blocks,
+    /// Whether the next push uses the incremental format.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub incremental: bool,
+    /// Points below this number were pruned.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub first: u64,
+    /// The number of the last fence, which is the generation of new blocks.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub generation: u32,
+    /// In the fence of a prune, the number of the point that it is a copy of. A fence is not shown as a point.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub repeats: Option<u64>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl Record {
     pub(crate) fn point(&self) -> Point {
         let Self { number, position, unbroken, bytes, .. } = *self;
-        Point { number, position: Position(position), unbroken, bytes }
+        Point { number: self.repeats.unwrap_or(number), position: Position(position), unbroken, bytes }
+    }
+
+    /// The fence that follows this record and prunes the points below `first`.
+    pub(crate) fn fence(&self, first: u64) -> Result<Self> {
+        let (number, repeats) = (self.number + 1, Some(self.point().number));
+        Ok(Self { number, incremental: true, first, generation: short(number)?, repeats, ..self.clone() })
+    }
+
+    /// The blocks of its list, and of the files in that list.
+    pub(crate) fn blocks(&self, files: &List) -> BTreeSet<Block> {
+        files.values().flat_map(|file| &file.blocks.0).chain(&self.list.0).copied().collect()
     }
 }
 
@@ -65,7 +95,15 @@ pub(crate) struct Listed {
     pub blocks: Blocks,
 }
 
-fn name(number: u64) -> String {
+/// The blocks of the list that was read last. The next point's list shares most of them.
+pub(crate) type ListCache = BTreeMap<Block, Vec<u8>>;
+
+fn short(number: u64) -> Result<u32> {
+    u32::try_from(number)
+        .map_err(|_| Error::Place { why: "no number is left for a point; push to a new place" })
+}
+
+pub(crate) fn name(number: u64) -> String {
     format!("{POINTS}/{number:010}")
 }
 
@@ -76,17 +114,20 @@ impl Archive {
     }
 
     /// The points, oldest first, as they are asked for.
-    pub(crate) fn records(
-        &self,
-    ) -> Result<impl DoubleEndedIterator<Item = Result<Record>> + ExactSizeIterator> {
-        let numbers = Some(self.numbers()?).filter(|numbers| !numbers.is_empty()).ok_or(Error::Empty)?;
+    pub(crate) fn records(&self) -> Result<impl DoubleEndedIterator<Item = Result<Record>>> {
+        let numbers = self.numbers()?;
+        let oldest = *numbers.first().ok_or(Error::Empty)?;
         // Each point says it too.
-        let oldest = || numbers.iter().find_map(|number| Some(self.record(*number).ok()?.owner));
-        let owner = self.unless_damaged(OWNER)?.or_else(oldest);
-        Ok(numbers.into_iter().map(move |number| {
-            let record = Some(self.record(number)?).filter(|record| Some(&record.owner) == owner.as_ref());
-            record.ok_or_else(|| Error::damaged(&name(number), "is of another store than the archive"))
-        }))
+        let of_points = || numbers.iter().find_map(|number| Some(self.objects.record(*number).ok()?.owner));
+        let owner = self.unless_damaged(OWNER)?.or_else(of_points);
+        let records = numbers.into_iter().map(move |number| -> Result<Record> {
+            let record = self.objects.record(number)?;
+            if Some(&record.owner) != owner.as_ref() {
+                return Err(Error::damaged(&name(number), "is of another store than the archive"));
+            }
+            Ok(Record { unbroken: record.unbroken && number > oldest, ..record })
+        });
+        Ok(records.filter(|record| !record.as_ref().is_ok_and(|record| record.repeats.is_some())))
     }
 
     /// The text of an object that no restore needs. A verification names its damage, and a push mends it.
@@ -97,68 +138,65 @@ impl Archive {
         }
     }
 
-    /// The numbers of the points that are there, and of each run of missing ones the last.
+    /// The numbers of the points and fences that were not pruned. Of each run of missing ones, the last is included.
     pub(crate) fn numbers(&self) -> Result<BTreeSet<u64>> {
         let latest = self.unless_damaged(LATEST)?;
         let names = self.objects.list(POINTS)?.into_keys().chain(latest);
-        let numbers = names.filter_map(|name| name.parse::<u32>().ok()).map(u64::from);
-        Ok(numbers
-            .flat_map(|number| [number.saturating_sub(1), number])
-            .filter(|number| *number > 0)
-            .collect())
+        let stored = names.filter_map(|name| name.parse::<u32>().ok()).map(u64::from);
+        let mut numbers: BTreeSet<_> = stored.flat_map(|number| [number.saturating_sub(1), number]).collect();
+        numbers.remove(&0);
+        let mut records = numbers.iter().rev().map(|number| self.objects.record(*number));
+        let newest =
+            records.find(|record| !matches!(record, Err(Error::Damaged { .. } | Error::Unsupported { .. })));
+        let first = newest.transpose()?.map_or(0, |record| record.first);
+        Ok(numbers.split_off(&first))
     }
 
-    pub(crate) fn record(&self, number: u64) -> Result<Record> {
-        let object = name(number);
-        let rest = self.objects.text(&object)?.ok_or_else(|| Error::damaged(&object, "is missing"))?;
-        let Some(json) = rest.strip_prefix(&format!("{VERSION}\n")) else {
-            return Err(Error::Unsupported { object });
-        };
-        let adds_up = |record: &Record| record.number == number && record.list.adds_up(MAX_LIST_BYTES);
-        serde_json::from_str(json)
-            .ok()
-            .filter(adds_up)
-            .ok_or_else(|| Error::damaged(&object, "is not this point"))
-    }
-
-    pub(crate) fn files_of(&self, record: &Record) -> Result<List> {
-        let mut json = Vec::new();
-        for (hash, len) in record.list.each() {
-            json.extend(self.objects.block(hash, len)?);
+    pub(crate) fn files_of(&self, record: &Record, cache: &mut ListCache) -> Result<List> {
+        let (mut json, mut earlier) = (Vec::new(), std::mem::take(cache));
+        for block in &record.list.0 {
+            let bytes = earlier.remove(block).map_or_else(|| self.objects.block(block), Ok)?;
+            json.extend_from_slice(&bytes);
+            cache.insert(*block, bytes);
         }
-        let adds_up = |list: &List| list.values().all(|file| file.blocks.adds_up(MAX_FILE_BYTES));
+        let adds_up = |list: &List| list.values().all(|file| file.blocks.bytes() <= MAX_FILE_BYTES);
         let list = serde_json::from_slice(&json).ok().filter(adds_up);
         list.ok_or_else(|| Error::damaged(&name(record.number), "has a list of files that does not add up"))
     }
 
-    /// Puts a list, even if it is there. In a directory that makes durable the names of blocks whose uploader was killed.
-    pub(crate) fn put_list(&self, list: &List) -> Result<Blocks> {
-        let json = serde_json::to_vec(list).expect("names and numbers");
-        let blocks = Blocks { bytes: json.len() as u64, hashes: json.chunks(BLOCK).map(hash).collect() };
-        if !blocks.adds_up(MAX_LIST_BYTES) {
-            return Err(Error::Place { why: "a point holds about a million files; use larger chunks" });
+    /// The commit point of a push or a prune.
+    pub(crate) fn commit(&self, record: &Record, is_plain: bool) -> Result<()> {
+        let (number, version) = (record.number, if is_plain { PLAIN } else { EXTENDED });
+        short(number)?;
+        let text = format!("{version}\n{}\n", serde_json::to_string(record).expect("names and numbers"));
+        // If the caller was slow, its number may be free only because another point took it and was pruned since.
+        if !self.objects.create(&name(number), &with_hash(&text))? || self.numbers()?.first() > Some(&number)
+        {
+            return Err(Error::Raced { point: number });
         }
-        for (hash, block) in blocks.hashes.iter().zip(json.chunks(BLOCK)) {
-            self.objects.put(&block_name(hash), block, PutMode::Overwrite)?;
-        }
-        Ok(blocks)
-    }
-
-    /// The commit point of a push.
-    pub(crate) fn put_record(&self, record: &Record) -> Result<()> {
-        if u32::try_from(record.number).is_err() {
-            return Err(Error::Place { why: "no number is left for a point; push to a new place" });
-        }
-        let rest = format!("{VERSION}\n{}\n", serde_json::to_string(record).expect("names and numbers"));
-        let (object, text) = (name(record.number), with_hash(&rest));
-        // A put whose answer was lost is sent again, and meets itself.
-        if self.objects.put(&object, &text, PutMode::Create)? || self.objects.get(&object)? == Some(text) {
-            return Ok(());
-        }
-        Err(Error::Raced { point: record.number })
+        self.put_latest(number)
     }
 
     pub(crate) fn put_latest(&self, number: u64) -> Result<()> {
-        self.objects.put(LATEST, &with_hash(&number.to_string()), PutMode::Overwrite).map(drop)
+        self.objects.put(LATEST, &with_hash(&number.to_string()))
+    }
+}
+
+impl Objects {
+    pub(crate) fn record(&self, number: u64) -> Result<Record> {
+        let object = name(number);
+        let text = self.text(&object)?.ok_or_else(|| Error::damaged(&object, "is missing"))?;
+        let Some((PLAIN | EXTENDED, json)) = text.split_once('\n') else {
+            return Err(Error::Unsupported { object });
+        };
+        let adds_up = |record: &Record| {
+            record.number == number
+                && record.first.max(record.generation.into()) <= number
+                && record.list.bytes() <= MAX_LIST_BYTES
+        };
+        serde_json::from_str(json)
+            .ok()
+            .filter(adds_up)
+            .ok_or_else(|| Error::damaged(&object, "is not this point"))
     }
 }

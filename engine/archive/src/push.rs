@@ -1,21 +1,35 @@
 //! From a store to a point.
 //!
-//! I own the order: claim the place, put the blocks, check the files that they make, put the point, unpin. A push that is
-//! cut short leaves blocks alone, which the next one does not send again. I keep nothing between two pushes.
+//! The order is: claim the place, put and check the blocks, put the point, unpin. A push that is cut short leaves blocks that
+//! the next one does not send again. No state is kept between two pushes.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use object_store::PutMode;
 use seawall::backup::{Backup, BackupFile, Continuity};
 use seawall::vfs::{Vfs, read_exact_at};
-use seawall::{Engine, Identity};
+use seawall::{Digest, Engine, Identity};
 use serde::Serialize;
 
-use crate::objects::{BLOCK, BLOCKS, Blocks, Uploads, hash, small, with_hash};
-use crate::point::{List, Listed, OWNER, Record};
+use crate::blocks::{BLOCKS, usual_len};
+use crate::objects::with_hash;
+use crate::point::{List, ListCache, Listed, OWNER, Record};
+use crate::send::Sender;
 use crate::{Archive, Error, Point, Result};
+
+/// How often a push starts again because a prune took its number.
+const ATTEMPTS: usize = 4;
+
+/// How a push cuts files into blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Format {
+    /// Every release can read it. Each push sends the last block of the log again, which is up to 2 MiB.
+    Compatible,
+    /// A push sends about what is new. Releases without this type refuse the archive as too new.
+    Incremental,
+}
 
 /// What a push did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -49,24 +63,53 @@ impl Archive {
     }
 
     fn add(&self, backup: &Backup, repairs: bool) -> Result<Pushed> {
+        self.objects.dir().map_or(Ok(()), seawall::backup::refuse_inside_store)?;
+        backup.check_lost()?;
+        let mut attempts = 1..ATTEMPTS;
+        loop {
+            match self.add_once(backup, repairs) {
+                Err(Error::Raced { point })
+                    if self.objects.record(point).is_ok_and(|winner| winner.repeats.is_some())
+                        && attempts.next().is_some() => {}
+                pushed => return pushed,
+            }
+        }
+    }
+
+    fn add_once(&self, backup: &Backup, repairs: bool) -> Result<Pushed> {
         let numbers = self.numbers()?;
         let newest = numbers.last().copied().unwrap_or(0);
-        let mut records = numbers.iter().rev().map(|number| self.record(*number));
+        let mut records = numbers.iter().rev().map(|number| self.objects.record(*number));
         let last =
             records.find(|record| !(repairs && matches!(record, Err(Error::Damaged { .. })))).transpose()?;
+        let (first, generation) = last.as_ref().map_or((0, 0), |last| (last.first, last.generation));
+        let incremental = self.is_incremental(last.as_ref())?;
         let owner = self.claim(backup.identity(), last.as_ref())?;
-        let mut known =
-            last.as_ref().filter(|_| !repairs).map_or(Ok(List::new()), |last| self.files_of(last))?;
+        let (mut known, has_list) = match last.as_ref().map(|last| self.files_of(last, &mut ListCache::new()))
+        {
+            None | Some(Err(Error::Damaged { .. })) => (List::new(), false),
+            Some(list) => (list?, true),
+        };
         // No point is built on a block that is gone or cut short.
-        let (there, listed) = (self.objects.list(BLOCKS)?, known.len());
-        known.retain(|_, file| file.blocks.each().all(|(hash, len)| there.get(hash) == Some(&(len as u64))));
-        let repairs = repairs || known.len() < listed;
-        let mut sent = 0;
-        let mut attempt = |backup: &Backup| {
+        let previous = last.as_ref().map_or_else(BTreeSet::new, |last| last.blocks(&known));
+        let (there, mut present) = (self.objects.list(BLOCKS)?, previous.clone());
+        let is_trusted = has_list && !repairs;
+        present.retain(|block| {
+            is_trusted && there.get(&block.name()).is_some_and(|found| found.size == block.len as u64)
+        });
+        let is_whole = is_trusted && present.len() == previous.len();
+        let sender = Sender::new(&self.objects, (incremental, generation), &previous, present);
+        let mut attempt = |backup: &Backup| -> Result<(Record, bool)> {
+            backup.check_lost()?;
             let (bookmark, position) = (backup.bookmark()?, backup.position().0);
             let unbroken = match &last {
-                Some(last) if (last.bookmark, last.position) == (bookmark, position) && !repairs => {
-                    return Ok(last.clone());
+                Some(last)
+                    if (last.bookmark, last.position, last.incremental)
+                        == (bookmark, position, incremental)
+                        && is_whole
+                        && has_identity_file(&known, backup) =>
+                {
+                    return Ok((last.clone(), false));
                 }
                 Some(last) => match backup.since(&last.bookmark)? {
                     Continuity::Diverged => return Err(Error::Diverged { archived: last.point().position }),
@@ -74,26 +117,54 @@ impl Archive {
                 },
                 None => false,
             };
-            let mut uploads = self.objects.uploads();
-            let list = self.upload(backup, &mut known, &mut uploads);
-            sent += uploads.finish()?;
-            let (list, bytes) =
-                (self.put_list(&list?)?, backup.files().values().map(BackupFile::bytes).sum());
-            Ok(Record { owner: owner.clone(), number: newest + 1, position, unbroken, bytes, bookmark, list })
+            let files = self.upload(backup, &mut known, &sender);
+            sender.finish()?;
+            let (files, bytes) = (files?, backup.files().values().map(BackupFile::bytes).sum());
+            let (list, owner, number, repeats) = (sender.put_list(&files)?, owner.clone(), newest + 1, None);
+            let is_plain =
+                generation == 0 && list.is_plain() && files.values().all(|file| file.blocks.is_plain());
+            Ok((
+                Record {
+                    owner,
+                    number,
+                    position,
+                    unbroken,
+                    bytes,
+                    bookmark,
+                    list,
+                    incremental,
+                    first,
+                    generation,
+                    repeats,
+                },
+                is_plain,
+            ))
         };
         // A newer backup helps against nothing else. After any other error `known` may name blocks that are not there.
-        let record = backup.with_retries(|backup| match attempt(backup) {
+        let (record, is_plain) = backup.with_retries(|backup| match attempt(backup) {
             Err(Error::Store(e)) => Err(e),
             other => Ok(other),
         })??;
-        if record.number > newest {
-            self.put_record(&record)?;
+        if record.number == newest {
+            self.put_latest(newest)?;
+        } else {
+            self.commit(&record, is_plain)?;
             if newest > 0 && !record.unbroken {
                 tracing::warn!(point = record.number, "the archive has a gap before this point");
             }
         }
-        self.put_latest(record.number)?;
-        Ok(Pushed { point: record.point(), sent })
+        Ok(Pushed { point: record.point(), sent: sender.finish()? })
+    }
+
+    /// An archive keeps its format unless the caller chooses one, so that the release that created it can still read it.
+    fn is_incremental(&self, last: Option<&Record>) -> Result<bool> {
+        match self.format {
+            None => Ok(last.is_none_or(|last| last.incremental)),
+            Some(Format::Compatible) if last.is_some_and(|last| last.generation > 0) => Err(Error::Place {
+                why: "it was pruned, so it cannot have the compatible format; push to a new place",
+            }),
+            Some(format) => Ok(format == Format::Incremental),
+        }
     }
 
     /// Makes the place this store's, unless it is another's, and sees that nobody can take it away.
@@ -104,59 +175,43 @@ impl Archive {
             false => Err(Error::Foreign { owner: owner.chars().take(120).collect() }),
         };
         last.map_or(Ok(()), |last| check(&last.owner))?;
-        let put = |mode| self.objects.put(OWNER, &with_hash(&own), mode);
+        let text = with_hash(&own);
         match self.objects.text(OWNER) {
-            Ok(None) => drop(put(PutMode::Create)?),
+            Ok(None) => drop(self.objects.create(OWNER, &text)?),
             // A point has said whose it is.
-            Err(Error::Damaged { .. }) if last.is_some() => drop(put(PutMode::Overwrite)?),
+            Err(Error::Damaged { .. }) if last.is_some() => self.objects.put(OWNER, &text)?,
             found => drop(found?),
         }
         check(&self.objects.text(OWNER)?.unwrap_or_default())?;
-        if put(PutMode::Create)? { Err(Error::Unconditional) } else { Ok(own) }
+        if self.objects.ignores_conditions(OWNER, text)? { Err(Error::Unconditional) } else { Ok(own) }
     }
 
     /// Sends the files that are not `known`, which then are.
-    fn upload(&self, backup: &Backup, known: &mut List, uploads: &mut Uploads<'_>) -> Result<List> {
+    fn upload(&self, backup: &Backup, known: &mut List, sender: &Sender) -> Result<List> {
         let tag = |file: &BackupFile| file.tag().map(|tag| tag.to_string());
         let is_known = |path: &str, file: &BackupFile| {
-            known.get(path).is_some_and(|old| old.tag.is_some() && old.tag == tag(file))
+            known
+                .get(path)
+                .is_some_and(|old| old.tag.is_some() && old.tag == tag(file) && sender.can_reuse(&old.blocks))
         };
         let new: Vec<_> = backup.files().iter().filter(|(path, file)| !is_known(path, file)).collect();
-        let mut there: BTreeSet<_> = known.values().flat_map(|file| file.blocks.hashes.clone()).collect();
-        let (mut done, total) = (0, new.iter().map(|(_, file)| file.bytes()).sum());
+        let (done, total) = (AtomicU64::new(0), new.iter().map(|(_, file)| file.bytes()).sum());
+        let report = self.progress.clone();
+        let progress: Arc<dyn Fn(u64) + Send + Sync> =
+            Arc::new(move |bytes| report(done.fetch_add(bytes, Ordering::Relaxed) + bytes, total));
         for (path, file) in new {
-            let mut blocks = Blocks { bytes: file.bytes(), hashes: Vec::new() };
-            for at in (0..file.bytes()).step_by(BLOCK) {
-                let block = read(file, at, BLOCK.min(small(file.bytes() - at)));
-                let block = block.map_err(|source| seawall::Error::Io {
-                    doing: "read",
-                    path: path.clone(),
-                    source,
-                })?;
-                let name = hash(&block);
-                done += block.len() as u64;
-                if there.insert(name.clone()) {
-                    uploads.begin(&name, block)?;
-                }
-                blocks.hashes.push(name);
-                (self.progress)(done, total);
-            }
-            backup.check(path, &as_sent(file.clone(), blocks.clone()))?;
+            let blocks = sender.send_file(backup, path, known.get(path).map(|old| &old.blocks), &progress)?;
             known.insert(path.clone(), Listed { tag: tag(file), blocks });
         }
         Ok(backup.files().keys().map(|path| (path.clone(), known[path].clone())).collect())
     }
 }
 
-fn read(file: &BackupFile, at: u64, len: usize) -> io::Result<Vec<u8>> {
-    let mut block = vec![0; len];
-    read_exact_at(file, &mut block, at).map(|()| block)
-}
-
-/// The very bytes that were sent, without a download.
-fn as_sent(file: BackupFile, blocks: Blocks) -> BackupFile {
-    blocks.file(Arc::default(), move |sent, at, len| {
-        let block = Some(read(&file, at, len)?).filter(|block| hash(block) == sent);
-        block.ok_or_else(|| io::Error::other("two reads gave different bytes"))
-    })
+/// Whether a list has the backup's identity file. Enabling a feature changes that file without writing a record.
+fn has_identity_file(list: &List, backup: &Backup) -> bool {
+    const NAME: &str = "IDENTITY";
+    let Some((listed, file)) = list.get(NAME).zip(backup.files().get(NAME)) else { return false };
+    let mut bytes = vec![0; usual_len(file.bytes())];
+    read_exact_at(file, &mut bytes, 0).is_ok()
+        && listed.blocks.0.iter().map(|block| block.hash).eq([Digest::of(&bytes)])
 }

@@ -1,20 +1,21 @@
-//! From a point to a store, and whether that would work.
+//! From a point to a store, and whether that would work. Nothing here writes to the archive.
 //!
-//! I own which points a position needs. Each block is checked against its name here; the engine then judges the files as it
-//! judges any backup. I never write to the archive.
+//! Each block is checked against its hash, and the engine then judges the files as it judges any backup. A block of a segment
+//! or a snapshot that fails its hash is passed on all the same: the engine's checksums tell which entries or chunks it spoils.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use seawall::Position;
 use seawall::backup::{Backup, BackupFile, Purpose};
 use seawall::vfs::Vfs;
 use serde::Serialize;
 
-use crate::point::{LATEST, OWNER, Record};
+use crate::blocks::Block;
+use crate::objects::Objects;
+use crate::point::{LATEST, ListCache, OWNER, Record};
 use crate::{Archive, Error, Result};
 
 /// What a verification read and found.
@@ -42,7 +43,7 @@ impl Archive {
     /// Reads every point and every block that one names, and checks their hashes.
     pub fn verify(&self) -> Result<Verified> {
         let (mut found, mut sound) = (Verified::default(), BTreeSet::new());
-        let records = self.records()?;
+        let (records, mut lists) = (self.records()?.collect::<Vec<_>>(), ListCache::new());
         found.note(
             self.objects.text(OWNER).and_then(|text| text.ok_or(Error::damaged(OWNER, "is missing"))),
         )?;
@@ -51,17 +52,13 @@ impl Archive {
         let points = records.len() as u64;
         for (done, record) in (0..).zip(records) {
             let Some(record) = found.note(record)? else { continue };
-            let Some(list) = found.note(self.files_of(&record))? else { continue };
-            let blocks: Vec<_> = list
-                .values()
-                .flat_map(|file| file.blocks.each())
-                .map(|(hash, len)| (hash.clone(), len))
-                .collect();
+            let Some(list) = found.note(self.files_of(&record, &mut lists))? else { continue };
+            let blocks: Vec<_> = list.into_values().flat_map(|file| file.blocks.0).collect();
             let count = blocks.len() as u64;
             for (nth, block) in (1..).zip(&blocks) {
-                if !sound.contains(block) && found.note(self.objects.block(&block.0, block.1))?.is_some() {
-                    found.bytes += block.1 as u64;
-                    sound.insert(block.clone());
+                if !sound.contains(block) && found.note(self.objects.block(block))?.is_some() {
+                    found.bytes += block.len as u64;
+                    sound.insert(*block);
                 }
                 (self.progress)(done * count + nth, points * count);
             }
@@ -73,8 +70,8 @@ impl Archive {
     /// Writes the store as of a position, or of the newest point, into a directory that is missing or empty. Gives the
     /// position that was reached: batches that were synced together are [not parted](Backup::rewind).
     ///
-    /// A replacement is made from a checkpoint in `.seawall-restore*` beside the directory, which takes as much room again.
-    /// Where that would be on another file system, or cannot be made, blocks are fetched more often instead.
+    /// A corrupt entry or snapshot chunk does not fail the restore. It is logged, every open of the directory reports it, and
+    /// its group is blocked until it is repaired: see [`Backup::write_to`].
     pub fn restore(
         &self,
         position: Option<Position>,
@@ -82,34 +79,21 @@ impl Archive {
         purpose: Purpose,
     ) -> Result<Position> {
         let dir = std::path::absolute(dir)?;
-        self.with_backup(position, |backup| {
-            if purpose != Purpose::Replacement {
-                return Ok(backup.write_to(&dir, purpose, &self.progress)?);
-            }
-            // Said before the download, not after it.
-            let mut names = dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
-            if let Some(found) = names.find(|name| name != "lost+found") {
-                return Err(seawall::Error::NotEmpty { found: found.to_string_lossy().into() }.into());
-            }
-            // It is read group by group, which would fetch each block once for each group.
-            let beside = dir.ancestors().skip(1).find(|parent| parent.is_dir()).unwrap_or(&dir);
-            let device = beside.metadata()?.dev();
-            let is_mounted = dir.metadata().is_ok_and(|found| found.dev() != device);
-            let near = (!is_mounted).then(|| tempfile::TempDir::with_prefix_in(".seawall-restore", beside));
-            let Some(Ok(near)) = near else { return Ok(backup.write_to(&dir, purpose, &self.progress)?) };
-            backup.write_to(&near, Purpose::Checkpoint, &self.progress)?;
-            Ok(Backup::of(&near)?.write_to(&dir, purpose, &self.progress)?)
-        })
+        let nearest = dir.ancestors().find_map(|dir| dir.canonicalize().ok());
+        if nearest.zip(self.objects.dir()).is_some_and(|(nearest, archive)| nearest.starts_with(archive)) {
+            return Err(Error::InsideArchive);
+        }
+        self.with_backup(position, |backup| Ok(backup.write_to(&dir, purpose, &*self.progress)?))
     }
 
-    /// As [`Archive::restore`], on any file system, and with no checkpoint between.
+    /// As [`Archive::restore`], on any file system.
     pub fn restore_in<V: Vfs>(
         &self,
         position: Option<Position>,
         vfs: &V,
         purpose: Purpose,
     ) -> Result<Position> {
-        self.with_backup(position, |backup| Ok(backup.write_in(vfs, purpose, &self.progress)?))
+        self.with_backup(position, |backup| Ok(backup.write_in(vfs, purpose, &*self.progress)?))
     }
 
     fn with_backup<T>(
@@ -117,19 +101,26 @@ impl Archive {
         position: Option<Position>,
         call: impl FnOnce(&Backup) -> Result<T>,
     ) -> Result<T> {
-        // To the engine a block that fails is a read that fails. The caller hears why.
-        let (failed, why) = mpsc::sync_channel(1);
-        let read = || {
+        let fetcher = Arc::new(Fetcher {
+            objects: self.objects.clone(),
+            failed: Mutex::default(),
+            passed_on: Mutex::default(),
+        });
+        let read = || -> Result<T> {
             let (record, earlier) = self.around(position)?;
-            let backup = Backup::from_files(self.files(&record, &failed)?)?;
+            let backup = Backup::from_files(self.files(&record, &fetcher)?)?;
+            if backup.position().0 != record.position {
+                let (file, what) = (crate::point::name(record.number), "its log ends at another position");
+                return Err(seawall::Error::Damaged { file, offset: 0, what }.into());
+            }
             match position.zip(earlier) {
                 Some((position, earlier)) => {
-                    call(&backup.rewind(position, &earlier.bookmark, &self.files(&earlier, &failed)?)?)
+                    call(&backup.rewind(position, &earlier.bookmark, &self.files(&earlier, &fetcher)?)?)
                 }
                 None => call(&backup),
             }
         };
-        read().map_err(|e| why.try_recv().unwrap_or(e))
+        read().map_err(|e| fetcher.cause_of(e))
     }
 
     /// The point at a position, or else the one after it and the one before.
@@ -153,20 +144,68 @@ impl Archive {
         Err(absent(&later.ok_or(Error::Empty)??))
     }
 
-    fn files(
-        &self,
-        record: &Record,
-        failed: &mpsc::SyncSender<Error>,
-    ) -> Result<BTreeMap<String, BackupFile>> {
-        let (objects, failed, cache) = (self.objects.clone(), failed.clone(), Arc::default());
-        let load = move |hash: &str, _, len| {
-            objects.block(hash, len).map_err(|e| {
-                let said = io::Error::other(e.to_string());
-                drop(failed.try_send(e));
-                said
-            })
+    fn files(&self, record: &Record, fetcher: &Arc<Fetcher>) -> Result<BTreeMap<String, BackupFile>> {
+        let (cache, mut files) = (Arc::default(), BTreeMap::new());
+        for (path, listed) in self.files_of(record, &mut ListCache::new())? {
+            let (fetcher, point, name) = (fetcher.clone(), record.number, path.clone());
+            files.insert(
+                path,
+                listed.blocks.file(Arc::clone(&cache), move |_, block| fetcher.fetch(point, &name, block)),
+            );
+        }
+        Ok(files)
+    }
+}
+
+/// Fetches the blocks of one restore. It remembers what was wrong with them, which the engine's errors do not say.
+struct Fetcher {
+    objects: Arc<Objects>,
+    /// The first error that the engine saw as a failed read.
+    failed: Mutex<Option<Error>>,
+    /// The damage of the first block that was passed on to the engine.
+    passed_on: Mutex<Option<Error>>,
+}
+
+impl Fetcher {
+    fn fetch(&self, point: u64, path: &str, block: &Block) -> io::Result<Vec<u8>> {
+        let error = match self.objects.block(block) {
+            Ok(bytes) => return Ok(bytes),
+            Err(e) => e,
         };
-        let files = self.files_of(record)?.into_iter();
-        Ok(files.map(|(path, file)| (path, file.blocks.file(Arc::clone(&cache), load.clone()))).collect())
+        let remains =
+            if matches!(error, Error::Damaged { .. }) { self.remains(point, path, block) } else { Ok(None) };
+        let (slot, error, bytes) = match remains {
+            Ok(Some(bytes)) => (&self.passed_on, error, Some(bytes)),
+            Ok(None) => (&self.failed, error, None),
+            Err(e) => (&self.failed, e, None),
+        };
+        tracing::error!(%error, path, "a block of the archive cannot be read");
+        let fetched = bytes.ok_or_else(|| io::Error::other(error.to_string()));
+        slot.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+        fetched
+    }
+
+    /// What the engine gets in place of a damaged block, if the damage may be confined to single groups.
+    fn remains(&self, point: u64, path: &str, block: &Block) -> Result<Option<Vec<u8>>> {
+        let is_snapshot = path.starts_with("snapshots/");
+        if !is_snapshot && Path::new(path).extension().is_none_or(|extension| extension != "seg") {
+            return Ok(None);
+        }
+        let bytes = self.objects.get(&block.path())?.filter(|bytes| bytes.len() == block.len);
+        if bytes.is_some() || !is_snapshot {
+            return Ok(bytes);
+        }
+        // The snapshot is lost, unless the block is missing because the point was pruned meanwhile.
+        self.objects.record(point).map(|_| Some(vec![0; block.len]))
+    }
+
+    fn cause_of(&self, error: Error) -> Error {
+        use seawall::Error::{Corrupt, Damaged, NotInBackup, Snapshot};
+        let take = |slot: &Mutex<Option<Error>>| slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let is_damage = matches!(
+            error,
+            Error::Store(Corrupt { .. } | Damaged { .. } | Snapshot { .. } | NotInBackup { .. })
+        );
+        take(&self.failed).or_else(|| take(&self.passed_on).filter(|_| is_damage)).unwrap_or(error)
     }
 }

@@ -2,7 +2,9 @@
 
 #[path = "../../examples/round_trip/history.rs"]
 mod history;
+mod prune;
 mod storage;
+mod transfer;
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -13,7 +15,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use history::{History, digest};
 use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{Call, MemVfs};
-use seawall::{Digest, Driver, Engine, GroupId, Index, Options, Position, Vote};
+use seawall::{Digest, Driver, Engine, GroupId, Index, Options, Position, Store, Vote};
 use seawall_archive::object_store::memory::InMemory;
 use seawall_archive::{Archive, Error, Result};
 use storage::{Fate, Storage};
@@ -42,7 +44,7 @@ fn empty() -> (Archive, Arc<InMemory>) {
 }
 
 fn fated(objects: &Arc<InMemory>, fate: impl Fn(&str) -> Fate + Send + Sync + 'static) -> Archive {
-    Archive::new(Arc::new(Storage(objects.clone(), Box::new(fate)))).unwrap()
+    Archive::new(Arc::new(Storage(objects.clone(), Arc::new(fate)))).unwrap()
 }
 
 fn push_at(archive: &Archive, engine: &Engine<MemVfs>, positions: &[u64]) {
@@ -238,7 +240,7 @@ fn a_store_that_went_back_is_refused_also_when_it_has_overtaken() {
 }
 
 #[test]
-fn each_damaged_object_is_named_and_never_restored() {
+fn each_damaged_object_is_named_and_never_restored_silently() {
     let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
     let archive = Archive::create(&home).unwrap();
     push_at(&archive, &engine, &[3, 12, 25]);
@@ -262,9 +264,12 @@ fn each_damaged_object_is_named_and_never_restored() {
                 "{found:?}"
             );
             for (number, position) in [(1, Some(3)), (3, None)] {
-                match restore(&archive, position) {
-                    Err(Error::Damaged { .. }) => assert!(!found.whole.contains(&number)),
-                    other => assert_eq!(other.unwrap(), position.unwrap_or(25)),
+                let vfs = MemVfs::new();
+                let is_reported = archive.restore_in(position.map(Position), &vfs, Purpose::Original).is_ok()
+                    && Store::open_read_only_in(vfs).unwrap().1.is_alarm();
+                match (!is_reported).then(|| restore(&archive, position)) {
+                    None | Some(Err(Error::Damaged { .. })) => assert!(!found.whole.contains(&number)),
+                    Some(other) => assert_eq!(other.unwrap(), position.unwrap_or(25)),
                 }
             }
         }

@@ -1,8 +1,10 @@
 //! A storage in memory whose calls go wrong on request.
 
 use std::fmt;
+use std::sync::Arc;
 
 use futures_core::stream::BoxStream;
+use futures_util::StreamExt;
 use seawall_archive::object_store::memory::InMemory;
 use seawall_archive::object_store::path::Path;
 use seawall_archive::object_store::*;
@@ -17,10 +19,13 @@ pub(crate) enum Fate {
     /// A put is done, and sent again.
     Doubled,
     ConditionIgnored,
+    /// A put stores nothing and is answered with HTTP 409, which `object_store` reports as `AlreadyExists`.
+    Conflict,
 }
 
 /// Asks for the fate of each call, by its verb and the object's name.
-pub(crate) struct Storage(pub std::sync::Arc<InMemory>, pub Box<dyn Fn(&str) -> Fate + Send + Sync>);
+#[derive(Clone)]
+pub(crate) struct Storage(pub Arc<InMemory>, pub Arc<dyn Fn(&str) -> Fate + Send + Sync>);
 
 impl Storage {
     fn fate(&self, verb: &str, name: &Path) -> Result<Fate> {
@@ -52,6 +57,7 @@ impl ObjectStore for Storage {
             Fate::AnswerLost => put().await.and(Err(failure())),
             Fate::Doubled => put().await.and(put().await),
             Fate::ConditionIgnored => self.0.put(name, bytes).await,
+            Fate::Conflict => Err(Error::AlreadyExists { path: name.to_string(), source: "409".into() }),
             _ => put().await,
         }
     }
@@ -70,8 +76,17 @@ impl ObjectStore for Storage {
         panic!("an archive puts whole objects")
     }
 
-    fn delete_stream(&self, _: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        panic!("an archive deletes nothing")
+    fn delete_stream(&self, names: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        let storage = self.clone();
+        let delete = move |name: Result<Path>| {
+            let storage = storage.clone();
+            async move {
+                let name = name?;
+                storage.fate("delete", &name)?;
+                storage.0.delete(&name).await.map(|()| name)
+            }
+        };
+        names.then(delete).boxed()
     }
 
     fn list(&self, _: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {

@@ -1,0 +1,221 @@
+//! Pruning: what it keeps, and that no interruption or concurrent push breaks a kept point. Also the two formats.
+
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, SystemTime};
+
+use seawall::vfs::mem::MemVfs;
+use seawall::{Engine, GroupId, Position};
+use seawall_archive::object_store::memory::InMemory;
+use seawall_archive::{Archive, Error, Format, Retention};
+
+use crate::storage::Fate;
+use crate::transfer::{entry, large_node, objects_in};
+use crate::{HISTORY, empty, fated, node, push_at, restore};
+
+const PUSHED: [u64; 4] = [3, 25, 41, 45];
+
+fn pushed() -> (Arc<Engine<MemVfs>>, Archive, Arc<InMemory>) {
+    let ((engine, _), (archive, objects)) = (node(1, 99), empty());
+    push_at(&archive, &engine, &PUSHED);
+    (Arc::new(engine), archive, objects)
+}
+
+/// Checks that every listed point is whole and restores exactly, and returns their positions.
+fn whole(archive: &Archive) -> Vec<u64> {
+    assert_eq!(archive.verify().unwrap().damage, [].into());
+    let points = archive.list().unwrap().into_iter().map(|point| point.unwrap().position.0);
+    points.map(|position| restore(archive, Some(position)).unwrap()).collect()
+}
+
+fn block_bytes(objects: &InMemory) -> u64 {
+    objects_in(objects, "blocks").iter().map(|(_, len)| len).sum()
+}
+
+/// Calls `interrupt` on another thread before the storage's call with this number. Also returns the count of calls.
+fn interrupted(
+    objects: &Arc<InMemory>,
+    instant: usize,
+    interrupt: impl Fn() + Send + Sync + 'static,
+) -> (Archive, Arc<AtomicUsize>) {
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counted = calls.clone();
+    let archive = fated(objects, move |_| {
+        if counted.fetch_add(1, Relaxed) == instant {
+            std::thread::scope(|scope| drop(scope.spawn(&interrupt)));
+        }
+        Fate::Done
+    });
+    (archive, calls)
+}
+
+#[test]
+fn a_prune_keeps_the_newest_points_and_the_positions_between_them() {
+    for (last, removed) in [(0, &[1, 2, 3][..]), (1, &[1, 2, 3]), (2, &[1, 2]), (4, &[]), (9, &[])] {
+        let ((engine, archive, objects), rule) = (pushed(), Retention::keep_last(last));
+        let before = block_bytes(&objects);
+        let planned = fated(&objects, |call| {
+            assert!(call.starts_with("get") || call.starts_with("list"), "a dry run does {call}");
+            Fate::Done
+        });
+        let (planned, pruned) = (planned.prune_dry_run(&rule).unwrap(), archive.prune(&rule).unwrap());
+        assert_eq!((&pruned, &pruned.removed[..]), (&planned, removed));
+        assert_eq!((before - block_bytes(&objects), pruned.bytes > 0), (pruned.bytes, !removed.is_empty()));
+        let kept = &PUSHED[removed.len()..];
+        assert_eq!((whole(&archive), pruned.kept), (kept.to_vec(), kept.len() as u64));
+        (kept[0]..=45).for_each(|position| assert_eq!(restore(&archive, Some(position)).unwrap(), position));
+        let gone = restore(&archive, Some(kept[0] - 1));
+        assert!(matches!(gone, Err(Error::NotArchived { nearest, .. }) if nearest == Position(kept[0])));
+        assert_eq!(archive.prune(&rule).unwrap().blocks, 0);
+        assert_eq!(archive.push(&engine).unwrap().point.number, 4, "nothing is new");
+        push_at(&archive, &engine, &[50]);
+        assert_eq!(restore(&archive, Some(47)).unwrap(), 47);
+        archive.prune(&Retention::keep_last(1)).unwrap();
+        assert_eq!(whole(&archive), [50]);
+        assert_eq!(objects_in(&objects, "points").len(), 3, "the point, the fence and the tombstone");
+    }
+}
+
+#[test]
+fn a_prune_keeps_recent_points() {
+    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
+    let (archive, hours) = (Archive::create(&home).unwrap(), |n: u64| Duration::from_secs(n * 3600));
+    push_at(&archive, &engine, &PUSHED);
+    for (number, age) in [(1, 40), (2, 30), (3, 20), (4, 10)] {
+        let point = fs::File::open(home.path().join(format!("points/{number:010}"))).unwrap();
+        point.set_modified(SystemTime::now() - hours(age)).unwrap();
+    }
+    let within = |n| Retention::keep_within(hours(n));
+    for (rule, removed) in [
+        (within(50), &[][..]),
+        (within(35).or(Retention::keep_last(2)), &[1]),
+        (within(15).or(Retention::keep_last(2)), &[2]),
+        (within(1), &[3]),
+    ] {
+        assert_eq!(archive.prune(&rule).unwrap().removed, removed);
+    }
+    assert_eq!(whole(&archive), [45]);
+}
+
+#[test]
+fn a_prune_that_ends_at_any_call_breaks_nothing_and_is_resumed() {
+    let (rule, (_, archive, objects)) = (Retention::keep_last(2), pushed());
+    archive.prune(&rule).unwrap();
+    let left = [objects_in(&objects, "blocks").len(), objects_in(&objects, "points").len()];
+    for last in 0.. {
+        let ((engine, archive, objects), calls) = (pushed(), AtomicUsize::new(0));
+        let dying =
+            fated(
+                &objects,
+                move |_| if calls.fetch_add(1, Relaxed) < last { Fate::Done } else { Fate::Fails },
+            );
+        let pruned = dying.prune(&rule);
+        assert!([&PUSHED[..], &PUSHED[2..]].contains(&&whole(&archive)[..]), "call {last}");
+        archive.prune(&rule).unwrap();
+        assert_eq!(
+            ["blocks", "points"].map(|prefix| objects_in(&objects, prefix).len()),
+            left,
+            "call {last}"
+        );
+        push_at(&archive, &engine, &[50]);
+        assert_eq!(whole(&archive), [41, 45, 50]);
+        if pruned.is_ok() {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_push_survives_a_prune_at_any_call() {
+    for instant in 0.. {
+        let (engine, archive, objects) = pushed();
+        HISTORY.run_to(&engine, 61).unwrap();
+        let pruner = Archive::new(objects.clone()).unwrap();
+        let (slow, calls) =
+            interrupted(&objects, instant, move || drop(pruner.prune(&Retention::keep_last(1)).unwrap()));
+        slow.push(&engine).unwrap();
+        assert_eq!(whole(&archive).last(), Some(&61), "call {instant}");
+        if calls.load(Relaxed) <= instant {
+            break;
+        }
+    }
+}
+
+/// A failed push has left blocks that the prune takes for garbage, and the next push needs the same bytes.
+#[test]
+fn a_prune_spares_what_others_push_at_any_of_its_calls() {
+    for prunes_too in [false, true] {
+        for instant in 0.. {
+            let (engine, archive, objects) = pushed();
+            HISTORY.run_to(&engine, 61).unwrap();
+            let failing =
+                fated(&objects, |call| if call.starts_with("put points") { Fate::Fails } else { Fate::Done });
+            failing.push(&engine).unwrap_err();
+            let other = Archive::new(objects.clone()).unwrap();
+            let (slow, calls) = interrupted(&objects, instant, move || {
+                push_at(&other, &engine, &[61, 63]);
+                prunes_too.then(|| other.prune(&Retention::keep_last(1)).unwrap());
+            });
+            let pruned = slow.prune(&Retention::keep_last(1));
+            assert!(pruned.is_ok() || prunes_too, "call {instant}: {pruned:?}");
+            if calls.load(Relaxed) <= instant {
+                break;
+            }
+            assert_eq!(whole(&archive).last(), Some(&63), "call {instant}");
+        }
+    }
+}
+
+#[test]
+fn a_push_whose_number_was_taken_and_pruned_fails() {
+    let (engine, archive, objects) = pushed();
+    HISTORY.run_to(&engine, 47).unwrap();
+    let (other, writer) = (Archive::new(objects.clone()).unwrap(), engine.clone());
+    let slow = fated(&objects, move |call| {
+        let overtake = || {
+            push_at(&other, &writer, &[61, 63]);
+            other.prune(&Retention::keep_last(1)).unwrap();
+        };
+        std::thread::scope(|scope| drop((call == "put points/0000000005").then(|| scope.spawn(overtake))));
+        Fate::Done
+    });
+    assert!(matches!(slow.push(&engine), Err(Error::Raced { point: 5 })));
+    assert_eq!(whole(&archive), [63]);
+}
+
+#[test]
+fn nothing_is_pruned_while_a_kept_point_is_damaged() {
+    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
+    let archive = Archive::create(&home).unwrap();
+    push_at(&archive, &engine, &PUSHED);
+    fs::write(home.path().join("points/0000000003"), b"cut").unwrap();
+    assert!(matches!(archive.prune(&Retention::keep_last(2)), Err(Error::Damaged { .. })));
+    let blocks = fs::read_dir(home.path().join("blocks")).unwrap().map(|found| found.unwrap().path());
+    let identity = blocks.into_iter().find(|path| fs::read(path).unwrap().starts_with(b"SEAWALL")).unwrap();
+    fs::remove_file(identity).unwrap();
+    assert!(matches!(archive.prune(&Retention::keep_last(1)), Err(Error::Damaged { .. })));
+    archive.push(&engine).unwrap();
+    assert_eq!(archive.prune(&Retention::keep_last(1)).unwrap().removed, [1, 2, 3, 4]);
+    assert_eq!(whole(&archive), [45]);
+}
+
+#[test]
+fn an_archive_keeps_its_format_until_another_is_chosen() {
+    let ((engine, _), home) = (large_node(1), tempfile::tempdir().unwrap());
+    let open = |format: Option<Format>| {
+        format.into_iter().fold(Archive::create(&home).unwrap(), Archive::with_format)
+    };
+    let (compatible, incremental) = (Some(Format::Compatible), Some(Format::Incremental));
+    let pushes =
+        [(compatible, "1"), (None, "1"), (incremental, "1.1"), (None, "1.1"), (compatible, "1"), (None, "1")];
+    for (index, (format, version)) in (1..).zip(pushes) {
+        engine.append(GroupId(1), &[entry(1, index, 100_000)]).unwrap();
+        open(format).push(&engine).unwrap();
+        let point = fs::read_to_string(home.path().join(format!("points/{index:010}"))).unwrap();
+        assert_eq!(point.lines().nth(1), Some(version), "push {index}");
+    }
+    open(None).prune(&Retention::keep_last(5)).unwrap();
+    assert!(matches!(open(compatible).push(&engine), Err(Error::Place { .. })));
+    assert_eq!(open(None).verify().unwrap().whole, [2, 3, 4, 5, 6]);
+}
