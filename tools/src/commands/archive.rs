@@ -4,12 +4,13 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use seawall::Position;
-use seawall::backup::{Backup, Purpose};
-use seawall_archive::{Archive, Error, Point};
+use seawall::backup::Purpose;
+use seawall_archive::{Archive, Error, Format, Point, Pruned, Retention};
 
-use super::backup::{Target, progress, written};
+use super::backup::{self, OUTSIDE, Target, progress, source, written};
 use crate::exit::{Exit, Failure};
 use crate::print::json;
 
@@ -30,13 +31,16 @@ pub(crate) struct Args {
 enum What {
     /// Add a point: the store as it is now, also if it runs. Sends what the archive lacks.
     Push {
-        /// The store's directory.
+        /// The store's directory, or that of one member of a mirror.
         dir: PathBuf,
         /// A directory, or s3://bucket/prefix with the AWS_ variables of the environment.
         archive: PathBuf,
         /// Compare every block, and send again what is damaged.
         #[arg(long)]
         repair: bool,
+        /// Change the archive's format [default: incremental for a new archive, otherwise the one it has].
+        #[arg(long, value_enum)]
+        format: Option<FormatName>,
     },
     /// The points, and where there are gaps.
     List {
@@ -47,6 +51,16 @@ enum What {
     Verify {
         /// A directory, or s3://bucket/prefix.
         archive: PathBuf,
+    },
+    /// Remove old points, and the blocks that only they need. Always keeps the newest point.
+    Prune {
+        /// A directory, or s3://bucket/prefix.
+        archive: PathBuf,
+        #[command(flatten)]
+        keep: Keep,
+        /// Report what would be removed, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Make a node's store.
     Restore {
@@ -63,24 +77,57 @@ enum What {
     },
 }
 
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum FormatName {
+    /// Every release can read it; each push sends up to 2 MiB again.
+    Compatible,
+    /// A push sends about what is new; releases without this option refuse the archive as too new.
+    Incremental,
+}
+
+/// A point is kept if either rule keeps it.
+#[derive(clap::Args)]
+#[group(required = true, multiple = true)]
+struct Keep {
+    /// Keep the newest N points.
+    #[arg(long, value_name = "N")]
+    keep_last: Option<u64>,
+    /// Keep the points that were pushed within this time, such as 36h or 30d.
+    #[arg(long, value_name = "DURATION", value_parser = crashcheck_console::values::seconds)]
+    keep_within: Option<Duration>,
+}
+
+impl Keep {
+    fn retention(&self) -> Retention {
+        let last = Retention::keep_last(self.keep_last.unwrap_or(0));
+        self.keep_within.map_or(last, |age| last.or(Retention::keep_within(age)))
+    }
+}
+
 impl Args {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         let shown = |archive: Archive| archive.with_progress(progress(self.quiet));
         match &self.what {
-            What::Push { dir, archive, repair } => {
-                let backup = Backup::of(dir).map_err(|e| Failure::store(dir, e))?;
+            What::Push { dir, archive, repair, format } => {
+                let backup = source(dir)?;
+                backup.check_lost().map_err(|e| Failure::store(dir, e))?;
+                let format = format.map(|name| match name {
+                    FormatName::Compatible => Format::Compatible,
+                    FormatName::Incremental => Format::Incremental,
+                });
                 let push = if *repair { Archive::repair } else { Archive::push_backup };
                 let pushed = Archive::create(archive)
-                    .and_then(|to| push(&shown(to), &backup))
+                    .and_then(|to| push(&format.into_iter().fold(shown(to), Archive::with_format), &backup))
                     .map_err(failure(archive, dir))?;
-                self.say(out, &pushed, &format!("{}; sent {} bytes", line(&pushed.point), pushed.sent))
+                self.say(out, &pushed, &format!("{}; sent {} bytes", line(&pushed.point, false), pushed.sent))
             }
             What::List { archive } => {
                 let points = Archive::open(archive)
                     .and_then(|found| found.list())
                     .map_err(failure(archive, archive))?;
-                for point in points.iter().flatten() {
-                    self.say(out, point, &line(point))?;
+                for (nth, point) in points.iter().enumerate() {
+                    let Ok(point) = point else { continue };
+                    self.say(out, point, &line(point, nth == 0))?;
                 }
                 points
                     .into_iter()
@@ -99,6 +146,12 @@ impl Args {
                 lines.push(format!("{word}: {} whole points, {} bytes read", found.whole.len(), found.bytes));
                 lines.extend((exit != Exit::Ok).then(|| format!("next: {AFTER_DAMAGE}")));
                 self.say(out, &found, &lines.join("\n")).map(|_| exit)
+            }
+            What::Prune { archive, keep, dry_run } => {
+                let prune = if *dry_run { Archive::prune_dry_run } else { Archive::prune };
+                let pruned = Archive::open(archive).and_then(|found| prune(&shown(found), &keep.retention()));
+                let pruned = pruned.map_err(failure(archive, archive))?;
+                self.say(out, &pruned, &summary(&pruned, *dry_run))
             }
             What::Restore { archive, target, position, checkpoint } => {
                 let purpose = if *checkpoint { Purpose::Checkpoint } else { target.purpose() };
@@ -119,9 +172,17 @@ impl Args {
 const AFTER_DAMAGE: &str =
     "`seawall archive verify --json` lists the whole points; `push --repair` mends what the store still has";
 
-fn line(Point { number, position, unbroken, bytes, .. }: &Point) -> String {
+fn summary(Pruned { removed, kept, blocks, bytes, .. }: &Pruned, dry_run: bool) -> String {
+    let (remove, keep) = if dry_run { ("would remove", "would keep") } else { ("removed", "kept") };
+    let range = removed.first().zip(removed.last()).map(|(from, to)| format!(" ({from} to {to})"));
+    let points = format!("{} points{}", removed.len(), range.unwrap_or_default());
+    format!("{remove} {points} and {blocks} blocks of {bytes} bytes; {keep} {kept} points")
+}
+
+fn line(Point { number, position, unbroken, bytes, .. }: &Point, is_oldest: bool) -> String {
     let before = match (number, unbroken) {
         (1, _) => "the first",
+        _ if is_oldest => "the oldest that was kept",
         (_, true) => "with every record since the point before",
         (_, false) => "after a GAP",
     };
@@ -134,7 +195,9 @@ fn failure(archive: &Path, store: &Path) -> impl FnOnce(Error) -> Failure {
             Error::NotArchived { .. } | Error::Store(seawall::Error::NotInBackup { .. }) => {
                 (Exit::Usage, "`seawall archive list` shows the points")
             }
+            Error::Store(e @ seawall::Error::InsideStore { .. }) => return backup::failure(archive, e),
             Error::Store(e) => return Failure::store(store, e),
+            Error::InsideArchive => (Exit::Usage, OUTSIDE),
             Error::Damaged { .. } => (Exit::Damage, AFTER_DAMAGE),
             Error::Place { .. } => (Exit::Usage, "`seawall archive --help` has examples"),
             Error::Storage(_) | Error::Io(_) => {

@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 use crashcheck_console::escape::path;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use seawall::backup::{Backup, Purpose};
-use seawall::{Position, Store};
+use seawall::{Error, Lost, Position, Store};
 
 use crate::exit::{Exit, Failure};
 
 /// Copy a store, also one that runs, and check the copy (writes the copy alone).
 #[derive(clap::Args)]
 pub(crate) struct Checkpoint {
-    /// The store's directory.
+    /// The store's directory, or that of one member of a mirror.
     dir: PathBuf,
-    /// The directory of the copy; missing or empty.
+    /// The directory of the copy; missing or empty, and outside of the store.
     to: PathBuf,
     #[command(flatten)]
     output: Output,
@@ -78,15 +78,40 @@ fn copy(
     purpose: Purpose,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let backup = Backup::of(from).map_err(|e| Failure::store(from, e))?;
+    let backup = source(from)?;
     let position = backup.write_to(to, purpose, &progress(output.quiet)).map_err(|e| {
-        let is_of_source = matches!(e, seawall::Error::Damaged { .. } | seawall::Error::Snapshot { .. });
-        Failure::store(if is_of_source { from } else { to }, e)
+        let is_of_source =
+            matches!(e, Error::Corrupt { .. } | Error::Damaged { .. } | Error::Snapshot { .. });
+        failure(if is_of_source { from } else { to }, e)
     })?;
     written(out, to, position, purpose, output.json)
 }
 
-/// Says what a new directory is.
+/// The backup of a store, a checkpoint or a member of a mirror. Warns if it may lack acknowledged writes.
+pub(super) fn source(dir: &Path) -> Result<Backup, Failure> {
+    let backup = Backup::of_member(dir).map_err(|e| failure(dir, e))?;
+    if let Some(caveat) = backup.caveat() {
+        // A closed standard error is no reason to go without a backup.
+        drop(writeln!(std::io::stderr(), "warning: {}: {caveat}", path(dir)));
+    }
+    Ok(backup)
+}
+
+/// As [`Failure::store`], with the errors that only backups have.
+pub(super) fn failure(dir: &Path, error: Error) -> Failure {
+    let what = format!("{}: {error}", dir.display());
+    match error {
+        Error::InsideStore { .. } => Failure::usage(what, OUTSIDE),
+        Error::MemberBehind => {
+            Failure::new(Exit::Refused, what, "run it again with the other member's directory")
+        }
+        _ => Failure::store(dir, error),
+    }
+}
+
+pub(super) const OUTSIDE: &str = "nothing was changed; run it again with another target";
+
+/// Says what a new directory is, and what it has lost.
 pub(super) fn written(
     out: &mut impl Write,
     to: &Path,
@@ -94,8 +119,13 @@ pub(super) fn written(
     purpose: Purpose,
     json: bool,
 ) -> Result<Exit, Failure> {
+    let (store, report) = Store::open_read_only(to).map_err(|e| Failure::store(to, e))?;
     if json {
-        crate::print::json(out, &serde_json::json!({ "position": position }))?;
+        let mut answer = serde_json::json!({ "position": position });
+        if !report.lost.is_empty() {
+            answer["lost"] = serde_json::json!(report.lost);
+        }
+        crate::print::json(out, &answer)?;
         return Ok(Exit::Ok);
     }
     let meaning = match purpose {
@@ -109,12 +139,28 @@ pub(super) fn written(
     };
     writeln!(out, "wrote {} as of position {position}\n{meaning}", path(to))?;
     if purpose == Purpose::Replacement {
-        let (store, _) = Store::open_read_only(to).map_err(|e| Failure::store(to, e))?;
         let groups = store.groups().into_iter().flat_map(|id| store.group(id));
         let entries: u64 = groups.map(|group| group.last.index.0 - group.purged.index.0).sum();
         writeln!(
             out,
             "it has {entries} entries; --keep-votes also restores those that are not known to be committed"
+        )?;
+    }
+    for lost in &report.lost {
+        match lost {
+            Lost::Entries { group, from, to, .. } => {
+                writeln!(out, "LOST: entries {from} to {to} of group {group}")
+            }
+            Lost::SnapshotPointer { group, .. } => {
+                writeln!(out, "LOST: a file of the snapshot of group {group}")
+            }
+            other => writeln!(out, "LOST: {other:?}"),
+        }?;
+    }
+    if !report.lost.is_empty() {
+        writeln!(
+            out,
+            "the backup is corrupt there; those groups are blocked until the node repairs them from a peer"
         )?;
     }
     Ok(Exit::Ok)

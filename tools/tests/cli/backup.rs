@@ -1,5 +1,7 @@
 //! `checkpoint`, `restore` and `archive`: what they say, and their exit codes.
 
+use seawall::{Driver, Engine, Mirror, MirrorMode, Options};
+
 use crate::{Bench, run};
 
 /// Runs each line, in which `@` is the bench's directory, against its exit code and a part of its output.
@@ -66,4 +68,102 @@ fn an_archive_is_pushed_to_and_restored() {
             ("archive push @/store @/archive --repair", 0, "after a GAP"),
         ],
     );
+}
+
+#[cfg(feature = "archive")]
+#[test]
+fn an_archive_is_pruned() {
+    let bench = Bench::with_lines("first\n");
+    for _ in 0..3 {
+        check(
+            &bench,
+            &[("append @/store", 0, ""), ("archive push @/store @/archive --format compatible", 0, "point")],
+        );
+    }
+    check(
+        &bench,
+        &[
+            ("archive prune @/archive", 2, "--keep-last"),
+            ("archive prune @/archive --keep-within 30d", 0, "removed 0 points and 0 blocks"),
+            ("archive prune @/archive --keep-last 1 --dry-run", 0, "would remove 2 points (1 to 2)"),
+            ("archive prune @/archive --keep-last 2 --json", 0, "{\"removed\":[1],\"kept\":2,"),
+            ("archive list @/archive", 0, "the oldest that was kept\npoint 3"),
+            ("archive prune @/archive --keep-within 0", 0, "kept 1 points"),
+            ("archive verify @/archive", 0, "ok: 1 whole"),
+            ("archive restore @/archive @/node --keep-votes", 0, ""),
+            ("read @/node", 0, "first\nmore\nmore\nmore"),
+        ],
+    );
+}
+
+#[test]
+fn a_restore_of_a_corrupt_copy_reports_the_loss() {
+    let bench = Bench::with_lines("a needle\nsecond\n");
+    check(&bench, &[("append @/store --group 2", 0, "")]);
+    bench.damage(b"a needle");
+    check(
+        &bench,
+        &[
+            ("restore @/store @/node --keep-votes", 0, "LOST: entries 1 to 1 of group 1"),
+            ("restore @/store @/other --keep-votes --json", 0, "\"lost\":[{"),
+            ("read @/node --group 2", 0, "more"),
+            ("verify @/node", 1, "DAMAGED"),
+        ],
+    );
+}
+
+#[test]
+fn a_target_inside_the_store_is_refused() {
+    let bench = Bench::with_lines("first\n");
+    std::os::unix::fs::symlink("store", bench.dir.path().join("link")).unwrap();
+    let names = || std::fs::read_dir(bench.store()).unwrap().count();
+    let before = (names(), bench.bytes());
+    let commands =
+        ["checkpoint", "restore"].into_iter().chain(cfg!(feature = "archive").then_some("archive push"));
+    for command in commands {
+        for target in ["store/copy", "link/copy", "new/../store/copy"] {
+            check(&bench, &[(&format!("{command} @/store @/{target}"), 2, "inside the store")]);
+        }
+    }
+    assert!((names(), bench.bytes()) == before);
+}
+
+#[test]
+fn a_member_of_a_mirror_is_backed_up_unless_it_is_being_resynced() {
+    let bench = Bench::with_lines("first\n");
+    let second = bench.dir.path().join("second");
+    std::fs::create_dir(&second).unwrap();
+    let open = || {
+        let mirror = Some(Mirror::new(&second, MirrorMode::Both));
+        Engine::open(bench.store(), Options { mirror, driver: Driver::Caller, ..Options::default() })
+            .unwrap()
+            .0
+    };
+    let engine = open();
+    engine.maintain().unwrap();
+    check(&bench, &[("checkpoint @/second @/early", 3, "is behind"), ("checkpoint @/store @/early", 0, "")]);
+    (0..100).for_each(|_| engine.maintain().unwrap());
+    engine.close().unwrap();
+    check(
+        &bench,
+        &[
+            ("checkpoint @/store @/second/copy", 2, "inside the store"),
+            ("checkpoint @/second @/copy", 0, "it is behind if the store has run without it"),
+            ("restore @/store @/node --keep-votes", 0, "warning: "),
+            ("append @/node", 0, "through index 2"),
+            ("restore @/copy @/other --keep-votes", 0, ""),
+            ("append @/other", 0, "through index 2"),
+        ],
+    );
+    if cfg!(feature = "archive") {
+        let restore = "archive restore @/archive @/third --keep-votes";
+        check(
+            &bench,
+            &[
+                ("archive push @/second @/archive", 0, "warning: "),
+                (restore, 0, ""),
+                ("append @/third", 0, ""),
+            ],
+        );
+    }
 }
