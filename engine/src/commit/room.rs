@@ -32,6 +32,10 @@ impl<V: Vfs> Shared<V> {
     /// What is missing for what is queued and this batch, which adds up to `growth` to the state.
     #[inline]
     pub(crate) fn missing_room(&self, front: &mut Front, batch: &Content, growth: u64) -> Option<Lack> {
+        // Applications write an empty batch to wait for earlier ones. That must work without free space or descriptors.
+        if batch.records == 0 {
+            return None;
+        }
         let shape = &self.segments.shape;
         if shape.grows() {
             // More than any segment holds is refused when it is known.
