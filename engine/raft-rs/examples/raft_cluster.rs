@@ -2,8 +2,8 @@
 //!
 //! `cargo run --release -p seawall-raft --example raft_cluster`
 //!
-//! The loop of a node is [`Member::turn`]: what the readies of its groups say is one batch and one sync, and
-//! persisted messages go out only after it.
+//! The loop of a node is [`Member::turn`]. The readies of all its groups share one fsync, and persisted messages are
+//! sent only after it. A group whose `Ready` is refused, for example on a full disk, restarts while the others continue.
 #![expect(
     clippy::field_reassign_with_default,
     reason = "the codecs generate different structs, which are made alike only this way"
@@ -14,10 +14,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use raft::eraftpb::{ConfState, Entry, EntryType, Message};
-use raft::{Config, RawNode, StateRole};
+use raft::eraftpb::{ConfState, Entry, EntryType, Message, Snapshot};
+use raft::{Config, RawNode, StateRole, Storage};
 use seawall::{CreateOptions, Engine, Options};
-use seawall_raft::{Group, Writer};
+use seawall_raft::{Group, Writer, is_recoverable};
 
 const NODES: std::ops::RangeInclusive<u64> = 1..=3;
 const GROUPS: std::ops::RangeInclusive<u64> = 1..=2;
@@ -28,6 +28,8 @@ type Mail = (u64, Message);
 /// One group of a node: raft, and a state machine of keys and values.
 struct Replica {
     raw: RawNode<Group>,
+    /// Set when a `Ready` was refused. `raw` must not be used until it is replaced.
+    stopped: bool,
     values: BTreeMap<String, String>,
     applied: u64,
     conf: ConfState,
@@ -53,19 +55,52 @@ fn set(command: &str) -> Option<(String, String)> {
     command.split_once('=').map(|(key, value)| (key.into(), value.into()))
 }
 
+fn start(group: Group, node: u64) -> raft::Result<RawNode<Group>> {
+    let applied = group.applied()?;
+    let config = Config { id: node, applied, election_tick: 10, heartbeat_tick: 3, ..Config::default() };
+    RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!()))
+}
+
 impl Replica {
     fn open(engine: &Arc<Engine>, node: u64, id: u64) -> Result<Self> {
         let group = Group::open(engine, id)?;
         let mut conf = ConfState::default();
         conf.voters = NODES.collect();
         group.bootstrap(&conf, b"")?;
-        // Raft begins at the snapshot and hands out what was committed after it once more.
-        let applied = group.applied()?;
-        let snapshot = raft::Storage::snapshot(&group, applied, node)?;
-        let config = Config { id: node, applied, election_tick: 10, heartbeat_tick: 3, ..Config::default() };
-        let raw = RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!()))?;
-        let conf = snapshot.get_metadata().get_conf_state().clone();
-        Ok(Self { raw, values: parse(&snapshot.data)?, applied, conf })
+        let snapshot = group.snapshot(0, node)?;
+        let (values, conf) = (BTreeMap::new(), ConfState::default());
+        let mut replica = Self { raw: start(group, node)?, stopped: false, values, applied: 0, conf };
+        // Raft starts at the snapshot, and delivers the committed entries after it again.
+        replica.load(&snapshot)?;
+        Ok(replica)
+    }
+
+    fn load(&mut self, snapshot: &Snapshot) -> Result<()> {
+        self.values = parse(&snapshot.data)?;
+        self.applied = snapshot.get_metadata().index;
+        self.conf = snapshot.get_metadata().get_conf_state().clone();
+        Ok(())
+    }
+
+    /// Stops this group after a recoverable error. Any other error stops the node.
+    fn stop(&mut self, error: raft::Error) -> Result<()> {
+        ensure!(is_recoverable(&error), error);
+        eprintln!("a group of node {} stops: {error}", self.raw.raft.id);
+        self.stopped = true;
+        Ok(())
+    }
+
+    /// Restarts a stopped group, and saves a snapshot if a follower needs one or the disk is nearly full.
+    fn maintain(&mut self) -> raft::Result<()> {
+        let group = self.raw.store().clone();
+        if self.stopped {
+            // This fails while the group is blocked. A real node would now repair `group.lost()` from a peer.
+            self.raw = start(group.clone().resume_at(self.applied, &self.conf)?, self.raw.raft.id)?;
+            self.stopped = false;
+        }
+        let is_wanted = group.snapshot_wanted().is_some_and(|index| index <= self.applied);
+        let frees_space = group.engine().is_low_on_space() && group.first_index()? <= self.applied;
+        if is_wanted || frees_space { self.snapshot() } else { Ok(()) }
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<()> {
@@ -81,12 +116,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Keeps what was applied as a snapshot, and drops the entries that it covers.
-    fn snapshot(&self) -> Result<()> {
+    /// Saves the state machine as a snapshot, and drops the entries that it covers.
+    fn snapshot(&self) -> raft::Result<()> {
         let group = self.raw.store();
         group.save_snapshot(self.applied, &self.conf, text(&self.values).as_bytes())?;
-        group.compact(self.applied)?;
-        Ok(())
+        group.compact(self.applied)
     }
 }
 
@@ -101,26 +135,36 @@ impl Member {
         Ok(Self { engine, replicas })
     }
 
-    /// Handles the readies of all groups; the messages that may go out.
+    /// Handles the readies of all groups, and returns the messages to send.
     fn turn(&mut self) -> Result<Vec<Mail>> {
         let mut out = Vec::new();
-        let mut readies = Vec::new();
+        let mut readies = BTreeMap::new();
         let mut writer = Writer::new(&self.engine);
-        for (id, replica) in self.replicas.iter_mut().filter(|(_, replica)| replica.raw.has_ready()) {
+        for (id, replica) in &mut self.replicas {
+            match replica.maintain() {
+                Err(error) if !is_recoverable(&error) => return Err(error.into()),
+                _ if replica.stopped || !replica.raw.has_ready() => continue,
+                _ => {}
+            }
             let mut ready = replica.raw.ready();
             out.extend(ready.take_messages().into_iter().map(|message| (*id, message)));
-            writer.ready(replica.raw.store(), &ready)?;
+            if let Err(error) = writer.ready(replica.raw.store(), &ready) {
+                replica.stop(error)?;
+                continue;
+            }
             if !ready.snapshot().is_empty() {
-                let snapshot = ready.snapshot();
-                replica.values = parse(&snapshot.data)?;
-                replica.applied = snapshot.get_metadata().index;
-                replica.conf = snapshot.get_metadata().get_conf_state().clone();
+                replica.load(ready.snapshot())?;
             }
             replica.apply(ready.take_committed_entries())?;
-            readies.push((*id, ready));
+            readies.insert(*id, ready);
         }
-        // One sync for all groups; none if no ready must be synced.
-        writer.submit()?.wait()?;
+        // One fsync for all groups, or none if no ready needs one.
+        let (written, refused) = writer.submit_partial()?;
+        written.wait()?;
+        for refused in refused {
+            readies.remove(&refused.group);
+            self.replicas.get_mut(&refused.group).context("a group of this node")?.stop(refused.error)?;
+        }
         let mut writer = Writer::new(&self.engine);
         for (id, mut ready) in readies {
             out.extend(ready.take_persisted_messages().into_iter().map(|message| (id, message)));
@@ -133,8 +177,8 @@ impl Member {
             replica.apply(light.take_committed_entries())?;
             replica.raw.advance_apply();
         }
-        // A commit index is worth no sync of its own.
-        writer.submit()?.wait()?;
+        // Saving these commit indexes is optional, so a refusal is ignored. They cause no fsync of their own.
+        writer.submit_partial()?.0.wait()?;
         Ok(out)
     }
 }
@@ -167,22 +211,24 @@ impl Cluster {
             }
             let mut mail = Vec::new();
             for member in self.members.values_mut() {
-                for replica in member.replicas.values_mut() {
+                for replica in member.replicas.values_mut().filter(|replica| !replica.stopped) {
                     replica.raw.tick();
                 }
                 mail.extend(member.turn()?);
             }
             for (group, message) in mail {
                 let to = self.members.get_mut(&message.to).context("a node")?;
-                // Raft refuses what is out of date; that is no error of the cluster.
-                drop(to.replicas.get_mut(&group).context("a group")?.raw.step(message));
+                if let Some(replica) = to.replicas.get_mut(&group).filter(|replica| !replica.stopped) {
+                    // Raft refuses outdated messages, which is harmless.
+                    drop(replica.raw.step(message));
+                }
             }
         }
         anyhow::bail!("waited too long for {what}")
     }
 
     fn leader(&mut self, group: u64) -> Option<(u64, &mut Replica)> {
-        let led = |replica: &Replica| replica.raw.raft.state == StateRole::Leader;
+        let led = |replica: &Replica| !replica.stopped && replica.raw.raft.state == StateRole::Leader;
         let replicas = self.members.iter_mut().map(|(node, m)| (*node, m.replicas.get_mut(&group)));
         replicas.filter_map(|(node, replica)| Some((node, replica?))).find(|(_, replica)| led(replica))
     }
@@ -202,9 +248,10 @@ impl Cluster {
             for group in GROUPS {
                 self.run("a leader", |cluster| Ok(cluster.leader(group).is_some()))?;
                 let (_, leader) = self.leader(group).context("just seen")?;
-                leader
-                    .raw
-                    .propose(Vec::new(), format!("key {key:04}=value {key} of {group}").into_bytes())?;
+                let command = format!("key {key:04}=value {key} of {group}").into_bytes();
+                // Refuses a command that is too large, and any command while the disk is nearly full.
+                leader.raw.store().check_proposal(&[], &command)?;
+                leader.raw.propose(Vec::new(), command)?;
             }
         }
         let count = keys.end as usize;

@@ -3,7 +3,7 @@
 //! `cargo run --release -p seawall-raft --example raft_far_behind -- ENTRIES MIB`
 //!
 //! The followers are processes that answer the leader through pipes. The state is the number of commands, and many MiB that
-//! follow from it. The transfer is [`Cluster::transfer`]; a real node runs it beside raft's loop.
+//! follow from it. The transfer is [`Cluster::transfer`]; a real node runs it outside raft's loop.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read, Write};
@@ -18,7 +18,7 @@ use raft::{Config, RawNode, SnapshotStatus, StateRole};
 use seawall::{CreateOptions, Digest, Engine, Options};
 use seawall_raft::{Group, Writer};
 
-/// Tells a process which follower it is.
+/// The environment variable that holds a follower process's node id.
 const FOLLOWER: &str = "FAR_BEHIND_NODE";
 
 /// One MiB of the state. No two are alike, and none compresses.
@@ -74,7 +74,7 @@ impl Node {
         Ok(group.compact(applied)?)
     }
 
-    /// Handles a ready; the messages that may go out.
+    /// Handles a ready, and returns the messages to send.
     fn turn(&mut self) -> Result<Vec<Message>> {
         let (mut ready, mut writer) = (self.raw.ready(), Writer::new(&self.engine));
         writer.ready(self.raw.store(), &ready)?;
@@ -96,10 +96,10 @@ impl Node {
         self.commands += entries.iter().filter(|entry| !entry.data.is_empty()).count() as u64;
     }
 
-    /// The follower's side: answers until the leader's process ends.
+    /// Runs a follower: answers calls until the leader's process ends.
     fn follow(mut self) -> Result<()> {
         while let Ok([call, bytes]) = receive(&mut io::stdin()).as_deref() {
-            let (group, message) = (self.raw.store(), || Message::parse_from_bytes(bytes));
+            let (group, message) = (self.raw.store(), || decode(bytes));
             let answer = match &call[..] {
                 b"offer" => {
                     group.offer(message()?.get_snapshot())?.iter().map(|hash| hash.0.into()).collect()
@@ -116,6 +116,12 @@ impl Node {
         }
         Ok(())
     }
+}
+
+fn decode(bytes: &[u8]) -> Result<Message> {
+    let mut message = Message::default();
+    message.merge_from_bytes(bytes)?;
+    Ok(message)
 }
 
 fn send(out: &mut impl Write, parts: &[Vec<u8>]) -> io::Result<()> {
@@ -174,7 +180,7 @@ impl Cluster {
         receive(child.stdout.as_mut().context("a pipe")?)
     }
 
-    /// The leader's side of a transfer.
+    /// Sends the chunks that the follower lacks.
     fn transfer(&mut self, message: &Message) -> Result<()> {
         let sender = self.leader.raw.store().sender(message.to).context("each message has a sender")?;
         let missing = self.call(message.to, "offer", message.write_to_bytes()?)?;
@@ -196,7 +202,7 @@ impl Cluster {
         }
         if self.followers.contains_key(&message.to) {
             for answer in self.call(message.to, "step", message.write_to_bytes()?)? {
-                self.leader.raw.step(Message::parse_from_bytes(&answer)?)?;
+                self.leader.raw.step(decode(&answer)?)?;
             }
         }
         Ok(())
@@ -216,8 +222,11 @@ impl Cluster {
     }
 
     fn propose(&mut self, commands: u64) -> Result<()> {
-        let entries = (0..commands).map(|_| Entry { data: vec![7; 32].into(), ..Entry::default() }).collect();
-        let message = Message { msg_type: MessageType::MsgPropose, from: 1, entries, ..Message::default() };
+        let command = Entry { data: std::iter::repeat_n(7, 32).collect(), ..Entry::default() };
+        self.leader.raw.store().check_proposal(&command.context, &command.data)?;
+        let entries = (0..commands).map(|_| command.clone()).collect();
+        let mut message = Message { from: 1, entries, ..Message::default() };
+        message.set_msg_type(MessageType::MsgPropose);
         Ok(self.leader.raw.step(message)?)
     }
 }

@@ -1,30 +1,27 @@
-//! Between raft's values and the engine's, in a format of our own whatever raft's codec.
+//! The stored encoding of raft's entries and configurations. It is the same for both of raft's codecs.
 //!
-//! I own two layouts. An entry's data: one byte, the kind in its low two bits, bit 2 for `sync_log`, bit 3
-//! for a context; the context's length in four bytes and the context, if there is one; the data. A
-//! configuration: four lists of node ids, each a count in four bytes and eight bytes an id, then one byte for
-//! `auto_leave`. All numbers are little-endian. I know no file.
+//! An entry starts with one byte: the entry type in the low two bits, bit 2 for `sync_log`, and bit 3 if there is a
+//! context. The context, if any, follows with a four-byte length. The rest is the entry's data.
+//!
+//! A configuration is four lists of node ids, each a four-byte count and eight bytes per id, then one byte for
+//! `auto_leave`. All numbers are little-endian.
 
+use raft::Error;
 use raft::eraftpb::{ConfState, Entry, EntryType};
-use raft::{Error, StorageError};
 use seawall::{EntryKind, LeaderTag, LogId};
+
+use crate::error::malformed;
 
 const SYNC_LOG: u8 = 1 << 2;
 const CONTEXT: u8 = 1 << 3;
 
-/// An engine's error as raft's own, with the engine's as its source.
-pub(crate) fn failed(e: seawall::Error) -> Error {
-    Error::Store(match e {
-        seawall::Error::Compacted { .. } => StorageError::Compacted,
-        seawall::Error::PastEnd { .. } => StorageError::Unavailable,
-        seawall::Error::StaleSnapshot { .. } => StorageError::SnapshotOutOfDate,
-        other => StorageError::Other(Box::new(other)),
-    })
-}
+/// Bytes that an entry without context and data takes.
+pub(crate) const EMPTY_ENTRY_LEN: usize = 1;
 
-/// The error for what this adapter cannot have stored.
-pub(crate) fn malformed(what: &str) -> Error {
-    Error::Store(StorageError::Other(format!("what is stored is not {what} of raft").into()))
+/// The stored size of an entry with this context and data.
+pub(crate) fn stored_len(context: &[u8], data: &[u8]) -> usize {
+    let context_len = if context.is_empty() { 0 } else { size_of::<u32>() + context.len() };
+    EMPTY_ENTRY_LEN + context_len + data.len()
 }
 
 /// An entry of raft as the engine stores it.
@@ -36,7 +33,7 @@ pub(crate) fn stored(entry: &Entry) -> seawall::Entry {
     };
     let sync_log = if entry.sync_log { SYNC_LOG } else { 0 };
     let context = if entry.context.is_empty() { 0 } else { CONTEXT };
-    let mut data = Vec::with_capacity(5 + entry.context.len() + entry.data.len());
+    let mut data = Vec::with_capacity(stored_len(&entry.context, &entry.data));
     data.push(kind | sync_log | context);
     if context != 0 {
         let len = u32::try_from(entry.context.len()).expect("a context is below 4 GiB");
@@ -68,11 +65,16 @@ pub(crate) fn found(entry: &seawall::Entry) -> Result<Entry, Error> {
     if flags & CONTEXT != 0 {
         let len = take_u32(&mut rest).ok_or_else(|| malformed("an entry"))?;
         let (context, data) = rest.split_at_checked(len).ok_or_else(|| malformed("an entry"))?;
-        back.context = context.to_vec().into();
+        back.context = from_vec(context.to_vec());
         rest = data;
     }
-    back.data = rest.to_vec().into();
+    back.data = from_vec(rest.to_vec());
     Ok(back)
+}
+
+/// Converts to the type of a bytes field: `Bytes` with the protobuf codec, `Vec<u8>` with prost.
+pub(crate) fn from_vec<T: From<Vec<u8>>>(bytes: Vec<u8>) -> T {
+    bytes.into()
 }
 
 fn take_u32(bytes: &mut &[u8]) -> Option<usize> {
@@ -138,6 +140,7 @@ mod tests {
             entry.data = b"data".to_vec().into();
             let stored = stored(&entry);
             assert_eq!(found(&stored).unwrap(), entry);
+            assert_eq!(stored.data.len(), stored_len(&entry.context, &entry.data));
             assert_eq!(stored.kind == EntryKind::Membership, kind != EntryType::EntryNormal);
             let cut = |len: usize| seawall::Entry { data: stored.data[..len].into(), ..stored.clone() };
             assert!((0..stored.data.len()).all(|len| found(&cut(len)).ok() != Some(entry.clone())));

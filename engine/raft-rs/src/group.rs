@@ -1,58 +1,78 @@
-//! One Raft group: what raft reads, and its snapshots.
+//! The handle of one Raft group: opening it, its snapshots, and its repair.
 //!
-//! I own [`raft::Storage`] over a group of the engine. The configuration of `initial_state` is that of the
-//! snapshot. What readies say is written by the writer.
+//! The calls that raft itself makes are in `storage`. Readies are written by [`Writer`](crate::Writer).
 
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
-use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
+use raft::Result;
+use raft::eraftpb::{ConfState, Entry, Snapshot};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{
-    Claim, Digest, Engine, GroupId, GroupStatus, Index, LogId, Lost, Received, SnapshotReader,
-    SnapshotSender, SnapshotWriter, Vote,
+    Claim, Digest, Engine, Error, GroupId, GroupStatus, Incarnation, Index, LogId, Lost, Received,
+    SnapshotReader, SnapshotSender, SnapshotWriter, Ticket, Vote, WriteBatch,
 };
 
-use crate::convert::{failed, found, found_configuration, malformed, stored, stored_configuration};
+use crate::convert::{stored, stored_configuration, stored_len};
+use crate::error::{failed, snapshot_write_failed};
+use crate::writer::check_durable;
 
+mod storage;
 mod transfer;
 
-/// Snapshots on their way, between raft's calls.
+/// State that the clones of a group share between raft's calls.
 struct Held<V: Vfs> {
-    /// By peer.
+    /// Outgoing snapshots, by peer.
     senders: BTreeMap<u64, SnapshotSender<V>>,
-    /// By the hash of the manifest as it came.
+    /// Incoming snapshots, by the hash of the manifest as it was received.
     received: BTreeMap<Digest, Received<V>>,
+    /// The lowest index of a snapshot that would satisfy the last request that the stored one could not.
+    wanted: u64,
+    /// The first read error that could not be passed to raft, until the application takes it.
+    read_error: Option<raft::Error>,
 }
 
-/// The storage of one Raft group. A clone is the same group.
+/// The [`raft::Storage`] of one Raft group. Clones refer to the same group.
 #[derive(Clone)]
 pub struct Group<V: Vfs = OsVfs> {
-    /// Before the engine, which must be there to give the files back.
+    /// Declared before the engine so that it is dropped first: releasing a snapshot's files needs the engine.
     held: Arc<Mutex<Held<V>>>,
     sends_chunks: bool,
+    /// The applied index and configuration that were given to [`Group::resume_at`].
+    resumed: Option<(u64, ConfState)>,
     pub(crate) engine: Arc<Engine<V>>,
     pub(crate) id: GroupId,
+    pub(crate) incarnation: Incarnation,
     _claim: Arc<Claim>,
 }
 
 impl<V: Vfs> Group<V> {
-    /// A group of an engine, which is made if it is new.
+    /// Opens a group of the engine, and creates it if it does not exist.
     ///
     /// # Errors
-    /// [`seawall::Error::GroupInUse`] while an earlier handle of the group lives, or of writing.
+    /// [`seawall::Error::GroupInUse`] while an earlier handle of the group is alive, or a write error.
     pub fn open(engine: &Arc<Engine<V>>, id: u64) -> seawall::Result<Self> {
         let id = GroupId(id);
         let claim = Arc::new(engine.claim(id)?);
-        match engine.create_group(id) {
-            Ok(()) | Err(seawall::Error::GroupExists { .. }) => {}
-            Err(e) => return Err(e),
+        if engine.group(id).is_err() {
+            match engine.create_group(id) {
+                Ok(()) | Err(Error::GroupExists { .. }) => {}
+                Err(e) => return Err(e),
+            }
         }
-        let held = Arc::new(Mutex::new(Held { senders: BTreeMap::new(), received: BTreeMap::new() }));
-        Ok(Self { held, sends_chunks: false, engine: engine.clone(), id, _claim: claim })
+        let held = Held { senders: BTreeMap::new(), received: BTreeMap::new(), wanted: 0, read_error: None };
+        Ok(Self {
+            held: Arc::new(Mutex::new(held)),
+            sends_chunks: false,
+            resumed: None,
+            engine: engine.clone(),
+            id,
+            incarnation: engine.group(id)?.incarnation,
+            _claim: claim,
+        })
     }
 
     /// The engine that holds the group.
@@ -61,11 +81,11 @@ impl<V: Vfs> Group<V> {
         &self.engine
     }
 
-    /// Gives a new group its first configuration and its first state, as a snapshot at index 1 and term 1.
-    /// Every node of the group begins with the same. `false` if the group has a snapshot already.
+    /// Stores a new group's first configuration and state, as a snapshot at index 1 and term 1. Every node of the group
+    /// must pass the same values. Returns `false`, and does nothing, if the group already has a snapshot.
     ///
     /// # Errors
-    /// Of writing.
+    /// If the snapshot cannot be written.
     pub fn bootstrap(&self, conf: &ConfState, data: &[u8]) -> Result<bool> {
         if self.status()?.snapshot.is_some() {
             return Ok(false);
@@ -73,67 +93,123 @@ impl<V: Vfs> Group<V> {
         self.install(LogId::new(1, 1), conf, data).map(|()| true)
     }
 
-    /// The last index that the snapshot covers: what `Config::applied` must be after a restart.
+    /// Prepares a handle for `RawNode::new` when the state machine is ahead of the snapshot: it is durable itself, or
+    /// only the `RawNode` is being replaced. `conf` is the configuration as of `applied`.
+    ///
+    /// Raft then starts with that configuration, and with a commit index of at least `applied`, whether or not that was
+    /// saved. If [`Group::applied`] is still higher than `applied`, load the state machine from the snapshot.
+    ///
+    /// This waits until all earlier writes are durable, because a new `RawNode` assumes that they are.
     ///
     /// # Errors
-    /// If the group is gone.
-    pub fn applied(&self) -> Result<u64> {
-        Ok(self.status()?.snapshot.map_or(0, |pointer| pointer.id.index.0))
+    /// [`seawall::Error::CommitOutOfRange`] if the log ends before `applied`: the store is older than the state machine.
+    pub fn resume_at(mut self, applied: u64, conf: &ConfState) -> Result<Self> {
+        let status = self.status()?;
+        if applied > status.last.index.0 {
+            let (offered, present, last) = (Index(applied), status.commit, status.last.index);
+            return Err(failed(Error::CommitOutOfRange { group: self.id, offered, present, last }));
+        }
+        self.sync()?;
+        self.resumed = Some((applied, conf.clone()));
+        Ok(self)
     }
 
-    /// Stores a snapshot of the state machine as of an applied entry, with the configuration as of it.
-    /// Durable on return.
+    /// The value for `Config::applied`: the snapshot's index, or the index given to [`Group::resume_at`] if that is higher.
     ///
     /// # Errors
-    /// Of writing; [`StorageError::SnapshotOutOfDate`] if a newer one is there.
+    /// If the group was removed.
+    pub fn applied(&self) -> Result<u64> {
+        let resumed = self.resumed.as_ref().map_or(0, |(applied, _)| *applied);
+        Ok(snapshot_index(&self.status()?).max(resumed))
+    }
+
+    /// Checks the arguments of `RawNode::propose` before they are proposed. It copies nothing, and makes one `statvfs` call.
+    ///
+    /// Only this node's limits are checked, so give all nodes the same `Options` and segment size.
+    ///
+    /// # Errors
+    /// [`seawall::Error::TooLarge`] if the entry can never be stored. [`seawall::Error::NoSpace`] while the disk is
+    /// [low on space](Engine::is_low_on_space). [`seawall::Error::Blocked`] while the group needs repair.
+    pub fn check_proposal(&self, context: &[u8], data: &[u8]) -> Result<()> {
+        let (size, limit) = (stored_len(context, data) as u64, self.engine.max_entry_bytes());
+        if size > limit {
+            return Err(failed(Error::TooLarge { what: "entry", size, limit }));
+        }
+        self.check_unblocked(&self.status()?)?;
+        if self.engine.is_low_on_space() {
+            return Err(failed(Error::NoSpace { doing: "checking a proposal" }));
+        }
+        Ok(())
+    }
+
+    /// The lowest index at which the application should save a new snapshot, if raft is waiting for one.
+    ///
+    /// Raft waits when a follower needs a snapshot and would discard the stored one, because its configuration does not
+    /// include the follower or it is older than the follower requested. Check this after each `Ready`, and save a
+    /// snapshot once the state machine has applied that index.
+    #[must_use]
+    pub fn snapshot_wanted(&self) -> Option<u64> {
+        let wanted = self.held().wanted;
+        (wanted > 0 && wanted > snapshot_index(&self.status().ok()?)).then_some(wanted)
+    }
+
+    /// Stores a snapshot of the state machine and the configuration as of an applied entry. Durable on return.
+    ///
+    /// # Errors
+    /// [`raft::StorageError::SnapshotOutOfDate`] if a newer snapshot is stored, or a write error.
     pub fn save_snapshot(&self, applied: u64, conf: &ConfState, data: &[u8]) -> Result<()> {
         let mut writer = self.snapshot_writer(applied, conf)?;
-        writer.write_all(data)?;
+        writer.write_all(data).map_err(snapshot_write_failed)?;
+        drop(self.admitted()?);
         writer.publish().map(drop).map_err(failed)
     }
 
-    /// As [`Group::save_snapshot`], for one that is too large for memory: write it, then `publish`.
+    /// Like [`Group::save_snapshot`], for a snapshot that is too large for memory: write to it, then call `publish`.
     ///
     /// # Errors
     /// If the log does not have the entry.
     pub fn snapshot_writer(&self, applied: u64, conf: &ConfState) -> Result<SnapshotWriter<'_, V>> {
         let term = self.engine.term(self.id, Index(applied)).map_err(failed)?;
-        self.written(LogId { index: Index(applied), term }, conf, &[])
+        self.begin_snapshot(LogId { index: Index(applied), term }, conf)
     }
 
-    /// The bytes of the stored snapshot.
+    /// Reads the bytes of the stored snapshot.
     ///
     /// # Errors
-    /// If there is none, or its manifest is damaged.
+    /// If there is no snapshot, or its manifest is corrupt.
     pub fn snapshot_reader(&self) -> Result<SnapshotReader<V>> {
+        self.status()?;
         self.engine.snapshot_reader(self.id).map_err(failed)
     }
 
-    /// Removes the entries up to an index, which the snapshot must cover.
+    /// Removes the entries up to and including `upto`, which the snapshot must cover.
     ///
     /// # Errors
-    /// Of writing; if no snapshot covers it.
+    /// If no snapshot covers the index, or a write error.
     pub fn compact(&self, upto: u64) -> Result<()> {
+        self.status()?;
+        drop(self.admitted()?);
         self.engine.compact_prefix(self.id, Index(upto)).map_err(failed)
     }
 
-    /// What the other nodes must commit next, in the data or the context of any entry, if the store is a replacement and
-    /// the group has not caught up. `RawNode::new` fails until this is `None`.
+    /// The token that the other nodes must commit next, in the data or context of any entry, if this store replaces a
+    /// lost one and the group has not caught up. `RawNode::new` fails until this returns `None`.
     ///
     /// # Errors
     /// As [`Engine::rejoin_token`].
     pub fn rejoin_token(&self) -> Result<Option<String>> {
+        self.status()?;
         self.engine.rejoin_token(self.id).map_err(failed)
     }
 
-    /// Gives a recovering group the next entries of a peer, which must know them to be **committed**; before them its
-    /// snapshot, where it has compacted its log. Durable on return. Nothing, for a group that is not recovering.
+    /// Gives a recovering group a peer's next entries, which the peer must know to be **committed**. Pass the peer's
+    /// snapshot too if it has compacted its log. Durable on return. Does nothing if the group is not recovering.
     ///
     /// # Errors
     /// As [`Engine::catch_up`].
     pub fn catch_up(&self, snapshot: Option<&Snapshot>, committed: &[Entry]) -> Result<()> {
-        if let Some(snapshot) = snapshot
-            && self.status()?.recovering
+        if self.status()?.recovering
+            && let Some(snapshot) = snapshot
         {
             self.restore(snapshot)?;
         }
@@ -141,129 +217,104 @@ impl<V: Vfs> Group<V> {
         self.engine.catch_up(self.id, &entries, |entry| Vote::new(entry.id.term.0, 0, [])).map_err(failed)
     }
 
-    /// What the group lacks of what was acknowledged: until this is empty it takes no vote and no entry.
+    /// The entries and the snapshot that are known to be corrupt. Until this is empty, the group stores no vote and no
+    /// entry, and `RawNode::new` fails.
     #[must_use]
     pub fn lost(&self) -> Vec<Lost> {
-        self.engine.lost().into_iter().filter(|lost| lost.group() == Some(self.id)).collect()
+        self.status().map(|status| status.lost).unwrap_or_default()
     }
 
-    /// Gives back an entry that damage took, as a peer has it; `false` if it is whole already.
+    /// Takes the first read error since the last call that was hidden from raft, because raft would have panicked.
+    ///
+    /// Corruption also appears in [`Group::lost`]. Other causes, such as a lack of file descriptors, appear only here and
+    /// in the log. Raft repeats the read by itself, and `has_ready` stays true until the committed entries can be read.
+    #[must_use]
+    pub fn take_read_error(&self) -> Option<raft::Error> {
+        self.held().read_error.take()
+    }
+
+    /// Replaces a corrupt entry with a peer's copy. Returns `false` if the stored entry is intact.
     ///
     /// # Errors
-    /// If it is not the entry that was acknowledged, or of writing.
+    /// If it is not the entry that was stored at this index, or a write error.
     pub fn repair(&self, entry: &Entry) -> Result<bool> {
+        self.status()?;
         self.engine.repair(self.id, &stored(entry)).map_err(failed)
     }
 
-    pub(crate) fn status(&self) -> Result<GroupStatus> {
-        self.engine.group(self.id).map_err(failed)
+    /// Like [`Group::repair`] for each entry, but rewrites each affected segment only once. Returns how many were corrupt.
+    ///
+    /// # Errors
+    /// As [`Group::repair`]. The entries before the one that was refused are still repaired.
+    pub fn repair_range(&self, entries: &[Entry]) -> Result<u64> {
+        self.status()?;
+        self.engine.repair_range(self.id, &entries.iter().map(stored).collect::<Vec<_>>()).map_err(failed)
     }
 
-    /// Installs the snapshot of a peer.
-    pub(crate) fn restore(&self, snapshot: &Snapshot) -> Result<()> {
-        if seawall::is_manifest(&snapshot.data) {
-            return self.install_received(&snapshot.data);
+    /// Installs a peer's snapshot in a blocked group. That repairs a corrupt snapshot, and the corrupt entries that the
+    /// peer's snapshot covers. Returns `false`, and does nothing, if the group is not blocked.
+    ///
+    /// Drop the group's `RawNode` first, and load the state machine from the snapshot before creating a new one.
+    ///
+    /// # Errors
+    /// [`raft::StorageError::SnapshotOutOfDate`] if the snapshot is older than the stored one, or a write error.
+    pub fn repair_with_snapshot(&self, snapshot: &Snapshot) -> Result<bool> {
+        if self.status()?.lost.is_empty() {
+            return Ok(false);
         }
+        self.restore(snapshot).map(|()| true)
+    }
+
+    /// It is an error if the group was removed, even if another one now has its id.
+    pub(crate) fn status(&self) -> Result<GroupStatus> {
+        let status = self.engine.group(self.id).map_err(failed)?;
+        if status.incarnation != self.incarnation {
+            return Err(failed(Error::StaleHandle { group: self.id }));
+        }
+        Ok(status)
+    }
+
+    fn check_unblocked(&self, status: &GroupStatus) -> Result<()> {
+        let blocked = |lost: &Lost| Err(failed(Error::Blocked { group: self.id, lost: lost.clone() }));
+        status.lost.first().map_or(Ok(()), blocked)
+    }
+
+    /// Waits out backpressure, so that a following call of the engine is not refused as overloaded. The ticket covers
+    /// everything that was submitted so far.
+    fn admitted(&self) -> Result<Ticket<V>> {
+        self.engine.write_timeout(WriteBatch::new(), Duration::MAX).map_err(failed)
+    }
+
+    /// Waits until everything that was submitted is durable.
+    pub(crate) fn sync(&self) -> Result<()> {
+        check_durable(self.admitted()?.wait())
+    }
+
+    /// Installs a peer's snapshot.
+    pub(crate) fn restore(&self, snapshot: &Snapshot) -> Result<()> {
         let metadata = snapshot.get_metadata();
-        self.install(LogId::new(metadata.index, metadata.term), metadata.get_conf_state(), &snapshot.data)
+        let id = LogId::new(metadata.index, metadata.term);
+        drop(self.admitted()?);
+        if seawall::is_manifest(&snapshot.data) {
+            return self.install_received(id, &snapshot.data);
+        }
+        self.install(id, metadata.get_conf_state(), &snapshot.data)
     }
 
     /// Switches snapshot, log and configuration in one step. Durable on return.
     fn install(&self, id: LogId, conf: &ConfState, data: &[u8]) -> Result<()> {
-        self.written(id, conf, data)?.install().map(drop).map_err(failed)
+        let mut writer = self.begin_snapshot(id, conf)?;
+        writer.write_all(data).map_err(snapshot_write_failed)?;
+        writer.install().map(drop).map_err(failed)
     }
 
-    /// A snapshot that begins with these bytes and does not count yet.
-    fn written(&self, id: LogId, conf: &ConfState, data: &[u8]) -> Result<SnapshotWriter<'_, V>> {
-        let conf = stored_configuration(conf);
-        let mut writer = self.engine.snapshot_writer(self.id, id, &conf).map_err(failed)?;
-        writer.write_all(data)?;
-        Ok(writer)
-    }
-
-    /// The configuration of the snapshot; the empty one if there is no snapshot.
-    fn configuration(&self) -> Result<ConfState> {
-        match self.engine.snapshot_reader(self.id) {
-            Err(seawall::Error::NoSnapshot { .. }) => Ok(ConfState::default()),
-            Err(e) => Err(failed(e)),
-            Ok(reader) => found_configuration(reader.membership()),
-        }
+    fn begin_snapshot(&self, id: LogId, conf: &ConfState) -> Result<SnapshotWriter<'_, V>> {
+        self.status()?;
+        self.engine.snapshot_writer(self.id, id, &stored_configuration(conf)).map_err(failed)
     }
 }
 
-impl<V: Vfs> Storage for Group<V> {
-    fn initial_state(&self) -> Result<RaftState> {
-        if let Some(lost) = self.lost().into_iter().next() {
-            return Err(failed(seawall::Error::Blocked { group: self.id, lost }));
-        }
-        let status = self.status()?;
-        if status.recovering {
-            return Err(failed(seawall::Error::Recovering { group: self.id }));
-        }
-        let mut hard = HardState::default();
-        if let Some(vote) = &status.vote {
-            hard.term = vote.key.term.0;
-            // Another program than this adapter may have voted in the group.
-            hard.vote = u64::try_from(vote.key.rank).map_err(|_| malformed("a vote"))?;
-        }
-        hard.commit = status.commit.0;
-        Ok(RaftState::new(hard, self.configuration()?))
-    }
-
-    fn entries(
-        &self,
-        low: u64,
-        high: u64,
-        max_size: impl Into<Option<u64>>,
-        _: GetEntriesContext,
-    ) -> Result<Vec<Entry>> {
-        let limit = max_size.into().unwrap_or(u64::MAX);
-        let entries = self.engine.read(self.id, Index(low)..Index(high), limit).map_err(failed)?;
-        entries.iter().map(found).collect()
-    }
-
-    fn term(&self, index: u64) -> Result<u64> {
-        // Nothing precedes a log that begins at 1.
-        Ok(self.engine.term(self.id, Index(index)).map_err(failed)?.0)
-    }
-
-    fn first_index(&self) -> Result<u64> {
-        Ok(self.status()?.first.0)
-    }
-
-    fn last_index(&self) -> Result<u64> {
-        Ok(self.status()?.last.index.0)
-    }
-
-    fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        let unavailable = || Error::Store(StorageError::SnapshotTemporarilyUnavailable);
-        let pointer = self.status()?.snapshot.ok_or_else(unavailable)?;
-        if pointer.id.index.0 < request_index {
-            return Err(unavailable());
-        }
-        // raft-rs asks again after this error, and panics after any other.
-        let later = |e| match e {
-            seawall::Error::OutOfDescriptors { .. } => unavailable(),
-            e => failed(e),
-        };
-        let (spec, data) = if self.sends_chunks {
-            let sender = self.engine.snapshot_sender(self.id).map_err(later)?;
-            let named = (sender.spec().clone(), sender.manifest());
-            self.held().senders.insert(to, sender);
-            named
-        } else {
-            let (reader, mut data) = (self.engine.snapshot_reader(self.id).map_err(later)?, Vec::new());
-            for part in reader.chunks() {
-                data.extend(reader.read_chunk(part).map_err(|fault| later(fault.into()))?);
-            }
-            (reader.spec().clone(), data)
-        };
-        let mut snapshot = Snapshot::default();
-        snapshot.data = data.into();
-        let metadata = snapshot.mut_metadata();
-        metadata.index = spec.id.index.0;
-        metadata.term = spec.id.term.0;
-        metadata.set_conf_state(found_configuration(&spec.membership)?);
-        Ok(snapshot)
-    }
+/// The last index that the snapshot covers, or 0.
+fn snapshot_index(status: &GroupStatus) -> u64 {
+    status.snapshot.map_or(0, |pointer| pointer.id.index.0)
 }

@@ -1,42 +1,83 @@
-//! A [`seawall`] store as the storage of raft-rs (`raft` 0.7), with either codec.
+//! A [`seawall`] store as the storage of raft-rs (`raft` 0.7), with either of its codecs.
 //!
-//! A [`Group`] is the [`raft::Storage`] of one Raft group; a [`Writer`] takes what the readies of any number
-//! of groups say and makes it durable with one sync:
+//! A [`Group`] is the [`raft::Storage`] of one Raft group. A [`Writer`] collects the readies of any number of groups and
+//! makes them durable together, usually with one fsync.
 //!
-//! ```ignore
-//! let mut writer = Writer::new(&engine);
-//! let mut ready = raw.ready();
+//! ```
+//! # use std::sync::Arc;
+//! # use raft::{Config, RawNode, eraftpb::ConfState};
+//! # use seawall::{CreateOptions, Engine, Options};
+//! use seawall_raft::{Group, Writer};
+//! # fn main() -> anyhow::Result<()> {
+//! # let dir = tempfile::tempdir()?;
+//! # let logger = slog::Logger::root(slog::Discard, slog::o!());
+//! # let (send, apply) = (drop::<Vec<raft::eraftpb::Message>>, drop::<Vec<raft::eraftpb::Entry>>);
+//! # Engine::create(&dir, &CreateOptions::new(1, 1))?;
+//! let engine = Arc::new(Engine::open(&dir, Options::default())?.0);
+//! let group = Group::open(&engine, 1)?;
+//! group.bootstrap(&ConfState::from(([1], [])), b"initial state")?;
+//! let config = Config { id: 1, applied: group.applied()?, ..Config::default() };
+//! let mut raw = RawNode::new(&config, group, &logger)?;
+//! raw.campaign()?;
+//!
+//! raw.store().check_proposal(b"", b"a command")?;
+//! raw.propose(Vec::new(), b"a command".to_vec())?;
+//!
+//! let (mut ready, mut writer) = (raw.ready(), Writer::new(&engine));
 //! send(ready.take_messages());
-//! writer.ready(raw.store(), &ready)?;          // and those of other groups
-//! writer.submit()?.wait()?;                    // one sync; none if no ready must be synced
-//! send(ready.take_persisted_messages());       // only now
-//! let light = raw.advance(ready);
+//! writer.ready(raw.store(), &ready)?; // and the readies of other groups
+//! writer.submit()?.wait()?;
+//! send(ready.take_persisted_messages()); // only after `wait`
+//! apply(ready.take_committed_entries());
+//! let mut light = raw.advance(ready);
+//! send(light.take_messages());
+//! apply(light.take_committed_entries());
+//! raw.advance_apply();
+//! # assert_eq!(raw.raft.raft_log.applied, 3);
+//! # Ok(()) }
 //! ```
 //!
-//! With [`Written::on_durable`] in the place of `wait`, and `advance_append_async`, the loop goes on while
-//! the disk works; `on_persist_ready` follows when the callback came.
+//! # Asynchronous readies
 //!
-//! | what raft asks | how it is kept |
+//! Use [`Written::on_durable`] instead of `wait`, call `advance_append_async`, and call `on_persist_ready` after the
+//! callback. A `Ready` with a snapshot is the exception: wait for it and call `advance_apply` before the next `tick` or
+//! `step`, because raft-rs panics if it campaigns in between.
+//!
+//! # Restarting
+//!
+//! The configuration is stored with the snapshot. Load the state machine from the snapshot and pass [`Group::applied`] as
+//! `Config::applied`. Raft then delivers the committed entries after it again, including configuration changes. If the
+//! state machine is durable itself, call [`Group::resume_at`] first. Saving the commit index is optional in both cases.
+//!
+//! # Handling errors
+//!
+//! A failed read does not panic raft. Raft waits and reads again, and the application sees the cause in [`Group::lost`]
+//! or [`Group::take_read_error`]. `has_ready` stays true while committed entries cannot be read, so do not spin on it.
+//!
+//! If a write returns an error, do not advance the `Ready` or send its persisted messages. [`Writer::submit_partial`]
+//! reports which groups were refused, so that the others continue. If [`is_recoverable`] is false, stop the node and
+//! reopen the store. Otherwise [`engine_error`] gives the cause:
+//!
+//! | cause | what to do |
 //! | --- | --- |
-//! | hard state, entries and snapshot are durable before persisted messages go out | `wait`, or the callback |
-//! | a ready that need not be synced is not waited for | [`Written::must_sync`] |
-//! | entries replace those at and above their index | a truncation in the same batch |
-//! | the term and the vote are never older than the snapshot | they are earlier in the stream |
-//! | configuration and snapshot change together | the configuration is part of the snapshot |
-//! | a damaged group takes part in no election | `initial_state` is an error until it is repaired |
-//! | nor does a node that lost its store | `initial_state` is an error until [`Group::catch_up`] has had its tokens |
+//! | `NoSpace` | Save a snapshot and compact. The vote, the entries that fit and their commit index were stored. |
+//! | `OutOfDescriptors` | Try again later. |
+//! | `Blocked` | Fetch what [`Group::lost`] lists from a peer, for [`Group::repair`] or [`Group::repair_with_snapshot`]. |
+//! | `TooLarge` | The entry can never be stored. Call [`Group::check_proposal`] before proposing. |
 //!
-//! After a restart raft begins at the snapshot: give [`Group::applied`] as `Config::applied`, and it hands
-//! out the committed entries that follow, configuration changes among them, once more.
+//! Then either write the same `Ready` again, or drop it and create a new `RawNode` from [`Group::resume_at`]. Prefer the
+//! latter on a full disk: the new node delivers the entries that were stored, and they can be compacted in turn.
 #![expect(
     clippy::field_reassign_with_default,
-    reason = "the codecs generate different structs, which are made alike only this way"
+    reason = "the two codecs generate different structs, and only this form compiles with both"
 )]
 #![deny(missing_docs)]
 
 mod convert;
+mod error;
 mod group;
 mod writer;
 
+pub use error::{engine_error, is_recoverable};
 pub use group::Group;
-pub use writer::{Writer, Written};
+pub use writer::{Refused, Writer, Written};

@@ -1,171 +1,181 @@
-//! The write side: what readies say, as one batch of the engine.
+//! Turns readies into operations of the engine.
 //!
-//! I own the order inside a group's part of a batch: term and vote, then the truncation that makes room, then
-//! the entries, then the commit index. What many groups say is durable with one sync; what is more than one batch
-//! may hold is cut between two groups. I decide nothing about durability: what the engine says is what the host
-//! hears.
+//! The operations of one `Ready` are ordered so that every prefix is a valid state for raft to restart from: term and
+//! vote, the snapshot, the truncation of conflicting entries, the new entries, and last the commit index. `batches` may
+//! therefore split them anywhere.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use raft::eraftpb::{Entry, HardState, Snapshot};
+use raft::eraftpb::{Entry, HardState};
 use raft::{Ready, Result};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Engine, Error, Index, Outcome, Ticket, Vote, WriteBatch};
+use seawall::{Engine, Error, GroupStatus, Index, Lost, Outcome, Ticket, Vote};
 
-use crate::convert::{failed, stored};
+use crate::convert::stored;
+use crate::error::failed;
 use crate::group::Group;
 
-/// How long a batch waits for admission while too much is in flight.
-const PATIENCE: Duration = Duration::from_secs(60);
+mod batches;
 
-/// Collects what readies say. Nothing is written before [`Writer::submit`], but for a snapshot.
+use batches::{Batches, Op};
+
+/// Collects the readies of any number of groups and makes them durable together.
+///
+/// Nothing is written before [`Writer::submit`], unless a `Ready` holds a snapshot.
 #[must_use = "nothing is written before it is submitted"]
 pub struct Writer<V: Vfs = OsVfs> {
-    engine: Arc<Engine<V>>,
-    batch: WriteBatch,
-    /// Where the batch may be cut: the operations up to the end of each call.
-    ends: Vec<usize>,
+    batches: Batches<V>,
     must_sync: bool,
 }
 
+/// A group whose writes were refused, as a whole or in part. Its `Ready` must not be advanced.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Refused {
+    /// The id of the group.
+    pub group: u64,
+    /// The reason, which is always [recoverable](crate::is_recoverable).
+    pub error: raft::Error,
+}
+
 impl<V: Vfs> Writer<V> {
-    /// An empty one.
+    /// Creates an empty writer.
     pub fn new(engine: &Arc<Engine<V>>) -> Self {
-        Self { engine: engine.clone(), batch: WriteBatch::new(), ends: Vec::new(), must_sync: false }
+        Self { batches: Batches::new(engine.clone()), must_sync: false }
     }
 
-    /// Takes what a ready of a group says: hard state, entries and snapshot. A snapshot is installed at once
-    /// and durable on return. At most one ready of a group goes into a writer.
+    /// Adds the hard state, snapshot and entries of a `Ready`. A snapshot is installed at once and is durable on return.
+    ///
+    /// Add at most one `Ready` per group. A `Ready` that was refused may be given to a later writer again.
     ///
     /// # Errors
-    /// Of reading or of installing a snapshot. Then the node must stop.
+    /// If the group is blocked and the `Ready` has a vote or entries, or if the snapshot cannot be installed. Do not
+    /// advance the `Ready` then. After a [recoverable](crate::is_recoverable) error the writer still serves other groups.
     pub fn ready(&mut self, group: &Group<V>, ready: &Ready) -> Result<()> {
+        let mut status = group.status()?;
+        let mut vote = ready.hs().and_then(|hard| changed_vote(&status, hard));
+        let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().get_metadata().index);
+        if snapshot.is_some() {
+            // The vote goes first, so that the stored term is never older than the snapshot.
+            drop(self.batches.write()?);
+            let mut first = Self::new(&group.engine);
+            first.batches.push(group, vote.take().map(Op::Vote));
+            drop(first.submit()?);
+            group.restore(ready.snapshot())?;
+            status = group.status()?;
+        }
+        let last = ready.entries().last().map(|entry| entry.index).or(snapshot);
+        let entries = skip_stored(group, &status, ready.entries());
+        // Raft's log ends at `last`. The store's may be longer, because an install keeps the entries after a matching one.
+        let first_new = entries.first().map(|entry| entry.index).or(last.map(|last| last + 1));
+        let truncate = first_new.map(Index).filter(|from| *from <= status.last.index);
+        if vote.is_some() || !entries.is_empty() {
+            check_unblocked(group, &status, truncate)?;
+        }
+        let commit = ready.hs().map(|hard| hard.commit.min(last.unwrap_or(status.last.index.0)));
+        let ops = (vote.map(Op::Vote).into_iter())
+            .chain(truncate.map(Op::Truncate))
+            .chain(entries.iter().map(|entry| Op::Append(stored(entry))))
+            .chain(commit.map(|index| Op::Commit(Index(index))));
+        self.batches.push(group, ops);
         self.must_sync |= ready.must_sync();
         if let Some(hard) = ready.hs() {
-            self.vote(group, hard)?;
-        }
-        let mut last = group.status()?.last.index.0;
-        if !ready.snapshot().is_empty() {
-            self.install(group, ready.snapshot())?;
-            last = group.status()?.last.index.0;
-        }
-        last = self.take(group, ready.entries())?.unwrap_or(last);
-        if let Some(hard) = ready.hs() {
-            self.raise(group, hard.commit.min(last))?;
             group.drop_received_below(hard.commit);
         }
-        self.end();
         Ok(())
     }
 
-    /// Takes term and vote, for a host that does not work with readies. They must be synced.
+    /// Adds the term and the vote, for an application that does not use [`Writer::ready`]. They will be synced. The commit
+    /// index is not stored: use [`Writer::commit`].
     ///
     /// # Errors
-    /// If the group is gone.
+    /// If the group was removed.
     pub fn hard_state(&mut self, group: &Group<V>, hard: &HardState) -> Result<()> {
+        self.batches.push(group, changed_vote(&group.status()?, hard).map(Op::Vote));
         self.must_sync = true;
-        self.vote(group, hard)?;
-        self.end();
         Ok(())
     }
 
-    /// Takes entries, which replace those at and above the index of the first, for a host that does not work
-    /// with readies; the index of the last. They must be synced.
+    /// Adds entries, for an application that does not use [`Writer::ready`]. They replace all stored entries from the
+    /// first one's index on, and will be synced. Returns the index of the last one.
     ///
     /// # Errors
-    /// If the group is gone.
+    /// If the group was removed.
     pub fn entries(&mut self, group: &Group<V>, entries: &[Entry]) -> Result<Option<u64>> {
-        let last = self.take(group, entries)?;
-        self.end();
-        Ok(last)
-    }
-
-    fn take(&mut self, group: &Group<V>, entries: &[Entry]) -> Result<Option<u64>> {
         let Some(first) = entries.first() else { return Ok(None) };
+        group.status()?;
+        let appends = entries.iter().map(|entry| Op::Append(stored(entry)));
+        self.batches.push(group, [Op::Truncate(Index(first.index))].into_iter().chain(appends));
         self.must_sync = true;
-        if first.index <= group.status()?.last.index.0 {
-            self.batch.truncate_suffix(group.id, Index(first.index));
-        }
-        for entry in entries {
-            self.batch.append(group.id, stored(entry));
-        }
         Ok(entries.last().map(|last| last.index))
     }
 
-    /// Takes the commit index of a light ready. Not worth a sync of its own.
+    /// Adds the commit index of a `LightReady`. This is optional, and does not cause an fsync of its own.
     ///
     /// # Errors
-    /// If the group is gone.
+    /// If the group was removed.
     pub fn commit(&mut self, group: &Group<V>, index: u64) -> Result<()> {
-        self.raise(group, index)?;
-        self.end();
+        group.status()?;
+        self.batches.push(group, [Op::Commit(Index(index))]);
         Ok(())
     }
 
-    /// A call ends: what comes next may go into another batch.
-    fn end(&mut self) {
-        self.ends.push(self.batch.len());
-    }
-
-    fn raise(&mut self, group: &Group<V>, index: u64) -> Result<()> {
-        if index > group.status()?.commit.0 {
-            self.batch.commit(group.id, Index(index));
-        }
-        Ok(())
-    }
-
-    fn vote(&mut self, group: &Group<V>, hard: &HardState) -> Result<()> {
-        let vote = Vote::new(hard.term, u128::from(hard.vote), *b"");
-        // A hard state may differ in its commit index alone.
-        if group.status()?.vote.is_none_or(|present| present != vote) {
-            self.batch.vote(group.id, vote);
-        }
-        Ok(())
-    }
-
-    /// What was collected goes first: term and vote are then never older than the snapshot.
-    fn install(&mut self, group: &Group<V>, snapshot: &Snapshot) -> Result<()> {
-        drop(self.send()?);
-        group.restore(snapshot)
-    }
-
-    /// Writes what was collected, in as many batches as it takes, cut where a call ended.
-    fn send(&mut self) -> Result<Ticket<V>> {
-        self.end();
-        let (mut batch, ends) = (std::mem::take(&mut self.batch), std::mem::take(&mut self.ends));
-        let (mut ends, mut written) = (&ends[..], 0);
-        loop {
-            let (mut calls, mut later) = (ends.len(), WriteBatch::new());
-            while calls > 1 && !self.engine.fits(&batch) {
-                calls /= 2;
-                let mut behind = batch.split_off(ends[calls - 1] - written);
-                behind.join(later);
-                later = behind;
-            }
-            let ticket = self.engine.write_timeout(batch, PATIENCE).map_err(failed)?;
-            if calls == ends.len() {
-                return Ok(ticket);
-            }
-            written = ends[calls - 1];
-            (batch, ends) = (later, &ends[calls..]);
-        }
-    }
-
-    /// Submits what was collected: as one atomic batch, or, if that is too large, as several that are cut between
-    /// the calls that collected them, in their order. It is readable on return; what is durable of it is so from
-    /// its beginning.
+    /// Submits everything that was added. It can be read through [`raft::Storage`] on return.
+    ///
+    /// It is one atomic batch if it fits the engine's limits. Otherwise it is split, and a crash keeps a prefix. Under
+    /// backpressure this call waits without a time limit; [`Engine::abandon_on_stall`] ends the wait for a hung disk.
     ///
     /// # Errors
-    /// If the engine refuses it, in part or poisoned. Then the node must stop.
-    pub fn submit(mut self) -> Result<Written<V>> {
-        let ticket = self.send()?;
-        Ok(Written { ticket, must_sync: self.must_sync })
+    /// If any group is refused (see [`Writer::submit_partial`]), or the store has failed. Advance none of the readies then.
+    pub fn submit(self) -> Result<Written<V>> {
+        let (written, refused) = self.submit_partial()?;
+        refused.into_iter().next().map_or(Ok(written), |first| Err(first.error))
+    }
+
+    /// Like [`Writer::submit`], but a [recoverable](crate::is_recoverable) error affects only its own group. The
+    /// [`Written`] covers every group that is not in the returned list.
+    ///
+    /// A refused group still gets as much stored as possible, and that is durable on return. On a full disk this is its
+    /// vote, the entries that fit and the commit index up to them, so that it can apply them, snapshot and compact.
+    ///
+    /// # Errors
+    /// If the store has failed, or the writes break Raft's rules. Advance none of the readies then.
+    pub fn submit_partial(mut self) -> Result<(Written<V>, Vec<Refused>)> {
+        let ticket = self.batches.write()?;
+        let refused = self.batches.into_refused();
+        if !refused.is_empty() {
+            check_durable(ticket.wait())?;
+        }
+        Ok((Written { ticket, must_sync: self.must_sync }, refused))
     }
 }
 
-/// What was submitted.
+/// The vote to store, unless the hard state differs only in its commit index.
+fn changed_vote(status: &GroupStatus, hard: &HardState) -> Option<Vote> {
+    Some(Vote::new(hard.term, u128::from(hard.vote), [])).filter(|vote| status.vote.as_ref() != Some(vote))
+}
+
+/// Skips the entries that an earlier attempt at the same `Ready` stored. They may be committed, so they cannot be replaced.
+fn skip_stored<'a, V: Vfs>(group: &Group<V>, status: &GroupStatus, entries: &'a [Entry]) -> &'a [Entry] {
+    let is_stored = |entry: &&Entry| {
+        entry.index <= status.commit.0
+            && group.engine.term(group.id, Index(entry.index)).is_ok_and(|term| term.0 == entry.term)
+    };
+    &entries[entries.iter().take_while(is_stored).count()..]
+}
+
+/// Refuses a group with corruption, unless the truncation removes all of it.
+fn check_unblocked<V: Vfs>(group: &Group<V>, status: &GroupStatus, truncate: Option<Index>) -> Result<()> {
+    let is_removed =
+        |lost: &Lost| matches!((lost, truncate), (Lost::Entries { from, .. }, Some(cut)) if cut <= *from);
+    let Some(lost) = status.lost.iter().find(|lost| !is_removed(lost)) else { return Ok(()) };
+    // The application may now replace its `RawNode`, and a new one assumes that the whole log is durable.
+    group.sync()?;
+    Err(failed(Error::Blocked { group: group.id, lost: lost.clone() }))
+}
+
+/// Writes that were submitted and may not be durable yet.
 #[must_use = "persisted messages may go out only when this is durable"]
 pub struct Written<V: Vfs = OsVfs> {
     ticket: Ticket<V>,
@@ -173,33 +183,33 @@ pub struct Written<V: Vfs = OsVfs> {
 }
 
 impl<V: Vfs> Written<V> {
-    /// Whether a ready of the batch must be durable before raft goes on.
+    /// Whether any of the writes must be durable before raft continues.
     #[must_use]
     pub fn must_sync(&self) -> bool {
         self.must_sync
     }
 
-    /// Waits until the batch is durable, if a ready of it must be; otherwise it returns at once, and the batch
-    /// goes along with the next sync ([`Ticket::defer`]).
+    /// Waits until the writes are durable. If none of them [must be](Self::must_sync), it returns at once and they
+    /// become durable with the next fsync ([`Ticket::defer`]).
     ///
     /// # Errors
-    /// If it is not durable. Then the node must stop: no persisted message may go out.
+    /// If the store has failed. Send no persisted message; stop the node and reopen the store.
     pub fn wait(self) -> Result<()> {
         if self.must_sync {
-            return settled(self.ticket.wait());
+            return check_durable(self.ticket.wait());
         }
         self.ticket.defer();
         Ok(())
     }
 
-    /// Calls back exactly once when the batch is durable, or with the error that keeps it from it: on the
-    /// engine's own thread, in the order of submission.
+    /// Calls `callback` exactly once, when the writes are durable or the store has failed. Callbacks run on a thread of
+    /// the engine, in the order of submission.
     pub fn on_durable(self, callback: impl FnOnce(Result<()>) + Send + 'static) {
-        self.ticket.on_durable(move |outcome| callback(settled(outcome)));
+        self.ticket.on_durable(move |outcome| callback(check_durable(outcome)));
     }
 }
 
-fn settled(outcome: Outcome) -> Result<()> {
+pub(crate) fn check_durable(outcome: Outcome) -> Result<()> {
     match outcome {
         Outcome::Durable => Ok(()),
         outcome => {

@@ -17,6 +17,8 @@ use seawall::vfs::mem::{Call, CallKind, Content, Fault, MemVfs, SyncFailure};
 use seawall::{CreateOptions, Engine, EntryKind, GroupId, Index, Options};
 use seawall_raft::{Group, Writer};
 
+mod faults;
+
 const PATIENCE: Duration = Duration::from_secs(10);
 
 type Raw = RawNode<Group<MemVfs>>;

@@ -1,7 +1,7 @@
-//! A snapshot of any size between two nodes: raft's message carries the manifest, and the chunks go before it.
+//! Chunked snapshot transfer: raft's message carries only the manifest, and the application sends the chunks first.
 //!
-//! I own what is held between raft's calls. A leader keeps the snapshot that raft named until the host takes its sender. A
-//! follower keeps what has arrived until raft has installed it or has committed more. I know no transport.
+//! The leader keeps the snapshot that raft chose until the application takes its sender. The follower keeps a received
+//! snapshot until raft installs it or commits past it.
 
 use std::sync::{MutexGuard, PoisonError};
 
@@ -11,27 +11,30 @@ use seawall::vfs::Vfs;
 use seawall::{Digest, Error, LogId, Refusal, SnapshotSender};
 
 use super::{Group, Held};
-use crate::convert::{failed, stored_configuration};
+use crate::convert::stored_configuration;
+use crate::error::failed;
 
 impl<V: Vfs> Group<V> {
-    /// Lets each `MsgSnapshot` of this node carry a manifest in the place of the bytes. The host holds the message back, and
-    /// takes the [`sender`](Self::sender). On the follower it calls [`offer`](Self::offer), [`put`](Self::put) for each missing
-    /// chunk and [`finish`](Self::finish), and only then `step`. After an error it reports `SnapshotStatus::Failure`: raft
-    /// tries again, and the transfer goes on where it was.
+    /// Makes each `MsgSnapshot` of this node carry a manifest instead of the snapshot's bytes.
+    ///
+    /// The application holds the message back and takes the [`sender`](Self::sender). On the follower it calls
+    /// [`offer`](Self::offer), [`put`](Self::put) for each missing chunk and [`finish`](Self::finish), and only then `step`.
+    /// After an error it reports `SnapshotStatus::Failure`. Raft then tries again, and the transfer resumes where it stopped.
     #[must_use]
     pub fn in_chunks(mut self) -> Self {
         self.sends_chunks = true;
         self
     }
 
-    /// Takes the sender for the last `MsgSnapshot` to a peer. It has that snapshot also if a newer one was saved since.
+    /// Takes the sender for the last `MsgSnapshot` to a peer. It still has that snapshot if a newer one was saved since.
     #[must_use]
     pub fn sender(&self, to: u64) -> Option<SnapshotSender<V>> {
         self.held().senders.remove(&to)
     }
 
-    /// The chunks that this node lacks of a message's snapshot; none if it has a newer one. Blocks, as `put` and `finish` do:
-    /// call them on a clone, beside raft's loop.
+    /// Returns the chunks of a message's snapshot that this node lacks, or none if it has a newer snapshot.
+    ///
+    /// This call, `put` and `finish` block on the disk. Call them on a clone of the group, outside raft's loop.
     ///
     /// # Errors
     /// As [`seawall::SnapshotReceiver::offer`].
@@ -50,32 +53,42 @@ impl<V: Vfs> Group<V> {
         self.engine.snapshot_receiver(self.id).put(chunk).map(drop).map_err(failed)
     }
 
-    /// Raft may have the message now. If a ready then has the snapshot, [`Writer::ready`](crate::Writer::ready) installs it with
-    /// one record, and the state machine takes the bytes from [`snapshot_reader`](Self::snapshot_reader).
+    /// Completes the transfer, after which the message may be passed to `step`.
+    ///
+    /// If a `Ready` then holds the snapshot, [`Writer::ready`](crate::Writer::ready) installs it, and the state machine
+    /// reads the bytes from [`snapshot_reader`](Self::snapshot_reader).
     ///
     /// # Errors
-    /// As [`seawall::SnapshotReceiver::finish`]; if the manifest is not of the message's index, term and configuration.
+    /// As [`seawall::SnapshotReceiver::finish`], or if the manifest's index, term or configuration differs from the message's.
     pub fn finish(&self, snapshot: &Snapshot) -> Result<()> {
-        let said = snapshot.get_metadata();
-        let id = LogId::new(said.index, said.term);
+        let metadata = snapshot.get_metadata();
+        let id = LogId::new(metadata.index, metadata.term);
         let received = match self.engine.snapshot_receiver(self.id).finish(&snapshot.data) {
             // Raft ignores it, and tells the leader how far this node is.
             Err(Error::StaleSnapshot { offered, .. }) if offered == id => return Ok(()),
             received => received.map_err(failed)?,
         };
         if (received.spec().id, &received.spec().membership)
-            != (id, &stored_configuration(said.get_conf_state()))
+            != (id, &stored_configuration(metadata.get_conf_state()))
         {
-            return Err(self.refused(Refusal::Malformed("it is not of the message that carries it")));
+            return Err(self.refused(Refusal::Malformed("it does not match the message that carries it")));
         }
         self.held().received.insert(Digest::of(&snapshot.data), received);
         Ok(())
     }
 
-    pub(crate) fn install_received(&self, manifest: &[u8]) -> Result<()> {
+    /// Installs a snapshot that [`finish`](Self::finish) accepted. A repeated call, for a retried `Ready`, does nothing.
+    pub(crate) fn install_received(&self, id: LogId, manifest: &[u8]) -> Result<()> {
         let received = self.held().received.remove(&Digest::of(manifest));
-        let received = received.ok_or_else(|| self.refused(Refusal::NotOffered))?;
+        let Some(received) = received else {
+            return if self.is_installed(id)? { Ok(()) } else { Err(self.refused(Refusal::NotOffered)) };
+        };
         self.engine.snapshot_receiver(self.id).install(received).map(drop).map_err(failed)
+    }
+
+    fn is_installed(&self, id: LogId) -> Result<bool> {
+        let status = self.status()?;
+        Ok(status.purged == id && status.snapshot.is_some_and(|pointer| pointer.id == id))
     }
 
     /// Raft installs no snapshot below its commit index.

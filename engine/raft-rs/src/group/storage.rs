@@ -1,0 +1,235 @@
+//! The implementation of [`raft::Storage`].
+//!
+//! raft-rs panics on most storage errors, and which ones it accepts depends on why it reads. A failed read is therefore
+//! reported to the application (`Group::lost`, `Group::take_read_error`), and raft gets an answer that makes it wait:
+//!
+//! | raft reads | answer after a failed read | effect |
+//! | --- | --- | --- |
+//! | entries for a follower | `LogTemporarilyUnavailable` | it reads again after the next heartbeat |
+//! | committed entries for a `Ready` | the entries before the failure, possibly none | the next `Ready` reads again |
+//! | unapplied entries, to look for a configuration change | a placeholder configuration change | it does not campaign |
+//! | the snapshot | `SnapshotTemporarilyUnavailable` | it reads again after the next heartbeat |
+//!
+//! Terms and the log's bounds come from the engine's memory, so corruption and descriptors do not affect them.
+
+use std::ops::{ControlFlow, Range};
+
+use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
+use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
+use seawall::vfs::Vfs;
+use seawall::{EntryKind, GroupStatus, Index, Lost, SnapshotSpec};
+
+use super::{Group, snapshot_index};
+use crate::convert::{found, found_configuration, from_vec};
+use crate::error::{failed, malformed};
+
+/// Why `Storage::entries` was called.
+enum Purpose {
+    /// The caller accepts `LogTemporarilyUnavailable`.
+    Send,
+    /// Raft passes the entries to the application as committed.
+    Apply,
+    /// Raft only counts the configuration changes among the entries.
+    FindConfChange,
+    /// The application is reading, and gets the real error.
+    Application,
+}
+
+impl Purpose {
+    /// Apart from `can_async`, raft-rs 0.7 exposes the purpose only through `Debug`. `tests/faults` covers each name.
+    fn of(context: &GetEntriesContext) -> Self {
+        if context.can_async() {
+            return Self::Send;
+        }
+        match format!("{context:?}").as_str() {
+            "GetEntriesContext(GenReady)" => Self::Apply,
+            "GetEntriesContext(TransferLeader)" | "GetEntriesContext(CommitByVote)" => Self::FindConfChange,
+            _ => Self::Application,
+        }
+    }
+}
+
+impl<V: Vfs> Storage for Group<V> {
+    fn initial_state(&self) -> Result<RaftState> {
+        let status = self.status()?;
+        self.check_unblocked(&status)?;
+        if status.recovering {
+            return Err(failed(seawall::Error::Recovering { group: self.id }));
+        }
+        let mut hard = HardState::default();
+        if let Some(vote) = &status.vote {
+            hard.term = vote.key.term.0;
+            // A program other than this adapter may have stored the vote.
+            hard.vote = u64::try_from(vote.key.rank).map_err(|_| malformed("a vote"))?;
+        }
+        hard.commit = self.known_commit(&status)?;
+        Ok(RaftState::new(hard, self.initial_configuration(&status)?))
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: impl Into<Option<u64>>,
+        context: GetEntriesContext,
+    ) -> Result<Vec<Entry>> {
+        let (range, limit) = (Index(low)..Index(high), max_size.into().unwrap_or(u64::MAX));
+        let read = self.engine.read(self.id, range.clone(), limit).map_err(failed);
+        let error = match read.and_then(|entries| entries.iter().map(found).collect()) {
+            Err(error @ Error::Store(StorageError::Other(_))) => error,
+            entries_or_out_of_bounds => return entries_or_out_of_bounds,
+        };
+        let answer = match Purpose::of(&context) {
+            Purpose::Application => return Err(error),
+            Purpose::Send => Err(Error::Store(StorageError::LogTemporarilyUnavailable)),
+            Purpose::Apply => Ok(self.readable_prefix(range, limit)),
+            Purpose::FindConfChange => {
+                let mut placeholder = Entry::default();
+                placeholder.set_entry_type(EntryType::EntryConfChangeV2);
+                placeholder.index = low;
+                Ok(vec![placeholder])
+            }
+        };
+        self.report(error);
+        answer
+    }
+
+    fn term(&self, index: u64) -> Result<u64> {
+        Ok(self.engine.term(self.id, Index(index)).map_err(failed)?.0)
+    }
+
+    fn first_index(&self) -> Result<u64> {
+        Ok(self.status()?.first.0)
+    }
+
+    fn last_index(&self) -> Result<u64> {
+        Ok(self.status()?.last.index.0)
+    }
+
+    /// Returns the stored snapshot, unless the peer `to` would discard it: see [`Group::snapshot_wanted`].
+    ///
+    /// To read the snapshot whatever its configuration, pass 0 or the store's own node id as `to`.
+    fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
+        let usable = self.status().and_then(|status| self.usable_snapshot(&status, request_index, to));
+        let usable = usable.unwrap_or_else(|error| {
+            self.report(error);
+            None
+        });
+        usable.ok_or(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
+    }
+}
+
+impl<V: Vfs> Group<V> {
+    /// The highest index that is known to be committed. Saving the commit index is optional, so the stored one may lag.
+    fn known_commit(&self, status: &GroupStatus) -> Result<u64> {
+        // Only committed entries are applied. Raft panics if the commit index is below `Config::applied`.
+        let commit = status.commit.0.max(self.applied()?.min(status.last.index.0));
+        // A leader appends a configuration change only after it has applied the previous one, so all but the last in the
+        // log are committed. A node that forgot this could campaign with a configuration that is two changes old, whose
+        // majorities need not overlap those of the current one.
+        let (mut last_change, mut committed) = (commit, commit);
+        let scanned = self.engine.scan(self.id, Index(commit + 1)..status.last.index.next(), |entry| {
+            if entry.kind == EntryKind::Membership {
+                committed = std::mem::replace(&mut last_change, entry.id.index.0);
+            }
+            ControlFlow::Continue(())
+        });
+        match scanned {
+            // A poisoned store cannot save a vote, so the node cannot campaign.
+            Ok(()) | Err(seawall::Error::Poisoned { .. }) => Ok(committed),
+            Err(error) => self.check_unblocked(&self.status()?).and(Err(failed(error))),
+        }
+    }
+
+    /// The configuration as of [`Group::applied`]. It is empty for a group without a snapshot.
+    fn initial_configuration(&self, status: &GroupStatus) -> Result<ConfState> {
+        if let Some((applied, conf)) = &self.resumed
+            && *applied > snapshot_index(status)
+        {
+            return Ok(conf.clone());
+        }
+        match self.engine.snapshot_reader(self.id) {
+            Err(seawall::Error::NoSnapshot { .. }) => Ok(ConfState::default()),
+            Err(e) => Err(failed(e)),
+            Ok(reader) => found_configuration(reader.membership()),
+        }
+    }
+
+    /// The entries of a range up to the first that cannot be read, within the size limit.
+    fn readable_prefix(&self, range: Range<Index>, mut limit: u64) -> Vec<Entry> {
+        let mut entries = Vec::new();
+        // The caller has already seen the error that ends this scan.
+        let _ = self.engine.scan(self.id, range, |view| {
+            let entry =
+                seawall::Entry { id: view.id, leader: view.leader, kind: view.kind, data: view.data.into() };
+            match found(&entry) {
+                Ok(decoded) if entry.cost() <= limit || entries.is_empty() => entries.push(decoded),
+                _ => return ControlFlow::Break(()),
+            }
+            limit = limit.saturating_sub(entry.cost());
+            ControlFlow::Continue(())
+        });
+        entries
+    }
+
+    /// The stored snapshot, if it is intact and the peer would accept it.
+    fn usable_snapshot(&self, status: &GroupStatus, request_index: u64, to: u64) -> Result<Option<Snapshot>> {
+        if let Some(lost) = status.lost.iter().find(|lost| matches!(lost, Lost::SnapshotPointer { .. })) {
+            return Err(failed(seawall::Error::Blocked { group: self.id, lost: lost.clone() }));
+        }
+        if status.snapshot.is_none() {
+            self.want_snapshot(request_index.max(1), to);
+            return Ok(None);
+        }
+        if self.sends_chunks {
+            let sender = self.engine.snapshot_sender(self.id).map_err(failed)?;
+            let Some(mut snapshot) = self.offer_to(sender.spec(), request_index, to)? else {
+                return Ok(None);
+            };
+            snapshot.data = from_vec(sender.manifest());
+            self.held().senders.insert(to, sender);
+            return Ok(Some(snapshot));
+        }
+        let reader = self.engine.snapshot_reader(self.id).map_err(failed)?;
+        let Some(mut snapshot) = self.offer_to(reader.spec(), request_index, to)? else { return Ok(None) };
+        let mut data = Vec::new();
+        for chunk in reader.chunks() {
+            data.extend(reader.read_chunk(chunk).map_err(|fault| failed(fault.into()))?);
+        }
+        snapshot.data = from_vec(data);
+        Ok(Some(snapshot))
+    }
+
+    /// A snapshot with only its metadata, or `None` if the peer would discard it.
+    fn offer_to(&self, spec: &SnapshotSpec, request_index: u64, to: u64) -> Result<Option<Snapshot>> {
+        let (index, conf) = (spec.id.index.0, found_configuration(&spec.membership)?);
+        let is_local = to == 0 || to == self.engine.identity().node;
+        // The same test as in `Raft::restore`.
+        let is_member =
+            [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|ids| ids.contains(&to));
+        if index < request_index || !(is_local || is_member) {
+            self.want_snapshot(request_index.max(index + 1), to);
+            return Ok(None);
+        }
+        let mut snapshot = Snapshot::default();
+        let metadata = snapshot.mut_metadata();
+        (metadata.index, metadata.term) = (index, spec.id.term.0);
+        metadata.set_conf_state(conf);
+        Ok(Some(snapshot))
+    }
+
+    fn want_snapshot(&self, index: u64, peer: u64) {
+        if std::mem::replace(&mut self.held().wanted, index) != index {
+            tracing::info!(group = self.id.0, peer, index, "a peer needs a newer snapshot; save one");
+        }
+    }
+
+    /// Keeps an error for [`Group::take_read_error`]. Raft repeats a failed read often, so only the kept error is logged.
+    fn report(&self, error: Error) {
+        let mut held = self.held();
+        if held.read_error.is_none() {
+            tracing::warn!(group = self.id.0, %error, "a read for raft failed and will be retried");
+            held.read_error = Some(error);
+        }
+    }
+}
