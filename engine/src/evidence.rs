@@ -8,10 +8,14 @@
 //! there it writes again with its first event, for it may be in the cache only (L3). I do not know which
 //! acts need an event (see recovery, log and engine).
 //!
+//! A file that was lost, or that has holes, needs new blocks. On a full disk an event that cannot be written is logged
+//! and dropped, so that the store still opens and still blocks a corrupt group. Only a repair that the application
+//! asked for is refused then. Each later event tries to write the file again.
+//!
 //! What consensus asked for (a truncation, a compaction, an install) is its own evidence in the log.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub(crate) use seawall_format::evidence::{Act, Event, Evidence, FILE_LEN, NAME, Noted, SLOTS};
 use seawall_format::evidence::{NOTHING, SECOND_RING, Slot, encode, examine, place};
@@ -20,7 +24,9 @@ use crate::error::{Error, Result};
 use crate::planted::Bug;
 use crate::sync::{Mutex, lock};
 use crate::types::Epoch;
-use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, write_all_at};
+use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_exact_at, write_all_at};
+
+const DOING: &str = "writing evidence";
 
 /// Reads the file. What is damaged is in the answer, not an error.
 pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Evidence> {
@@ -52,12 +58,13 @@ fn missing() -> Evidence {
 
 /// The open file, ready to take the next event from whoever has one.
 pub(crate) struct Journal<V: Vfs> {
-    file: V::File,
+    vfs: V,
     store: [u8; 16],
     epoch: Epoch,
     newest: AtomicU64,
-    /// Held while an event is written and synced.
-    end: Mutex<End>,
+    is_incomplete: AtomicBool,
+    /// Held while an event is written and synced. The file is `None` while there is no space to create it.
+    end: Mutex<(Option<V::File>, End)>,
 }
 
 /// What the next event goes on from.
@@ -73,9 +80,26 @@ struct End {
 impl<V: Vfs> Journal<V> {
     /// Makes the file. Its first event makes it durable, but for its name.
     pub(crate) fn create(vfs: &V, store: &[u8; 16], epoch: Epoch) -> io::Result<Self> {
+        Ok(Self::after(vfs, Some(Self::zero_fill(vfs)?), store, epoch, 0, End::default()))
+    }
+
+    fn zero_fill(vfs: &V) -> io::Result<V::File> {
         let file = vfs.create(NAME)?;
         write_all_at::<V>(&file, &vec![0; usize::try_from(FILE_LEN).expect("small")], 0)?;
-        Ok(Self::after(file, store, epoch, 0, End::default()))
+        Ok(file)
+    }
+
+    /// Replaces what is left of the file by an empty one with a durable name. `None` if there is no space for it.
+    fn recreate(vfs: &V) -> io::Result<Option<V::File>> {
+        let remove = || match vfs.remove(NAME) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        };
+        remove()?;
+        match Self::zero_fill(vfs) {
+            Err(e) if is_full(&e) => remove().map(|()| None),
+            file => file.and_then(|file| vfs.sync_dir("").map(|()| Some(file))),
+        }
     }
 
     /// Opens the file to go on after `found`; makes it again, durably, if it is missing. `reached` is the
@@ -89,13 +113,7 @@ impl<V: Vfs> Journal<V> {
     ) -> io::Result<Self> {
         let newest = found.newest().max(reached);
         if found.missing {
-            match vfs.remove(NAME) {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-                _ => {}
-            }
-            let made = Self::create(vfs, store, epoch)?;
-            vfs.sync_dir("")?;
-            return Ok(Self { newest: newest.into(), ..made });
+            return Ok(Self::after(vfs, Self::recreate(vfs)?, store, epoch, newest, End::default()));
         }
         let file = vfs.open(NAME, Access::ReadWrite)?;
         assert_eq!(found.events.len(), found.slots.len(), "each event has its bytes");
@@ -106,11 +124,17 @@ impl<V: Vfs> Journal<V> {
         let head = last.map_or(NOTHING, |(_, slot)| *blake3::hash(slot).as_bytes());
         let of_this = found.events.iter().filter(|noted| noted.epoch == epoch);
         let tried = of_this.map(|noted| noted.event.clone()).collect();
-        Ok(Self::after(file, store, epoch, newest, End { head, unsettled, tried }))
+        Ok(Self::after(vfs, Some(file), store, epoch, newest, End { head, unsettled, tried }))
     }
 
-    fn after(file: V::File, store: &[u8; 16], epoch: Epoch, newest: u64, end: End) -> Self {
-        Self { file, store: *store, epoch, newest: newest.into(), end: Mutex::new(end) }
+    fn after(vfs: &V, file: Option<V::File>, store: &[u8; 16], epoch: Epoch, newest: u64, end: End) -> Self {
+        let (is_incomplete, end) = (file.is_none().into(), Mutex::new((file, end)));
+        Self { vfs: vfs.clone(), store: *store, epoch, newest: newest.into(), is_incomplete, end }
+    }
+
+    /// Whether the file or an event could not be written because the disk was full.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.is_incomplete.load(Ordering::Relaxed)
     }
 
     /// The number of the newest event, which is durable.
@@ -120,32 +144,62 @@ impl<V: Vfs> Journal<V> {
     }
 
     /// Writes an event down, unless an open that was cut short did. Durable on return; only then may the act be done.
+    /// An event that finds no space is dropped, unless its act can be refused.
     pub(crate) fn note(&self, event: Event) -> Result<()> {
-        let mut end = lock(&self.end);
-        let write = |slots: &[_]| self.write(slots).map_err(Error::space("writing evidence", NAME));
-        // What was there is whole in both rings before anything follows it.
-        write(&std::mem::take(&mut end.unsettled))?;
-        if end.tried.contains(&event) {
+        if self.append(&event).map_err(Error::space(DOING, NAME))? {
             return Ok(());
         }
-        tracing::warn!(act = ?event.act, what = event.text, "evidence");
-        metrics::counter!("seawall_evidence_events").increment(1);
-        let noted = Noted { sequence: self.newest() + 1, epoch: self.epoch, event };
-        let raw = encode(&noted, &self.store, &end.head);
-        write(&[(noted.sequence, raw)])?;
-        let before = self.newest.swap(noted.sequence, Ordering::AcqRel);
-        assert_eq!(before + 1, noted.sequence, "events are numbered one by one");
-        end.head = *blake3::hash(&raw).as_bytes();
+        if matches!(event.act, Act::Created | Act::Restored | Act::RestoredChunk) {
+            return Err(Error::NoSpace { doing: DOING });
+        }
+        tracing::warn!(act = ?event.act, what = event.text, "the disk is full; an event is not in the audit log");
+        self.is_incomplete.store(true, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Writes slots into both rings and syncs them.
-    fn write(&self, slots: &[(u64, Slot)]) -> io::Result<()> {
-        for (sequence, slot) in slots {
-            write_all_at::<V>(&self.file, slot, place(*sequence))?;
-            write_all_at::<V>(&self.file, slot, SECOND_RING + place(*sequence))?;
+    /// Returns `false` if there is no space.
+    fn append(&self, event: &Event) -> io::Result<bool> {
+        let (file, end) = &mut *lock(&self.end);
+        if file.is_none() {
+            *file = Self::recreate(&self.vfs)?;
         }
-        if slots.is_empty() || V::planted(Bug::EvidenceNotSynced) { Ok(()) } else { self.file.sync_data() }
+        let Some(file) = file else { return Ok(false) };
+        // What was there is whole in both rings before anything follows it.
+        if !Self::write(file, &end.unsettled)? {
+            return Ok(false);
+        }
+        end.unsettled = Vec::new();
+        if end.tried.contains(event) {
+            return Ok(true);
+        }
+        tracing::warn!(act = ?event.act, what = event.text, "evidence");
+        metrics::counter!("seawall_evidence_events").increment(1);
+        let noted = Noted { sequence: self.newest() + 1, epoch: self.epoch, event: event.clone() };
+        let raw = encode(&noted, &self.store, &end.head);
+        if !Self::write(file, &[(noted.sequence, raw)])? {
+            return Ok(false);
+        }
+        let before = self.newest.swap(noted.sequence, Ordering::AcqRel);
+        assert_eq!(before + 1, noted.sequence, "events are numbered one by one");
+        end.head = *blake3::hash(&raw).as_bytes();
+        Ok(true)
+    }
+
+    /// Writes slots into both rings and syncs them. Returns `false` if a write finds no space.
+    fn write(file: &V::File, slots: &[(u64, Slot)]) -> io::Result<bool> {
+        let written = slots.iter().try_for_each(|(sequence, slot)| {
+            write_all_at::<V>(file, slot, place(*sequence))?;
+            write_all_at::<V>(file, slot, SECOND_RING + place(*sequence))
+        });
+        match written {
+            Err(e) if is_full(&e) => return Ok(false),
+            written => written?,
+        }
+        if slots.is_empty() || V::planted(Bug::EvidenceNotSynced) {
+            Ok(true)
+        } else {
+            file.sync_data().map(|()| true)
+        }
     }
 }
 

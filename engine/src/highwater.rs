@@ -5,6 +5,9 @@
 //! newest one is gone. (H2) It has two slots 4 KiB apart, written and synced one after the other; the
 //! higher that holds counts, so neither a crash nor one fault takes both. I do not know what a segment
 //! holds, nor what to make of a gap (see recovery). (H3) Its position is a mark like those in frames.
+//!
+//! A file that was lost or cut short needs new blocks. On a full disk it stays behind, which is safe: it may always
+//! show less than the log. Each later raise tries again.
 
 use std::io;
 
@@ -14,7 +17,7 @@ use seawall_format::layout::Field;
 
 use crate::error::{Error, Result};
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, write_all_at};
+use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_exact_at, write_all_at};
 
 /// Reads the file; `None` if it is missing or neither slot holds.
 pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Option<HighWater>> {
@@ -42,7 +45,8 @@ pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) ->
 
 /// The open file. Raised by whoever knows of more, in any order; it never goes back.
 pub(crate) struct HighWaterFile<V: Vfs> {
-    file: V::File,
+    /// `None` if there was no space to create it.
+    file: Option<V::File>,
     store: [u8; 16],
     reached: Mutex<HighWater>,
 }
@@ -52,22 +56,33 @@ impl<V: Vfs> HighWaterFile<V> {
     pub(crate) fn create(vfs: &V, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
         let file = vfs.create(NAME)?;
         file.set_len(FILE_LEN)?;
-        let file = Self { file, store: *store, reached: Mutex::default() };
+        let file = Self { file: Some(file), store: *store, reached: Mutex::default() };
         file.raise(high)?;
-        Ok(file)
+        if file.is_incomplete() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(file) }
     }
 
     /// Opens the file for writing; makes it again, durably, if it is missing. The next raise writes it
     /// whatever it holds.
     pub(crate) fn open_or_create(vfs: &V, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
-        match vfs.open(NAME, Access::ReadWrite) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                let file = Self::create(vfs, store, high)?;
-                vfs.sync_dir("")?;
-                Ok(file)
-            }
-            other => Ok(Self { file: other?, store: *store, reached: Mutex::default() }),
+        let open = || match vfs.open(NAME, Access::ReadWrite) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+            other => other.map(Some),
+        };
+        let with = |file| Self { file, store: *store, reached: Mutex::default() };
+        if let Some(file) = open()? {
+            return Ok(with(Some(file)));
         }
+        let file = match Self::create(vfs, store, high) {
+            Err(e) if is_full(&e) => with(open()?),
+            created => created?,
+        };
+        vfs.sync_dir("")?;
+        Ok(file)
+    }
+
+    /// Whether no raise has written both slots yet. After a raise, that means the disk was full.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        *lock(&self.reached) == HighWater::default()
     }
 
     /// Writes one slot and syncs it, then the other, unless as much is written there already. What `high`
@@ -83,9 +98,14 @@ impl<V: Vfs> HighWaterFile<V> {
         assert!(high > *reached, "what is written down never goes back");
         let raw = high.encode(&self.store);
         assert_eq!(HighWater::decode(&raw, &self.store), Some(high), "a reader takes what is written");
+        let Some(file) = &self.file else { return Ok(()) };
         for at in [0, SECOND_SLOT] {
-            write_all_at::<V>(&self.file, &raw, at)?;
-            self.file.sync_data()?;
+            match write_all_at::<V>(file, &raw, at) {
+                // Once both slots were written they have their blocks.
+                Err(e) if is_full(&e) && *reached == HighWater::default() => return Ok(()),
+                written => written?,
+            }
+            file.sync_data()?;
         }
         *reached = high;
         Ok(())

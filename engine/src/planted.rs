@@ -55,7 +55,7 @@ bugs! {
     SealedBeforeData: "a segment is sealed before its data is synced",
     TrailerWithTables: "a trailer is written before the tables that it vouches for are durable",
     OpenedWhenWritten: "the next segment is opened when it is written, and not before a batch is taken for it",
-    ReserveBeforeRepair: "an open takes of the reserve before it knows that what it must set aside has room",
+    DamageNeedsRoom: "an open is refused when the disk has no space for a copy of damaged bytes",
     ResolvedAnew: "each call looks the store's directory up by its path again",
     HolesBelieved: "a prepared segment with holes is taken for whole",
     RecycledBeforeDurable: "a segment is recycled before what emptied it is durable",

@@ -6,7 +6,7 @@ mod repair;
 use std::io::Write;
 
 use seawall::internals::look;
-use seawall::vfs::mem::{Fault, Image, MemVfs};
+use seawall::vfs::mem::{Call, Fault, Image, MemVfs};
 use seawall::vfs::{Access, Vfs, write_all_at};
 use seawall::{
     Act, CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Lost, Options, Outcome,
@@ -705,46 +705,6 @@ fn a_store_that_a_rotation_left_is_not_closed() {
     assert_eq!(Store::open_read_only_in(vfs).unwrap().1.tail, seawall::Tail::Sealed);
 }
 
-/// On a full disk a repair that must keep damaged bytes is put off, as often as it is tried, and takes nothing.
-#[test]
-fn an_open_that_finds_no_room_for_a_repair_leaves_the_reserve() {
-    let (vfs, engine) = store();
-    for index in 6..=60 {
-        engine.append(G, &[Entry::command(index, 1, vec![9; 3_000])]).unwrap();
-    }
-    engine.close().unwrap();
-    let mut image = vfs.image();
-    let name = format!("{:016x}.seg", 2);
-    let whole = image.read(&name).unwrap();
-    let mut rotten = whole.clone();
-    rotten[40] ^= 1;
-    image.put(&name, &rotten);
-    let vfs = MemVfs::from_image(image);
-    let many = 1 << 30;
-    vfs.set_capacity(Some(many));
-    let used = many - seawall::vfs::Vfs::available_space(&vfs).unwrap() / 512;
-    vfs.set_capacity(Some(used));
-    let before: Vec<_> = vfs.image().files.keys().cloned().collect();
-    for _ in 0..10 {
-        let refused = Engine::open_in(vfs.clone(), options()).map(drop);
-        assert!(matches!(refused, Err(Error::NoSpace { .. })), "{refused:?}");
-        assert_eq!(vfs.image().files.keys().cloned().collect::<Vec<_>>(), before);
-    }
-    // Mended, it opens on the full disk; so it does, mending it, on one with room.
-    let mut mended = vfs.image();
-    mended.put(&name, &whole);
-    let full = MemVfs::from_image(mended);
-    full.set_capacity(Some(used));
-    let (engine, report) = Engine::open_in(full, options()).unwrap();
-    assert!(!report.is_alarm(), "{report:?}");
-    engine.save_vote(G, Vote::new(9, 0, *b"me")).unwrap();
-    drop(engine);
-    vfs.set_capacity(None);
-    let (engine, report) = Engine::open_in(vfs, options()).unwrap();
-    assert_eq!((report.repaired.len(), report.quarantined.len()), (1, 1), "{report:?}");
-    assert_eq!(engine.read(G, Index(1)..Index(61), u64::MAX).unwrap().len(), 60);
-}
-
 /// A restart loop does not push older events out of the evidence.
 #[test]
 fn what_is_tried_again_is_written_down_once() {
@@ -757,12 +717,13 @@ fn what_is_tried_again_is_written_down_once() {
     bytes[40] ^= 1;
     image.put(&newest, &bytes);
     let vfs = MemVfs::from_image(image);
-    vfs.set_capacity(Some(0));
+    let no_quarantine = |call: &Call| call.path.starts_with("quarantine").then_some(Fault::Errno(5));
+    vfs.set_faults(Some(std::sync::Arc::new(no_quarantine)));
     for _ in 0..10 {
         let refused = Engine::open_in(vfs.clone(), options()).map(drop);
-        assert!(matches!(refused, Err(Error::NoSpace { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(Error::Io { .. })), "{refused:?}");
     }
-    vfs.set_capacity(None);
+    vfs.set_faults(None);
     let (_, report) = Engine::open_in(vfs.clone(), options()).unwrap();
     assert_eq!(acts(&vfs), [Act::Created, Act::Cut, Act::Mended]);
     let events = Store::evidence_in(&vfs).unwrap().events;

@@ -38,10 +38,10 @@ const TRIED: usize = 48;
 /// of some it is only the error that can be ignored, or only the absence that is not seen.
 pub const EXPLAINED: &str = "\
 the file is then created, which fails as long as it is there
-    evidence.rs open remove; log/repair.rs replace remove; identity.rs replace remove; log/spares.rs prepare remove
+    evidence.rs recreate remove; log/repair.rs replace remove; identity.rs replace remove; log/spares.rs prepare remove
     snapshot/writer.rs write_file remove
 the new segment's name is synced, in the same directory, before any byte is changed that an event names
-    evidence.rs open sync_dir; highwater.rs open_or_create sync_dir
+    evidence.rs recreate sync_dir; highwater.rs open_or_create sync_dir
 an event stands in both rings, and the next handle writes them again before it adds one
     evidence.rs write write_at; evidence.rs write write_at 2
 the file is then created, which fails as long as it is there; or the copy keeps one that its state does not need

@@ -17,10 +17,11 @@ mod rot;
 mod snapshots;
 mod stalled;
 
+use std::cell::RefCell;
 use std::mem::ManuallyDrop;
 use std::sync::{Arc, Mutex};
 
-use seawall::vfs::mem::Image;
+use seawall::vfs::mem::{Faults, Image};
 use seawall::{CreateOptions, Engine, Error, Ticket, WriteBatch};
 use seawall::{Entry, GroupId, Index, Outcome, Position, SnapshotFault};
 
@@ -143,6 +144,8 @@ pub(super) struct Host {
     /// The handle said that it is poisoned, or a batch ended Unknown.
     pub(super) poisoned: bool,
     pub(super) faulty: bool,
+    /// The fault that is armed on the disk.
+    armed: RefCell<Option<Faults>>,
     /// Which error the next `fail` gives.
     pub(super) errno: u8,
     /// Which error follows that one, and when.

@@ -391,6 +391,8 @@ pub enum Event {
     /// The medium damaged something that an open makes good, alone or with what peers have. Until one has done so
     /// alarms are right.
     Damaged,
+    /// The open that returns next leaves damage in place, because the disk is full.
+    RepairPostponed,
     /// Peers gave back all that was damaged.
     Healed,
     /// A clean close began.
@@ -420,6 +422,8 @@ pub struct Moment {
     pub lied: bool,
     /// Whether something is damaged that no open has made good yet.
     pub damaged: bool,
+    /// Whether the damage outlasts the open that is under way.
+    pub postponed: bool,
 }
 
 impl Moment {
@@ -520,8 +524,9 @@ impl History {
                     self.acked.extend(now.take(kept.len()));
                 }
                 now.epoch = now.epoch.max(*epoch);
-                now.damaged = false;
+                now.damaged = std::mem::take(&mut now.postponed);
             }
+            Event::RepairPostponed => now.postponed = true,
             Event::Lied => now.lied = true,
             Event::Damaged => now.damaged = true,
             Event::Healed => now.damaged = false,

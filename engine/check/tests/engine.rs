@@ -8,7 +8,7 @@ use crashcheck_core::replay::replay;
 use seawall::internals::Bug;
 use seawall_check::campaign::{crash_failure, first_failure};
 use seawall_check::certificate::{parse_replay, sequence_text};
-use seawall_check::execute::{Run, execute};
+use seawall_check::execute::{Run, damages, execute};
 use seawall_check::generate::{Plan, Sequence};
 use seawall_check::media::{FileDamage, Known, Outcome, damaged_files, flip};
 use seawall_check::mutants::{hints, hunt};
@@ -64,6 +64,20 @@ fn the_living_handle_passes_sampled_sequences() {
     let runs = once_failed.into_iter().chain(sampled).map(|sequence| execute(&sequence));
     let told = |run: Run| Some(format!("{}: {}", sequence_text(&run.sequence), run.wrong.first()?.text));
     assert_eq!(runs.filter_map(told).collect::<Vec<_>>(), [""; 0]);
+}
+
+/// The disk stays full through every restart of the step.
+#[test]
+fn every_kind_of_damage_opens_on_a_full_disk() {
+    for text in damages().flat_map(|salt| [0, 2, 9].map(|free| format!("rot.{salt},no-space.{free},close.1")))
+    {
+        let run = execute(&parse_replay(&text).unwrap().0);
+        assert!(run.wrong.is_empty(), "{text}: {:?}", run.wrong);
+    }
+    for text in ["rot.0", "rot.128,no-space.0"] {
+        let run = with(Some(Fault::Bug(Bug::DamageNeedsRoom)), || execute(&parse_replay(text).unwrap().0));
+        assert!(!run.wrong.is_empty(), "{text}: an open that was refused went unnoticed");
+    }
 }
 
 #[test]

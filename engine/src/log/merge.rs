@@ -190,7 +190,11 @@ impl<V: Vfs> Merger<V> {
         let (is_busy, quarter) = (pace.since_rotation() < policy.age, pace.quarter());
         let (catalog, mut decays) = (self.segments.catalog(), lock(&self.decays));
         decays.retain(|id, _| catalog.index.is_live(*id));
-        let old = catalog.sealed.range(..catalog.active);
+        // Sources must be neighbours, and a live segment whose footer an open had no space for cannot be one.
+        let mut newest_first = catalog.sealed.range(..catalog.active).rev();
+        let unsealed =
+            newest_first.find(|(id, reader)| reader.trailer.is_none() && catalog.index.is_live(**id));
+        let old = catalog.sealed.range(unsealed.map_or(SegmentId(0), |(id, _)| *id)..catalog.active);
         let source = |(id, reader): (&SegmentId, &Arc<Readable<V>>)| {
             let (entries, trailer) = (catalog.index.live_entries(*id)?, reader.trailer?);
             let decay =

@@ -151,6 +151,9 @@ impl<V: Vfs> Readable<V> {
     /// As [`Readable::table`], for who reads rows one after the other.
     #[inline]
     pub(super) fn table_ahead(&self, n: u32, ahead: &mut Ahead) -> Result<EntryRef> {
+        if self.trailer.is_none() {
+            return self.table(n);
+        }
         let raw = ahead.table.get(self, self.row(n), segment::ENTRY_LEN)?;
         Ok(EntryRef::decode(raw.try_into().expect("as many as were asked for")))
     }

@@ -3,6 +3,9 @@
 //! I own the order of the writes of an open: copies of what will be written over, fresh space and its name, the
 //! carried state and the records above the mark, their sync, and only then whatever the new segment makes needless.
 //! I decide nothing.
+//!
+//! Damage must not keep a store from opening on a full disk. A copy for the quarantine that finds no space is skipped.
+//! A repair that needs new blocks is postponed to a later open. The report's caveat says when either happened.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,7 +32,7 @@ use crate::quarantine;
 use crate::report::{Lost, Misread, RecoveryReport, Repair, Tail};
 use crate::scan::{Window, whole_records};
 use crate::segment::{
-    Ending, Footer, Header, HeaderFact, Seal, Trailer, TrailerBytes, file_name, spare_name,
+    Ending, EntryRef, Footer, Header, HeaderFact, Seal, Trailer, TrailerBytes, file_name, spare_name,
 };
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, incoming};
@@ -41,6 +44,13 @@ use crate::vfs::{Access, File, Vfs, tell_misread, write_all_at};
 /// What is said of an open that found prepared segments with holes, and removed them.
 const SPARSE: &str = "prepared segments had holes, as after a copy that leaves out zeros: until the reserve is made \
                       anew, a full disk may refuse votes too";
+
+/// The caveat of an open that skipped or postponed something for lack of space.
+const DISK_FULL: &str = "the disk is full: damaged bytes were not copied to quarantine/, an event is missing from \
+                         the audit log, or a repair was postponed. The state is complete. Free some space; the \
+                         next open makes the repairs that are left";
+/// Replaces the description of a repair that needs new blocks.
+const POSTPONED: &str = "nothing yet: the repair is postponed because the disk is full";
 
 /// What an open goes on with.
 pub(crate) struct Recovered<V: Vfs> {
@@ -62,16 +72,15 @@ pub(crate) fn apply<V: Vfs>(
 ) -> Result<Recovered<V>> {
     let Plan { verdict, blocking } = plan;
     let shape = &identified.shape;
-    // Before anything is taken of the reserve: there may be no room for it.
-    let copy = identified.mend.as_ref().map(|_| quarantine::keep(vfs, identity::NAME, lock, IDENTITY));
-    let copy = copy.transpose()?;
     let (log, mut report) = carry(vfs, look, verdict, shape, options)?;
     if let Some(whole) = &identified.mend {
         let what = "a copy of the identity, from the other";
-        report.quarantined.extend(copy);
+        keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut report)?;
         log.journal.note(Event::new(Act::Mended, format!("{}: {what}", identity::NAME), IDENTITY))?;
-        identity::mend::<V>(lock, whole)?;
         report.repaired.push(Repair { file: identity::NAME.into(), what });
+        if if_room(identity::mend::<V>(lock, whole))?.is_none() {
+            postpone(identity::NAME, &mut report);
+        }
     }
     let live: Vec<Digest> = owned(log.groups.ascending()).map(|(_, digest, _)| digest).collect();
     let mut usage = collect::load(vfs, &shape.identity, &live);
@@ -94,9 +103,52 @@ pub(crate) fn apply<V: Vfs>(
         log.journal.note(Event::new(Act::Misread, text, *offset..*offset))?;
         report.misread.iter().for_each(|Misread { file, offset }| tell_misread(file, &[*offset]));
     }
+    if log.journal.is_incomplete() {
+        postpone(evidence::NAME, &mut report);
+    }
+    if log.high.is_incomplete() {
+        postpone(highwater::NAME, &mut report);
+    }
     // The sweep took what the records above the mark made needless.
     log.segments.catalog().retired.clear();
     Ok(Recovered { log, report, blocking, usage })
+}
+
+/// `None` if a step that the open can do without found no space.
+fn if_room<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::NoSpace { doing }) => {
+            tracing::warn!(doing, "the disk is full; the open goes on without this step");
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
+/// Reports that a file could not be written as it should be.
+fn postpone(file: &str, report: &mut RecoveryReport) {
+    report
+        .repaired
+        .iter_mut()
+        .filter(|repair| repair.file == file)
+        .for_each(|repair| repair.what = POSTPONED);
+    report.caveat = Some(DISK_FULL);
+}
+
+/// Copies damaged bytes to the quarantine if there is space, and reports the outcome.
+fn keep_copy<V: Vfs>(
+    vfs: &V,
+    path: &str,
+    file: &V::File,
+    bytes: Range<u64>,
+    report: &mut RecoveryReport,
+) -> Result<()> {
+    match if_room(quarantine::keep(vfs, path, file, bytes))? {
+        Some(copy) => report.quarantined.push(copy),
+        None if V::planted(Bug::DamageNeedsRoom) => return Err(Error::NoSpace { doing: "opening" }),
+        None => report.caveat = Some(DISK_FULL),
+    }
+    Ok(())
 }
 
 /// Goes on in a new segment, and gives back what it makes needless.
@@ -119,14 +171,13 @@ fn carry<V: Vfs>(
     for name in &facts.stunted {
         vfs.remove(name).map_err(Error::io("remove", name))?;
     }
-    // What may find no room comes before anything is taken of the reserve: an open that fails leaves it whole.
     keep_small_files(vfs, &mut verdict.report)?;
     let journal = open_journal(vfs, facts, shape, epoch)?;
     let (position, evidence) = (verdict.mark, journal.newest());
     let reached = HighWater { epoch: facts.epoch, segment: old.id, position, evidence };
     let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store, &reached);
     let high = high.map_err(Error::space("opening", highwater::NAME))?;
-    if !V::planted(Bug::EvidenceAfterAct) && !V::planted(Bug::ReserveBeforeRepair) {
+    if !V::planted(Bug::EvidenceAfterAct) {
         set_aside(vfs, &journal, look, &verdict.unsealed, &mut verdict.report)?;
     }
     let weight = verdict.state_weight();
@@ -179,14 +230,14 @@ fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: 
         log.active.sync()?;
     }
     log.raise_high_water()?;
-    if V::planted(Bug::ReserveBeforeRepair) {
-        set_aside(vfs, &log.journal, look, unsealed, report)?;
-    }
     // From here on the new segment alone carries the state; what it replaces may go.
     let floor = log.segments.catalog().lengths.floor;
     remove_sparse(vfs, facts, floor)?;
     log.segments.catalog().note_emptied(*mark);
     let resealed = reseal_all()?;
+    for (at, _) in resealed.iter().filter(|(_, footer)| matches!(footer, NewFooter::Postponed(_))) {
+        postpone(&file_name(facts.segments[*at].id), report);
+    }
     adopt(log, look, &resealed, (0..facts.segments.len()).filter(|at| !unfinished.contains(at)), *mark);
     if !V::planted(Bug::MergedNameBelieved) {
         finish_merges(log, facts)?;
@@ -256,12 +307,15 @@ const SMALL: [&str; 2] = [highwater::NAME, evidence::NAME];
 
 /// Keeps what is there of the small files that this open makes anew.
 fn keep_small_files<V: Vfs>(vfs: &V, report: &mut RecoveryReport) -> Result<()> {
-    for name in SMALL.into_iter().filter(|name| report.repaired.iter().any(|repair| repair.file == *name)) {
+    for name in SMALL {
+        if report.repaired.iter().all(|repair| repair.file != name) {
+            continue;
+        }
         match vfs.open(name, Access::Read) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             Err(e) => return Err(Error::io("open", name)(e)),
             Ok(file) if file.is_empty().map_err(Error::io("stat", name))? => {}
-            Ok(file) => report.quarantined.push(quarantine::keep(vfs, name, &file, 0..u64::MAX)?),
+            Ok(file) => keep_copy(vfs, name, &file, 0..u64::MAX, report)?,
         }
     }
     Ok(())
@@ -282,7 +336,7 @@ fn set_aside<V: Vfs>(
         let event = Event::new(Act::Cut, file_name(fact.id), u64::from(ending.cut)..fact.len);
         journal.note(Event { position: report.position, ..event })?;
     }
-    for repair in &report.repaired {
+    for repair in report.repaired.clone() {
         let segment = unsealed.iter().find(|old| file_name(segments[old.at].id) == repair.file);
         let bytes = match segment {
             Some(old) => damaged_part(&segments[old.at], old, repair.what == FOOTER_MENDED),
@@ -291,7 +345,7 @@ fn set_aside<V: Vfs>(
         };
         if let Some(old) = segment.filter(|_| !bytes.is_empty()) {
             let file = look.file(old.at)?;
-            report.quarantined.push(quarantine::keep(vfs, &repair.file, &*file, bytes.clone())?);
+            keep_copy(vfs, &repair.file, &*file, bytes.clone(), report)?;
         }
         journal.note(Event::new(Act::Mended, format!("{}: {}", repair.file, repair.what), bytes))?;
     }
@@ -383,23 +437,26 @@ fn rewrite<V: Vfs>(log: &mut Log<V>, look: &Look<V>, verdict: &mut Verdict) -> R
     Ok(())
 }
 
-/// The trailers that segments got, by their place among the facts; none for one that is dead.
-type Resealed = BTreeMap<usize, Option<Trailer>>;
+/// What became of a segment without a footer.
+enum NewFooter {
+    /// It has no live entry, and needs none.
+    Unneeded,
+    Written(Trailer),
+    /// The file was cut short and the disk is full. This entry table stays in memory.
+    Postponed(Vec<EntryRef>),
+}
 
-/// Writes the footer that a segment lacks, as of its cut, and shortens the file to it; gives its trailer, or nothing if the
-/// segment is dead. The tables are durable before the trailer that vouches for them: a crash never leaves it with torn
-/// ones.
-fn reseal<V: Vfs>(
-    log: &Log<V>,
-    fact: &SegmentFact,
-    old: &Unsealed,
-    next: SegmentId,
-) -> Result<Option<Trailer>> {
+/// By the segment's place among the facts.
+type Resealed = BTreeMap<usize, NewFooter>;
+
+/// Writes the footer that a segment lacks, as of its cut, and shortens the file to it. The tables are durable
+/// before the trailer that vouches for them: a crash never leaves it with torn ones.
+fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: SegmentId) -> Result<NewFooter> {
     {
         let mut catalog = log.segments.catalog();
         if !catalog.index.is_live(fact.id) {
             catalog.dead.entry(fact.id).or_insert(old.ending.position);
-            return Ok(None);
+            return Ok(NewFooter::Unneeded);
         }
     }
     assert!(fact.id < next, "a successor has a higher number");
@@ -433,8 +490,12 @@ fn reseal<V: Vfs>(
         file.set_len(len)?;
         file.sync_all()
     };
-    write(&file).map_err(Error::space("sealing a segment", &path))?;
-    Ok(Some(trailer))
+    match write(&file).map_err(Error::space("sealing a segment", &path)) {
+        Err(Error::NoSpace { .. }) if at + bytes.len() as u64 > fact.len => {
+            Ok(NewFooter::Postponed(footer.entries))
+        }
+        written => written.map(|()| NewFooter::Written(trailer)),
+    }
 }
 
 /// Whether an unfinished segment can become a prepared one.
@@ -456,9 +517,13 @@ fn adopt<V: Vfs>(
         let fact = &look.facts.segments[at];
         let Some(header) = fact.known_header() else { continue };
         let sealed = fact.footer.as_ref().map(|footer| footer.trailer);
-        // Not read from the file: a misread would take the table from its entries.
-        let trailer = sealed.or_else(|| resealed.get(&at).copied().flatten());
-        let readable = Readable::new(look.files[at].clone(), header.place().salt(), trailer);
+        let mut readable = Readable::new(look.files[at].clone(), header.place().salt(), sealed);
+        match resealed.get(&at) {
+            // Not read from the file: a misread would take the table from its entries.
+            Some(NewFooter::Written(trailer)) => readable.trailer = Some(*trailer),
+            Some(NewFooter::Postponed(entries)) => readable.entries.clone_from(entries),
+            Some(NewFooter::Unneeded) | None => {}
+        }
         let mut catalog = log.segments.catalog();
         assert!(fact.id < catalog.active, "what is taken over is no longer written");
         if !catalog.index.is_live(fact.id) {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use seawall::Error;
 use seawall::Vote;
-use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
+use seawall::vfs::mem::{Call, CallKind, Fault, Faults, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs};
 
 use super::Host;
@@ -80,11 +80,24 @@ impl Host {
         let faults = move |call: &Call| {
             (kinds.contains(&call.kind) && seen.fetch_add(1, Ordering::Relaxed) == n).then_some(fault)
         };
-        self.disk.0.set_faults(Some(Arc::new(faults)));
+        self.set_faults(Some(Arc::new(faults)));
     }
 
     pub(super) fn disarm(&self) {
-        self.disk.0.set_faults(None);
+        self.set_faults(None);
+    }
+
+    pub(super) fn set_faults(&self, faults: Option<Faults>) {
+        self.armed.replace(faults.clone());
+        self.disk.0.set_faults(faults);
+    }
+
+    /// Runs a check whose calls neither meet the armed fault nor count towards it. The fault stays armed for the engine.
+    pub(super) fn disarmed(&mut self, check: impl FnOnce(&mut Self)) {
+        let armed = self.armed.take();
+        self.disarm();
+        check(self);
+        self.set_faults(armed);
     }
 
     /// What runs while an error is armed.
@@ -272,7 +285,7 @@ impl Host {
             let second = second.and_then(|(error, at)| strike(call, error, &seen[1], &|n| n == at));
             first.or(second)
         };
-        self.disk.0.set_faults(Some(Arc::new(faults)));
+        self.set_faults(Some(Arc::new(faults)));
         during(self);
         if self.engine.is_some() && self.poisoned && no_descriptor {
             self.fault("P17", "a call found no descriptor free, and the handle failed".into());

@@ -69,7 +69,7 @@ impl Host {
         let (reader, wanted) = (Arc::downgrade(&engine), self.history.now().live().clone());
         let (wrong, reads) = (Arc::new(Mutex::new(None)), AtomicBool::new(false));
         let found = wrong.clone();
-        self.disk.0.set_faults(Some(Arc::new(move |call| {
+        self.set_faults(Some(Arc::new(move |call| {
             let engine = reader.upgrade().filter(|_| !reads.swap(true, Ordering::Relaxed))?;
             let seen = observe(&*engine);
             if !seen.as_ref().is_ok_and(|seen| wanted.admits(seen)) {

@@ -118,13 +118,7 @@ impl Host {
         self.tickets.clear();
         self.called.lock().expect("no panic under the lock").clear();
         self.uncalled = 0;
-        let mut opened = self.try_open();
-        // Damaged bytes are set aside first, and that needs room.
-        if self.is_damaged() && matches!(opened, Err(Error::NoSpace { .. })) {
-            self.disk.0.set_capacity(None);
-            opened = self.try_open();
-        }
-        match opened {
+        match self.try_open() {
             Ok((engine, report)) => self.opened(engine, &report),
             // After a sync that lied the error may come now, and a refusal is an answer.
             Err(_) if self.history.now().lied => {}
@@ -135,6 +129,10 @@ impl Host {
     pub(crate) fn try_open(&mut self) -> Result<(Engine<PlantedVfs>, RecoveryReport), Error> {
         self.before_open = self.is_damaged().then(|| [self.disk.0.image(), self.disk.0.durable_image()]);
         open(&self.disk.0)
+    }
+
+    fn next_open_alarms(&self) -> bool {
+        open(&MemVfs::from_image(self.disk.0.image())).is_ok_and(|(_, report)| report.is_alarm())
     }
 
     pub(crate) fn opened(&mut self, engine: Engine<PlantedVfs>, report: &RecoveryReport) {
@@ -168,6 +166,11 @@ impl Host {
             self.before_open.take().and_then(|[cached, durable]| false_by(&durable).and(false_by(&cached)));
         if let Some(wrong) = wrong {
             self.fault("P23", wrong);
+        }
+        // Only an open that says so may leave damage. Any other would be a false alarm at the next open.
+        if moment.damaged && self.faulty && report.caveat.is_some() && self.next_open_alarms() {
+            self.is_with_peers = false;
+            self.event(Event::RepairPostponed);
         }
         self.poisoned = false;
         self.engine = Some(engine);

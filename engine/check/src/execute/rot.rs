@@ -231,10 +231,7 @@ impl Host {
             self.surprise("repair", &e);
             return false;
         }
-        // Else an error may be armed, and strike the judge's read.
-        if !self.faulty {
-            self.compare();
-        }
+        self.disarmed(Self::compare);
         if self.is_with_peers {
             self.event(Event::Healed);
             self.note_kept();
@@ -275,34 +272,28 @@ impl Host {
         }
     }
 
-    /// A header rots on a full disk, and the store is opened again and again. What finds no room takes nothing of the
-    /// reserve, so that once the header is mended all is as it was.
+    /// Corrupts a segment header in a copy of the store on a full disk. Every open must succeed and take a vote.
     fn rot_on_full_disk(&mut self, salt: u8) {
         self.maintain(0);
-        // Other damage would have to be set aside too.
+        // Other damage may need a peer's repair, which needs space.
         if self.is_damaged() {
             return;
         }
         let image = self.disk.0.image();
         let segments: Vec<&String> = image.files.keys().filter(|name| name.ends_with(".seg")).collect();
         let name = segments[usize::from(salt >> 2) % segments.len()];
-        let flipped = |image: &Image| {
-            let mem = MemVfs::from_image(flip(image, name, 8 * 40));
-            leave_free(&mem, salt & 3);
-            mem
-        };
-        let rotten = flipped(&image);
-        let refused = (0..LIVES).all(|_| matches!(open(&rotten), Err(Error::NoSpace { .. })));
-        let disk = if refused { flipped(&rotten.image()) } else { rotten };
-        let voted = open(&disk).and_then(|(engine, _)| {
-            let seen = observe(&engine);
-            let vote = Vote::new(1 + self.live_term(), 0, *b"still");
-            engine.save_vote(GROUPS[1], vote).map(|()| seen)
-        });
-        let whole = matches!(&voted, Ok(Ok(seen)) if self.allows(seen));
-        if !whole {
-            let seen = voted.map(|seen| seen.map(drop));
-            self.fault("P17", format!("{name} rotted on a full disk, refused {refused}, and then {seen:?}"));
+        let disk = MemVfs::from_image(flip(&image, name, 8 * 40));
+        leave_free(&disk, salt & 3);
+        for life in 0..u64::from(LIVES) {
+            let voted = open(&disk).and_then(|(engine, _)| {
+                let is_whole = life > 0 || observe(&engine).is_ok_and(|seen| self.allows(&seen));
+                engine.save_vote(GROUPS[1], Vote::new(1 + life + self.live_term(), 0, *b"still"))?;
+                Ok(is_whole)
+            });
+            if !matches!(voted, Ok(true)) {
+                return self
+                    .fault("P17", format!("{name} is corrupt on a full disk; open {life}: {voted:?}"));
+            }
         }
     }
 }

@@ -1,0 +1,280 @@
+//! A damaged store opens on a full disk: with the right state and report, and able to vote, truncate and compact.
+
+use seawall::vfs::mem::{Image, MemVfs};
+use seawall::vfs::{Access, File, Vfs, write_all_at};
+use seawall::{
+    Act, CreateOptions, Digest, Driver, Engine, Entry, GroupId, Index, LogId, Lost, MergePolicy, Mirror,
+    MirrorMode, Options, RecoveryReport, Side, Store, Vote,
+};
+
+const G: GroupId = GroupId(1);
+/// The group whose entries fill most of each segment.
+const BULK: GroupId = GroupId(2);
+const LAST: u64 = 120;
+/// More restarts than the reserve has segments.
+const RESTARTS: u64 = 6;
+const BLOCK: u64 = 512;
+
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    /// One bit of the byte at this offset.
+    Flip(usize),
+    /// One bit of the byte so far before the end.
+    FlipBack(usize),
+    /// The file keeps so many bytes.
+    Keep(usize),
+    /// The file loses so many bytes.
+    Shorten(usize),
+    /// The file keeps its length and loses its blocks.
+    Hollow,
+    Remove,
+}
+
+/// Damage that redundancy covers, by the file that it hits. Segment 2 is sealed; "newest" is the last one.
+const REDUNDANT: &[(&str, Damage)] = &[
+    ("IDENTITY", Damage::Flip(40)),
+    ("IDENTITY", Damage::Flip(4096 + 40)),
+    ("IDENTITY", Damage::Keep(4096)),
+    ("HIGHWATER", Damage::Remove),
+    ("HIGHWATER", Damage::Keep(0)),
+    ("HIGHWATER", Damage::Keep(10)),
+    ("HIGHWATER", Damage::Hollow),
+    ("EVIDENCE", Damage::Remove),
+    ("EVIDENCE", Damage::Keep(4096)),
+    ("EVIDENCE", Damage::Hollow),
+    ("0000000000000002.seg", Damage::Flip(40)),
+    ("0000000000000002.seg", Damage::FlipBack(20)),
+    ("newest", Damage::Flip(40)),
+];
+
+fn entry(group: GroupId, index: u64) -> Entry {
+    let text = format!("entry {index} of group {group};");
+    Entry::command(index, 1, text.repeat(if group == BULK { 60 } else { 2 }).into_bytes())
+}
+
+fn open(vfs: &MemVfs) -> seawall::Result<(Engine<MemVfs>, RecoveryReport)> {
+    Engine::open_in(vfs.clone(), Options { driver: Driver::Caller, merge: None, ..Options::default() })
+}
+
+/// A store with entries of two groups in several segments and a complete reserve.
+fn store(is_closed: bool) -> Image {
+    let vfs = MemVfs::new();
+    let create = CreateOptions { segment_bytes: 64 << 10, unit: 512, ..CreateOptions::new(1, 1) };
+    Engine::create_in(&vfs, &create).unwrap();
+    let (engine, _) = open(&vfs).unwrap();
+    [G, BULK].into_iter().for_each(|group| engine.create_group(group).unwrap());
+    for index in 1..=LAST {
+        [G, BULK].into_iter().for_each(|group| engine.append(group, &[entry(group, index)]).unwrap());
+    }
+    engine.maintain().unwrap();
+    if is_closed {
+        engine.close().unwrap();
+    }
+    vfs.image()
+}
+
+fn damaged(image: &Image, file: &str, damage: Damage) -> Image {
+    let newest = image.files.keys().rfind(|name| name.ends_with(".seg")).unwrap();
+    let file = if file == "newest" { newest } else { file };
+    let (mut image, mut bytes) = (image.clone(), image.read(file).unwrap());
+    let len = bytes.len();
+    match damage {
+        Damage::Flip(at) => bytes[at] ^= 1,
+        Damage::FlipBack(back) => bytes[len - back] ^= 1,
+        Damage::Keep(kept) => bytes.truncate(kept),
+        Damage::Shorten(lost) => bytes.truncate(len - lost),
+        Damage::Hollow => {
+            let vfs = MemVfs::from_image(image);
+            let file = vfs.open(file, Access::ReadWrite).unwrap();
+            file.set_len(0).and_then(|()| file.set_len(len as u64)).unwrap();
+            return vfs.image();
+        }
+        Damage::Remove => {
+            image.files.remove(file);
+            return image;
+        }
+    }
+    image.put(file, &bytes);
+    image
+}
+
+/// Leaves so many blocks free.
+fn fill(vfs: &MemVfs, free: u64) {
+    let many = 1 << 30;
+    vfs.set_capacity(Some(many));
+    vfs.set_capacity(Some(many - vfs.available_space().unwrap() / BLOCK + free));
+}
+
+fn assert_entries(engine: &Engine<impl Vfs>, group: GroupId, from: u64, to: u64) {
+    let status = engine.group(group).unwrap();
+    assert_eq!((status.first, status.last.index), (Index(from), Index(to)));
+    let wanted: Vec<_> = (from..=to).map(|index| entry(group, index)).collect();
+    assert!(engine.read(group, Index(from)..Index(to + 1), u64::MAX).unwrap() == wanted);
+}
+
+fn compact(engine: &Engine<MemVfs>, group: GroupId, upto: u64) {
+    engine.record_external_snapshot(group, LogId::new(upto, 1), Digest([1; 32])).unwrap();
+    engine.compact_prefix(group, Index(upto)).unwrap();
+}
+
+/// Restarts on a disk that stays full, and then once with free space. Returns the report of the first open.
+fn check(image: Image, free: u64, case: &str) -> RecoveryReport {
+    let vfs = MemVfs::from_image(image);
+    let mut reports = Vec::new();
+    for life in 0..RESTARTS {
+        fill(&vfs, free);
+        let (engine, report) = open(&vfs).unwrap_or_else(|e| panic!("{case}, open {life}: {e}"));
+        assert_eq!(report.lost, [], "{case}");
+        assert_entries(&engine, G, 1 + life, LAST - life);
+        // Enough votes to fill a segment, so that the high-water file is due again.
+        for rank in 0..if life == 1 { 150 } else { 1 } {
+            engine.save_vote(G, Vote::new(2 + life, rank, *b"me")).unwrap_or_else(|e| panic!("{case}: {e}"));
+        }
+        engine.truncate_suffix(G, Index(LAST - life)).unwrap();
+        compact(&engine, G, 1 + life);
+        if life % 2 == 0 {
+            engine.close().unwrap_or_else(|e| panic!("{case}: {e}"));
+        }
+        reports.push(report);
+    }
+    vfs.set_capacity(None);
+    let (engine, report) = open(&vfs).unwrap();
+    assert_eq!(report.caveat, None, "{case}");
+    assert_entries(&engine, BULK, 1, LAST);
+    assert_eq!(engine.group(G).unwrap().vote.unwrap().key.term.0, 1 + RESTARTS, "{case}");
+    engine.close().unwrap();
+    let (store, report) = Store::open_read_only_in(vfs).unwrap();
+    assert!(!report.is_alarm(), "{case}: {report}");
+    assert_eq!(store.verify().unwrap().damage, [], "{case}");
+    reports.remove(0)
+}
+
+#[test]
+fn redundant_damage_does_not_need_free_space() {
+    for is_closed in [true, false] {
+        let image = store(is_closed);
+        for (file, damage) in REDUNDANT {
+            let case = format!("{file}, {damage:?}, closed {is_closed}");
+            let report = check(damaged(&image, file, *damage), 0, &case);
+            assert!(report.is_alarm(), "{case}: {report}");
+            // Sealing the segment that a crash left open frees a few blocks, which may be enough for a copy.
+            let says_full = report.caveat.is_some_and(|caveat| caveat.contains("disk is full"));
+            assert_eq!(says_full, report.quarantined.is_empty(), "{case}: {report}");
+            assert!(says_full || !is_closed, "{case}: {report}");
+        }
+    }
+}
+
+/// The free space runs out in the middle of a copy or of a file that is created again.
+#[test]
+fn a_few_free_blocks_change_nothing() {
+    let image = store(true);
+    for (file, damage) in REDUNDANT.iter().filter(|(_, damage)| !matches!(damage, Damage::Flip(_))) {
+        for free in [1, 9, 20] {
+            check(damaged(&image, file, *damage), free, &format!("{file}, {damage:?}, {free} blocks"));
+        }
+    }
+}
+
+/// One slot is enough to read the file, so the open has no damage to report until it writes the second.
+#[test]
+fn a_high_water_file_may_lack_its_second_slot() {
+    check(damaged(&store(true), "HIGHWATER", Damage::Keep(1024)), 0, "one slot");
+}
+
+#[test]
+fn a_repair_that_has_to_wait_is_not_reported_as_done() {
+    let image = store(true);
+    for (file, damage) in
+        [("IDENTITY", Damage::Keep(4096)), ("HIGHWATER", Damage::Remove), ("EVIDENCE", Damage::Remove)]
+    {
+        let vfs = MemVfs::from_image(damaged(&image, file, damage));
+        fill(&vfs, 0);
+        let (_, report) = open(&vfs).unwrap();
+        let [repair] = &report.repaired[..] else { panic!("{report}") };
+        assert!(repair.file == file && repair.what.contains("postponed"), "{report}");
+    }
+}
+
+/// Without its footer a segment is read through a table in memory, and no segment rewrite reaches across it.
+#[test]
+fn a_segment_that_lost_its_footer_stays_readable() {
+    let image = store(true);
+    let cuts = (1..).map(|bytes| MemVfs::from_image(damaged(&image, "newest", Damage::Shorten(64 * bytes))));
+    let keeps_frames = |vfs: &MemVfs| Store::open_read_only_in(vfs.clone()).unwrap().1.lost.is_empty();
+    let vfs = cuts.take_while(keeps_frames).last().unwrap();
+    fill(&vfs, 0);
+    let (engine, report) = open(&vfs).unwrap();
+    assert!(report.caveat.is_some(), "{report}");
+    assert_entries(&engine, BULK, 1, LAST);
+    vfs.set_capacity(None);
+    for index in LAST + 1..=2 * LAST {
+        [G, BULK].into_iter().for_each(|group| engine.append(group, &[entry(group, index)]).unwrap());
+    }
+    engine.remove_group(BULK).unwrap();
+    assert!(engine.merge(&MergePolicy::EAGER).unwrap().moved_bytes > 0);
+    drop(engine);
+    assert_entries(&open(&vfs).unwrap().0, G, 1, 2 * LAST);
+}
+
+#[test]
+fn the_audit_log_is_created_again_once_there_is_space() {
+    let vfs = MemVfs::from_image(damaged(&store(true), "EVIDENCE", Damage::Remove));
+    fill(&vfs, 0);
+    let (engine, _) = open(&vfs).unwrap();
+    vfs.set_capacity(None);
+    let (file, at) = find(&vfs.image(), &entry(G, 7));
+    let file = vfs.open(&file, Access::ReadWrite).unwrap();
+    write_all_at::<MemVfs>(&file, b"X", at as u64).unwrap();
+    assert!(engine.repair(G, &entry(G, 7)).unwrap());
+    let acts: Vec<_> = Store::evidence_in(&vfs).unwrap().events.iter().map(|noted| noted.event.act).collect();
+    assert!(acts.contains(&Act::Restored), "{acts:?}");
+}
+
+/// The file and the offset of an entry's payload.
+fn find(image: &Image, entry: &Entry) -> (String, usize) {
+    let place = |name: &String| image.read(name)?.windows(entry.data.len()).position(|at| *at == *entry.data);
+    image.files.keys().find_map(|name| Some((name.clone(), place(name)?))).unwrap()
+}
+
+/// Neither the scrub nor the open can write its event, and the blocked group still compacts its way out.
+#[test]
+fn a_corrupt_entry_blocks_its_group_alone() {
+    let image = damaged(&store(true), "EVIDENCE", Damage::Remove);
+    let (file, at) = find(&image, &entry(BULK, 7));
+    let vfs = MemVfs::from_image(damaged(&image, &file, Damage::Flip(at)));
+    fill(&vfs, 0);
+    let (engine, _) = open(&vfs).unwrap();
+    let found = engine.scrub(u64::MAX).unwrap().lost;
+    assert!(matches!(found[..], [Lost::Entries { group: BULK, from: Index(7), .. }]), "{found:?}");
+    engine.save_vote(G, Vote::new(2, 0, *b"me")).unwrap();
+    compact(&engine, BULK, 7);
+    engine.save_vote(BULK, Vote::new(2, 0, *b"me")).unwrap();
+    assert_entries(&engine, BULK, 8, LAST);
+}
+
+#[test]
+fn a_damaged_mirror_opens_with_both_disks_full() {
+    let open_both = |disks: &[MemVfs; 2]| {
+        let (disks, mirror) = (disks.clone(), Some(Mirror::new("second", MirrorMode::Both)));
+        let options = Options { driver: Driver::Caller, merge: None, mirror, ..Options::default() };
+        Engine::open_mirrored_in(move |side| disks[usize::from(side == Side::Second)].clone(), options)
+    };
+    let disks = [MemVfs::from_image(store(true)), MemVfs::new()];
+    let (engine, _) = open_both(&disks).unwrap();
+    engine.resync().and_then(|()| engine.maintain()).and_then(|()| engine.close()).unwrap();
+    for (file, damage) in REDUNDANT {
+        for hit in [[true, false], [false, true], [true, true]] {
+            let disks = [0, 1].map(|member| {
+                let image = disks[member].image();
+                MemVfs::from_image(if hit[member] { damaged(&image, file, *damage) } else { image })
+            });
+            disks.iter().for_each(|disk| fill(disk, 0));
+            let case = format!("{file}, {damage:?}, {hit:?}");
+            let (engine, report) = open_both(&disks).unwrap_or_else(|e| panic!("{case}: {e}"));
+            assert!(report.is_alarm() && report.lost.is_empty(), "{case}: {report}");
+            assert_entries(&engine, G, 1, LAST);
+            engine.save_vote(G, Vote::new(2, 0, *b"me")).unwrap_or_else(|e| panic!("{case}: {e}"));
+        }
+    }
+}
