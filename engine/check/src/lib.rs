@@ -9,6 +9,7 @@
 //! damage what [`truth`] still proves, and [`misread`] damages a read alone; [`kill`] kills a real process on a real directory; [`reader`] asks a
 //! second reader of the format about the same bytes; [`spec`] writes traces for the specification. What goes through
 //! numbered cases does so by [`tally`]. [`mirror`] tries a store in two directories.
+//! [`scenario`] combines features at random, with long-lived handles and cost bounds.
 
 /// Declares an enum from a table: each value with what is known of it.
 macro_rules! table {
@@ -53,6 +54,7 @@ pub mod oracle;
 pub mod planted;
 pub mod reader;
 pub mod replicas;
+pub mod scenario;
 pub mod scoreboard;
 pub mod spec;
 pub mod step;

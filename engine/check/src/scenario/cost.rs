@@ -1,0 +1,103 @@
+//! Budgets for the bytes that one operation reads and writes on each disk.
+//!
+//! A budget is linear in what the operation is about: its payload, one segment, or the store. The constants are
+//! generous. The aim is to catch work that is repeated for each entry or group, not to measure.
+
+use seawall::vfs::Vfs;
+
+use super::disks::SEGMENT_BYTES;
+use super::run::Session;
+use super::{Checked, ensure};
+
+/// Frame headers, padding, and the footer and state header of a rotation.
+const OVERHEAD: u64 = 24 << 10;
+/// The audit log and the other files whose size is fixed.
+const SMALL_FILES: u64 = 96 << 10;
+/// No operation preallocates more than the reserve and one more segment.
+const MAX_ZERO_FILLED: u64 = 5 * SEGMENT_BYTES;
+
+/// Bytes of the calls on one disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Cost {
+    pub read: u64,
+    pub written: u64,
+    /// Written to preallocate segments.
+    pub zero_filled: u64,
+}
+
+/// The most that an operation may read and write.
+#[derive(Clone, Copy)]
+pub(super) struct Budget {
+    check: &'static str,
+    read: u64,
+    written: u64,
+}
+
+impl Budget {
+    /// A small frame is written twice. An append at an index that is taken reads the entry there.
+    pub(super) fn batch(payload: u64) -> Self {
+        Self { check: "cost of a batch", read: 8 << 10, written: 2 * payload + OVERHEAD }
+    }
+
+    /// Chunks that the store already has are read in order to verify them.
+    pub(super) fn snapshot(bytes: u64) -> Self {
+        Self { check: "cost of a snapshot", read: 2 * bytes + 4096, written: 2 * bytes + OVERHEAD }
+    }
+
+    /// Each entry is read with its row of the segment's table. Nothing is written.
+    pub(super) fn reads(entries: u64, payload: u64) -> Self {
+        Self { check: "cost of a read", read: payload + 64 * entries, written: 0 }
+    }
+
+    pub(super) fn seal() -> Self {
+        Self { check: "cost of a seal", read: 0, written: OVERHEAD }
+    }
+
+    /// Live entries may move twice, because the output of one round can be a source of the next. The
+    /// entries are read group by group, and the engine may read a block ahead for each group in each segment.
+    pub(super) fn rewrite(log_bytes: u64, live_bytes: u64, groups: u64) -> Self {
+        Self {
+            check: "cost of a rewrite",
+            read: (4 + groups) * log_bytes,
+            written: 2 * live_bytes + OVERHEAD,
+        }
+    }
+
+    /// One copy of the segment, however many entries of it are repaired. The source is read twice to detect misreads.
+    pub(super) fn repair(payload: u64) -> Self {
+        let (read, written) = (3 * SEGMENT_BYTES + 4 * payload, SEGMENT_BYTES + 2 * payload + OVERHEAD);
+        Self { check: "cost of a repair", read, written }
+    }
+
+    /// A backup or a verification passes over the store a few times, however many groups it has.
+    pub(super) fn whole_store(check: &'static str, store_bytes: u64) -> Self {
+        Self { check, read: 4 * (store_bytes + SMALL_FILES), written: store_bytes + SMALL_FILES }
+    }
+
+    /// An open writes the records above the durable watermark again, which fit one segment.
+    pub(super) fn open(store_bytes: u64) -> Self {
+        Self { written: SEGMENT_BYTES + OVERHEAD, ..Self::whole_store("cost of an open", store_bytes) }
+    }
+
+    /// Checks the costs of both disks. `lag` is what each still had to write for earlier operations.
+    pub(super) fn check(self, costs: [Cost; 2], lag: [u64; 2]) -> Checked {
+        let Self { check, read, written } = self;
+        costs.into_iter().zip(lag).try_for_each(|(cost, lag)| {
+            let fits = cost.read <= read
+                && cost.written <= written + lag
+                && cost.zero_filled <= MAX_ZERO_FILLED + lag;
+            ensure(fits, check, || format!("{cost:?}, with a budget of {read} read and {written} written"))
+        })
+    }
+}
+
+impl<V: Vfs> Session<'_, V> {
+    /// Runs an operation, and records a failure if it exceeds its budget.
+    pub(super) fn metered<T>(&mut self, budget: Budget, operation: impl FnOnce() -> T) -> T {
+        let lag = self.engine.status().mirror.map_or([0; 2], |mirror| mirror.lag_bytes);
+        self.world.disks.take_costs();
+        let result = operation();
+        self.world.failures.extend(budget.check(self.world.disks.take_costs(), lag).err());
+        result
+    }
+}

@@ -1,0 +1,78 @@
+//! The simulated disks of a scenario, and the hook that sees each of their calls.
+//!
+//! The hook counts bytes for [`cost`](super::cost) and pauses the caller for [`overlap`](super::overlap). Calls of the
+//! overlapping reader are neither counted nor paused.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs};
+
+use super::cost::Cost;
+use super::overlap::{self, Pause};
+
+/// The length of every segment. It has room for the state of about thirty groups.
+pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
+
+/// One disk, or the two of a mirror.
+pub(super) struct Disks {
+    pub all: Vec<MemVfs>,
+    hook: Arc<Mutex<Hook>>,
+}
+
+#[derive(Default)]
+struct Hook {
+    costs: [Cost; 2],
+    pause: Option<Pause>,
+}
+
+fn lock(hook: &Mutex<Hook>) -> MutexGuard<'_, Hook> {
+    hook.lock().expect("the hook does not panic")
+}
+
+impl Disks {
+    pub(super) fn new(count: usize) -> Self {
+        let disks = Self { all: (0..count).map(|_| MemVfs::new()).collect(), hook: Arc::default() };
+        for (member, disk) in disks.all.iter().enumerate() {
+            let hook = disks.hook.clone();
+            disk.set_faults(Some(Arc::new(move |call: &Call| on_call(&hook, member, call))));
+        }
+        disks
+    }
+
+    /// What was read and written on each disk since the last call.
+    pub(super) fn take_costs(&self) -> [Cost; 2] {
+        std::mem::take(&mut lock(&self.hook).costs)
+    }
+
+    pub(super) fn set_pause(&self, pause: Option<Pause>) {
+        lock(&self.hook).pause = pause;
+    }
+
+    /// The total length of the files whose path contains `part`, on the disk that has most.
+    pub(super) fn bytes_in(&self, part: &str) -> u64 {
+        let total = |disk: &MemVfs| {
+            disk.image().files.iter().filter(|(path, _)| path.contains(part)).map(|(_, file)| file.len).sum()
+        };
+        self.all.iter().map(total).max().unwrap_or(0)
+    }
+}
+
+fn on_call(hook: &Mutex<Hook>, member: usize, call: &Call) -> Option<Fault> {
+    if let Some(reader) = overlap::current_reader() {
+        return reader.fault(member, call);
+    }
+    let mut hook = lock(hook);
+    let (cost, bytes) = (&mut hook.costs[member], call.bytes as u64);
+    match call.kind {
+        // A read may ask for more than the file has.
+        CallKind::Read if call.path.ends_with(".seg") => {
+            cost.read += bytes.min(SEGMENT_BYTES.saturating_sub(call.offset));
+        }
+        CallKind::Read => cost.read += bytes,
+        CallKind::Write if call.path.starts_with("spare-") => cost.zero_filled += bytes,
+        CallKind::Write => cost.written += bytes,
+        _ => {}
+    }
+    hook.pause.take_if(|pause| !pause.before(call.kind));
+    None
+}
