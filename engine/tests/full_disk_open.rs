@@ -262,6 +262,7 @@ fn a_damaged_mirror_opens_with_both_disks_full() {
     };
     let disks = [MemVfs::from_image(store(true)), MemVfs::new()];
     let (engine, _) = open_both(&disks).unwrap();
+    engine.save_vote(G, Vote::new(1, 0, *b"me")).unwrap();
     engine.resync().and_then(|()| engine.maintain()).and_then(|()| engine.close()).unwrap();
     for (file, damage) in REDUNDANT {
         for hit in [[true, false], [false, true], [true, true]] {

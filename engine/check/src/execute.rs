@@ -623,7 +623,10 @@ impl Host {
 
 /// The engine's batch of a list of operations.
 pub(super) fn write_batch(acts: &[Act]) -> WriteBatch {
-    let mut batch = WriteBatch::new();
+    add_to_batch(WriteBatch::new(), acts)
+}
+
+pub(super) fn add_to_batch(mut batch: WriteBatch, acts: &[Act]) -> WriteBatch {
     for act in acts {
         let group = act.group;
         match &act.what {

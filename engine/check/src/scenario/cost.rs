@@ -39,9 +39,10 @@ impl Budget {
         Self { check: "cost of a batch", read: 8 << 10, written: 2 * payload + OVERHEAD }
     }
 
-    /// Chunks that the store already has are read in order to verify them.
+    /// Chunks that the store already has are read in order to verify them, and so are the manifests and suspect
+    /// chunks of blocked groups.
     pub(super) fn snapshot(bytes: u64) -> Self {
-        Self { check: "cost of a snapshot", read: 2 * bytes + 4096, written: 2 * bytes + OVERHEAD }
+        Self { check: "cost of a snapshot", read: 2 * bytes + (16 << 10), written: 2 * bytes + OVERHEAD }
     }
 
     /// Each entry is read with its row of the segment's table. Nothing is written.
@@ -74,9 +75,14 @@ impl Budget {
         Self { check, read: 4 * (store_bytes + SMALL_FILES), written: store_bytes + SMALL_FILES }
     }
 
-    /// An open writes the records above the durable watermark again, which fit one segment.
+    /// An open writes the records above the durable watermark again, which fit one segment. On a damaged mirror it
+    /// examines each member, compares it with the other, and examines it again.
     pub(super) fn open(store_bytes: u64) -> Self {
-        Self { written: SEGMENT_BYTES + OVERHEAD, ..Self::whole_store("cost of an open", store_bytes) }
+        Self {
+            check: "cost of an open",
+            read: 8 * (store_bytes + SMALL_FILES),
+            written: SEGMENT_BYTES + OVERHEAD,
+        }
     }
 
     /// Checks the costs of both disks. `lag` is what each still had to write for earlier operations.

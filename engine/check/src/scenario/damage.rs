@@ -64,9 +64,12 @@ impl<V: Vfs> World<V> {
         let digest = snapshot.digest.expect("the engine returned it");
         let chunk = snapshot.content.chunks(open_options().chunk_bytes as usize).next_back();
         let chunk = chunk.filter(|_| step.variant() % 3 == 0);
+        let path_of = |chunk| FileName::Chunk(Digest::of(chunk)).path();
         for disk in &self.disks.all {
             match chunk {
-                Some(chunk) => must("remove", disk.remove(&FileName::Chunk(Digest::of(chunk)).path()))?,
+                Some(chunk) if step.variant() % 2 == 0 => must("remove", disk.remove(&path_of(chunk)))?,
+                // An open does not read chunks, so the first read must find this.
+                Some(chunk) => invert(disk, &path_of(chunk), |bytes| vec![bytes.len() - 1])?,
                 None => invert(disk, &FileName::Manifest(digest).path(), |bytes| vec![bytes.len() / 2])?,
             }
         }
@@ -114,8 +117,8 @@ impl<V: Vfs> Session<'_, V> {
             return self.compare().and_then(|()| self.resync());
         }
         self.world.damage.entries.insert(id, entries);
-        // An overlapping scrub may have stopped in the middle of a round.
-        (0..2).try_for_each(|_| must("scrub", self.engine.scrub(u64::MAX)).map(drop))
+        // Without a scrub, the read that follows every step must find it.
+        if variant < 48 { self.scrub() } else { Ok(()) }
     }
 
     /// Gives the group a peer's copy of its corrupt entries and chunk. A manifest cannot be repaired this way.

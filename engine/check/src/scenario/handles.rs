@@ -1,8 +1,7 @@
 //! Handles that a scenario opens in one step and uses in a later one.
 //!
-//! A handle is stale once its group was removed. A stale handle must change nothing. A handle that only reads may fail
-//! when it is stale or older than the last restart, and otherwise returns what it would have returned when it was
-//! opened.
+//! A handle is stale once its group was removed. A stale handle must change nothing. A handle that only reads returns
+//! what it would have returned when it was opened, even if it is stale. It may fail only after a restart.
 
 use std::io::{Read, Write};
 
@@ -18,7 +17,7 @@ use super::cost::Budget;
 use super::run::{Session, create_small};
 use super::steps::snapshot_of;
 use super::{Checked, Failure, ensure, must};
-use crate::execute::{open_options, write_batch, write_snapshot};
+use crate::execute::{add_to_batch, open_options, write_snapshot};
 use crate::oracle::{Act, State, What};
 
 const STALE: &str = "stale handle";
@@ -52,7 +51,10 @@ pub(super) enum Owned<V: Vfs> {
     /// With the chunks that it returned at first.
     Sender(Box<SnapshotSender<V>>, Vec<Vec<u8>>),
     Received(Box<Received<V>>, Act),
+    /// Plain data, which applies to whichever group has its id when it is written.
     Batch(WriteBatch, Vec<Act>),
+    /// A batch that expects its group's incarnation.
+    GuardedBatch(WriteBatch, Vec<Act>),
     Claim(Claim),
     Backup(Box<Backup>, State),
 }
@@ -86,9 +88,9 @@ fn chunks_of<V: Vfs>(sender: &SnapshotSender<V>) -> seawall::Result<Vec<Vec<u8>>
     sender.chunks().iter().map(|chunk| sender.chunk(chunk.hash)).collect()
 }
 
-/// Whether an error refuses a handle, as opposed to reporting a failure of the store.
+/// Whether an error refuses a handle that does not belong to the current group or engine.
 fn is_refusal(error: &Error) -> bool {
-    !matches!(error, Error::Io { .. } | Error::Poisoned { .. } | Error::NotAcknowledged { .. })
+    matches!(error, Error::StaleHandle { .. } | Error::UnknownGroup { .. } | Error::Transfer { .. })
 }
 
 impl<'a, V: Vfs> Session<'a, V> {
@@ -168,7 +170,14 @@ impl<'a, V: Vfs> Session<'a, V> {
             }
             6 => {
                 let acts = self.next_entries(group, &[50, 70]);
-                Some(Owned::Batch(write_batch(&acts), acts))
+                let mut batch = WriteBatch::new();
+                Some(match self.origin(group).incarnation.filter(|_| size % 2 == 1) {
+                    Some(incarnation) => {
+                        batch.expect_incarnation(group, incarnation);
+                        Owned::GuardedBatch(add_to_batch(batch, &acts), acts)
+                    }
+                    None => Owned::Batch(add_to_batch(batch, &acts), acts),
+                })
             }
             7 => self.claim(group)?.map(Owned::Claim),
             _ => self.take_backup()?.map(|backup| Owned::Backup(backup.into(), self.world.state.clone())),
@@ -222,9 +231,9 @@ impl<'a, V: Vfs> Session<'a, V> {
 
     fn use_owned(&mut self, handle: Owned<V>, origin: Origin) -> Checked {
         let (engine, group) = (self.engine, origin.group);
-        let (may_fail, is_old) = (self.origin(group) != origin, self.world.restarts != origin.restarts);
+        let is_old = self.world.restarts != origin.restarts;
         let same = |what: &str, is_same: Result<bool, String>| {
-            ensure(is_same.clone().unwrap_or(may_fail), HELD, || {
+            ensure(is_same.clone().unwrap_or(is_old), HELD, || {
                 format!("{what} gives the same bytes: {is_same:?}")
             })
         };
@@ -246,8 +255,14 @@ impl<'a, V: Vfs> Session<'a, V> {
                 Err(e) if is_old && is_refusal(&e) => Ok(()),
                 result => self.settle_held("received snapshot", origin, &act, result),
             },
-            // A batch is plain data: it applies to the group that has its id when it is written.
-            Owned::Batch(batch, acts) => self.submit_built(&acts, batch),
+            Owned::GuardedBatch(batch, _) if self.is_stale(origin) => {
+                let result = engine.write(batch).map(|ticket| ticket.wait());
+                let is_refused = result.as_ref().is_err_and(is_refusal);
+                ensure(is_refused, STALE, || {
+                    format!("the guarded batch of a removed group returned {result:?}")
+                })
+            }
+            Owned::Batch(batch, acts) | Owned::GuardedBatch(batch, acts) => self.submit_built(&acts, batch),
             Owned::Claim(claim) => {
                 drop(claim);
                 self.claim(group).map(drop)

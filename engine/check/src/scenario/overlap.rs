@@ -97,7 +97,8 @@ impl Reader {
         groups: &[(GroupId, Group)],
     ) -> seawall::Result<Option<String>> {
         if let Method::Scrub = self.method {
-            let lost = engine.scrub(u64::MAX)?.lost;
+            let mut lost = engine.scrub(u64::MAX)?.lost;
+            lost.retain(|lost| groups.iter().any(|(id, _)| lost.group() == Some(*id)));
             return Ok((!lost.is_empty()).then(|| format!("sound entries were reported as lost: {lost:?}")));
         }
         for (id, group) in groups {

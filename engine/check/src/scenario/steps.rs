@@ -180,7 +180,8 @@ impl<V: Vfs> Session<'_, V> {
         if variant % 3 == 1 { self.create(id) } else { Ok(()) }
     }
 
-    /// Creates many groups whose entries alternate in the log, or removes them if they exist.
+    /// Creates many groups whose entries alternate in the log, or removes them if they exist. The ids descend, so
+    /// that whatever goes through the groups in order has to seek backwards.
     pub(super) fn crowd(&mut self) -> Checked {
         let all = |what: What| CROWD.map(|id| Act::new(GroupId(id), what.clone())).collect::<Vec<_>>();
         if self.world.state.groups.contains_key(&GroupId(CROWD.start)) {
@@ -188,7 +189,7 @@ impl<V: Vfs> Session<'_, V> {
         }
         self.submit(&all(What::Create(None)))?;
         (0..3).try_for_each(|_| {
-            let acts: Vec<_> = CROWD.flat_map(|id| self.next_entries(GroupId(id), &[30])).collect();
+            let acts: Vec<_> = CROWD.rev().flat_map(|id| self.next_entries(GroupId(id), &[30])).collect();
             self.submit(&acts)
         })
     }
