@@ -27,6 +27,13 @@ fn random_scenarios_pass() {
     assert!(failed.is_empty(), "scenarios in which each check failed: {failed:?}");
 }
 
+/// The offer did not ask for chunks that only the lagging member still had, so the transfer could not finish.
+#[test]
+fn a_removed_chunk_is_requested_again_on_a_mirror() {
+    let scenario: Scenario = "standby:install.6,remove.6,maintain.1,hold.61,resync.1".parse().unwrap();
+    assert_eq!(scenario.run(), []);
+}
+
 #[test]
 fn every_pair_of_kinds_occurs_with_and_without_a_mirror() {
     let mut pairs = BTreeSet::new();

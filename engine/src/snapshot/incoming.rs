@@ -13,7 +13,7 @@ use seawall_format::snapshot::{ChunkRef, FileName, Manifest, SnapshotSpec};
 
 use crate::planted::Bug;
 use crate::snapshot::collect::release_all;
-use crate::snapshot::reader::{Scratch, load_chunk, read_manifest_as};
+use crate::snapshot::reader::{Scratch, load_chunk, load_unchecked_on_error, read_manifest_as};
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::writer::Writer;
 use crate::snapshot::{SnapshotFault, judged};
@@ -111,7 +111,9 @@ impl<V: Vfs> Incoming<V> {
         let brought = self.that_are(Arrival::Missing).into_iter().filter(is_synced);
         for part in brought.chain(self.that_are(Arrival::Unknown)) {
             let is_synced = is_synced(&part);
-            let arrival = match judged(load_chunk(&self.vfs, self.store(), &part, &mut scratch))? {
+            // A mirror member that is behind may still have a chunk that nothing needed, and is about to remove it.
+            let load = if is_synced { load_chunk } else { load_unchecked_on_error };
+            let arrival = match judged(load(&self.vfs, self.store(), &part, &mut scratch))? {
                 Ok(()) if is_synced || V::planted(Bug::TransferTrustsCache) => Arrival::Synced,
                 Ok(()) => Arrival::Left,
                 Err(_) if is_synced && V::planted(Bug::TransferSharesRot) => Arrival::Synced,

@@ -384,7 +384,8 @@ pub(super) fn load_chunk<V: Vfs>(
     loaded
 }
 
-fn load_unchecked_on_error<V: Vfs>(
+/// As [`load_chunk`], but does not fall back to a mirror member that is behind. After an error `scratch` is not to be used.
+pub(super) fn load_unchecked_on_error<V: Vfs>(
     vfs: &V,
     store: &[u8; 16],
     part: &ChunkRef,
