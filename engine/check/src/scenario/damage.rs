@@ -31,6 +31,10 @@ impl Damage {
         self.entries.contains_key(&group) || self.snapshots.contains_key(&group)
     }
 
+    pub(super) fn blocks_any(&self) -> bool {
+        !self.entries.is_empty() || self.has_snapshots()
+    }
+
     pub(super) fn has_snapshots(&self) -> bool {
         !self.snapshots.is_empty()
     }

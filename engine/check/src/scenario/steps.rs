@@ -11,7 +11,7 @@ use seawall::{
 
 use super::cost::Budget;
 use super::disks::Disks;
-use super::run::{GROUPS, Session};
+use super::run::Session;
 use super::{Checked, Failure, ensure, must};
 use crate::execute::{refusal, write_batch, write_snapshot};
 use crate::judge::difference;
@@ -221,7 +221,7 @@ impl<V: Vfs> Session<'_, V> {
 
     pub(super) fn scrub(&mut self) -> Checked {
         // A corrupt entry is read several times.
-        if GROUPS.iter().any(|id| self.world.damage.blocks(*id)) {
+        if self.world.damage.blocks_any() {
             return must("scrub", self.engine.scrub(u64::MAX)).map(drop);
         }
         let (engine, (entries, bytes)) = (self.engine, self.live());
@@ -236,7 +236,7 @@ impl<V: Vfs> Session<'_, V> {
 
     /// A backup of the store, unless something is corrupt.
     pub(super) fn take_backup(&mut self) -> Checked<Option<Backup>> {
-        if self.world.damage.ever {
+        if self.world.damage.blocks_any() {
             return Ok(None);
         }
         let (engine, budget) = (self.engine, Budget::whole_store(BACKUP_COST, self.world.store_bytes()));
