@@ -16,6 +16,9 @@ use seawall::{
     SideFault, Store, Vote,
 };
 
+#[path = "mirror/reads.rs"]
+mod reads;
+
 const GROUP: GroupId = GroupId(1);
 const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby];
 

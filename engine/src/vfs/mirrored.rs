@@ -5,19 +5,22 @@
 //! know what the files hold, nor how a side comes back (see mirror).
 
 use std::io::{self, ErrorKind, IoSlice};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use seawall_format::mirror::{NAME, Side};
 
 use super::{Access, File, Vfs, write_all_at};
 use crate::planted::Bug;
+use crate::sync::{Mutex, lock};
 
 pub(crate) mod badge;
 pub(crate) mod dir;
+mod handle;
 pub(crate) mod lanes;
 pub(crate) mod stream;
 
-use dir::{Dir, Handle};
+use dir::Dir;
+use handle::{Handle, Names, detach};
 use lanes::Kind;
 use stream::Stream;
 
@@ -25,6 +28,7 @@ use stream::Stream;
 #[derive(Clone)]
 pub struct Mirrored<V: Vfs> {
     stream: Arc<Stream<V>>,
+    names: Arc<Mutex<Names<V>>>,
     /// The side that alone is read, of one of [`Vfs::copies`].
     only: Option<Arc<Dir<V>>>,
 }
@@ -37,7 +41,7 @@ pub struct MirroredFile<V: Vfs> {
 
 impl<V: Vfs> Mirrored<V> {
     pub(crate) fn new(stream: Arc<Stream<V>>) -> Self {
-        Self { stream, only: None }
+        Self { stream, names: Arc::new(Mutex::new(Names::new())), only: None }
     }
 
     /// Asks one side, and the other if that fails.
@@ -59,6 +63,26 @@ impl<V: Vfs> Mirrored<V> {
     fn change(&self, path: &str, run: fn(&Dir<V>, &str) -> io::Result<()>) -> io::Result<()> {
         let path = path.to_owned();
         self.stream.call(Kind::Other, move |dir| run(dir, &path))
+    }
+
+    /// Renames, replaces or removes files. Read-only handles keep referring to the files that they were opened on.
+    fn change_names(
+        &self,
+        paths: &[&str],
+        run: impl Fn(&Dir<V>) -> io::Result<()> + Send + Sync + 'static,
+    ) -> io::Result<()> {
+        let handles = lock(&self.names).begin_change(paths);
+        let (detached, lives) = (detach(&handles, paths), self.stream.lives());
+        drop(handles);
+        let changed = self.stream.call(Kind::Other, move |dir| {
+            // A member that is being resynchronised may not have the file's bytes yet.
+            if lives[dir.side] == Some(dir.life) {
+                detached.iter().filter_map(Weak::upgrade).for_each(|handle| handle.open_before_change(dir));
+            }
+            run(dir)
+        });
+        lock(&self.names).end_change(paths);
+        changed
     }
 
     fn writable(&self, path: &str, open: fn(&V, &str) -> io::Result<V::File>) -> io::Result<MirroredFile<V>> {
@@ -107,19 +131,20 @@ impl<V: Vfs> Vfs for Mirrored<V> {
         if access == Access::ReadWrite {
             return self.writable(path, |vfs, path| vfs.open(path, Access::ReadWrite));
         }
-        let handle = Handle::new(path, access);
+        let handle = lock(&self.names).handle(path, access);
         self.look(path, |dir| handle.on(dir))?;
         Ok(MirroredFile { vfs: self.clone(), handle })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (from, to) = (from.to_owned(), to.to_owned());
-        self.stream.call(Kind::Other, move |dir| dir.rename(&from, &to))
+        let (old, new) = (from.to_owned(), to.to_owned());
+        self.change_names(&[from, to], move |dir| dir.rename(&old, &new))
     }
 
     /// One that is not there is no error, as above.
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.change(path, Dir::remove)
+        let name = path.to_owned();
+        self.change_names(&[path], move |dir| dir.remove(&name))
     }
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {
@@ -145,7 +170,7 @@ impl<V: Vfs> Vfs for Mirrored<V> {
 
     fn copies(&self, path: &str) -> Vec<Self> {
         self.stream.suspect(path);
-        let alone = |dir| Self { stream: self.stream.clone(), only: Some(dir) };
+        let alone = |dir| Self { only: Some(dir), ..self.clone() };
         self.stream.answering().into_iter().map(alone).collect()
     }
 }

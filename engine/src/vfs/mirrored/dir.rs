@@ -9,9 +9,10 @@ use std::sync::{Arc, Weak};
 
 use seawall_format::mirror::{Badge, Side};
 
+use super::handle::Handle;
 use super::{badge, unless};
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::Vfs;
 
 /// Files that are open for writing, each with the name that it has now.
 pub(crate) type Written<V> = Vec<(Weak<Handle<V>>, String)>;
@@ -44,7 +45,7 @@ impl<V: Vfs> Dir<V> {
 
     /// Takes this side's description of a file that is open for writing.
     pub(crate) fn attach(&self, handle: &Arc<Handle<V>>, path: &str, file: V::File) {
-        handle.keep(self, Arc::new(file));
+        handle.keep(self, file);
         let mut written = lock(&self.written);
         written.retain(|(handle, _)| handle.strong_count() > 0);
         written.push((Arc::downgrade(handle), path.to_owned()));
@@ -74,53 +75,5 @@ impl<V: Vfs> Dir<V> {
     fn unname(&self, path: &str) {
         lock(&self.written).retain(|(_, name)| name != path);
         lock(&self.uncopied).remove(path);
-    }
-}
-
-/// A description, and the life of the side in which it was opened.
-type Opened<F> = Mutex<Option<(u64, Arc<F>)>>;
-
-/// The descriptions of one file.
-pub(crate) struct Handle<V: Vfs> {
-    /// The name by which it was opened.
-    pub path: String,
-    pub access: Access,
-    files: [Opened<V::File>; 2],
-}
-
-impl<V: Vfs> Handle<V> {
-    pub(crate) fn new(path: &str, access: Access) -> Arc<Self> {
-        Arc::new(Self { path: path.to_owned(), access, files: Default::default() })
-    }
-
-    fn keep(&self, dir: &Dir<V>, file: Arc<V::File>) {
-        let before = lock(&self.files[dir.side]).replace((dir.life, file));
-        drop(before);
-    }
-
-    /// Its description on a side, if it is open there.
-    pub(crate) fn open_on(&self, dir: &Dir<V>) -> Option<Arc<V::File>> {
-        lock(&self.files[dir.side])
-            .as_ref()
-            .filter(|(life, _)| *life == dir.life)
-            .map(|(_, file)| file.clone())
-    }
-
-    /// The same, but a file that is only read is opened when it is needed: its name is given once.
-    pub(crate) fn on(&self, dir: &Dir<V>) -> io::Result<Arc<V::File>> {
-        match self.open_on(dir) {
-            Some(file) => Ok(file),
-            None if self.access == Access::ReadWrite => Err(io::ErrorKind::NotFound.into()),
-            None => {
-                let file = Arc::new(dir.vfs.open(&self.path, self.access)?);
-                self.keep(dir, file.clone());
-                Ok(file)
-            }
-        }
-    }
-
-    /// Any description that it has.
-    pub(crate) fn anywhere(&self) -> Option<Arc<V::File>> {
-        self.files.iter().find_map(|file| lock(file).as_ref().map(|(_, file)| file.clone()))
     }
 }

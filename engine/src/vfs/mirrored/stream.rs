@@ -223,6 +223,11 @@ impl<V: Vfs> Stream<V> {
         lock(&self.lanes).lanes.iter().filter(answers).map(|lane| lane.dir.clone()).collect()
     }
 
+    /// The [`Dir::life`] of each member that is in.
+    pub(super) fn lives(&self) -> [Option<u64>; 2] {
+        lock(&self.lanes).lanes.each_ref().map(|lane| (lane.phase == Phase::In).then_some(lane.dir.life))
+    }
+
     pub(crate) fn dir(&self, side: Side) -> Arc<Dir<V>> {
         lock(&self.lanes).lanes[side].dir.clone()
     }

@@ -1,0 +1,92 @@
+//! Reads of a mirror while a segment's name changes, and while a disk hangs.
+
+use seawall::MergePolicy;
+
+use super::*;
+
+const QUIET: GroupId = GroupId(2);
+
+/// Holds up the calls of a disk that `is_held` selects, until it is dropped.
+struct Hold {
+    is_open: Arc<AtomicBool>,
+    held: Arc<AtomicU64>,
+}
+
+impl Hold {
+    fn new(disk: &MemVfs, is_held: impl Fn(&Call) -> bool + Send + Sync + 'static) -> Self {
+        let hold = Self { is_open: Arc::default(), held: Arc::default() };
+        let (is_open, held) = (hold.is_open.clone(), hold.held.clone());
+        disk.set_faults(Some(Arc::new(move |call: &Call| {
+            if is_held(call) {
+                held.fetch_add(1, SeqCst);
+                until(|| is_open.load(SeqCst));
+            }
+            None
+        })));
+        hold
+    }
+
+    fn held(&self) -> u64 {
+        self.held.load(SeqCst)
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.is_open.store(true, SeqCst);
+    }
+}
+
+fn each_member() -> impl Iterator<Item = (MirrorMode, Side)> {
+    MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side)))
+}
+
+fn until_idle(engine: &Pair, side: Side) {
+    until(|| engine.status().mirror.unwrap().lag_bytes[side] == 0);
+}
+
+/// A mirror with a sealed segment whose only live entry is the first of `QUIET`.
+fn with_sparse_segment(mirror: Mirror) -> ([MemVfs; 2], Pair) {
+    let (disks, engine) = paired(Options { merge: None, ..with(mirror) });
+    engine.create_group(QUIET).unwrap();
+    append(&engine, 8);
+    engine.append(QUIET, &[entry(1)]).unwrap();
+    engine.seal_now().unwrap();
+    engine.remove_group(GROUP).unwrap();
+    engine.resync().unwrap();
+    (disks, engine)
+}
+
+fn assert_readable(engine: &Pair, context: &str) {
+    let read = engine.read(QUIET, Index(1)..Index(2), 0).unwrap_or_else(|e| panic!("{context}: {e}"));
+    assert!(read == [entry(1)], "{context}");
+    assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [], "{context}");
+}
+
+/// One disk is held between the rename of the rewritten segment and the directory sync. Reads then go to the other
+/// disk, where the name already belongs to the new file.
+#[test]
+fn an_entry_is_readable_while_its_segment_is_rewritten() {
+    for ((mode, slow), reads_fail) in each_member().flat_map(|member| [(member, false), (member, true)]) {
+        let context = format!("{mode:?}, the {slow} disk is slow, its reads fail: {reads_fail}");
+        let (disks, engine) = with_sparse_segment(patient(mode));
+        thread::scope(|scope| {
+            let is_renamed = AtomicBool::new(false);
+            let hold = Hold::new(&disks[slow], move |call| {
+                is_renamed.fetch_or(call.kind == CallKind::Rename && !call.path.starts_with("spare"), SeqCst)
+                    && call.kind == CallKind::SyncDir
+            });
+            scope.spawn(|| engine.merge(&MergePolicy::EAGER).unwrap());
+            until(|| hold.held() > 0);
+            until_idle(&engine, slow.other());
+            if reads_fail {
+                let fail = |call: &Call| (call.kind == CallKind::Read).then_some(Fault::Errno(5));
+                disks[slow].set_faults(Some(Arc::new(fail)));
+            }
+            assert_readable(&engine, &context);
+        });
+        assert!(engine.status().merge.moved_bytes > 0, "{context}");
+        assert_readable(&engine, &context);
+        engine.save_vote(QUIET, Vote::new(2, 0, [])).unwrap();
+    }
+}
