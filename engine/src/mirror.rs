@@ -23,7 +23,9 @@ mod claim;
 mod heal;
 mod open;
 mod patches;
+mod preview;
 mod resync;
+mod rollback;
 
 pub(crate) use open::{Opened, open};
 
@@ -59,14 +61,16 @@ pub(crate) struct Tender<V: Vfs> {
     turn: Mutex<()>,
     healed: AtomicU64,
     is_closed: AtomicBool,
+    /// Whether a resync has begun to write since both members were last in.
+    was_tried: AtomicBool,
 }
 
 impl<V: Vfs> Tender<V> {
     pub(crate) fn new(opened: Opened<V>, note: Note) -> Arc<Self> {
         let Opened { stream, places, shape, healed, .. } = opened;
-        let (turn, is_closed) = Default::default();
+        let (turn, is_closed, was_tried) = Default::default();
         let healed = AtomicU64::new(healed.len() as u64);
-        Arc::new(Self { stream, places, shape, note, turn, healed, is_closed })
+        Arc::new(Self { stream, places, shape, note, turn, healed, is_closed, was_tried })
     }
 
     /// Goes on in a thread, which nobody joins: it reads disks that may hang.
@@ -95,6 +99,10 @@ impl<V: Vfs> Tender<V> {
         stepped.inspect_err(|e| self.stream.put_out(side, e.into()))
     }
 
+    fn is_full(&self) -> bool {
+        self.status().out.is_some_and(|out| out.fault == SideFault::Full)
+    }
+
     fn bring_back(&self, is_new: bool) -> io::Result<()> {
         while self.stream.absent().is_some() {
             self.step(is_new)?;
@@ -120,7 +128,11 @@ impl<V: Vfs> Tended for Tender<V> {
     fn resync(&self, is_new: bool) -> Result<()> {
         let _turn = lock(&self.turn);
         let compared = self.stream.barrier().and_then(|()| self.compare_all());
-        let done = if self.stream.absent().is_some() { self.bring_back(is_new) } else { compared };
+        let done = match self.stream.absent().map_or(compared, |_| self.bring_back(is_new)) {
+            // The second attempt may make room by giving up the member's previous state.
+            Err(_) if self.is_full() => self.bring_back(is_new),
+            done => done,
+        };
         done.map_err(|e| match self.status().out {
             Some(out) => refused(out.side, out.fault),
             None => Error::io("compare", "the sides")(e),

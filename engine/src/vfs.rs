@@ -210,6 +210,12 @@ pub trait File: Send + Sync + 'static {
     /// Reads up to `buf.len()` bytes; fewer is not an error, zero is the end of the file.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
 
+    /// Fills `buf` if the page cache has all of the range, without waiting for the disk (preadv2(2), `RWF_NOWAIT`). Returns
+    /// whether it did. A mirror makes every other read on a thread of its own, which it can abandon if the disk hangs.
+    fn read_cached(&self, _buf: &mut [u8], _offset: u64) -> bool {
+        false
+    }
+
     /// Begins to read a range into the page cache, and waits for nothing (posix_fadvise(2), `POSIX_FADV_WILLNEED`). A hint: it
     /// reports nothing, and hides no error from a later read.
     fn begin_read(&self, _offset: u64, _len: u64) {}

@@ -16,8 +16,12 @@ use seawall::{
     SideFault, Store, Vote,
 };
 
+#[path = "mirror/directories.rs"]
+mod directories;
 #[path = "mirror/reads.rs"]
 mod reads;
+#[path = "mirror/resync.rs"]
+mod resync;
 
 const GROUP: GroupId = GroupId(1);
 const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby];

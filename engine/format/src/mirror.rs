@@ -3,6 +3,7 @@
 //! I own the bytes of `MIRROR`. It has two slots 4 KiB apart; of those that hold, the higher generation counts. I do not
 //! know who writes it and when.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
@@ -16,6 +17,12 @@ pub const NAME: &str = "MIRROR";
 /// Where the slots start.
 pub const SLOTS: [u64; 2] = [0, 4096];
 
+/// The end of the name under which a resync keeps the previous contents of a file.
+pub const SUFFIX: &str = ".pre-resync";
+/// The name of the [`Journal`].
+pub const JOURNAL: &str = "MIRROR.pre-resync";
+
+const JOURNAL_MAGIC: [u8; 8] = *b"SEAWPREV";
 const MAGIC: [u8; 8] = *b"SEAWSIDE";
 
 /// One of the two directories of a mirrored store.
@@ -119,5 +126,62 @@ impl Badge {
     pub fn decode(raw: &[u8; SlotBytes::LEN]) -> Option<Self> {
         let SlotBytes { magic, badge, .. } = Field::take(&mut &raw[..])?;
         (magic == MAGIC && holds(raw, 0) && badge.generation < END).then_some(badge)
+    }
+}
+
+/// The files that a member had when its resync began, so that it can be rolled back to them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Journal {
+    /// The store.
+    pub store: [u8; 16],
+    /// The generations of the badges for which it is valid: the one that the member had, and the one that it gets next.
+    pub generations: [u64; 2],
+    /// The path and the length of each file.
+    pub files: BTreeMap<String, u64>,
+}
+
+impl Journal {
+    /// The journal of a member whose badge changes from `old` to `new`.
+    #[must_use]
+    pub fn new(old: &Badge, new: &Badge, files: BTreeMap<String, u64>) -> Self {
+        let old = if old.role == Role::Copy { old } else { new };
+        Self { store: new.store, generations: [old.generation, new.generation], files }
+    }
+
+    /// Whether it describes the member that has this badge. A release that keeps no journal writes a higher generation
+    /// before it changes a file.
+    #[must_use]
+    pub fn is_valid_for(&self, badge: &Badge) -> bool {
+        badge.role == Role::Copy && badge.store == self.store && self.generations.contains(&badge.generation)
+    }
+
+    /// The bytes of the file.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut raw = [&JOURNAL_MAGIC[..], &self.store].concat();
+        raw.extend(self.generations.iter().flat_map(|generation| generation.to_le_bytes()));
+        for (path, len) in &self.files {
+            raw.extend([&len.to_le_bytes(), path.as_bytes(), &[0]].concat());
+        }
+        raw.extend([0; 4]);
+        seal(&mut raw, 0);
+        raw
+    }
+
+    /// Reads the file; `None` unless it is intact.
+    #[must_use]
+    pub fn decode(raw: &[u8]) -> Option<Self> {
+        let (body, _) = raw.split_last_chunk::<4>().filter(|_| holds(raw, 0))?;
+        let rest = &mut body.strip_prefix(&JOURNAL_MAGIC)?;
+        let (store, generations) = (Field::take(rest)?, [Field::take(rest)?, Field::take(rest)?]);
+        let mut files = BTreeMap::new();
+        while !rest.is_empty() {
+            let len = Field::take(rest)?;
+            let (path, after) = rest.split_at(rest.iter().position(|byte| *byte == 0)?);
+            files.insert(str::from_utf8(path).ok()?.to_owned(), len);
+            *rest = &after[1..];
+        }
+        Some(Self { store, generations, files })
     }
 }

@@ -20,6 +20,12 @@ impl Engine<OsVfs> {
     pub(super) fn open_both(dirs: [&Path; 2], options: Options) -> Result<(Self, RecoveryReport)> {
         let dirs = dirs.map(|dir| OsDir::at(dir).root().to_owned());
         let first = dirs[Side::First].clone();
+        let second = dirs[Side::Second].canonicalize().ok();
+        let is_second = |name| second.is_some() && first.join(name).canonicalize().ok() == second;
+        if [crate::snapshot::DIR, crate::quarantine::DIR].into_iter().any(is_second) {
+            let why = "is a directory that the store uses itself; choose an empty one, best on another disk";
+            return Err(Error::InvalidOption { option: "mirror", why });
+        }
         Self::open_over(
             Box::new(move |side| OsDir::at(&dirs[side])),
             |both| OsVfs::mirrored(&first, both),
@@ -48,7 +54,8 @@ impl<V: Vfs> Engine<V> {
         let chosen = options.mirror.take().ok_or(NOT_SET)?;
         options.check()?;
         let opened = mirror::open(places, &chosen, &options)?;
-        let recovered = Self::open_in(as_one(Mirrored::new(opened.stream.clone())), options);
+        let recovered =
+            Self::open_in(as_one(Mirrored::new(opened.stream.clone(), opened.has_links)), options);
         let (mut engine, mut report) = recovered.inspect_err(|_| opened.stream.end(false))?;
         report.side_out = opened.out.clone().or_else(|| opened.stream.status(0).out);
         if let Some(out) = opened.out.as_ref().filter(|out| out.fault == SideFault::Damaged) {
@@ -70,6 +77,7 @@ impl<V: Vfs> Engine<V> {
         };
         let tender = Tender::new(opened, Box::new(note));
         engine.mirror = Some(tender.clone());
+        tender.discard_kept_files();
         events.into_iter().try_for_each(|event| engine.shared.journal.note(event))?;
         if engine.shared.options.driver == Driver::Threads {
             tender.start().map_err(Error::io("start", "the mirror's thread"))?;
@@ -91,8 +99,8 @@ impl<V: Vfs> Engine<V> {
         self.tended()?.resync(false)
     }
 
-    /// As [`Engine::resync`], and an empty directory in the place of a side is taken for a new disk. Nothing else writes to
-    /// one, for it may be where a volume is not mounted.
+    /// As [`Engine::resync`], and a directory without any files of a store is taken for a new disk. Other files in it are
+    /// left alone. No other call writes to such a directory, because it may be the mount point of a missing volume.
     pub fn resync_new_disk(&self) -> Result<()> {
         self.tended()?.resync(true)
     }

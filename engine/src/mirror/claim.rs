@@ -6,17 +6,20 @@
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
-use seawall_format::mirror::{Badge, NAME};
+use seawall_format::mirror::{Badge, Journal, NAME};
 use seawall_format::snapshot::FileName;
 
-use crate::facts::LOST_AND_FOUND;
+use crate::facts::{BACKUP, LOST_AND_FOUND};
 use crate::log::repair;
 use crate::planted::Bug;
 use crate::segment::{is_spare, parse_name};
 use crate::sides::{Side, SideFault};
-use crate::vfs::mirrored::badge;
+use crate::vfs::mirrored::{badge, previous};
 use crate::vfs::{Access, File, Vfs};
 use crate::{evidence, highwater, identity, quarantine, snapshot};
+
+/// The socket that `seawall-monitor` creates in the first directory, also while that is an empty mount point.
+const MONITOR_SOCKET: &str = "monitor.sock";
 
 /// A side's badge, and its file with the lock; or why it has none.
 pub(super) type Claimed<V> = Result<(Badge, <V as Vfs>::File), SideFault>;
@@ -43,8 +46,15 @@ pub(super) fn claim<V: Vfs>(vfs: &V, side: Side) -> Claimed<V> {
             return Ok((badge, file));
         }
     }
-    let is_empty = names.iter().all(|name| name == NAME || name == LOST_AND_FOUND);
+    let is_empty = names.iter().all(|name| [NAME, LOST_AND_FOUND, MONITOR_SOCKET].contains(&name.as_str()));
     Err(if is_empty { SideFault::Missing } else { SideFault::Foreign })
+}
+
+/// Whether a directory holds any part of a store or a checkpoint.
+pub(super) fn has_store_files<V: Vfs>(vfs: &V) -> Result<bool, SideFault> {
+    let (tree, names) = (tree(vfs).map_err(fault)?, vfs.list("").map_err(fault)?);
+    let is_marked = names.iter().any(|name| name == BACKUP || name == identity::NEW_NAME);
+    Ok(is_marked || !tree.files.is_empty() || !tree.kept.is_empty())
 }
 
 /// Gives a directory that is there its first badge. Durable on return.
@@ -66,6 +76,16 @@ pub(super) fn bind<V: Vfs>(vfs: &V, badge: Badge) -> Claimed<V> {
 pub(super) struct Tree {
     pub dirs: Vec<String>,
     pub files: BTreeSet<String>,
+    /// The rollback journal of a resync, and the files that it keeps.
+    pub kept: BTreeSet<String>,
+}
+
+impl Tree {
+    /// The steps that restore what a journal records.
+    pub(super) fn rollback(&self, journal: &Journal) -> previous::Rollback {
+        let present = self.files.iter().filter(|path| !is_set_aside(path)).cloned().collect();
+        previous::Rollback::new(journal, &present, &self.kept)
+    }
 }
 
 pub(super) fn tree<V: Vfs>(vfs: &V) -> io::Result<Tree> {
@@ -77,10 +97,14 @@ pub(super) fn tree<V: Vfs>(vfs: &V) -> io::Result<Tree> {
             let is_ours = |file: &&String| {
                 file.ends_with(".bytes") || FileName::parse(file.trim_end_matches(".part")).is_some()
             };
-            tree.files.extend(vfs.list(&name)?.iter().filter(is_ours).map(|file| format!("{name}/{file}")));
+            let (listed, path) = (vfs.list(&name)?, |file| format!("{name}/{file}"));
+            tree.files.extend(listed.iter().filter(is_ours).map(path));
+            tree.kept.extend(listed.iter().filter(|file| previous::is_kept(file)).map(path));
             tree.dirs.push(name);
         } else if small.contains(&name.as_str()) || is_spare(&name) || parse_name(&name).is_some() {
             tree.files.insert(name);
+        } else if previous::is_kept(&name) {
+            tree.kept.insert(name);
         }
     }
     Ok(tree)

@@ -14,6 +14,7 @@ use seawall_format::snapshot::MAX_MANIFEST_BYTES;
 use super::Tender;
 use super::claim::{is_set_aside, tree};
 use super::patches::{of_snapshot, patches};
+use super::preview::{Overlay, Preview};
 use crate::evidence::{Act, Event};
 use crate::quarantine;
 use crate::segment::parse_name;
@@ -126,14 +127,28 @@ impl Cure {
     }
 }
 
+/// The repairs that the other member allows of one whose store is not open yet, one file at a time.
+fn cures<V: Vfs>(sides: &[V; 2], side: Side, shape: &Shape, in_step: bool) -> impl Iterator<Item = Cure> {
+    tree(&sides[side]).unwrap_or_default().files.into_iter().filter_map(move |file| {
+        let [damaged, other] = [side, side.other()].map(|side| read(&sides[side], &file, shape, false).ok());
+        Cure::of(side, &file, shape, [&damaged?.1, &other?.1], in_step)
+    })
+}
+
 /// Heals a side of a store that is not open yet. What fails stays damaged, and the next look says so.
 pub(super) fn heal_closed<V: Vfs>(sides: &[V; 2], side: Side, shape: &Shape, in_step: bool) -> Vec<Healed> {
-    let heal = |file: String| {
-        let [damaged, other] = [side, side.other()].map(|side| read(&sides[side], &file, shape, false).ok());
-        let cure = Cure::of(side, &file, shape, [&damaged?.1, &other?.1], in_step)?;
-        Some(Healed { copy: cure.apply(&sides[side]).ok()?, event: cure.event(), file })
+    let heal = |cure: Cure| {
+        Some(Healed { copy: cure.apply(&sides[side]).ok()?, event: cure.event(), file: cure.path })
     };
-    tree(&sides[side]).unwrap_or_default().files.into_iter().filter_map(heal).collect()
+    cures(sides, side, shape, in_step).filter_map(heal).collect()
+}
+
+/// As [`heal_closed`], but only in the preview.
+pub(super) fn heal_preview<V: Vfs>(sides: &[Preview<V>; 2], side: Side, shape: &Shape, in_step: bool) {
+    for cure in cures(sides, side, shape, in_step) {
+        let parts = cure.parts.iter().map(|(at, _, good)| *at..*at + good.len() as u64).collect();
+        sides[side].repair(&cure.path, Overlay { parts, len: cure.len });
+    }
 }
 
 impl<V: Vfs> Tender<V> {

@@ -1,16 +1,17 @@
 //! Locks both sides, looks at them, and starts the stream with those that count.
 //!
-//! I own the order. No badge changes before it is known that the store opens, but for the first two. I do not know which side
-//! counts (see choose), and recover nothing: that is done over the stream, as over one directory.
+//! Nothing is written before it is known that the open is accepted: a rollback or a repair is first tried on a preview of
+//! the members. Which member counts is decided in `choose`. Recovery runs later, over the stream, as over one directory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use seawall_format::mirror::{Badge, Role};
+use seawall_format::mirror::{Badge, JOURNAL, Journal, Role};
 
 use super::choose::{Reach, by_badges, by_looks};
 use super::claim::{Claimed, bind, claim, is_set_aside, tree};
-use super::heal::{Healed, heal_closed};
+use super::heal::{Healed, heal_closed, heal_preview};
+use super::preview::Preview;
 use super::{Places, refused};
 use crate::error::{Error, Result};
 use crate::facts::gather;
@@ -18,10 +19,13 @@ use crate::options::{Driver, Options};
 use crate::planted::Bug;
 use crate::report::Lost;
 use crate::sides::{Mirror, Side, SideFault, SideOut};
+use crate::space::Space;
 use crate::types::{Position, Shape};
 use crate::vfs::Vfs;
 use crate::vfs::mirrored::dir::Dir;
+use crate::vfs::mirrored::previous::{Rollback, read_journal};
 use crate::vfs::mirrored::stream::Stream;
+use crate::vfs::os::SHARED;
 use crate::{identity, recovery};
 
 /// Two sides, ready for a recovery.
@@ -31,6 +35,8 @@ pub(crate) struct Opened<V: Vfs> {
     pub shape: Shape,
     pub out: Option<SideOut>,
     pub healed: Vec<Healed>,
+    /// Whether a checkpoint may have hard links to files of the first member.
+    pub has_links: bool,
 }
 
 /// One side, as an open of it alone would find it.
@@ -42,71 +48,147 @@ struct Looked {
     accepted: Result<()>,
 }
 
+/// Repairs a member from the other: the member, the store's shape, and whether both were given the same calls.
+type Heal<'a> = &'a mut dyn FnMut(Side, &Shape, bool) -> Result<()>;
+
+/// What the badges say, and what the application asks for.
+struct Chooser<'a> {
+    badges: [std::result::Result<Badge, SideFault>; 2],
+    /// The member that is out by the badges alone.
+    named: Option<SideOut>,
+    go_on_with: Option<Side>,
+    /// The journal of the member that `go_on_with` selects, if it was in the middle of a resync.
+    journal: Option<Journal>,
+    options: &'a Options,
+}
+
 pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options) -> Result<Opened<V>> {
     let sides = Side::BOTH.map(&places);
     let claims = claim_both(&sides, options)?;
-    let badges =
-        claims.each_ref().map(|claimed| claimed.as_ref().map(|(badge, _)| *badge).map_err(Clone::clone));
-    let allow = |out: &SideOut| {
+    let chooser = Chooser::new(&sides, &claims, mirror.go_on_with, options)?;
+    let mut is_rehearsed = chooser.roll_back(&sides)?;
+    let mut healed = Vec::new();
+    let (shape, out) = chooser.choose(&sides, &mut |side, shape, in_step| {
+        if !std::mem::replace(&mut is_rehearsed, true) {
+            chooser.rehearse(&sides, &Arc::default())?;
+        }
+        healed.extend(heal_closed(&sides, side, shape, in_step));
+        Ok(())
+    })?;
+
+    let ours = Side::BOTH.into_iter().filter(|side| chooser.is_ours(*side));
+    let newest = ours.flat_map(|side| &chooser.badges[side]).max_by_key(|badge| badge.generation);
+    let has_links = !sides[Side::First].list("").is_ok_and(|names| names.iter().all(|name| name != SHARED));
+    let mut locks = claims.map(|claimed| claimed.ok().map(|(_, file)| Arc::new(file)));
+    let dirs = Side::BOTH.map(|side| {
+        Dir::new(side, sides[side].clone(), 0, locks[side].take().filter(|_| chooser.is_ours(side)))
+    });
+    let stream = Stream::new(dirs, newest.expect("a side counts"), mirror, options.driver == Driver::Threads);
+    stream.start(out.as_ref()).inspect_err(|_| stream.stop()).map_err(Error::io("start", "the mirror"))?;
+    Ok(Opened { stream, places, shape, out, healed, has_links })
+}
+
+impl<'a> Chooser<'a> {
+    fn new<V: Vfs>(
+        sides: &[V; 2],
+        claims: &[Claimed<V>; 2],
+        go_on_with: Option<Side>,
+        options: &'a Options,
+    ) -> Result<Self> {
+        let badges =
+            claims.each_ref().map(|claimed| claimed.as_ref().map(|(badge, _)| *badge).map_err(Clone::clone));
+        let named = by_badges(&badges, go_on_with.unwrap_or(Side::First));
+        let chosen = go_on_with.filter(|side| named.as_ref().is_some_and(|out| out.side != *side));
+        let journal = match chosen.map(|side| (&sides[side], &badges[side])) {
+            Some((vfs, Ok(badge))) => read_journal(vfs, badge).map_err(Error::io("read", JOURNAL))?,
+            _ => None,
+        };
+        let mut chooser = Self { badges, named: None, go_on_with, journal, options };
+        chooser.named = named.map(|out| chooser.allow::<V>(out)).transpose()?;
+        Ok(chooser)
+    }
+
+    /// Refuses to go on without a member, unless that loses nothing or the application has asked for it.
+    fn allow<V: Vfs>(&self, out: SideOut) -> Result<SideOut> {
         let kept = out.side.other();
         let is_whole =
-            badges[kept].as_ref().is_ok_and(|badge| badge.side == kept && badge.role != Role::Copy);
+            |badge: &Badge| badge.side == kept && (badge.role != Role::Copy || self.journal.is_some());
         let is_new = V::planted(Bug::MirrorOnWrongMount) && out.fault == SideFault::Missing;
-        let may = is_whole && (!out.maybe_ahead || mirror.go_on_with == Some(kept) || is_new);
-        let out = SideOut { maybe_ahead: out.maybe_ahead && !is_new, ..out.clone() };
-        if may { Ok(out) } else { Err(refused(out.side, out.fault)) }
-    };
-    let named =
-        by_badges(&badges, mirror.go_on_with.unwrap_or(Side::First)).as_ref().map(allow).transpose()?;
-    let is_ours = |side| {
-        named
-            .as_ref()
-            .is_none_or(|out| out.side != side || matches!(out.fault, SideFault::Behind | SideFault::Stale))
-    };
-    let look_at = |side| match (&badges[side], &named) {
-        (_, Some(out)) if out.side == side => None,
-        (badge, _) => Some(look(&sides[side], badge.as_ref().ok()?, options)),
-    };
-    let roles = badges.each_ref().map(|badge| badge.as_ref().map_or(Role::Copy, |badge| badge.role));
-    let mut looks = Side::BOTH.map(look_at);
-    if let Some(Err(e)) =
-        looks.iter_mut().find_map(|look| look.take_if(|look| look.as_ref().is_err_and(is_of_both)))
-    {
-        return Err(e);
-    }
-    let mut healed = Vec::new();
-    for side in Side::BOTH.into_iter().filter(|side| is_ours(side.other())) {
-        let is_damaged =
-            looks[side].as_ref().is_some_and(|look| !reach(look).is_ok_and(|reach| reach.is_sound));
-        if let Some(shape) =
-            looks.iter().flatten().flatten().map(|look| look.shape).next().filter(|_| is_damaged)
-        {
-            healed.extend(heal_closed(&sides, side, &shape, roles == [Role::Closed; 2]));
-            looks[side] = look_at(side);
-            // Filling gaps was not enough. Both did the same calls, so the other may have the end that it lacks.
-            if named.is_none() && looks[side].as_ref().is_some_and(|look| reach(look).is_err()) {
-                healed.extend(heal_closed(&sides, side, &shape, true));
-                looks[side] = look_at(side);
-            }
+        let may = !out.maybe_ahead || self.go_on_with == Some(kept) || is_new;
+        if may && self.badges[kept].as_ref().is_ok_and(is_whole) {
+            Ok(SideOut { maybe_ahead: out.maybe_ahead && !is_new, ..out })
+        } else {
+            Err(refused(out.side, out.fault))
         }
     }
-    let out = match &looks {
-        [Some(first), Some(second)] => of_two([first, second], roles),
-        _ => named.clone(),
-    };
-    let kept = out.as_ref().map_or(Side::First, |out| out.side.other());
-    let Looked { shape, accepted, .. } = looks[kept].take().expect("a side that counts was looked at")?;
-    accepted?;
-    let out = out.as_ref().map(allow).transpose()?;
 
-    let ours = badges.iter().zip(Side::BOTH).filter(|(_, side)| is_ours(*side)).flat_map(|(badge, _)| badge);
-    let newest = ours.max_by_key(|badge| badge.generation).expect("a side counts");
-    let mut locks = claims.map(|claimed| claimed.ok().map(|(_, file)| Arc::new(file)));
-    let dirs = Side::BOTH
-        .map(|side| Dir::new(side, sides[side].clone(), 0, locks[side].take().filter(|_| is_ours(side))));
-    let stream = Stream::new(dirs, newest, mirror, options.driver == Driver::Threads);
-    stream.start(out.as_ref()).inspect_err(|_| stream.stop()).map_err(Error::io("start", "the mirror"))?;
-    Ok(Opened { stream, places, shape, out, healed })
+    fn is_ours(&self, side: Side) -> bool {
+        self.named
+            .as_ref()
+            .is_none_or(|out| out.side != side || matches!(out.fault, SideFault::Behind | SideFault::Stale))
+    }
+
+    /// Rolls the chosen member back if it was in the middle of a resync, and returns whether it was.
+    fn roll_back<V: Vfs>(&self, sides: &[V; 2]) -> Result<bool> {
+        let (Some(journal), Some(side)) = (&self.journal, self.go_on_with) else { return Ok(false) };
+        let found = tree(&sides[side]).map_err(Error::io("list", "."))?;
+        let rollback = Arc::new(found.rollback(journal));
+        self.rehearse(sides, &rollback)?;
+        rollback.apply(&sides[side], &found.dirs).map_err(Error::io("roll back", "an unfinished resync"))?;
+        tracing::warn!("the {side} side of the mirror was rolled back to its state before the resync");
+        Ok(true)
+    }
+
+    /// Finds out, without writing, whether the open would be refused after a rollback and after repairs.
+    fn rehearse<V: Vfs>(&self, sides: &[V; 2], rollback: &Arc<Rollback>) -> Result<()> {
+        let previews = Side::BOTH.map(|side| {
+            let rollback = if self.go_on_with == Some(side) { rollback.clone() } else { Arc::default() };
+            Preview::new(sides[side].clone(), sides[side.other()].clone(), rollback)
+        });
+        let heal: Heal<'_> = &mut |side, shape, in_step| {
+            heal_preview(&previews, side, shape, in_step);
+            Ok(())
+        };
+        self.choose(&previews, heal).map(drop)
+    }
+
+    /// Inspects the members and repairs damaged ones. Returns the store's shape and the member that is out.
+    fn choose<V: Vfs>(&self, sides: &[V; 2], heal: Heal<'_>) -> Result<(Shape, Option<SideOut>)> {
+        let look_at = |side| match (&self.badges[side], &self.named) {
+            (_, Some(out)) if out.side == side => None,
+            (badge, _) => Some(look(&sides[side], badge.as_ref().ok()?, self.options)),
+        };
+        let roles = self.badges.each_ref().map(|badge| badge.as_ref().map_or(Role::Copy, |badge| badge.role));
+        let mut looks = Side::BOTH.map(look_at);
+        if let Some(Err(e)) =
+            looks.iter_mut().find_map(|look| look.take_if(|look| look.as_ref().is_err_and(is_of_both)))
+        {
+            return Err(e);
+        }
+        for side in Side::BOTH.into_iter().filter(|side| self.is_ours(side.other())) {
+            let is_damaged =
+                looks[side].as_ref().is_some_and(|look| !reach(look).is_ok_and(|reach| reach.is_sound));
+            if let Some(shape) =
+                looks.iter().flatten().flatten().map(|look| look.shape).next().filter(|_| is_damaged)
+            {
+                heal(side, &shape, roles == [Role::Closed; 2])?;
+                looks[side] = look_at(side);
+                // Filling gaps was not enough. Both did the same calls, so the other may have the end that it lacks.
+                if self.named.is_none() && looks[side].as_ref().is_some_and(|look| reach(look).is_err()) {
+                    heal(side, &shape, true)?;
+                    looks[side] = look_at(side);
+                }
+            }
+        }
+        let out = match &looks {
+            [Some(first), Some(second)] => of_two([first, second], roles),
+            _ => self.named.clone(),
+        };
+        let kept = out.as_ref().map_or(Side::First, |out| out.side.other());
+        let Looked { shape, accepted, .. } = looks[kept].take().expect("a side that counts was looked at")?;
+        accepted?;
+        Ok((shape, out.map(|out| self.allow::<V>(out)).transpose()?))
+    }
 }
 
 /// Locks both sides. A store without a mirror and an empty directory become one.
@@ -124,19 +206,17 @@ fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 
             let store = found.shape.identity.store;
             let bound = |side, role| bind(&sides[side], Badge { store, generation: 0, side, role });
             let names = sides[Side::First].list("").map_err(Error::io("list", "."))?;
-            let second = match second {
+            let usable = match second.map(|(badge, _)| badge) {
                 // The second badge is written first: so this is a side whose badge is damaged, and no new mirror.
                 Err(fault) if names.iter().any(|name| name == seawall_format::mirror::NAME) => Err(fault),
-                Err(SideFault::Missing) => bound(Side::Second, Role::Copy),
-                Ok((badge, _)) if badge.store != store => Err(SideFault::Foreign),
-                // The sync of that badge may have failed (M4).
-                Ok((_, file)) => {
-                    drop(file);
-                    bound(Side::Second, Role::Copy)
-                }
+                Ok(badge) if badge.store != store => Err(SideFault::Foreign),
+                // A badge that is there is written again, because its sync may have failed.
+                Ok(_) | Err(SideFault::Missing) => Ok(()),
                 Err(fault) => Err(fault),
             };
-            let second = second.map_err(|fault| refused(Side::Second, fault))?;
+            usable.map_err(|fault| refused(Side::Second, fault))?;
+            look_locked(&sides[Side::First], &found, options)?.accepted?;
+            let second = bound(Side::Second, Role::Copy).map_err(|fault| refused(Side::Second, fault))?;
             Ok([bound(Side::First, Role::Alone), Ok(second)])
         }
         claims => Ok(claims),
@@ -145,12 +225,20 @@ fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 
 
 fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<Looked> {
     let (_, found) = identity::lock(vfs)?;
-    let shape = found.shape;
-    if shape.identity.store != badge.store {
+    if found.shape.identity.store != badge.store {
         return Err(refused(badge.side, SideFault::Foreign));
     }
+    look_locked(vfs, &found, options)
+}
+
+/// Makes every check with which [`Engine::open`](crate::Engine::open) refuses a store before it writes.
+fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options) -> Result<Looked> {
+    let shape = found.shape;
     options.check_expected(&shape.identity)?;
     let facts = gather(vfs, &shape)?.facts;
+    if facts.is_backup {
+        return Err(Error::IsBackup);
+    }
     let verdict = recovery::decide::<V>(&facts, &shape)?;
     let snapshots =
         recovery::check_snapshots(vfs, &shape, &verdict.after, facts.has_snapshots, &mut Vec::new())?;
@@ -161,7 +249,10 @@ fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<Looked> {
     let position = if V::planted(Bug::MirrorFirstPreferred) { Position(0) } else { position };
     let reach = Reach { position, epoch: facts.epoch, is_sound, evidence: facts.evidence.newest() };
     let reach = report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. })).then_some(reach);
-    let accepted = recovery::accept(verdict, &facts, snapshots, options).map(drop);
+    let size = verdict.state_weight();
+    let limit = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes)).state();
+    let fits = if size > limit { Err(Error::StateFull { size, limit }) } else { Ok(()) };
+    let accepted = recovery::accept(verdict, &facts, snapshots, options).and(fits);
     let mut files = tree(vfs).map_err(Error::io("list", "."))?.files;
     files.retain(|path| !is_set_aside(path));
     Ok(Looked { shape, reach, files: (files, facts.spares), accepted })
@@ -172,6 +263,7 @@ fn is_of_both(error: &Error) -> bool {
     matches!(
         error,
         Error::Locked
+            | Error::IsBackup
             | Error::OutOfDescriptors { .. }
             | Error::UnsupportedVersion { .. }
             | Error::UnsupportedFeature { .. }

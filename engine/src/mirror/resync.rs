@@ -4,15 +4,17 @@
 //! the other has done. Between these calls each file is copied as it is by then: a call that is made again changes nothing,
 //! so both are alike once the side has caught up. (Y10) A side gives what the other has lost before it is written over, and
 //! says durably that it is a copy. (Y11) A directory without our badge is not written to unless the host says so.
+//! Until the member is in again it can be rolled back to the state that it had before (see rollback).
 
 use std::io::{self, ErrorKind};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use seawall_format::mirror::{Badge, Role};
 
 use super::Tender;
 use super::choose::outdates;
-use super::claim::{Tree, bind, claim, is_set_aside, tree};
+use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
 use super::heal::read_up_to;
 use crate::planted::Bug;
 use crate::sides::{Side, SideFault};
@@ -20,7 +22,7 @@ use crate::sync::lock;
 use crate::vfs::mirrored::dir::{Dir, Written};
 use crate::vfs::mirrored::lanes::Kind;
 use crate::vfs::mirrored::unless;
-use crate::vfs::{Access, File, Vfs, write_all_at};
+use crate::vfs::{Access, File, Unusual, Vfs, write_all_at};
 
 /// Bytes that are compared, written and synced at once.
 const PIECE: usize = 1 << 20;
@@ -28,7 +30,8 @@ const PIECE: usize = 1 << 20;
 /// A file that is being copied: by its name and as it is open on the side that has it, and on the side that gets it.
 struct Copied<F> {
     from: OnceLock<(String, F)>,
-    to: OnceLock<F>,
+    /// With whether the rollback journal needed the file unchanged when it was opened.
+    to: OnceLock<(F, bool)>,
 }
 
 impl<V: Vfs> Tender<V> {
@@ -40,16 +43,16 @@ impl<V: Vfs> Tender<V> {
         let generation = stream.take(side, (self.places)(side)).ok_or(ErrorKind::ResourceBusy)?;
         let badge = Badge { store: self.shape.identity.store, generation, side, role: Role::Copy };
         let is_new = is_new || V::planted(Bug::MirrorOnWrongMount);
-        if let Err(fault) = stream.ask(side, move |dir| Ok(reclaim(dir, badge, is_new)))? {
+        let found = stream.ask(side, move |dir| Ok(reclaim(dir, badge, is_new)))?.map_err(|fault| {
             stream.put_out(side, fault);
-            return Err(io::Error::other("the side is not to be had"));
-        }
+            io::Error::other("the side is not to be had")
+        })?;
         // (Y10)
         if !V::planted(Bug::MirrorCopiesRot) {
             let files = stream.ask(side, |dir| tree(&dir.vfs))?.files;
             files.iter().try_for_each(|path| self.heal(side.other(), path, false).map(drop))?;
         }
-        stream.ask(side, move |dir| dir.wear(&badge))?;
+        self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
         stream.ask(side.other(), move |dir| {
             let (tree, written) = (tree(&dir.vfs)?, lock(&dir.written).clone());
@@ -72,13 +75,15 @@ impl<V: Vfs> Tender<V> {
                 dir.vfs.sync_dir("")?;
                 tree(&dir.vfs)?.dirs.iter().try_for_each(|name| dir.vfs.sync_dir(name))
             })?;
-            return self.stream.join(side);
+            self.stream.join(side)?;
+            self.was_tried.store(false, Ordering::Relaxed);
+            return self.discard_kept(side);
         }
         let files = copied.clone();
         let is_solid = self.stream.ask(side, move |_| files.begin())?;
         for offset in (0..).step_by(PIECE) {
             let files = copied.clone();
-            if !self.stream.ask(side, move |_| files.copy::<V>(offset, is_solid))? {
+            if !self.stream.ask(side, move |dir| files.copy(dir, offset, is_solid))? {
                 break;
             }
         }
@@ -86,8 +91,8 @@ impl<V: Vfs> Tender<V> {
     }
 }
 
-/// Locks what stands in the place of a side now, if it may be written over (Y11).
-fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<(), SideFault> {
+/// Locks what stands in the place of a side now, if it may be written over (Y11). Returns its badge.
+fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<Badge, SideFault> {
     let mut claimed = claim(&dir.vfs, dir.side);
     if matches!(claimed, Err(SideFault::Locked)) {
         // By its last life, perhaps.
@@ -97,6 +102,7 @@ fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<(), SideFa
     }
     let (found, file) = match claimed {
         Err(SideFault::Missing) if is_new => bind(&dir.vfs, copy)?,
+        Err(SideFault::Foreign) if is_new && !has_store_files(&dir.vfs)? => bind(&dir.vfs, copy)?,
         claimed => claimed?,
     };
     if found.store != copy.store {
@@ -108,7 +114,7 @@ fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<(), SideFa
     }
     let last = lock(&dir.lock).replace(Arc::new(file));
     drop(last);
-    Ok(())
+    Ok(found)
 }
 
 /// Gives a side these names and no others of ours, and opens what is open on the other.
@@ -116,19 +122,33 @@ fn align<V: Vfs>(dir: &Dir<V>, wanted: &Tree, written: &Written<V>) -> io::Resul
     let found = tree(&dir.vfs)?;
     for path in found.files.difference(&wanted.files) {
         if !is_set_aside(path) && !V::planted(Bug::MirrorLeaksFiles) {
-            dir.vfs.remove(path)?;
+            dir.remove(path)?;
         }
     }
     for name in &wanted.dirs {
         unless(ErrorKind::AlreadyExists, dir.vfs.create_dir(name))?;
     }
     for path in wanted.files.difference(&found.files) {
-        dir.vfs.create(path)?;
+        dir.create(path)?;
     }
     for (handle, path) in written.iter().filter_map(|(handle, path)| Some((handle.upgrade()?, path))) {
-        dir.attach(&handle, path, dir.vfs.open(path, Access::ReadWrite)?);
+        let file = open_target(dir, path)?;
+        dir.keep_by_copy(path)?;
+        dir.attach(&handle, path, file);
     }
     Ok(())
+}
+
+/// Opens a file that the resync will overwrite. One that must not be written, such as a file that a checkpoint shares by a
+/// hard link, is replaced by an empty one.
+fn open_target<V: Vfs>(dir: &Dir<V>, path: &str) -> io::Result<V::File> {
+    match dir.vfs.open(path, Access::ReadWrite) {
+        Err(e) if e.get_ref().is_some_and(|inner| inner.is::<Unusual>()) => {
+            dir.remove(path)?;
+            dir.create(path)
+        }
+        file => file,
+    }
 }
 
 impl<F: File> Copied<F> {
@@ -139,14 +159,20 @@ impl<F: File> Copied<F> {
             let file = dir.vfs.open(&path, Access::Again)?;
             self.from.get_or_init(|| (path, file));
         } else if let Some((path, _)) = self.from.get() {
-            let file = dir.vfs.open(path, Access::ReadWrite)?;
-            self.to.get_or_init(|| file);
+            let file = open_target(dir, path)?;
+            self.to.get_or_init(|| (file, dir.is_untouched(path)));
         }
         Ok(())
     }
 
     fn files(&self) -> (&F, &F) {
-        (&self.from.get().expect("there is a file").1, self.to.get().expect("an earlier call opened it"))
+        (&self.from.get().expect("there is a file").1, &self.to.get().expect("an earlier call opened it").0)
+    }
+
+    /// The name of the copy, if it was needed for a rollback when it was opened.
+    fn recorded_name(&self) -> Option<&str> {
+        self.to.get().filter(|(_, is_recorded)| *is_recorded)?;
+        self.from.get().map(|(path, _)| path.as_str())
     }
 
     /// Says whether the copy has all its blocks, so that what is alike need not be written.
@@ -160,7 +186,12 @@ impl<F: File> Copied<F> {
     }
 
     /// Copies a piece, durably; `false` after the last.
-    fn copy<V: Vfs<File = F>>(&self, offset: u64, is_solid: bool) -> io::Result<bool> {
+    fn copy<V: Vfs<File = F>>(&self, dir: &Dir<V>, offset: u64, is_solid: bool) -> io::Result<bool> {
+        // The file was removed on both members meanwhile, and this descriptor now refers to what a rollback needs.
+        if self.recorded_name().is_some_and(|path| dir.was_moved(path)) {
+            return Ok(false);
+        }
+        let before_change = || self.recorded_name().map_or(Ok(()), |path| dir.keep_by_copy(path));
         let (from, to) = self.files();
         let len = from.len()?;
         let left = usize::try_from(len.saturating_sub(offset)).expect("64-bit");
@@ -174,10 +205,14 @@ impl<F: File> Copied<F> {
                 read_up_to(from, offset, bytes.len())
             };
             let third = (again()? != bytes).then(again).transpose()?;
+            before_change()?;
             write_all_at::<V>(to, third.as_ref().unwrap_or(&bytes), offset)?;
             to.sync_data()?;
         }
         if left <= PIECE {
+            if to.len()? != len {
+                before_change()?;
+            }
             to.set_len(len).and_then(|()| to.sync_all())?;
         }
         Ok(left > PIECE)

@@ -1,7 +1,7 @@
 //! Two directories as one file system.
 //!
 //! I own which side a call goes to. What changes a file goes to both, by way of one stream (see stream). What only looks
-//! goes to a side that has done all that was answered, on the caller's thread, and to the other if it fails there. I do not
+//! goes to a side that has done all that was answered, and to the other if it fails or hangs there (see reads). I do not
 //! know what the files hold, nor how a side comes back (see mirror).
 
 use std::io::{self, ErrorKind, IoSlice};
@@ -17,11 +17,14 @@ pub(crate) mod badge;
 pub(crate) mod dir;
 mod handle;
 pub(crate) mod lanes;
+pub(crate) mod previous;
+mod reads;
 pub(crate) mod stream;
 
 use dir::Dir;
 use handle::{Handle, Names, detach};
 use lanes::Kind;
+use reads::Ask;
 use stream::Stream;
 
 /// Both sides of a mirror. [`Engine::open_mirrored_in`](crate::Engine::open_mirrored_in) makes one.
@@ -31,6 +34,8 @@ pub struct Mirrored<V: Vfs> {
     names: Arc<Mutex<Names<V>>>,
     /// The side that alone is read, of one of [`Vfs::copies`].
     only: Option<Arc<Dir<V>>>,
+    /// Whether a checkpoint from before the store became a mirror may have hard links to files of the first member.
+    has_links: bool,
 }
 
 /// A file that is open on both sides.
@@ -40,21 +45,32 @@ pub struct MirroredFile<V: Vfs> {
 }
 
 impl<V: Vfs> Mirrored<V> {
-    pub(crate) fn new(stream: Arc<Stream<V>>) -> Self {
-        Self { stream, names: Arc::new(Mutex::new(Names::new())), only: None }
+    pub(crate) fn new(stream: Arc<Stream<V>>, has_links: bool) -> Self {
+        Self { stream, names: Arc::new(Mutex::new(Names::new())), only: None, has_links }
     }
 
     /// Asks one side, and the other if that fails.
-    fn look<T>(&self, path: &str, mut ask: impl FnMut(&Dir<V>) -> io::Result<T>) -> io::Result<T> {
+    fn look<T: Send + 'static>(
+        &self,
+        path: &str,
+        ask: impl Fn(&Dir<V>) -> io::Result<T> + Send + Sync + 'static,
+    ) -> io::Result<T> {
         if let Some(dir) = &self.only {
             return ask(dir);
         }
         let (one, other) = self.stream.readable();
-        ask(&one).or_else(|error| {
+        let (side, ask): (_, Ask<V, T>) = (one.side, Arc::new(ask));
+        self.stream.read_either(one, ask.clone()).or_else(|error| {
             // A name that is not there is mostly one that was removed: for that nobody waits.
             let may_wait = error.kind() != ErrorKind::NotFound;
-            let other = other.or_else(|| may_wait.then(|| self.stream.caught_up(one.side.other()))?);
-            let answer = other.and_then(|dir| ask(&dir).ok()).ok_or(error)?;
+            let other = other.or_else(|| may_wait.then(|| self.stream.caught_up(side.other()))?);
+            let answer =
+                other.and_then(
+                    |dir| {
+                        if may_wait { ask(&dir).ok() } else { self.stream.read_or_give_up(dir, ask) }
+                    },
+                );
+            let answer = answer.ok_or(error)?;
             self.stream.suspect(path);
             Ok(answer)
         })
@@ -85,11 +101,15 @@ impl<V: Vfs> Mirrored<V> {
         changed
     }
 
-    fn writable(&self, path: &str, open: fn(&V, &str) -> io::Result<V::File>) -> io::Result<MirroredFile<V>> {
+    fn writable(
+        &self,
+        path: &str,
+        open: fn(&Dir<V>, &str) -> io::Result<V::File>,
+    ) -> io::Result<MirroredFile<V>> {
         let handle = Handle::new(path, Access::ReadWrite);
         let file = MirroredFile { vfs: self.clone(), handle: handle.clone() };
         self.stream.call(Kind::Open, move |dir| {
-            open(&dir.vfs, &handle.path).map(|file| dir.attach(&handle, &handle.path, file))
+            open(dir, &handle.path).map(|file| dir.attach(&handle, &handle.path, file))
         })?;
         Ok(file)
     }
@@ -118,21 +138,23 @@ impl<V: Vfs> Vfs for Mirrored<V> {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
-        let mut names = self.look(path, |dir| dir.vfs.list(path))?;
-        names.retain(|name| name != NAME);
+        let listed = path.to_owned();
+        let mut names = self.look(path, move |dir| dir.vfs.list(&listed))?;
+        names.retain(|name| name != NAME && !previous::is_kept(name));
         Ok(names)
     }
 
     fn create(&self, path: &str) -> io::Result<Self::File> {
-        self.writable(path, V::create)
+        self.writable(path, Dir::create)
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<Self::File> {
         if access == Access::ReadWrite {
-            return self.writable(path, |vfs, path| vfs.open(path, Access::ReadWrite));
+            return self.writable(path, Dir::open_for_writing);
         }
         let handle = lock(&self.names).handle(path, access);
-        self.look(path, |dir| handle.on(dir))?;
+        let opened = handle.clone();
+        self.look(path, move |dir| opened.on(dir).map(drop))?;
         Ok(MirroredFile { vfs: self.clone(), handle })
     }
 
@@ -176,8 +198,12 @@ impl<V: Vfs> Vfs for Mirrored<V> {
 }
 
 impl<V: Vfs> MirroredFile<V> {
-    fn look<T>(&self, mut ask: impl FnMut(&V::File) -> io::Result<T>) -> io::Result<T> {
-        match self.vfs.look(&self.handle.path, |dir| ask(&*self.handle.on(dir)?)) {
+    fn look<T: Send + 'static>(
+        &self,
+        ask: impl Fn(&V::File) -> io::Result<T> + Copy + Send + Sync + 'static,
+    ) -> io::Result<T> {
+        let handle = self.handle.clone();
+        match self.vfs.look(&self.handle.path, move |dir| ask(&*handle.on(dir)?)) {
             // It lost its name before it was open on that side. Who has it open reads on.
             Err(e) if e.kind() == ErrorKind::NotFound => ask(&*self.handle.anywhere().ok_or(e)?),
             answer => answer,
@@ -212,13 +238,33 @@ impl<V: Vfs> File for MirroredFile<V> {
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.look(|file| file.read_at(buf, offset))
+        let len = buf.len();
+        if self.read_cached(buf, offset) {
+            return Ok(len);
+        }
+        // A read that is abandoned may still return later, so it cannot use the caller's buffer.
+        let (bytes, len) = self.look(move |file| {
+            let mut bytes = vec![0; len];
+            file.read_at(&mut bytes, offset).map(|len| (bytes, len))
+        })?;
+        buf[..len].copy_from_slice(&bytes[..len]);
+        Ok(len)
+    }
+
+    fn read_cached(&self, buf: &mut [u8], offset: u64) -> bool {
+        let dir = self.vfs.only.clone().unwrap_or_else(|| self.vfs.stream.readable().0);
+        self.handle.open_on(&dir).is_some_and(|file| file.read_cached(buf, offset))
     }
 
     fn forget(&self, offset: u64, len: u64) {
         let (one, other) = self.vfs.stream.readable();
-        for file in other.iter().chain([&one]).filter_map(|dir| self.handle.open_on(dir)) {
-            file.forget(offset, len);
+        for dir in other.into_iter().chain([one]) {
+            let Some(file) = self.handle.open_on(&dir) else { continue };
+            let forget = move |_: &Dir<V>| {
+                file.forget(offset, len);
+                Ok(())
+            };
+            self.vfs.stream.read_or_give_up(dir, Arc::new(forget));
         }
     }
 
@@ -251,8 +297,16 @@ impl<V: Vfs> File for MirroredFile<V> {
         Ok(true)
     }
 
+    /// Only the first member can have links. If it is in but cannot say at once, the answer is the safe one.
     fn is_shared(&self) -> io::Result<bool> {
-        self.look(File::is_shared)
+        let stream = &self.vfs.stream;
+        if !self.vfs.has_links || stream.lives()[Side::First].is_none() {
+            return self.look(File::is_shared);
+        }
+        let ((one, other), handle) = (stream.readable(), self.handle.clone());
+        let first = other.into_iter().chain([one]).find(|dir| dir.side == Side::First);
+        let ask = move |dir: &Dir<V>| handle.on(dir)?.is_shared();
+        Ok(first.and_then(|dir| stream.read_or_give_up(dir, Arc::new(ask))).unwrap_or(true))
     }
 
     fn has_hole(&self) -> io::Result<bool> {
@@ -261,8 +315,9 @@ impl<V: Vfs> File for MirroredFile<V> {
 
     /// On one side at least.
     fn is_named(&self, path: &str) -> io::Result<bool> {
-        let named = |dir: &Dir<V>| {
-            self.handle.on(dir)?.is_named(path)?.then_some(true).ok_or(ErrorKind::NotFound.into())
+        let (handle, name) = (self.handle.clone(), path.to_owned());
+        let named = move |dir: &Dir<V>| {
+            handle.on(dir)?.is_named(&name)?.then_some(true).ok_or(ErrorKind::NotFound.into())
         };
         self.vfs.look(path, named).or_else(|e| unless(ErrorKind::NotFound, Err(e)).map(|()| false))
     }

@@ -364,6 +364,14 @@ impl File for DirFile {
     }
 
     #[cfg(target_os = "linux")]
+    fn read_cached(&self, buf: &mut [u8], offset: u64) -> bool {
+        let (len, flags) = (buf.len(), rustix::io::ReadWriteFlags::NOWAIT);
+        // To preadv2 the highest offset means the current position.
+        offset < u64::MAX
+            && rustix::io::preadv2(&self.file, &mut [io::IoSliceMut::new(buf)], offset, flags) == Ok(len)
+    }
+
+    #[cfg(target_os = "linux")]
     fn begin_read(&self, offset: u64, len: u64) {
         // A length of zero would be all that follows.
         if let Ok(len) = len.try_into() {

@@ -90,3 +90,37 @@ fn an_entry_is_readable_while_its_segment_is_rewritten() {
         engine.save_vote(QUIET, Vote::new(2, 0, [])).unwrap();
     }
 }
+
+/// The disk stays hung until the reads have returned, so a read that waits for it never ends.
+#[test]
+fn a_read_of_a_hung_disk_is_answered_by_the_other_member() {
+    for mode in MODES {
+        for call in [CallKind::Open, CallKind::Read] {
+            let (disks, engine) =
+                with_sparse_segment(Mirror { patience: Duration::from_millis(250), ..patient(mode) });
+            let hold = Hold::new(&disks[Side::First], move |made| made.kind == call);
+            assert_readable(&engine, &format!("{mode:?}, {call:?} hangs"));
+            assert!(hold.held() > 0, "reads start on the first member");
+            assert_eq!(out(&engine), Some((Side::First, SideFault::Stalled)));
+            engine.append(QUIET, &[entry(2)]).unwrap();
+            drop(hold);
+            until(|| out(&engine).is_none());
+        }
+    }
+}
+
+#[test]
+fn a_slow_read_succeeds_when_the_other_member_fails() {
+    let mirror = Mirror { patience: Duration::from_millis(250), ..patient(MirrorMode::Both) };
+    let (disks, engine) = with_sparse_segment(mirror);
+    let other_failed = Arc::new(AtomicBool::new(false));
+    let (set, seen) = (other_failed.clone(), other_failed);
+    disks[Side::Second].set_faults(Some(Arc::new(move |call: &Call| {
+        (call.kind == CallKind::Read).then_some(Fault::Errno(5)).inspect(|_| set.store(true, SeqCst))
+    })));
+    disks[Side::First].set_faults(Some(Arc::new(move |call: &Call| {
+        until(|| call.kind != CallKind::Read || seen.load(SeqCst));
+        None
+    })));
+    assert_readable(&engine, "the first disk is slow");
+}

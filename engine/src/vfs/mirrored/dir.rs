@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Weak};
 
-use seawall_format::mirror::{Badge, Side};
+use seawall_format::mirror::{Badge, Role, Side};
 
 use super::handle::Handle;
+use super::previous::Recorded;
 use super::{badge, unless};
 use crate::sync::{Mutex, lock};
-use crate::vfs::Vfs;
+use crate::vfs::{Access, Vfs};
 
 /// Files that are open for writing, each with the name that it has now.
 pub(crate) type Written<V> = Vec<(Weak<Handle<V>>, String)>;
@@ -28,19 +29,35 @@ pub(crate) struct Dir<V: Vfs> {
     pub written: Mutex<Written<V>>,
     /// Its files that the other side has not got yet, by the names that they have now.
     pub uncopied: Mutex<BTreeSet<String>>,
+    /// The files that it keeps for a rollback while it is resynchronised.
+    pub recorded: Mutex<Recorded>,
 }
 
 impl<V: Vfs> Dir<V> {
     pub(crate) fn new(side: Side, vfs: V, life: u64, locked: Option<Arc<V::File>>) -> Arc<Self> {
-        let (written, uncopied) = Default::default();
-        Arc::new(Self { side, vfs, life, lock: Mutex::new(locked), written, uncopied })
+        let (written, uncopied, recorded) = Default::default();
+        Arc::new(Self { side, vfs, life, lock: Mutex::new(locked), written, uncopied, recorded })
     }
 
     /// Writes its badge. Durable on return.
     pub(crate) fn wear(&self, badge: &Badge) -> io::Result<()> {
         assert_eq!(badge.side, self.side, "a side wears its own badge");
         let file = lock(&self.lock).clone().expect("a side that is written is locked");
-        badge::write::<V>(&file, badge)
+        badge::write::<V>(&file, badge)?;
+        if badge.role != Role::Copy {
+            *lock(&self.recorded) = Recorded::default();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn create(&self, path: &str) -> io::Result<V::File> {
+        self.vacate(path)?;
+        self.vfs.create(path)
+    }
+
+    pub(crate) fn open_for_writing(&self, path: &str) -> io::Result<V::File> {
+        self.keep_by_copy(path)?;
+        self.vfs.open(path, Access::ReadWrite)
     }
 
     /// Takes this side's description of a file that is open for writing.
@@ -56,6 +73,9 @@ impl<V: Vfs> Dir<V> {
     }
 
     pub(crate) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.keep_by_copy(from)?;
+        self.keep_by_rename(to)?;
+        self.vacate(to)?;
         self.vfs.rename(from, to)?;
         self.unname(to);
         for (_, name) in lock(&self.written).iter_mut().filter(|(_, name)| name == from) {
@@ -69,7 +89,11 @@ impl<V: Vfs> Dir<V> {
     }
 
     pub(crate) fn remove(&self, path: &str) -> io::Result<()> {
-        unless(io::ErrorKind::NotFound, self.vfs.remove(path)).map(|()| self.unname(path))
+        if !self.keep_by_rename(path)? {
+            unless(io::ErrorKind::NotFound, self.vfs.remove(path))?;
+        }
+        self.unname(path);
+        Ok(())
     }
 
     fn unname(&self, path: &str) {

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use seawall_format::mirror::{Badge, Role};
 
@@ -149,6 +149,8 @@ pub(super) struct Lanes<V: Vfs> {
     pub answered: u64,
     /// The last badge that says that a side is alone.
     pub fence: Option<Arc<Task<V>>>,
+    /// For each member, a read that exceeded the timeout. It is alive until that read returns.
+    pub overdue: [Weak<()>; 2],
     /// Why no call is made any more.
     pub stopped: Option<String>,
 }
@@ -156,6 +158,10 @@ pub(super) struct Lanes<V: Vfs> {
 impl<V: Vfs> Lanes<V> {
     pub(super) fn is_in(&self, side: Side) -> bool {
         self.lanes[side].phase == Phase::In
+    }
+
+    pub(super) fn is_overdue(&self, side: Side) -> bool {
+        self.overdue[side].strong_count() > 0
     }
 
     pub(super) fn issue(&mut self, kind: Kind, run: Run<V>) -> Arc<Task<V>> {

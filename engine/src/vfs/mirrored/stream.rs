@@ -6,13 +6,14 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use seawall_format::mirror::{Badge, Role};
 
 use super::dir::Dir;
 use super::lanes::{Answer, Kind, Lane, Lanes, Phase, Run, Task};
+use super::reads::Pool;
 use crate::sides::{Mirror, MirrorStatus, Side, SideFault, SideOut};
 use crate::sync::{Condvar, Mutex, MutexGuard, Process, Worker, lock, unwound};
 use crate::vfs::Vfs;
@@ -28,7 +29,8 @@ pub(crate) struct Stream<V: Vfs> {
     troubled: Condvar,
     /// Files of which a copy may be damaged. Locked after the lanes.
     suspects: Mutex<BTreeSet<String>>,
-    patience: Duration,
+    pub(super) pool: Arc<Pool>,
+    pub(super) patience: Duration,
     has_threads: bool,
     process: Process,
 }
@@ -50,11 +52,12 @@ impl<V: Vfs> Stream<V> {
             issued: 0,
             answered: 0,
             fence: None,
+            overdue: Default::default(),
             stopped: None,
         });
-        let (work, moved, troubled, suspects) = Default::default();
+        let (work, moved, troubled, suspects, pool) = Default::default();
         let (patience, process) = (options.patience, Process::this());
-        Arc::new(Self { lanes, work, moved, troubled, suspects, patience, has_threads, process })
+        Arc::new(Self { lanes, work, moved, troubled, suspects, pool, patience, has_threads, process })
     }
 
     /// Starts the threads, which nobody joins: a call may hang. The badges say on return who is in.
@@ -195,14 +198,37 @@ impl<V: Vfs> Stream<V> {
     pub(super) fn readable(&self) -> (Arc<Dir<V>>, Option<Arc<Dir<V>>>) {
         let mut lanes = lock(&self.lanes);
         loop {
-            let rank =
-                |side: &Side| (!lanes.is_current(*side), !lanes.is_in(*side), lanes.lanes[*side].queue.len());
+            let rank = |side: &Side| {
+                let load = (lanes.is_overdue(*side), lanes.lanes[*side].queue.len());
+                (!lanes.is_current(*side), !lanes.is_in(*side), load)
+            };
             let best = Side::BOTH.into_iter().min_by_key(rank).expect("there are two");
             if lanes.is_current(best) || lanes.stopped.is_some() {
                 let dir = |side: Side| lanes.lanes[side].dir.clone();
                 return (dir(best), lanes.is_current(best.other()).then(|| dir(best.other())));
             }
             lanes = self.attend(lanes, best, false);
+        }
+    }
+
+    /// How many calls a member has completed, if a read that hangs there can be abandoned for the other member.
+    pub(super) fn steps_if_replaceable(&self, side: Side) -> Option<u64> {
+        if !self.has_threads || self.patience == Duration::MAX || !self.process.is_this() {
+            return None;
+        }
+        let lanes = lock(&self.lanes);
+        (lanes.is_in(side.other()) && lanes.stopped.is_none()).then_some(lanes.lanes[side].steps)
+    }
+
+    pub(super) fn is_overdue(&self, side: Side) -> bool {
+        lock(&self.lanes).is_overdue(side)
+    }
+
+    /// Sends reads to the other member until this read has returned.
+    pub(super) fn note_overdue(&self, side: Side, read: Weak<()>) {
+        let mut lanes = lock(&self.lanes);
+        if !lanes.is_overdue(side) {
+            lanes.overdue[side] = read;
         }
     }
 
@@ -220,7 +246,15 @@ impl<V: Vfs> Stream<V> {
     pub(crate) fn answering(&self) -> Vec<Arc<Dir<V>>> {
         let answers =
             |lane: &&Lane<V>| lane.phase > Phase::Out || (!lane.busy && lock(&lane.dir.lock).is_some());
-        lock(&self.lanes).lanes.iter().filter(answers).map(|lane| lane.dir.clone()).collect()
+        let lanes = lock(&self.lanes);
+        let hangs = |side| !lanes.is_in(side) && lanes.is_overdue(side);
+        lanes
+            .lanes
+            .iter()
+            .filter(answers)
+            .map(|lane| lane.dir.clone())
+            .filter(|dir| !hangs(dir.side))
+            .collect()
     }
 
     /// The [`Dir::life`] of each member that is in.
@@ -328,6 +362,7 @@ impl<V: Vfs> Stream<V> {
             lanes.stopped.get_or_insert_with(|| "the handle was closed".into());
             lanes.lanes.iter().filter(|lane| !lane.busy).for_each(|lane| drop(lock(&lane.dir.lock).take()));
         });
+        self.pool.stop();
     }
 
     /// Asks for the copies of a file to be compared.

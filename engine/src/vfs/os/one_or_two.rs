@@ -149,6 +149,7 @@ impl File for OsFile {
     passed_on! {
         len() -> io::Result<u64>;
         read_at(buf: &mut [u8], offset: u64) -> io::Result<usize>;
+        read_cached(buf: &mut [u8], offset: u64) -> bool;
         begin_read(offset: u64, len: u64);
         forget(offset: u64, len: u64);
         write_at(buf: &[u8], offset: u64) -> io::Result<usize>;

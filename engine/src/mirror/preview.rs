@@ -1,0 +1,177 @@
+//! A member as it would be after a rollback and after repairs, without writing to it.
+//!
+//! An open that must change a member before it can judge the store first judges this view, so a refused open changes nothing.
+//! Only the ranges of the repairs are in memory: their bytes are read from the other member when they are needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::sync::{Mutex, lock};
+use crate::vfs::mirrored::previous::{Rollback, join};
+use crate::vfs::{Access, File, Vfs, read_exact_at};
+
+/// What a repair changes of one file.
+#[derive(Clone, Default)]
+pub(super) struct Overlay {
+    /// The ranges that are taken from the other member.
+    pub parts: Vec<Range<u64>>,
+    /// The new length, if it is set.
+    pub len: Option<u64>,
+}
+
+#[derive(Clone)]
+pub(super) struct Preview<V> {
+    own: V,
+    other: V,
+    rollback: Arc<Rollback>,
+    repairs: Arc<Mutex<BTreeMap<String, Overlay>>>,
+}
+
+pub(super) struct PreviewFile<F> {
+    own: F,
+    /// The other member's copy, and the ranges that are read from it.
+    other: Option<(F, Vec<Range<u64>>)>,
+    own_len: u64,
+    len: u64,
+}
+
+impl<V: Vfs> Preview<V> {
+    pub(super) fn new(own: V, other: V, rollback: Arc<Rollback>) -> Self {
+        Self { own, other, rollback, repairs: Arc::default() }
+    }
+
+    pub(super) fn repair(&self, path: &str, overlay: Overlay) {
+        let mut repairs = lock(&self.repairs);
+        let known = repairs.entry(path.to_owned()).or_default();
+        known.parts.extend(overlay.parts);
+        known.len = overlay.len.or(known.len);
+    }
+}
+
+fn read_only<T>() -> io::Result<T> {
+    Err(ErrorKind::ReadOnlyFilesystem.into())
+}
+
+impl<V: Vfs> Vfs for Preview<V> {
+    type File = PreviewFile<V::File>;
+
+    const PIECE: usize = V::PIECE;
+
+    /// A repaired file takes two descriptors.
+    const OPEN_FILES: usize = V::OPEN_FILES.div_ceil(2);
+
+    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let mut names = BTreeSet::from_iter(self.own.list(dir)?);
+        names.retain(|name| !self.rollback.added.contains(&join(dir, name)));
+        let restored = self.rollback.files.keys().map(|path| path.rsplit_once('/').unwrap_or(("", path)));
+        names.extend(restored.filter(|(parent, _)| *parent == dir).map(|(_, name)| name.to_owned()));
+        Ok(names.into_iter().collect())
+    }
+
+    fn open(&self, path: &str, access: Access) -> io::Result<Self::File> {
+        if self.rollback.added.contains(path) {
+            return Err(ErrorKind::NotFound.into());
+        }
+        let (own, own_len) = match self.rollback.files.get(path) {
+            Some((now, recorded)) => {
+                let own = self.own.open(now, Access::Again)?;
+                let len = Rollback::true_len(own.len()?, *recorded);
+                (own, len)
+            }
+            None => self.own.open(path, access).and_then(|own| own.len().map(|len| (own, len)))?,
+        };
+        let Some(Overlay { parts, len }) = lock(&self.repairs).get(path).cloned() else {
+            return Ok(PreviewFile { own, other: None, own_len, len: own_len });
+        };
+        let len = parts.iter().map(|part| part.end).fold(len.unwrap_or(own_len), u64::max);
+        Ok(PreviewFile { own, other: Some((self.other.open(path, Access::Again)?, parts)), own_len, len })
+    }
+
+    fn available_space(&self) -> io::Result<u64> {
+        self.own.available_space()
+    }
+
+    fn create_root(&self) -> io::Result<()> {
+        read_only()
+    }
+
+    fn create_dir(&self, _: &str) -> io::Result<()> {
+        read_only()
+    }
+
+    fn create(&self, _: &str) -> io::Result<Self::File> {
+        read_only()
+    }
+
+    fn rename(&self, _: &str, _: &str) -> io::Result<()> {
+        read_only()
+    }
+
+    fn remove(&self, _: &str) -> io::Result<()> {
+        read_only()
+    }
+
+    fn sync_dir(&self, _: &str) -> io::Result<()> {
+        read_only()
+    }
+
+    fn entropy(&self) -> io::Result<[u8; 16]> {
+        read_only()
+    }
+}
+
+impl<F: File> File for PreviewFile<F> {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.len)
+    }
+
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let most = buf.len();
+        let place = |at: u64| usize::try_from(at.saturating_sub(offset)).map_or(most, |at| at.min(most));
+        let end = place(self.len);
+        let (stored, beyond) = buf[..end].split_at_mut(place(self.own_len).min(end));
+        read_exact_at(&self.own, stored, offset)?;
+        beyond.fill(0);
+        if let Some((other, parts)) = &self.other {
+            for part in parts {
+                read_exact_at(other, &mut buf[place(part.start)..place(part.end)], part.start.max(offset))?;
+            }
+        }
+        Ok(end)
+    }
+
+    fn forget(&self, offset: u64, len: u64) {
+        self.own.forget(offset, len);
+    }
+
+    fn has_hole(&self) -> io::Result<bool> {
+        self.own.has_hole()
+    }
+
+    /// The open holds the lock of the member, which is on its badge.
+    fn try_lock(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    fn is_named(&self, _: &str) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
+        read_only()
+    }
+
+    fn set_len(&self, _: u64) -> io::Result<()> {
+        read_only()
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        read_only()
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        read_only()
+    }
+}

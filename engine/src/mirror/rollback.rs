@@ -1,0 +1,106 @@
+//! When a member that is resynchronised starts and stops keeping its previous state.
+//!
+//! The state is kept from before the member's badge says `Copy` until it says that the member is in. It is given up earlier
+//! in one case only: the disk has room for the new state but not for both, so the mirror would stay degraded for ever.
+//! The files themselves are kept by `vfs::mirrored::previous`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::Ordering;
+
+use seawall_format::mirror::{Badge, Journal, Role};
+
+use super::Tender;
+use super::claim::{is_set_aside, tree};
+use crate::segment::is_spare;
+use crate::sides::Side;
+use crate::sync::lock;
+use crate::vfs::mirrored::dir::Dir;
+use crate::vfs::mirrored::previous::{discard, read_journal, sync_dirs, write_journal};
+use crate::vfs::{Access, File, OutOfDescriptors, Vfs};
+
+impl<V: Vfs> Tender<V> {
+    /// Changes the badge of a member from `found` to `copy`, after recording the state that it has.
+    pub(super) fn become_copy(&self, found: Badge, copy: Badge) -> io::Result<()> {
+        let side = copy.side;
+        if self.was_tried.swap(true, Ordering::Relaxed) && self.is_full() && self.fits_only_once(side)? {
+            tracing::warn!(
+                "the {side} side of the mirror is too full to keep its previous state during the resync"
+            );
+            return self.stream.ask(side, move |dir| discard_all(dir).and_then(|()| dir.wear(&copy)));
+        }
+        self.stream.ask(side, move |dir| record(dir, &found, &copy).and_then(|()| dir.wear(&copy)))
+    }
+
+    /// Whether a member's disk is full, and would have room for the store if the member kept nothing else.
+    fn fits_only_once(&self, side: Side) -> io::Result<bool> {
+        let (free, used) = self.stream.ask(side, |dir| Ok((dir.vfs.available_space()?, bytes(&dir.vfs)?)))?;
+        Ok(free < self.shape.longest() && free + used >= bytes(&self.stream.dir(side.other()).vfs)?)
+    }
+
+    /// Removes what a member that is in has kept for a rollback. Each removal is a call of its own, so writes go on meanwhile.
+    pub(super) fn discard_kept(&self, side: Side) -> io::Result<()> {
+        let found = self.stream.ask(side, |dir| tree(&dir.vfs))?;
+        if found.kept.is_empty() {
+            return Ok(());
+        }
+        for path in found.kept {
+            self.stream.ask(side, move |dir| dir.remove(&path))?;
+        }
+        self.stream.ask(side, move |dir| sync_dirs(&dir.vfs, &found.dirs))
+    }
+
+    /// Removes what a rollback, or a stop right after a resync, has left on the members that are in.
+    pub(crate) fn discard_kept_files(&self) {
+        for side in Side::BOTH {
+            if self.stream.absent().is_none_or(|(out, _)| out != side) {
+                // The files only take space, and the next open tries again.
+                drop(self.discard_kept(side));
+            }
+        }
+    }
+}
+
+/// The length of a file; `None` if it cannot be opened or was removed meanwhile.
+fn length<V: Vfs>(vfs: &V, path: &str) -> io::Result<Option<u64>> {
+    match vfs.open(path, Access::Again).and_then(|file| file.len()) {
+        Err(e) if OutOfDescriptors::carried(&e).is_some() => Err(e),
+        len => Ok(len.ok()),
+    }
+}
+
+/// The bytes in all files of a member.
+fn bytes<V: Vfs>(vfs: &V) -> io::Result<u64> {
+    let found = tree(vfs)?;
+    found.files.iter().chain(&found.kept).map(|path| Ok(length(vfs, path)?.unwrap_or(0))).sum()
+}
+
+fn discard_all<V: Vfs>(dir: &Dir<V>) -> io::Result<()> {
+    let found = tree(&dir.vfs)?;
+    discard(&dir.vfs, &found.kept)?;
+    sync_dirs(&dir.vfs, &found.dirs)
+}
+
+/// Writes the journal of a member: for its present files, or for those that an interrupted resync has recorded.
+fn record<V: Vfs>(dir: &Dir<V>, found: &Badge, copy: &Badge) -> io::Result<()> {
+    let (vfs, present) = (&dir.vfs, tree(&dir.vfs)?);
+    let files = if let Some(earlier) = read_journal(vfs, found)? {
+        // The process that kept files may not have lived to sync their names.
+        sync_dirs(vfs, &present.dirs)?;
+        earlier.files
+    } else {
+        discard_all(dir)?;
+        if found.role == Role::Copy {
+            // It has never been complete, or has given its state up.
+            return Ok(());
+        }
+        let needed = present.files.iter().filter(|path| !is_spare(path) && !is_set_aside(path));
+        let measured = needed.map(|path| Ok((path.clone(), length(vfs, path)?.unwrap_or(u64::MAX))));
+        measured.collect::<io::Result<BTreeMap<_, _>>>()?
+    };
+    let journal = Journal::new(found, copy, files);
+    write_journal(vfs, &journal)?;
+    let untouched = tree(vfs)?.rollback(&journal).untouched();
+    lock(&dir.recorded).untouched = untouched;
+    Ok(())
+}
