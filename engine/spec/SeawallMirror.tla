@@ -95,7 +95,8 @@ Wear ==
     /\ phase' = [s \in Sides |-> IF phase[s] = "joining" /\ todo' = <<>> THEN "in" ELSE phase[s]]
     /\ UNCHANGED <<mode, issued, acked, done, backup, outs, stops>>
 
-(* Tender::begin. Nothing of a side counts while it is written over. *)
+(* Tender::begin. Nothing of a side counts while it is written over. Its rollback journal is not modelled, because only
+   go_on_with uses it, and that open raises an alarm. *)
 Follow(s) ==
     /\ Up /\ phase[s] = "out" /\ todo = <<>>
     /\ phase' = [phase EXCEPT ![s] = "following"] /\ done' = [done EXCEPT ![s] = 0]

@@ -103,10 +103,14 @@ fn durable(disk: &MemVfs) -> MemVfs {
 
 /// Syncs of a disk hang while `during` runs, which is told whether one does.
 fn hanging<T>(disk: &MemVfs, during: impl FnOnce(&AtomicBool) -> T) -> T {
+    hanging_at(disk, CallKind::SyncData, during)
+}
+
+fn hanging_at<T>(disk: &MemVfs, kind: CallKind, during: impl FnOnce(&AtomicBool) -> T) -> T {
     let gate = Arc::new((RwLock::new(()), AtomicBool::new(false)));
     let (_shut, met) = (gate.0.write().unwrap(), gate.clone());
     disk.set_faults(Some(Arc::new(move |call: &Call| {
-        if call.kind == CallKind::SyncData {
+        if call.kind == kind {
             met.1.store(true, SeqCst);
             drop(met.0.read());
         }

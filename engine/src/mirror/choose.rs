@@ -63,6 +63,8 @@ pub(super) fn outdates(new: &Badge, old: &Badge) -> bool {
 pub(super) struct Reach {
     pub position: Position,
     pub epoch: Epoch,
+    /// The bits of the format features. Enabling one is acknowledged without a record in the log.
+    pub features: u32,
     pub is_sound: bool,
     pub evidence: u64,
 }

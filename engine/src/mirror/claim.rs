@@ -53,7 +53,7 @@ pub(super) fn claim<V: Vfs>(vfs: &V, side: Side) -> Claimed<V> {
 /// Whether a directory holds any part of a store or a checkpoint.
 pub(super) fn has_store_files<V: Vfs>(vfs: &V) -> Result<bool, SideFault> {
     let (tree, names) = (tree(vfs).map_err(fault)?, vfs.list("").map_err(fault)?);
-    let is_marked = names.iter().any(|name| name == BACKUP || name == identity::NEW_NAME);
+    let is_marked = names.iter().any(|name| name == BACKUP);
     Ok(is_marked || !tree.files.is_empty() || !tree.kept.is_empty())
 }
 
@@ -89,8 +89,14 @@ impl Tree {
 }
 
 pub(super) fn tree<V: Vfs>(vfs: &V) -> io::Result<Tree> {
-    let small =
-        [identity::NAME, highwater::NAME, evidence::NAME, repair::NEW_NAME, seawall_format::merged::NEW_NAME];
+    let small = [
+        identity::NAME,
+        identity::NEW_NAME,
+        highwater::NAME,
+        evidence::NAME,
+        repair::NEW_NAME,
+        seawall_format::merged::NEW_NAME,
+    ];
     let mut tree = Tree::default();
     for name in vfs.list("")? {
         if name == snapshot::DIR || name == quarantine::DIR {

@@ -240,14 +240,21 @@ fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options)
         return Err(Error::IsBackup);
     }
     let verdict = recovery::decide::<V>(&facts, &shape)?;
-    let snapshots =
+    let mut snapshots =
         recovery::check_snapshots(vfs, &shape, &verdict.after, facts.has_snapshots, &mut Vec::new())?;
+    recovery::check_suspects(vfs, &facts, &shape, &verdict.after, &mut snapshots)?;
     let report = &verdict.report;
     let is_sound = !report.is_alarm() && !verdict.has_rot() && snapshots.is_empty() && found.mend.is_none();
     let observed = report.maybe_acked.filter(|_| !report.lost.is_empty()).map(|maybe| maybe.observed);
     let position = observed.map_or(report.position, |observed| observed.max(report.position));
     let position = if V::planted(Bug::MirrorFirstPreferred) { Position(0) } else { position };
-    let reach = Reach { position, epoch: facts.epoch, is_sound, evidence: facts.evidence.newest() };
+    let reach = Reach {
+        position,
+        epoch: facts.epoch,
+        features: found.features,
+        is_sound,
+        evidence: facts.evidence.newest(),
+    };
     let reach = report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. })).then_some(reach);
     let size = verdict.state_weight();
     let limit = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes)).state();

@@ -75,9 +75,9 @@ impl<V: Vfs> Tender<V> {
                 dir.vfs.sync_dir("")?;
                 tree(&dir.vfs)?.dirs.iter().try_for_each(|name| dir.vfs.sync_dir(name))
             })?;
-            self.stream.join(side)?;
+            self.stream.join(side, || self.discard_kept(side))?;
             self.was_tried.store(false, Ordering::Relaxed);
-            return self.discard_kept(side);
+            return Ok(());
         }
         let files = copied.clone();
         let is_solid = self.stream.ask(side, move |_| files.begin())?;

@@ -173,8 +173,13 @@ impl<V: Vfs> Vfs for Mirrored<V> {
         self.change(path, |dir, path| dir.vfs.sync_dir(path))
     }
 
+    /// The most that a member has: the one that fills up first is put out, and the store goes on.
     fn available_space(&self) -> io::Result<u64> {
-        self.look("", |dir| dir.vfs.available_space())
+        let (ask, lives) = (|dir: &Dir<V>| dir.vfs.available_space(), self.stream.lives());
+        let members = Side::BOTH.into_iter().filter(|side| lives[*side].is_some());
+        let answers =
+            members.filter_map(|side| self.stream.read_or_give_up(self.stream.dir(side), Arc::new(ask)));
+        answers.max().map_or_else(|| self.look("", ask), Ok)
     }
 
     fn caveat(&self) -> io::Result<Option<&'static str>> {

@@ -124,3 +124,14 @@ fn a_slow_read_succeeds_when_the_other_member_fails() {
     })));
     assert_readable(&engine, "the first disk is slow");
 }
+
+/// A member that fills up is put out. Until then its free space must not make the store refuse appends.
+#[test]
+fn free_space_is_that_of_the_member_with_more() {
+    for side in Side::BOTH {
+        let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(MirrorMode::Both)) });
+        disks[side].set_capacity(Some(700));
+        append(&engine, 400);
+        assert_eq!(out(&engine), Some((side, SideFault::Full)));
+    }
+}

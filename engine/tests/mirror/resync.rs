@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use seawall::vfs::mem::Image;
-use seawall::{MergePolicy, RecoveryReport};
+use seawall::{Feature, MergePolicy, RecoveryReport};
 
 use super::*;
 
@@ -183,5 +183,63 @@ fn a_full_member_keeps_its_state_unless_that_prevents_the_resync() {
             assert!(engine.resync().is_err());
             assert_usable(&durable(&disks[1]), Side::Second, last, "on a full disk");
         }
+    }
+}
+
+/// The feature is the last thing that is acknowledged, so no log position shows which member has it.
+#[test]
+fn an_enabled_feature_survives_a_crash_while_one_member_is_behind() {
+    for behind in Side::BOTH {
+        let (disks, engine) = paired(with(patient(MirrorMode::Either)));
+        append(&engine, 3);
+        engine.resync().unwrap();
+        let after_crash = hanging_at(&disks[behind], CallKind::SyncAll, |_| {
+            engine.enable_feature(Feature::ExactPayloads).unwrap();
+            disks.each_ref().map(durable)
+        });
+        let engine = open(&after_crash, driven(MirrorMode::Both)).unwrap();
+        assert!(engine.has_feature(Feature::ExactPayloads), "the {behind} member was behind");
+        assert_both_have_the_feature(engine, &after_crash);
+    }
+}
+
+fn assert_both_have_the_feature(engine: Pair, disks: &[MemVfs; 2]) {
+    disks.iter().for_each(|disk| disk.track());
+    engine.resync().unwrap();
+    engine.close().unwrap();
+    for side in Side::BOTH {
+        assert!(disks[side].image().read("IDENTITY.new").is_none());
+        let (engine, _) = open_survivor(&durable(&disks[side]), side, Some(side)).unwrap();
+        assert!(engine.has_feature(Feature::ExactPayloads));
+    }
+}
+
+#[test]
+fn a_feature_can_be_enabled_whichever_call_of_a_member_fails() {
+    for (side, failing) in Side::BOTH.into_iter().flat_map(|side| (0..8).map(move |call| (side, call))) {
+        let (disks, engine) = paired(driven(MirrorMode::Both));
+        disks[side].set_faults(Some(Arc::new(move |call: &Call| {
+            (call.number >= failing).then_some(Fault::Errno(5))
+        })));
+        engine.enable_feature(Feature::ExactPayloads).unwrap();
+        disks[side].set_faults(None);
+        assert_both_have_the_feature(engine, &disks);
+    }
+}
+
+#[test]
+fn a_feature_can_be_enabled_after_a_crash_at_any_step_of_enabling_it() {
+    let (disks, engine) = paired(driven(MirrorMode::Both));
+    let recorded = disks.each_ref().map(record_crashes);
+    engine.enable_feature(Feature::ExactPayloads).unwrap();
+    disks.iter().for_each(|disk| disk.set_faults(None));
+    let [first, second] = recorded.map(|images| images.lock().unwrap().clone());
+    for images in first.iter().flat_map(|one| second.iter().map(move |two| [one, two])) {
+        let disks = images.map(|image| MemVfs::from_image(image.clone()));
+        let engine = open(&disks, driven(MirrorMode::Both)).unwrap();
+        // In the middle of the resync.
+        (0..2).for_each(|_| engine.maintain().unwrap());
+        engine.enable_feature(Feature::ExactPayloads).unwrap();
+        assert_both_have_the_feature(engine, &disks);
     }
 }

@@ -140,22 +140,34 @@ impl Life {
         ends[operation]..ends[operation + 1]
     }
 
-    /// Whether the mode promises that a side has all that was acknowledged, and the status said that it was in.
-    fn relies_on(&self, side: Side, marks: usize) -> bool {
-        let is_awaited =
-            self.mode == MirrorMode::Both || (self.mode, side) == (MirrorMode::Standby, Side::First);
-        is_awaited && !self.out[marks..].iter().take(2).any(|out| *out == Some(side))
+    fn is_awaited(&self, side: Side) -> bool {
+        self.mode == MirrorMode::Both || (self.mode, side) == (MirrorMode::Standby, Side::First)
     }
 
-    /// (P33) With one side gone an open is exact, or names it. (P32) The other has all that the mode promises.
+    /// Whether the mode promises that a side has all that was acknowledged, and the status said that it was in.
+    fn relies_on(&self, side: Side, marks: usize) -> bool {
+        self.is_awaited(side) && !self.out[marks..].iter().take(2).any(|out| *out == Some(side))
+    }
+
+    /// The states that a member may hold once it has been complete, whatever has happened to it since.
+    fn fallback(&self, side: Side, marks: usize) -> Option<&'static [State]> {
+        let was_in = self.out[..=marks].iter().rposition(|out| *out != Some(side))?;
+        let oldest = if self.is_awaited(side) { was_in } else { 0 };
+        Some(&STATES[oldest..STATES.len().min(marks + 2)])
+    }
+
+    /// (P33) With one side gone an open is exact, or names it. (P32) The other has all that the mode promises, and
+    /// stays usable while it is resynchronised.
     fn without(&self, gone: Side, image: &Image, marks: usize, allowed: &[State]) -> Judged {
         let (disk, when) = (replaced(image, gone, &Image::default()), format!("without the {gone} side"));
         match open(&disk, self.mode, None) {
             Err(Error::Mirror { side, .. }) if side == gone => {}
             opened => return holds(&must(&when, opened)?.0, allowed, "P33", &when).map(drop),
         }
-        if self.relies_on(gone.other(), marks) && marks > 0 {
-            let (engine, report) = must(&when, open(&disk, self.mode, Some(gone.other())))?;
+        let kept = gone.other();
+        let allowed = if self.relies_on(kept, marks) { Some(allowed) } else { self.fallback(kept, marks) };
+        if let Some(allowed) = allowed.filter(|_| marks > 0) {
+            let (engine, report) = must(&when, open(&disk, self.mode, Some(kept)))?;
             ensure(report.is_alarm(), "P33", || format!("{when}: the report does not say so"))?;
             holds(&engine, allowed, "P32", &when)?;
         }

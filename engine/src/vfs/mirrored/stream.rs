@@ -304,14 +304,15 @@ impl<V: Vfs> Stream<V> {
         });
     }
 
-    /// Lets a side in that has all files (Y4).
-    pub(crate) fn join(&self, side: Side) -> io::Result<()> {
+    /// Lets a side in that has all files (Y4). `clean_up` runs once the badges say so, and before the status does.
+    pub(crate) fn join(&self, side: Side, clean_up: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.change(&mut lock(&self.lanes), |lanes| {
             if lanes.lanes[side].phase == Phase::Following {
                 lanes.lanes[side].phase = Phase::Joining;
             }
         });
         self.pair(side)?;
+        clean_up()?;
         self.change(&mut lock(&self.lanes), |lanes| {
             if lanes.lanes[side].phase == Phase::Joining {
                 lanes.let_in(side);
