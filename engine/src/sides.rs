@@ -50,13 +50,15 @@ pub struct Mirror {
     pub dir: PathBuf,
     /// Whose answer a write waits for. Each open may choose another.
     pub mode: MirrorMode,
-    /// A side is put out when a call that the other has done waits for it so long, and it does nothing meanwhile. A second
-    /// by default; `Duration::MAX` for never.
+    /// How long a call waits for one member. A read then goes to the other member too, unless the store has no threads
+    /// ([`Driver::Caller`](crate::Driver::Caller)). A member is put out if the other has completed the call and it has
+    /// completed none meanwhile. A second by default; `Duration::MAX` for never.
     pub patience: Duration,
     /// Bytes in memory by which a side may be behind. Beyond that writes wait for it. 128 MiB by default.
     pub max_lag_bytes: u64,
     /// The operator's answer to [`Error::Mirror`](crate::Error::Mirror): open with this side, though the other may hold
-    /// more. The report says so. For one open, not for a configuration file.
+    /// more. The report says so. A member that was in the middle of a resync is rolled back to the state that it had
+    /// before. For one open, not for a configuration file.
     pub go_on_with: Option<Side>,
 }
 

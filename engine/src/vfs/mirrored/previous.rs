@@ -2,7 +2,7 @@
 //!
 //! A resync overwrites a member in place, so the member is not a valid store until the resync ends. To survive the loss of
 //! the other disk meanwhile, the member first records its files in a journal. Before a recorded file is changed, renamed or
-//! removed, its contents are kept under the same name with [`SUFFIX`]. Files that are equal on both members, which is most
+//! removed, its contents are kept under the same name with the suffix `.pre-resync`. Files that are equal on both members, which is most
 //! of them after a crash, are never copied.
 //!
 //! Invariant: while the journal is valid, each recorded file is intact either under its kept name or, if that does not

@@ -2,7 +2,7 @@
 //!
 //! A system call cannot be interrupted, so a read that may block runs on a pool thread while the caller waits with a
 //! timeout. After [`Mirror::patience`](crate::Mirror::patience) the other member is asked as well, and the first success
-//! is returned. Reads that the page cache can answer never come here (see [`File::read_cached`](crate::vfs::File)).
+//! is returned. Reads that the page cache can answer never come here (see `File::read_cached`).
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
