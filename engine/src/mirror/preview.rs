@@ -77,7 +77,7 @@ impl<V: Vfs> Vfs for Preview<V> {
         let (own, own_len) = match self.rollback.files.get(path) {
             Some((now, recorded)) => {
                 let own = self.own.open(now, Access::Again)?;
-                let len = Rollback::true_len(own.len()?, *recorded);
+                let len = own.len()?.min(*recorded);
                 (own, len)
             }
             None => self.own.open(path, access).and_then(|own| own.len().map(|len| (own, len)))?,

@@ -366,9 +366,19 @@ impl File for DirFile {
     #[cfg(target_os = "linux")]
     fn read_cached(&self, buf: &mut [u8], offset: u64) -> bool {
         let (len, flags) = (buf.len(), rustix::io::ReadWriteFlags::NOWAIT);
+        let is_in_memory = || self.root.dir().and_then(kind_of_open).ok() == Some(FileSystemKind::Tmpfs);
         // To preadv2 the highest offset means the current position.
-        offset < u64::MAX
-            && rustix::io::preadv2(&self.file, &mut [io::IoSliceMut::new(buf)], offset, flags) == Ok(len)
+        match rustix::io::preadv2(
+            &self.file,
+            &mut [io::IoSliceMut::new(buf)],
+            offset.min(u64::MAX - 1),
+            flags,
+        ) {
+            Err(rustix::io::Errno::OPNOTSUPP) => {
+                is_in_memory() && self.read_at(buf, offset).ok() == Some(len)
+            }
+            read => read == Ok(len),
+        }
     }
 
     #[cfg(target_os = "linux")]

@@ -113,11 +113,6 @@ impl Rollback {
         self.files.iter().filter(|(path, (now, _))| *path == now).map(|(path, _)| path.clone()).collect()
     }
 
-    /// The length of a restored file. A resync extends each file by one byte for a moment, and a crash may preserve that.
-    pub(crate) fn true_len(found: u64, recorded: u64) -> u64 {
-        if recorded.checked_add(1) == Some(found) { recorded } else { found }
-    }
-
     /// Restores the files. Durable on return.
     pub(crate) fn apply<V: Vfs>(&self, vfs: &V, subdirs: &[String]) -> io::Result<()> {
         self.added.iter().try_for_each(|path| vfs.remove(path))?;
@@ -125,8 +120,8 @@ impl Rollback {
             if now != path {
                 vfs.rename(now, path)?;
             }
-            let found = vfs.open(path, Access::Again)?.len()?;
-            if Self::true_len(found, *recorded) != found {
+            // A resync extends each file by a byte for a moment, and a crash may preserve that.
+            if vfs.open(path, Access::Again)?.len()? > *recorded {
                 let file = vfs.open(path, Access::ReadWrite)?;
                 file.set_len(*recorded)?;
                 file.sync_all()?;
