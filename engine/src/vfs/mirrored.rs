@@ -186,8 +186,12 @@ impl<V: Vfs> Vfs for Mirrored<V> {
         Ok(self.stream.answering().iter().find_map(|dir| dir.vfs.caveat().ok()?))
     }
 
+    /// It changes no byte, so it bypasses the stream like a read, and does not wait for a member that hangs.
     fn unshare_blocks(&self, path: &str) -> io::Result<()> {
-        let each = self.stream.answering().into_iter().map(|dir| dir.vfs.unshare_blocks(path));
+        let path = path.to_owned();
+        let ask: Ask<V, _> = Arc::new(move |dir: &Dir<V>| Ok(dir.vfs.unshare_blocks(&path)));
+        let members = self.stream.answering().into_iter();
+        let each = members.filter_map(|dir| self.stream.read_or_give_up(dir, ask.clone()));
         each.fold(Ok(()), Result::and)
     }
 
