@@ -16,6 +16,13 @@ use seawall::{
     SideFault, Store, Vote,
 };
 
+#[path = "mirror/directories.rs"]
+mod directories;
+#[path = "mirror/reads.rs"]
+mod reads;
+#[path = "mirror/resync.rs"]
+mod resync;
+
 const GROUP: GroupId = GroupId(1);
 const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby];
 
@@ -96,10 +103,14 @@ fn durable(disk: &MemVfs) -> MemVfs {
 
 /// Syncs of a disk hang while `during` runs, which is told whether one does.
 fn hanging<T>(disk: &MemVfs, during: impl FnOnce(&AtomicBool) -> T) -> T {
+    hanging_at(disk, CallKind::SyncData, during)
+}
+
+fn hanging_at<T>(disk: &MemVfs, kind: CallKind, during: impl FnOnce(&AtomicBool) -> T) -> T {
     let gate = Arc::new((RwLock::new(()), AtomicBool::new(false)));
     let (_shut, met) = (gate.0.write().unwrap(), gate.clone());
     disk.set_faults(Some(Arc::new(move |call: &Call| {
-        if call.kind == CallKind::SyncData {
+        if call.kind == kind {
             met.1.store(true, SeqCst);
             drop(met.0.read());
         }

@@ -1,32 +1,41 @@
 //! Two directories as one file system.
 //!
 //! I own which side a call goes to. What changes a file goes to both, by way of one stream (see stream). What only looks
-//! goes to a side that has done all that was answered, on the caller's thread, and to the other if it fails there. I do not
+//! goes to a side that has done all that was answered, and to the other if it fails or hangs there (see reads). I do not
 //! know what the files hold, nor how a side comes back (see mirror).
 
 use std::io::{self, ErrorKind, IoSlice};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use seawall_format::mirror::{NAME, Side};
 
 use super::{Access, File, Vfs, write_all_at};
 use crate::planted::Bug;
+use crate::sync::{Mutex, lock};
 
 pub(crate) mod badge;
 pub(crate) mod dir;
+mod handle;
 pub(crate) mod lanes;
+pub(crate) mod previous;
+mod reads;
 pub(crate) mod stream;
 
-use dir::{Dir, Handle};
+use dir::Dir;
+use handle::{Handle, Names, detach};
 use lanes::Kind;
+use reads::Ask;
 use stream::Stream;
 
 /// Both sides of a mirror. [`Engine::open_mirrored_in`](crate::Engine::open_mirrored_in) makes one.
 #[derive(Clone)]
 pub struct Mirrored<V: Vfs> {
     stream: Arc<Stream<V>>,
+    names: Arc<Mutex<Names<V>>>,
     /// The side that alone is read, of one of [`Vfs::copies`].
     only: Option<Arc<Dir<V>>>,
+    /// Whether a checkpoint from before the store became a mirror may have hard links to files of the first member.
+    has_links: bool,
 }
 
 /// A file that is open on both sides.
@@ -36,21 +45,32 @@ pub struct MirroredFile<V: Vfs> {
 }
 
 impl<V: Vfs> Mirrored<V> {
-    pub(crate) fn new(stream: Arc<Stream<V>>) -> Self {
-        Self { stream, only: None }
+    pub(crate) fn new(stream: Arc<Stream<V>>, has_links: bool) -> Self {
+        Self { stream, names: Arc::new(Mutex::new(Names::new())), only: None, has_links }
     }
 
     /// Asks one side, and the other if that fails.
-    fn look<T>(&self, path: &str, mut ask: impl FnMut(&Dir<V>) -> io::Result<T>) -> io::Result<T> {
+    fn look<T: Send + 'static>(
+        &self,
+        path: &str,
+        ask: impl Fn(&Dir<V>) -> io::Result<T> + Send + Sync + 'static,
+    ) -> io::Result<T> {
         if let Some(dir) = &self.only {
             return ask(dir);
         }
         let (one, other) = self.stream.readable();
-        ask(&one).or_else(|error| {
+        let (side, ask): (_, Ask<V, T>) = (one.side, Arc::new(ask));
+        self.stream.read_either(one, ask.clone()).or_else(|error| {
             // A name that is not there is mostly one that was removed: for that nobody waits.
             let may_wait = error.kind() != ErrorKind::NotFound;
-            let other = other.or_else(|| may_wait.then(|| self.stream.caught_up(one.side.other()))?);
-            let answer = other.and_then(|dir| ask(&dir).ok()).ok_or(error)?;
+            let other = other.or_else(|| may_wait.then(|| self.stream.caught_up(side.other()))?);
+            let answer =
+                other.and_then(
+                    |dir| {
+                        if may_wait { ask(&dir).ok() } else { self.stream.read_or_give_up(dir, ask) }
+                    },
+                );
+            let answer = answer.ok_or(error)?;
             self.stream.suspect(path);
             Ok(answer)
         })
@@ -61,11 +81,35 @@ impl<V: Vfs> Mirrored<V> {
         self.stream.call(Kind::Other, move |dir| run(dir, &path))
     }
 
-    fn writable(&self, path: &str, open: fn(&V, &str) -> io::Result<V::File>) -> io::Result<MirroredFile<V>> {
+    /// Renames, replaces or removes files. Read-only handles keep referring to the files that they were opened on.
+    fn change_names(
+        &self,
+        paths: &[&str],
+        run: impl Fn(&Dir<V>) -> io::Result<()> + Send + Sync + 'static,
+    ) -> io::Result<()> {
+        let handles = lock(&self.names).begin_change(paths);
+        let (detached, lives) = (detach(&handles, paths), self.stream.lives());
+        drop(handles);
+        let changed = self.stream.call(Kind::Other, move |dir| {
+            // A member that is being resynchronised may not have the file's bytes yet.
+            if lives[dir.side] == Some(dir.life) {
+                detached.iter().filter_map(Weak::upgrade).for_each(|handle| handle.open_before_change(dir));
+            }
+            run(dir)
+        });
+        lock(&self.names).end_change(paths);
+        changed
+    }
+
+    fn writable(
+        &self,
+        path: &str,
+        open: fn(&Dir<V>, &str) -> io::Result<V::File>,
+    ) -> io::Result<MirroredFile<V>> {
         let handle = Handle::new(path, Access::ReadWrite);
         let file = MirroredFile { vfs: self.clone(), handle: handle.clone() };
         self.stream.call(Kind::Open, move |dir| {
-            open(&dir.vfs, &handle.path).map(|file| dir.attach(&handle, &handle.path, file))
+            open(dir, &handle.path).map(|file| dir.attach(&handle, &handle.path, file))
         })?;
         Ok(file)
     }
@@ -94,48 +138,60 @@ impl<V: Vfs> Vfs for Mirrored<V> {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
-        let mut names = self.look(path, |dir| dir.vfs.list(path))?;
-        names.retain(|name| name != NAME);
+        let listed = path.to_owned();
+        let mut names = self.look(path, move |dir| dir.vfs.list(&listed))?;
+        names.retain(|name| name != NAME && !previous::is_kept(name));
         Ok(names)
     }
 
     fn create(&self, path: &str) -> io::Result<Self::File> {
-        self.writable(path, V::create)
+        self.writable(path, Dir::create)
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<Self::File> {
         if access == Access::ReadWrite {
-            return self.writable(path, |vfs, path| vfs.open(path, Access::ReadWrite));
+            return self.writable(path, Dir::open_for_writing);
         }
-        let handle = Handle::new(path, access);
-        self.look(path, |dir| handle.on(dir))?;
+        let handle = lock(&self.names).handle(path, access);
+        let opened = handle.clone();
+        self.look(path, move |dir| opened.on(dir).map(drop))?;
         Ok(MirroredFile { vfs: self.clone(), handle })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (from, to) = (from.to_owned(), to.to_owned());
-        self.stream.call(Kind::Other, move |dir| dir.rename(&from, &to))
+        let (old, new) = (from.to_owned(), to.to_owned());
+        self.change_names(&[from, to], move |dir| dir.rename(&old, &new))
     }
 
     /// One that is not there is no error, as above.
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.change(path, Dir::remove)
+        let name = path.to_owned();
+        self.change_names(&[path], move |dir| dir.remove(&name))
     }
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {
         self.change(path, |dir, path| dir.vfs.sync_dir(path))
     }
 
+    /// The most that a member has: the one that fills up first is put out, and the store goes on.
     fn available_space(&self) -> io::Result<u64> {
-        self.look("", |dir| dir.vfs.available_space())
+        let (ask, lives) = (|dir: &Dir<V>| dir.vfs.available_space(), self.stream.lives());
+        let members = Side::BOTH.into_iter().filter(|side| lives[*side].is_some());
+        let answers =
+            members.filter_map(|side| self.stream.read_or_give_up(self.stream.dir(side), Arc::new(ask)));
+        answers.max().map_or_else(|| self.look("", ask), Ok)
     }
 
     fn caveat(&self) -> io::Result<Option<&'static str>> {
         Ok(self.stream.answering().iter().find_map(|dir| dir.vfs.caveat().ok()?))
     }
 
+    /// It changes no byte, so it bypasses the stream like a read, and does not wait for a member that hangs.
     fn unshare_blocks(&self, path: &str) -> io::Result<()> {
-        let each = self.stream.answering().into_iter().map(|dir| dir.vfs.unshare_blocks(path));
+        let path = path.to_owned();
+        let ask: Ask<V, _> = Arc::new(move |dir: &Dir<V>| Ok(dir.vfs.unshare_blocks(&path)));
+        let members = self.stream.answering().into_iter();
+        let each = members.filter_map(|dir| self.stream.read_or_give_up(dir, ask.clone()));
         each.fold(Ok(()), Result::and)
     }
 
@@ -145,14 +201,18 @@ impl<V: Vfs> Vfs for Mirrored<V> {
 
     fn copies(&self, path: &str) -> Vec<Self> {
         self.stream.suspect(path);
-        let alone = |dir| Self { stream: self.stream.clone(), only: Some(dir) };
+        let alone = |dir| Self { only: Some(dir), ..self.clone() };
         self.stream.answering().into_iter().map(alone).collect()
     }
 }
 
 impl<V: Vfs> MirroredFile<V> {
-    fn look<T>(&self, mut ask: impl FnMut(&V::File) -> io::Result<T>) -> io::Result<T> {
-        match self.vfs.look(&self.handle.path, |dir| ask(&*self.handle.on(dir)?)) {
+    fn look<T: Send + 'static>(
+        &self,
+        ask: impl Fn(&V::File) -> io::Result<T> + Copy + Send + Sync + 'static,
+    ) -> io::Result<T> {
+        let handle = self.handle.clone();
+        match self.vfs.look(&self.handle.path, move |dir| ask(&*handle.on(dir)?)) {
             // It lost its name before it was open on that side. Who has it open reads on.
             Err(e) if e.kind() == ErrorKind::NotFound => ask(&*self.handle.anywhere().ok_or(e)?),
             answer => answer,
@@ -187,13 +247,33 @@ impl<V: Vfs> File for MirroredFile<V> {
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.look(|file| file.read_at(buf, offset))
+        let len = buf.len();
+        if self.read_cached(buf, offset) {
+            return Ok(len);
+        }
+        // A read that is abandoned may still return later, so it cannot use the caller's buffer.
+        let (bytes, len) = self.look(move |file| {
+            let mut bytes = vec![0; len];
+            file.read_at(&mut bytes, offset).map(|len| (bytes, len))
+        })?;
+        buf[..len].copy_from_slice(&bytes[..len]);
+        Ok(len)
+    }
+
+    fn read_cached(&self, buf: &mut [u8], offset: u64) -> bool {
+        let dir = self.vfs.only.clone().unwrap_or_else(|| self.vfs.stream.readable().0);
+        self.handle.open_on(&dir).is_some_and(|file| file.read_cached(buf, offset))
     }
 
     fn forget(&self, offset: u64, len: u64) {
         let (one, other) = self.vfs.stream.readable();
-        for file in other.iter().chain([&one]).filter_map(|dir| self.handle.open_on(dir)) {
-            file.forget(offset, len);
+        for dir in other.into_iter().chain([one]) {
+            let Some(file) = self.handle.open_on(&dir) else { continue };
+            let forget = move |_: &Dir<V>| {
+                file.forget(offset, len);
+                Ok(())
+            };
+            self.vfs.stream.read_or_give_up(dir, Arc::new(forget));
         }
     }
 
@@ -226,8 +306,16 @@ impl<V: Vfs> File for MirroredFile<V> {
         Ok(true)
     }
 
+    /// Only the first member can have links. If it is in but cannot say at once, the answer is the safe one.
     fn is_shared(&self) -> io::Result<bool> {
-        self.look(File::is_shared)
+        let stream = &self.vfs.stream;
+        if !self.vfs.has_links || stream.lives()[Side::First].is_none() {
+            return self.look(File::is_shared);
+        }
+        let ((one, other), handle) = (stream.readable(), self.handle.clone());
+        let first = other.into_iter().chain([one]).find(|dir| dir.side == Side::First);
+        let ask = move |dir: &Dir<V>| handle.on(dir)?.is_shared();
+        Ok(first.and_then(|dir| stream.read_or_give_up(dir, Arc::new(ask))).unwrap_or(true))
     }
 
     fn has_hole(&self) -> io::Result<bool> {
@@ -236,8 +324,9 @@ impl<V: Vfs> File for MirroredFile<V> {
 
     /// On one side at least.
     fn is_named(&self, path: &str) -> io::Result<bool> {
-        let named = |dir: &Dir<V>| {
-            self.handle.on(dir)?.is_named(path)?.then_some(true).ok_or(ErrorKind::NotFound.into())
+        let (handle, name) = (self.handle.clone(), path.to_owned());
+        let named = move |dir: &Dir<V>| {
+            handle.on(dir)?.is_named(&name)?.then_some(true).ok_or(ErrorKind::NotFound.into())
         };
         self.vfs.look(path, named).or_else(|e| unless(ErrorKind::NotFound, Err(e)).map(|()| false))
     }
