@@ -23,7 +23,7 @@ const MOST_PER_LOG_BYTE: u64 = 16;
 /// Space is low when the log can grow by less than this fraction of its size.
 const LOW: u64 = 4;
 
-/// Whether a new segment may take the headroom.
+/// Whether a new segment may take the space that is kept for one urgent segment. None may take the snapshot's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Priority {
     /// For ordinary entries: no.
@@ -65,6 +65,12 @@ impl Headroom {
     }
 }
 
+/// Ordinary entries also leave room for one segment of the minimum length. A segment is often larger than the snapshot,
+/// so a single urgent entry would otherwise use up the headroom, and the log could never be compacted.
+fn with_urgent_segment(headroom: u64, floor: u64) -> u64 {
+    if headroom == 0 { 0 } else { headroom.saturating_add(floor) }
+}
+
 impl<V: Vfs> Catalog<V> {
     /// Estimates the bytes that compacting every sealed segment would free.
     fn live_bytes(&self) -> u64 {
@@ -85,9 +91,9 @@ impl<V: Vfs> Segments<V> {
             (catalog.live_bytes(), catalog.lengths.floor)
         };
         let keep = match priority {
-            Priority::Urgent => 0,
-            Priority::Normal if len > floor => self.headroom.wanted(log),
-            Priority::Normal => self.headroom.required(log),
+            Priority::Urgent => self.headroom.required(log),
+            Priority::Normal if len > floor => with_urgent_segment(self.headroom.wanted(log), floor),
+            Priority::Normal => with_urgent_segment(self.headroom.required(log), floor),
         };
         // If the free space is unknown, the write finds out.
         if keep > 0 && self.vfs.available_space().is_ok_and(|free| free < keep.saturating_add(len)) {
@@ -105,8 +111,14 @@ impl<V: Vfs> Segments<V> {
 
     /// The free bytes of the disk that the log may take.
     pub(crate) fn free_for_log(&self) -> io::Result<u64> {
-        let log = self.catalog().live_bytes();
-        Ok(self.vfs.available_space()?.saturating_sub(self.headroom.required(log)))
+        let (log, floor) = {
+            let catalog = self.catalog();
+            (catalog.live_bytes(), catalog.lengths.floor)
+        };
+        Ok(self
+            .vfs
+            .available_space()?
+            .saturating_sub(with_urgent_segment(self.headroom.required(log), floor)))
     }
 
     /// How much room the log has, with so many bytes unused in the active segment.
@@ -119,7 +131,9 @@ impl<V: Vfs> Segments<V> {
         let recyclable: u64 = dead.map(|trailer| u64::from(trailer.footer)).sum();
         drop(catalog);
         let snapshot_headroom_bytes = self.headroom.required(log);
-        let free = available_bytes.saturating_sub(snapshot_headroom_bytes).saturating_add(recyclable);
+        let free = available_bytes
+            .saturating_sub(with_urgent_segment(snapshot_headroom_bytes, floor))
+            .saturating_add(recyclable);
         // No entry is accepted before the reserve is complete.
         let missing = RESERVED_SEGMENTS.saturating_sub(spares) as u64 * floor;
         let appendable_bytes =
