@@ -1,45 +1,54 @@
-//! A [`seawall`] store as the log storage of openraft: of 0.9 in `v0_9` (feature `v0_9`, on by default)
-//! and of the pinned 0.10 alpha in `v0_10` (feature `v0_10`).
+//! A [`seawall`] store as the log storage of openraft. Module `v0_9` is for openraft 0.9 (feature `v0_9`, on by
+//! default), and module `v0_10` for the pinned alpha of 0.10 (feature `v0_10`).
 //!
-//! One store, and one sync, serves every Raft group of a process: [`Node::create`] once in the life of a
-//! node, [`Node::open`] at each start, then a `Log` and, for the state machine, `Snapshots` for each group.
+//! All Raft groups of a process share one store and its fsyncs. Call [`Node::create`] once in the life of a node and
+//! [`Node::open`] at each start. Then open a `Log` for each group, and `Snapshots` for its state machine. Call
+//! [`Node::check_command`] before each proposal. The adapter needs a tokio runtime with timers.
 //!
-//! | what openraft asks | how it is kept |
+//! | openraft requires | the adapter |
 //! | --- | --- |
-//! | entries are readable when `append` returns | the batch is submitted; reads see it |
-//! | the callback comes exactly once, when durable | [`seawall::Ticket::signal`], an error after a poison |
-//! | a vote is durable on return | `save_vote` waits for its batch |
-//! | votes, appends and truncations are one history | they are records of one stream |
-//! | `truncate` is cheap | one record, not waited for: what follows it is durable only after it |
-//! | `purge` may go beyond the last entry | the record says that a snapshot covers it; last = purged then |
-//! | `save_committed` is cheap | it is noted, and goes along with the next batch or with the log |
-//! | a reader sees later appends | it shares the handle |
-//! | never a hole or a short read | [`Engine::read_present`] is one view of the log |
-//! | a damaged group does not vote | [`seawall::Error::Blocked`] until `Log::repair` or `Snapshots::save` |
-//! | a node that lost its store does not vote | [`seawall::Error::Recovering`] until `Log::catch_up` has had its tokens |
+//! | entries are readable when `append` returns | submits them to the engine, whose reads include submitted batches |
+//! | the callback is called once, when the entries are durable | calls it after the fsync, or with the error of a failed write |
+//! | a vote is durable when `save_vote` returns | waits for the fsync |
+//! | votes, appends and truncations are ordered | writes them to one log |
+//! | `truncate` is cheap | writes one record, and does not wait for it |
+//! | `purge` may go past the last entry | records that a snapshot covers that index |
+//! | `save_committed` is cheap | writes the index with the next batch, or after 50 ms |
+//! | no stale read after a restart | reports the node's own committed vote as uncommitted, which forces an election |
+//! | no hole and no short read | reads one consistent view with [`Engine::read_present`] |
+//! | a group with corrupt data does not vote | returns [`Error::Blocked`] until `Log::repair` or `Snapshots::save` |
+//! | a node that lost its store does not vote | returns [`Error::Recovering`] until `Log::catch_up` has seen its tokens |
 //!
-//! An entry's index is stored plus one (seawall counts from 1, openraft from 0), its node id as the
-//! leader tag, its payload as MessagePack, and membership entries as such. With 0.10 the source of an error is
-//! the [`seawall::Error`]; 0.9 keeps the text of one.
+//! openraft stops a group at its first storage error. The adapter therefore retries a lack of file descriptors for
+//! 30 s, and an append on a full disk for 3 s. With 0.10 the source of an error is the [`seawall::Error`]; 0.9 keeps
+//! only its text. The package's README describes how to recover from corruption and from a full disk.
 #![deny(missing_docs)]
+#![cfg_attr(
+    not(any(feature = "v0_9", feature = "v0_10")),
+    expect(unused, reason = "only the two modules use the rest")
+)]
 
+mod codec;
 mod group;
-mod kept;
+mod retry;
 mod transfer;
 #[cfg(feature = "v0_10")]
 pub mod v0_10;
 #[cfg(feature = "v0_9")]
 pub mod v0_9;
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{CreateOptions, Engine, Error, Identity, Options, RecoveryReport, Result};
+use seawall::{CreateOptions, Engine, Error, Feature, Identity, Options, RecoveryReport, Result};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-/// The library, whose options, reports and errors this adapter takes and gives.
+/// The engine, whose options, reports and errors appear in this crate's API.
 pub use seawall;
 pub use transfer::{Parcel, Transfer};
 
@@ -50,17 +59,24 @@ pub struct Node<V: Vfs = OsVfs> {
 }
 
 impl Node {
-    /// Makes the store of a new node in a directory that is missing or empty. Once in the life of a node: a
-    /// store that vanished must never come back as a fresh one, which would vote again. It comes back as a
-    /// [replacement](CreateOptions::replacement).
+    /// Creates the store of a new node in a directory that is missing or empty. Give it the node's Raft id.
+    ///
+    /// Call this once in the life of a node. A node that lost its store must get a
+    /// [replacement](CreateOptions::replacement), or it could vote twice in one term.
+    ///
+    /// The store has [`Feature::ExactPayloads`], so releases without that feature refuse it. To be able to roll back
+    /// to one, use [`Engine::create`] instead. That store gets the feature with the first value that needs it.
     ///
     /// # Errors
-    /// As [`Engine::create`].
+    /// As [`Engine::create`] and [`Engine::open`].
     pub fn create(dir: impl AsRef<Path>, create: &CreateOptions) -> Result<Identity> {
-        Engine::create(dir, create)
+        let identity = Engine::create(&dir, create)?;
+        let (engine, _) = Engine::open(dir, Options::default())?;
+        engine.enable_feature(Feature::ExactPayloads)?;
+        engine.close().map(|()| identity)
     }
 
-    /// Opens the store of a node. The report says what recovery found.
+    /// Opens the store of a node. The report describes what recovery found.
     ///
     /// # Errors
     /// [`Error::WrongIdentity`] if it is the store of another node, [`Error::NotAStore`] if there is none;
@@ -86,9 +102,34 @@ impl<V: Vfs> Node<V> {
         Ok((Self { engine: Arc::new(engine) }, report))
     }
 
-    /// Closes the store: everything is made durable and the lock given back. Waits up to `patience` for the
-    /// logs, readers and snapshots that still hold it, as tasks of a node that was shut down may for a
-    /// moment; `false` if one goes on to, and then the store closes uncleanly with the last of them.
+    /// Checks a command before it is proposed. openraft cannot refuse an entry that the store does not take: it
+    /// stops the group, and a client that retries then stops the next leader too.
+    ///
+    /// This encodes and decodes the command in memory, and writes nothing.
+    ///
+    /// # Errors
+    /// - [`io::ErrorKind::InvalidInput`] if the command is too large for an entry or would not be read back equal.
+    /// - [`io::ErrorKind::StorageFull`] while the store [is low on space](Node::is_low_on_space), or has too little
+    ///   for a command of this size.
+    pub fn check_command<D: Serialize + DeserializeOwned>(&self, command: &D) -> io::Result<()> {
+        if !self.engine.has_room_for(codec::check_command(&self.engine, command)?) {
+            let message = "the disk is nearly full: take a snapshot and purge the log, or free some space";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+        }
+        Ok(())
+    }
+
+    /// Whether the disk is nearly full. This turns true before appends are refused, and is cheap to call. While it is
+    /// true, trigger a snapshot and purge the log, on followers too.
+    #[must_use]
+    pub fn is_low_on_space(&self) -> bool {
+        self.engine.is_low_on_space()
+    }
+
+    /// Makes everything durable, closes the store and releases its lock.
+    ///
+    /// The tasks of a Raft that was shut down may hold its log for a moment, so this waits up to `patience` for all
+    /// other handles to be dropped. If one remains it returns `false`, and the store is closed uncleanly with that one.
     ///
     /// # Errors
     /// As [`Engine::close`].
@@ -108,7 +149,7 @@ impl<V: Vfs> Node<V> {
         tokio::task::spawn_blocking(close).await.unwrap_or(Err(Error::Closed))
     }
 
-    /// The engine, for what every group shares: status, maintenance.
+    /// The engine, for status, maintenance and backups.
     #[must_use]
     pub fn engine(&self) -> &Arc<Engine<V>> {
         &self.engine

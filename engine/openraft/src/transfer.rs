@@ -1,23 +1,23 @@
-//! A snapshot of any size between two nodes, chunk by chunk, the same for both lines of openraft.
+//! Sends a snapshot of any size between two nodes, chunk by chunk, for both versions of openraft.
 //!
-//! I own what openraft carries in the place of a snapshot's bytes, and that no task waits for the disk on the runtime's
-//! threads. The transfer itself is the engine's. I know no transport, and of openraft only that a snapshot has a description.
+//! The engine does the transfer, and the application supplies the transport. This module provides the value that
+//! openraft passes around in place of a snapshot's bytes, and moves disk access off the runtime's worker threads.
 
 use std::io;
-use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Digest, Error, Received, SnapshotReader, SnapshotReceiver, SnapshotSender};
+use seawall::{Digest, Engine, Error, GroupId, Received, SnapshotReader, SnapshotReceiver, SnapshotSender};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
 
 use crate::group::{Group, io_error};
+use crate::retry::retry_blocking;
 
-/// The `SnapshotData` of a state machine whose snapshots stay on disk. It keeps their files while it lives.
+/// The `SnapshotData` of a state machine whose snapshots stay on disk. The files are kept while it exists.
 pub struct Parcel<V: Vfs = OsVfs>(Held<V>);
 
 enum Held<V: Vfs> {
@@ -29,7 +29,7 @@ impl<V: Vfs> Parcel<V> {
     /// For the peer's [`Transfer::offer`] and [`Transfer::finish`].
     ///
     /// # Errors
-    /// If it is not of [`Transfer::current`].
+    /// If the parcel did not come from [`Transfer::current`].
     pub fn manifest(&self) -> io::Result<Vec<u8>> {
         self.sender().map(|sender| sender.manifest())
     }
@@ -46,42 +46,48 @@ impl<V: Vfs> Parcel<V> {
     fn sender(&self) -> io::Result<Arc<SnapshotSender<V>>> {
         match &self.0 {
             Held::Stored(sender) => Ok(sender.clone()),
-            Held::Received(_) => Err(io::Error::other("a snapshot is sent on once it is installed")),
+            Held::Received(_) => {
+                Err(io::Error::other("a received snapshot must be installed before it can be sent"))
+            }
         }
     }
 }
 
-/// The snapshots of one state machine, for its network and for itself. `M` is openraft's `SnapshotMeta`.
+/// Sends and receives the snapshots of one state machine. `M` is openraft's `SnapshotMeta`.
 ///
 /// The leader's `full_snapshot` makes three kinds of calls to the follower: [`offer`](Self::offer), [`put`](Self::put) for each
-/// missing chunk, [`finish`](Self::finish). After any error openraft calls it again, and it goes on where it was.
+/// missing chunk, [`finish`](Self::finish). After any error openraft calls it again, and the transfer resumes.
 #[derive(Clone)]
 pub struct Transfer<M, V: Vfs = OsVfs> {
     group: Arc<Group<V>>,
-    meta: PhantomData<fn() -> M>,
+    decode_meta: fn(&[u8]) -> io::Result<M>,
 }
 
 impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
-    pub(crate) fn new(group: &Arc<Group<V>>) -> Self {
-        Self { group: group.clone(), meta: PhantomData }
+    pub(crate) fn new(group: &Arc<Group<V>>, decode_meta: fn(&[u8]) -> io::Result<M>) -> Self {
+        Self { group: group.clone(), decode_meta }
     }
 
-    /// The stored snapshot, for `build_snapshot` and `get_current_snapshot`. Reads the manifest alone.
+    /// The stored snapshot, for `build_snapshot` and `get_current_snapshot`. Reads only the manifest.
     ///
     /// # Errors
-    /// Of reading.
+    /// If the read fails or the snapshot is corrupt.
     pub fn current(&self) -> io::Result<Option<(M, Parcel<V>)>> {
-        let Some(sender) = if_any(self.group.engine.snapshot_sender(self.group.id))? else { return Ok(None) };
-        Ok(Some((parse(&sender.spec().membership)?, Parcel(Held::Stored(Arc::new(sender))))))
+        let Some(sender) = self.open(Engine::snapshot_sender)? else {
+            return Ok(None);
+        };
+        Ok(Some(((self.decode_meta)(&sender.spec().membership)?, Parcel(Held::Stored(Arc::new(sender))))))
     }
 
     /// The bytes of the stored snapshot, for the state machine: at its start, and after an install. Its reads block.
     ///
     /// # Errors
-    /// Of reading.
+    /// If the read fails or the snapshot is corrupt.
     pub fn reader(&self) -> io::Result<Option<(M, SnapshotReader<V>)>> {
-        let Some(reader) = if_any(self.group.engine.snapshot_reader(self.group.id))? else { return Ok(None) };
-        Ok(Some((parse(reader.membership())?, reader)))
+        let Some(reader) = self.open(Engine::snapshot_reader)? else {
+            return Ok(None);
+        };
+        Ok(Some(((self.decode_meta)(reader.membership())?, reader)))
     }
 
     /// The hashes of the chunks that this node lacks; none if it has a newer snapshot.
@@ -101,16 +107,17 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
         self.receive(move |receiver| receiver.put(&chunk)).await.map(drop)
     }
 
-    /// What to give `Raft::install_full_snapshot`. If this node has a newer snapshot it is that one: openraft installs
-    /// nothing then, and the leader has its answer.
+    /// The snapshot to pass to `Raft::install_full_snapshot`. If this node has a newer snapshot, that one is returned:
+    /// openraft then installs nothing and answers the leader.
     ///
     /// # Errors
     /// As [`SnapshotReceiver::finish`].
     pub async fn finish(&self, manifest: Vec<u8>) -> io::Result<(M, Parcel<V>)> {
         match self.receive(move |receiver| receiver.finish(&manifest)).await? {
-            Some(received) => {
-                Ok((parse(&received.spec().membership)?, Parcel(Held::Received(Box::new(received)))))
-            }
+            Some(received) => Ok((
+                (self.decode_meta)(&received.spec().membership)?,
+                Parcel(Held::Received(Box::new(received))),
+            )),
             None => self.current()?.ok_or_else(|| io_error(Error::NoSnapshot { group: self.group.id })),
         }
     }
@@ -118,7 +125,7 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
     /// For `install_snapshot`: makes it the stored snapshot, unless that is newer. Durable on return.
     ///
     /// # Errors
-    /// As [`SnapshotReceiver::install`]; if it is not of this node's [`finish`](Self::finish).
+    /// As [`SnapshotReceiver::install`], or if the parcel did not come from this node's [`finish`](Self::finish).
     pub async fn install(&self, parcel: Parcel<V>) -> io::Result<()> {
         let own = (self.group.engine.identity(), self.group.id);
         match parcel.0 {
@@ -128,11 +135,18 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
         }
     }
 
+    /// `None` if no snapshot is stored.
+    fn open<T>(&self, open: fn(&Engine<V>, GroupId) -> seawall::Result<T>) -> io::Result<Option<T>> {
+        let opened = retry_blocking(|| if_any(open(&self.group.engine, self.group.id)))?;
+        self.group.status().map(|_| opened)
+    }
+
     /// `None` if a newer snapshot is stored.
     async fn receive<T: Send + 'static>(
         &self,
         step: impl FnOnce(SnapshotReceiver<'_, V>) -> seawall::Result<T> + Send + 'static,
     ) -> io::Result<Option<T>> {
+        self.group.status()?;
         let group = self.group.clone();
         if_any(tokio::task::spawn_blocking(move || step(group.engine.snapshot_receiver(group.id))).await?)
     }
@@ -145,18 +159,14 @@ fn if_any<T>(result: seawall::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn parse<M: DeserializeOwned>(bytes: &[u8]) -> io::Result<M> {
-    rmp_serde::from_slice(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
-}
-
 fn not_streamed() -> io::Error {
     io::Error::new(
         io::ErrorKind::Unsupported,
-        "a parcel travels by offer, put and finish: implement `full_snapshot` so",
+        "a parcel cannot be streamed: implement `full_snapshot` with offer, put and finish",
     )
 }
 
-/// Always an error. openraft 0.9 asks these three traits of any `SnapshotData`, for a transport that `full_snapshot` replaces.
+/// Always an error. openraft 0.9 requires these three traits of any `SnapshotData`, for the transport that `full_snapshot` replaces.
 impl<V: Vfs> AsyncRead for Parcel<V> {
     fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Err(not_streamed()))

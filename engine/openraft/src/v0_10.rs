@@ -1,11 +1,13 @@
 //! The adapter for openraft 0.10, pinned to one alpha.
 //!
-//! I own the translation of types and errors. `truncate_after` leaves the given entry.
+//! This module translates openraft's types. The [crate documentation](crate) describes the behavior.
+
+mod callback;
 
 use std::fmt::Debug;
 use std::io;
 use std::marker::PhantomData;
-use std::ops::RangeBounds;
+use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 
 use openraft_0_10 as openraft;
@@ -17,18 +19,18 @@ use openraft::vote::{RaftLeaderId, RaftVote, leader_id_adv, leader_id_std};
 use openraft::{LogId, LogState, OptionalSend, RaftLogReader, RaftTypeConfig};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Entry, Lost};
-use serde::de::DeserializeOwned;
+use seawall::{Engine, Entry, Lost};
 
-use crate::group::{Ballot, Group, Id, MESSAGE_BYTES, Part, entry, io_error};
-use crate::{Node, Transfer};
+use crate::group::{Ballot, Group, Id, Part, encodings, entry};
+use crate::retry::retry;
+use crate::{Node, Transfer, codec};
 
-/// The leader in a log id: openraft's own two kinds.
+/// The leader in a log id. It is implemented for both of openraft's own kinds.
 pub trait Leader {
     /// Whether a term has one leader at most.
     const ONE_A_TERM: bool;
 
-    /// Its term, and its node where the kind keeps one.
+    /// The term, and the node id or 0 if this kind has none.
     fn numbers(&self) -> (u64, u64);
 }
 
@@ -82,20 +84,24 @@ fn log_id<C: Config>(id: Id) -> LogIdOf<C> {
     LogId::new(C::LeaderId::new(id.term, id.node).to_committed(), id.index)
 }
 
-fn encode<C: Config>(e: &C::Entry) -> io::Result<Entry> {
-    let payload = rmp_serde::to_vec_named(&e.payload).map_err(io::Error::other)?;
-    Ok(entry(numbers::<C>(&e.log_id), e.get_membership().is_some(), payload))
+fn encode<C: Config, V: Vfs>(engine: &Engine<V>, entries: &[C::Entry]) -> io::Result<Vec<Entry>> {
+    let one = |e: &C::Entry| {
+        Ok(entry(numbers::<C>(&e.log_id), e.get_membership().is_some(), codec::encode(engine, &e.payload)?))
+    };
+    entries.iter().map(one).collect()
 }
 
-fn parse<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    rmp_serde::from_slice(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+fn encodings_of<C: Config>(entry: &C::Entry) -> Vec<Entry> {
+    encodings(numbers::<C>(&entry.log_id), entry.get_membership().is_some(), &entry.payload)
 }
 
 fn decode<C: Config>(entry: &Entry) -> io::Result<C::Entry> {
-    Ok(openraft::Entry { log_id: log_id::<C>(Id::of(entry)), payload: parse(&entry.data)? })
+    Ok(openraft::Entry { log_id: log_id::<C>(Id::of(entry)), payload: codec::decode(&entry.data)? })
 }
 
-/// The log of one group.
+/// The log storage of one Raft group.
+///
+/// A clone is the same log. Keep one to repair the group after openraft has stopped.
 #[derive(Clone)]
 pub struct Log<C, V: Vfs = OsVfs> {
     group: Arc<Group<V>>,
@@ -103,17 +109,17 @@ pub struct Log<C, V: Vfs = OsVfs> {
 }
 
 impl<C: Config, V: Vfs> Log<C, V> {
-    /// The log of a group, which is made if it is new.
+    /// Opens the log of a group, and creates it if it is new.
     ///
     /// # Errors
-    /// [`seawall::Error::GroupInUse`] while an earlier log of the group or a reader of it lives;
-    /// [`seawall::Error::InvalidOption`] if the number's highest bit is set; or of writing.
+    /// [`seawall::Error::GroupInUse`] while another `Log` of the group or one of its readers exists.
+    /// [`seawall::Error::InvalidOption`] if `group` is 2^63 or more. Any error of a write.
     pub fn open(node: &Node<V>, group: u64) -> seawall::Result<Self> {
         Ok(Self { group: Group::open(&node.engine, group, Part::Log)?, config: PhantomData })
     }
 
-    /// What the other nodes must commit next, in a command that holds it as a string, if the store is a replacement
-    /// and the group has not caught up. `Raft::new` fails until this is `None`.
+    /// In a replacement store that has not caught up, the token that the other nodes must commit next, as a string
+    /// inside a command. `Raft::new` fails until this is `None`.
     ///
     /// # Errors
     /// As [`seawall::Engine::rejoin_token`].
@@ -121,30 +127,43 @@ impl<C: Config, V: Vfs> Log<C, V> {
         self.group.engine.rejoin_token(self.group.id)
     }
 
-    /// Gives a recovering group the next entries of a peer, which must know them to be **committed**. Durable on return.
-    /// Where the peer has purged its log, first save its snapshot and `purge` up to that.
+    /// Gives a recovering group the next entries of a peer, which must know that they are **committed**. Durable on
+    /// return. If the peer has purged its log, first save its snapshot and `purge` up to that.
     ///
     /// # Errors
     /// As [`seawall::Engine::catch_up`].
     pub fn catch_up(&self, committed: &[C::Entry]) -> io::Result<()> {
-        let entries: Vec<_> = committed.iter().map(encode::<C>).collect::<Result<_, _>>()?;
-        self.group.catch_up(&entries).map_err(io_error)
+        self.group.catch_up(encode::<C, V>(&self.group.engine, committed)?)
     }
 
-    /// What the group lacks of what was acknowledged, in its log or its snapshot: until this is empty it
-    /// takes no vote and no entry.
+    /// The corruption that has been found in the group's log or snapshot. The group refuses votes and entries until
+    /// this is empty. The indexes are the engine's: [`Log::lost_entries`] has openraft's.
     #[must_use]
     pub fn lost(&self) -> Vec<Lost> {
         self.group.lost()
     }
 
-    /// Gives back an entry that damage took, as a peer has it; `false` if it is whole already.
+    /// The indexes of the corrupt entries. Fetch them from a peer and pass them to [`Log::repair_all`].
+    #[must_use]
+    pub fn lost_entries(&self) -> Vec<Range<u64>> {
+        self.group.lost_entries()
+    }
+
+    /// Repairs a corrupt entry with a peer's copy. Durable on return. Returns `false` if the entry is intact.
     ///
     /// # Errors
-    /// If it is not the entry that was acknowledged, or of writing.
+    /// If the copy does not match the stored checksum, or the write fails. A command that does not always serialize to
+    /// the same bytes, such as a `HashMap`, may never match: save a peer's snapshot and `purge` up to it instead.
     pub fn repair(&self, entry: &C::Entry) -> io::Result<bool> {
-        let entry = encode::<C>(entry)?;
-        self.group.engine.repair(self.group.id, &entry).map_err(io_error)
+        self.group.repair(&[encodings_of::<C>(entry)])
+    }
+
+    /// Like [`Log::repair`] for each entry, but copies each affected segment once instead of once for each entry.
+    ///
+    /// # Errors
+    /// As [`Log::repair`]. The entries before the one that failed are repaired.
+    pub fn repair_all(&self, entries: &[C::Entry]) -> io::Result<()> {
+        self.group.repair(&entries.iter().map(encodings_of::<C>).collect::<Vec<_>>()).map(drop)
     }
 }
 
@@ -153,7 +172,7 @@ impl<C: Config, V: Vfs> RaftLogReader<C> for Log<C, V> {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<C::Entry>> {
-        self.group.read(range, u64::MAX).map_err(io_error)?.iter().map(decode::<C>).collect()
+        self.group.read(range).await?.iter().map(decode::<C>).collect()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {
@@ -163,7 +182,7 @@ impl<C: Config, V: Vfs> RaftLogReader<C> for Log<C, V> {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<C::Entry>> {
-        self.group.read(start..end, MESSAGE_BYTES).map_err(io_error)?.iter().map(decode::<C>).collect()
+        self.group.read_for_replication(start, end).await?.iter().map(decode::<C>).collect()
     }
 }
 
@@ -171,7 +190,7 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
-        let (purged, last) = self.group.state().map_err(io_error)?;
+        let (purged, last) = self.group.state()?;
         Ok(LogState { last_purged_log_id: purged.map(log_id::<C>), last_log_id: last.map(log_id::<C>) })
     }
 
@@ -182,18 +201,16 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
         let leader = vote.leader_id();
         let ballot = Ballot { term: leader.term(), node: *leader.node_id(), committed: vote.is_committed() };
-        self.group.save_vote(ballot.stored(Committed::<C>::ONE_A_TERM)).await.map_err(io_error)
+        self.group.save_vote(ballot.stored(Committed::<C>::ONE_A_TERM)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {
-        if let Some(id) = committed {
-            self.group.commit(id.index());
-        }
-        Ok(())
+        let Some(id) = committed else { return Ok(()) };
+        self.group.save_committed(numbers::<C>(&id)).await
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<C>>> {
-        Ok(self.group.committed().map_err(io_error)?.map(log_id::<C>))
+        Ok(self.group.committed()?.map(log_id::<C>))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> io::Result<()>
@@ -201,31 +218,27 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
         I: IntoIterator<Item = C::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        match entries.into_iter().map(|e| encode::<C>(&e)).collect() {
-            Ok(entries) => {
-                self.group.append(entries, |done| callback.io_completed(done)).await.map_err(io_error)
-            }
-            Err(e) => {
-                let e: io::Error = e;
-                callback.io_completed(Err(io::Error::other(e.to_string())));
-                Err(e)
-            }
-        }
+        let (entries, group): (Vec<_>, _) = (entries.into_iter().collect(), &self.group);
+        let append = async move {
+            let encoded = retry(move || encode::<C, V>(&group.engine, &entries)).await?;
+            group.append(&encoded).await
+        };
+        callback::complete(callback, append.await)
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> io::Result<()> {
-        self.group.truncate(last.map_or(0, |id| id.index().saturating_add(1))).await.map_err(io_error)
+        self.group.truncate(last.map_or(0, |id| id.index().saturating_add(1))).await
     }
 
     async fn purge(&mut self, log_id: LogIdOf<C>) -> io::Result<()> {
-        self.group.purge(numbers::<C>(&log_id)).await.map_err(io_error)
+        self.group.purge(numbers::<C>(&log_id)).await
     }
 }
 
-/// A snapshot's description and its bytes.
+/// A snapshot's metadata and content.
 type Stored<C> = (SnapshotMetaOf<C>, Vec<u8>);
 
-/// Keeps the newest snapshot of one group's state machine.
+/// Stores the newest snapshot of one group's state machine.
 #[derive(Clone)]
 pub struct Snapshots<C, V: Vfs = OsVfs> {
     group: Arc<Group<V>>,
@@ -233,7 +246,7 @@ pub struct Snapshots<C, V: Vfs = OsVfs> {
 }
 
 impl<C: Config, V: Vfs> Snapshots<C, V> {
-    /// The snapshots of a group's state machine.
+    /// Opens the snapshots of a group.
     ///
     /// # Errors
     /// As [`Log::open`].
@@ -241,41 +254,42 @@ impl<C: Config, V: Vfs> Snapshots<C, V> {
         Ok(Self { group: Group::open(&node.engine, group, Part::Snapshots)?, config: PhantomData })
     }
 
-    /// Stores a snapshot, built here or received from a leader. Durable on return. `false` if a newer one is
-    /// stored: nothing changed then.
+    /// Stores a snapshot that was built here or received from a peer, in place of an older or a corrupt one. Blocks
+    /// until it is durable. Returns `false`, and changes nothing, if a newer one is stored.
     ///
     /// # Errors
-    /// Of writing.
+    /// If the write fails. A lack of file descriptors is retried first.
     pub fn save(&self, meta: &SnapshotMetaOf<C>, content: &[u8]) -> io::Result<bool> {
-        self.save_with(meta, |out| out.write_all(content))
+        let header = codec::encode_portable(&self.group.engine, meta)?;
+        self.group.save_snapshot_bytes(meta.last_log_id.as_ref().map(numbers::<C>), &header, content)
     }
 
     /// For snapshots that are too large for memory or for one message.
     #[must_use]
     pub fn transfer(&self) -> Transfer<SnapshotMetaOf<C>, V> {
-        Transfer::new(&self.group)
+        Transfer::new(&self.group, codec::decode)
     }
 
-    /// As [`Snapshots::save`], of what `write` writes. It blocks, and the log goes on meanwhile.
+    /// Like [`Snapshots::save`], but streams what `write` writes. The log accepts entries meanwhile.
     ///
     /// # Errors
-    /// Of writing, and those of `write`.
+    /// If `write` or the store fails. `write` can run only once, so the caller must retry a lack of file descriptors.
     pub fn save_with(
         &self,
         meta: &SnapshotMetaOf<C>,
         write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
     ) -> io::Result<bool> {
-        let header = rmp_serde::to_vec_named(meta).map_err(io::Error::other)?;
+        let header = codec::encode_portable(&self.group.engine, meta)?;
         self.group.save_snapshot(meta.last_log_id.as_ref().map(numbers::<C>), &header, write)
     }
 
     /// The stored snapshot, if there is one.
     ///
     /// # Errors
-    /// Of reading; damage is an error, never an older snapshot.
+    /// If the read fails or the snapshot is corrupt. An older snapshot is never returned in its place.
     pub fn load(&self) -> io::Result<Option<Stored<C>>> {
         let stored = self.group.load_snapshot()?;
-        stored.map(|(meta, content)| Ok((parse(&meta)?, content))).transpose()
+        stored.map(|(meta, content)| Ok((codec::decode(&meta)?, content))).transpose()
     }
 }
 

@@ -214,7 +214,7 @@ async fn truncate_waits_for_no_sync_and_is_exclusive_in_0_10_and_inclusive_in_0_
     drop(release);
     drop(log);
     let mut log = v0_9::Log::<stable::Types, MemVfs>::open(&node, 1).unwrap();
-    let at = openraft_0_9::LogId::new(openraft_0_9::LeaderId::new(1, 7), 5);
+    let at = openraft_0_9::LogId::new(openraft_0_9::CommittedLeaderId::new(1, 7), 5);
     openraft_0_9::storage::RaftLogStorage::truncate(&mut log, at).await.unwrap();
     drop(log);
     assert_eq!(indexes(&mut Log::open(&node, 1).unwrap()).await, [0, 1, 2, 3, 4]);
@@ -467,11 +467,11 @@ async fn a_poisoned_store_refuses_every_write_and_still_reads() {
 #[tokio::test]
 async fn bad_input_is_a_storage_error_of_0_9_and_never_a_wait() {
     use openraft_0_9::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
-    use openraft_0_9::{EntryPayload, ErrorSubject, LeaderId, LogId, StorageError, Vote};
+    use openraft_0_9::{CommittedLeaderId, EntryPayload, ErrorSubject, LogId, StorageError, Vote};
     let (vfs, node, log) = fresh();
     drop(log);
     let mut log = v0_9::Log::<stable::Types, MemVfs>::open(&node, 1).unwrap();
-    let at = |index| LogId::new(LeaderId::new(1, 7), index);
+    let at = |index| LogId::new(CommittedLeaderId::new(1, 7), index);
     let entry = |index| openraft_0_9::Entry { log_id: at(index), payload: EntryPayload::Normal("x".into()) };
     #[track_caller]
     fn says(refused: &StorageError<u64>, subject: &ErrorSubject<u64>, text: &str) {
@@ -598,12 +598,12 @@ async fn a_restored_node_has_its_snapshot_and_no_group_stays_recovering() {
 #[tokio::test]
 async fn a_purge_of_0_9_does_not_overtake_the_snapshot() {
     use openraft_0_9::storage::RaftLogStorage as _;
-    use openraft_0_9::{LeaderId, LogId, SnapshotMeta, Vote};
+    use openraft_0_9::{CommittedLeaderId, LogId, SnapshotMeta, Vote};
     let (_, node, _) = fresh();
     let mut log = v0_9::Log::<stable::Types, MemVfs>::open(&node, 2).unwrap();
     let snapshots = v0_9::Snapshots::<stable::Types, MemVfs>::open(&node, 2).unwrap();
     log.save_vote(&Vote::new_committed(2, 7)).await.unwrap();
-    let last = LogId::new(LeaderId::new(2, 7), 8);
+    let last = LogId::new(CommittedLeaderId::new(2, 7), 8);
     let purge = async {
         log.purge(last).await.unwrap();
         assert!(snapshots.load().unwrap().is_some());

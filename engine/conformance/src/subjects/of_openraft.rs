@@ -202,7 +202,7 @@ struct OpenNine<V: Vfs> {
 type StableId = openraft_0_9::LogId<u64>;
 
 fn stable_id(id: Id) -> StableId {
-    StableId::new(openraft_0_9::LeaderId::new(id.term, 1), id.index)
+    StableId::new(openraft_0_9::CommittedLeaderId::new(id.term, 1), id.index)
 }
 
 fn stable_entries(entries: Vec<Entry>) -> Vec<openraft_0_9::Entry<stable::Types>> {
@@ -248,7 +248,8 @@ impl<V: Vfs> Store for OpenNine<V> {
 
     fn vote(&mut self) -> io::Result<Option<Vote>> {
         let found = self.runtime.block_on(self.log.read_vote()).map_err(io::Error::other)?;
-        Ok(found.map(|vote| Vote { term: vote.leader_id.term, node: vote.leader_id.node_id }))
+        Ok(found
+            .map(|vote| Vote { term: vote.leader_id.term, node: vote.leader_id.voted_for().unwrap_or(0) }))
     }
 
     fn truncate(&mut self, from: u64) -> io::Result<()> {

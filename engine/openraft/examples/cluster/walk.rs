@@ -2,6 +2,7 @@
 //! snapshot each, are stopped, restarted and read.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,6 +25,17 @@ pub(crate) struct Member {
     pub(crate) machine: Machine,
     pub(crate) log: Log<Types>,
     pub(crate) store: Node,
+}
+
+impl Member {
+    /// While the disk is nearly full, takes a snapshot and purges what the last finished snapshot covers.
+    async fn relieve_disk(&self) -> Result<()> {
+        if self.store.is_low_on_space() {
+            self.raft.trigger().snapshot().await?;
+            self.raft.trigger().purge_log(u64::MAX).await?;
+        }
+        Ok(())
+    }
 }
 
 pub(crate) struct Cluster {
@@ -92,12 +104,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Commits a command through whoever leads; gives that node, and the index. That another is elected meanwhile is no
-    /// failure.
+    /// Commits a command through the leader, and retries across elections. Returns the leader and the entry's index.
     pub(crate) async fn propose(&self, set: Set) -> Result<(&Member, u64)> {
         let begun = Instant::now();
         while begun.elapsed() < PATIENCE {
             for member in self.members.values() {
+                member.relieve_disk().await?;
+            }
+            for member in self.members.values() {
+                // openraft stops on an entry that its store refuses, so the command is checked first.
+                match member.store.check_command(&set) {
+                    Err(e) if e.kind() == ErrorKind::StorageFull => continue,
+                    checked => checked?,
+                }
                 if let Ok(Ok(written)) = timeout(PATIENCE / 10, member.raft.client_write(set.clone())).await {
                     return Ok((member, written.log_id.index));
                 }
@@ -135,6 +154,9 @@ pub(crate) async fn run() -> Result<()> {
     let mut cluster = Cluster::create(dir.path()).await?;
     cluster.write(0..100).await?;
     println!("elected a leader, and wrote 100 values");
+    let huge = Set { value: "x".repeat(2 << 20), ..set(0) };
+    let refusal = cluster.propose(huge).await.err().context("an oversized command was accepted")?;
+    println!("refused before it was proposed: {refusal}");
     for (id, Member { raft, .. }) in &cluster.members {
         cluster.applied(*id, 100).await?;
         raft.trigger().snapshot().await?;

@@ -1,0 +1,88 @@
+//! Corruption in a group, its repair from a peer, and the catch-up of a replacement store.
+
+use std::io;
+use std::ops::Range;
+
+use seawall::vfs::Vfs;
+use seawall::{Entry, Error, Lost};
+use serde::Serialize;
+
+use super::{Ballot, Group, Id, SNAPSHOTS, entry, io_error};
+use crate::codec;
+use crate::retry::retry_blocking;
+
+/// An entry in each encoding that it may have been stored in. The stored checksum covers the encoded payload.
+pub(crate) fn encodings(id: Id, membership: bool, payload: &impl Serialize) -> Vec<Entry> {
+    codec::encodings(payload).into_iter().map(|bytes| entry(id, membership, bytes)).collect()
+}
+
+impl<V: Vfs> Group<V> {
+    /// The known corruption in the group's log and snapshot.
+    pub(crate) fn lost(&self) -> Vec<Lost> {
+        let own = |lost: &Lost| lost.group().is_some_and(|g| g.0 & !SNAPSHOTS == self.id.0 & !SNAPSHOTS);
+        self.engine.lost().into_iter().filter(own).collect()
+    }
+
+    /// The corrupt entries, in openraft's indexes.
+    pub(crate) fn lost_entries(&self) -> Vec<Range<u64>> {
+        let indexes = |lost| match lost {
+            Lost::Entries { from, to, .. } => Some(from.0 - 1..to.0),
+            _ => None,
+        };
+        self.lost().into_iter().filter_map(indexes).collect()
+    }
+
+    /// Fails if the log or the snapshot is corrupt. The engine does not know that the two belong together.
+    pub(super) fn check_intact(&self) -> io::Result<()> {
+        let first = self.lost().into_iter().next();
+        first.map_or(Ok(()), |lost| Err(io_error(Error::Blocked { group: self.id, lost })))
+    }
+
+    /// Repairs entries, each given in all of its [`encodings`]. Returns whether the last attempt wrote anything.
+    ///
+    /// Each attempt that repairs something copies a segment. Neighboring entries usually have the same encoding, so an
+    /// attempt uses one encoding for all that remain.
+    pub(crate) fn repair(&self, mut entries: &[Vec<Entry>]) -> io::Result<bool> {
+        self.status()?;
+        if entries.iter().any(Vec::is_empty) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the payload cannot be serialized"));
+        }
+        let (mut choice, mut refusals) = (0, 0);
+        loop {
+            let chosen = || entries.iter().map(|encodings| (self.id, &encodings[choice % encodings.len()]));
+            let attempt = || match self.engine.repair_all(chosen()) {
+                Err(e @ (Error::RepairMismatch { offered: id, .. } | Error::Conflict { id, .. })) => {
+                    Ok(Err((id, e)))
+                }
+                other => other.map(Ok).map_err(io_error),
+            };
+            let (refused, error) = match retry_blocking(attempt)? {
+                Ok(repaired) => return Ok(repaired > 0),
+                Err(refusal) => refusal,
+            };
+            let done = entries.iter().position(|encodings| encodings[0].id == refused).unwrap_or(0);
+            (entries, choice, refusals) =
+                (&entries[done..], choice + 1, if done == 0 { refusals + 1 } else { 1 });
+            if refusals == entries[0].len() {
+                return Err(io_error(error));
+            }
+        }
+    }
+
+    /// Gives committed entries to a recovering group. It may already have some of them, in another encoding.
+    pub(crate) fn catch_up(&self, mut committed: Vec<Entry>) -> io::Result<()> {
+        self.status()?;
+        for entry in &mut committed {
+            let index = entry.id.index;
+            if self.id_at(index).is_ok_and(|stored| stored == Id::of(entry)) {
+                let stored = self.engine.read(self.id, index..index.next(), u64::MAX).map_err(io_error)?;
+                entry.clone_from(&stored[0]);
+            }
+        }
+        let vote = |entry: &Entry| {
+            let Id { term, node, .. } = Id::of(entry);
+            Ballot { term, node, committed: false }.stored(false)
+        };
+        self.engine.catch_up(self.id, &committed, vote).map_err(io_error)
+    }
+}

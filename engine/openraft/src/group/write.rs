@@ -1,0 +1,218 @@
+//! Appends, truncations and purges, and what happens to them on a full disk.
+//!
+//! openraft has no way to refuse an entry: an error stops the group, and while `append` waits the group does nothing
+//! else. So an append that finds the disk full tries each way out in turn. Entries that Raft itself needs use the
+//! snapshot headroom. Then entries that the stored snapshot covers are purged. Only after a timeout is it an error.
+
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use seawall::vfs::Vfs;
+use seawall::{
+    Digest, Entry, EntryKind, Error, Index, LogId, MergePolicy, Outcome, Result, Ticket, WriteBatch,
+};
+
+use super::{Group, Id, NEVER, io_error, purged};
+use crate::retry::Backoff;
+
+/// How long a batch waits for the in-flight limit, and a purge for its snapshot.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+impl<V: Vfs> Group<V> {
+    /// A batch that starts with the commit index, if that is not written yet.
+    pub(super) fn batch(&self) -> io::Result<WriteBatch> {
+        Ok(self.commit.batch(&self.status()?))
+    }
+
+    /// Submits a batch, and waits while too much is in flight.
+    async fn try_submit(&self, batch: &WriteBatch) -> Result<Ticket<V>> {
+        match self.commit.write(&self.engine, batch.clone()) {
+            Err(Error::Overloaded { .. }) => {}
+            done => return done,
+        }
+        let (engine, batch) = (self.engine.clone(), batch.clone());
+        let write = move || engine.write_timeout(batch, TIMEOUT);
+        tokio::task::spawn_blocking(write).await.unwrap_or(Err(Error::Closed))
+    }
+
+    /// Submits a batch without entries, and retries temporary errors.
+    async fn submit(&self, batch: WriteBatch) -> io::Result<Ticket<V>> {
+        let mut backoff = Backoff::default();
+        loop {
+            match self.try_submit(&batch).await {
+                Ok(ticket) => return Ok(ticket),
+                Err(e) => backoff.wait(io_error(e)).await?,
+            }
+        }
+    }
+
+    pub(super) async fn write_durably(&self, batch: WriteBatch) -> io::Result<()> {
+        durable(self.submit(batch).await?.await)
+    }
+
+    /// Makes the commit index and everything before it durable.
+    pub(super) async fn sync(&self) -> io::Result<()> {
+        self.write_durably(self.batch()?).await
+    }
+
+    /// Submits entries in as few batches as their size allows. Returns the ticket of the last batch.
+    pub(crate) async fn append(&self, mut entries: &[Entry]) -> io::Result<Ticket<V>> {
+        self.check_intact()?;
+        let (mut take, mut urgent, mut merged) = (entries.len(), false, false);
+        let mut backoff = Backoff::default();
+        loop {
+            let (now, later) = entries.split_at(take.min(entries.len()));
+            match self.try_submit(&self.batch_of(now, urgent)?).await {
+                Ok(ticket) if later.is_empty() => return Ok(ticket),
+                Ok(_) => (entries, urgent, backoff) = (later, false, Backoff::default()),
+                // A large batch needs large segments, for which there may be no space.
+                Err(Error::TooLarge { .. } | Error::NoSpace { .. }) if now.len() > 1 => take = now.len() / 2,
+                Err(Error::NoSpace { .. }) if !urgent && self.is_needed_by_raft(now)? => urgent = true,
+                Err(e @ Error::NoSpace { .. }) => {
+                    if self.release_covered().await? || !merged {
+                        merged = true;
+                        self.reclaim_space().await;
+                    }
+                    backoff.wait(io_error(e)).await?;
+                }
+                Err(e) => backoff.wait(io_error(e)).await?,
+            }
+        }
+    }
+
+    fn batch_of(&self, entries: &[Entry], urgent: bool) -> io::Result<WriteBatch> {
+        let status = self.status()?;
+        let mut batch = self.commit.batch(&status);
+        // An empty log may start at any index. openraft's test suites start at 1.
+        if let Some(first) = entries.first()
+            && status.last.index == Index(0)
+            && first.id.index > Index(1)
+        {
+            let before = LogId::new(first.id.index.0 - 1, first.id.term.0);
+            batch.external_snapshot(self.id, before, NEVER).compact_prefix(self.id, before.index);
+        }
+        for entry in entries {
+            batch.append(self.id, entry.clone());
+        }
+        if urgent {
+            batch.urgent();
+        }
+        Ok(batch)
+    }
+
+    /// Whether this is one membership change, or the first entry of a new leader, which is blank.
+    fn is_needed_by_raft(&self, entries: &[Entry]) -> io::Result<bool> {
+        let [entry] = entries else { return Ok(false) };
+        let leader = |id: Id| (id.term, id.node);
+        let previous = self.last(&self.status()?)?;
+        Ok(entry.kind == EntryKind::Membership
+            || previous.is_some_and(|id| leader(id) != leader(Id::of(entry))))
+    }
+
+    /// Purges what the stored snapshot covers, because openraft cannot while it waits for an append. Returns whether
+    /// there was anything to purge.
+    async fn release_covered(&self) -> io::Result<bool> {
+        let Ok(Some(snapshot)) = self.snapshot_id() else { return Ok(false) };
+        let (status, index) = (self.status()?, Index(snapshot.index.0 - 1));
+        if !(status.first..=status.last.index).contains(&index) {
+            return Ok(false);
+        }
+        let upto = self.id_at(index)?;
+        if upto.of_snapshot() != snapshot {
+            return Ok(false);
+        }
+        self.released.store(index.0, Ordering::SeqCst);
+        self.compact(upto).await.map(|()| true)
+    }
+
+    /// Frees the segments of purged entries, also those that other groups still use in part.
+    async fn reclaim_space(&self) {
+        // The append that follows reports any error that matters.
+        if self.sync().await.is_ok() {
+            let engine = self.engine.clone();
+            drop(
+                tokio::task::spawn_blocking(move || (engine.merge(&MergePolicy::EAGER), engine.maintain()))
+                    .await,
+            );
+        }
+    }
+
+    /// Removes the entries from `from` on. It does not wait: the truncation is durable before any later write is.
+    pub(crate) async fn truncate(&self, from: u64) -> io::Result<()> {
+        let (status, mut from) = (self.status()?, Index(from.saturating_add(1)));
+        if purged(&status).is_none() {
+            from = from.max(status.first);
+        }
+        let mut batch = self.commit.batch(&status);
+        batch.truncate_suffix(self.id, from);
+        self.submit(batch).await.map(drop)
+    }
+
+    /// Removes the entries up to an id, which a snapshot of the state machine covers.
+    pub(crate) async fn purge(&self, upto: Id) -> io::Result<()> {
+        if upto.stored().index.0 >= self.released.load(Ordering::SeqCst) {
+            self.released.store(0, Ordering::SeqCst);
+        }
+        self.compact(upto).await
+    }
+
+    async fn compact(&self, upto: Id) -> io::Result<()> {
+        let (status, id) = (self.status()?, upto.stored());
+        if id.index < status.purged.index || purged(&status).is_some_and(|last| last.index == upto.index) {
+            return Ok(());
+        }
+        let (mut batch, commit) = (self.commit.batch(&status), self.commit.get(&status));
+        let is_uncommitted = id.index <= status.last.index && id.index > commit;
+        if is_uncommitted && self.engine.term(self.id, id.index).map_err(io_error)? != id.term {
+            // The snapshot comes from another leader's log, so none of the uncommitted entries is valid.
+            batch.truncate_suffix(self.id, status.first.max(commit.next()));
+        }
+        // In a log that started above index 0, the term before the first entry is a placeholder and may differ.
+        if id.index > status.purged.index || id.term == status.purged.term {
+            let mut leader = Digest([0; 32]);
+            leader.0[..8].copy_from_slice(&upto.node.to_le_bytes());
+            batch.external_snapshot(self.id, id, leader).compact_prefix(self.id, id.index);
+        }
+        self.submit(batch).await.map(drop)
+    }
+
+    /// Drops entries that are already purged. Only openraft 0.9's test suite appends such entries.
+    #[cfg(feature = "v0_9")]
+    pub(crate) fn beyond_purged(&self, mut entries: Vec<Entry>) -> io::Result<Vec<Entry>> {
+        let first = self.status()?.first;
+        entries.retain(|entry| entry.id.index >= first);
+        Ok(entries)
+    }
+
+    /// Waits until `Snapshots` has stored a snapshot that covers `upto`, if the application uses it.
+    ///
+    /// openraft 0.9 purges before its state machine has installed the leader's snapshot, and a crash between the two
+    /// would leave neither entries nor snapshot. Its test suite purges without a snapshot, but also without a leader.
+    #[cfg(feature = "v0_9")]
+    pub(crate) async fn await_install(&self, upto: Id) -> io::Result<()> {
+        const POLL: Duration = Duration::from_millis(2);
+        if !self.vote().is_ok_and(|vote| vote.is_some_and(|vote| vote.committed)) {
+            return Ok(());
+        }
+        let (index, mut waited) = (upto.of_snapshot().index, Duration::ZERO);
+        while self.snapshot_id().is_ok_and(|id| id.is_none_or(|id| id.index < index)) {
+            if waited > TIMEOUT {
+                let group = seawall::GroupId(self.id.0 | super::SNAPSHOTS);
+                return Err(io_error(Error::NotCovered { group, index, covered: None }));
+            }
+            tokio::time::sleep(POLL).await;
+            waited += POLL;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn durable(outcome: Outcome) -> io::Result<()> {
+    match outcome {
+        Outcome::Durable => Ok(()),
+        _ => {
+            Err(io_error(Error::NotAcknowledged { outcome, cause: "the store failed or was closed".into() }))
+        }
+    }
+}
