@@ -10,11 +10,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use seawall_format::highwater::{FILE_LEN, SECOND_SLOT};
+use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::ChunkRef;
 
 use crate::error::{Error, Result};
 use crate::facts::{Facts, SegmentFact, gather};
 use crate::highwater::{self, HighWater};
+use crate::identity::Identified;
 use crate::inspect::identify;
 use crate::recovery::{self, View, owned};
 use crate::report::RecoveryReport;
@@ -121,10 +123,10 @@ impl Backup {
 
     fn of_directory<V: Vfs>(vfs: V, accepts_member: bool) -> Result<Self> {
         let caveat = if accepts_member { member::caveat(&vfs)? } else { None };
-        let shape = identify(&vfs)?.shape;
+        let identified = identify(&vfs)?;
         let (mut before, mut lost, mut attempts) = (String::new(), Vec::new(), 1..ATTEMPTS);
         loop {
-            match Self::look_from_outside(&vfs, &shape, Origin::Directory, accepts_member) {
+            match Self::look_from_outside(&vfs, &identified, Origin::Directory, accepts_member) {
                 Ok(found) if found.view.report.lost.is_empty() || found.view.report.lost == lost => {
                     let again = move || Self::of_directory(vfs.clone(), accepts_member);
                     return Ok(Self { again: Some(Box::new(again)), caveat, ..found });
@@ -142,17 +144,18 @@ impl Backup {
 
     fn look_from_outside<V: Vfs>(
         vfs: &V,
-        shape: &Shape,
+        identified: &Identified,
         origin: Origin,
         accepts_member: bool,
     ) -> Result<Self> {
-        let found = look(vfs, shape)?;
+        let (shape, checksums) = (&identified.shape, identified.checksums());
+        let found = look(vfs, shape, checksums)?;
         let Found { facts, view: View { newest, report, .. }, is_broken } = &found;
         if facts.is_side && !accepts_member {
             return Err(Error::OneSide);
         }
         // Frames that are written while the log is walked look like damage before them. But then it has grown since.
-        if *is_broken && look(vfs, shape)?.view.report.position <= report.position {
+        if *is_broken && look(vfs, shape, checksums)?.view.report.position <= report.position {
             return Err(lacks(report));
         }
         let fact = &facts.segments[*newest];
@@ -177,7 +180,7 @@ impl Backup {
     /// The backup that had these [files](Backup::files). Reads what an open would.
     pub fn from_files(files: BTreeMap<String, BackupFile>) -> Result<Self> {
         let files = Files::from(files);
-        Self::look_from_outside(&files, &identify(&files)?.shape, Origin::Backup, false)
+        Self::look_from_outside(&files, &identify(&files)?, Origin::Backup, false)
     }
 
     /// Takes the segments up to an end, and what else a store needs with them. `known` is what an open would find in
@@ -197,11 +200,13 @@ impl Backup {
         }
         let last = file_name(end.segment);
         files.insert(&last, source.file(&last)?.cut_at(end.len));
-        let shape = identify(&files)?.shape;
+        let identified = identify(&files)?;
+        let shape = identified.shape;
         let mut high = HighWater { segment: end.segment, position: end.position, ..HighWater::default() };
         files.insert(highwater::NAME, high_water(&high, &shape));
-        let Found { facts, mut view, .. } =
-            known.map_or_else(|| look(&files, &shape), Ok)?.ending_at(end.position)?;
+        let Found { facts, mut view, .. } = known
+            .map_or_else(|| look(&files, &shape, identified.checksums()), Ok)?
+            .ending_at(end.position)?;
         // Of the last frames a crash may have left the twin alone. Under a mark that would be called damage.
         if let Some(scan) = &facts.segments[view.newest].scan {
             let twins = scan.frames.iter().filter(|f| f.header.is_twin);
@@ -318,8 +323,8 @@ impl Found {
     }
 }
 
-fn look<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Found> {
-    let facts = gather(vfs, shape)?.facts;
+fn look<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<Found> {
+    let facts = gather(vfs, shape, checksums)?.facts;
     let verdict = recovery::decide::<V>(&facts, shape)?;
     let is_broken = !verdict.report.lost.is_empty();
     Ok(Found { view: recovery::view(&facts, verdict), facts, is_broken })

@@ -123,7 +123,7 @@ impl<V: Vfs> Engine<V> {
         options.check_expected(&shape.identity)?;
         let space = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes));
         let (Recovered { log, mut report, blocking, usage }, suspects) = recovery::again_if_vanished(|| {
-            let look = gather(&vfs, &shape)?;
+            let look = gather(&vfs, &shape, found.checksums())?;
             if look.facts.is_side {
                 return Err(Error::OneSide);
             }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use seawall_format::FORMAT_VERSION;
 use seawall_format::layout::Field;
+use seawall_format::legacy::Checksums;
 
 use crate::checksum::{crc, seed};
 use crate::error::{Error, Result};
@@ -61,6 +62,8 @@ pub struct SegmentFact {
     pub scan: Option<Scan>,
     /// Places besides the frames whose bytes were wrong when they were first read.
     pub misread: Vec<u64>,
+    /// The payload checksums that it may contain.
+    pub checksums: Checksums,
 }
 
 impl SegmentFact {
@@ -128,9 +131,8 @@ impl SegmentFact {
     pub fn walk<V: Vfs>(&self, file: &V::File, shape: &Shape) -> Result<Option<Scan>> {
         let size = shape.at_least(self.len.saturating_sub(1));
         let template = Header { segment: self.id, size, ..Header::first(shape) };
-        let mut window =
-            Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
-        match scan::<V>(&mut window, &self.header, &template, self.floor) {
+        let window = Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
+        match scan::<V>(&mut window.accepting(self.checksums), &self.header, &template, self.floor) {
             Err(_) if V::planted(Bug::ReadErrorIsEnd) => Ok(None),
             walked => walked.map_err(Error::io("read", file_name(self.id))),
         }
@@ -271,8 +273,8 @@ pub(crate) const BACKUP: &str = "BACKUP";
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Looks at every file of the directory.
-pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
-    let (cache, mut files) = (FileCache::new(vfs), Vec::new());
+pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<Look<V>> {
+    let (cache, mut files) = (FileCache::accepting(vfs, checksums), Vec::new());
     let (mut in_high, mut in_evidence) = <(Vec<u64>, Vec<u64>)>::default();
     let mut facts = Facts {
         segments: Vec::new(),
@@ -304,7 +306,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape) -> Result<Look<V>> {
             let own = facts.high.filter(|high| high.segment == id);
             let floor = own.map_or(Position(0), |high| high.position);
             let file = cached.open().map_err(Error::io("open", cached.path()))?;
-            let fact = look::<V>(&file, id, shape, floor, suspects.contains(&id))?;
+            let fact = look_with::<V>(&file, id, shape, floor, suspects.contains(&id), checksums)?;
             facts.epoch = fact.known_header().map_or(facts.epoch, |h| h.epoch.max(facts.epoch));
             // An unfinished file may get a higher number, never a lower one.
             if let HeaderFact::Recycled(from) = fact.header
@@ -379,6 +381,18 @@ pub fn look<V: Vfs>(
     floor: Position,
     suspect: bool,
 ) -> Result<SegmentFact> {
+    look_with::<V>(file, id, shape, floor, suspect, Checksums::Current)
+}
+
+/// Like [`look`], in a store that may contain these payload checksums.
+pub(crate) fn look_with<V: Vfs>(
+    file: &V::File,
+    id: SegmentId,
+    shape: &Shape,
+    floor: Position,
+    suspect: bool,
+    checksums: Checksums,
+) -> Result<SegmentFact> {
     let name = file_name(id);
     let len = file.len().map_err(Error::io("stat", &name))?;
     let mut misread = Vec::new();
@@ -407,11 +421,15 @@ pub fn look<V: Vfs>(
         rotten: Vec::new(),
         scan: None,
         misread,
+        checksums,
     };
     if let HeaderFact::Ours(header) = header
         && !fact.is_overlong(shape)
     {
-        read_footer(&mut fact, file, &header, suspect).map_err(Error::io("read", &name))?;
+        read_footer(&mut fact, file, &header, suspect).map_err(|e| match footer::unknown_version(&e) {
+            Some(found) => Error::UnsupportedVersion { file: name, found, supported: FORMAT_VERSION },
+            None => Error::io("read", &name)(e),
+        })?;
     }
     if fact.footer.is_none() {
         fact.scan = fact.walk::<V>(file, shape)?;
@@ -451,7 +469,7 @@ fn read_footer<F: File>(fact: &mut SegmentFact, file: &F, header: &Header, suspe
         let mut rows: Vec<_> = runs.iter().flat_map(|run| (0..run.count).map(move |n| (run, n))).collect();
         rows.sort_unstable_by_key(|row| place_of(row).offset);
         let entries = rows.iter().map(|row| (row.0.name.at(row.1), place_of(row)));
-        let mut window = Window::new(file)?;
+        let mut window = Window::new(file)?.accepting(fact.checksums);
         let rotten = rotten(&mut window, entries, place.salt())?;
         fact.rotten = rotten.into_iter().map(|(name, _)| name).collect();
         fact.rotten.sort_unstable_by_key(|name| (name.group, name.id.index));

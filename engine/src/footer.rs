@@ -12,13 +12,26 @@ use crate::frame::Place;
 use crate::segment::{EntryRef, Run, Trailer, TrailerBytes};
 use crate::vfs::{File, read_exact_at};
 
-/// Reads the trailer of a file; `None` unless it is that of this segment.
+/// A trailer is intact, but has an unknown format version. Carried by an [`std::io::Error`].
+#[derive(Debug, thiserror::Error)]
+#[error("the trailer has format version {0}")]
+struct UnknownVersion(u32);
+
+/// The format version that made [`read_trailer`] fail, if one did.
+pub(crate) fn unknown_version(error: &std::io::Error) -> Option<u32> {
+    error.get_ref()?.downcast_ref().map(|UnknownVersion(version)| *version)
+}
+
+/// Reads the trailer of a file; `None` unless it is that of this segment. An unknown format version is an error.
 pub fn read_trailer(file: &impl File, place: &Place) -> std::io::Result<Option<Trailer>> {
     let len = file.len()?;
     let Some(at) = len.checked_sub(TrailerBytes::LEN as u64) else { return Ok(None) };
     let mut raw = [0; TrailerBytes::LEN];
     read_exact_at(file, &mut raw, at)?;
-    Ok(Trailer::decode(&raw, place, len))
+    match Trailer::unknown_version(&raw, place) {
+        Some(version) => Err(std::io::Error::new(std::io::ErrorKind::Unsupported, UnknownVersion(version))),
+        None => Ok(Trailer::decode(&raw, place, len)),
+    }
 }
 
 /// How many rows of a footer's table are read at once.

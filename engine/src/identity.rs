@@ -2,10 +2,15 @@
 //!
 //! `create` gives the file its name as its last step, so a store without it was never finished, or is corrupt (D1). The
 //! file holds two copies 4 KiB apart, and either is enough (D2). Enabling a feature replaces the whole file by a rename.
+//! The upgrade of a store of release 948f855 overwrites one copy after the other instead, so that it needs no free space.
 
 use seawall_format::FORMAT_VERSION;
-use seawall_format::identity::{Copy, EXACT_PAYLOADS, SECOND_COPY, decode, features, with_features};
+use seawall_format::identity::{
+    Copy, EXACT_PAYLOADS, LEGACY_CHECKSUMS, SECOND_COPY, decode, features, later_format, legacy_half,
+    with_features,
+};
 pub(crate) use seawall_format::identity::{FILE_LEN, NAME, NEW_NAME, REPLACEMENT, encode};
+use seawall_format::legacy::Checksums;
 
 use crate::error::{Error, Result};
 use crate::planted::Bug;
@@ -24,17 +29,63 @@ pub enum Feature {
     /// `seawall-openraft` may store payloads in its own encoding, which preserves every serde value and stores bytes at
     /// their own size. Without it, payloads are MessagePack.
     ExactPayloads,
+    /// Release 948f855 created the store, so a payload may have that release's checksum instead of the current one. Such
+    /// a store has the feature without anybody enabling it, and no other store needs it.
+    LegacyChecksums,
+}
+
+/// A release that a new store can be kept readable by: see [`Builder::readable_by`](crate::Builder::readable_by).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Release {
+    /// Commit 7ededbd, the first release that later ones can be rolled back to. It knows no [`Feature`].
+    Commit7ededbd,
+}
+
+impl Release {
+    /// All of them, oldest first.
+    pub const ALL: &[Self] = &[Self::Commit7ededbd];
+
+    /// The abbreviated commit hash that identifies the release.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Commit7ededbd => "7ededbd",
+        }
+    }
+
+    /// Whether the release can read a store that has this feature.
+    #[must_use]
+    pub fn supports(self, feature: Feature) -> bool {
+        let known = match self {
+            Self::Commit7ededbd => 0,
+        };
+        feature.bit() & !known == 0
+    }
 }
 
 impl Feature {
+    /// The name that `seawall status` and the serialized form use.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::ExactPayloads => "exact_payloads",
+            Self::LegacyChecksums => "legacy_checksums",
+        }
+    }
+
     pub(crate) fn bit(self) -> u32 {
         match self {
             Self::ExactPayloads => EXACT_PAYLOADS,
+            Self::LegacyChecksums => LEGACY_CHECKSUMS,
         }
     }
 
     pub(crate) fn all_in(bits: u32) -> Vec<Self> {
-        [Self::ExactPayloads].into_iter().filter(|feature| bits & feature.bit() != 0).collect()
+        [Self::ExactPayloads, Self::LegacyChecksums]
+            .into_iter()
+            .filter(|feature| bits & feature.bit() != 0)
+            .collect()
     }
 }
 
@@ -53,6 +104,17 @@ pub struct Identified {
     pub unknown_to_write: u32,
     /// Where bytes were wrong when they were first read.
     pub misread: Vec<u64>,
+    /// Whether a copy is still as release 948f855 wrote it, in whole or in part.
+    pub needs_upgrade: bool,
+    /// What [`upgrade`] writes, and where. Empty unless release 948f855 created the store.
+    upgrade: Vec<(u64, Vec<u8>)>,
+}
+
+impl Identified {
+    /// The payload checksums that the store may contain.
+    pub(crate) fn checksums(&self) -> Checksums {
+        if self.features & LEGACY_CHECKSUMS == 0 { Checksums::Current } else { Checksums::CurrentOrLegacy }
+    }
 }
 
 /// Reads both copies.
@@ -69,12 +131,39 @@ pub fn read<V: Vfs>(file: &V::File) -> Result<Identified> {
     found.map(|found| Identified { misread, ..found })
 }
 
+/// Where the two copies start.
+const HALVES: [usize; 2] = [0, SECOND_COPY];
+
+fn half(file: &[u8], at: usize) -> &[u8] {
+    &file[at..at + SECOND_COPY]
+}
+
+/// Whether `found` is `old`, or what a crash leaves of it while it is being overwritten with `new`.
+fn is_unfinished(found: &[u8], old: &[u8], new: &[u8]) -> bool {
+    let is_spliced = |head: &[u8], tail: &[u8]| {
+        let split = found.iter().zip(head).take_while(|(a, b)| a == b).count();
+        found[split..] == tail[split..]
+    };
+    found != new && (is_spliced(old, new) || is_spliced(new, old))
+}
+
 /// What the first `len` bytes of a file say, with zeros behind them.
 fn identify(raw: &[u8], len: usize) -> Result<Identified> {
-    let copies = [0, SECOND_COPY].map(|at| decode(&raw[at..at + SECOND_COPY]));
+    let copies = HALVES.map(|at| decode(half(raw, at)));
     for copy in &copies {
         if let Copy::Good { shape, read_only, file: whole } = copy {
-            let mend = (*whole != raw || len < FILE_LEN).then(|| whole.clone());
+            let legacy = legacy_half(whole);
+            let is_legacy = |at: usize| {
+                legacy.as_ref().is_some_and(|old| is_unfinished(half(raw, at), old, half(whole, at)))
+            };
+            let is_intact = |at: usize| half(raw, at) == half(whole, at) || is_legacy(at);
+            let mend = (!HALVES.into_iter().all(is_intact) || len < FILE_LEN).then(|| whole.clone());
+            // A corrupt copy comes first, so that the only good one is never being overwritten.
+            let order = if copies[1] == *copy { HALVES } else { [SECOND_COPY, 0] };
+            let upgrade = order
+                .into_iter()
+                .filter(|_| legacy.is_some())
+                .map(|at| (at as u64, half(whole, at).to_vec()));
             let (is_replacement, unknown_to_write) = (read_only & REPLACEMENT != 0, read_only & !REPLACEMENT);
             return Ok(Identified {
                 shape: *shape,
@@ -83,13 +172,18 @@ fn identify(raw: &[u8], len: usize) -> Result<Identified> {
                 features: features(whole),
                 unknown_to_write,
                 misread: Vec::new(),
+                needs_upgrade: HALVES.into_iter().any(is_legacy),
+                upgrade: upgrade.collect(),
             });
         }
     }
+    let unsupported =
+        |found| Error::UnsupportedVersion { file: NAME.into(), found, supported: FORMAT_VERSION };
+    if let Some(found) = later_format(raw) {
+        return Err(unsupported(found));
+    }
     Err(match copies {
-        [Copy::Newer(found), _] | [_, Copy::Newer(found)] => {
-            Error::UnsupportedVersion { file: NAME.into(), found, supported: FORMAT_VERSION }
-        }
+        [Copy::Newer(found), _] | [_, Copy::Newer(found)] => unsupported(found),
         [Copy::Features(bits), _] | [_, Copy::Features(bits)] => {
             Error::UnsupportedFeature { file: NAME.into(), bits }
         }
@@ -181,6 +275,18 @@ pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
 pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
     write_all_at::<V>(file, whole, 0).map_err(Error::space("mending the identity", NAME))?;
     file.sync_all().map_err(Error::io("sync", NAME))
+}
+
+/// Sets [`Feature::LegacyChecksums`] in a store of release 948f855, before anything is written that this release would
+/// misread. Does nothing to other stores.
+///
+/// Every open repeats it: after a failed fsync or a kill, the file can look upgraded although the disk has the old bytes.
+pub(crate) fn upgrade<V: Vfs>(file: &V::File, identified: &Identified) -> Result<()> {
+    for (offset, copy) in &identified.upgrade {
+        let written = write_all_at::<V>(file, copy, *offset).and_then(|()| file.sync_data());
+        written.map_err(Error::space("upgrading the identity", NAME))?;
+    }
+    Ok(())
 }
 
 /// Replaces the identity file with one that also has `feature`, and returns the new file with the lock on it. The caller

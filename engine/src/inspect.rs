@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::FileName;
 use serde::Serialize;
 
@@ -16,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::evidence;
 use crate::facts::{self, Look, gather};
 use crate::frame::Frame;
-use crate::identity::{self, Identified};
+use crate::identity::{self, Feature, Identified};
 use crate::index::{Index as EntryIndex, Location};
 use crate::log::Readable;
 use crate::recovery::{self, Verdict, owned};
@@ -178,7 +179,7 @@ impl<V: Vfs> Store<V> {
 
     fn look(vfs: &V, identified: &Identified) -> Result<(Self, RecoveryReport)> {
         let shape = &identified.shape;
-        let Look { facts, files, .. } = gather(vfs, shape)?;
+        let Look { facts, files, .. } = gather(vfs, shape, identified.checksums())?;
         let verdict = recovery::decide::<V>(&facts, shape)?;
         let mut view = recovery::view(&facts, verdict);
         let misread = &mut view.report.misread;
@@ -208,6 +209,18 @@ impl<V: Vfs> Store<V> {
             report: report.clone(),
         };
         Ok((store, report))
+    }
+
+    /// The format features that the store has.
+    #[must_use]
+    pub fn features(&self) -> Vec<Feature> {
+        Feature::all_in(self.identified.features)
+    }
+
+    /// Whether the store is still in the format of release 948f855, so that a writable open would upgrade it.
+    #[must_use]
+    pub fn needs_upgrade(&self) -> bool {
+        self.identified.needs_upgrade
     }
 
     /// Whose store it is.
@@ -340,7 +353,7 @@ impl<V: Vfs> Store<V> {
     /// a recovery wrote again come once.
     pub fn records(&self) -> Result<Records<V>> {
         let mark = self.report.maybe_acked.map_or(self.report.position, |m| m.above);
-        Ok(Records::new(&self.vfs, self.identified.shape, segment_names(&self.vfs)?, mark))
+        Ok(Records::new(&self.vfs, &self.identified, segment_names(&self.vfs)?, mark))
     }
 
     /// Reads every frame, footer, snapshot and the identity, and names each range that is damaged.
@@ -385,11 +398,12 @@ type Verified = (VerifyReport, BTreeSet<Alarm<(String, u64, String)>>);
 fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified> {
     let mut out = VerifyReport::default();
     let file = vfs.open(identity::NAME, Access::Read).map_err(Error::io("open", identity::NAME))?;
-    if identity::read::<V>(&file)?.mend.is_some() {
+    let identified = identity::read::<V>(&file)?;
+    if identified.mend.is_some() {
         let what = "a copy of the identity is damaged".into();
         out.damage.push(Damage { file: identity::NAME.into(), from: 0, to: identity::FILE_LEN as u64, what });
     }
-    let look = gather(vfs, shape)?;
+    let look = gather(vfs, shape, identified.checksums())?;
     let facts = &look.facts;
     // Where nothing can be decided, nothing is excused.
     let verdict = recovery::decide::<V>(facts, shape).ok().filter(|verdict| verdict.report.lost.is_empty());
@@ -430,6 +444,7 @@ fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified
         }
         let mut first = None;
         for fault in seen.verify(vfs, &shape.identity, digest) {
+            recovery::unknown_format(&fault).map_or(Ok(()), Err)?;
             let damage = whole_file(vfs, fault.file(), fault.to_string());
             alarms.insert(alarm(&damage, pointer));
             first.get_or_insert_with(|| damage.clone());
@@ -518,6 +533,7 @@ fn verify_segment<V: Vfs>(
 pub struct Records<V: Vfs> {
     vfs: V,
     shape: Shape,
+    checksums: Checksums,
     /// The segments that are still to come, the next one last.
     segments: Vec<SegmentId>,
     ready: Vec<DumpRecord>,
@@ -533,9 +549,10 @@ struct Found {
 }
 
 impl<V: Vfs> Records<V> {
-    fn new(vfs: &V, shape: Shape, segments: Vec<SegmentId>, mark: Position) -> Self {
+    fn new(vfs: &V, identified: &Identified, segments: Vec<SegmentId>, mark: Position) -> Self {
         let segments = segments.into_iter().rev().collect();
-        Self { vfs: vfs.clone(), shape, segments, ready: Vec::new(), mark, last: Position(0) }
+        let (shape, checksums) = (identified.shape, identified.checksums());
+        Self { vfs: vfs.clone(), shape, checksums, segments, ready: Vec::new(), mark, last: Position(0) }
     }
 
     /// Looks at a segment. Damage counts when two looks agree on it: a writer beside us may use the segment again while
@@ -563,7 +580,8 @@ impl<V: Vfs> Records<V> {
     }
 
     fn read(&self, file: &V::File, id: SegmentId, mut found: Found) -> Result<Found> {
-        let mut fact = match facts::look::<V>(file, id, &self.shape, Position(0), false) {
+        let mut fact = match facts::look_with::<V>(file, id, &self.shape, Position(0), false, self.checksums)
+        {
             Err(Error::Io { source, .. }) if is_moving(&source) => return Ok(found),
             other => other?,
         };
@@ -573,7 +591,8 @@ impl<V: Vfs> Records<V> {
         };
         let Some(scan) = scan else { return Ok(found) };
         let sealed_to = fact.footer.as_ref().map(|f| f.trailer.position);
-        let mut window = Window::new(file).map_err(Error::io("read", file_name(id)))?;
+        let mut window =
+            Window::new(file).map_err(Error::io("read", file_name(id)))?.accepting(self.checksums);
         for frame in &scan.frames {
             if sealed_to.is_some_and(|to| frame.header.first > to) {
                 break;

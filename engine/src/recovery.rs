@@ -19,7 +19,7 @@ mod stale;
 pub(crate) use apply::{Recovered, apply};
 pub(crate) use decide::{Verdict, decide};
 pub(crate) use mended::{mended, proven, was_rotated};
-pub(crate) use snapshots::{check_chunks, check_snapshots, check_suspects, owned};
+pub(crate) use snapshots::{check_chunks, check_snapshots, check_suspects, owned, unknown_format};
 
 use crate::error::{Error, Result};
 use crate::facts::Facts;

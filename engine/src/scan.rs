@@ -12,6 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use seawall_format::legacy::Checksums;
 use seawall_format::parts::Parts;
 
 use crate::frame::{self, BAD_PADDING, BadFrame, Frame, FrameKind, Place, Probe};
@@ -41,6 +42,7 @@ pub struct Window<'a, F> {
     len: u64,
     start: u64,
     bytes: Vec<u8>,
+    checksums: Checksums,
     /// Places of which another read gave other bytes.
     pub(crate) misread: Vec<u64>,
 }
@@ -53,7 +55,13 @@ impl<'a, F: File> Window<'a, F> {
 
     /// A view of the file, but of no more than its first bytes.
     pub fn up_to(file: &'a F, most: u64) -> io::Result<Self> {
-        Ok(Self { file, len: file.len()?.min(most), start: 0, bytes: Vec::new(), misread: Vec::new() })
+        let (len, checksums) = (file.len()?.min(most), Checksums::Current);
+        Ok(Self { file, len, start: 0, bytes: Vec::new(), checksums, misread: Vec::new() })
+    }
+
+    /// The same view of a segment that may contain these payload checksums.
+    pub(crate) fn accepting(self, checksums: Checksums) -> Self {
+        Self { checksums, ..self }
     }
 
     /// The length of what is viewed.
@@ -366,8 +374,9 @@ impl<V: Vfs> Walk<'_, '_, V> {
     }
 
     fn open(&mut self, header: &frame::Header) -> io::Result<Result<Frame, BadFrame>> {
+        let checksums = self.window.checksums;
         let bytes = self.window.get(u64::from(header.offset), header.frame_len as usize)?;
-        let opened = frame::open(bytes, header, self.salt);
+        let opened = frame::open_with(bytes, header, self.salt, checksums);
         let bad_padding = opened.as_ref().is_err_and(|bad| bad.what == BAD_PADDING);
         assert!(!bad_padding || !V::planted(Bug::PaddingAsserted), "padding is zero");
         Ok(opened)
@@ -514,10 +523,10 @@ pub(crate) fn whole_records<F: File>(
 
 /// Whether the bytes of a record pass its checksum, on a second look if not at once. They are in the window then.
 fn holds<F: File>(window: &mut Window<'_, F>, name: &Name, at: EntryRef, salt: u64) -> io::Result<bool> {
-    let (offset, len) = (u64::from(at.offset), at.len as usize);
+    let (offset, len, checksums) = (u64::from(at.offset), at.len as usize, window.checksums);
     loop {
         let data = window.get(offset, len)?;
-        if data.len() == len && name.checksum(salt, data) == at.crc {
+        if data.len() == len && checksums.verify(name, salt, data, at.crc) {
             return Ok(true);
         }
         forget_around(window.file, offset..at.end());

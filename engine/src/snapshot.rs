@@ -102,10 +102,9 @@ impl SnapshotFault {
         }
     }
 
-    /// The file, if it is corrupt or missing. A failed read is no corruption. An unknown version is: the header's checksum
-    /// is not checked then, and a store that really holds a newer format is refused at open, by its feature bits.
+    /// The file, if it is corrupt or missing. A failed read and an unknown format are no corruption.
     pub(crate) fn corrupt_file(&self) -> Option<FileName> {
-        let is_corrupt = !matches!(self, Self::Unreadable { .. });
+        let is_corrupt = !matches!(self, Self::Unreadable { .. } | Self::Unsupported { .. });
         parse_path(self.file()).filter(|_| is_corrupt)
     }
 

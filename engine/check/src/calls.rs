@@ -75,6 +75,8 @@ keeps the syncs of others short; all of the file is synced in the end
     the absence of log/merge/write.rs put sync_data; log/repair.rs copy sync_data
 no sequence enables a feature: engine/tests/operations/features.rs judges each crash state and each failing call of that
     identity.rs replace sync_all; identity.rs sync_name sync_dir
+no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
+    identity.rs upgrade sync_data
 to sync a directory makes its own name durable on the file systems that are known
     quarantine.rs keep sync_dir
 it matters after an earlier open that could neither sync the copy nor remove it

@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use crate::checksum::{crc, mix, seed};
 use crate::layout::{Field, Zeros, layout, numbered};
+use crate::legacy::Checksums;
 use crate::record::{Directory, Item, Name, Record, take_items};
 use crate::types::{END, Epoch, Position, SegmentId};
 
@@ -248,6 +249,11 @@ pub const BAD_PADDING: &str = "the padding is not zero";
 
 /// Checks the contents of a frame; `bytes` start with it and hold all of it.
 pub fn open(bytes: &[u8], header: &Header, salt: u64) -> Result<Frame, BadFrame> {
+    open_with(bytes, header, salt, Checksums::Current)
+}
+
+/// Like [`open`], in a store that may contain these payload checksums.
+pub fn open_with(bytes: &[u8], header: &Header, salt: u64, checksums: Checksums) -> Result<Frame, BadFrame> {
     let bad = |what| BadFrame { what, items: Vec::new(), hollow: None };
     let bytes = bytes.get(..header.frame_len as usize).ok_or(bad("the frame is cut short"))?;
     let (inner, padding) = bytes.split_at(header.payload().end);
@@ -266,7 +272,7 @@ pub fn open(bytes: &[u8], header: &Header, salt: u64) -> Result<Frame, BadFrame>
         return Err(bad("the directory does not agree with the header"));
     }
     let what = (!is_zero(padding)).then_some(BAD_PADDING);
-    let bad = bad_payloads(&items, &inner[header.payload()], salt);
+    let bad = failing_payloads(&items, &inner[header.payload()], salt, checksums);
     let what = if bad.is_empty() { what } else { Some("a payload fails its checksum") };
     let payload_offset = header.offset + u32::try_from(header.payload().start).expect("within the frame");
     let frame = Frame { header: *header, items, echo, payload_offset };
@@ -278,14 +284,18 @@ pub fn open(bytes: &[u8], header: &Header, salt: u64) -> Result<Frame, BadFrame>
 
 /// The records of a directory whose payload fails its checksum.
 #[must_use]
-pub fn bad_payloads(items: &[Item], mut payload: &[u8], salt: u64) -> Vec<Name> {
+pub fn bad_payloads(items: &[Item], payload: &[u8], salt: u64) -> Vec<Name> {
+    failing_payloads(items, payload, salt, Checksums::Current)
+}
+
+fn failing_payloads(items: &[Item], mut payload: &[u8], salt: u64, checksums: Checksums) -> Vec<Name> {
     let mut bad = Vec::new();
     for item in items {
         for (n, (len, sum)) in (0u32..).zip(&item.sizes) {
             let (data, rest) = payload.split_at(*len as usize);
             payload = rest;
             let name = item.name.at(n);
-            if name.checksum(salt, data) != *sum {
+            if !checksums.verify(&name, salt, data, *sum) {
                 bad.push(name);
             }
         }

@@ -24,11 +24,18 @@ pub const REPLACEMENT: u32 = 1;
 
 /// A feature bit that a reader must know: the openraft adapter's payloads may be in its exact encoding.
 pub const EXACT_PAYLOADS: u32 = 1;
+/// A feature bit that a reader must know: payloads may have the checksum of release 948f855 (see [`crate::legacy`]).
+pub const LEGACY_CHECKSUMS: u32 = 2;
 /// The feature bits for readers that this program knows.
-const KNOWN_FEATURES: u32 = EXACT_PAYLOADS;
+const KNOWN_FEATURES: u32 = EXACT_PAYLOADS | LEGACY_CHECKSUMS;
 
-/// Until the version is final, the last byte rises with each change that would misread an earlier store.
 const MAGIC: [u8; 8] = *b"SEAWALL\x01";
+/// The magic of release 948f855. It implies [`LEGACY_CHECKSUMS`].
+const LEGACY_MAGIC: [u8; 8] = *b"SEAWALL\0";
+/// The offset of the magic's last byte, in which formats differ.
+const REVISION: usize = 7;
+/// The end of the version field. Every format keeps the magic and the version in place.
+const VERSION_END: usize = 12;
 
 layout! {
     /// The bytes of a copy.
@@ -83,8 +90,7 @@ pub fn encode(shape: &Shape, read_only: u32) -> Vec<u8> {
         crc: 0,
     };
     copy.put(&mut &mut raw[..]);
-    seal(&mut raw, 0);
-    twice(&raw)
+    with_features(&raw, 0)
 }
 
 /// The feature bits that a reader must know, of a file that [`Copy::Good`] holds.
@@ -99,21 +105,29 @@ pub fn features(file: &[u8]) -> u32 {
 /// If it is no such file.
 #[must_use]
 pub fn with_features(file: &[u8], bits: u32) -> Vec<u8> {
-    let mut copy = CopyBytes::take(&mut &file[..]).expect("a good copy");
-    let mut raw = file[..copy.length as usize].to_vec();
-    copy.refuse |= bits;
-    copy.put(&mut &mut raw[..]);
-    seal(&mut raw, 0);
-    twice(&raw)
+    let refuse = features(file) | bits;
+    // Releases 948f855 and 7ededbd each ignore a copy with the other's magic, and report corruption if no copy is left.
+    // With one copy for each, both see the unknown feature and refuse the store as too new.
+    let first = if refuse & LEGACY_CHECKSUMS == 0 { MAGIC } else { LEGACY_MAGIC };
+    [first, MAGIC].map(|magic| rewritten(file, magic, refuse)).concat()
 }
 
-/// The file that holds a copy twice.
-fn twice(copy: &[u8]) -> Vec<u8> {
-    let mut file = vec![0; FILE_LEN];
-    for at in [0, SECOND_COPY] {
-        file[at..at + copy.len()].copy_from_slice(copy);
-    }
-    file
+/// For a file that [`Copy::Good`] holds, each half as release 948f855 wrote it. `None` unless that release created the
+/// store.
+#[must_use]
+pub fn legacy_half(file: &[u8]) -> Option<Vec<u8>> {
+    let refuse = features(file);
+    (refuse & LEGACY_CHECKSUMS != 0).then(|| rewritten(file, LEGACY_MAGIC, refuse & !LEGACY_CHECKSUMS))
+}
+
+/// Half of a file: the good copy at the start of `raw`, with another magic and other feature bits for readers.
+fn rewritten(raw: &[u8], magic: [u8; 8], refuse: u32) -> Vec<u8> {
+    let copy = CopyBytes { magic, refuse, ..CopyBytes::take(&mut &raw[..]).expect("a good copy") };
+    let mut half = raw[..copy.length as usize].to_vec();
+    copy.put(&mut &mut half[..]);
+    seal(&mut half, 0);
+    half.resize(SECOND_COPY, 0);
+    half
 }
 
 /// What one copy is.
@@ -125,7 +139,7 @@ pub enum Copy {
         shape: Shape,
         /// Feature bits that a writer must know.
         read_only: u32,
-        /// The file as it must be: this copy twice, as a newer program perhaps wrote it.
+        /// The file as a writer leaves it, with any fields and bits that a newer program added to this copy.
         file: Vec<u8>,
     },
     /// Made by a newer program.
@@ -141,14 +155,13 @@ pub enum Copy {
 /// Reads one copy.
 #[must_use]
 pub fn decode(raw: &[u8]) -> Copy {
-    if !raw.starts_with(&MAGIC) {
-        return Copy::NotOurs;
-    }
-    let Some(copy) = CopyBytes::take(&mut &raw[..]) else { return Copy::Damaged };
-    let body = raw.get(..copy.length as usize).filter(|body| body.len() >= CopyBytes::LEN);
-    let Some(body) = body.filter(|body| holds(body, 0)) else { return Copy::Damaged };
+    let is_known = raw.starts_with(&MAGIC) || raw.starts_with(&LEGACY_MAGIC);
+    let Some(copy) = verified(raw) else { return if is_known { Copy::Damaged } else { Copy::NotOurs } };
     if copy.version != FORMAT_VERSION {
         return Copy::Newer(copy.version);
+    }
+    if !is_known {
+        return Copy::Newer(copy.magic[REVISION].into());
     }
     if copy.refuse & !KNOWN_FEATURES != 0 {
         return Copy::Features(copy.refuse & !KNOWN_FEATURES);
@@ -161,8 +174,31 @@ pub fn decode(raw: &[u8]) -> Copy {
     Copy::Good {
         shape: Shape { identity: Identity { cluster, node, store }, unit, size, halvings },
         read_only,
-        file: twice(body),
+        file: with_features(raw, if copy.magic == LEGACY_MAGIC { LEGACY_CHECKSUMS } else { 0 }),
     }
+}
+
+/// The fields of a copy that begins with `SEAWALL` and passes its checksum.
+fn verified(raw: &[u8]) -> Option<CopyBytes> {
+    let copy = CopyBytes::take(&mut &raw[..]).filter(|copy| copy.magic[..REVISION] == MAGIC[..REVISION])?;
+    let body = raw.get(..copy.length as usize)?;
+    (body.len() >= CopyBytes::LEN && holds(body, 0)).then_some(copy)
+}
+
+/// The version that a file without a verifiable copy claims, if both copies agree on a later format. That format may keep
+/// its checksum elsewhere. `None` if one flipped bit in a copy of today's format explains the claim.
+#[must_use]
+pub fn later_format(file: &[u8]) -> Option<u32> {
+    let (first, second) = file.split_at_checked(SECOND_COPY)?;
+    let claim = first[..VERSION_END].strip_prefix(&MAGIC[..REVISION])?;
+    let version = u32::take(&mut &claim[1..])?.max(claim[0].into());
+    let is_flipped = |bit: usize| {
+        let mut restored = first.to_vec();
+        restored[bit / 8] ^= 1 << (bit % 8);
+        verified(&restored).is_some()
+    };
+    let is_later = version > FORMAT_VERSION && second.starts_with(&first[..VERSION_END]);
+    (is_later && !(8 * REVISION..8 * VERSION_END).any(is_flipped)).then_some(version)
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ pub mod frame;
 pub mod highwater;
 pub mod identity;
 pub mod layout;
+pub mod legacy;
 pub mod lengths;
 pub mod mend;
 pub mod merged;

@@ -408,6 +408,13 @@ impl Trailer {
         raw
     }
 
+    /// The format version of a trailer that passes this segment's checksum, unless it is the current one.
+    #[must_use]
+    pub fn unknown_version(raw: &[u8; TrailerBytes::LEN], place: &Place) -> Option<u32> {
+        let version = u32::take(&mut raw.strip_prefix(&TRAILER_MAGIC)?)?;
+        (version != FORMAT_VERSION && holds(raw, seed(place.salt()))).then_some(version)
+    }
+
     /// Reads the last bytes of a file of `file_len` bytes; `None` unless they are the trailer of
     /// this segment.
     #[must_use]

@@ -170,10 +170,10 @@ numbered!(Codec: u32 { Stored Zstd });
 
 /// Checks the version and the checksum of a header that begins with a magic.
 fn check_header(head: &[u8], magic: [u8; 8]) -> Result<(), Flaw> {
-    // Before the checksum: a newer version may keep it elsewhere.
     match u32::take(&mut &head[magic.len()..]) {
-        Some(version) if version > VERSION => Err(Flaw::Newer(version)),
         Some(VERSION) if holds(head, 0) => Ok(()),
+        // Only the next version counts without a valid checksum. No single flipped bit produces it.
+        Some(version) if holds(head, 0) || version == VERSION + 1 => Err(Flaw::Newer(version)),
         _ => Err(Flaw::Corrupt("the header does not match its checksum")),
     }
 }

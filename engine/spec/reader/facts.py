@@ -37,7 +37,7 @@ class Segment:
         if self.kind in (NEWER, FOREIGN):
             raise Refused(self.kind)
         if self.kind == OURS:
-            self.place = Place(shape.store, id_, self.header.epoch, shape.unit)
+            self.place = Place(shape.store, id_, self.header.epoch, shape.unit, shape.legacy)
             self._read_footer()
         if self.footer is None:
             self.walk()
@@ -49,6 +49,8 @@ class Segment:
         found = segments.trailer(self.data, self.place)
         if found is None:
             return
+        if found == NEWER:
+            raise Refused(found)
         runs = segments.run_table(self.data, found, self.place)
         if runs is None or (found.lost and not segments.table_holds(self.data, found, self.place)):
             self.bad_footer = found.seal

@@ -16,26 +16,57 @@ VERSION = 1
 SMALLEST, LARGEST = 16 << 10, 1 << 30
 
 # What never changes about a store.
-Shape = namedtuple("Shape", "unit size cluster node store halvings", defaults=[0])
+Shape = namedtuple("Shape", "unit size cluster node store halvings legacy", defaults=[0, False])
+MAGIC, LEGACY_MAGIC = b"SEAWALL\x01", b"SEAWALL\0"
+EXACT_PAYLOADS, LEGACY_CHECKSUMS = 1, 2
 
 NEWER, FEATURES, FOREIGN, DAMAGED = "newer", "features", "foreign", "damaged"
 
 
 def identity_copy(copy):
     """The shape that a copy of 4,096 bytes gives, or why it gives none."""
-    if copy[:8] != b"SEAWALL\x01":
-        return FOREIGN
-    length = u32(copy, 12)
-    if not IDENTITY.size <= length <= len(copy) or crc(0, copy[: length - 4]) != u32(copy, length - 4):
-        return DAMAGED
-    if u32(copy, 8) != VERSION:
+    known = copy[:8] in (MAGIC, LEGACY_MAGIC)
+    if not _verifies(copy):
+        return DAMAGED if known else FOREIGN
+    if u32(copy, 8) != VERSION or not known:
         return NEWER
     _, _, _, _, _, refuse, unit, size, halvings, cluster, node, store, _ = IDENTITY.unpack_from(copy)
-    if refuse & ~1:
+    if refuse & ~(EXACT_PAYLOADS | LEGACY_CHECKSUMS):
         return FEATURES
     if unit not in (512, 4096) or size % 4096 or size > LARGEST or size >> halvings < SMALLEST:
         return DAMAGED
-    return Shape(unit, size, cluster, node, store, halvings)
+    legacy = copy[:8] == LEGACY_MAGIC or bool(refuse & LEGACY_CHECKSUMS)
+    return Shape(unit, size, cluster, node, store, halvings, legacy)
+
+
+def _verifies(copy):
+    length = u32(copy, 12)
+    fits = copy.startswith(b"SEAWALL") and IDENTITY.size <= length <= len(copy)
+    return fits and crc(0, copy[: length - 4]) == u32(copy, length - 4)
+
+
+def _rewritten(copy, magic, refuse):
+    body = magic + copy[8:24] + refuse.to_bytes(4, "little") + copy[28 : u32(copy, 12) - 4]
+    return (body + crc(0, body).to_bytes(4, "little")).ljust(SECOND, b"\0")
+
+
+def _intact_halves(copy, legacy):
+    """For each half of the file, the contents that need no repair, given a good copy. A torn upgrade is one."""
+    refuse = u32(copy, 24)
+    if not legacy:
+        return [[_rewritten(copy, MAGIC, refuse)]] * 2
+    original = _rewritten(copy, LEGACY_MAGIC, refuse & ~LEGACY_CHECKSUMS)
+    upgraded = [_rewritten(copy, magic, refuse | LEGACY_CHECKSUMS) for magic in (LEGACY_MAGIC, MAGIC)]
+    splits = range(u32(copy, 12) + 1)
+    return [[a[:n] + b[n:] for a, b in ((original, new), (new, original)) for n in splits] for new in upgraded]
+
+
+def _claims_later_format(first, second):
+    """Whether both copies claim the same later format, and no single flipped bit explains that."""
+    if not first.startswith(b"SEAWALL") or first[:12] != second[:12] or max(first[7], u32(first, 8)) <= VERSION:
+        return False
+    flips = ((at, first[at] ^ 1 << bit) for at in range(7, 12) for bit in range(8))
+    return not any(_verifies(first[:at] + bytes([byte]) + first[at + 1 :]) for at, byte in flips)
 
 
 def lengths(shape):
@@ -52,8 +83,10 @@ def identity(data):
     copies = [identity_copy(part) for part in parts]
     for part, copy in zip(parts, copies):
         if isinstance(copy, Shape):
-            whole = part[: u32(part, 12)].ljust(SECOND, b"\0") * 2
-            return copy, len(data) < LENGTH or padded != whole
+            intact = all(half in forms for half, forms in zip(parts, _intact_halves(part, copy.legacy)))
+            return copy, len(data) < LENGTH or not intact
+    if _claims_later_format(*parts):
+        return NEWER, False
     for answer in (NEWER, FEATURES):
         if answer in copies:
             return answer, False

@@ -17,11 +17,12 @@ TWIN_DISTANCE = 4096
 class Place:
     """What a frame must say of where it stands."""
 
-    __slots__ = ("store", "segment", "epoch", "unit", "salt")
+    __slots__ = ("store", "segment", "epoch", "unit", "salt", "legacy")
 
-    def __init__(self, store, segment, epoch, unit):
+    def __init__(self, store, segment, epoch, unit, legacy=False):
         self.store, self.segment, self.epoch, self.unit = store, segment, epoch, unit
         self.salt = salt(store, segment, epoch)
+        self.legacy = legacy
 
 
 class Header:
@@ -134,10 +135,20 @@ def payload_checksum(salt, group, name, index, payload):
     return crc(0, payload) ^ (mix(salt, number) & LOW)
 
 
+def payload_verifies(place, group, name, index, payload, check):
+    """Whether `check` is the payload's checksum, or the legacy one in a store that may have those."""
+    if payload_checksum(place.salt, group, name, index, payload) == check:
+        return True
+    seed = place.salt
+    for field in (group, name.incarnation, index, name.term, name.kind):
+        seed = mix(seed, field)
+    return place.legacy and crc(seed, payload) == check
+
+
 def _check_payloads(data, frame, at, place):
     for item in frame.items:
         for number, (length, check) in enumerate(item.sizes):
-            if payload_checksum(place.salt, item.group, item, item.index + number, data[at : at + length]) != check:
+            if not payload_verifies(place, item.group, item, item.index + number, data[at : at + length], check):
                 frame.bad.append(len(frame.places))
             frame.places.append((item, number, at, length, check))
             at += length

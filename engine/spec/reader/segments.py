@@ -51,13 +51,15 @@ def header(data, segment, shape):
 
 
 def trailer(data, place):
-    """The trailer; None unless the file ends with one of this segment."""
+    """The trailer; NEWER for another version, or None unless the file ends with one of this segment."""
     at = len(data) - TRAILER.size
     if at < 0 or data[at : at + 8] != b"SEAWEND\0" or crc(place.salt, data[at:-4]) != u32(data, len(data) - 4):
         return None
     (_, version, seal, store, segment, epoch, next_, position, chain, cut, footer, entries, runs, state_len,
      table_crc, runs_crc, state_crc, lost, _) = TRAILER.unpack_from(data, at)  # fmt: skip
-    if version != VERSION or (store, segment, epoch) != (place.store, place.segment, place.epoch):
+    if version != VERSION:
+        return NEWER
+    if (store, segment, epoch) != (place.store, place.segment, place.epoch):
         return None
     if not ROTATED <= seal <= RECOVERED or cut > footer:
         return None

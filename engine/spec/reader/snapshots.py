@@ -33,7 +33,7 @@ def manifest(data, digest, shape):
         return CORRUPT
     (_, version, store, cluster, node, group, incarnation, index, term, count, chunk_bytes, total, members,
      check) = MANIFEST.unpack_from(data)  # fmt: skip
-    if version > VERSION:
+    if _unknown_version(data[: MANIFEST.size], version):
         return NEWER
     if version != VERSION or crc(0, data[: MANIFEST.size - 4]) != check:
         return CORRUPT
@@ -51,6 +51,12 @@ def manifest(data, digest, shape):
     return Manifest(group, incarnation, index, term, total, chunk_bytes, data[MANIFEST.size : start], chunks)
 
 
+def _unknown_version(head, version):
+    """Whether a header has another version, as opposed to a flipped bit in this one."""
+    check = int.from_bytes(head[-4:], "little")
+    return version == VERSION + 1 or (version != VERSION and crc(0, head[:-4]) == check)
+
+
 def _adds_up(chunk_bytes, total, lengths):
     if not 1 <= chunk_bytes <= MOST_CHUNK:
         return False
@@ -64,7 +70,7 @@ def chunk(data, digest, raw_len, store):
     magic, version, codec, owner, raw, stored, named, stored_crc, check = CHUNK.unpack_from(data)
     if magic != b"SWALLCHK":
         return ALIEN
-    if version > VERSION:
+    if _unknown_version(data[: CHUNK.size], version):
         return NEWER
     if version != VERSION or crc(0, data[: CHUNK.size - 4]) != check:
         return CORRUPT

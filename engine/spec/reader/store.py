@@ -12,7 +12,7 @@ import segments
 import snapshots
 from entries import Entry, Index, Name
 from facts import Refused, Segment, segment_number, spare, stray
-from frames import payload_checksum
+from frames import payload_verifies
 from records import (
     COMMIT, COMPACT, CREATE, INSTALL, MEMBERSHIP, OWNED, REMOVE, SNAPSHOT, TRUNCATE, VOTE, apply, copied, follows,
 )  # fmt: skip
@@ -383,6 +383,8 @@ class Look:
             if pointer is None or pointer[3] != OWNED:
                 continue
             found = self.snapshots.manifest(pointer[4])
+            if found == files.NEWER:
+                raise Refused(found)
             if isinstance(found, str) or found.incarnation != self.groups[id_].incarnation:
                 self.lost.append(("snapshot", id_, pointer[1]))
             elif any(chunk_path(hash_) not in self.files for hash_, _ in found.chunks):
@@ -410,7 +412,7 @@ def _holds(segment, group, index, name, place):
     if offset + length > len(segment.data):
         return False
     found = segment.place or segment.walk().place
-    return payload_checksum(found.salt, group, name, index, segment.data[offset : offset + length]) == check
+    return payload_verifies(found, group, name, index, segment.data[offset : offset + length], check)
 
 
 def _state_at(segment, position):

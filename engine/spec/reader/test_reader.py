@@ -22,10 +22,10 @@ STORE = b"golden-store-one"
 A, B = 1, 1 << 40
 
 
-def golden():
+def golden(root=GOLDEN):
     """The golden store."""
-    paths = [path for path in GOLDEN.rglob("*") if path.is_file()]
-    return {str(path.relative_to(GOLDEN)): path.read_bytes() for path in paths}
+    paths = [path for path in root.rglob("*") if path.is_file()]
+    return {str(path.relative_to(root)): path.read_bytes() for path in paths}
 
 
 def flipped(data, bit):
@@ -163,6 +163,19 @@ class Damaged(unittest.TestCase):
             for length in range(0, len(data), 509):
                 text = answer.store({**store, name: data[:length]}, True)
                 self.assertTrue(text.startswith(("refused", "epoch")))
+
+
+class FirstRelease(unittest.TestCase):
+    """The stores that release 948f855 wrote."""
+
+    def test_every_entry_is_read(self):
+        for kind in ("closed", "killed"):
+            store = golden(GOLDEN.parents[2] / "tools/releases/golden/948f855" / kind / "0/store")
+            self.assertEqual(files.identity(store["IDENTITY"])[1], False)
+            look = Look(store, True)
+            self.assertEqual((look.lost, list(look.repaired)), ([], []))
+            live = [(id_, i) for id_, g in look.groups.items() for i in range(g.purged[0] + 1, g.last[0] + 1)]
+            self.assertTrue(live and all(look.entry(*name) is not None for name in live))
 
 
 if __name__ == "__main__":

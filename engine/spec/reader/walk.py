@@ -178,12 +178,12 @@ class Walk:
 def walk(data, segment, kind, found, shape, floor=0):
     """Walks a segment file; None if no byte of this segment is in it."""
     if kind == OURS:
-        result = Walk(data, Place(shape.store, segment, found.epoch, shape.unit), found, True, floor)
+        result = Walk(data, Place(shape.store, segment, found.epoch, shape.unit, shape.legacy), found, True, floor)
     else:
         epoch = _find_epoch(data, segment, shape)
         if epoch is None:
             return None
-        place = Place(shape.store, segment, epoch, shape.unit)
+        place = Place(shape.store, segment, epoch, shape.unit, shape.legacy)
         result = Walk(data, place, Header(segment, epoch, 0, 0, 0, 0), False, floor)
     result.run()
     return result

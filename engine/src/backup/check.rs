@@ -41,9 +41,7 @@ impl Backup {
             return holds.map_err(Error::from);
         }
         let holds = match parse_name(path).and_then(|id| self.fact(id)) {
-            Some(known) => {
-                self.is_same(known, &facts::look::<Files>(copy, known.id, &self.shape, known.floor, true)?)
-            }
+            Some(known) => self.is_same(known, &self.look_at(copy, known, true)?),
             None => {
                 own.to_vec().and_then(|own| Ok(own == copy.to_vec()?)).map_err(Error::io("read", path))?
             }
@@ -97,10 +95,15 @@ impl Backup {
             && segment.map_or(Ok(true), |known| self.is_unchanged(known))?)
     }
 
+    /// Inspects a file that should hold a known segment.
+    fn look_at(&self, file: &BackupFile, known: &SegmentFact, reads_entries: bool) -> Result<SegmentFact> {
+        facts::look_with::<Files>(file, known.id, &self.shape, known.floor, reads_entries, known.checksums)
+    }
+
     /// Whether a segment's file still holds that segment.
     pub(super) fn is_unchanged(&self, known: &SegmentFact) -> Result<bool> {
         let file = &self.files[&file_name(known.id)];
-        Ok(facts::look::<Files>(file, known.id, &self.shape, known.floor, false)?.header == known.header)
+        Ok(self.look_at(file, known, false)?.header == known.header)
     }
 
     /// Whether a copy of a segment says the same, and each of its live entries holds.

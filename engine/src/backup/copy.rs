@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use seawall_format::layout::Field;
+use seawall_format::legacy::Checksums;
 
 use super::entries::{CorruptEntry, entry_table};
 use super::files::{Source, small};
@@ -117,7 +118,7 @@ impl<V: Vfs> Target<'_, V> {
             (self.progress)(done, total);
         }
         if *has_corruption {
-            look(self.vfs, &backup.shape)?.ending_at(backup.position())?;
+            look(self.vfs, &backup.shape, backup.newest().checksums)?.ending_at(backup.position())?;
         }
         Ok(backup.position())
     }
@@ -134,7 +135,8 @@ impl<V: Vfs> Target<'_, V> {
             return self.vfs.remove(path).map(|()| true).map_err(Error::io("remove", path));
         };
         let file = self.vfs.open(path, Access::ReadWrite).map_err(Error::io("open", path))?;
-        let fact = facts::look::<V>(&file, id, &backup.shape, Position(0), true)?;
+        let fact =
+            facts::look_with::<V>(&file, id, &backup.shape, Position(0), true, backup.newest().checksums)?;
         flag_segment::<V>(&file, &fact, fact.rotten.len()).map(|()| true)
     }
 }
@@ -163,7 +165,7 @@ pub(crate) fn revert_placeholders<V: Vfs>(vfs: &V, shape: &Shape, entries: &[Cor
     if entries.is_empty() {
         return Ok(());
     }
-    let found = look(vfs, shape)?;
+    let found = look(vfs, shape, Checksums::Current)?;
     let mut by_segment = BTreeMap::<_, Vec<_>>::new();
     for entry in entries {
         let Some(Location::Sealed(_, segment, row)) = found.view.index.locate(entry.group, entry.index)

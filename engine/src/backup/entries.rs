@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use seawall_format::legacy::Checksums;
+
 use super::files::Files;
 use super::{Backup, Purpose};
 use crate::checksum::crc;
@@ -51,7 +53,7 @@ impl Backup {
             let salt = fact.known_header().expect("it has entries").place().salt();
             let (file, corrupt_before) = (&self.files[&path], corrupt.len());
             let table = entry_table::<Files>(file, fact, &self.view, &self.shape)?;
-            let mut window = Window::new(file).map_err(Error::io("read", &path))?;
+            let mut window = Window::new(file).map_err(Error::io("read", &path))?.accepting(fact.checksums);
             // The next entry of each group in this segment, by offset.
             let mut next = BTreeMap::new();
             loop {
@@ -70,6 +72,11 @@ impl Backup {
                 let (entry, tail) =
                     read(&mut window, &name, at, salt).map_err(|e| Error::io("read", &path)(e))?;
                 if let Some(tail) = tail {
+                    // The placeholder might get a checksum that the lost payload does not have, and no peer could repair it.
+                    if fact.checksums != Checksums::Current {
+                        let what = "an entry is corrupt, and may have the checksum of release 948f855";
+                        return Err(damaged(id, at.offset, what));
+                    }
                     self.carry_over(
                         damaged(id, at.offset, "an entry fails its checksum"),
                         Purpose::Replacement,

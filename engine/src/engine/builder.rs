@@ -6,8 +6,8 @@
 use std::path::Path;
 
 use super::Engine;
-use crate::error::Result;
-use crate::identity::Feature;
+use crate::error::{Error, Result};
+use crate::identity::{Feature, Release};
 use crate::options::{CreateOptions, Options};
 use crate::report::RecoveryReport;
 use crate::sides::Side;
@@ -36,6 +36,7 @@ use crate::vfs::{Mirrored, Vfs};
 pub struct Builder {
     options: Options,
     feature_bits: u32,
+    readable_by: Option<Release>,
     snapshot_headroom: u64,
 }
 
@@ -61,6 +62,15 @@ impl Builder {
         self
     }
 
+    /// Creates the store without any format feature that `release` lacks, so that the node can be rolled back to it.
+    /// Creating or opening fails with [`Error::InvalidOption`] if [`Builder::feature`] asks for such a feature.
+    ///
+    /// The choice is not recorded in the store. A later [`Engine::enable_feature`] still takes effect.
+    pub fn readable_by(mut self, release: Release) -> Self {
+        self.readable_by = Some(release);
+        self
+    }
+
     /// Keeps at least this many bytes free for the next snapshot: see [`Engine::set_snapshot_headroom`].
     pub fn snapshot_headroom(mut self, bytes: u64) -> Self {
         self.snapshot_headroom = bytes;
@@ -78,16 +88,19 @@ impl Builder {
 
     /// Like [`Builder::create`], on any file system.
     pub fn create_in<V: Vfs>(&self, vfs: &V, options: &CreateOptions) -> Result<Identity> {
+        self.check()?;
         crate::create::create(vfs, options, self.feature_bits)
     }
 
     /// Opens a store for writing, like [`Engine::open`].
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
+        self.check()?;
         self.configure(Engine::open(dir, self.options.clone())?)
     }
 
     /// Like [`Builder::open`], on any file system.
     pub fn open_in<V: Vfs>(&self, vfs: V) -> Result<(Engine<V>, RecoveryReport)> {
+        self.check()?;
         self.configure(Engine::open_in(vfs, self.options.clone())?)
     }
 
@@ -96,7 +109,17 @@ impl Builder {
         &self,
         members: impl Fn(Side) -> V + Send + Sync + 'static,
     ) -> Result<(Engine<Mirrored<V>>, RecoveryReport)> {
+        self.check()?;
         self.configure(Engine::open_mirrored_in(members, self.options.clone())?)
+    }
+
+    fn check(&self) -> Result<()> {
+        let is_supported = |feature| self.readable_by.is_none_or(|release| release.supports(feature));
+        if Feature::all_in(self.feature_bits).into_iter().all(is_supported) {
+            return Ok(());
+        }
+        let why = "that release lacks a requested feature; leave out the feature, or name a later release";
+        Err(Error::InvalidOption { option: "readable_by", why })
     }
 
     fn configure<V: Vfs>(&self, opened: (Engine<V>, RecoveryReport)) -> Result<(Engine<V>, RecoveryReport)> {

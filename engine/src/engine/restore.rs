@@ -108,7 +108,9 @@ impl Backup {
 
     /// Gives the unfinished identity file of a replacement the format features that the entries may depend on.
     fn copy_features<V: Vfs>(&self, file: &V::File) -> Result<()> {
-        let (features, mut bytes) = (identify(&self.files)?.features, vec![0; identity::FILE_LEN]);
+        // Every entry is written again, with the current checksum.
+        let features = identify(&self.files)?.features & !identity::Feature::LegacyChecksums.bit();
+        let mut bytes = vec![0; identity::FILE_LEN];
         if features == 0 {
             return Ok(());
         }

@@ -95,7 +95,7 @@ impl<V: Vfs> Store<V> {
             Ok((_, report)) => report.maybe_acked.map_or(report.position, |m| m.above),
             Err(_) => Position(0),
         };
-        let records = Records::new(vfs, shape, segment_names(vfs)?, mark);
+        let records = Records::new(vfs, &identified, segment_names(vfs)?, mark);
         // A segment that cannot be walked tells nothing; the next one may.
         for record in records.flatten().filter(|record| record.kind == Kind::Membership.name()) {
             found.push(Membership {

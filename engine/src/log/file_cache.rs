@@ -13,6 +13,8 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use seawall_format::legacy::Checksums;
+
 use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, OutOfDescriptors, Vfs};
 
@@ -20,6 +22,8 @@ use crate::vfs::{Access, OutOfDescriptors, Vfs};
 pub(crate) struct FileCache<V: Vfs> {
     /// The file system.
     pub vfs: V,
+    /// The payload checksums that the segments may contain.
+    checksums: Checksums,
     /// In the order in which they were opened, or passed over because they were used since.
     open: Mutex<VecDeque<Weak<CachedFile<V>>>>,
 }
@@ -36,7 +40,12 @@ impl<V: Vfs> FileCache<V> {
     /// With nothing open.
     #[must_use]
     pub(crate) fn new(vfs: &V) -> Arc<Self> {
-        Arc::new(Self { vfs: vfs.clone(), open: Mutex::default() })
+        Self::accepting(vfs, Checksums::Current)
+    }
+
+    /// Like [`FileCache::new`], for a store that may contain these payload checksums.
+    pub(crate) fn accepting(vfs: &V, checksums: Checksums) -> Arc<Self> {
+        Arc::new(Self { vfs: vfs.clone(), checksums, open: Mutex::default() })
     }
 
     /// A file of this name that was written here.
@@ -107,9 +116,18 @@ impl<V: Vfs> CachedFile<V> {
         &self.path
     }
 
+    /// The payload checksums that it may contain.
+    pub(crate) fn checksums(&self) -> Checksums {
+        self.cache.checksums
+    }
+
     /// As [`Vfs::copies`].
     pub(crate) fn copies(&self) -> impl Iterator<Item = Arc<Self>> {
-        self.cache.vfs.copies(&self.path).into_iter().map(|vfs| FileCache::new(&vfs).hold(self.path.clone()))
+        self.cache
+            .vfs
+            .copies(&self.path)
+            .into_iter()
+            .map(|vfs| FileCache::accepting(&vfs, self.checksums()).hold(self.path.clone()))
     }
 
     /// A description of the file, which the caller may use for as long as it likes.

@@ -89,7 +89,7 @@ impl<V: Vfs> Readable<V> {
     #[inline]
     fn check(&self, name: &Name, at: EntryRef, data: &[u8]) -> Result<EntryKind> {
         assert_eq!(data.len(), at.len as usize, "an entry is read whole");
-        if name.checksum(self.salt, data) != at.crc && !V::planted(Bug::ReadUnchecked) {
+        if !self.cached.checksums().verify(name, self.salt, data, at.crc) && !V::planted(Bug::ReadUnchecked) {
             return Err(self.damaged(u64::from(at.offset), "an entry fails its checksum"));
         }
         Ok(name.kind.entry().expect("the index holds entries"))

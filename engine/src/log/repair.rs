@@ -76,7 +76,8 @@ impl<V: Vfs> Segments<V> {
             Err(e) => return Err(e),
         }
         let at = self.place(reader, location, tables)?;
-        let holds = name.checksum(reader.salt, &entry.data) == at.crc || V::planted(Bug::RepairUnchecked);
+        let holds = reader.cached.checksums().verify(&name, reader.salt, &entry.data, at.crc)
+            || V::planted(Bug::RepairUnchecked);
         if at.len as usize != entry.data.len() || !holds {
             return Err(mismatch("these are not the bytes that were acknowledged"));
         }

@@ -235,7 +235,7 @@ fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<Looked> {
 fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options) -> Result<Looked> {
     let shape = found.shape;
     options.check_expected(&shape.identity)?;
-    let facts = gather(vfs, &shape)?.facts;
+    let facts = gather(vfs, &shape, found.checksums())?.facts;
     if facts.is_backup {
         return Err(Error::IsBackup);
     }

@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use seawall_format::layout::Field;
+use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
 
 use crate::checksum::{crc, seed};
@@ -93,8 +94,11 @@ fn vouched(header: &Header, has_header: bool, bytes: &[u8]) -> (Vec<Range<usize>
     let (mut at, mut broken) = (unit, 0);
     while at < frames.len() && broken <= frames.len() {
         let offset = u32::try_from(at).expect("within a segment");
+        // This only selects what to copy. Recovery verifies the result with the checksums that the store allows.
+        let open =
+            |header| frame::open_with(&frames[at..], &header, place.salt(), Checksums::CurrentOrLegacy);
         at = match frame::probe(&frames[at..], &place, offset) {
-            Probe::Frame(found) if frame::open(&frames[at..], &found, place.salt()).is_ok() => {
+            Probe::Frame(found) if open(*found).is_ok() => {
                 parts.push(at..at + found.frame_len as usize);
                 at + found.frame_len as usize
             }

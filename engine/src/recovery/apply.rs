@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use seawall_format::layout::Field;
+use seawall_format::legacy::Checksums;
 
 use super::decide::{Unsealed, Verdict};
 use super::mended::FOOTER_MENDED;
@@ -70,12 +71,20 @@ pub(crate) fn apply<V: Vfs>(
     plan: Plan,
     options: &Options,
 ) -> Result<Recovered<V>> {
-    let Plan { verdict, blocking } = plan;
+    let Plan { mut verdict, blocking } = plan;
     let shape = &identified.shape;
+    // The upgrade overwrites a corrupt copy of the identity, so that is quarantined first.
+    let is_upgraded = identified.checksums() != Checksums::Current;
+    if is_upgraded && identified.mend.is_some() {
+        keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut verdict.report)?;
+    }
+    identity::upgrade::<V>(lock, identified)?;
     let (log, mut report) = carry(vfs, look, verdict, shape, options)?;
     if let Some(whole) = &identified.mend {
         let what = "a copy of the identity, from the other";
-        keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut report)?;
+        if !is_upgraded {
+            keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut report)?;
+        }
         log.journal.note(Event::new(Act::Mended, format!("{}: {what}", identity::NAME), IDENTITY))?;
         report.repaired.push(Repair { file: identity::NAME.into(), what });
         if if_room(identity::mend::<V>(lock, whole))?.is_none() {
@@ -420,7 +429,7 @@ fn rewrite<V: Vfs>(log: &mut Log<V>, look: &Look<V>, verdict: &mut Verdict) -> R
     let fact = &look.facts.segments[*newest];
     let (path, read) = (file_name(fact.id), look.file(*newest)?);
     let salt = fact.known_header().expect("frames stand behind a header").place().salt();
-    let mut window = Window::new(&*read).map_err(Error::io("read", &path))?;
+    let mut window = Window::new(&*read).map_err(Error::io("read", &path))?.accepting(fact.checksums);
     let (file, reader) = (log.active.file.clone(), log.active.reader.clone());
     for frame in &*above {
         let records = whole_records(&mut window, frame, salt).map_err(Error::io("read", &path))?;

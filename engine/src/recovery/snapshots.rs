@@ -100,12 +100,19 @@ pub(crate) fn check_chunks<V: Vfs>(
     Ok((lost, verified))
 }
 
-/// What was read, or `None` if the file is corrupt or missing. A failed read says nothing about the file, and is an error.
+/// What was read, or `None` if the file is corrupt or missing. A failed read and an unknown format are errors.
 fn intact<T>(read: std::result::Result<T, SnapshotFault>) -> Result<Option<T>> {
     match read {
         Err(fault @ SnapshotFault::Unreadable { .. }) => Err(fault.into()),
-        read => Ok(read.ok()),
+        Err(fault) => unknown_format(&fault).map_or(Ok(None), Err),
+        Ok(read) => Ok(Some(read)),
     }
+}
+
+/// The error for a snapshot file that is not corrupt, but has a format that this program does not know.
+pub(crate) fn unknown_format(fault: &SnapshotFault) -> Option<Error> {
+    let SnapshotFault::Unsupported { file, version, supported } = fault else { return None };
+    Some(Error::UnsupportedVersion { file: file.clone(), found: *version, supported: *supported })
 }
 
 /// The owned snapshots that pointers name.

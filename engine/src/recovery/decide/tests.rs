@@ -92,6 +92,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
         rotten: Vec::new(),
         scan: (!sealed).then_some(scan),
         misread: Vec::new(),
+        checksums: Default::default(),
     }
 }
 
