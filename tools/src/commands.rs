@@ -1,6 +1,6 @@
 //! The subcommands, one file each.
 //!
-//! I own what they share: opening a store for looking, and the bounds of a read. Only `create`, `snapshot` and
+//! I own what they share: opening a store for looking, and the bounds of a read. Only `create`, `snapshot`, `upgrade` and
 //! `append` open a store for writing; every other subcommand uses [`look`] or [`ask`], which cannot write.
 
 pub(crate) mod append;
@@ -16,6 +16,7 @@ pub(crate) mod read;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod top;
+pub(crate) mod upgrade;
 pub(crate) mod verify;
 
 use std::io::ErrorKind;

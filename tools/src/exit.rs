@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use crashcheck_console::escape::word;
-use seawall::Error;
+use seawall::{Error, SnapshotFault};
 
 /// The table of exit codes, as `--help` shows it.
 pub(crate) const HELP: &str = "\
@@ -117,6 +117,11 @@ fn chain(error: &dyn std::error::Error) -> String {
 /// The exit code of an error, and what to do about it where its own words do not say.
 fn advice(error: &Error) -> (Exit, &'static str) {
     match error {
+        Error::UnsupportedVersion { .. }
+        | Error::UnsupportedFeature { .. }
+        | Error::Snapshot { fault: SnapshotFault::Unsupported { .. } } => {
+            (Exit::Refused, "keep the store as it is, and use the release that last wrote it, or a later one")
+        }
         Error::Corrupt { .. } | Error::Damaged { .. } | Error::Snapshot { .. } => {
             (Exit::Damage, "keep a copy of the directory; `seawall verify` names the damaged bytes")
         }

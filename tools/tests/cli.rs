@@ -19,6 +19,7 @@ mod cli {
     pub(crate) mod snapshot;
     pub(crate) mod status;
     pub(crate) mod top;
+    pub(crate) mod upgrade;
     pub(crate) mod usage;
     pub(crate) mod values;
     pub(crate) mod verify;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use crashcheck_console::escape::path;
 use crashcheck_console::values;
-use seawall::{CreateOptions, Engine};
+use seawall::{CreateOptions, Engine, Release};
 
 use crate::exit::{Exit, Failure};
 use crate::print::{base16, json};
@@ -36,9 +36,20 @@ pub(crate) struct Args {
     /// This node had a store, which is lost: each group votes only after it has caught up with the other nodes.
     #[arg(long)]
     replacement: bool,
+    /// Use no format feature that this release lacks, so that the node can be rolled back to it (7ededbd).
+    #[arg(long, value_name = "RELEASE", value_parser = release)]
+    readable_by: Option<Release>,
     /// One JSON object instead of text.
     #[arg(long)]
     json: bool,
+}
+
+/// Parses a release's commit hash, abbreviated or in full.
+fn release(text: &str) -> Result<Release, String> {
+    Release::ALL.iter().copied().find(|release| text.starts_with(release.name())).ok_or_else(|| {
+        let names: Vec<_> = Release::ALL.iter().map(|release| release.name()).collect();
+        format!("a new store can be made readable by: {}", names.join(", "))
+    })
 }
 
 impl Args {
@@ -50,7 +61,8 @@ impl Args {
         options.unit = self.unit.unwrap_or(options.unit);
         options.replacement = self.replacement;
         let busy = crashcheck_console::busy("preparing segments");
-        let identity = Engine::create(&self.dir, &options).map_err(|e| Failure::store(&self.dir, e))?;
+        let builder = self.readable_by.into_iter().fold(Engine::builder(), seawall::Builder::readable_by);
+        let identity = builder.create(&self.dir, &options).map_err(|e| Failure::store(&self.dir, e))?;
         drop(busy);
         if self.json {
             let store = base16(&identity.store);

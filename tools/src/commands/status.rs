@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use crashcheck_console::escape::word;
-use seawall::{GroupStatus, Identity, RecoveryReport};
+use seawall::{Feature, GroupStatus, Identity, RecoveryReport};
 use serde::Serialize;
 
 use super::look;
@@ -27,6 +27,7 @@ pub(crate) struct Args {
 struct View<'a> {
     identity: Identity,
     replacement: bool,
+    features: Vec<Feature>,
     groups: Vec<GroupView<'a>>,
     alarm: bool,
     report: &'a RecoveryReport,
@@ -43,6 +44,7 @@ impl Args {
         let view = View {
             identity: store.identity(),
             replacement: store.is_replacement(),
+            features: store.features(),
             groups: groups.iter().map(|(group, status)| GroupView::new(*group, status)).collect(),
             alarm: report.is_alarm(),
             report: &report,
@@ -66,6 +68,12 @@ impl View<'_> {
             "epoch {}, {}",
             self.report.epoch,
             if self.report.clean { "closed cleanly" } else { "not closed cleanly, or open now" }
+        )?;
+        let features: Vec<_> = self.features.iter().map(|feature| feature.name()).collect();
+        writeln!(
+            out,
+            "format features: {}",
+            if features.is_empty() { "none".into() } else { features.join(", ") }
         )?;
         if self.groups.is_empty() {
             writeln!(out, "no groups")?;
