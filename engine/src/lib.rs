@@ -71,9 +71,11 @@ mod transition;
 pub mod vfs;
 
 pub use commit::{Flush, Synced, Ticket, TicketFuture};
-pub use engine::{Claim, Engine, Received, Scrubbed, SnapshotReceiver, SnapshotSender, SnapshotWriter};
+pub use engine::{
+    Builder, Claim, Engine, Received, Scrubbed, SnapshotReceiver, SnapshotSender, SnapshotWriter,
+};
 pub use error::{Error, OverloadReason, Result};
-pub use identity::Feature;
+pub use identity::{Feature, Release};
 pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store, VerifyReport};
 pub use options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, Witness};
 pub use report::{Lost, MaybeAcked, Misread, RecoveryReport, Repair, Tail};
