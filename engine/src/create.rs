@@ -24,8 +24,8 @@ use crate::vfs::os::{FileSystemKind, file_system_kind};
 use crate::vfs::{File, Vfs, write_all_at};
 
 /// Creates an empty store; its steps are in the model's table.
-pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<Identity> {
-    let (_lock, identity) = unnamed(vfs, options)?;
+pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions, feature_bits: u32) -> Result<Identity> {
+    let (_lock, identity) = unnamed(vfs, options, feature_bits)?;
     vfs.rename(identity::NEW_NAME, identity::NAME).map_err(Error::io("rename", identity::NAME))?;
     if !V::planted(Bug::CreateNamesNotSynced) {
         sync_names(vfs)?;
@@ -38,7 +38,11 @@ fn sync_names(vfs: &impl Vfs) -> Result<()> {
 }
 
 /// All of an empty store but the name of its identity, whose file is returned locked.
-pub(crate) fn unnamed<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<(V::File, Identity)> {
+pub(crate) fn unnamed<V: Vfs>(
+    vfs: &V,
+    options: &CreateOptions,
+    feature_bits: u32,
+) -> Result<(V::File, Identity)> {
     options.check()?;
     vfs.create_root().map_err(Error::io("create", "the directory"))?;
     let found = vfs.list("").map_err(Error::io("list", "the directory"))?;
@@ -63,6 +67,7 @@ pub(crate) fn unnamed<V: Vfs>(vfs: &V, options: &CreateOptions) -> Result<(V::Fi
     // Held until the store is made, so that others do not take it for one that was cut short.
     identity::lock_new::<V>(&file)?;
     let bytes = identity::encode(&shape, if options.replacement { identity::REPLACEMENT } else { 0 });
+    let bytes = seawall_format::identity::with_features(&bytes, feature_bits);
     let written = write_all_at::<V>(&file, &bytes, 0).and_then(|()| file.sync_all());
     written.map_err(Error::space(doing, identity::NEW_NAME))?;
     sync_names(vfs)?;

@@ -35,6 +35,7 @@ use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
 mod backup;
+mod builder;
 mod claim;
 mod damage;
 mod features;
@@ -49,6 +50,7 @@ mod space;
 mod submitted;
 mod transfer;
 
+pub use builder::Builder;
 pub use claim::Claim;
 pub use damage::Scrubbed;
 pub use snapshots::SnapshotWriter;
@@ -80,11 +82,7 @@ impl Engine<OsVfs> {
     ///
     /// A node that had a store before needs [`CreateOptions::replacement`]: else it votes as if it had promised nothing.
     pub fn create(dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
-        let dir = dir.as_ref();
-        if !options.allow_any_file_system {
-            crate::create::refuse_network(dir)?;
-        }
-        Self::create_in(&OsVfs::at(dir), options)
+        Self::builder().create(dir, options)
     }
 
     /// Opens a store for writing: recovers it and takes its lock. What it returns is durable.
@@ -103,7 +101,7 @@ impl<V: Vfs> Engine<V> {
     /// snapshots' directory; then the identity's name, which is the commit point. A crash before it
     /// leaves [`Error::CreationIncomplete`].
     pub fn create_in(vfs: &V, options: &CreateOptions) -> Result<Identity> {
-        crate::create::create(vfs, options)
+        Builder::default().create_in(vfs, options)
     }
 
     /// As [`Engine::open`], on any file system.

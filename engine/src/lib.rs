@@ -71,7 +71,9 @@ mod transition;
 pub mod vfs;
 
 pub use commit::{Flush, Synced, Ticket, TicketFuture};
-pub use engine::{Claim, Engine, Received, Scrubbed, SnapshotReceiver, SnapshotSender, SnapshotWriter};
+pub use engine::{
+    Builder, Claim, Engine, Received, Scrubbed, SnapshotReceiver, SnapshotSender, SnapshotWriter,
+};
 pub use error::{Error, OverloadReason, Result};
 pub use identity::Feature;
 pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store, VerifyReport};

@@ -84,6 +84,7 @@ impl Backup {
         let (lock, _) = crate::create::unnamed(
             vfs,
             &CreateOptions { segment_bytes: size, unit, seed, replacement: true, ..usual },
+            0,
         )?;
         // Whatever the old store took. The loader keeps what is in flight small.
         let options = Options {

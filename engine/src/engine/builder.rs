@@ -1,0 +1,110 @@
+//! The builder for creating and opening a store.
+//!
+//! `Options` and `CreateOptions` are exhaustive, so a new field would break every struct literal that lists all fields.
+//! Each new setting is therefore a method of [`Builder`], whose fields are private.
+
+use std::path::Path;
+
+use super::Engine;
+use crate::error::Result;
+use crate::identity::Feature;
+use crate::options::{CreateOptions, Options};
+use crate::report::RecoveryReport;
+use crate::sides::Side;
+use crate::types::Identity;
+use crate::vfs::os::OsVfs;
+use crate::vfs::{Mirrored, Vfs};
+
+/// Creates and opens stores with settings that [`CreateOptions`] and [`Options`] do not have.
+///
+/// Without any settings, its methods behave like those of [`Engine`] with the same names.
+///
+/// ```
+/// use seawall::{CreateOptions, Engine, Feature};
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let dir = tempfile::tempdir()?;
+/// # let dir = dir.path().join("store");
+/// let builder = Engine::builder().feature(Feature::ExactPayloads).snapshot_headroom(1 << 20);
+/// builder.create(&dir, &CreateOptions::new(7, 1))?;
+/// let (engine, _report) = builder.open(&dir)?;
+/// assert!(engine.has_feature(Feature::ExactPayloads));
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct Builder {
+    options: Options,
+    feature_bits: u32,
+    snapshot_headroom: u64,
+}
+
+impl Engine<OsVfs> {
+    /// A [`Builder`] with the default settings.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+}
+
+impl Builder {
+    /// Sets the options for opening the store.
+    pub fn options(mut self, options: Options) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Adds a format feature. A new store has it from the start, and opening a store that lacks it enables it.
+    ///
+    /// This cannot be undone: see [`Engine::enable_feature`].
+    pub fn feature(mut self, feature: Feature) -> Self {
+        self.feature_bits |= feature.bit();
+        self
+    }
+
+    /// Keeps at least this many bytes free for the next snapshot: see [`Engine::set_snapshot_headroom`].
+    pub fn snapshot_headroom(mut self, bytes: u64) -> Self {
+        self.snapshot_headroom = bytes;
+        self
+    }
+
+    /// Creates an empty store, like [`Engine::create`]. A crash never leaves the store without its features.
+    pub fn create(&self, dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
+        let dir = dir.as_ref();
+        if !options.allow_any_file_system {
+            crate::create::refuse_network(dir)?;
+        }
+        self.create_in(&OsVfs::at(dir), options)
+    }
+
+    /// Like [`Builder::create`], on any file system.
+    pub fn create_in<V: Vfs>(&self, vfs: &V, options: &CreateOptions) -> Result<Identity> {
+        crate::create::create(vfs, options, self.feature_bits)
+    }
+
+    /// Opens a store for writing, like [`Engine::open`].
+    pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
+        self.configure(Engine::open(dir, self.options.clone())?)
+    }
+
+    /// Like [`Builder::open`], on any file system.
+    pub fn open_in<V: Vfs>(&self, vfs: V) -> Result<(Engine<V>, RecoveryReport)> {
+        self.configure(Engine::open_in(vfs, self.options.clone())?)
+    }
+
+    /// Opens a mirrored store on any file system, like [`Engine::open_mirrored_in`].
+    pub fn open_mirrored_in<V: Vfs>(
+        &self,
+        members: impl Fn(Side) -> V + Send + Sync + 'static,
+    ) -> Result<(Engine<Mirrored<V>>, RecoveryReport)> {
+        self.configure(Engine::open_mirrored_in(members, self.options.clone())?)
+    }
+
+    fn configure<V: Vfs>(&self, opened: (Engine<V>, RecoveryReport)) -> Result<(Engine<V>, RecoveryReport)> {
+        let (engine, _) = &opened;
+        engine.set_snapshot_headroom(self.snapshot_headroom);
+        for feature in Feature::all_in(self.feature_bits) {
+            engine.enable_feature(feature)?;
+        }
+        Ok(opened)
+    }
+}
