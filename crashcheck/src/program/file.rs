@@ -1,10 +1,10 @@
 //! Recordings as files.
 //!
-//! I own the format: eight bytes of magic, a version of 4 bytes, the BLAKE3 hash of the rest (32 bytes), a seal
-//! (32 bytes: the hash again, keyed with the user's key, or zeros), then one zstd frame with the recording in
-//! postcard's encoding. Little-endian. A reader knows one version: a file of another one is refused as such, a file
-//! whose hash does not fit as damaged, any other file as no recording. A file is written beside its name and
-//! renamed over it once it is synced. What cannot have been recorded is neither believed nor written.
+//! Format 6 is little-endian: eight bytes of magic, a version of 4 bytes, the BLAKE3 hash of the rest (32 bytes), a seal
+//! (32 bytes: the hash again, keyed with the user's key, or zeros), then one zstd frame with the recording in postcard's
+//! encoding. Every released format is read (see `format_2`). A file of any other format is refused as such, never as
+//! damaged. A file is written under a temporary name, synced and renamed. A trace that no recorder can have produced is
+//! neither read nor written.
 //! (F1) A file unpacks to at most 4 MiB, and so many bytes for each of its own; its writer fills up one that would
 //! unpack to more with a zstd frame that says nothing.
 
@@ -21,6 +21,8 @@ use crate::program::recording::Recording;
 use crashcheck_core::image::{Content, Image, PAGE, bytes_of};
 use crashcheck_core::sound;
 use crashcheck_core::trace::{Ino, Step, Trace};
+
+mod format_2;
 
 const MAGIC: [u8; 8] = *b"ccTRACE\n";
 const VERSION: u32 = 6;
@@ -85,33 +87,59 @@ fn seal(key: &Key, hash: &[u8]) -> [u8; 32] {
 /// The recording of a file's bytes; `path` is for messages.
 ///
 /// # Errors
-/// If it is not one, a newer one, or damaged.
+/// If it is not a recording, is of a format that no release up to this one wrote, or is damaged.
 pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<Recording> {
     let path = path.display();
     ensure!(bytes.starts_with(&MAGIC), "{path} is not a crashcheck recording: `crashcheck record` makes one");
-    let version =
-        bytes.get(VERSION_AT).map_or(0, |at| u32::from_le_bytes(at.try_into().expect("four bytes")));
-    if version > VERSION {
-        bail!(
-            "{path} is a recording of format {version}; this program reads format {VERSION}: use a newer one"
+    let damaged = |what: anyhow::Error| anyhow!("{path} is damaged: {what}; record it again");
+    let version = version(bytes).ok_or_else(|| damaged(anyhow!("it ends in its header")))?;
+    let header_len = match version {
+        VERSION => SEAL_AT.end,
+        format_2::VERSION => HASH_AT.end,
+        ..VERSION => bail!(
+            "{path} is a recording of the unreleased format {version}, which this program does not read any more: \
+             record it again"
+        ),
+        _ => bail!(
+            "{path} is a recording of format {version}; this program reads formats up to {VERSION}: use a newer one"
+        ),
+    };
+    let packed = verified(bytes, header_len).map_err(damaged)?;
+    let len = zstd::bulk::Decompressor::upper_bound(packed).unwrap_or(usize::MAX);
+    let most = MOST.min(packed.len().saturating_mul(UNPACKS).saturating_add(FREE));
+    let recording = if version == format_2::VERSION {
+        ensure!(
+            len <= most.max(format_2::MAX_UNPACKED_BYTES),
+            "{path} is a recording of format 2 that would unpack to too much: record it again"
         );
-    }
-    if version < VERSION && bytes.len() >= SEAL_AT.end {
-        bail!(
-            "{path} is a recording of format {version}, which this program does not read any more: record it again"
-        );
-    }
-    unpack(bytes).map_err(|what| anyhow!("{path} is damaged: {what}; record it again"))
+        zstd::bulk::decompress(packed, len)
+            .map_err(Into::into)
+            .and_then(|bytes| format_2::decode(&bytes, most))
+    } else {
+        unpack(packed, Some(len).filter(|len| *len <= most))
+    };
+    recording.and_then(sanitized).map_err(damaged)
 }
 
-/// The recording in a file of this version.
-fn unpack(bytes: &[u8]) -> anyhow::Result<Recording> {
-    let packed = bytes.get(SEAL_AT.end..).context("it ends in its header")?;
+fn version(bytes: &[u8]) -> Option<u32> {
+    Some(u32::from_le_bytes(*bytes.get(VERSION_AT)?.first_chunk()?))
+}
+
+/// The bytes after the header, if they match its hash.
+fn verified(bytes: &[u8], header_len: usize) -> anyhow::Result<&[u8]> {
+    let packed = bytes.get(header_len..).context("it ends in its header")?;
     ensure!(blake3::hash(packed).as_bytes() == &bytes[HASH_AT], "its checksum does not fit");
-    let most = MOST.min(packed.len().saturating_mul(UNPACKS).saturating_add(FREE));
-    let len = zstd::bulk::Decompressor::upper_bound(packed).filter(|bound| *bound <= most);
+    Ok(packed)
+}
+
+/// Decodes the current format. `len` is its unpacked length, if that is within the limit.
+fn unpack(packed: &[u8], len: Option<usize>) -> anyhow::Result<Recording> {
     let bytes = zstd::bulk::decompress(packed, len.context("it would unpack to too much")?)?;
-    let mut recording: Recording = postcard::from_bytes(&bytes)?;
+    Ok(postcard::from_bytes(&bytes)?)
+}
+
+/// A decoded recording, once it is safe to lay out its states.
+fn sanitized(mut recording: Recording) -> anyhow::Result<Recording> {
     // A state that is laid out gives nobody another's rights.
     recording.modes.values_mut().for_each(|mode| *mode &= 0o777);
     check(&recording)?;
@@ -134,8 +162,8 @@ pub fn read(path: &Path) -> anyhow::Result<Recording> {
     let read = crashcheck_console::values::open(path).and_then(|mut file| file.read_to_end(&mut bytes));
     read.with_context(|| path.display().to_string())?;
     let mut recording = decode(&bytes, path)?;
-    recording.origin.here =
-        place::key(false).is_some_and(|key| bytes[SEAL_AT] == seal(&key, &bytes[HASH_AT]));
+    recording.origin.here = version(&bytes) == Some(VERSION)
+        && place::key(false).is_some_and(|key| bytes[SEAL_AT] == seal(&key, &bytes[HASH_AT]));
     Ok(recording)
 }
 

@@ -119,8 +119,8 @@ pub fn choose(recording: &Recording, trace: &Path, at: Option<&Path>) -> anyhow:
         }
         None if recording.origin.here => PathBuf::from(names::name(&recording.origin.dir)),
         None => bail!(
-            "{} was not recorded by this user on this machine: name a directory of yours, in which its states are \
-             shown, with --at DIR",
+            "{} was not recorded by this user on this machine, or is in format 2, which does not show who recorded it: \
+             name a directory of yours, in which its states are shown, with --at DIR",
             trace.display()
         ),
     };

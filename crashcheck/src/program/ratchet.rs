@@ -3,19 +3,21 @@
 //! I own the file: JSON with an object of classes, each by its cause, which is the same in every recording of a
 //! program, with what the checker said of it for people. A class that is not in it is new, one that is in it and was
 //! not found is gone. It is written once, when it is not there, and never changed after that: who mends a finding takes
-//! it out, so that it cannot come back.
+//! it out, so that it cannot come back. Files of release 948f855 hold a list instead of the object (see `by_symptom`).
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::escape;
 use crate::program::classes::{Class, normalised};
 use crate::program::report::count;
+
+mod by_symptom;
 
 /// Classes by their cause, each with what the checker says.
 pub type Known = BTreeMap<String, String>;
@@ -23,6 +25,29 @@ pub type Known = BTreeMap<String, String>;
 #[derive(Serialize, Deserialize)]
 struct Stored {
     classes: Known,
+}
+
+/// A baseline file in any format that a release has written.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum AnyFormat {
+    ByCause(Stored),
+    BySymptom { classes: Vec<by_symptom::Entry> },
+}
+
+/// The known classes in the text of a baseline file. `found` are the classes of this run.
+fn parse(text: &str, path: &Path, found: &[Class]) -> anyhow::Result<Known> {
+    let path = path.display();
+    let json: serde_json::Value = serde_json::from_str(text)
+        .with_context(|| format!("{path} is no list of known classes (remove it, and it is written anew)"))?;
+    match AnyFormat::deserialize(json) {
+        Ok(AnyFormat::ByCause(stored)) => Ok(stored.classes),
+        Ok(AnyFormat::BySymptom { classes }) => Ok(by_symptom::by_cause(&classes, found)),
+        Err(_) => bail!(
+            "{path} is no list of known classes in a format that this program reads: if a newer crashcheck wrote it, \
+             use that one; otherwise name another file"
+        ),
+    }
 }
 
 /// What was found beside what was known.
@@ -64,9 +89,7 @@ pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Co
     let found: Known = found.collect();
     match fs::read_to_string(path) {
         Ok(text) => {
-            let Stored { classes } = serde_json::from_str(&text).with_context(|| {
-                format!("{} is no list of known classes (remove it, and it is written anew)", path.display())
-            })?;
+            let classes = parse(&text, path, classes)?;
             let (new, missed) = (without(&found, &classes), without(&classes, &found));
             let (gone, unseen) = if whole { (missed, Known::new()) } else { (Known::new(), missed) };
             Ok(Compared { written: false, known: found.len() - new.len(), new, gone, unseen })
