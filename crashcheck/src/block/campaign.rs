@@ -233,8 +233,11 @@ fn record_in(mounts: &Mounts, settings: &Settings) -> anyhow::Result<Recorded> {
     rustix::fs::syncfs(File::open(MOUNTED)?)?;
     recording.mark(START)?;
     let [stdout, stderr] = recording.outputs()?;
-    let words: Vec<OsString> =
+    let mut words: Vec<OsString> =
         settings.workload.iter().map(|word| word.replace("{}", MOUNTED).into()).collect();
+    if let Some(program) = settings.workload.first().and_then(|word| supervised::local_program(word)) {
+        words[0] = program.into();
+    }
     let limit = settings.workload_seconds;
     let ended = supervised::run(&words, limit, &mut [], |command| {
         command.stdout(stdout).stderr(stderr);

@@ -80,7 +80,8 @@ impl Checker {
         fs::write(&file, acks.iter().flat_map(|ack| [ack, "\n"]).collect::<String>())?;
         let (words, writer) = io::pipe()?;
         let mut words = [Capture::new(words, Keep::Last(TAIL))?];
-        let shell = rights::confined(None, &["/bin/sh", "-c", command].map(OsString::from));
+        let command = with_local_program(command);
+        let shell = rights::confined(None, &["/bin/sh", "-c", command.as_str()].map(OsString::from));
         let ended = supervised::run(&shell, self.limit(), &mut words, |command| {
             command.env(rights::ACKS, file).stdout(Stdio::null()).stderr(writer);
         });
@@ -89,6 +90,15 @@ impl Checker {
             Some(status) => Verdict::Fails(reason(status, words[0].bytes())),
             None => Verdict::Fails(format!("the checker took longer than {} s", self.limit().as_secs_f64())),
         })
+    }
+}
+
+/// A shell command, with its first word made absolute if that is a program in the user's working directory.
+fn with_local_program(command: &str) -> String {
+    let (first, rest) = command.split_at(command.find(' ').unwrap_or(command.len()));
+    match supervised::local_program(first).as_deref().and_then(|path| path.to_str()) {
+        Some(path) => format!("'{}'{rest}", path.replace('\'', r"'\''")),
+        None => command.to_owned(),
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,14 @@ use crate::block::mounts::MOUNTED;
 use crate::block::tools::GRACE;
 use crate::program::sandbox::{Supervised, Supervision};
 use crate::program::stream::Capture;
+
+/// The absolute path of a program such as `./workload`, if it is in the user's working directory. Commands run at the
+/// mount point, where the relative path would not find it.
+pub(super) fn local_program(word: &str) -> Option<PathBuf> {
+    let path = Path::new(word);
+    let is_local = word.contains('/') && path.is_relative() && path.is_file();
+    std::path::absolute(path).ok().filter(|_| is_local)
+}
 
 /// Runs a command at the mount point and takes what it says, for so long; it has no status if it took longer. `prepare`
 /// sets its streams.
