@@ -11,13 +11,15 @@ use crate::block;
 use crate::block::command::BlockArgs;
 use crate::calibrate;
 use crate::calibrate::command::CalibrateArgs;
-use crate::console::{self, EXIT_CODES, Exit};
+pub use crate::console::Exit;
+use crate::console::{self, EXIT_CODES};
 use crate::program::rights::{AS, leave_machine};
 use crate::program::sandbox::{SUPERVISE, TIED, die_with_parent};
 use crate::program::tracer::TRACED;
 use crate::program::worker::WORK;
 
 mod init;
+mod moved;
 mod program;
 mod subjects;
 
@@ -91,6 +93,11 @@ enum Command {
     #[command(after_help = EXIT_CODES)]
     Calibrate(CalibrateArgs),
     Generate(console::manual::Generate),
+    /// Runs `seawall-check`, whose help describes the options
+    #[command(hide = true, after_help = EXIT_CODES)]
+    Engine(moved::EngineArgs),
+    #[command(hide = true)]
+    Kill(moved::KillArgs),
     #[command(hide = true)]
     CalibrateControl,
     #[command(hide = true)]
@@ -142,6 +149,8 @@ pub fn main() -> ExitCode {
             .run(Cli::command(), EXAMPLES, &mut std::io::stdout())
             .map(|()| Exit::Pass)
             .map_err(Into::into),
+        Command::Engine(args) => moved::hand_over(&args.0),
+        Command::Kill(args) => moved::hand_over(&args.translated()),
         Command::CalibrateControl => calibrate::control::work().map(|()| Exit::Pass),
         Command::BlockMounter => block::mounter::serve().map(|()| Exit::Pass),
         Command::BlockServer { max_log } => block::server::serve(max_log).map(|()| Exit::Pass),

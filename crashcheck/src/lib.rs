@@ -7,7 +7,15 @@
 pub mod block;
 pub mod calibrate;
 pub mod cli;
+#[deprecated(note = "use `crashcheck_core::disk`")]
+pub mod disk;
 pub mod program;
 pub mod subjects;
+
+/// The former path of [`crashcheck_core`].
+#[deprecated(note = "use the crate `crashcheck_core`")]
+pub mod core {
+    pub use crashcheck_core::*;
+}
 
 use crashcheck_console::{self as console, escape};

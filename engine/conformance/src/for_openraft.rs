@@ -98,6 +98,20 @@ pub fn run_suite(store: &'static dyn Subject, restarts: Restarts) -> Tally {
     suite_0_10::run(InDirectory(store), restarts)
 }
 
+/// Runs the suite without restarts.
+#[deprecated(note = "use `run_suite` with `Restarts::Never`")]
+#[must_use]
+pub fn plain(store: &'static dyn Subject) -> Tally {
+    run_suite(store, Restarts::Never)
+}
+
+/// Runs the suite with a restart before every call.
+#[deprecated(note = "use `run_suite` with `Restarts::EveryCall`")]
+#[must_use]
+pub fn reopened(store: &'static dyn Subject) -> Tally {
+    run_suite(store, Restarts::EveryCall)
+}
+
 impl RaftLogReader<Types> for Log {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,

@@ -138,6 +138,18 @@ impl<S: Ten> RaftLogStorage<Configs<S>> for Tested<S> {
 
 type Cases<S> = Suite<Configs<S>, Tested<S>, Machines<S>, Builder<S>, Held<S>>;
 
+/// Runs the suite without restarts.
+#[deprecated(note = "use `run` with `Restarts::Never`")]
+pub fn plain<S: Ten>(subject: S) -> Tally {
+    run(subject, Restarts::Never)
+}
+
+/// Runs the suite with a restart before every call.
+#[deprecated(note = "use `run` with `Restarts::EveryCall`")]
+pub fn reopened<S: Ten>(subject: S) -> Tally {
+    run(subject, Restarts::EveryCall)
+}
+
 /// Runs the suite; each case gets a store of its own.
 pub fn run<S: Ten>(subject: S, restarts: Restarts) -> Tally {
     let builder = Builder { subject, restarts };

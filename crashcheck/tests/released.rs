@@ -1,0 +1,319 @@
+//! What releases of crashcheck wrote and offered still works.
+//!
+//! The files in `released/COMMIT/` never change. The recordings and baselines were written by the build of that commit:
+//!
+//! - `operations.trace` records a program that uses every kind of operation, in a directory with links and a file of
+//!   8 MiB. `operations.txt` is what `crashcheck show` printed for it.
+//! - `rename.trace` records a script that replaces `conf` without any sync, and `rename.baseline` is what
+//!   `crashcheck explore --ratchet` wrote for it with [`CHECKER`].
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crashcheck::program::file;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// The store that the README of 948f855 gives as its example of `crashcheck::disk`.
+#[expect(deprecated, reason = "it uses the released paths")]
+#[path = "released/948f855/disk.rs"]
+mod disk_948f855;
+
+const RELEASES: [&str; 2] = ["948f855", "7ededbd"];
+
+const CHECKER: &str = r#"c=$(cat conf) || { echo "conf is missing" >&2; exit 1; }
+if grep -q renamed "$CRASHCHECK_ACKS" && [ "$c" = old ]; then echo "promised, but conf is old" >&2; exit 1; fi
+case "$c" in old | "new contents") ;; *) echo "conf is not a whole version" >&2; exit 1 ;; esac
+"#;
+
+fn golden(release: &str, name: &str) -> String {
+    format!("{}/tests/released/{release}/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// A directory to run crashcheck in, with an empty `data` and the checker.
+struct Home(TempDir);
+
+impl Home {
+    fn new() -> Self {
+        let home = Self(tempfile::tempdir().unwrap());
+        fs::create_dir(home.path("data")).unwrap();
+        home.script("check", CHECKER);
+        home
+    }
+
+    /// `None` if states cannot be mounted here.
+    fn for_exploring() -> Option<Self> {
+        let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
+        if !is_root || !Path::new("/dev/fuse").exists() {
+            println!("not run, because it needs root and /dev/fuse");
+            return None;
+        }
+        Some(Self::new())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn script(&self, name: &str, text: &str) {
+        // Another thread may fork while this process has the file open for writing, which would make it busy.
+        let write = r#"printf '#!/bin/sh\n%s' "$1" >"$2" && chmod +x "$2""#;
+        assert!(
+            Command::new("sh")
+                .args(["-c", write, "sh", text])
+                .arg(self.path(name))
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
+    /// Runs crashcheck, checks its exit code, and returns what it printed to either stream.
+    #[track_caller]
+    fn run(&self, words: &[&str], code: i32) -> String {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_crashcheck"));
+        self.finish(command.args(words), code)
+    }
+
+    #[track_caller]
+    fn finish(&self, command: &mut Command, code: i32) -> String {
+        let output =
+            command.current_dir(self.path("")).env("XDG_STATE_HOME", self.path("state")).output().unwrap();
+        let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{command:?}: {text}");
+        text
+    }
+
+    /// Explores a release's `rename.trace` against the baseline `known.json`, and returns the comparison.
+    #[track_caller]
+    fn explore(&self, release: &str, code: i32) -> Value {
+        let trace = golden(release, "rename.trace");
+        let words = ["explore", &trace, "--at", "data", "--check", "./check", "--ratchet", "known.json"];
+        let result = last_line(&self.run(&[&words[..], &["--jobs", "1", "--json"]].concat(), code));
+        assert_eq!(result["distinct_states"], 21, "as many as both releases tried");
+        result["ratchet"].clone()
+    }
+}
+
+fn last_line(text: &str) -> Value {
+    serde_json::from_str(text.lines().last().unwrap()).unwrap()
+}
+
+#[test]
+fn show_lists_the_steps_that_each_release_listed() {
+    for release in RELEASES {
+        let shown = last_line(&Home::new().run(&["show", &golden(release, "operations.trace"), "--json"], 0));
+        let expected = fs::read_to_string(golden(release, "operations.txt")).unwrap();
+        let steps = shown["steps"].as_array().unwrap();
+        assert_eq!(steps.len(), expected.lines().count() - 1);
+        for (step, line) in steps.iter().zip(expected.lines().skip(1)) {
+            let [task, text] = ["task", "text"].map(|key| step[key].as_str().unwrap());
+            assert!(line.contains(&format!("{task:20} {text}")), "{release}: {step} is not {line}");
+        }
+    }
+}
+
+#[test]
+fn replay_lays_out_the_files_that_the_program_left() {
+    for release in RELEASES {
+        let home = Home::new();
+        home.run(&["replay", "21", &golden(release, "operations.trace"), "--into", "last"], 0);
+        let read = |name: &str| fs::read(home.path("last").join(name)).unwrap();
+        assert!(read("large") == vec![b'z'; 8 << 20]);
+        assert_eq!(read("new/a"), [&b"mmxxxxxxxx"[..], &[0; 4990]].concat());
+        assert_eq!(read("moved"), b"unnamed");
+        assert_eq!(read("pointer"), b"old\n");
+        assert_eq!(fs::read_link(home.path("last/link")).unwrap(), Path::new("sub"));
+        assert_eq!(fs::metadata(home.path("last/new/a")).unwrap().permissions().mode() & 0o777, 0o640);
+        assert!(!home.path("last/twin").exists() && !home.path("last/gone").exists());
+    }
+}
+
+#[test]
+fn mutate_syncs_reads_each_release() {
+    let Some(home) = Home::for_exploring() else { return };
+    for release in RELEASES {
+        let trace = golden(release, "operations.trace");
+        let words = ["mutate-syncs", &trace, "--at", "data", "--check", "true", "--json"];
+        assert_eq!(last_line(&home.run(&words, 1))["survivors"], 4, "{release}");
+    }
+}
+
+#[test]
+fn a_baseline_of_either_release_knows_the_findings_in_a_recording_of_either() {
+    let Some(home) = Home::for_exploring() else { return };
+    for (baseline, recording) in RELEASES.into_iter().flat_map(|one| RELEASES.map(|other| (one, other))) {
+        let bytes = fs::read(golden(baseline, "rename.baseline")).unwrap();
+        fs::write(home.path("known.json"), &bytes).unwrap();
+        let expected = json!({ "written": false, "known": 2, "new": {}, "gone": {}, "unseen": {} });
+        assert_eq!(home.explore(recording, 0), expected);
+        assert_eq!(fs::read(home.path("known.json")).unwrap(), bytes);
+    }
+}
+
+#[test]
+fn a_baseline_of_948f855_does_not_hide_another_finding() {
+    let Some(home) = Home::for_exploring() else { return };
+    let baseline = fs::read_to_string(golden("948f855", "rename.baseline")).unwrap();
+    for (listed, instead) in [("fsync of conf.tmp", "fsync of conf"), ("not a whole version", "unreadable")] {
+        fs::write(home.path("known.json"), baseline.replace(listed, instead)).unwrap();
+        let compared = home.explore("948f855", 1);
+        let new = json!({ "fsync of conf.tmp after write of conf.tmp": "conf is not a whole version" });
+        assert_eq!((&compared["known"], &compared["new"]), (&json!(1), &new));
+        assert!(compared["gone"].to_string().contains(instead), "{compared}");
+    }
+}
+
+#[test]
+fn a_new_baseline_has_the_bytes_that_7ededbd_writes() {
+    let Some(home) = Home::for_exploring() else { return };
+    home.explore("7ededbd", 1);
+    assert_eq!(
+        fs::read(home.path("known.json")).unwrap(),
+        fs::read(golden("7ededbd", "rename.baseline")).unwrap()
+    );
+}
+
+#[test]
+fn a_new_recording_has_the_encoding_that_7ededbd_reads() {
+    // Another version of zstd may compress the same bytes differently, and the hash and the seal depend on that.
+    let parts = |file: &[u8]| (file[..12].to_vec(), zstd::decode_all(&file[76..]).unwrap());
+    for name in ["operations.trace", "rename.trace"] {
+        let released = fs::read(golden("7ededbd", name)).unwrap();
+        let written = file::encode(&file::decode(&released, Path::new(name)).unwrap());
+        assert!(parts(&written) == parts(&released), "{name}");
+        assert_eq!(&written[12..44], blake3::hash(&written[76..]).as_bytes());
+    }
+}
+
+#[test]
+fn a_recording_of_an_unknown_format_is_not_called_damaged() {
+    let recording = fs::read(golden("7ededbd", "rename.trace")).unwrap();
+    for version in [0, 1, 3, 4, 5, 7, u32::MAX] {
+        for rest in [&recording[12..], &[]] {
+            let bytes = [&recording[..8], &version.to_le_bytes(), rest].concat();
+            let error = file::decode(&bytes, Path::new("run")).unwrap_err().to_string();
+            assert!(error.contains(&format!("format {version}")) && !error.contains("damaged"), "{error}");
+            assert_eq!(error.contains("use a newer one"), version > 6, "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_baseline_of_an_unknown_format_is_left_alone() {
+    let home = Home::new();
+    let newer = r#"{ "format": 3, "findings": [] }"#;
+    fs::write(home.path("known.json"), newer).unwrap();
+    let error =
+        crashcheck::program::ratchet::compare(&home.path("known.json"), &[], true).unwrap_err().to_string();
+    assert!(error.contains("a newer crashcheck") && !error.contains("remove"), "{error}");
+    assert_eq!(fs::read_to_string(home.path("known.json")).unwrap(), newer);
+}
+
+#[test]
+fn corruption_of_format_2_is_detected() {
+    let recording = fs::read(golden("948f855", "rename.trace")).unwrap();
+    for at in 12..recording.len() {
+        let mut flipped = recording.clone();
+        flipped[at] ^= 1 << (at % 8);
+        for bytes in [&flipped, &recording[..at]] {
+            let error = file::decode(bytes, Path::new("run")).unwrap_err().to_string();
+            assert!(error.contains("damaged"), "byte {at}: {error}");
+        }
+    }
+}
+
+#[test]
+fn a_short_file_of_format_2_cannot_hold_long_lists() {
+    let eight_million = postcard::to_allocvec(&(8_usize << 20)).unwrap();
+    // Empty lists come before the steps, and more of them before the call sites.
+    for (empty_lists, reason) in [(4, "more steps"), (9, "lists are longer")] {
+        let unpacked = [vec![0; empty_lists], eight_million.clone(), vec![0; 32 << 20]].concat();
+        let packed = zstd::bulk::compress(&unpacked, 1).unwrap();
+        let bytes = [&b"ccTRACE\n\x02\0\0\0"[..], blake3::hash(&packed).as_bytes(), &packed].concat();
+        let error = file::decode(&bytes, Path::new("run")).unwrap_err().to_string();
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn format_2_has_no_seal_so_the_user_names_the_directory() {
+    let Some(home) = Home::for_exploring() else { return };
+    let said = home.run(&["explore", &golden("948f855", "rename.trace"), "--check", "./check"], 3);
+    assert!(said.contains("format 2") && said.contains("--at DIR"), "{said}");
+}
+
+#[test]
+fn block_finds_the_workload_and_the_checker_in_the_working_directory() {
+    if let Some(missing) = crashcheck::block::mounts::missing() {
+        return println!("SKIPPED 1 test: {missing}");
+    }
+    let home = Home::new();
+    home.script("workload", "echo new >conf && sync conf && sync .");
+    home.script("verify", "test ! -s conf || grep -q new conf");
+    let words = ["block", "--fs", "ext4", "--states", "5", "--check", "./verify", "--", "./workload"];
+    assert!(home.run(&words, 0).contains("PASS"));
+}
+
+/// A copy of crashcheck in `home`, as if it were installed there with nothing else on the `PATH`.
+fn installed(home: &Home) -> Command {
+    if !home.path("crashcheck").exists() {
+        let copy = Command::new("cp").arg(env!("CARGO_BIN_EXE_crashcheck")).arg(home.path("")).status();
+        assert!(copy.unwrap().success());
+    }
+    let mut command = Command::new(home.path("crashcheck"));
+    command.env_remove("CARGO").env("PATH", home.path("data"));
+    command
+}
+
+#[test]
+fn moved_commands_hand_over_to_seawall_check() {
+    let home = Home::new();
+    let said = home.finish(installed(&home).arg("engine"), 4);
+    assert!(said.contains("cargo install --path engine/check"), "{said}");
+    home.script("data/seawall-check", "echo from the PATH");
+    assert_eq!(home.finish(installed(&home).arg("kill"), 0), "from the PATH\n");
+
+    home.script("seawall-check", r#"echo "$@"; exit 1"#);
+    for (old, new) in [
+        ("engine", "explore"),
+        ("engine --json --length 2 --complete --row unused", "explore --length=2 --complete --json"),
+        ("engine --scoreboard", "scoreboard gate"),
+        (
+            "engine --scoreboard full --progress FILE --seconds 9",
+            "scoreboard full --seconds=9 --progress=FILE",
+        ),
+        ("engine --mutants --row Ack", "mutants --row=Ack"),
+        ("engine --flip-bits --seconds 1", "flip-bits"),
+        ("engine --second-reader --cases 5", "second-reader --cases=5"),
+        ("engine --replicas 3 --states 7", "replicas 3 --cases=7"),
+        ("engine --spec-traces 4 --out DIR", "spec-traces 4 --out=DIR"),
+        ("engine --replay append.0 --profile xfs", "replay append.0 --profile=xfs"),
+        ("kill --cycles 500 --json", "kill --cycles 500 --json"),
+        ("kill --help", "kill --help"),
+    ] {
+        assert_eq!(home.finish(installed(&home).args(old.split(' ')), 1).trim_end(), new);
+    }
+    home.finish(installed(&home).args(["engine", "--mutants", "--flip-bits"]), 2);
+    assert!(!home.run(&["--help"], 0).contains("\n  engine"));
+}
+
+#[test]
+fn under_cargo_run_seawall_check_is_built_from_the_checkout() {
+    let home = Home::new();
+    home.script("cargo", r#"echo "$@""#);
+    home.script("seawall-check", "echo a stale build");
+    installed(&home);
+    fs::create_dir(home.path("release")).unwrap();
+    fs::rename(home.path("crashcheck"), home.path("release/crashcheck")).unwrap();
+    fs::rename(home.path("seawall-check"), home.path("release/seawall-check")).unwrap();
+
+    let package = env!("CARGO_MANIFEST_DIR");
+    let mut command = Command::new(home.path("release/crashcheck"));
+    command.arg("engine").env("CARGO", home.path("cargo")).env("CARGO_MANIFEST_DIR", package);
+    let expected =
+        format!("run --manifest-path {package}/../engine/check/Cargo.toml --profile release -- explore\n");
+    assert_eq!(home.finish(&mut command, 0), expected);
+}
