@@ -1,120 +1,170 @@
-//! The public face of the libraries, as listings that a review sees.
+//! Checks that everything a release made public still works.
 //!
-//! I own the files of `listings/`, and one rule: a line of the last release's listing stays until the version says
-//! that something breaks. What is public is said by rustdoc. I do not know that some new lines break users too: a
-//! variant, a field, a trait's method (see `tools/api/semver`).
+//! Each [`Part`] of the public interface is described as a set of lines, and a release's lines are frozen in
+//! `released/COMMIT/`. There is one rule: every frozen line must still hold. The check reads no git history, so it works
+//! in a shallow clone.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 
-/// The libraries that promise an interface.
-const LIBRARIES: &[&str] = &[
-    "crashcheck_core",
-    "seawall",
-    "seawall_archive",
-    "seawall_conformance",
-    "seawall_format",
-    "seawall_monitor",
-    "seawall_openraft",
-    "seawall_raft",
-];
+use crate::libraries::Libraries;
+use crate::programs::Programs;
+use crate::releases::Release;
 
-/// Holds the libraries against their listings, and against those of the last release. `tools/api/run` starts it.
+mod flags;
+mod libraries;
+mod packages;
+mod programs;
+mod releases;
+mod runs;
+
+/// Differences from a release that were reviewed and accepted, as this program prints them.
+const ACCEPTED: &str = "tools/api/accepted.txt";
+
+/// Compares the public interface with the releases in tools/releases.txt. Start it with `tools/api/run`.
 #[derive(Parser)]
 struct Cli {
-    /// Write the listings anew
+    /// Rewrite tools/api/listings
     #[arg(long)]
     update: bool,
-    /// What counts as the last release [default: the highest tag v* that this commit comes from]
-    #[arg(long, value_name = "REVISION")]
-    against: Option<String>,
+    /// Write the files of a new release to this directory, which must hold a runs.txt with the commands to run
+    #[arg(long, value_name = "DIR", conflicts_with = "update")]
+    freeze: Option<PathBuf>,
+    /// Only these parts
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "libraries,packages,flags,metrics,runs")]
+    only: Vec<Part>,
+    /// The programs whose flags are listed
+    #[arg(long, value_delimiter = ',', default_value = programs::ALL)]
+    programs: Vec<String>,
+    /// Cargo's target directory, with rustdoc's JSON in doc/ and the programs in debug/
+    #[arg(long, value_name = "DIR", default_value = "target")]
+    target: PathBuf,
 }
+
+/// A part of the public interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Rust items, and the members of exhaustive types
+    Libraries,
+    /// Packages, their features and their targets
+    Packages,
+    /// Subcommands and flags
+    Flags,
+    /// Metric names
+    Metrics,
+    /// Exit codes, JSON keys, and the types and labels of metrics
+    Runs,
+}
+
+impl Part {
+    fn file(self) -> &'static str {
+        match self {
+            Self::Libraries => "exhaustive.txt",
+            Self::Packages => "packages.txt",
+            Self::Flags => "flags.txt",
+            Self::Metrics => "metrics.txt",
+            Self::Runs => "runs.txt",
+        }
+    }
+}
+
+type Lines = BTreeSet<String>;
 
 fn main() -> Result<()> {
     let cli = Cli::parse();
-    let tags = git(&["tag", "--list", "v[0-9]*", "--merged", "HEAD", "--sort=-version:refname"])?;
-    let release = cli.against.as_deref().or(tags.lines().next());
-    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into());
-    let mut faults = Vec::new();
-    for library in LIBRARIES {
-        let now = listing(&Path::new(&target).join(format!("doc/{library}.json")))?;
-        let file = format!("tools/api/listings/{library}.txt");
-        if cli.update {
-            fs::write(&file, &now).context(file.clone())?;
-        }
-        let kept = fs::read_to_string(&file).unwrap_or_default();
-        if kept != now {
-            faults.push(format!("{file} is not what is public: run `tools/api/run --update`"));
-            faults.extend(only_in(&kept, &now).map(|line| format!("- {line}")));
-            faults.extend(only_in(&now, &kept).map(|line| format!("+ {line}")));
-        }
-        if let Some(release) = release
-            && !git(&["ls-tree", release, "--", &file])?.is_empty()
-        {
-            let released = git(&["show", &format!("{release}:{file}")])?;
-            let told = |line| format!("gone since {release}; put it back, or raise the version: {line}");
-            faults.extend(broken(&released, &now).into_iter().map(told));
-        }
-        println!("{library}: {} items", now.lines().count() - 1);
+    let programs = Programs::new(&cli.target.join("debug"), &cli.programs)?;
+    if let Some(dir) = &cli.freeze {
+        return cli.only.iter().try_for_each(|part| freeze(*part, dir, &cli.target, &programs));
+    }
+    let releases = releases::all(Path::new("tools"))?;
+    let (mut faults, mut differences) = (Vec::new(), Vec::new());
+    for part in &cli.only {
+        differences.extend(match part {
+            Part::Libraries => {
+                let libraries = Libraries::read(&cli.target)?;
+                faults = libraries.compare_with_listings(Path::new("tools/api/listings"), cli.update)?;
+                let newest = releases.last().context("tools/releases.txt lists no release")?;
+                let mut found =
+                    compare(*part, &releases, |release, frozen| libraries.missing(release, frozen))?;
+                found.extend(libraries.new_exhaustive_types(newest)?);
+                found
+            }
+            Part::Packages => {
+                compare(*part, &releases, |_, frozen| Ok(missing(frozen, &packages::lines()?)))?
+            }
+            Part::Flags => compare(*part, &releases, |_, frozen| flags::missing(&programs, frozen))?,
+            Part::Metrics => compare(*part, &releases, |_, frozen| Ok(missing(frozen, &metrics())))?,
+            Part::Runs => compare(*part, &releases, |_, frozen| runs::missing(&programs, frozen))?,
+        });
+    }
+    let accepted = read(Path::new(ACCEPTED))?;
+    let accepted: Vec<&str> = entries(&accepted).collect();
+    differences.retain(|line| !accepted.contains(&line.as_str()));
+    if !differences.is_empty() {
+        faults.push(format!("These changes break a release. Undo them, or justify each in {ACCEPTED}:"));
+        faults.extend(differences);
     }
     ensure!(faults.is_empty(), "{}", faults.join("\n"));
-    match release {
-        Some(release) => println!("nothing is gone since {release} that the version does not allow"),
-        None => println!("no release is tagged: the listings alone were compared"),
-    }
+    let names: Vec<&str> = releases.iter().map(|Release { name, .. }| name.as_str()).collect();
+    println!("compatible with {}, apart from {ACCEPTED}", names.join(" and "));
     Ok(())
 }
 
-/// The version, then a line for each item. Of the traits that the compiler implements, `Send` and `Sync` are listed.
-fn listing(json: &Path) -> Result<String> {
-    const UNLISTED: &[&str] =
-        &["::Freeze for ", "Unpin for ", "UnwindSafe for ", "::StructuralPartialEq for "];
-    let api = public_api::Builder::from_rustdoc_json(json).omit_blanket_impls(true).build();
-    let api = api.with_context(|| format!("{}: is it of rustdoc 1.95?", json.display()))?;
-    let mut seen = BTreeSet::new();
-    let lines = api.items().map(|item| format!("{item}\n"));
-    let lines =
-        lines.filter(|line| !UNLISTED.iter().any(|word| line.contains(word)) && seen.insert(line.clone()));
-    Ok(format!("{}\n{}", env!("CARGO_PKG_VERSION"), lines.collect::<String>()))
-}
-
-/// The items of one listing that another lacks.
-fn only_in<'a>(listing: &'a str, other: &'a str) -> impl Iterator<Item = &'a str> {
-    let other: BTreeSet<&str> = other.lines().collect();
-    listing.lines().skip(1).filter(move |line| !other.contains(line))
-}
-
-/// What is gone although cargo takes the two versions for compatible.
-fn broken<'a>(released: &'a str, now: &'a str) -> Vec<&'a str> {
-    let series =
-        |listing: &'a str| listing.lines().next()?.split('.').enumerate().find(|(_, part)| *part != "0");
-    if series(released) == series(now) { only_in(released, now).collect() } else { Vec::new() }
-}
-
-fn git(words: &[&str]) -> Result<String> {
-    let output = Command::new("git").args(words).stderr(Stdio::inherit()).output().context("git")?;
-    ensure!(output.status.success(), "git {} failed", words.join(" "));
-    Ok(String::from_utf8(output.stdout)?)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_name_goes_only_with_a_version_that_says_so() {
-        for (released, now, gone) in [
-            ("0.1.0\na\nb", "0.1.0\na", &["b"][..]),
-            ("0.1.0\na\nb", "0.1.1\nb\nc", &["a"]),
-            ("1.1.0\na", "1.2.0", &["a"]),
-            ("0.1.0\na", "0.1.1\na\nb", &[]),
-            ("0.1.0\na", "0.2.0", &[]),
-            ("0.1.0\na", "1.1.0", &[]),
-        ] {
-            assert_eq!(super::broken(released, now), gone, "{released:?} to {now:?}");
-        }
+/// The differences from each release that has a frozen file for the part. The newest always has one.
+fn compare(
+    part: Part,
+    releases: &[Release],
+    missing: impl Fn(&Release, &str) -> Result<Vec<String>>,
+) -> Result<Vec<String>> {
+    let mut differences = Vec::new();
+    for release in releases.iter().filter(|release| release.dir.join(part.file()).exists()) {
+        let found = missing(release, &read(&release.dir.join(part.file()))?)?;
+        println!("{part:?} of {}: {} differences", release.name, found.len());
+        differences.extend(found.iter().map(|line| format!("{} {line}", release.name)));
     }
+    Ok(differences)
+}
+
+fn freeze(part: Part, dir: &Path, target: &Path, programs: &Programs) -> Result<()> {
+    let file = dir.join(part.file());
+    let text = match part {
+        Part::Libraries => {
+            let libraries = Libraries::read(target)?;
+            fs::create_dir_all(dir.join("listings"))?;
+            libraries.compare_with_listings(&dir.join("listings"), true)?;
+            text(&libraries.exhaustive)
+        }
+        Part::Packages => text(&packages::lines()?),
+        Part::Flags => text(&flags::lines(programs)?),
+        Part::Metrics => text(&metrics()),
+        Part::Runs => runs::freeze(programs, &read(&file)?)?,
+    };
+    fs::write(&file, text).with_context(|| file.display().to_string())
+}
+
+/// The monitor's tests check that its table has exactly the metrics that the engine emits.
+fn metrics() -> Lines {
+    seawall_monitor::METRICS.iter().map(|metric| format!("metric {}", metric.name)).collect()
+}
+
+fn read(path: &Path) -> Result<String> {
+    fs::read_to_string(path).with_context(|| path.display().to_string())
+}
+
+fn text(lines: &Lines) -> String {
+    lines.iter().map(|line| format!("{line}\n")).collect()
+}
+
+/// The lines of a file that are neither empty nor comments.
+fn entries(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().filter(|line| !line.is_empty() && !line.starts_with("# "))
+}
+
+/// A difference for each frozen line that no longer holds.
+fn missing(frozen: &str, now: &Lines) -> Vec<String> {
+    entries(frozen).filter(|line| !now.contains(*line)).map(|line| format!("had: {line}")).collect()
 }

@@ -1,0 +1,145 @@
+//! The Rust interface of the libraries, from rustdoc's JSON.
+//!
+//! A listing has a line for each public item, so a removed or changed item shows as a missing line. An addition breaks
+//! callers too if they can name every member: the fields of an exhaustive struct or variant, the variants of an exhaustive
+//! enum, the required items of a trait. Each of those has one more line with all its members, which an addition changes.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+use crate::releases::Release;
+use crate::{Lines, read};
+
+/// The libraries that promise an interface.
+const LIBRARIES: &[&str] = &[
+    "crashcheck_core",
+    "seawall",
+    "seawall_archive",
+    "seawall_conformance",
+    "seawall_format",
+    "seawall_monitor",
+    "seawall_openraft",
+    "seawall_raft",
+];
+
+/// Of the traits that the compiler implements, only `Send` and `Sync` are listed.
+const UNLISTED: &[&str] = &["::Freeze for ", "Unpin for ", "UnwindSafe for ", "::StructuralPartialEq for "];
+
+/// Separates an item from its members.
+const MEMBERS: &str = " => ";
+
+#[derive(Default)]
+pub(crate) struct Libraries {
+    /// For each library: the version, then a line for each item.
+    listings: Vec<(&'static str, String)>,
+    /// A line for each item that cannot get another member.
+    pub(crate) exhaustive: Lines,
+}
+
+impl Libraries {
+    pub(crate) fn read(target: &Path) -> Result<Self> {
+        let mut libraries = Self::default();
+        for library in LIBRARIES {
+            let file = target.join(format!("doc/{library}.json"));
+            let api = public_api::Builder::from_rustdoc_json(&file).omit_blanket_impls(true).build();
+            let api = api.with_context(|| format!("{}: is it from rustdoc 1.95?", file.display()))?;
+            let json: Value = serde_json::from_str(&read(&file)?)?;
+            let (mut listing, mut seen) = (format!("{}\n", env!("CARGO_PKG_VERSION")), BTreeSet::new());
+            for item in api.items() {
+                let line = item.to_string();
+                if let Some(members) = members(&json["index"], &item.id().0.into()) {
+                    libraries.exhaustive.insert(format!("{line}{MEMBERS}{{{}}}", members.join(", ")));
+                }
+                if !UNLISTED.iter().any(|word| line.contains(word)) && seen.insert(line.clone()) {
+                    listing += &format!("{line}\n");
+                }
+            }
+            libraries.listings.push((library, listing));
+        }
+        Ok(libraries)
+    }
+
+    /// How the listings in a directory differ from the source, after rewriting them if `update` is set.
+    pub(crate) fn compare_with_listings(&self, dir: &Path, update: bool) -> Result<Vec<String>> {
+        let mut faults = Vec::new();
+        for (library, now) in &self.listings {
+            let file = dir.join(format!("{library}.txt"));
+            if update {
+                fs::write(&file, now).with_context(|| file.display().to_string())?;
+            }
+            let kept = fs::read_to_string(&file).unwrap_or_default();
+            if kept != *now {
+                faults.push(format!("{} is out of date: run `tools/api/run --update`", file.display()));
+                faults.extend(only_in(&kept, now).map(|line| format!("- {line}")));
+                faults.extend(only_in(now, &kept).map(|line| format!("+ {line}")));
+            }
+        }
+        Ok(faults)
+    }
+
+    /// The lines of a release that no longer hold.
+    pub(crate) fn missing(&self, release: &Release, exhaustive: &str) -> Result<Vec<String>> {
+        let mut differences = crate::missing(exhaustive, &self.exhaustive);
+        for file in fs::read_dir(release.dir.join("listings")).context("the frozen listings")? {
+            let file = file?.path();
+            let now = self.listings.iter().find(|(library, _)| file.ends_with(format!("{library}.txt")));
+            let now = now.map_or("", |(_, listing)| listing);
+            differences.extend(only_in(&read(&file)?, now).map(|line| format!("had: {line}")));
+        }
+        Ok(differences)
+    }
+
+    /// The enums and structs with public fields that were added since a release without `#[non_exhaustive]`.
+    pub(crate) fn new_exhaustive_types(&self, release: &Release) -> Result<Vec<String>> {
+        let released = read(&release.dir.join(crate::Part::Libraries.file()))?;
+        let released: BTreeSet<&str> =
+            released.lines().filter_map(|line| line.split(MEMBERS).next()).collect();
+        let items = self.exhaustive.iter().filter(|line| !line.ends_with("{}"));
+        let items = items.filter_map(|line| line.split(MEMBERS).next());
+        let types = items.filter(|item| item.contains("pub struct ") || item.contains("pub enum "));
+        let new = types.filter(|item| !released.contains(item));
+        Ok(new.map(|item| format!("new, and not #[non_exhaustive]: {item}")).collect())
+    }
+}
+
+/// The items of one listing that another lacks.
+fn only_in<'a>(listing: &'a str, other: &'a str) -> impl Iterator<Item = &'a str> {
+    let other: BTreeSet<&str> = other.lines().collect();
+    listing.lines().skip(1).filter(move |line| !other.contains(line))
+}
+
+/// The sorted names of an item's members, if callers depend on there being no others. The fields of a tuple are already
+/// in the item's own line.
+fn members<'a>(index: &'a Value, id: &Value) -> Option<Vec<&'a str>> {
+    let item = |id: &Value| &index[id.to_string()];
+    if item(id)["attrs"].as_array()?.iter().any(|attribute| attribute == "non_exhaustive") {
+        return None;
+    }
+    let (kind, inner) = item(id)["inner"].as_object()?.iter().next()?;
+    let (ids, has_private) = match (kind.as_str(), &inner["kind"]) {
+        ("struct", shape) if shape == "unit" => return Some(Vec::new()),
+        ("struct", shape) => (&shape["plain"]["fields"], &shape["plain"]["has_stripped_fields"]),
+        ("variant", shape) => (&shape["struct"]["fields"], &shape["struct"]["has_stripped_fields"]),
+        ("enum", _) => (&inner["variants"], &inner["has_stripped_variants"]),
+        ("trait", _) => (&inner["items"], &Value::Null),
+        _ => return None,
+    };
+    let members = ids.as_array().filter(|_| has_private != true)?.iter().map(item);
+    let mut names: Vec<&str> = members
+        .filter(|member| !has_default(&member["inner"]))
+        .filter_map(|member| member["name"].as_str())
+        .collect();
+    names.sort_unstable();
+    Some(names)
+}
+
+/// Whether an implementation of a trait may omit this item.
+fn has_default(inner: &Value) -> bool {
+    inner["function"]["has_body"] == true
+        || !inner["assoc_const"]["value"].is_null()
+        || !inner["assoc_type"]["type"].is_null()
+}
