@@ -607,7 +607,7 @@ impl<V: Vfs> Drop for Engine<V> {
     }
 }
 
-/// Whether a batch may take the space that is kept for the next snapshot.
+/// Whether a batch may take the segment that is kept for urgent batches.
 fn priority(weight: &Weight) -> Priority {
     if weight.is_urgent || weight.content.is_control() { Priority::Urgent } else { Priority::Normal }
 }

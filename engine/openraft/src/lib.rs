@@ -68,12 +68,9 @@ impl Node {
     /// to one, use [`Engine::create`] instead. That store gets the feature with the first value that needs it.
     ///
     /// # Errors
-    /// As [`Engine::create`] and [`Engine::open`].
+    /// As [`Engine::create`].
     pub fn create(dir: impl AsRef<Path>, create: &CreateOptions) -> Result<Identity> {
-        let identity = Engine::create(&dir, create)?;
-        let (engine, _) = Engine::open(dir, Options::default())?;
-        engine.enable_feature(Feature::ExactPayloads)?;
-        engine.close().map(|()| identity)
+        Engine::builder().feature(Feature::ExactPayloads).create(dir, create)
     }
 
     /// Opens the store of a node. The report describes what recovery found.

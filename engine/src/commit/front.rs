@@ -195,7 +195,7 @@ pub(crate) struct Front {
     pub(crate) space: Space,
     /// The batch that is examined may need a segment of the reserve: it shares no frame with entries.
     pub(super) is_of_reserve: bool,
-    /// An urgent batch took space that is kept for the next snapshot. Ordinary entries must not use the rest of it.
+    /// An urgent batch took the segment that is kept for it. Ordinary entries must not use the rest of it.
     pub(crate) is_in_headroom: bool,
     /// Memory for the next frames.
     spare: SmallVec<[Box<Frame>; KEPT_FRAMES]>,

@@ -125,7 +125,7 @@ impl WriteBatch {
         self.push(group, Op::Expect(incarnation))
     }
 
-    /// Lets the batch use the disk space that is kept for the next snapshot. Use it only for the few small entries without
+    /// Lets the batch use one more segment when ordinary entries are refused for lack of space. Use it only for the few small entries without
     /// which a node cannot make progress, such as a new leader's empty entry or a membership change.
     pub fn urgent(&mut self) -> &mut Self {
         self.weight.is_urgent = true;
@@ -203,7 +203,7 @@ pub(crate) struct Weight {
     pub(crate) growth: u64,
     /// Payload bytes of the largest record.
     pub(crate) largest: u64,
-    /// Whether it may use the space that is kept for the next snapshot.
+    /// Whether it may use the segment that is kept for urgent batches.
     pub(crate) is_urgent: bool,
 }
 
