@@ -173,7 +173,7 @@ fn a_full_member_keeps_its_state_unless_that_prevents_the_resync() {
             image.files.keys().map(|path| image.read(path).unwrap().len().div_ceil(512) as u64).sum()
         };
         let needed = if is_replaceable { pages(&disks[0]) } else { 0 };
-        disks[1].set_capacity(Some((needed.max(pages(&disks[1])) + 8).try_into().unwrap()));
+        disks[1].set_capacity(Some(needed.max(pages(&disks[1])) + 8));
         let resynced = engine.resync();
         if is_replaceable {
             resynced.unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, GroupId, Position};
@@ -84,7 +84,7 @@ fn a_prune_keeps_recent_points() {
     push_at(&archive, &engine, &PUSHED);
     for (number, age) in [(1, 40), (2, 30), (3, 20), (4, 10)] {
         let point = fs::File::open(home.path().join(format!("points/{number:010}"))).unwrap();
-        point.set_modified(SystemTime::now() - hours(age)).unwrap();
+        point.set_modified(point.metadata().unwrap().modified().unwrap() - hours(age)).unwrap();
     }
     let within = |n| Retention::keep_within(hours(n));
     for (rule, removed) in [

@@ -67,11 +67,13 @@ impl<V: Vfs> World<V> {
         let snapshot = self.state.groups[&step.group()].snapshot.as_ref().expect("the step published one");
         let digest = snapshot.digest.expect("the engine returned it");
         let chunk = snapshot.content.chunks(open_options().chunk_bytes as usize).next_back();
-        let chunk = chunk.filter(|_| step.variant() % 3 == 0);
+        let chunk = chunk.filter(|_| step.variant().is_multiple_of(3));
         let path_of = |chunk| FileName::Chunk(Digest::of(chunk)).path();
         for disk in &self.disks.all {
             match chunk {
-                Some(chunk) if step.variant() % 2 == 0 => must("remove", disk.remove(&path_of(chunk)))?,
+                Some(chunk) if step.variant().is_multiple_of(2) => {
+                    must("remove", disk.remove(&path_of(chunk)))?
+                }
                 // An open does not read chunks, so the first read must find this.
                 Some(chunk) => invert(disk, &path_of(chunk), |bytes| vec![bytes.len() - 1])?,
                 None => invert(disk, &FileName::Manifest(digest).path(), |bytes| vec![bytes.len() / 2])?,

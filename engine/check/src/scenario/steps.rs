@@ -161,7 +161,7 @@ impl<V: Vfs> Session<'_, V> {
     pub(super) fn publish(&mut self, id: GroupId, variant: usize) -> Checked {
         let act = self.own_snapshot(id, variant)?;
         self.write_snapshot(&act)?;
-        if variant % 4 == 0 {
+        if variant.is_multiple_of(4) {
             Ok(())
         } else {
             self.submit(&[Act::new(id, What::Compact(snapshot_of(&act).id.index))])
@@ -176,7 +176,7 @@ impl<V: Vfs> Session<'_, V> {
     /// Removes the group. Some variants create it again, in the same batch or the next.
     pub(super) fn remove(&mut self, id: GroupId, variant: usize) -> Checked {
         let acts = [What::Remove, What::Create(None)].map(|what| Act::new(id, what));
-        self.submit(&acts[..if variant % 3 == 0 { 2 } else { 1 }])?;
+        self.submit(&acts[..if variant.is_multiple_of(3) { 2 } else { 1 }])?;
         if variant % 3 == 1 { self.create(id) } else { Ok(()) }
     }
 
