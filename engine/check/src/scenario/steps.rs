@@ -206,7 +206,7 @@ impl<V: Vfs> Session<'_, V> {
     }
 
     pub(super) fn rewrite(&mut self, variant: usize) -> Checked {
-        if variant % 4 > 0 {
+        if !variant.is_multiple_of(4) {
             self.seal()?;
         }
         let (engine, (entries, bytes)) = (self.engine, self.live());
