@@ -171,7 +171,7 @@ fn check_blocked(image: &Image, lost: &Lost, repair: impl Fn(&Engine<MemVfs>)) {
         let mut to = written(&Backup::of_vfs(MemVfs::from_image(image.clone())).unwrap(), purpose);
         assert_eq!(
             Store::open_read_only_in(to.clone()).unwrap().1.lost,
-            std::slice::from_ref(&lost),
+            std::slice::from_ref(lost),
             "{purpose:?}"
         );
         if purpose == Purpose::Checkpoint {
@@ -179,7 +179,7 @@ fn check_blocked(image: &Image, lost: &Lost, repair: impl Fn(&Engine<MemVfs>)) {
         }
         drop(open(&to));
         let engine = open(&to);
-        assert_eq!(engine.lost(), std::slice::from_ref(&lost), "{purpose:?}");
+        assert_eq!(engine.lost(), std::slice::from_ref(lost), "{purpose:?}");
         assert_eq!(engine.group(GroupId(2)).unwrap().recovering, purpose == Purpose::Replacement);
         repair(&engine);
         assert_eq!(engine.lost(), [], "{purpose:?}");

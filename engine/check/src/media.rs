@@ -119,10 +119,20 @@ impl Known {
         }
         let Some(lost) = first.alarm.filter(|_| !first.outcome.is_wrong()) else { return first.outcome };
         let second = self.open(&mem, proven, first.above, sector.as_deref());
+        // What the first handle's reads found corrupt is lost for the second open too, and nothing else may be new.
+        let is_same = |again: &[Lost]| {
+            let is_known =
+                |found: &Lost| found.group().is_some_and(|group| first.found_by_reads.contains(&group));
+            let others =
+                |all: &[Lost]| all.iter().filter(|found| !is_known(found)).cloned().collect::<Vec<_>>();
+            let mut groups = lost.iter().filter_map(Lost::group);
+            others(again) == others(&lost)
+                && groups.all(|id| again.iter().any(|found| found.group() == Some(id)))
+        };
         match (second.outcome, second.alarm) {
             (Outcome::Silent(text), _) => Outcome::Silent(format!("at the second open: {text}")),
             (Outcome::Refused(text), _) => Outcome::Unhealed(format!("at the second open: {text}")),
-            (_, again) if again.as_ref().unwrap_or(&Vec::new()) != &lost => {
+            (_, again) if !is_same(again.as_deref().unwrap_or_default()) => {
                 Outcome::Silent(format!("lost {lost:?}, and at the second open {again:?}"))
             }
             _ => first.outcome,
@@ -147,7 +157,7 @@ impl Known {
                 let text = e.to_string();
                 let unhealed = sector.is_some_and(|file| !minor(file));
                 let outcome = if unhealed { Outcome::Unhealed(text) } else { Outcome::Refused(text) };
-                return Opened { outcome, alarm: None, above, unknown: None };
+                return Opened { outcome, alarm: None, found_by_reads: Vec::new(), above, unknown: None };
             }
         };
         // Not dropped in a panic: that may panic again.
@@ -159,9 +169,11 @@ impl Known {
             }
             outcome => outcome,
         };
+        let found = engine.lost().into_iter().filter(|lost| !report.lost.contains(lost));
+        let found_by_reads = found.filter_map(|lost| lost.group()).collect();
         drop(ManuallyDrop::into_inner(engine));
         let unknown = Some(report.unknown.clone());
-        Opened { outcome, alarm: report.is_alarm().then_some(report.lost), above, unknown }
+        Opened { outcome, alarm: report.is_alarm().then_some(report.lost), found_by_reads, above, unknown }
     }
 
     /// All that it holds.
@@ -226,6 +238,8 @@ struct Opened {
     outcome: Outcome,
     /// What is lost, if it raised an alarm.
     alarm: Option<Vec<Lost>>,
+    /// The groups in which reads found corruption that the open had not reported.
+    found_by_reads: Vec<GroupId>,
     /// Above which position something may be missing.
     above: Option<Position>,
     /// The files that an open named as not ours; `None` if it refused.

@@ -4,6 +4,7 @@
 //! I do not explore crashes (see the core).
 
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
+use seawall::vfs::{Access, File, Vfs};
 use seawall::{Entry, GroupId, Vote};
 use seawall_format::segment::{is_spare, parse_name};
 
@@ -44,6 +45,7 @@ impl Host {
             self.disk.0.set_capacity(None);
         }
         if salt < 128 && is_tried && self.works() {
+            self.check_spares_have_blocks();
             self.restart_a_full_copy();
             self.open_without_spares();
         }
@@ -119,6 +121,17 @@ impl Host {
         let mut files = self.disk.0.image().files.into_iter();
         if let Some((name, file)) = files.find(|(name, file)| is_spare(name) && file.len < least) {
             self.fault("P37", format!("{name} has {} bytes, and the state needs {least}", file.len));
+        }
+    }
+
+    /// A spare with a hole reserves nothing. A full disk alone may not show that, since entries are refused early.
+    fn check_spares_have_blocks(&mut self) {
+        let mem = MemVfs::from_image(self.disk.0.image());
+        let has_hole =
+            |name: &String| mem.open(name, Access::Read).and_then(|file| file.has_hole()).unwrap_or(false);
+        let mut spares = mem.image().files.into_keys().filter(|name| is_spare(name));
+        if let Some(name) = spares.find(has_hole).filter(|_| !self.faulty) {
+            self.fault("P37", format!("{name} has a hole"));
         }
     }
 
