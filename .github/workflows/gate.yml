@@ -28,4 +28,4 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
       # The oldest Rust that is supported, and a dry run of publishing.
-      - run: tools/dist/crates
+      - run: tools/scripts/check-crates

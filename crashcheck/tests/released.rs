@@ -272,7 +272,7 @@ fn installed(home: &Home) -> Command {
 fn moved_commands_hand_over_to_seawall_check() {
     let home = Home::new();
     let said = home.finish(installed(&home).arg("engine"), 4);
-    assert!(said.contains("cargo install --path engine/check"), "{said}");
+    assert!(said.contains("cargo install --path crashcheck/seawall"), "{said}");
     home.script("data/seawall-check", "echo from the PATH");
     assert_eq!(home.finish(installed(&home).arg("kill"), 0), "from the PATH\n");
 
@@ -313,7 +313,6 @@ fn under_cargo_run_seawall_check_is_built_from_the_checkout() {
     let package = env!("CARGO_MANIFEST_DIR");
     let mut command = Command::new(home.path("release/crashcheck"));
     command.arg("engine").env("CARGO", home.path("cargo")).env("CARGO_MANIFEST_DIR", package);
-    let expected =
-        format!("run --manifest-path {package}/../engine/check/Cargo.toml --profile release -- explore\n");
+    let expected = format!("run --manifest-path {package}/seawall/Cargo.toml --profile release -- explore\n");
     assert_eq!(home.finish(&mut command, 0), expected);
 }

@@ -99,14 +99,14 @@ pub use submit::WriteBatch;
 #[doc = include_str!("../../README.md")]
 struct Readme;
 
-/// The documents, as they stand beside the source.
+/// Pointers to the manual, which is in the `docs` directory of the repository.
 pub mod docs {
-    #[doc = include_str!("../docs/ARCHITECTURE.md")]
+    /// See `docs/design/architecture.md`.
     pub mod architecture {}
-    #[doc = include_str!("../docs/FORMAT.md")]
+    /// See `docs/design/format.md`.
     pub mod format {}
-    #[doc = include_str!("../docs/GLOSSARY.md")]
+    /// See `docs/guide/concepts.md`.
     pub mod glossary {}
-    #[doc = include_str!("../docs/MODEL.md")]
+    /// See `docs/design/fault-model.md`.
     pub mod model {}
 }

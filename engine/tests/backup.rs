@@ -1,4 +1,4 @@
-//! Checkpoints on a real file system, which alone has hard links and writers that do not wait. Crashes are the checker's, and `engine/check/links`'.
+//! Checkpoints on a real file system, which alone has hard links and writers that do not wait. Crashes are the checker's, and `tools/scripts/test-linked-checkpoint`'.
 
 #[path = "shared/told.rs"]
 mod told;

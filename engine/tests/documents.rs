@@ -66,9 +66,10 @@ fn sources(dir: &str) -> String {
 #[test]
 fn what_is_said_to_show_a_row_of_the_model_is_there() {
     let model =
-        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/MODEL.md")).expect("the model");
+        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/design/fault-model.md"))
+            .expect("the model");
     let (_, table) = model.split_once("| shown by |").expect("the table of what a look finds");
-    let (tests, scoreboard) = (sources("tests"), sources("check/src"));
+    let (tests, scoreboard) = (sources("tests"), sources("../crashcheck/seawall/src"));
     let mut rows = 0;
     for row in table.lines().skip(2).take_while(|line| line.starts_with('|')) {
         let by = row.trim_end_matches('|').rsplit('|').next().expect("a last column").trim();
@@ -84,8 +85,9 @@ fn what_is_said_to_show_a_row_of_the_model_is_there() {
 
 #[test]
 fn the_failure_table_names_rows_of_the_scoreboard() {
-    let scoreboard = sources("check/src");
-    let table = include_str!("../book/operator/failures.md").lines().filter(|line| line.starts_with('|'));
+    let scoreboard = sources("../crashcheck/seawall/src");
+    let table =
+        include_str!("../../docs/operations/failures.md").lines().filter(|line| line.starts_with('|'));
     let rows: Vec<&str> = table.skip(2).filter_map(|row| row.rsplit('|').nth(1)).map(str::trim).collect();
     assert!(rows.len() > 10, "the table was found");
     for row in rows {

@@ -64,7 +64,7 @@ fn golden_dir() -> PathBuf {
 }
 
 fn format_md() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/FORMAT.md")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/design/format.md")
 }
 
 fn blessing() -> bool {

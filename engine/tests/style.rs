@@ -312,7 +312,7 @@ const RULES: &[Rule] = &[
         within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
         except: &[
             "engine/src/vfs.rs",
-            "engine/check/src/planted.rs",
+            "crashcheck/seawall/src/planted.rs",
             "engine/src/snapshot/tests/bugs.rs",
             "engine/tests/schedules.rs",
         ],
@@ -492,7 +492,7 @@ fn words_stand_where_they_may() {
 #[test]
 fn the_oracle_knows_plain_types_only() {
     let sources = sources();
-    let oracle = sources.iter().find(|source| source.path == "engine/check/src/oracle.rs");
+    let oracle = sources.iter().find(|source| source.path == "crashcheck/seawall/src/oracle.rs");
     let oracle = oracle.expect("the oracle has a file of its own");
     let uses: Vec<&str> = oracle.code.split("seawall").skip(1).collect();
     assert!(!uses.is_empty(), "the oracle uses the engine's types");

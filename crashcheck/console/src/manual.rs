@@ -1,7 +1,7 @@
 //! What a command says of itself: examples in its help, man pages and completions.
 //!
 //! I own the form of a file of examples: a line `[PROGRAM]` or `[PROGRAM SUBCOMMAND]`, then the lines that its help
-//! begins with, then an empty one. All else comes from the definition of the command line. `tools/try-pages` runs the
+//! begins with, then an empty one. All else comes from the definition of the command line. `tools/scripts/test-documented-commands` runs the
 //! examples.
 
 use std::fs;

@@ -127,7 +127,7 @@ pub(super) fn hand_over(words: &[OsString]) -> anyhow::Result<Exit> {
     }
     Err(Missing(format!(
         "this command has moved to {PROGRAM}, which is neither next to crashcheck nor on the PATH: run \
-         `cargo install --path engine/check` in a checkout of seawall, then try again"
+         `cargo install --path crashcheck/seawall` in a checkout of seawall, then try again"
     ))
     .into())
 }
@@ -136,8 +136,7 @@ pub(super) fn hand_over(words: &[OsString]) -> anyhow::Result<Exit> {
 /// A binary that is already there may be older than the source, and would give a verdict on another engine.
 fn cargo_run(this: &Path) -> Option<Command> {
     let package = env::var_os("CARGO_MANIFEST_DIR").filter(|dir| dir == env!("CARGO_MANIFEST_DIR"))?;
-    let manifest =
-        Some(Path::new(&package).join("../engine/check/Cargo.toml")).filter(|path| path.is_file())?;
+    let manifest = Some(Path::new(&package).join("seawall/Cargo.toml")).filter(|path| path.is_file())?;
     let profile = this.parent()?.file_name()?;
     let mut cargo = Command::new(env::var_os("CARGO")?);
     cargo.args(["run", "--manifest-path"]).arg(manifest);

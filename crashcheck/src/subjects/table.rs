@@ -434,8 +434,10 @@ mod tests {
     #[test]
     fn the_document_says_what_the_manifest_does() {
         let subjects = manifest(include_str!("../../subjects/subjects.json")).expect("a manifest");
-        let mut rows: Vec<&str> =
-            include_str!("../../docs/SUBJECTS.md").lines().filter(|line| line.starts_with("| `")).collect();
+        let mut rows: Vec<&str> = include_str!("../../../docs/crashcheck/tested-systems.md")
+            .lines()
+            .filter(|line| line.starts_with("| `"))
+            .collect();
         for Subject { name, expected, causes, passes_under, quick, npm, pip, .. } in &subjects {
             let mut verdict = expected.verdict().name().to_owned();
             if !passes_under.is_empty() {

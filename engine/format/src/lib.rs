@@ -5,7 +5,7 @@
 //! running store and no switch of a test can be named here.
 //!
 //! Readers of unchecked bytes give nothing away: what a decoder returns holds. The document of the format is
-//! `engine/docs/FORMAT.md`; a test compares its tables with the layouts.
+//! `docs/design/format.md`; a test compares its tables with the layouts.
 #![deny(missing_docs)]
 
 pub mod checksum;

@@ -73,7 +73,10 @@ impl Libraries {
             }
             let kept = fs::read_to_string(&file).unwrap_or_default();
             if kept != *now {
-                faults.push(format!("{} is out of date: run `tools/api/run --update`", file.display()));
+                faults.push(format!(
+                    "{} is out of date: run `tools/scripts/check-api --update`",
+                    file.display()
+                ));
                 faults.extend(only_in(&kept, now).map(|line| format!("- {line}")));
                 faults.extend(only_in(now, &kept).map(|line| format!("+ {line}")));
             }

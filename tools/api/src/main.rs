@@ -25,7 +25,7 @@ mod runs;
 /// Differences from a release that were reviewed and accepted, as this program prints them.
 const ACCEPTED: &str = "tools/api/accepted.txt";
 
-/// Compares the public interface with the releases in tools/releases.txt. Start it with `tools/api/run`.
+/// Compares the public interface with the releases in tools/releases.txt. Start it with `tools/scripts/check-api`.
 #[derive(Parser)]
 struct Cli {
     /// Rewrite tools/api/listings

@@ -20,7 +20,11 @@ pub(crate) struct Programs {
 impl Programs {
     pub(crate) fn new(dir: &Path, names: &[String]) -> Result<Self> {
         for name in names {
-            ensure!(dir.join(name).is_file(), "{name} is not in {}: use tools/api/run", dir.display());
+            ensure!(
+                dir.join(name).is_file(),
+                "{name} is not in {}: use tools/scripts/check-api",
+                dir.display()
+            );
         }
         let others = env::var_os("PATH").unwrap_or_default();
         let dirs = std::iter::once(std::path::absolute(dir)?).chain(env::split_paths(&others));

@@ -78,7 +78,7 @@ fn kill(dir: &Path, place: &str, after_push: bool, delay: Duration) -> Result<Ve
 }
 
 fn round_trip(place: &str, kills: u32, seed: u64) -> Result<()> {
-    println!("{place}: again by `engine/archive/round-trip {kills} {seed}`");
+    println!("{place}: again by `tools/scripts/test-archive-round-trip {kills} {seed}`");
     let (home, begun, mut random) = (tempfile::tempdir()?, Instant::now(), fastrand::Rng::with_seed(seed));
     let (dir, archive, mut pushed) = (home.path().join("store"), Archive::create(place)?, Vec::new());
     Engine::create(&dir, &HISTORY.create_options(1))?;

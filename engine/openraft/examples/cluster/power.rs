@@ -1,5 +1,5 @@
 //! The cluster as a subject of `crashcheck mount`: it is made once, writes until the power fails, and is asked for all
-//! that its client was promised. `crashcheck/power-loss/try` runs it.
+//! that its client was promised. `tools/scripts/test-quorum-power-loss` runs it.
 
 use std::path::Path;
 use std::{env, fs};

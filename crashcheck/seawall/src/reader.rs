@@ -1,0 +1,171 @@
+//! Two readers of the format, written apart, asked about the same bytes.
+//!
+//! I own the comparison: the engine's own readers here, and the one in `crashcheck/seawall/reader`, which was written
+//! in another language from FORMAT.md, answer each case with a line of text, and the lines must be equal. (R1)
+//! A disagreement is a bug in one of the readers or in the document; none is excused. (R2) A case is known by
+//! the seed and its number, so that it can be shown again. (R3) Bugs planted in the engine's readers must show
+//! as disagreements, or nothing is concluded. I do not judge what an answer means.
+
+mod answer;
+mod bases;
+mod cases;
+mod control;
+mod damage;
+mod pipe;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::{ControlFlow, Range};
+use std::sync::Mutex;
+use std::time::Instant;
+
+use crashcheck_core::pool::pool;
+use seawall::vfs::mem::MemVfs;
+use serde::Serialize;
+
+use bases::Bases;
+use cases::{Ask, Case};
+use pipe::Reader;
+
+use super::planted::PlantedVfs;
+use super::quiet_result;
+use super::tally::{Piece, Tally, seconds};
+
+/// What is counted: the cases, those on which both agreed and did not, those for which the second reader lacks zstd, and
+/// panics of the engine; and the seed.
+const COUNTED: &str = "cases agreed disagreed undecided panics seed";
+
+/// What came of it.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Counts {
+    /// The cases, what became of them, and the first few disagreements.
+    #[serde(flatten)]
+    pub tally: Tally,
+    /// Cases of each kind.
+    pub kinds: BTreeMap<&'static str, u64>,
+    /// What the answers about whole directories amount to.
+    pub answers: BTreeMap<String, u64>,
+    /// The planted bugs of the engine's readers that these cases tell apart, each by the first case that does.
+    pub controls: BTreeMap<&'static str, u64>,
+}
+
+/// Cases that are sent at once.
+const BATCH: usize = 256;
+
+/// A case, the engine's answer and the second reader's.
+type Answered = (u64, Case, String, String);
+
+impl Counts {
+    fn note(&mut self, (number, case, ours, theirs): Answered) {
+        let panicked = ours.starts_with("panic");
+        self.tally["cases"] += 1;
+        self.tally["panics"] += u64::from(panicked);
+        *self.kinds.entry(case.kind).or_default() += 1;
+        if matches!(case.ask, Ask::Directory) {
+            *self.answers.entry(amount(&ours)).or_default() += 1;
+        }
+        if ours == theirs {
+            self.tally["agreed"] += 1;
+        } else if theirs.contains("packed") && !panicked {
+            self.tally["undecided"] += 1;
+        } else {
+            let (kind, seed) = (case.kind, self.tally["seed"]);
+            self.tally.wrong(
+                "disagreed",
+                format!(
+                    "{kind}: replay with `seawall-check second-reader --cases 1 --resume {number} --seed {seed}`\n  \
+                     engine: {ours}\n  reader: {theirs}"
+                ),
+            );
+        }
+    }
+}
+
+/// What a directory's answer amounts to.
+fn amount(answer: &str) -> String {
+    match answer {
+        _ if answer.starts_with("panic") => "panic".into(),
+        _ if answer.starts_with("refused") => answer.split(' ').take(2).collect::<Vec<_>>().join(" "),
+        _ if !answer.contains(" lost [] ") => "open, something lost".into(),
+        _ if !answer.contains(" repaired [] ") => "open, something made good".into(),
+        _ => "open, nothing said".into(),
+    }
+}
+
+/// Asks both readers about a piece of the cases of a seed, `cases` at most. Each thread has a process of the second
+/// reader. `progress` hears what came of the cases that are done.
+///
+/// # Errors
+/// If the second reader cannot be started, or ends; if a bug planted in the engine's readers goes unseen.
+pub fn run(
+    cases: u64,
+    seed: u64,
+    piece: &Piece,
+    mut progress: impl FnMut(&Tally) + Send,
+) -> Result<Counts, String> {
+    let begun = Instant::now();
+    let bases = Bases::make(seed)?;
+    let controls = if cases < control::LEAST { BTreeMap::new() } else { control::run(seed, &bases)? };
+    let mut counts =
+        Counts { tally: Tally::of(COUNTED), kinds: BTreeMap::new(), answers: BTreeMap::new(), controls };
+    counts.tally["seed"] = seed;
+    // A reader is used by one thread at a time.
+    let idle: Mutex<Vec<Reader>> = Mutex::default();
+    let end = piece.first + cases;
+    let one = |from: u64| {
+        let waiting = idle.lock().expect("no panic under the lock").pop();
+        let mut reader = waiting.map_or_else(|| Reader::start(&bases), Ok)?;
+        let answered = batch(&bases, &mut reader, seed, from..end.min(from + BATCH as u64))?;
+        idle.lock().expect("no panic under the lock").push(reader);
+        Ok(answered)
+    };
+    let mut failed: io::Result<()> = Ok(());
+    let batches = (piece.first..end).step_by(BATCH);
+    let each = |_, from, _: &_| Some(one(from));
+    pool(piece.jobs, 0, batches, piece.limit, each, |_, answered| match answered {
+        Ok(answered) => {
+            answered.into_iter().for_each(|one| counts.note(one));
+            progress(&counts.tally);
+            ControlFlow::Continue(())
+        }
+        Err(e) => {
+            failed = Err(e);
+            ControlFlow::Break(())
+        }
+    });
+    failed.map_err(|e| unavailable(&e))?;
+    counts.tally.seconds = seconds(begun, 10.0);
+    Ok(counts)
+}
+
+fn unavailable(e: &io::Error) -> String {
+    format!("the second reader (python3 with crashcheck/seawall/reader/serve.py): {e}")
+}
+
+/// Asks both readers about the cases of these numbers, at the same time.
+fn batch(bases: &Bases, reader: &mut Reader, seed: u64, numbers: Range<u64>) -> io::Result<Vec<Answered>> {
+    let cases: Vec<Case> = numbers.clone().map(|number| cases::make(bases, seed, number)).collect();
+    reader.ask(bases, &cases)?;
+    let ours: Vec<String> = cases.iter().map(|case| answer_of(bases, case)).collect();
+    let theirs = reader.answers(cases.len())?;
+    let all = numbers.zip(cases).zip(ours).zip(theirs);
+    Ok(all.map(|(((number, case), ours), theirs)| (number, case, ours, theirs)).collect())
+}
+
+/// The engine's answer, over a disk that may have a bug planted.
+fn answer_of(bases: &Bases, case: &Case) -> String {
+    let shape = &bases.shapes[case.base];
+    let disk = || PlantedVfs(MemVfs::from_image(case.image.clone()));
+    let answer = || match &case.ask {
+        Ask::Directory => answer::store(disk()),
+        Ask::Segment(name) => answer::segment(&disk(), name, shape),
+        Ask::Identity => answer::identity(&disk()),
+        Ask::HighWater => answer::high_water(&disk(), &shape.identity.store),
+        Ask::Evidence => answer::events(&disk(), &shape.identity.store),
+        Ask::Snapshot(digest) => answer::snapshot(&disk(), shape, *digest),
+        Ask::Frame { place, at, bytes } => answer::frame(bytes, place, *at),
+        Ask::State(bytes) => answer::coded_state(bytes),
+        Ask::Items { bytes, is_echo } => answer::directory(bytes, *is_echo),
+    };
+    quiet_result(answer).unwrap_or_else(|panic| format!("panic: {panic}"))
+}

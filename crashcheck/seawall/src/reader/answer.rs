@@ -1,0 +1,368 @@
+//! What the engine says of given bytes, as the line of text that the second reader writes too.
+//!
+//! I own the words and their order, which are those of `crashcheck/seawall/reader/answer.py`, and nothing of what
+//! they mean: every fact comes from the engine's own readers. A panic is an answer.
+
+use std::fmt::Write as _;
+use std::io::Read as _;
+
+use seawall::internals::{
+    Scan, SegmentFact, look, read_evidence, read_high_water, read_identity, verify_snapshot,
+};
+use seawall::vfs::{Access, Vfs};
+use seawall::{
+    Digest, EntryKind, Error, GroupId, GroupStatus, Index, Lost, Position, RecoveryReport, SnapshotFault,
+    SnapshotOwner, SnapshotPointer, SnapshotReader, Store, Tail, Vote,
+};
+use seawall_format::evidence::Act;
+use seawall_format::frame::{self, Place, Probe};
+use seawall_format::record::{self, Item, Name};
+use seawall_format::segment::{self, HeaderFact, Trailer};
+use seawall_format::state::{self, Groups};
+use seawall_format::types::Shape;
+use seawall_format::{checksum, identity};
+
+use crate::list;
+use crate::planted::PlantedVfs;
+
+/// Of a group, this many entries are read at most.
+const MOST_ENTRIES: u64 = 512;
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+/// Bytes as a directory or an echo.
+pub(super) fn directory(bytes: &[u8], is_echo: bool) -> String {
+    record::take_items(bytes, is_echo).map_or_else(|| "none".into(), |found| items(&found))
+}
+
+fn items(all: &[Item]) -> String {
+    format!("{{{}}}", list(all, " ", item))
+}
+
+fn item(item: &Item) -> String {
+    let sizes = list(&item.sizes, ",", |(len, sum)| format!("{len}:{sum:x}"));
+    format!("{}x{}[{sizes}]", name(&item.name), item.count)
+}
+
+fn name(n: &Name) -> String {
+    let (kind, leader) = (n.kind as u8, hex(n.leader.as_bytes()));
+    format!("{kind}.{}.{}.{}.{}.{leader}", n.group, n.incarnation, n.id.index, n.id.term)
+}
+
+/// Bytes as a state.
+pub(super) fn coded_state(bytes: &[u8]) -> String {
+    groups(state::decode(bytes).as_ref())
+}
+
+fn groups(all: Option<&Groups>) -> String {
+    let Some(all) = all else { return "none".into() };
+    let one = |(id, g): (&GroupId, &state::Group)| {
+        let vote = g.vote.as_ref().map(|(p, v)| format!("{p}:{}", vote_text(v)));
+        let snapshot = g.snapshot.as_ref().map(|(p, s)| format!("{p}:{}", pointer_text(s)));
+        let dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
+        let (vote, snapshot) = (dash(vote), dash(snapshot));
+        format!("{id}={} {} {} {} {vote} {snapshot}", g.incarnation, g.purged, g.last, g.commit)
+    };
+    format!("{{{}}}", list(all, "; ", one))
+}
+
+fn vote_text(vote: &Vote) -> String {
+    format!("{}.{}.{}", vote.key.term, vote.key.rank, hex(&vote.data))
+}
+
+fn pointer_text(pointer: &SnapshotPointer) -> String {
+    let owner = if pointer.owner == SnapshotOwner::Owned { 1 } else { 2 };
+    format!("{}.{}.{owner}.{}", pointer.id.index, pointer.id.term, pointer.digest)
+}
+
+/// Bytes as a frame that stands at `at`.
+pub(super) fn frame(bytes: &[u8], place: &Place, at: u32) -> String {
+    let Probe::Frame(h) = frame::probe(bytes, place, at) else { return "none".into() };
+    let salt = place.salt();
+    let (grade, items_, whole) = match frame::open(bytes, &h, salt) {
+        Ok(frame) => ("whole", frame.items.clone(), Some(frame)),
+        Err(bad) => match bad.hollow {
+            Some(frame) => ("hollow", bad.items, Some(*frame)),
+            None if bad.what.starts_with("the directory") || bad.what.starts_with("the echo") => {
+                ("nameless", bad.items, None)
+            }
+            None if bad.what.contains("cut short") => ("nameless", bad.items, None),
+            None => ("named", bad.items, None),
+        },
+    };
+    let frame::Header { offset, frame_len, directory_len, echo_len, payload_len, records, twin, .. } = &*h;
+    let frame::Header { content_crc, first, mark, chain, .. } = &*h;
+    let (kind, is_twin, after) = (h.kind as u8, u8::from(h.is_twin), h.chain_after());
+    let mut text = format!(
+        "{offset} {kind} {is_twin} {frame_len} {directory_len} {echo_len} {payload_len} {records} {twin} \
+         {content_crc:x} {first} {mark} {chain:x} {after:x} {grade} {}",
+        items(&items_)
+    );
+    if let Some(frame) = whole {
+        let start = frame.payload_offset - h.offset;
+        let payload = &bytes[start as usize..(start + h.payload_len) as usize];
+        let names = frame.items.iter().flat_map(|i| (0..i.count).map(|n| i.name.at(n)));
+        let bad = frame::bad_payloads(&frame.items, payload, salt);
+        let bad: Vec<usize> =
+            names.enumerate().filter(|(_, name)| bad.contains(name)).map(|(n, _)| n).collect();
+        let _ = write!(text, " {} bad {bad:?}", items(&frame.echo));
+    }
+    text
+}
+
+/// The identity file.
+pub(super) fn identity(vfs: &PlantedVfs) -> String {
+    let file = vfs.open(identity::NAME, Access::Read).expect("the case has the file");
+    match read_identity::<PlantedVfs>(&file) {
+        Ok(found) => {
+            let (s, i) = (found.shape, found.shape.identity);
+            let mend = u8::from(found.mend.is_some());
+            format!("{} {} {} {} {} {mend}", s.unit, s.size, i.cluster, i.node, hex(&i.store))
+        }
+        Err(e) => refusal(&e),
+    }
+}
+
+fn refusal(error: &Error) -> String {
+    let word = match error {
+        Error::UnsupportedVersion { .. } => "newer",
+        Error::UnsupportedFeature { .. } => "features",
+        Error::NotAStore { .. } | Error::WrongIdentity { .. } => "foreign",
+        Error::CreationIncomplete => "unfinished",
+        Error::Damaged { .. } => "damaged",
+        Error::Corrupt { .. } => "corrupt",
+        Error::Io { source, .. } if source.kind() == std::io::ErrorKind::InvalidData => "unparsed",
+        other => return format!("{other:?}"),
+    };
+    word.into()
+}
+
+/// The high-water file.
+pub(super) fn high_water(vfs: &PlantedVfs, store: &[u8; 16]) -> String {
+    match read_high_water(vfs, store) {
+        Ok(Some(high)) => {
+            format!("{} {} {} {}", high.epoch, high.segment, high.position, high.evidence)
+        }
+        Ok(None) => "none".into(),
+        Err(e) => format!("{e:?}"),
+    }
+}
+
+/// The evidence file.
+pub(super) fn events(vfs: &PlantedVfs, store: &[u8; 16]) -> String {
+    let found = match read_evidence(vfs, store) {
+        Ok(found) if found.missing => return "missing".into(),
+        Ok(found) => found,
+        Err(e) => return format!("{e:?}"),
+    };
+    let noted = list(&found.events, ", ", |n| {
+        let (e, sum) = (&n.event, checksum::crc(0, n.event.text.as_bytes()));
+        let act = Act::ALL.iter().position(|act| *act == e.act).map_or(0, |at| at + 1);
+        let bytes = format!("{}..{}", e.bytes.start, e.bytes.end);
+        format!("{} {} {act} {bytes} {} {} {} {sum:x}", n.sequence, n.epoch, e.group, e.index, e.position)
+    });
+    format!("[{noted}] gone {:?} half {:?}", found.gone, found.half)
+}
+
+/// One segment file.
+pub(super) fn segment(vfs: &PlantedVfs, name: &str, shape: &Shape) -> String {
+    let id = segment::parse_name(name).expect("the case names a segment");
+    let file = vfs.open(name, Access::Read).expect("the case has the segment");
+    let looked = look::<PlantedVfs>(&file, id, shape, Position(0), false).and_then(|mut fact| {
+        let text = ends(&fact, &file)?;
+        let scan =
+            fact.scan.take().map_or_else(|| fact.walk::<PlantedVfs>(&file, shape), |scan| Ok(Some(scan)));
+        Ok((text, scan?))
+    });
+    match looked {
+        Ok((text, Some(scan))) => format!("{text} walk {}", walk(&scan)),
+        Ok((text, None)) => format!("{text} no walk"),
+        Err(e) => format!("refused {}", refusal(&e)),
+    }
+}
+
+fn ends(fact: &SegmentFact, file: &<PlantedVfs as Vfs>::File) -> seawall::Result<String> {
+    let mut text = match &fact.header {
+        HeaderFact::Ours(h) => format!("ours {}", header(h)),
+        HeaderFact::Recycled(from) => format!("recycled {from}"),
+        HeaderFact::Blank => "blank".into(),
+        HeaderFact::Damaged => "damaged".into(),
+        HeaderFact::Foreign(_) | HeaderFact::Newer(_) => unreachable!("a look refuses it"),
+    };
+    if let Some(footer) = &fact.footer {
+        let runs = list(&footer.runs, "; ", |run| format!("{}x{}+{}", name(&run.name), run.count, run.start));
+        let table = u8::from(fact.footer_fault(file)? != Some("the entry table is damaged"));
+        let state = groups(fact.sealed_state(file)?.as_ref());
+        let Trailer { seal, next, position, chain, cut, footer, entries, lost, .. } = footer.trailer;
+        let _ = write!(
+            text,
+            " sealed {} {next} {position} {chain:x} {cut} {footer} {entries} {lost} table {table} runs [{runs}] \
+             state {state}",
+            seal as u32
+        );
+    } else if let Some(trailer) = &fact.bad_footer {
+        let _ = write!(text, " bad footer {}", trailer.seal as u32);
+    }
+    Ok(text)
+}
+
+fn header(h: &segment::Header) -> String {
+    format!("{} {} {} {:x} {}", h.epoch, h.previous, h.cut, h.chain, h.recovered_to)
+}
+
+fn walk(scan: &Scan) -> String {
+    let checkpoint = scan.checkpoint.as_ref().map_or_else(
+        || "-".to_owned(),
+        |c| format!("{} {} {}", c.previous, c.recovered_to, groups(Some(&c.groups))),
+    );
+    let place = |h: &frame::Header| format!("{}:{}+{}", h.offset, h.first, h.records);
+    let walked = list(&scan.frames, ",", |f| place(&f.header));
+    let later = list(&scan.later, ",", |l| {
+        let names = if l.items.is_empty() { "x" } else { "n" };
+        format!("{}{}", place(&l.header), if l.whole { "w" } else { names })
+    });
+    let broken = scan.broken.as_ref().map_or_else(|| "-".to_owned(), |b| items(&b.items));
+    let hollow: Vec<_> = scan.hollow.iter().map(|hollow| hollow.frame).collect();
+    let (good, header, mark) = (u8::from(scan.header_good), header(&scan.header), scan.mark());
+    let (observed, complete, live) =
+        (scan.observed(), u8::from(scan.is_complete()), u8::from(scan.was_live()));
+    let Scan { offset, position, chain, from_twin, .. } = scan;
+    let rebuilt: Vec<_> = scan.rebuilt.iter().map(|part| part.start).collect();
+    format!(
+        "{good} {header} checkpoint {checkpoint} frames [{walked}] end {offset} {position} {chain:x} hollow {hollow:?} \
+         twins {from_twin:?} rebuilt {rebuilt:?} later [{later}] broken {broken} mark {mark} observed {observed} \
+         complete {complete} live {live}"
+    )
+}
+
+/// One owned snapshot: its manifest, and what is wrong with which chunk.
+pub(super) fn snapshot(vfs: &PlantedVfs, shape: &Shape, digest: Digest) -> String {
+    match SnapshotReader::open(vfs, &shape.identity, digest) {
+        Ok(reader) => {
+            let bad = list(verify_snapshot(vfs, &shape.identity, digest), ", ", |fault| {
+                let name = fault.file().trim_start_matches("snapshots/");
+                format!("{} {}", &name[..8], fault_text(&fault))
+            });
+            let (group, incarnation, id) = (reader.group(), reader.incarnation(), reader.id());
+            let (len, sum) = (reader.len(), checksum::crc(0, reader.membership()));
+            format!("{group} {incarnation} {id} {len} {sum:x} {} bad [{bad}]", reader.chunks().len())
+        }
+        Err(fault) => fault_text(&fault).into(),
+    }
+}
+
+fn fault_text(fault: &SnapshotFault) -> &'static str {
+    match fault {
+        SnapshotFault::Missing { .. } => "missing",
+        SnapshotFault::NotOurs { .. } => "not ours",
+        SnapshotFault::Unsupported { .. } => "newer",
+        SnapshotFault::Foreign { .. } => "foreign",
+        SnapshotFault::Corrupt { .. } => "corrupt",
+        _ => "unreadable",
+    }
+}
+
+/// A whole directory, looked at.
+pub(super) fn store(vfs: PlantedVfs) -> String {
+    match Store::open_read_only_in(vfs) {
+        Ok((store, report)) => {
+            let mut text = report_text(&report);
+            for id in store.groups() {
+                let status = store.group(id).expect("it is one of the groups");
+                let _ = write!(text, " | {}", group(&store, id, &status));
+            }
+            text
+        }
+        Err(Error::Corrupt { report }) => format!("refused corrupt {}", losses(&report.lost)),
+        Err(e) => format!("refused {} []", refusal(&e)),
+    }
+}
+
+fn report_text(report: &RecoveryReport) -> String {
+    let tail = match report.tail {
+        // The second reader has one word for both.
+        Tail::Sealed | Tail::Ended => "sealed",
+        Tail::Whole => "whole",
+        Tail::Torn => "torn",
+    };
+    let maybe = report.maybe_acked.map_or("-".into(), |m| format!("{}..{}", m.above, m.observed));
+    let mut repaired: Vec<String> =
+        report.repaired.iter().map(|r| format!("{} {}", r.file, made_good(r.what))).collect();
+    repaired.sort();
+    let (clean, lost) = (u8::from(report.clean), losses(&report.lost));
+    let (repaired, unknown) = (repaired.join(", "), report.unknown.join(", "));
+    format!(
+        "epoch {} clean {clean} {tail} at {} maybe {maybe} lost {lost} repaired [{repaired}] unknown [{unknown}]",
+        report.epoch, report.position
+    )
+}
+
+fn made_good(what: &'static str) -> &'static str {
+    match what {
+        "the footer, from the segment's frames" => "footer",
+        "the header, from the checkpoint" => "header",
+        "the checkpoint, from its twin" => "checkpoint",
+        "a part of the checkpoint, from the others" => "part",
+        "a batch, from its twin" => "batch",
+        "a batch's padding, which holds nothing" => "padding",
+        "both slots, from the log" => "slots",
+        "the file, empty: its events are gone" => "empty",
+        "the chain, from what is left: events are gone" => "chain",
+        "a copy of an event, from the other" => "copy",
+        other => other,
+    }
+}
+
+fn losses(lost: &[Lost]) -> String {
+    let one = |lost: &Lost| match lost {
+        Lost::Entries { group, from, to, term } => {
+            format!("entries {group} {from} {to} {}", term.map_or("-".into(), |t| t.to_string()))
+        }
+        Lost::Vote { group } => format!("vote {group}"),
+        Lost::Truncate { group, from } => format!("truncate {group} {from}"),
+        Lost::Purge { group, to } => format!("purge {group} {to}"),
+        Lost::Commit { group, index } => format!("commit {group} {index}"),
+        Lost::SnapshotPointer { group, index } => format!("snapshot {group} {index}"),
+        Lost::GroupEvent { group } => format!("event {group}"),
+        Lost::Unnamed { from, to } => format!("unnamed {from} {to}"),
+        Lost::Unsound { position, group } => format!("unsound {position} {group}"),
+        Lost::State { segment } => format!("state {segment}"),
+        Lost::File { name } => format!("file {name}"),
+    };
+    format!("[{}]", list(lost, ", ", one))
+}
+
+fn group(store: &Store<PlantedVfs>, id: GroupId, g: &GroupStatus) -> String {
+    let vote = g.vote.as_ref().map_or("-".into(), vote_text);
+    let snapshot = g.snapshot.as_ref().map_or("-".into(), pointer_text);
+    let first = g.first.0;
+    let read = list(first..(g.last.index.0 + 1).min(first + MOST_ENTRIES), " ", |index| {
+        let read = store.read(id, Index(index)..Index(index + 1), u64::MAX);
+        read.map_or("?".into(), |entries| {
+            let [e] = &entries[..] else { return format!("{} entries", entries.len()) };
+            let kind = if e.kind == EntryKind::Membership { "m" } else { "c" };
+            let (leader, sum) = (hex(e.leader.as_bytes()), checksum::crc(0, &e.data));
+            format!("{}{kind}{leader}:{}:{sum:x}", e.id.term, e.data.len())
+        })
+    });
+    let mut text =
+        format!("{id}={} {} {} {} {vote} {snapshot} [{read}]", g.incarnation, g.purged, g.last, g.commit);
+    if g.snapshot.is_some_and(|s| s.owner == SnapshotOwner::Owned) {
+        let _ = write!(text, " {}", content(store, id).unwrap_or_else(|| "unread".into()));
+    }
+    text
+}
+
+/// The bytes of an owned snapshot: length and checksum.
+fn content(store: &Store<PlantedVfs>, id: GroupId) -> Option<String> {
+    let mut reader = store.snapshot_reader(id).ok()?;
+    let mut raw = Vec::new();
+    reader.read_to_end(&mut raw).ok()?;
+    let members = checksum::crc(0, reader.membership());
+    Some(format!("{} {members:x} {}:{:x}", reader.id(), raw.len(), checksum::crc(0, &raw)))
+}

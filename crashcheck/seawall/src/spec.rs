@@ -1,0 +1,154 @@
+//! Traces of the engine as data for the specification.
+//!
+//! I own which runs become traces, the modules that hold them, and the ways in which a trace is made wrong.
+//! (S1) A module has at most `BATCH` traces, so that one run of the model checker takes many. (S2) Each
+//! trace has a wrong twin, which no behaviour of the specification leaves. I do not know what the
+//! specification says (see `crashcheck/seawall/tla/SeawallTrace.tla`), nor what an operation stands for (see
+//! `translate`).
+
+mod event;
+mod translate;
+mod wrong;
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::Instant;
+
+use super::execute::execute;
+use super::generate::{Plan, Random, Sequence};
+use super::list;
+use super::step::{Kind, Step};
+use super::tally::{Tally, seconds};
+use event::Event;
+use translate::{Recording, translate};
+use wrong::spoil;
+
+/// Traces in a module.
+const BATCH: usize = 500;
+/// A longer trace is left to the simulator.
+const LONGEST: usize = 160;
+
+/// What is counted: traces that must be accepted, as many as must be refused, and what is in them.
+const COUNTED: &str = "traces events frames restarts rotations";
+
+/// Runs sequences without injected errors until there are `count` traces, and writes them into modules
+/// below `dir`: `accept-0`, `refuse-0` and so on.
+///
+/// # Errors
+/// Of writing, and of a run that cannot be told as a trace.
+pub fn write(seed: u64, count: u64, dir: &Path) -> io::Result<Tally> {
+    let (begun, mut written) = (Instant::now(), Tally::of(COUNTED));
+    let mut random = Random::new(seed);
+    let mut batch = Vec::new();
+    for sequence in sequences(seed) {
+        let recording = translate(&execute(&sequence)).map_err(io::Error::other)?;
+        if recording.events.len() > LONGEST {
+            continue;
+        }
+        written.add(counted(&recording));
+        batch.push(recording);
+        if batch.len() == BATCH || written["traces"] == count {
+            let number = (written["traces"] - 1) / BATCH as u64;
+            let wrong: Vec<Recording> = batch.iter().map(|r| spoil(r, &mut random).1).collect();
+            save(&dir.join(format!("accept-{number}")), &batch)?;
+            save(&dir.join(format!("refuse-{number}")), &wrong)?;
+            batch.clear();
+        }
+        if written["traces"] == count {
+            break;
+        }
+    }
+    written.seconds = seconds(begun, 10.0);
+    Ok(written)
+}
+
+/// Every sequence of a campaign that injects no error and does not merge, from the creation of the store on; TLC counts to 2^31 only.
+fn sequences(seed: u64) -> impl Iterator<Item = Sequence> {
+    let plan = Plan::new(seed, 2, 2);
+    let all = (0..).map(move |number| plan.sequence(number));
+    let is_sound = |step: &Step| {
+        !step.kind.is_fault()
+            && step.kind.weight() > 0
+            && ![Kind::End, Kind::Rot, Kind::Merge].contains(&step.kind)
+    };
+    let sound = all.filter(move |s| s.steps.iter().all(is_sound));
+    sound.map(|s| Sequence { from_nothing: true, unit: 512, prefix_known: false, ..s })
+}
+
+fn counted(recording: &Recording) -> Tally {
+    let of = |wanted: fn(&Event) -> bool| recording.events.iter().filter(|e| wanted(e)).count() as u64;
+    let mut tally = Tally::of(COUNTED);
+    (tally["traces"], tally["events"]) = (1, of(|_| true));
+    tally["frames"] = of(|e| matches!(e, Event::Frame { again: false, .. }));
+    tally["restarts"] = of(|e| matches!(e, Event::Opened(_))) - 1;
+    tally["rotations"] = of(|e| matches!(e, Event::Foot { by: "rot", .. }));
+    tally
+}
+
+fn save(dir: &Path, batch: &[Recording]) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    fs::write(dir.join("TraceData.tla"), module(batch))
+}
+
+/// The module of some traces.
+fn module(batch: &[Recording]) -> String {
+    let trace = |recording: &Recording| format!("<<{}>>", list(&recording.events, ", ", Event::to_string));
+    let kills = |recording: &Recording| {
+        let frames = list(recording.kills.iter().enumerate(), ", ", |(frame, killers)| {
+            format!("f{frame} |-> {{{}}}", list(killers, ", ", |killer| format!("\"f{killer}\"")))
+        });
+        format!("[{frames}]")
+    };
+    format!(
+        "------ MODULE TraceData ------\nEXTENDS Integers\nCount == {}\nTraceFiles == 1..{}\n\
+         Traces == <<\n{}\n>>\nKills == <<\n{}\n>>\n====\n",
+        batch.len(),
+        batch.iter().map(|r| r.files).max().unwrap_or(1),
+        list(batch, ",\n", trace),
+        list(batch, ",\n", kills)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::wrong::WRONG;
+    use super::*;
+
+    fn recordings(count: usize) -> Vec<Recording> {
+        let runs = sequences(3).take(count).map(|s| execute(&s));
+        runs.map(|run| translate(&run).expect("a sound run is a trace")).collect()
+    }
+
+    #[test]
+    fn runs_become_traces_that_begin_with_an_open() {
+        for recording in recordings(40) {
+            assert!(matches!(recording.events[0], Event::Name { .. }), "{:?}", recording.events[0]);
+            assert!(recording.events.iter().any(|e| matches!(e, Event::Ack(_))));
+            let frames = recording.events.iter().filter(|e| matches!(e, Event::Frame { again: false, .. }));
+            assert_eq!(frames.count(), recording.kills.len());
+        }
+    }
+
+    #[test]
+    fn a_wrong_twin_differs_and_every_way_is_used() {
+        let mut random = Random::new(1);
+        let mut ways = BTreeSet::new();
+        for recording in recordings(200) {
+            let (way, wrong) = spoil(&recording, &mut random);
+            assert_ne!(wrong.events, recording.events);
+            ways.insert(way);
+        }
+        assert_eq!(ways.len(), WRONG.len(), "{ways:?}");
+    }
+
+    #[test]
+    fn a_module_holds_each_trace_once() {
+        let batch = recordings(3);
+        let text = module(&batch);
+        assert_eq!(text.matches("<<\"opened\", 0>>").count(), 3);
+        assert_eq!(text.matches("f0 |->").count(), 3);
+    }
+}
