@@ -69,7 +69,8 @@ fn what_is_said_to_show_a_row_of_the_model_is_there() {
         fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/design/fault-model.md"))
             .expect("the model");
     let (_, table) = model.split_once("| shown by |").expect("the table of what a look finds");
-    let (tests, scoreboard) = (sources("tests"), sources("../crashcheck/seawall/src"));
+    let (tests, scoreboard) =
+        (sources("tests") + &sources("tests/integration"), sources("../crashcheck/seawall/src"));
     let mut rows = 0;
     for row in table.lines().skip(2).take_while(|line| line.starts_with('|')) {
         let by = row.trim_end_matches('|').rsplit('|').next().expect("a last column").trim();

@@ -16,11 +16,8 @@ use seawall::{
     SideFault, Store, Vote,
 };
 
-#[path = "mirror/directories.rs"]
 mod directories;
-#[path = "mirror/reads.rs"]
 mod reads;
-#[path = "mirror/resync.rs"]
 mod resync;
 
 const GROUP: GroupId = GroupId(1);

@@ -1,8 +1,5 @@
 //! Merging from outside: beside writers and readers, on a full disk, past damage, and by itself.
 
-#[path = "shared/told.rs"]
-mod told;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
@@ -200,7 +197,7 @@ fn an_archive_holds_no_merge_back_on_a_full_disk_and_each_segment_is_missed_once
     assert!(engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap().contains("archive"));
     disk.set_capacity(Some((1 << 20) - (disk.available_space().unwrap() - SEGMENT / 2) / 512));
     let before = engine.status().segments;
-    let missed = told::told("seawall_pins_given_up", || {
+    let missed = crate::recorded_metrics::told("seawall_pins_given_up", || {
         assert!(engine.merge(&MergePolicy::EAGER).unwrap().moved_bytes > 0);
         disk.set_capacity(None);
         engine.truncate_suffix(SLOW, Index(1)).and_then(|()| engine.maintain()).unwrap();
@@ -210,7 +207,9 @@ fn an_archive_holds_no_merge_back_on_a_full_disk_and_each_segment_is_missed_once
 
 #[test]
 fn space_amplification_is_told_whether_or_not_anything_is_merged() {
-    let told = |during: &dyn Fn()| f64::from_bits(told::told("seawall_space_amplification", during));
+    let told = |during: &dyn Fn()| {
+        f64::from_bits(crate::recorded_metrics::told("seawall_space_amplification", during))
+    };
     let (disk, engine) = scattered(Driver::Caller, 0);
     for index in 1..=40 {
         let fast: Vec<_> = (index * 20 - 19..=index * 20).map(|n| Entry::command(n, 1, [7; 400])).collect();

@@ -1,8 +1,5 @@
 //! Checkpoints on a real file system, which alone has hard links and writers that do not wait. Crashes are the checker's, and `tools/scripts/test-linked-checkpoint`'.
 
-#[path = "shared/told.rs"]
-mod told;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
@@ -236,7 +233,7 @@ fn a_segment_that_goes_before_the_archive_has_it_is_counted() {
         engine.archived(&engine.backup().unwrap().bookmark().unwrap());
         engine.append(G, &[entry(1)]).and_then(|()| engine.seal_now()).unwrap();
         engine.truncate_suffix(G, Index(1)).unwrap();
-        told::told("seawall_pins_given_up", || then(&vfs, engine))
+        crate::recorded_metrics::told("seawall_pins_given_up", || then(&vfs, engine))
     };
     let push = |engine: &Engine<MemVfs>| {
         engine.archived(&engine.backup().unwrap().bookmark().unwrap());

@@ -1,6 +1,5 @@
 //! Acknowledged bytes that rot: what open says, what the group may still do, and how a peer heals it.
 
-#[path = "damage/repair.rs"]
 mod repair;
 
 use std::io::Write;

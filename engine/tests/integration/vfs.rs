@@ -1,7 +1,6 @@
 //! The file-system seam's contract, on the real file system and on the simulated disk, and what
 //! only the simulated disk does: recordings, faults, durable state, capacity, copies.
 
-#[path = "vfs/random.rs"]
 mod random;
 
 use std::collections::BTreeMap;

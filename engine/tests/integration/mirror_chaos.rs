@@ -1,6 +1,6 @@
 //! A mirror with its threads, whose disks fail, pause and come back at random, until the power goes.
 //!
-//! `SEAWALL_SEEDS=17..18 cargo test -p seawall --test mirror_chaos` runs other seeds. A seed names the faults; the order
+//! `SEAWALL_SEEDS=17..18 cargo test -p seawall --test integration mirror_chaos` runs other seeds. A seed names the faults; the order
 //! of threads is the machine's.
 
 use std::sync::Arc;

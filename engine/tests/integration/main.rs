@@ -1,0 +1,28 @@
+//! Tests of the public API, in one binary so that the generic engine is compiled once.
+//!
+//! Tests that change the state of their process, or start child processes, have binaries of their own.
+
+mod backup;
+mod builder;
+mod damage;
+mod engine;
+mod forged;
+mod full_disk_open;
+mod growth;
+mod limits;
+mod merge;
+mod mirror;
+mod mirror_chaos;
+mod misread;
+mod model;
+mod overwritten;
+mod reads;
+mod recorded_metrics;
+mod replacement;
+mod restarts;
+mod restore;
+mod stalls;
+mod submitted;
+mod transfer;
+mod unwinding;
+mod vfs;
