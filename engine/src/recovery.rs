@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 mod apply;
 mod decide;
+mod leftover;
 mod lost;
 mod mended;
 mod snapshots;

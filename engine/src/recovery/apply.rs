@@ -16,6 +16,7 @@ use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 
 use super::decide::{Unsealed, Verdict};
+use super::leftover::leftovers;
 use super::mended::FOOTER_MENDED;
 use super::{Plan, owned};
 use crate::error::{Error, Result};
@@ -196,6 +197,10 @@ fn carry<V: Vfs>(
     let least = shape.shortest(|len| len >= floor && space(len).with_state(weight).holds_again(above));
     let mut spares: Vec<_> = facts.spares.iter().filter(|(_, len)| *len >= floor).cloned().collect();
     let segment = facts.segments.last().expect("there is a newest").id.next();
+    if spares.iter().all(|(_, len)| *len < least) && vfs.available_space().is_ok_and(|free| free / 2 < least)
+    {
+        give_up_leftover(look, &mut verdict, least, shape)?;
+    }
     let (reused, size) = place_fresh(vfs, look, &verdict.unfinished, &mut spares, (segment, least), shape)?;
     let Verdict { mark: cut, chain, .. } = verdict;
     let recovered_to = verdict.above.last().map_or(cut, |f| f.header.last());
@@ -581,5 +586,20 @@ fn clear_unfinished<V: Vfs>(
     }
     let mut catalog = log.segments.catalog();
     renamed.into_iter().for_each(|spare| catalog.add(spare));
+    Ok(())
+}
+
+/// Counts one leftover segment of at least `least` bytes as unfinished, so that its file becomes the new segment.
+fn give_up_leftover<V: Vfs>(look: &Look<V>, verdict: &mut Verdict, least: u64, shape: &Shape) -> Result<()> {
+    for at in leftovers(&look.facts, verdict) {
+        let SegmentFact { id, len, .. } = look.facts.segments[at];
+        // A checkpoint may hold a hard link to the file.
+        let is_shared = || look.file(at)?.is_shared().map_err(Error::io("stat", file_name(id)));
+        if len >= least && is_whole(look, at, shape)? && !is_shared()? {
+            verdict.unsealed.retain(|old| old.at != at);
+            verdict.unfinished.push(at);
+            break;
+        }
+    }
     Ok(())
 }

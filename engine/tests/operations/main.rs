@@ -2,6 +2,7 @@
 //! that the log fills, polled tickets, a paused process, and format features.
 
 mod corruption;
+mod crash_loop;
 mod features;
 mod handles;
 mod headroom;
