@@ -61,6 +61,22 @@ fn a_full_log_can_always_be_compacted() {
 }
 
 #[test]
+fn the_signal_comes_before_the_refusal_whatever_is_left_of_the_last_segment() {
+    for first_segment_bytes in [0, 32 << 10] {
+        for kib in (340..400).step_by(2) {
+            let vfs = MemVfs::new();
+            let create = CreateOptions::new(1, 1);
+            let create = CreateOptions { segment_bytes: 32 << 10, first_segment_bytes, unit: 512, ..create };
+            Engine::create_in(&vfs, &create).unwrap();
+            let engine = open(&vfs);
+            engine.create_group(G).unwrap();
+            vfs.set_capacity(Some((kib * KIB / PAGE) as u64));
+            assert!(fill(&engine).1 > 0, "{kib} KiB, first segment of {first_segment_bytes} bytes");
+        }
+    }
+}
+
+#[test]
 fn the_application_can_ask_for_room_for_its_first_snapshot() {
     let (vfs, engine) = on_disk_of(3000);
     engine.set_snapshot_headroom(1500 << 10);

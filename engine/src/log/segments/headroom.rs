@@ -7,9 +7,12 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use seawall_format::layout::Field;
+
 use super::{Catalog, Segments};
 use crate::error::{Error, Result};
 use crate::options::RESERVED_SEGMENTS;
+use crate::segment::TrailerBytes;
 use crate::status::SpaceStatus;
 use crate::vfs::Vfs;
 
@@ -128,12 +131,12 @@ impl<V: Vfs> Segments<V> {
         let (log, floor, spares) = (catalog.live_bytes(), catalog.lengths.floor, catalog.spares.len());
         let surplus: u64 = catalog.spare_lengths().take(spares.saturating_sub(RESERVED_SEGMENTS)).sum();
         let dead = catalog.dead.keys().filter_map(|id| catalog.sealed.get(id)?.trailer);
-        let recyclable: u64 = dead.map(|trailer| u64::from(trailer.footer)).sum();
+        let recyclable: u64 = dead.map(|trailer| trailer.parts()[2].end + TrailerBytes::LEN as u64).sum();
         drop(catalog);
         let snapshot_headroom_bytes = self.headroom.required(log);
-        let free = available_bytes
-            .saturating_sub(with_urgent_segment(snapshot_headroom_bytes, floor))
-            .saturating_add(recyclable);
+        let free = available_bytes.saturating_sub(with_urgent_segment(snapshot_headroom_bytes, floor));
+        // The log grows by whole segments, so a remainder is of no use to it.
+        let free = (free - free % floor).saturating_add(recyclable);
         // No entry is accepted before the reserve is complete.
         let missing = RESERVED_SEGMENTS.saturating_sub(spares) as u64 * floor;
         let appendable_bytes =
