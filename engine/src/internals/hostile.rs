@@ -61,11 +61,15 @@ pub fn open_directory(files: &[(&str, &[u8])]) {
     }
     let options = Options { driver: Driver::Caller, ..Options::default() };
     if let Ok((engine, _)) = Engine::open_in(vfs.clone(), options.clone()) {
+        let lost = engine.lost();
         engine.groups().into_iter().for_each(|group| go_on(&engine, group));
+        let reads_found_corruption = engine.lost() != lost;
         let closed = engine.close();
         match Engine::open_in(vfs, options) {
             // It had come so far that one open more is too many.
             Ok(_) | Err(Error::NumbersSpent { .. }) => {}
+            // The open now examines that segment. If its entry table and a frame are both corrupt, it reports the loss.
+            Err(Error::Corrupt { .. }) if reads_found_corruption => {}
             Err(e) => panic!("closed ({closed:?}) and not to be opened again: {e}"),
         }
     }

@@ -443,8 +443,15 @@ fn a_wait_for_admission_ends_in_time_when_a_sync_hangs() {
 #[test]
 fn a_repair_waits_for_no_write_of_a_store_that_is_given_up() {
     let (vfs, engine) = started(Driver::Caller);
+    // The repair of an entry in the active segment must seal it, so it waits for the write.
+    let corrupt = Entry::command(301, 1, *b"an entry in the active segment");
+    engine.append(G, std::slice::from_ref(&corrupt)).unwrap();
+    let active = vfs.disk.list("").unwrap().into_iter().filter(|name| name.ends_with(".seg")).max().unwrap();
+    let (bytes, file) = (vfs.disk.read(&active).unwrap(), vfs.disk.open(&active, Access::ReadWrite).unwrap());
+    let at = bytes.windows(corrupt.data.len()).position(|window| *window == *corrupt.data).unwrap();
+    write_all_at::<MemVfs>(&file, b"?", at as u64).unwrap();
     let mut batch = WriteBatch::new();
-    batch.append(G, entry(301));
+    batch.append(G, entry(302));
     let ticket = engine.write(batch).unwrap();
     *vfs.state.0.lock().unwrap() = State { nth: Some(1), writes: true, ..State::default() };
     std::thread::scope(|scope| {
@@ -452,7 +459,7 @@ fn a_repair_waits_for_no_write_of_a_store_that_is_given_up() {
         assert!(vfs.held().is_some());
         let (done, wait) = mpsc::channel();
         let engine = &engine;
-        scope.spawn(move || done.send(engine.repair(G, &entry(150))).unwrap());
+        scope.spawn(move || done.send(engine.repair(G, &corrupt)).unwrap());
         // Before the store is given up, or after: it makes no difference.
         std::thread::yield_now();
         engine.abandon();

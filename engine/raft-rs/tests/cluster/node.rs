@@ -8,7 +8,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, Message};
-use raft::{Config, RawNode, ReadState, Ready, Storage, StorageError};
+use raft::{Config, RawNode, ReadState, Ready, StateRole, Storage, StorageError};
 use seawall::vfs::mem::MemVfs;
 use seawall::{Driver, Engine, Error, GroupId, MergePolicy, Options, WriteBatch};
 use seawall_raft::{Group, Writer, engine_error, is_recoverable};
@@ -150,9 +150,8 @@ impl Replica {
             pre_vote: true,
             ..Config::default()
         };
-        let raw =
-            self.raw.insert(RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!()))?);
-        if self.id == SHARED { Ok(()) } else { raw.campaign() }
+        self.raw = Some(RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!()))?);
+        Ok(())
     }
 
     /// Replaces the state machine with the stored snapshot.
@@ -404,6 +403,12 @@ impl Node {
         for replica in process.replicas.iter_mut().filter(|replica| replica.raw.is_none()) {
             let started = replica.start(self.id, turn.judge);
             turn.check(replica, started);
+        }
+        // The local group is not ticked. Raft skips a campaign while it cannot read its unapplied entries, so try again.
+        if let Some(raw) =
+            process.replicas[1].raw.as_mut().filter(|raw| raw.raft.state == StateRole::Follower)
+        {
+            raw.campaign().unwrap();
         }
         let last = process.replicas[0].group.last_index().unwrap();
         if process.handle_readies((self.style, self.snapshot_every), rng, &mut turn).is_none() {
