@@ -1,11 +1,9 @@
-//! The documents lead where they say: each link to a file of this repository, and to a heading in it.
-//!
-//! I own the walk over the pages and what a heading's anchor is. I judge no prose, and follow no link to the web.
+//! Checks the Markdown pages: relative links resolve, and the tests and scoreboard rows that tables cite exist.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Every page below a directory, but those that are not ours: what was built, and advisories as they were published.
+/// Collects the Markdown files below `dir`, skipping build output and hidden directories.
 fn pages(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
@@ -18,21 +16,21 @@ fn pages(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// A heading as links name it: lower case, hyphens for spaces, nothing else but letters and digits.
+/// The anchor of a heading: lower case, with hyphens for spaces and without punctuation.
 fn anchor(heading: &str) -> String {
     let kept =
         heading.trim_start_matches('#').trim().chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-/// Where the links of a page lead, but for the web.
+/// The targets of a page's links, except web links.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     let inline = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     let named = text.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: ").map(|(_, to)| to));
     inline.chain(named).filter(|to| !to.starts_with("http"))
 }
 
-fn is_there(page: &Path, link: &str) -> bool {
+fn resolves(page: &Path, link: &str) -> bool {
     let (file, heading) = link.split_once('#').unwrap_or((link, ""));
     let target = if file.is_empty() { page.to_owned() } else { page.with_file_name("").join(file) };
     let has_heading = || {
@@ -43,20 +41,20 @@ fn is_there(page: &Path, link: &str) -> bool {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn relative_links_resolve() {
     let mut all = Vec::new();
     pages(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), &mut all);
-    assert!(all.len() > 10, "the walk found the documents");
+    assert!(all.len() > 10, "too few pages were found");
     let mut broken = Vec::new();
     for page in &all {
         let text = fs::read_to_string(page).expect("a readable page");
-        let wrong = links(&text).filter(|link| !is_there(page, link));
+        let wrong = links(&text).filter(|link| !resolves(page, link));
         broken.extend(wrong.map(|link| format!("{}: {link}", page.display())));
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
-/// The sources of a directory, as one text.
+/// The files directly in a directory, concatenated.
 fn sources(dir: &str) -> String {
     let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(dir)).expect("a directory");
     let files = entries.map(|entry| entry.expect("an entry").path()).filter(|path| path.is_file());
@@ -64,33 +62,31 @@ fn sources(dir: &str) -> String {
 }
 
 #[test]
-fn what_is_said_to_show_a_row_of_the_model_is_there() {
-    let model =
-        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/design/fault-model.md"))
-            .expect("the model");
-    let (_, table) = model.split_once("| shown by |").expect("the table of what a look finds");
+fn the_recovery_table_cites_existing_tests() {
+    let page = include_str!("../../docs/design/recovery.md");
+    let (_, table) = page.split_once("| Tested by |").expect("the table of findings");
     let (tests, scoreboard) =
         (sources("tests") + &sources("tests/integration"), sources("../crashcheck/seawall/src"));
     let mut rows = 0;
     for row in table.lines().skip(2).take_while(|line| line.starts_with('|')) {
         let by = row.trim_end_matches('|').rsplit('|').next().expect("a last column").trim();
-        let is_there = match by.strip_prefix('`') {
+        let exists = match by.strip_prefix('`') {
             Some(test) => tests.contains(&format!("fn {}()", test.trim_end_matches('`'))),
             None => scoreboard.contains(&format!("({by}, ")),
         };
-        assert!(is_there, "{by} is said to show: {row}");
+        assert!(exists, "no test or scoreboard row {by}, cited by: {row}");
         rows += 1;
     }
-    assert!(rows > 10, "the table was found");
+    assert!(rows > 10, "the table has too few rows");
 }
 
 #[test]
-fn the_failure_table_names_rows_of_the_scoreboard() {
+fn the_failure_table_cites_existing_scoreboard_rows() {
     let scoreboard = sources("../crashcheck/seawall/src");
     let table =
         include_str!("../../docs/operations/failures.md").lines().filter(|line| line.starts_with('|'));
     let rows: Vec<&str> = table.skip(2).filter_map(|row| row.rsplit('|').nth(1)).map(str::trim).collect();
-    assert!(rows.len() > 10, "the table was found");
+    assert!(rows.len() > 10, "the table has too few rows");
     for row in rows {
         assert!(scoreboard.contains(&format!("({row}, ")), "the scoreboard has no row {row}");
     }
