@@ -1,7 +1,7 @@
 """Workload and checker for a store of keys and values: `STORE prepare DIR`, `STORE run DIR`, `STORE check`.
 
 A store is a generator: it opens the library in a directory, yields `get` and `put`, and closes it. Keys and values
-are bytes. `pairs.js` is the same for Node.js; docs/SUBJECTS.md says what is asked.
+are bytes. `pairs.js` is the same for Node.js; docs/crashcheck/tested-systems.md says what is asked.
 """
 
 import contextlib
