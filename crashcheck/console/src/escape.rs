@@ -1,10 +1,8 @@
-//! Text from outside, as each kind of output can hold it.
+//! Escapes untrusted text, such as file names and checker messages, for terminals, XML, JSON and shells.
 //!
-//! I own how names, acknowledgements and the words of programs and checkers look where they are printed. (W1) A
-//! character that is not plain, that is a control, a format, a private or an unassigned one or an odd space, reaches
-//! no output as itself: a terminal would obey it, and XML could not hold it. (W2) Different texts look different. (W3)
-//! A new line in an output is one of ours. The bytes of a name that are no text are shown as bytes
-//! ([`names`]). I print nothing.
+//! Control, format, private-use and unassigned characters and unusual spaces are never printed literally, because a
+//! terminal could interpret them and XML could reject them. [`word`] maps different texts to different outputs, and
+//! never emits a newline. Invalid UTF-8 in a file name is shown as escaped bytes (see [`names`]).
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -16,26 +14,26 @@ use serde::Serialize;
 
 use crate::names;
 
-/// Text from outside, within a line that a person reads.
+/// Escapes untrusted text for use within a line, including its newlines and backslashes.
 #[must_use]
 pub fn word(text: &str) -> Cow<'_, str> {
     escaped(text, |c| is_plain(c) && c != '\\', put_odd)
 }
 
-/// A path as a [`word`].
+/// Escapes a path like [`word`].
 #[must_use]
 pub fn path(path: &Path) -> String {
     word(&names::text(path.as_os_str())).into_owned()
 }
 
-/// Lines of ours for a person, in which every text from outside is a [`word`] already: what was forgotten does no
-/// harm.
+/// Escapes whole lines of output, preserving newlines and backslashes. This is a safety net for text that should
+/// already have gone through [`word`].
 #[must_use]
 pub fn lines(text: &str) -> Cow<'_, str> {
     escaped(text, |c| is_plain(c) || c == '\n', put_odd)
 }
 
-/// [`lines`] as the text or an attribute of XML 1.0.
+/// Escapes like [`lines`], and then for XML 1.0 text or attribute values.
 #[must_use]
 pub fn xml(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 16);
@@ -51,23 +49,23 @@ pub fn xml(text: &str) -> String {
     out
 }
 
-/// A value as JSON in one line.
+/// Serialises a value as one line of JSON.
 ///
 /// # Errors
-/// If JSON has no such value.
+/// If the value cannot be represented in JSON.
 pub fn json(value: &impl Serialize) -> serde_json::Result<String> {
     serde_json::to_string(value).map(in_strings)
 }
 
-/// A value as JSON that is kept in a file for people.
+/// Serialises a value as indented JSON.
 ///
 /// # Errors
-/// If JSON has no such value.
+/// If the value cannot be represented in JSON.
 pub fn json_lines(value: &impl Serialize) -> serde_json::Result<String> {
     serde_json::to_string_pretty(value).map(in_strings)
 }
 
-/// JSON with each odd character, which stands within a string there, by its number.
+/// Replaces non-printable characters in JSON, which occur only inside strings, with `\u` escapes.
 fn in_strings(text: String) -> String {
     let put = |out: &mut String, c: char| {
         c.encode_utf16(&mut [0; 2]).iter().for_each(|unit| hex(out, "\\u", u32::from(*unit), 4));
@@ -75,14 +73,14 @@ fn in_strings(text: String) -> String {
     escaped(&text, |c| is_plain(c) || c == '\n', put).into_owned()
 }
 
-/// A command as a line that a shell takes, and a terminal shows.
+/// Quotes a command so that it is safe to print and to paste into a shell.
 #[must_use]
 pub fn shell<W: AsRef<OsStr>>(words: impl IntoIterator<Item = W>) -> String {
     let words = words.into_iter().map(|word| shell_word(word.as_ref()));
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// [`shell`] of words that a recording has as text.
+/// Like [`shell`], for words encoded with [`names::text`].
 #[must_use]
 pub fn shell_of_names(words: &[String]) -> String {
     shell(words.iter().map(|word| names::name(word)))
@@ -111,18 +109,18 @@ fn shell_word(word: &OsStr) -> String {
     out + "'"
 }
 
-/// Whether a terminal shows a character, and does nothing else with it: what Rust shows as itself in a string.
+/// Returns whether a character is safe to print. Beyond ASCII, this follows `str::escape_debug`.
 fn is_plain(c: char) -> bool {
     if c.is_ascii() {
         return c == ' ' || c.is_ascii_graphic();
     }
-    // An accent at the beginning is escaped there, and none behind a letter.
+    // `escape_debug` escapes a combining mark only at the start of a string, so put a letter first.
     let mut pair = [b'a'; 5];
     let len = c.encode_utf8(&mut pair[1..]).len();
     std::str::from_utf8(&pair[..=len]).is_ok_and(|pair| pair.escape_debug().count() == 2)
 }
 
-/// A text in which every character stands for itself that may, and for the others what `put` puts.
+/// Copies the characters that `may` accepts, and calls `put` to escape the others.
 fn escaped(text: &str, may: impl Fn(char) -> bool, put: impl Fn(&mut String, char)) -> Cow<'_, str> {
     if text.chars().all(&may) {
         return Cow::Borrowed(text);
@@ -132,7 +130,7 @@ fn escaped(text: &str, may: impl Fn(char) -> bool, put: impl Fn(&mut String, cha
     Cow::Owned(out)
 }
 
-/// What stands for a character that may not stand for itself.
+/// Appends a character's escape sequence.
 fn put_odd(out: &mut String, c: char) {
     match c {
         '\\' => out.push_str("\\\\"),

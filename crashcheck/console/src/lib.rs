@@ -1,9 +1,8 @@
-//! How a command of the checker talks and ends: lines, one JSON object, a bar, exit codes.
+//! Argument parsing, output and exit codes shared by the command-line tools.
 //!
-//! I own what standard output and standard error get. (A1) Each exit code means one thing, and that is API.
-//! (A2) A closed pipe ends quietly. (A3) A progress bar is drawn only on a terminal, on standard error;
-//! with `--json` the last line of standard output is one JSON object. What comes from outside is [`escape`]d first. I
-//! know no command.
+//! Exit codes are a stable interface. A closed pipe ends the program quietly. Progress goes to standard error, and only
+//! on a terminal. With `--json`, the last line of standard output is one JSON object. Untrusted text is [`escape`]d
+//! before it is printed.
 #![deny(missing_docs)]
 
 use std::ffi::OsString;
@@ -22,7 +21,7 @@ pub mod values;
 
 pub use terminal::{bar, busy};
 
-/// What the command line says of how to talk.
+/// The output options from the command line.
 #[derive(Clone, Copy, Default)]
 struct Asked {
     quiet: bool,
@@ -35,29 +34,29 @@ fn asked() -> Asked {
     ASKED.get().copied().unwrap_or_default()
 }
 
-/// What is wrong with the arguments, and what would be right. The program ends with exit code 2 and these words.
+/// An invalid-argument error, which should also say what is valid. The program prints it and exits with code 2.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Usage(pub String);
 
-/// What is missing here, and how it can be had. The program ends with exit code 4 and these words.
+/// A missing prerequisite, which should also say how to provide it. The program prints it and exits with code 4.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Missing(pub String);
 
-/// How a command ends.
+/// A command's exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// All that was checked holds.
+    /// Every check passed.
     Pass = 0,
-    /// A finding: something does not hold.
+    /// A check failed.
     Finding = 1,
-    /// The arguments make no sense.
+    /// The arguments are invalid.
     Usage = 2,
-    /// The harness is broken: a control run failed, or the checker cannot do its work here.
+    /// The harness is broken: a control run failed, or the checker cannot run here.
     HarnessBroken = 3,
-    /// Nothing was measured: the budget was too small, or something that is needed is missing here.
+    /// Nothing was measured: the budget was too small, or a prerequisite is missing.
     NotMeasured = 4,
 }
 
@@ -71,11 +70,11 @@ impl From<Exit> for ExitCode {
 pub const EXIT_CODES: &str = "Exit codes: 0 all that was checked holds; 1 a finding; 2 usage; 3 the harness is broken; \
 4 nothing was measured.";
 
-/// The command line, or how the program ends without one: after help, or with a complaint. Help begins with the
-/// `examples` (see [`manual`]). Every path argument has a leading `~` expanded (see [`values`]).
+/// Parses the command line. Help starts with the `examples` (see [`manual`]), and a leading `~` is expanded in every
+/// path argument (see [`values`]).
 ///
 /// # Errors
-/// If there is nothing to run.
+/// Returns the exit code after printing help, the version or a usage error.
 pub fn parse<C: Parser>(words: impl IntoIterator<Item = OsString>, examples: &str) -> Result<C, ExitCode> {
     let matches = values::with_paths(manual::whole(C::command(), examples)).try_get_matches_from(words);
     if let Ok(Some((_, given))) = matches.as_ref().map(clap::ArgMatches::subcommand) {
@@ -85,7 +84,7 @@ pub fn parse<C: Parser>(words: impl IntoIterator<Item = OsString>, examples: &st
     matches.and_then(|matches| C::from_arg_matches(&matches)).map_err(|e| {
         let is_error = e.use_stderr();
         let told = if is_error {
-            // It quotes arguments, which may be the names of files.
+            // The message quotes arguments, which may be untrusted file names.
             io::stderr().write_all(escape::lines(&e.render().to_string()).as_bytes())
         } else {
             e.print()
@@ -95,7 +94,7 @@ pub fn parse<C: Parser>(words: impl IntoIterator<Item = OsString>, examples: &st
     })
 }
 
-/// How the program ends after a command.
+/// Converts a command's result into an exit code, printing the error if there is one.
 #[must_use]
 pub fn end(done: anyhow::Result<Exit>) -> ExitCode {
     match done {
@@ -104,7 +103,6 @@ pub fn end(done: anyhow::Result<Exit>) -> ExitCode {
         Err(e) => {
             let reason = format!("{e:#}{}", next_step(&e));
             let _ = complain(&escape::word(&reason));
-            // What is missing here can be had; what failed is broken.
             let (exit, verdict) = if e.is::<Missing>() {
                 (Exit::NotMeasured, "NOT-MEASURED")
             } else if e.is::<Usage>() {
@@ -118,7 +116,7 @@ pub fn end(done: anyhow::Result<Exit>) -> ExitCode {
     }
 }
 
-/// What to do about an error of the system, whose own words never say.
+/// Returns a hint to append to an I/O error's message.
 fn next_step(e: &anyhow::Error) -> &'static str {
     match e.downcast_ref::<io::Error>().map(io::Error::kind) {
         Some(io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => "; check the path",
@@ -138,14 +136,14 @@ fn is_closed_pipe(e: &io::Error) -> bool {
 /// Writes lines to standard output.
 ///
 /// # Errors
-/// If it cannot be written to; a closed pipe ends the program quietly (see [`end`]).
+/// If the write fails. For a closed pipe, [`end`] then exits quietly.
 pub fn print(text: &str) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(terminal::coloured(&escape::lines(text)).as_bytes())?;
     Ok(out.flush()?)
 }
 
-/// Writes the object that `--json` asks for, as a line.
+/// Prints `value` as one line of JSON if `json` is set.
 ///
 /// # Errors
 /// As [`print()`].
@@ -153,10 +151,10 @@ pub fn print_json(json: bool, value: &Value) -> anyhow::Result<()> {
     if json { print(&(escape::json(value)? + "\n")) } else { Ok(()) }
 }
 
-/// Writes a line to standard error, after this program's name.
+/// Writes a line to standard error, prefixed with the program's name.
 ///
 /// # Errors
-/// If it cannot be written to.
+/// If the write fails.
 pub fn complain(text: &str) -> io::Result<()> {
     let program = std::env::current_exe().ok();
     let name = program.as_deref().and_then(|path| path.file_name()).unwrap_or("crashcheck".as_ref());

@@ -1,8 +1,7 @@
-//! What a command says of itself: examples in its help, man pages and completions.
+//! Help examples, man pages and shell completions.
 //!
-//! I own the form of a file of examples: a line `[PROGRAM]` or `[PROGRAM SUBCOMMAND]`, then the lines that its help
-//! begins with, then an empty one. All else comes from the definition of the command line. `tools/scripts/test-documented-commands` runs the
-//! examples.
+//! In an examples file, each section starts with `[PROGRAM]` or `[PROGRAM SUBCOMMAND]` and ends at a blank line. Its
+//! lines are shown at the top of that command's help, and `tools/scripts/test-documented-commands` runs them.
 
 use std::fs;
 use std::io::{self, Write};
@@ -36,7 +35,7 @@ enum What {
 }
 
 impl Generate {
-    /// Writes what was asked for, of the command with these examples.
+    /// Writes the man pages or completions for `command`.
     ///
     /// # Errors
     /// If a page or the output cannot be written.
@@ -52,9 +51,9 @@ impl Generate {
                 written.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", dir.display())))
             }
             What::Completions { shell } => {
-                // Left to itself the generator offers hidden subcommands too, and panics at a closed pipe.
+                // Given the full command, the generator would offer hidden subcommands. It also panics on a closed pipe.
                 let shown = command.get_subcommands().filter(|sub| !sub.is_hide_set()).cloned();
-                // clap takes a name for good.
+                // clap requires a `'static` name.
                 let mut shown =
                     Command::new(&*name.clone().leak()).version(env!("CARGO_PKG_VERSION")).subcommands(shown);
                 let mut script = Vec::new();
@@ -65,8 +64,7 @@ impl Generate {
     }
 }
 
-/// The command, whose help begins with its examples, as does that of each subcommand. Those without subcommands
-/// of their own take `--quiet`.
+/// Adds the examples to the help of a command and its subcommands, and adds `--quiet` to each leaf subcommand.
 pub(crate) fn whole(command: Command, examples: &str) -> Command {
     let begin = |command: Command, name: &str| {
         let heading = format!("[{name}]\n");
@@ -83,7 +81,7 @@ pub(crate) fn whole(command: Command, examples: &str) -> Command {
         let has_own = sub.has_subcommands() || sub.get_arguments().any(|arg| arg.get_id() == "quiet");
         let quiet =
             Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help("No progress on a terminal");
-        // One without examples of its own shows those above it.
+        // A nested subcommand without examples inherits those of its parent.
         let sub = sub.mut_subcommands(|below| {
             let own = format!("{name} {}", below.get_name());
             begin(begin(below, &name), &own)

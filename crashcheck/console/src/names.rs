@@ -1,22 +1,21 @@
-//! File names as text and back.
+//! Converts file names to UTF-8 text and back.
 //!
-//! I own the mapping: a name is UTF-8 almost always; each byte that is not part of it becomes one
-//! character of a private range, so that every name has a text and every such text its name. A name that
-//! holds such a character itself is not told apart from the bytes; nobody has one.
+//! Each byte that is not valid UTF-8 maps to a private-use character in U+F780 to U+F7FF. The conversion is reversible,
+//! except for names that already contain one of those characters.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-/// The character of byte 0.
+/// The code point to which an invalid byte's value is added.
 const BASE: u32 = 0xF700;
 
-/// Whether a text is a path within a directory: names between single slashes, and none that leads elsewhere.
+/// Returns whether a path is relative and has no empty, `.` or `..` component and no NUL.
 #[must_use]
 pub fn is_plain(path: &str) -> bool {
     path.split('/').all(|part| !matches!(part, "" | "." | "..") && !part.contains('\0'))
 }
 
-/// A name's text.
+/// Encodes a file name as text.
 #[must_use]
 pub fn text(name: &OsStr) -> String {
     let mut out = String::new();
@@ -28,7 +27,7 @@ pub fn text(name: &OsStr) -> String {
     out
 }
 
-/// A text's name.
+/// Decodes the output of [`text`].
 #[must_use]
 pub fn name(text: &str) -> OsString {
     let mut bytes = Vec::with_capacity(text.len());
@@ -41,31 +40,31 @@ pub fn name(text: &str) -> OsString {
     OsString::from_vec(bytes)
 }
 
-/// The byte that a character stands for, if it stands for one.
+/// Returns the invalid byte that a character encodes, if any.
 #[must_use]
 pub fn odd_byte(c: char) -> Option<u8> {
     let odd = u32::from(c).checked_sub(BASE).and_then(|odd| u8::try_from(odd).ok());
     odd.filter(|byte| *byte >= 0x80)
 }
 
-/// A path within JSON, whatever bytes it has.
+/// Serde functions for paths that may not be valid UTF-8.
 pub mod as_text {
     use std::path::{Path, PathBuf};
 
     use serde::{Deserialize, Deserializer, Serializer};
 
-    /// Writes it as its text.
+    /// Serialises a path as text.
     ///
     /// # Errors
-    /// Those of what it is written to.
+    /// If the serialiser fails.
     pub fn serialize<S: Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&super::text(path.as_os_str()))
     }
 
-    /// Reads what `serialize` wrote.
+    /// Deserialises the output of `serialize`.
     ///
     /// # Errors
-    /// If it is no text.
+    /// If the value is not a string.
     pub fn deserialize<'d, D: Deserializer<'d>>(from: D) -> Result<PathBuf, D::Error> {
         String::deserialize(from).map(|text| super::name(&text).into())
     }

@@ -1,6 +1,4 @@
-//! What only a terminal gets: progress and colours.
-//!
-//! I own when they are shown. Progress is on standard error, and not with `--quiet`. Colours follow `NO_COLOR`.
+//! Progress bars and colours, shown only on a terminal. `--quiet` hides progress, and `NO_COLOR` disables colours.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -9,7 +7,7 @@ use std::{env, fmt};
 use clap::builder::styling::{AnsiColor, Style};
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 
-/// What a line may begin with, and its colour.
+/// Line prefixes and their colours.
 const COLOURS: [(&str, Style); 5] = [
     ("PASS", AnsiColor::Green.on_default().bold()),
     ("FAIL", AnsiColor::Red.on_default().bold()),
@@ -18,7 +16,7 @@ const COLOURS: [(&str, Style); 5] = [
     ("  missing:", AnsiColor::Cyan.on_default().bold()),
 ];
 
-/// A bar on a terminal, nothing elsewhere. While its length is 0 it only counts.
+/// Returns a progress bar, which is hidden without a terminal. With length 0 it shows only a count.
 #[must_use]
 pub fn bar(length: u64) -> ProgressBar {
     let bar = shown("{elapsed_precise} {done} {wide_msg}");
@@ -26,7 +24,7 @@ pub fn bar(length: u64) -> ProgressBar {
     bar
 }
 
-/// Says on a terminal what is being done, until it is dropped. There it starts a thread.
+/// Shows a spinner until the result is dropped. On a terminal this starts a thread.
 #[must_use]
 pub fn busy(with: &'static str) -> ProgressBar {
     let spinner = shown("{spinner} {msg}, {elapsed}");
@@ -54,7 +52,7 @@ fn done(state: &ProgressState, out: &mut dyn fmt::Write) {
     };
 }
 
-/// Lines for standard output, with their verdicts in colour where that is wanted.
+/// Colours the verdicts in `text`, if standard output supports colour.
 pub(crate) fn coloured(text: &str) -> String {
     let is_wanted = io::stdout().is_terminal()
         && env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())

@@ -1,9 +1,8 @@
-//! A file's bytes with the hash of each page kept, and a tree of such files.
+//! File contents with incrementally maintained hashes, and a tree of such files.
 //!
-//! A tree's directories have numbers, so that a name stays in its directory whatever becomes of the
-//! directory's own name. I own the sums: a body's `sum` is always that of its pages' terms. A body may hold pages past its
-//! length while a growth is in doubt; [`Body::clip`] drops them. I do not know which operations made
-//! the bytes.
+//! Directories are identified by number, so entries stay in their directory when it is renamed. A body's `sum` always
+//! equals the sum of its page terms. A body can hold pages beyond its length while an append's size is pending;
+//! [`Body::clip`] drops them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,21 +14,21 @@ use crate::image::{
 use crate::sparse::Sparse;
 use crate::trace::{Ino, Trace};
 
-/// A file's bytes and their hash.
+/// A file's contents and their hash.
 #[derive(Clone, Debug, Default)]
 pub struct Body {
     /// The length.
     pub len: u64,
     /// The pages; `None` is zeros.
     pub pages: Sparse<Option<Page>>,
-    /// The term of each page.
+    /// Each page's contribution to the hash; see [`page_term`].
     pub terms: Sparse<u128>,
     /// The sum of the terms.
     pub sum: u128,
 }
 
 impl Body {
-    /// The body of a file.
+    /// Hashes a file's contents.
     #[must_use]
     pub fn new(content: &Content) -> Self {
         let mut body = Self { len: content.len, ..Self::default() };
@@ -40,26 +39,26 @@ impl Body {
         body
     }
 
-    /// A page, `None` for zeros and past the end.
+    /// Returns a page, or `None` if it is all zeros or beyond the end.
     #[must_use]
     pub fn page(&self, index: usize) -> Option<&Page> {
         self.pages.get(index).and_then(Option::as_ref)
     }
 
-    /// A page's term.
+    /// Returns a page's hash term.
     #[must_use]
     pub fn term(&self, index: usize) -> u128 {
         self.terms.get(index).copied().unwrap_or(0)
     }
 
-    /// Replaces a page whose term is known.
+    /// Replaces a page, given its precomputed hash term.
     pub fn set(&mut self, index: usize, page: Option<Page>, term: u128) {
         self.sum = self.sum.wrapping_sub(self.term(index)).wrapping_add(term);
         self.pages.set(index, page);
         self.terms.set(index, term);
     }
 
-    /// Sets the length; a shorter one drops what lies past it.
+    /// Sets the length. Shrinking the file drops the data beyond the new end.
     pub fn set_len(&mut self, len: u64) {
         let shrinks = len < self.len;
         self.len = len;
@@ -68,7 +67,7 @@ impl Body {
         }
     }
 
-    /// Drops whatever lies past the length.
+    /// Drops any data beyond the length.
     pub fn clip(&mut self) {
         let len = usize::try_from(self.len).expect("a file fits in memory");
         let past = self.terms.from(len.div_ceil(PAGE));
@@ -84,82 +83,82 @@ impl Body {
         }
     }
 
-    /// The length and the pages.
+    /// Returns the contents without the hashes.
     #[must_use]
     pub fn content(&self) -> Content {
         Content { len: self.len, pages: self.pages.clone() }
     }
 
-    /// A page's bytes, zeros past the end.
+    /// Returns a page's bytes, or zeros beyond the end.
     #[must_use]
     pub fn bytes(&self, index: usize) -> &[u8; PAGE] {
         bytes_of(self.page(index))
     }
 }
 
-/// A directory's number within a tree, whatever its name is.
+/// A directory's ID within a tree, which is stable across renames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Dir(pub u32);
 
 impl Dir {
-    /// The directory in which all others are.
+    /// The root directory.
     pub const ROOT: Self = Self(0);
 }
 
-/// A name in a directory, shared.
+/// The location of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
-    /// The directory.
+    /// The parent directory.
     pub dir: Dir,
-    /// The name in it.
+    /// The file name.
     pub name: Arc<str>,
 }
 
-/// What a name names.
+/// The target of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
     /// A file.
     File(Ino),
     /// A directory.
     Dir(Dir),
-    /// A symbolic link with what it says.
+    /// A symbolic link and its target.
     Link(Arc<str>),
 }
 
-/// A path of a tree and what is there.
+/// A directory entry with its full path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
     /// The path.
     pub path: Arc<str>,
-    /// Its hash.
+    /// The path's hash.
     pub hash: u128,
-    /// The name, in its directory.
+    /// The entry's location.
     pub name: Name,
-    /// What is there.
+    /// The entry's target.
     pub entry: Entry,
 }
 
-/// A tree: names by directory, and bodies by inode (those without a name too). What is in a directory
-/// that has no name itself is there, but has no path.
+/// Directory entries, and file contents by inode. It includes unlinked files and the entries of unlinked directories,
+/// although they have no path.
 #[derive(Clone, Debug, Default)]
 pub struct Tree {
-    /// What each name names.
+    /// The directory entries.
     pub names: BTreeMap<Name, Entry>,
     /// The files.
     pub bodies: BTreeMap<Ino, Body>,
-    /// The number of the newest directory.
+    /// The most recently allocated directory ID.
     pub newest: u32,
 }
 
 impl Tree {
-    /// The tree on which a trace begins.
+    /// Returns a trace's initial tree.
     ///
     /// # Panics
-    /// If a file of the trace's initial tree has no inode there, or a path is in no directory.
+    /// If an initial file has no inode, or a path has no parent directory.
     #[must_use]
     pub fn initial(trace: &Trace) -> Self {
         let mut tree = Self::default();
-        // Parents are before their children in the order of paths.
+        // Parents sort before their children.
         for path in &trace.initial.dirs {
             let (name, dir) = (tree.name(path), tree.new_dir());
             tree.names.insert(name, Entry::Dir(dir));
@@ -177,13 +176,13 @@ impl Tree {
         tree
     }
 
-    /// A number for a new directory.
+    /// Allocates a directory ID.
     pub fn new_dir(&mut self) -> Dir {
         self.newest += 1;
         Dir(self.newest)
     }
 
-    /// The directory at a path; the root is at `""`.
+    /// Looks up the directory at a path. The root is `""`.
     #[must_use]
     pub fn dir(&self, path: &str) -> Option<Dir> {
         path.split('/').filter(|part| !part.is_empty()).try_fold(Dir::ROOT, |dir, part| {
@@ -194,10 +193,10 @@ impl Tree {
         })
     }
 
-    /// The name that a path has in its directory.
+    /// Splits a path into its parent directory and file name.
     ///
     /// # Panics
-    /// If there is no such directory.
+    /// If the parent directory does not exist.
     #[must_use]
     pub fn name(&self, path: &str) -> Name {
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -205,12 +204,12 @@ impl Tree {
         Name { dir, name: name.into() }
     }
 
-    /// The names in a directory.
+    /// Iterates over a directory's entries.
     pub fn names_in(&self, dir: Dir) -> impl Iterator<Item = (&Name, &Entry)> {
         self.names.range(first_in(dir)..first_in(Dir(dir.0 + 1)))
     }
 
-    /// Everything that has a path, parents first.
+    /// Lists every entry reachable from the root, parents first.
     #[must_use]
     pub fn list(&self) -> Vec<Listed> {
         let mut out = Vec::with_capacity(self.names.len());
@@ -234,7 +233,7 @@ impl Tree {
         }
     }
 
-    /// The tree as bytes.
+    /// Converts the tree to an [`Image`].
     ///
     /// # Panics
     /// If a named file has no body.
@@ -247,14 +246,14 @@ impl Tree {
         image
     }
 
-    /// The sum of a file's pages and its length; those of an empty one if it is not there.
+    /// Returns the sum of a file's page terms and its length. A missing file counts as empty.
     pub(crate) fn file_hash(&self, ino: Ino) -> (u128, u64) {
         self.bodies.get(&ino).map_or((0, 0), |body| (body.sum, body.len))
     }
 }
 
 impl Listed {
-    /// The part of a tree's hash that it makes; `file` gives the sum of a file's pages and its length.
+    /// Returns this entry's contribution to the tree's hash. `file` returns a file's sum of page terms and its length.
     #[must_use]
     pub fn term(&self, file: impl FnOnce(Ino) -> (u128, u64)) -> u128 {
         match &self.entry {
@@ -269,7 +268,7 @@ impl Listed {
 }
 
 impl Image {
-    /// Puts what a name names at a path.
+    /// Inserts a directory entry at a path.
     pub(crate) fn put_entry(&mut self, path: &str, entry: &Entry, content: impl FnOnce(Ino) -> Content) {
         let path = path.to_owned();
         match entry {
@@ -286,7 +285,7 @@ impl Image {
     }
 }
 
-/// The least name in a directory.
+/// Returns the lower bound for a range query over a directory's entries.
 pub(crate) fn first_in(dir: Dir) -> Name {
     Name { dir, name: "".into() }
 }

@@ -1,19 +1,14 @@
-//! Which crash states of a cut are tried.
+//! Enumerates the crash states to test at one crash point.
 //!
-//! I own the enumeration. At a cut with n free micro-operations a crash keeps a *down-closed* set: with
-//! each also all that must be kept before it. With n at most [`Bounds::max_subset_units`] every such set
-//! is tried, once. Above, tried are: everything but any `omissions` micro-operations (and what cannot be
-//! kept without those), any `omissions` micro-operations (and what must be kept with those) and nothing
-//! else, and every prefix in the order of issue; the caller counts such cuts.
+//! A crash keeps a *down-closed* set of the free micro-operations: with each one, also everything ordered before it.
+//! With at most [`Bounds::max_subset_units`] free micro-operations, every such set is generated once. With more, only
+//! these are generated, each closed under the order: all but up to `omissions` micro-operations, only up to `omissions`
+//! micro-operations, and every prefix in issue order.
 //!
-//! With [`Tears::One`] each data micro-operation of one unit is also torn: the first b of its bytes new
-//! and the rest old, or the reverse, for every b that gives another mixture, once with everything else
-//! kept that can be, once with nothing else kept that need not be. With at most
-//! [`TORN_SUBSETS`] free ones it is torn at up to five places (after the first differing byte, before
-//! the last, in the middle, at the first and the last 8-byte edge between) with every set of the others.
-//! One unit is torn in a state, never two. The halves of a long run of zeros are not torn.
-//!
-//! I do not know what the micro-operations are, only their order and where their bytes differ.
+//! With [`Tears::One`], each single-unit data write is also torn: its first b bytes are new and the rest old, or the
+//! reverse, for every b that gives a distinct result. Each tear is combined with the largest and the smallest possible
+//! set of other micro-operations. With at most [`TORN_SUBSETS`] free ones, the tears at [`few_places`] are combined
+//! with every set. A state has at most one torn unit, and long runs of zeros are never torn.
 
 use std::ops::ControlFlow;
 
@@ -24,37 +19,37 @@ use crate::id::{Choice, Mask, Tear};
 use crate::method::Method;
 use crate::profile::{Profile, Unit};
 
-/// The most free micro-operations with which a torn unit meets every set of the others.
+/// Up to this many free micro-operations, a torn unit is combined with every subset of the others.
 pub const TORN_SUBSETS: usize = 6;
 
-/// Whether units are torn inside.
+/// Whether a crash can tear a sector or block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(Serialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "lowercase"))]
 pub enum Tears {
-    /// Each unit is old or new.
+    /// Each unit is entirely old or entirely new.
     None,
-    /// At most one unit of a state is a mixture of old and new.
+    /// At most one unit per state mixes old and new bytes.
     One,
 }
 
-/// How far the exploration goes.
+/// Limits on the exploration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(Serialize))]
 pub struct Bounds {
-    /// Up to so many free micro-operations every subset is tried.
+    /// With at most this many unsynced micro-operations, every subset is tested.
     pub max_subset_units: usize,
-    /// Above that, how many are omitted, or kept.
+    /// With more, at most this many are selected to be lost, or to be the only ones kept.
     pub omissions: usize,
-    /// Whether units are torn.
+    /// Whether units can be torn.
     pub tears: Tears,
-    /// How many recoveries in a row are themselves cut by a crash.
+    /// The number of consecutive recoveries that are themselves interrupted by a crash.
     pub nested_depth: u8,
-    /// The order that is kept.
+    /// The file system's ordering guarantees.
     pub profile: Profile,
-    /// The tear unit.
+    /// The disk's atomic write unit.
     pub unit: Unit,
-    /// Which of the states that are left are tried; all, but to compare with other methods.
+    /// A filter on the states. Use [`Method::All`] except to compare testing methods.
     pub method: Method,
 }
 
@@ -72,17 +67,17 @@ impl Default for Bounds {
     }
 }
 
-/// The order among the free micro-operations of a cut, closed over: each set contains its owner.
+/// The reflexive, transitive order among the free micro-operations at a crash point.
 #[derive(Clone, Debug, Default)]
 pub struct Order {
-    /// What must be kept with each.
+    /// For each micro-operation, those that must persist if it does.
     pub below: Vec<Mask>,
-    /// What cannot be kept without each.
+    /// For each micro-operation, those that cannot persist without it.
     pub above: Vec<Mask>,
 }
 
 impl Order {
-    /// Closes an order given by the direct predecessors of each, all smaller than it.
+    /// Builds the order from each element's direct predecessors, which must have smaller indexes.
     #[must_use]
     pub fn new(after: &[Vec<usize>]) -> Self {
         let mut below: Vec<Mask> = Vec::with_capacity(after.len());
@@ -98,31 +93,31 @@ impl Order {
         Self { below, above }
     }
 
-    /// How many there are.
+    /// Returns the number of micro-operations.
     #[must_use]
     pub fn len(&self) -> usize {
         self.below.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no micro-operations.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.below.is_empty()
     }
 
-    /// All of them.
+    /// Returns the set of all micro-operations.
     #[must_use]
     pub fn all(&self) -> Mask {
         Mask::first(self.len())
     }
 
-    /// Whether a set is down-closed.
+    /// Returns whether a set contains all predecessors of its members.
     #[must_use]
     pub fn is_closed(&self, kept: &Mask) -> bool {
         kept.bits().all(|bit| bit < self.len() && self.below[bit].within(kept))
     }
 
-    /// Every down-closed set that holds `must`, nothing of `never`, and `kept` of those below `bit`; the largest first.
+    /// Visits each down-closed set that includes `must`, excludes `never` and equals `kept` below `bit`, largest first.
     fn closed_sets(
         &self,
         bit: usize,
@@ -146,7 +141,7 @@ impl Order {
         }
     }
 
-    /// Every set of `set` and at most `most` others, none below `from`, of which none must be kept with another.
+    /// Visits each extension of `set` by up to `most` mutually unordered elements, from index `from` on.
     fn antichains(&self, from: usize, set: Mask, most: usize, each: &mut Each<'_>) -> ControlFlow<()> {
         each(&set)?;
         if most == 0 {
@@ -162,13 +157,13 @@ impl Order {
         ControlFlow::Continue(())
     }
 
-    /// Everything but `lost` and what cannot be kept without it.
+    /// Returns everything except `lost` and its successors.
     #[must_use]
     pub fn without(&self, lost: &Mask) -> Mask {
         lost.bits().fold(self.all(), |kept, bit| kept.minus(&self.above[bit]))
     }
 
-    /// `kept` and what must be kept with it.
+    /// Returns `kept` and all its predecessors.
     #[must_use]
     pub fn closure(&self, kept: &Mask) -> Mask {
         kept.bits().fold(Mask::default(), |all, bit| all.or(&self.below[bit]))
@@ -177,9 +172,8 @@ impl Order {
 
 type Each<'a> = dyn FnMut(&Mask) -> ControlFlow<()> + 'a;
 
-/// Calls `visit` with each choice, or with those in which something from `fresh` on is kept or torn.
-/// `places` says of the free micro-operations where each can be torn: the numbers of first bytes that give different
-/// mixtures, ascending; nothing if it cannot.
+/// Calls `visit` with each choice. With `fresh`, skips choices that keep or tear nothing from that index on. `places`
+/// lists the offsets at which each free micro-operation can be torn, in ascending order.
 pub fn each(
     order: &Order,
     bounds: &Bounds,
@@ -249,7 +243,7 @@ fn torn(
     })
 }
 
-/// The first, the middle and the last place, and the first and the last on an 8-byte edge.
+/// Samples tear offsets: the first, middle and last, and the first and last that are 8-byte aligned.
 pub fn few_places(places: &[usize]) -> Vec<usize> {
     let edges = || places.iter().filter(|at| *at % 8 == 0);
     let mut few: Vec<usize> = [places.first(), places.get(places.len() / 2), places.last()]

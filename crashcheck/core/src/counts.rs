@@ -1,7 +1,4 @@
-//! What an exploration did, in numbers.
-//!
-//! I own the counters and how they add up: in any order, to the same sums. I do not know when they are
-//! printed.
+//! Exploration statistics. Merging counters gives the same totals in any order.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::BuildHasherDefault;
@@ -17,50 +14,50 @@ use crate::state::Fold;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(Serialize))]
 pub struct Counters {
-    /// Runs explored to their end.
+    /// Runs explored to completion.
     pub runs: u64,
-    /// Cuts, within recoveries too, that had a state not covered by the cut before.
+    /// Crash points, including those in recoveries, with a state that the previous one did not cover.
     pub cuts: u64,
-    /// Choices made.
+    /// Choices generated, including duplicates.
     pub generated: u64,
-    /// States judged, each once by its bytes, its judged history and what had been exposed, for each run.
+    /// States checked, deduplicated within each run by contents, history and exposed state.
     pub distinct: u64,
-    /// Of those, states of a crash within a recovery or just after one.
+    /// Distinct states from a crash during or just after a recovery.
     pub nested: u64,
-    /// Of those, states with a torn unit.
+    /// Distinct states with a torn unit.
     pub torn: u64,
-    /// Choices that gave a state judged before.
+    /// Choices skipped because their state was already checked.
     pub skipped_duplicate: u64,
-    /// Calls of the subject: `distinct`, and once more for each state met again nearer to the top.
+    /// Calls to the subject: `distinct`, plus rechecks of states whose recovery had to be explored further.
     pub checks: u64,
-    /// States with a violation that the user would not have noticed.
+    /// States with a violation that the application would not have noticed.
     pub silent: u64,
-    /// States with an alarm that no fault explains.
+    /// States in which the subject reported a fault that did not occur.
     pub false_alarms: u64,
     /// States on which the subject panicked.
     pub panics: u64,
     /// Violations by property.
     pub violations: BTreeMap<&'static str, u64>,
-    /// Where a bound cut the exploration short of every state.
+    /// Where the bounds made the exploration non-exhaustive.
     pub cut_bounds: CutBounds,
 }
 
-/// Where a bound cut the exploration short.
+/// Counts the places where the bounds made the exploration non-exhaustive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(Serialize))]
 pub struct CutBounds {
-    /// Cuts with more free micro-operations than [`Bounds::max_subset_units`](crate::choices::Bounds).
+    /// Crash points with more free micro-operations than [`Bounds::max_subset_units`](crate::choices::Bounds).
     pub wide_cuts: u64,
-    /// The most free micro-operations of any cut.
+    /// The largest number of free micro-operations at any crash point.
     pub most_free: u64,
-    /// Cuts with more than [`MAX_FREE`](crate::id::MAX_FREE), whose newest were taken as lost.
+    /// Crash points with more than [`MAX_FREE`](crate::id::MAX_FREE), where the newest were treated as lost.
     pub truncated_cuts: u64,
-    /// Torn states tried with all or nothing of the others instead of every set of them.
+    /// Torn states combined only with all or none of the other micro-operations.
     pub torn_partly: u64,
 }
 
 impl Counters {
-    /// Adds another run's.
+    /// Adds another run's counters.
     pub fn merge(&mut self, other: &Self) {
         self.runs += other.runs;
         self.cuts += other.cuts;
@@ -83,14 +80,14 @@ impl Counters {
         bounds.torn_partly += others.torn_partly;
     }
 
-    /// Whether every cut was explored with every set of its free micro-operations.
+    /// Returns whether every subset of the free micro-operations was tested at every crash point.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.cut_bounds.wide_cuts == 0 && self.cut_bounds.truncated_cuts == 0
     }
 }
 
-/// The states seen by all runs together, for counting across runs; holds at most a given number.
+/// A bounded, thread-safe set for counting distinct states across runs.
 #[derive(Debug)]
 pub struct Seen {
     shards: Vec<Mutex<HashSet<u128, BuildHasherDefault<Fold>>>>,
@@ -101,16 +98,16 @@ pub struct Seen {
 const SHARDS: usize = 64;
 
 impl Seen {
-    /// A set that holds at most `most` states, rounded up to a multiple of 64.
+    /// Creates a set that holds at most `most` states, rounded up to a multiple of 64.
     #[must_use]
     pub fn new(most: usize) -> Self {
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
         Self { shards, per_shard: most.div_ceil(SHARDS), full: AtomicBool::new(false) }
     }
 
-    /// Notes a state.
+    /// Adds a state, unless its shard is full.
     pub(crate) fn insert(&self, key: u128) {
-        // The sets hash by the low half: the shard comes from the high one.
+        // The sets hash the key's low half, so select the shard with the high half.
         let shard = usize::try_from(key >> 122).expect("six bits");
         let mut shard = self.shards[shard].lock().expect("no panic while it is held");
         if shard.len() < self.per_shard {
@@ -120,7 +117,7 @@ impl Seen {
         }
     }
 
-    /// How many different states were noted, and whether that is all of them.
+    /// Returns the number of distinct states, and whether that count is exact.
     #[must_use]
     pub fn distinct(&self) -> (usize, bool) {
         let sizes = self.shards.iter().map(|s| s.lock().expect("no panic while it is held").len());

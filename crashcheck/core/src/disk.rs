@@ -1,9 +1,8 @@
-//! Crash states inside a test: a disk in memory, a store that writes to it, a check of what a crash leaves.
+//! An in-memory disk for crash tests, with an API like `std::fs` and fault injection.
 //!
-//! I own the disk that a test sees, with files in the manner of `std::fs` and errors on request, and the way from
-//! there to the core, which makes the states and knows no store. [`record`] runs the store once; [`explore`] gives
-//! each state in which a crash may leave the disk to a check, as a disk on which the store may recover, and
-//! crashes in those recoveries too. One thread writes at a time. I have no links and rename files alone.
+//! [`record`] runs a workload once. [`explore`] then passes each crash state to your check, as a disk on which the
+//! store can recover, and also tests crashes during that recovery. The disk supports one writing thread at a time, and
+//! has no links or directory renames.
 //!
 //! ```
 //! use crashcheck_core::disk::{Disk, explore, record};
@@ -56,11 +55,11 @@ pub use fault::{Call, CallKind, Fault, Faults, SyncFailure};
 
 use inner::{fail_whole, Inner};
 
-/// The one property: the check passes.
+/// The property name reported when the user's check fails.
 const CHECK: &str = "check";
 
-/// A disk in memory, which its clones share. Paths are relative, with `/` between parts; the root is `""`, always
-/// there, and durable. A call fails as in a file system, or as [`Disk::set_faults`] says.
+/// An in-memory disk. Clones share the same files. Paths are relative and `/`-separated; the root is `""`, and always
+/// exists. Calls fail as they would on a file system, or as injected with [`Disk::set_faults`].
 #[derive(Clone, Default)]
 pub struct Disk {
     inner: Arc<Mutex<Inner>>,
@@ -77,62 +76,62 @@ impl Disk {
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// A disk that holds these files; every page of them counts as written.
+    /// Creates a disk with the given files. Every page counts as allocated.
     #[must_use]
     pub fn from_image(image: Image) -> Self {
         Self::of(Inner::from_image(image))
     }
 
-    /// Another disk with the same files and capacity. A check that goes on to write does so there: what it writes to
-    /// its own disk is taken for a recovery, in which a crash may come.
+    /// Returns an independent disk with the same files and capacity. Use it in a check to test writes after recovery,
+    /// because [`explore`] treats writes to the original as part of the recovery and crashes during them.
     #[must_use]
     pub fn copy(&self) -> Self {
         Self::of(self.lock().copy())
     }
 
-    /// What a reader sees now: what a killed process leaves.
+    /// Returns the current contents, including unsynced changes. This is what killing the process would leave.
     #[must_use]
     pub fn image(&self) -> Image {
         self.lock().image()
     }
 
-    /// What a power loss leaves that keeps nothing but what is synced.
+    /// Returns the contents after a power failure that loses every unsynced change.
     ///
     /// # Panics
-    /// If the disk never recorded, had faults or was told to [`Disk::track`].
+    /// If tracking was never enabled by [`Disk::track`], [`Disk::record`] or [`Disk::set_faults`].
     #[must_use]
     pub fn durable_image(&self) -> Image {
         self.lock().durable_image()
     }
 
-    /// Keeps what is durable apart from now on, which costs something. What is there when this begins is durable.
+    /// Starts tracking which changes are synced, at some cost. The contents when tracking starts count as durable.
     pub fn track(&self) {
         self.lock().track(false);
     }
 
-    /// Begins a recording: what is there is durable, and an earlier recording is dropped.
+    /// Starts a new recording, discarding any previous one. The current contents count as durable.
     pub fn record(&self) {
         self.lock().record();
     }
 
-    /// Ends the recording and hands it out.
+    /// Ends the recording and returns it.
     ///
     /// # Panics
-    /// If there is none.
+    /// If no recording is in progress.
     #[must_use]
     pub fn take_trace(&self) -> Trace {
         self.lock().trace.take().expect("nothing was recorded")
     }
 
-    /// Puts a mark into the recording, if there is one.
+    /// Adds an [`Op::Mark`] to the recording, if one is in progress.
     pub fn mark(&self, mark: u32) {
         self.lock().note(|| Op::Mark(mark));
     }
 
-    /// The store says that something is durable.
+    /// Records an acknowledgement: from now on, the store considers `text` durable.
     ///
     /// # Panics
-    /// If it said so 2^32 times.
+    /// After 2^32 acknowledgements.
     pub fn ack(&self, text: impl Into<String>) {
         let mut inner = self.lock();
         let number = u32::try_from(inner.acks.len()).expect("fewer acknowledgements than 2^32");
@@ -140,8 +139,8 @@ impl Disk {
         inner.note(|| Op::Mark(number));
     }
 
-    /// Asks `faults` before every call from now on, and counts calls from 0; or stops asking. What a failed sync put
-    /// in doubt stays so.
+    /// Installs or removes the fault injector, and resets the call counter. Changes covered by an earlier failed sync
+    /// remain at risk.
     pub fn set_faults(&self, faults: Option<Faults>) {
         let mut inner = self.lock();
         if faults.is_some() {
@@ -152,19 +151,19 @@ impl Disk {
         drop((inner, before));
     }
 
-    /// Limits the disk to this many blocks of [`PAGE`](crate::image::PAGE) bytes. A page takes one when it is written,
-    /// if only with zeros, and gives it back when it is cut off, or its file is neither named nor open. A write that
-    /// does not fit is short, and an error if nothing of it fits.
+    /// Limits the disk to this many blocks of [`PAGE`](crate::image::PAGE) bytes. Writing a page allocates a block,
+    /// even for zeros. Truncation frees blocks, as does closing an unlinked file. A write that does not fit is short,
+    /// or fails if nothing fits.
     pub fn set_capacity(&self, blocks: Option<u64>) {
         self.lock().capacity = blocks;
     }
 
-    /// A panic inside the lock is a failed assertion; files must still close after it.
+    /// Ignores lock poisoning, so that files can still be dropped after a failed assertion.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the disk for one call, after asking what shall go wrong with it.
+    /// Consults the fault injector, then locks the disk for one call.
     fn enter(
         &self,
         kind: CallKind,
@@ -180,12 +179,12 @@ impl Disk {
         inner.calls += 1;
         drop(inner);
         let fault = faults(&call);
-        // They may have been replaced meanwhile, and what they hold is dropped under no lock.
+        // The injector may have been replaced, so this may be its last reference. Drop it outside the lock.
         drop(faults);
         (self.lock(), fault)
     }
 
-    /// As `enter`, for a call on a path that can only fail whole.
+    /// Like `enter`, for a call on a path that cannot partially fail.
     fn enter_path(&self, kind: CallKind, path: &str) -> io::Result<MutexGuard<'_, Inner>> {
         let (inner, fault) = self.enter(kind, |_| path.to_owned(), 0, 0);
         fail_whole(fault)?;
@@ -197,12 +196,12 @@ impl Disk {
         File { disk: self.clone(), ino, description, seen: AtomicU64::new(seen), at: 0 }
     }
 
-    /// A new, empty directory.
+    /// Creates an empty directory.
     pub fn create_dir(&self, path: &str) -> io::Result<()> {
         self.enter_path(CallKind::CreateDir, path)?.create_dir(path)
     }
 
-    /// A file to write: a new one, or an old one cut to nothing.
+    /// Creates a file, or truncates it if it exists.
     pub fn create(&self, path: &str) -> io::Result<File> {
         match self.create_new(path) {
             Err(e) if e.kind() == ErrorKind::AlreadyExists => {
@@ -213,61 +212,61 @@ impl Disk {
         }
     }
 
-    /// A file that was not there.
+    /// Creates a file, and fails if it exists.
     pub fn create_new(&self, path: &str) -> io::Result<File> {
         let mut inner = self.enter_path(CallKind::Create, path)?;
         let ino = inner.create(path)?;
         Ok(self.file(inner, ino))
     }
 
-    /// A file that is there, to read and to write, from its start.
+    /// Opens an existing file for reading and writing, at offset 0.
     pub fn open(&self, path: &str) -> io::Result<File> {
         let inner = self.enter_path(CallKind::Open, path)?;
         let ino = inner.lookup(path)?;
         Ok(self.file(inner, ino))
     }
 
-    /// All bytes of a file.
+    /// Reads a whole file.
     pub fn read(&self, path: &str) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         self.open(path)?.read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
-    /// The names in a directory, ascending.
+    /// Returns the names in a directory, sorted.
     pub fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         self.enter_path(CallKind::List, dir)?.list(dir)
     }
 
-    /// Renames a file, over another if there is one.
+    /// Renames a file, replacing any file at `to`.
     pub fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.enter_path(CallKind::Rename, from)?.rename(from, to)
     }
 
-    /// Removes a file; who has it open keeps it.
+    /// Unlinks a file. Open handles remain usable.
     pub fn remove(&self, path: &str) -> io::Result<()> {
         self.enter_path(CallKind::Remove, path)?.remove(path)
     }
 
-    /// Makes the names in a directory durable.
+    /// Makes a directory's entries durable, like fsync on a directory.
     pub fn sync_dir(&self, path: &str) -> io::Result<()> {
         let (mut inner, fault) = self.enter(CallKind::SyncDir, |_| path.to_owned(), 0, 0);
         inner.sync_dir(path, fault)
     }
 
-    /// Bytes that may still be written.
+    /// Returns the free space in bytes.
     pub fn available_space(&self) -> io::Result<u64> {
         Ok(self.enter_path(CallKind::AvailableSpace, "")?.available_space())
     }
 }
 
-/// An open file: read, written and sought as a `std::fs::File` is. Works on after its name is gone.
+/// An open file, similar to `std::fs::File`. It remains usable after it is unlinked.
 #[derive(Debug)]
 pub struct File {
     disk: Disk,
     ino: Ino,
     description: u32,
-    /// How many of the file's sync errors it was told of, or came after.
+    /// How many of the file's sync errors this handle has reported, or that predate it.
     seen: AtomicU64,
     at: u64,
 }
@@ -278,19 +277,19 @@ impl File {
         self.disk.enter(kind, |inner| inner.name_of(self.ino), offset, bytes)
     }
 
-    /// As `enter`, for a call that can only fail whole.
+    /// Like `enter`, for a call that cannot partially fail.
     fn enter_whole(&self, kind: CallKind, offset: u64) -> io::Result<MutexGuard<'_, Inner>> {
         let (inner, fault) = self.enter(kind, offset, 0);
         fail_whole(fault)?;
         Ok(inner)
     }
 
-    /// The length.
+    /// Returns the file's size in bytes.
     pub fn len(&self) -> io::Result<u64> {
         Ok(self.enter_whole(CallKind::Len, 0)?.inode(self.ino).live.len)
     }
 
-    /// Reads what is at an offset; how much that was.
+    /// Reads at `offset` and returns the number of bytes read.
     pub fn read_at(&self, mut buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let (inner, fault) = self.enter(CallKind::Read, offset, buffer.len());
         if let Some(Fault::ShortRead(most)) = fault {
@@ -302,7 +301,7 @@ impl File {
         Ok(inner.inode(self.ino).live.read(offset, buffer))
     }
 
-    /// Writes at an offset; how much of it that was.
+    /// Writes at `offset` and returns the number of bytes written.
     pub fn write_at(&self, mut data: &[u8], offset: u64) -> io::Result<usize> {
         let (mut inner, fault) = self.enter(CallKind::Write, offset, data.len());
         if let Some(Fault::ShortWrite(most)) = fault {
@@ -313,41 +312,41 @@ impl File {
         inner.write(self.ino, data, offset)
     }
 
-    /// Drops from the cache the pages that begin in a range, but for what waits for a sync (posix_fadvise(2),
-    /// `POSIX_FADV_DONTNEED`). What a failed sync left in the cache alone is lost by it.
+    /// Evicts the clean pages that start in a range from the cache, like `POSIX_FADV_DONTNEED`. Data that a failed sync
+    /// left only in the cache is lost.
     pub fn forget(&self, bytes: Range<u64>) {
         let pages = pages_of(bytes.start)..pages_of(bytes.end);
         self.disk.lock().inode_mut(self.ino).forget(pages);
     }
 
-    /// Sets the length; what a longer one adds is zero.
+    /// Truncates the file, or extends it with zeros.
     pub fn set_len(&self, len: u64) -> io::Result<()> {
         self.enter_whole(CallKind::SetLen, len)?.set_len(self.ino, len)
     }
 
-    /// fdatasync.
+    /// Makes the data and any size increase durable, like fdatasync.
     pub fn sync_data(&self) -> io::Result<()> {
         let (mut inner, fault) = self.enter(CallKind::SyncData, 0, 0);
         inner.sync(self.ino, false, fault, &self.seen)
     }
 
-    /// fsync.
+    /// Makes the data and the size durable, like fsync.
     pub fn sync_all(&self) -> io::Result<()> {
         let (mut inner, fault) = self.enter(CallKind::SyncAll, 0, 0);
         inner.sync(self.ino, true, fault, &self.seen)
     }
 
-    /// Takes the file's lock until this closes, or says `false` if another has it.
+    /// Locks the file until this handle is dropped. Returns `false` if another handle holds the lock.
     pub fn try_lock(&self) -> io::Result<bool> {
         Ok(self.enter_whole(CallKind::TryLock, 0)?.try_lock(self.ino, self.description))
     }
 
-    /// Whether some page takes no block.
+    /// Returns whether the file has an unallocated page.
     pub fn has_hole(&self) -> io::Result<bool> {
         Ok(self.enter_whole(CallKind::Len, 0)?.inode(self.ino).has_hole())
     }
 
-    /// Whether a path names this file.
+    /// Returns whether `path` currently refers to this file.
     pub fn is_named(&self, path: &str) -> io::Result<bool> {
         Ok(self.enter_whole(CallKind::IsNamed, 0)?.lookup(path).ok() == Some(self.ino))
     }
@@ -374,7 +373,7 @@ impl Write for File {
         Ok(n)
     }
 
-    /// Does nothing: what is written is written, and durable when it is synced.
+    /// Does nothing: writes are unbuffered, and only a sync makes them durable.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -392,17 +391,17 @@ impl Seek for File {
     }
 }
 
-/// What a store did to its disk.
+/// The operations and acknowledgements of one workload, as returned by [`record`].
 #[derive(Clone, Debug)]
 pub struct Recording {
     pub(crate) trace: Trace,
     acks: Vec<String>,
 }
 
-/// Runs a store on an empty disk.
+/// Runs a workload on an empty disk and records it.
 ///
 /// # Errors
-/// That of the store.
+/// Returns the workload's error.
 pub fn record<E>(run: impl FnOnce(&Disk) -> Result<(), E>) -> Result<Recording, E> {
     let disk = Disk::default();
     disk.record();
@@ -411,19 +410,19 @@ pub fn record<E>(run: impl FnOnce(&Disk) -> Result<(), E>) -> Result<Recording, 
     Ok(Recording { trace: disk.take_trace(), acks })
 }
 
-/// What became of an exploration.
+/// The result of [`explore`].
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Different states, each of which was checked.
+    /// The number of distinct states checked.
     pub states: u64,
-    /// How many of them failed.
+    /// The number of states that failed.
     pub failed: u64,
-    /// The first failure, made as small as it goes: what was kept and lost, and what the check said.
+    /// The first failure, minimised: which changes were kept and lost, and the check's message.
     pub example: Option<String>,
 }
 
 impl Report {
-    /// Whether no state failed. None is no state failing either: a recording has at least one.
+    /// Returns whether every state passed. Even an empty recording has one state.
     #[must_use]
     pub fn passed(&self) -> bool {
         self.failed == 0
@@ -437,15 +436,15 @@ impl fmt::Display for Report {
     }
 }
 
-/// The bounds of [`explore`]: one unit torn in a state, recoveries crashed once.
+/// Returns the bounds that [`explore`] uses: one torn sector per state, and one crash during recovery.
 #[must_use]
 pub fn bounds() -> Bounds {
     Bounds { tears: Tears::One, nested_depth: 1, ..Bounds::default() }
 }
 
-/// Checks every crash state of a recording, and those of the recoveries that the check performs. The check
-/// gets a disk of its own for each, and what had been acknowledged before the crash; what it writes there is
-/// a recovery, so what must still work after that is tried on a [`Disk::copy`].
+/// Checks the crash states of a recording, within [`bounds()`]. For each state, `check` receives a fresh disk and the
+/// acknowledgements made before the crash. Its writes count as recovery, and crashes during them are explored too. To
+/// test writes after recovery, use [`Disk::copy`].
 pub fn explore(
     recording: &Recording,
     check: impl Fn(&Disk, &[String]) -> Result<(), String> + Sync,
@@ -453,7 +452,7 @@ pub fn explore(
     explore_within(recording, &bounds(), check)
 }
 
-/// The same, within other bounds: another profile, fewer states.
+/// Like [`explore`], with custom bounds such as another file system profile.
 pub fn explore_within(
     recording: &Recording,
     bounds: &Bounds,
@@ -469,7 +468,7 @@ pub fn explore_within(
     Report { states: sink.counters.distinct, failed, example }
 }
 
-/// A check as a subject of the core.
+/// Adapts a check closure to [`Subject`].
 struct Checks<F>(F);
 
 impl<F: Fn(&Disk, &[String]) -> Result<(), String> + Sync> Subject for Checks<F> {

@@ -1,11 +1,9 @@
-//! Walks a trace and says, after each step, what is durable and what is in doubt.
+//! Applies a trace's syncs, to determine which micro-operations are durable after each step.
 //!
-//! I own the effect of syncs. What is durable for certain is done to `base` and forgotten; the rest is
-//! `pending`, in order. A micro-operation is *forced* when a sync made it durable, or one that must not
-//! be kept without it; it is done to `base` as soon as nothing pending before it could do with the same
-//! bytes (a shorter length and writes of the same file do not commute), so that replaying any pending
-//! ones over `base`, in order, is the same as replaying the trace. I do not know which subsets of the
-//! pending ones are tried (see `choices`).
+//! Durable micro-operations are applied to `base`, and the rest stay in `pending`, in order. A micro-operation is
+//! *forced* once a sync covers it or one of its successors. It moves to `base` only when it commutes with all earlier
+//! pending ones (a truncation and a write to the same file do not). Applying any pending subset to `base` in order
+//! therefore gives the same result as replaying that subset of the trace.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,33 +13,33 @@ use crate::image::PAGE;
 use crate::micro::{Effect, Micro, MicroOp};
 use crate::trace::{Ino, Op, Step};
 
-/// A micro-operation that is not in `base`.
+/// A micro-operation that has not been applied to `base`.
 #[derive(Clone, Debug)]
 pub struct Pending {
-    /// Its number.
+    /// Its index in [`Micro::ops`].
     pub id: usize,
-    /// Whether every crash keeps it.
+    /// Whether it survives every crash.
     pub forced: bool,
-    /// Whether a failed sync covered it: no later sync of the same file or directory settles it.
+    /// Whether a failed sync covered it, so that repeating the sync cannot make it durable.
     stuck: bool,
-    /// The directories that must still be synced, for a change of names.
+    /// For a directory change, the directories that still need a sync.
     dirs: Vec<Dir>,
 }
 
-/// A place in a trace.
+/// The durability state at one position in a trace.
 #[derive(Clone, Debug)]
 pub struct Doubt<'a> {
-    /// The trace, split.
+    /// The trace's micro-operations.
     pub micro: &'a Micro,
-    /// What is durable, on every crash.
+    /// The durable tree on which every crash state is built.
     pub base: Tree,
-    /// What is not in `base`, ascending.
+    /// The micro-operations not yet in `base`, in ascending order.
     pub pending: Vec<Pending>,
     steps: &'a [Step],
     at: usize,
 }
 
-/// What a step changed.
+/// The effect of one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Advance {
     /// Whether something became durable.
@@ -51,20 +49,20 @@ pub struct Advance {
 }
 
 impl<'a> Doubt<'a> {
-    /// The place before the first step: nothing in doubt.
+    /// Returns the state before the first step, with nothing pending.
     #[must_use]
     pub fn new(tree: Tree, steps: &'a [Step], micro: &'a Micro) -> Self {
         assert_eq!(micro.starts.len(), steps.len() + 1, "these are other steps");
         Self { micro, base: tree, pending: Vec::new(), steps, at: 0 }
     }
 
-    /// A pending micro-operation.
+    /// Looks up a pending micro-operation.
     #[must_use]
     pub fn op(&self, pending: &Pending) -> &'a MicroOp {
         &self.micro.ops[pending.id]
     }
 
-    /// Goes past the next step.
+    /// Advances by one step.
     pub fn advance(&mut self) -> Advance {
         let step = &self.steps[self.at];
         let ids = self.micro.starts[self.at]..self.micro.starts[self.at + 1];
@@ -74,10 +72,10 @@ impl<'a> Doubt<'a> {
             let dirs = self.micro.ops[id].effect.dirs();
             self.pending.push(Pending { id, forced: false, stuck: false, dirs });
         }
-        // A sync that fails leaves the same in doubt under every profile.
+        // A failed sync covers the same operations under every profile.
         let commits = self.micro.profile.journals_metadata() && !step.failed;
         let settled = match &step.op {
-            // Without a journal fdatasync writes a length back only if the data could not be read without it.
+            // Without a journal, fdatasync persists a size only if the data needs it.
             Op::SyncData { ino } => {
                 self.sync(step, |_, e| e.file() == Some(*ino) && (commits || !e.shrinks()))
             }
@@ -101,11 +99,11 @@ impl<'a> Doubt<'a> {
         Advance { settled, added }
     }
 
-    /// A sync of what `covers` says, as far as it was done when the sync began.
+    /// Applies a sync to the micro-operations that match `covers` and completed before the sync started.
     fn sync(&mut self, step: &Step, covers: impl Fn(&Pending, &Effect) -> bool) -> bool {
         let until = self.micro.starts[step.since.unwrap_or(self.at).min(self.at)];
         let synced = self.micro.synced.get(&(self.at - 1));
-        // In a journal a change of names is one record, which any sync that covers it commits.
+        // A journal stores a rename as one record, so syncing either directory commits it.
         let is_one = self.micro.profile.journals_metadata();
         let mut settled = false;
         for pending in self.pending.iter_mut().take_while(|pending| pending.id < until) {
@@ -123,7 +121,7 @@ impl<'a> Doubt<'a> {
         settled
     }
 
-    /// Forces all that must be kept whenever a forced one is.
+    /// Forces all predecessors of the forced micro-operations.
     fn force_what_comes_before(&mut self) {
         for i in (0..self.pending.len()).rev() {
             if !self.pending[i].forced {
@@ -137,10 +135,10 @@ impl<'a> Doubt<'a> {
         }
     }
 
-    /// Does to `base` what is forced and commutes with everything pending before it.
+    /// Moves to `base` each forced micro-operation that commutes with all earlier pending ones.
     fn absorb(&mut self) {
         let mut left: Vec<Pending> = Vec::new();
-        // Files with a pending change that is before the one looked at: a shorter length, or anything else.
+        // Files with an earlier pending truncation, and files with any other earlier pending change.
         let (mut shortened, mut changed): (BTreeSet<Ino>, BTreeSet<Ino>) = Default::default();
         for pending in std::mem::take(&mut self.pending) {
             let op = &self.micro.ops[pending.id];
@@ -165,17 +163,17 @@ impl<'a> Doubt<'a> {
 }
 
 impl Effect {
-    /// Whether it gives a file a name, other than by an exchange.
+    /// Returns whether it creates, links or renames the file. An exchange does not count.
     fn names(&self, ino: Ino) -> bool {
         let Self::Names(names) = self else { return false };
         matches!(&names[..], [(_, new)] | [(_, None), (_, new)] if *new == Some(Entry::File(ino)))
     }
 
-    /// Whether a range of its file cannot be read without it.
+    /// Returns whether it is needed to read the given range of its file.
     fn is_needed_for(&self, range: &Range<u64>) -> bool {
         let within = range.start / PAGE as u64..range.end.div_ceil(PAGE as u64);
         match self {
-            // The same bytes once more, after a failed sync, have no place.
+            // Rewriting identical bytes after a failed sync lists no pages, so any range covers it.
             Self::Data { pages, .. } => {
                 pages.is_empty() || pages.iter().any(|page| within.contains(&(page.index as u64)))
             }
@@ -184,7 +182,7 @@ impl Effect {
         }
     }
 
-    /// The directories that must be synced before a change of names is durable.
+    /// Returns the directories that must be synced to make a directory change durable.
     fn dirs(&self) -> Vec<Dir> {
         let Self::Names(names) = self else { return Vec::new() };
         let mut dirs: Vec<Dir> = names.iter().map(|(name, _)| name.dir).collect();

@@ -1,16 +1,14 @@
-//! Tries the crash states of a run, and of the recoveries of those states.
+//! The exploration loop: checks every choice at every crash point of a run.
 //!
-//! I own the loop: every cut, every choice of [`choices`], each state once. A state
-//! is skipped before it is built if a state of the same bytes was judged against the same history and the
-//! same exposed state, and its recovery explored at least as deep. A cut that adds nothing to the one
-//! before it is skipped whole. With [`Bounds::nested_depth`] the subject's recovery is recorded and its
-//! own cuts are explored over the state that it began on: at each cut but the last against what had been
-//! exposed before it, at the last against what it exposed itself. One unit is torn in a run and its
-//! recoveries together: a run's own states at every byte; those whose recoveries are cut too, and what a
-//! recovery wrote, at a few.
+//! A state is skipped without being built if one with the same contents, history and exposed state was already checked,
+//! with its recovery explored at least as deeply. A crash point that adds nothing new is skipped entirely.
 //!
-//! One run is explored by one thread, in a fixed order: the counts depend on the run and the bounds
-//! alone. I do not know what is right (see [`Subject`]).
+//! With [`Bounds::nested_depth`], the recovery of each state is recorded and explored too. A crash during recovery is
+//! checked against the state exposed before it, and a crash at its end against the state that it exposed. A run and its
+//! recoveries share at most one torn unit. The run's states are torn at every byte, but only a sample of those have
+//! their recoveries explored, and a recovery's writes are torn only at sampled offsets.
+//!
+//! One thread explores a run in a fixed order, so the counts depend only on the run and the bounds.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
@@ -27,27 +25,27 @@ use crate::state::{FastMap, View};
 use crate::subject::{judge, Subject, Violation, TOTAL};
 use crate::trace::{Cut, Op, Trace};
 
-/// Where an exploration puts what it finds.
+/// Collects the results of an exploration.
 #[derive(Debug)]
 pub struct Sink<'a> {
-    /// The seed, for the names of findings.
+    /// The seed to put in each finding's ID.
     pub seed: u64,
-    /// The run's number, for the names of findings.
+    /// The run number to put in each finding's ID.
     pub run: u64,
-    /// How many findings are kept of each property; all are counted.
+    /// The number of findings to keep per property. All findings are counted.
     pub max_findings: u64,
-    /// Raised by others to end early.
+    /// A flag that another thread can set to stop the exploration.
     pub stop: Option<&'a AtomicBool>,
-    /// Counts across runs.
+    /// A shared set for counting distinct states across runs.
     pub seen: Option<&'a Seen>,
-    /// The counters; added to.
+    /// The accumulated counters.
     pub counters: Counters,
-    /// What was found, by the names of the states; added to.
+    /// The accumulated findings.
     pub findings: Vec<(Id, Violation)>,
 }
 
 impl Sink<'_> {
-    /// An empty sink that keeps three findings of each property.
+    /// Creates an empty sink that keeps three findings per property.
     #[must_use]
     pub fn new(seed: u64, run: u64) -> Self {
         let (counters, findings) = (Counters::default(), Vec::new());
@@ -55,7 +53,7 @@ impl Sink<'_> {
     }
 }
 
-/// Explores a run. `false` if it was stopped before its end; what is in the sink is then of no use.
+/// Explores a run. Returns `false` if it was stopped early, in which case the sink's contents are incomplete.
 pub fn explore<S: Subject>(subject: &S, run: &S::Run, bounds: &Bounds, sink: &mut Sink<'_>) -> bool {
     let trace = subject.trace(run);
     let visited = FastMap::default();
@@ -65,20 +63,20 @@ pub fn explore<S: Subject>(subject: &S, run: &S::Run, bounds: &Bounds, sink: &mu
     done
 }
 
-/// What a cut's states are judged by, and how far they are followed.
+/// The context for checking the states of one crash point.
 struct Here<'a, E> {
     at: usize,
-    /// The run's cut, within a recovery too.
+    /// The crash point in the original run, even while exploring a recovery.
     cut: Cut,
     exposed: Option<&'a E>,
     key: Key,
-    /// How many more recoveries may be cut.
+    /// The number of further recoveries that may be interrupted.
     depth: usize,
     /// Whether a unit may still be torn.
     tears: bool,
 }
 
-/// Numbers for the judged history and for what had been exposed.
+/// Hashes of the history and of the previously exposed state.
 type Key = (u64, Option<u64>);
 
 fn number_of(exposed: &impl Hash) -> u64 {
@@ -92,14 +90,14 @@ struct Explorer<'a, 'b, S: Subject> {
     run: &'a S::Run,
     bounds: &'a Bounds,
     sink: &'a mut Sink<'b>,
-    /// How deep the recovery of each state was explored, and whether with tears.
+    /// For each state, how deeply its recovery was explored, and whether with tears.
     visited: FastMap<u128, (usize, bool)>,
-    /// The cuts and choices above the trace under exploration; none above that of the run.
+    /// The crashes that led to the current trace. Empty for the run's own trace.
     path: Vec<(usize, Choice)>,
 }
 
 impl<S: Subject> Explorer<'_, '_, S> {
-    /// Explores the trace of the run, or of a recovery; `exposed` is what was shown before it, and at its end.
+    /// Explores the trace of the run or of a recovery. `exposed` holds the states exposed before it and at its end.
     fn trace(&mut self, trace: &Trace, mut cut: Cut, exposed: [Option<&S::Exposed>; 2]) -> ControlFlow<()> {
         let (tree, steps, is_run) = (Tree::initial(trace), &trace.steps, self.path.is_empty());
         let micro = split(&tree, steps, self.bounds.profile, self.bounds.unit);
@@ -107,7 +105,7 @@ impl<S: Subject> Explorer<'_, '_, S> {
         let depth = usize::from(self.bounds.nested_depth) - self.path.len();
         let is_whole = self.path.iter().all(|(_, choice)| choice.tear.is_none());
         let tears = self.bounds.tears == Tears::One && is_whole;
-        // A recovery's first cut is the state that it began on.
+        // Skip a recovery's first crash point: it is the state that the recovery started from.
         let first = if is_run { self.subject.first_cut(self.run) } else { steps.len().min(1) };
         let mut last: Option<(Key, bool)> = None;
         let mut history = self.subject.history_key(self.run, cut);
@@ -150,7 +148,7 @@ impl<S: Subject> Explorer<'_, '_, S> {
         counters.cut_bounds.wide_cuts += u64::from(free > self.bounds.max_subset_units);
         counters.cut_bounds.most_free = counters.cut_bounds.most_free.max(free as u64);
         counters.cut_bounds.truncated_cuts += u64::from(view.truncated);
-        // A truncated view numbers the oldest: the newest are not in it, so nothing is fresh.
+        // A truncated view omits the newest micro-operations, so `fresh` does not apply.
         let fresh = fresh.filter(|_| !view.truncated);
         let torn = if here.tears { free } else { 0 };
         let all: Vec<Vec<usize>> = (0..torn).map(|bit| view.places(bit)).collect();
@@ -182,7 +180,7 @@ impl<S: Subject> Explorer<'_, '_, S> {
         let key = mix(mix(mix(hash, history), shown.unwrap_or(0)), u64::from(shown.is_some()));
         let before = self.visited.get(&key).copied();
         let tears = here.tears && choice.tear.is_none();
-        // Where nothing follows, it does not matter whether a unit of it may still be torn.
+        // Tears matter only if the recovery is explored further.
         if before.is_some_and(|(deep, torn)| deep >= depth && (torn >= tears || depth == 0)) {
             self.sink.counters.skipped_duplicate += 1;
             return ControlFlow::Continue(());
@@ -208,7 +206,7 @@ impl<S: Subject> Explorer<'_, '_, S> {
         done
     }
 
-    /// Counts the state at the end of the path.
+    /// Counts the current state.
     fn count(&mut self, key: u128, free: usize, torn: bool) {
         let counters = &mut self.sink.counters;
         counters.distinct += 1;
@@ -221,7 +219,7 @@ impl<S: Subject> Explorer<'_, '_, S> {
         }
     }
 
-    /// Notes what is wrong with it.
+    /// Records the current state's violations.
     fn note(&mut self, violations: Vec<Violation>) {
         let counters = &mut self.sink.counters;
         let any = |is: fn(&Violation) -> bool| u64::from(violations.iter().any(is));

@@ -1,23 +1,23 @@
-//! The names of crash states.
+//! Identifiers of crash states.
 //!
-//! I own the words: `seed.run.cut.choice`, then `/cut.choice` for each recovery that was cut in turn. The first cut
-//! counts the run's steps, each later one the steps of the recovery before it. A choice is `k` and the kept
-//! micro-operations in hex, with `-t`, the torn one, `n` (its first bytes are new) or `o` (old), and where. A name means
-//! something under the profile and the unit under which it was found. I do not know which states there are.
+//! The format is `seed.run.cut.choice`, followed by `/cut.choice` for each interrupted recovery. The first cut counts
+//! steps of the run, and later ones count steps of the preceding recovery. A choice is `k` and the kept set in hex. A
+//! tear adds `-t`, the torn micro-operation, `n` or `o` (the first bytes are new or old), and the offset. An ID is
+//! valid only with the profile and unit under which it was found.
 
 use std::fmt;
 
-/// How many micro-operations of one cut can be told apart; the newest above are taken as lost.
+/// The maximum number of free micro-operations at a crash point. Newer ones beyond this are treated as lost.
 pub const MAX_FREE: usize = 64 * WORDS;
 
 const WORDS: usize = 8;
 
-/// A set of the free micro-operations of a cut.
+/// A bit set of the free micro-operations at a crash point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Mask([u64; WORDS]);
 
 impl Mask {
-    /// The first `n`.
+    /// Returns the set `0..n`.
     #[must_use]
     pub fn first(n: usize) -> Self {
         (0..n).fold(Self::default(), |mut mask, bit| {
@@ -26,62 +26,62 @@ impl Mask {
         })
     }
 
-    /// Adds one.
+    /// Adds an element.
     pub fn insert(&mut self, bit: usize) {
         self.0[bit / 64] |= 1 << (bit % 64);
     }
 
-    /// Takes one out.
+    /// Removes an element.
     pub fn remove(&mut self, bit: usize) {
         self.0[bit / 64] &= !(1 << (bit % 64));
     }
 
-    /// Whether one is in. Those beyond [`MAX_FREE`] never are.
+    /// Returns whether the set contains `bit`, which is never the case from [`MAX_FREE`] on.
     #[must_use]
     #[inline]
     pub fn has(&self, bit: usize) -> bool {
         self.0.get(bit / 64).is_some_and(|word| word >> (bit % 64) & 1 == 1)
     }
 
-    /// What is in either.
+    /// Returns the union.
     #[must_use]
     pub fn or(&self, other: &Self) -> Self {
         Self(std::array::from_fn(|i| self.0[i] | other.0[i]))
     }
 
-    /// What is in both.
+    /// Returns the intersection.
     #[must_use]
     pub fn and(&self, other: &Self) -> Self {
         Self(std::array::from_fn(|i| self.0[i] & other.0[i]))
     }
 
-    /// What is here and not there.
+    /// Returns the difference.
     #[must_use]
     pub fn minus(&self, other: &Self) -> Self {
         Self(std::array::from_fn(|i| self.0[i] & !other.0[i]))
     }
 
-    /// Whether all of it is in the other.
+    /// Returns whether this is a subset of `other`.
     #[must_use]
     pub fn within(&self, other: &Self) -> bool {
         self.0.iter().zip(&other.0).all(|(a, b)| a & !b == 0)
     }
 
-    /// Whether nothing is in.
+    /// Returns whether the set is empty.
     #[must_use]
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
     }
 
-    /// The largest in it.
+    /// Returns the largest element.
     #[must_use]
     pub fn last(&self) -> Option<usize> {
         let word = self.0.iter().rposition(|word| *word != 0)?;
         Some(word * 64 + 63 - self.0[word].leading_zeros() as usize)
     }
 
-    /// What is in it, ascending.
+    /// Iterates over the elements in ascending order.
     pub fn bits(&self) -> impl Iterator<Item = usize> + '_ {
         self.0.iter().enumerate().flat_map(|(i, word)| {
             let mut rest = *word;
@@ -102,23 +102,23 @@ impl fmt::Display for Mask {
     }
 }
 
-/// A unit torn inside.
+/// A torn write of one unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Tear {
-    /// Which free micro-operation; it is not in the kept set.
+    /// The index of the torn micro-operation, which is not in the kept set.
     pub bit: usize,
-    /// Where, in bytes from the start of the 4096-byte block that the unit is, or is in.
+    /// The tear's byte offset within the enclosing 4096-byte block.
     pub at: usize,
-    /// Whether the bytes before `at` are the new ones, or those from it on.
+    /// Whether the bytes before `at` are new and the rest old, or the reverse.
     pub new_first: bool,
 }
 
-/// One crash state of a cut.
+/// Selects one crash state at a crash point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Choice {
-    /// What is kept.
+    /// The micro-operations that persist.
     pub kept: Mask,
-    /// What is torn.
+    /// The torn write, if any.
     pub tear: Option<Tear>,
 }
 
@@ -135,7 +135,7 @@ impl fmt::Display for Choice {
 }
 
 impl Choice {
-    /// Reads what `Display` wrote.
+    /// Parses the `Display` format.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.strip_prefix('k')?.splitn(2, "-t");
@@ -155,14 +155,14 @@ impl Choice {
     }
 }
 
-/// The name of a crash state.
+/// Identifies a crash state for [`replay`](crate::replay::replay).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Id {
-    /// The seed of the runs.
+    /// The seed that generated the runs.
     pub seed: u64,
-    /// The run.
+    /// The run's number.
     pub run: u64,
-    /// The cut and the choice in the run's trace, then in that of each recovery.
+    /// The crash point and choice in the run's trace, followed by those in each recovery's trace.
     pub path: Vec<(usize, Choice)>,
 }
 
@@ -177,7 +177,7 @@ impl fmt::Display for Id {
 }
 
 impl Id {
-    /// Reads what `Display` wrote.
+    /// Parses the `Display` format.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (seed, rest) = text.split_once('.')?;

@@ -1,28 +1,26 @@
-//! A tree of files as bytes on a disk, and its hash.
+//! A snapshot of a directory tree's contents, and its hash.
 //!
-//! I own the shape: pages of 512 bytes shared by reference count, so that a copy of a tree costs no
-//! bytes; zeros and holes are one, and cost nothing. What lies past a file's length is zero. The
-//! hash depends on the bytes alone, not on how they are shared nor on whether zeros are stored.
+//! Files consist of reference-counted 512-byte pages, so cloning a tree copies no data. Zero pages are holes and take
+//! no memory, and bytes beyond a file's length are zero. The hash depends only on paths and contents.
 //!
-//! The hash of a tree is the sum over its files of a mix of (path, the sum over the file's pages of a
-//! mix of (index, bytes), length), over its directories of their paths, and over its symbolic links of
-//! (path, target). Two names of one file count as two files of the same bytes. Sums are 128 bits and
-//! wrap, so that a change of one page changes the hash by the difference of two terms.
+//! A tree's hash is the wrapping 128-bit sum of one *term* per directory (path), symbolic link (path, target) and file
+//! (path, length, sum of page terms). A page's term mixes its index and bytes, so changing a page updates its file's
+//! sum by the difference of two terms. Hard links count as separate files with equal contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::sparse::Sparse;
 
-/// Bytes in a page: the smallest tear unit.
+/// The page size in bytes, which is also the smallest atomic write unit.
 pub const PAGE: usize = 512;
 
-/// A page's bytes, shared.
+/// A reference-counted page.
 pub type Page = Arc<[u8; PAGE]>;
 
 const ZEROS: [u8; PAGE] = [0; PAGE];
 
-/// A file's bytes.
+/// A file's contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Content {
     /// The length in bytes.
@@ -31,19 +29,19 @@ pub struct Content {
     pub pages: Sparse<Option<Page>>,
 }
 
-/// A tree; paths are relative to its root, with `/` between parts. The root itself is not listed.
+/// A directory tree. Paths are relative to the root and `/`-separated, and the root itself is not listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
     /// The directories.
     pub dirs: BTreeSet<String>,
     /// The files.
     pub files: BTreeMap<String, Content>,
-    /// The symbolic links, and what they say.
+    /// The symbolic links and their targets.
     pub links: BTreeMap<String, String>,
 }
 
 impl Content {
-    /// A file of the given bytes.
+    /// Creates a file with the given contents.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Self {
         let mut content = Self::default();
@@ -55,7 +53,7 @@ impl Content {
         bytes_of(self.pages.get(index).and_then(Option::as_ref))
     }
 
-    /// Writes bytes; the file grows if they end past its end.
+    /// Writes at `offset`, extending the file if necessary.
     ///
     /// # Panics
     /// If an offset does not fit in memory.
@@ -69,7 +67,7 @@ impl Content {
         while !bytes.is_empty() {
             let (part, rest) = bytes.split_at(bytes.len().min(PAGE - within));
             let range = within..within + part.len();
-            // What is the same stays shared, and a hole stays one.
+            // Skip unchanged pages, so that they stay shared and holes stay holes.
             if self.page(index)[range.clone()] != *part {
                 let page = self.pages.slot(index);
                 let held = Arc::make_mut(page.get_or_insert_with(|| Arc::new(ZEROS)));
@@ -82,7 +80,7 @@ impl Content {
         }
     }
 
-    /// Sets the length; what a longer one adds is zero.
+    /// Truncates the file, or extends it with zeros.
     ///
     /// # Panics
     /// If it does not fit in memory.
@@ -94,7 +92,7 @@ impl Content {
         self.clear_tail();
     }
 
-    /// Makes what lies past the length in the last page zero.
+    /// Zeroes the part of the last page that lies beyond the length.
     pub(crate) fn clear_tail(&mut self) {
         let (len, tail) = (self.len, (self.len % PAGE as u64) as usize);
         if tail > 0 {
@@ -103,7 +101,7 @@ impl Content {
         }
     }
 
-    /// Reads into a buffer what is at an offset; how much that was.
+    /// Reads at `offset` and returns the number of bytes read.
     ///
     /// # Panics
     /// If the offset does not fit in memory.
@@ -122,7 +120,7 @@ impl Content {
         count
     }
 
-    /// All bytes.
+    /// Returns the whole contents.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut all = vec![0; usize::try_from(self.len).expect("a file fits in memory")];
@@ -132,19 +130,19 @@ impl Content {
 }
 
 impl Image {
-    /// The bytes of a file, if it is there.
+    /// Returns a file's contents, if it exists.
     #[must_use]
     pub fn read(&self, path: &str) -> Option<Vec<u8>> {
         self.files.get(path).map(Content::to_bytes)
     }
 
-    /// Puts a file of the given bytes, and the directories that it lies in.
+    /// Inserts a file, creating its parent directories.
     pub fn put(&mut self, path: &str, bytes: &[u8]) {
         self.dirs.extend(path.match_indices('/').map(|(at, _)| path[..at].to_owned()));
         self.files.insert(path.to_owned(), Content::from_bytes(bytes));
     }
 
-    /// The sum of all lengths.
+    /// Returns the total size of all files.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.files.values().map(|content| content.len).sum()
@@ -164,7 +162,7 @@ impl Image {
     }
 }
 
-/// The page of at most 512 bytes, filled up with zeros; `None` if all are zero.
+/// Builds a page from at most 512 bytes, padded with zeros. Returns `None` if all bytes are zero.
 #[must_use]
 pub fn page_of(bytes: &[u8]) -> Option<Page> {
     if bytes.iter().all(|b| *b == 0) {
@@ -181,12 +179,12 @@ pub fn bytes_of(page: Option<&Page>) -> &[u8; PAGE] {
     page.map_or(&ZEROS, |p| p)
 }
 
-/// How many pages hold so many bytes.
+/// Returns the number of pages needed for `len` bytes.
 pub(crate) fn pages_of(len: u64) -> usize {
     usize::try_from(len.div_ceil(PAGE as u64)).expect("a length fits in memory")
 }
 
-/// The hash of a page's bytes; zero for zeros, stored or not.
+/// Hashes a page. A page of zeros hashes to 0, whether or not it is stored.
 #[must_use]
 pub fn page_hash(page: Option<&Page>) -> u128 {
     let Some(bytes) = page else { return 0 };
@@ -210,7 +208,7 @@ pub fn page_hash(page: Option<&Page>) -> u128 {
     mix(pair(high, low), 512)
 }
 
-/// The part of a file's sum that one page makes.
+/// Returns a page's contribution to its file's sum.
 #[must_use]
 pub fn page_term(index: usize, hash: u128) -> u128 {
     if hash == 0 {
@@ -220,19 +218,19 @@ pub fn page_term(index: usize, hash: u128) -> u128 {
     }
 }
 
-/// The part of a tree's hash that a file makes: its path's hash, the sum over its pages, its length.
+/// Returns a file's contribution to the tree's hash, given its path hash, sum of page terms and length.
 #[must_use]
 pub fn file_term(path: u128, pages: u128, len: u64) -> u128 {
     mix(path.rotate_left(64) ^ mix(pages, len), K[3])
 }
 
-/// The part of a tree's hash that a directory makes.
+/// Returns a directory's contribution to the tree's hash.
 #[must_use]
 pub fn dir_term(path: u128) -> u128 {
     mix(path, K[2])
 }
 
-/// The part of a tree's hash that a symbolic link makes.
+/// Returns a symbolic link's contribution to the tree's hash.
 #[must_use]
 pub fn link_term(path: u128, target: &str) -> u128 {
     mix(path.rotate_left(32) ^ path_hash(target), K[1])
@@ -244,7 +242,7 @@ pub fn path_hash(path: &str) -> u128 {
     path_hash_from(u128::from(K[1]), path)
 }
 
-/// The hash of a path whose first part, up to `rest`, has the given hash.
+/// Extends the hash of a path prefix with the rest of the path.
 #[must_use]
 pub fn path_hash_from(start: u128, rest: &str) -> u128 {
     rest.as_bytes().iter().fold(start, |hash, byte| mix(hash, u64::from(*byte)))
@@ -264,7 +262,7 @@ pub fn mix(hash: u128, number: u64) -> u128 {
 const K: [u64; 4] =
     [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7345, 0xa409_3822_299f_31d1, 0x082e_fa98_ec4e_6c89];
 
-/// The two halves of a 128-bit product, folded.
+/// Returns the XOR of the two halves of the 128-bit product.
 #[inline]
 fn fold(a: u64, b: u64) -> u64 {
     let (high, low) = halves(u128::from(a) * u128::from(b));

@@ -1,15 +1,13 @@
-//! The states in which a crash may leave files: of a recorded trace, and of a store inside `cargo test`.
+//! Crash-state exploration, for recorded traces and for storage code under `cargo test`.
 //!
-//! [`disk`] is what a test needs: a disk in memory, for a store that takes its files through an interface of its own.
-//! The rest is what it is made of, and what `crashcheck` shows states of other programs with: [`trace`] is what was
-//! done to the disk, [`sound`] says whether one is believed, [`micro`] splits it into what a crash keeps or loses as a
-//! whole, [`profile`] says which of those keep order, [`doubt`] walks a trace and says what is durable and what is in
-//! doubt, [`state`] builds and hashes one crash state, [`id`] names it, [`choices`] lists which to try, [`explore`]
-//! tries them, [`replay`] tries one again by its name, [`minimise`] makes a finding small, [`method`] says what weaker
-//! methods would have tried, [`pool`] does all that on every core, [`counts`] adds it up.
+//! Start with [`disk`], an in-memory disk for tests. [`workload`] generates workloads, and [`oracle`] checks logs and
+//! maps. The other modules form a pipeline, which the `crashcheck` command also uses:
 //!
-//! Nothing here knows a store: a [`subject`] recovers and judges. For logs and maps an [`oracle`] can judge, and
-//! [`workload`] writes the programs.
+//! 1. A [`trace`] lists file operations, and [`sound`] validates it. A *cut* is a crash point in a trace.
+//! 2. [`micro`] splits the operations into atomic *micro-operations*, ordered by a file system [`profile`].
+//! 3. [`doubt`] tracks which are durable at each cut. The others are *free*: a crash may keep or lose them.
+//! 4. [`choices`] enumerates subsets of the free ones, [`state`] builds each crash state, and [`id`] identifies it.
+//! 5. [`explore`] passes each state to the [`subject`] under test. [`minimise`] and [`replay`] explain failures.
 #![deny(missing_docs)]
 
 pub mod body;

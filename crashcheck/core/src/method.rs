@@ -1,7 +1,4 @@
-//! What other ways of testing for crashes would have tried.
-//!
-//! I own three of them, for comparison only: each tries fewer states than a crash can leave. I do not choose
-//! states (see `choices`); I say whether one is within a method's reach.
+//! Filters that emulate weaker crash-testing methods, to measure which bugs they would miss.
 
 use std::collections::BTreeSet;
 
@@ -11,19 +8,19 @@ use serde::Serialize;
 use crate::id::Choice;
 use crate::micro::Effect;
 
-/// Which of the crash states are tried.
+/// Selects which crash states are tested.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(Serialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "kebab-case"))]
 pub enum Method {
-    /// All that the profile allows.
+    /// Every state that the profile allows.
     #[default]
     All,
-    /// Those that killing a process leaves: nothing is lost.
+    /// Only states left by killing the process, in which nothing is lost.
     Kill,
-    /// Those in which every name is there and each file holds a prefix of what was done to it.
+    /// Only states that keep all directory changes and a prefix of each file's changes.
     FilePrefix,
-    /// Those in which data and lengths are lost in any way and names never.
+    /// Only states that keep all directory changes. Data and sizes can be lost in any order.
     DataLoss,
 }
 
@@ -31,7 +28,7 @@ pub enum Method {
 pub const WEAKER: [Method; 3] = [Method::Kill, Method::FilePrefix, Method::DataLoss];
 
 impl Method {
-    /// Whether it tries a choice among the micro-operations in doubt, which are in the order of issue.
+    /// Returns whether this method would test `choice`. `in_doubt` lists the free micro-operations in issue order.
     #[must_use]
     pub fn tries(self, choice: &Choice, in_doubt: &[&Effect]) -> bool {
         let kept = |n: &usize| choice.kept.has(*n);
@@ -45,7 +42,7 @@ impl Method {
     }
 }
 
-/// Whether nothing of a file is kept after something of it that is not.
+/// Returns whether the choice keeps a prefix of each file's changes.
 fn prefixes(choice: &Choice, in_doubt: &[&Effect]) -> bool {
     let mut ended = BTreeSet::new();
     in_doubt.iter().enumerate().filter_map(|(n, effect)| Some((n, effect.file()?))).all(|(n, file)| {

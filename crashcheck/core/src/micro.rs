@@ -1,23 +1,19 @@
-//! Splits a trace into micro-operations: what a crash keeps or loses as a whole.
+//! Splits a trace into micro-operations, the atomic changes that a crash keeps or loses, and orders them by
+//! [`Profile`].
 //!
-//! I own the splitting and the order between the parts (`after`), by a [`Profile`]:
+//! - A write becomes one micro-operation per changed unit, holding the unit's full new contents. An append adds a size
+//!   change, or two if it crosses a unit boundary, since a long write can be interrupted in the middle.
+//! - `set_len` is one micro-operation.
+//! - Overwriting more than 8 pages with zeros becomes two halves, so a crash keeps none, half or all of it.
+//! - A zeroed range is like a write of zeros, but never extends the file and is never torn.
+//! - A directory change is one micro-operation. Under some profiles a cross-directory file rename is two: adding the
+//!   new name, then removing the old one.
+//! - An entry is ordered after the creation of its directory, and a directory's removal after that of its entries.
+//!   Cross-directory moves of directories stay in order, so that no crash creates a cycle.
+//! - A write that changes nothing is omitted, unless a failed sync covered the unit: rewriting it is then the only way
+//!   to make it durable.
 //!
-//! - a write is one data micro-operation for each tear unit that it changes, holding the unit's whole
-//!   new content given all writes before it, and, if the file grows, its growth: one micro-operation
-//!   within a unit, else two (up to a unit's edge in the middle, then all), since a long write may be
-//!   cut between; `set_len` is one;
-//! - more than 8 pages of zeros written over something else are two micro-operations, the first half
-//!   and the second, so that none, half and all of the run can be seen;
-//! - a zeroed range is like a write of zeros that does not grow the file, and is not torn;
-//! - a name added, removed, renamed or exchanged is one (but a file's rename to another directory may be
-//!   two, the new name and then the end of the old one, as the profile says); a name is kept only with the making of the
-//!   directory that it is in, a directory's removal only with the removals of what was in it, and
-//!   moves of directories to other directories keep their order, so that no crash makes a cycle;
-//! - what changes nothing is left out, unless a failed sync left the unit in doubt: then writing the
-//!   same bytes once more is what settles it.
-//!
-//! `after` names earlier micro-operations only, and only what must be kept whenever this is kept. I do
-//! not know what is durable (see `doubt`).
+//! [`MicroOp::after`] refers only to earlier micro-operations. The effect of syncs is handled in `doubt`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,30 +22,30 @@ use crate::image::{bytes_of, page_hash, page_of, page_term, Page, PAGE};
 use crate::profile::{Profile, Unit};
 use crate::trace::{Ino, Op, Step};
 
-/// A zero-filled run longer than this many pages is kept or lost by halves.
+/// A run of zeros longer than this many pages is kept or lost in two halves.
 const LONG_RUN: usize = 8;
 
-/// What a crash keeps or loses as a whole.
+/// An atomic change that a crash either keeps or loses.
 #[derive(Clone, Debug)]
 pub struct MicroOp {
-    /// The step that it is a part of.
+    /// The index of the trace step that it belongs to.
     pub step: usize,
-    /// What it does.
+    /// The change itself.
     pub effect: Effect,
-    /// The micro-operations that must be kept whenever this one is, ascending; not transitive.
+    /// Its direct predecessors in ascending order: micro-operations that must persist if this one does.
     pub after: Vec<usize>,
 }
 
-/// What a micro-operation does.
+/// The change made by a micro-operation.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// New bytes in some pages.
+    /// New contents for some pages.
     Data {
         /// The file.
         ino: Ino,
         /// The pages.
         pages: Vec<PageChange>,
-        /// Whether it is a single unit and not a run of zeros.
+        /// Whether a crash can tear it. This requires a single unit that is not part of a long run of zeros.
         tearable: bool,
     },
     /// A new length.
@@ -61,27 +57,27 @@ pub enum Effect {
         /// The length after.
         to: u64,
     },
-    /// Names with what each names from now on, if anything: one added or removed, or two of a rename or an exchange.
+    /// New values for directory entries, where `None` removes the entry. A rename or exchange changes two.
     Names(Vec<(Name, Option<Entry>)>),
 }
 
 /// A page before and after.
 #[derive(Clone, Debug)]
 pub struct PageChange {
-    /// The page's number in its file.
+    /// The page's index in its file.
     pub index: usize,
-    /// What it held, given everything before.
+    /// The previous contents, with all earlier writes applied.
     pub before: Option<Page>,
-    /// What it holds.
+    /// The new contents.
     pub after: Option<Page>,
-    /// The term of `before`.
+    /// The hash term of `before`; see [`page_term`].
     pub before_term: u128,
-    /// The term of `after`.
+    /// The hash term of `after`.
     pub after_term: u128,
 }
 
 impl Effect {
-    /// The file whose bytes or length it changes.
+    /// Returns the file whose data or size it changes, if any.
     #[must_use]
     pub fn file(&self) -> Option<Ino> {
         match self {
@@ -90,13 +86,13 @@ impl Effect {
         }
     }
 
-    /// Whether it makes a file shorter.
+    /// Returns whether it truncates a file.
     #[must_use]
     pub fn shrinks(&self) -> bool {
         matches!(self, Self::Size { from, to, .. } if to < from)
     }
 
-    /// Does it to a file's body; nothing if it concerns names.
+    /// Applies a data or size change to a file. Directory changes are ignored.
     pub fn apply_to(&self, body: &mut Body) {
         match self {
             Self::Data { pages, .. } => {
@@ -104,7 +100,7 @@ impl Effect {
                     body.set(change.index, change.after.clone(), change.after_term);
                 }
             }
-            // A growth never shortens: one that was kept without an earlier one may come after a later one.
+            // Appends can persist out of order, so applying one must never shorten the file.
             Self::Size { from, to, .. } if from < to => body.set_len((*to).max(body.len)),
             Self::Size { to, .. } => {
                 body.len = *to;
@@ -114,7 +110,7 @@ impl Effect {
         }
     }
 
-    /// Does it to a tree's names; nothing if it concerns bytes.
+    /// Applies a directory change to a tree. Data and size changes are ignored.
     pub fn apply_to_names(&self, tree: &mut Tree) {
         let Self::Names(names) = self else { return };
         for (name, entry) in names {
@@ -125,17 +121,17 @@ impl Effect {
         }
     }
 
-    /// What it adds to the sum of the terms of a file's pages, if it is data.
+    /// Returns how much a data change adds to the sum of the file's page terms.
     pub(crate) fn delta(&self) -> u128 {
         let Self::Data { pages, .. } = self else { return 0 };
         let deltas = pages.iter().map(|page| page.after_term.wrapping_sub(page.before_term));
         deltas.fold(0, u128::wrapping_add)
     }
 
-    /// The same data kept in part: before the place `at` as after the write and from it on as before, or the reverse.
+    /// Returns this write torn at offset `at`: new bytes before it and old bytes after it, or the reverse.
     ///
     /// # Panics
-    /// If it is no data.
+    /// If this is not a data change.
     #[must_use]
     pub fn torn(&self, at: usize, new_first: bool) -> Self {
         let Self::Data { ino, pages, .. } = self else { panic!("only data is torn") };
@@ -159,11 +155,11 @@ impl PageChange {
     }
 }
 
-/// A tear's place is counted from the start of its block of so many pages.
+/// Tear offsets are relative to a block of this many pages.
 const BLOCK_PAGES: usize = 8;
 
-/// Where a data micro-operation can be torn: after each differing byte but the last, counted from the
-/// start of the block that it is in; nothing if it is not to be torn.
+/// Returns the block-relative offsets at which a write can be torn: after each changed byte except the last. Returns
+/// nothing if the effect is not tearable.
 #[must_use]
 pub fn tear_places(effect: &Effect) -> Vec<usize> {
     let Effect::Data { pages, tearable: true, .. } = effect else { return Vec::new() };
@@ -177,25 +173,24 @@ pub fn tear_places(effect: &Effect) -> Vec<usize> {
     places
 }
 
-/// A trace, split.
+/// A trace split into micro-operations.
 #[derive(Clone, Debug)]
 pub struct Micro {
     /// The micro-operations, in order.
     pub ops: Vec<MicroOp>,
-    /// For each step the number of micro-operations before it, and at the end the number of all.
+    /// The index of each step's first micro-operation, followed by the total count.
     pub starts: Vec<usize>,
-    /// For each step that syncs a directory, which.
+    /// The directory synced by each directory-sync step.
     pub synced: BTreeMap<usize, Dir>,
     /// The tree after the last step, with nothing lost.
     pub last: Tree,
     pub(crate) profile: Profile,
 }
 
-/// Splits the steps of a trace that begins on `tree`.
+/// Splits the steps of a trace whose initial state is `tree`.
 ///
 /// # Panics
-/// If the trace writes to an inode that it did not create and that was not there, or uses a name in a
-/// directory that is not there.
+/// If the trace refers to an inode or directory that does not exist.
 #[must_use]
 pub fn split(tree: &Tree, steps: &[Step], profile: Profile, unit: Unit) -> Micro {
     let mut splitter = Splitter { profile, unit: unit.pages(), tree: tree.clone(), ..Splitter::default() };
@@ -213,7 +208,7 @@ pub fn split(tree: &Tree, steps: &[Step], profile: Profile, unit: Unit) -> Micro
     }
 }
 
-/// The tree with nothing lost so far, and the last micro-operation that touched each thing.
+/// Tracks the tree with nothing lost, and the last micro-operation that touched each unit, size and name.
 #[derive(Default)]
 struct Splitter {
     profile: Profile,
@@ -224,21 +219,21 @@ struct Splitter {
     starts: Vec<usize>,
     synced: BTreeMap<usize, Dir>,
     units: BTreeMap<(Ino, usize), usize>,
-    /// The last length of each file that a later one must come after.
+    /// For each file, the last size change that later ones must follow.
     sizes: BTreeMap<Ino, usize>,
-    /// The growths since then that later lengths do not wait for.
+    /// The appends since then, which later size changes need not follow.
     growths: BTreeMap<Ino, Vec<usize>>,
     names: BTreeMap<Name, usize>,
     metadata: Option<usize>,
-    /// What made each directory.
+    /// The micro-operation that created each directory.
     made: BTreeMap<Dir, usize>,
-    /// The last move of a directory to another directory.
+    /// The last cross-directory move of a directory.
     moved: Option<usize>,
-    /// Micro-operations on the file below this number may be what a failed sync left in doubt.
+    /// For each file, micro-operations below this index may have been covered by a failed sync.
     suspect: BTreeMap<Ino, usize>,
 }
 
-/// A tear unit that changes, by its number, with its pages that do.
+/// A changed unit's index and its changed pages.
 type Changed = (usize, Vec<PageChange>);
 
 impl Splitter {
@@ -287,7 +282,7 @@ impl Splitter {
         }
     }
 
-    /// The number of the step that is split.
+    /// Returns the index of the current step.
     fn step(&self) -> usize {
         self.starts.len() - 1
     }
@@ -307,14 +302,14 @@ impl Splitter {
         }
         let is_dir = matches!(entry, Entry::Dir(_));
         if !is_dir && from.dir != to.dir && !self.profile.journals_metadata() {
-            // For a while it may be in both directories.
+            // A crash can leave the file in both directories.
             let both = [&from, &to].map(|name| (name.clone(), Some(entry.clone())));
             self.change_names(both.into(), std::mem::take(&mut after));
         }
         self.change_names(vec![(from, None), (to, Some(entry))], after);
     }
 
-    /// The last changes of the names in the directory that a name names, if it does.
+    /// If `name` is a directory, returns the last change to each of its entries.
     fn emptied(&self, name: &Name) -> Vec<usize> {
         let Some(Entry::Dir(dir)) = self.tree.names.get(name) else { return Vec::new() };
         let within = first_in(*dir)..first_in(Dir(dir.0 + 1));
@@ -325,8 +320,8 @@ impl Splitter {
         self.change_names(vec![(self.tree.name(path), Some(entry))], Vec::new())
     }
 
-    /// Adds a change of names: after the last change of each of them and the making of its directory, and, if a
-    /// directory is moved, after the last move.
+    /// Adds a directory change, ordered after the last change to each name and after the creation of its parent. Moving
+    /// a directory is also ordered after the last cross-directory move.
     fn change_names(&mut self, names: Vec<(Name, Option<Entry>)>, mut after: Vec<usize>) -> usize {
         let id = self.ops.len();
         if let [(one, first), (other, second)] = &names[..] {
@@ -357,7 +352,7 @@ impl Splitter {
         id
     }
 
-    /// The same for an effect on a file's bytes or length.
+    /// Adds a data or size change and applies it to the tracked tree.
     fn add_to_file(&mut self, ino: Ino, effect: Effect, after: Vec<usize>) -> usize {
         effect.apply_to(self.tree.bodies.get_mut(&ino).expect("it was there for its changes"));
         self.add(effect, after)
@@ -375,7 +370,7 @@ impl Splitter {
         let changed = self.changed_units(ino, start, data);
         let zeros = data.iter().all(|b| *b == 0);
         self.add_units(ino, changed, zeros, true);
-        // A growth past a unit's edge may be cut at one in the middle.
+        // An append that spans units can stop at a unit boundary in the middle.
         let (len, end, unit_bytes) =
             (self.body(ino).len, offset + data.len() as u64, (self.unit * PAGE) as u64);
         if end > len {
@@ -387,7 +382,7 @@ impl Splitter {
         }
     }
 
-    /// Zeros within the file.
+    /// Zeroes a range, without extending the file.
     fn zero(&mut self, ino: Ino, offset: u64, len: u64) {
         let end = offset.saturating_add(len).min(self.body(ino).len);
         let (start, end) = (in_memory(offset), in_memory(end));
@@ -396,7 +391,7 @@ impl Splitter {
         }
         let unit_bytes = self.unit * PAGE;
         let units = start / unit_bytes..end.div_ceil(unit_bytes);
-        // A hole stays one, unless something is in doubt there.
+        // Skip holes, unless an earlier micro-operation touched them.
         let held = self.body(ino).pages.from(units.start * self.unit).map(|(page, _)| page / self.unit);
         let touched = self.units.range((ino, units.start)..(ino, units.end)).map(|((_, unit), _)| *unit);
         let units: BTreeSet<usize> = held.take_while(|unit| *unit < units.end).chain(touched).collect();
@@ -409,7 +404,7 @@ impl Splitter {
         self.add_units(ino, changed, true, false);
     }
 
-    /// The units that a write changes, and those whose bytes a failed sync left in doubt.
+    /// Returns the units that a write changes, and unchanged ones that a failed sync covered.
     fn changed_units(&self, ino: Ino, start: usize, data: &[u8]) -> Vec<Changed> {
         let unit_bytes = self.unit * PAGE;
         let units = start / unit_bytes..(start + data.len()).div_ceil(unit_bytes);
@@ -423,7 +418,7 @@ impl Splitter {
         changes.filter(|(unit, pages)| !pages.is_empty() || is_suspect(*unit)).collect()
     }
 
-    /// Adds changed units, each alone or, if they are a long run of zeros, by halves.
+    /// Adds one micro-operation per unit, or two halves for a long run of zeros.
     fn add_units(&mut self, ino: Ino, mut changed: Vec<Changed>, zeros: bool, tearable: bool) {
         let pages: usize = changed.iter().map(|(_, pages)| pages.len()).sum();
         if zeros && pages > LONG_RUN && changed.len() > 1 {
@@ -445,8 +440,8 @@ impl Splitter {
         self.add_to_file(ino, Effect::Data { ino, pages, tearable }, after)
     }
 
-    /// Sets a length. One that was `asked` for is a change of the file's metadata; one that follows from a write is
-    /// written back with the data, at a time of its own.
+    /// Adds a size change. An explicit one (`asked`) is ordered as metadata. One caused by an append is written back
+    /// with the data, so later metadata does not wait for it.
     fn resize(&mut self, ino: Ino, to: u64, asked: bool) {
         let from = self.body(ino).len;
         let mut after: Vec<usize> = self.sizes.get(&ino).copied().into_iter().collect();
@@ -471,7 +466,7 @@ impl Splitter {
     }
 }
 
-/// The change of a page by a write of `data` at `start`, if it is one.
+/// Returns the change that writing `data` at `start` makes to a page, if any.
 fn change(body: &Body, index: usize, start: usize, data: &[u8]) -> Option<PageChange> {
     let page = index * PAGE;
     let (from, to) = (start.max(page), (start + data.len()).min(page + PAGE));

@@ -1,16 +1,13 @@
-//! Makes a finding small: first the sequence of operations, then the state.
-//!
-//! I own delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
-//! 2002) over any list, and what losing less is. I do not know how a sequence is run: the caller
-//! does that.
+//! Minimises failing workloads and crash states by delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating
+//! Failure-Inducing Input", 2002).
 
 use crate::choices::{Bounds, Order};
 use crate::id::{Choice, Id, Mask};
 use crate::replay::replay;
 use crate::subject::Subject;
 
-/// A shorter list that still fails, in order; taking any one element out of it no longer does.
-/// `fails` must hold for `items`; it is not asked for them again.
+/// Returns a subsequence of `items` that still fails, and that passes if any one element is removed. `items` itself is
+/// assumed to fail.
 pub fn ddmin<T: Clone>(items: &[T], mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     let mut items = items.to_vec();
     let mut parts = 2;
@@ -33,8 +30,8 @@ pub fn ddmin<T: Clone>(items: &[T], mut fails: impl FnMut(&[T]) -> bool) -> Vec<
     items
 }
 
-/// A state that violates the property as well, with no more recoveries cut than needed, and to which
-/// nothing that is lost or torn can be given back; the given one if it does not violate it.
+/// Returns a state that still violates `property`, with as few interrupted recoveries and as few lost or torn changes
+/// as delta debugging can find. Returns `id` unchanged if it does not violate the property.
 pub fn minimise_state<S: Subject>(subject: &S, run: &S::Run, bounds: &Bounds, id: &Id, property: &str) -> Id {
     let violates = |id: &Id| {
         let replayed = replay(subject, run, bounds, id);
@@ -57,7 +54,7 @@ pub fn minimise_state<S: Subject>(subject: &S, run: &S::Run, bounds: &Bounds, id
             id.path[depth].1 = losing(order, choice, lost)?;
             Some(id)
         };
-        // What is torn comes last.
+        // Put the torn micro-operation last.
         let torn = choice.tear.map(|tear| tear.bit);
         let whole = (0..order.len()).filter(|bit| !choice.kept.has(*bit) && Some(*bit) != torn);
         let all: Vec<usize> = whole.chain(torn).collect();
@@ -67,7 +64,7 @@ pub fn minimise_state<S: Subject>(subject: &S, run: &S::Run, bounds: &Bounds, id
     best
 }
 
-/// A choice that loses these of what another loses, one of them torn if it is there; `None` if that is lost with others.
+/// Returns a choice that loses only `lost`, keeping the original tear if listed. `None` if the other losses preclude it.
 fn losing(order: &Order, choice: &Choice, lost: &[usize]) -> Option<Choice> {
     let tear = choice.tear.filter(|tear| lost.contains(&tear.bit));
     let mut mask = Mask::default();

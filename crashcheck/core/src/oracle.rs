@@ -1,7 +1,7 @@
-//! What a store holds after a crash, against what it announced and acknowledged.
+//! Oracles that check a store's contents after a crash against its history.
 //!
-//! I own three oracles. Each is a pure function of the history and a dump. (X1) What was acknowledged is there. (X2) What
-//! is there was announced. (X3) A history that an oracle cannot read is the harness's fault, no finding. I run nothing.
+//! Each is a pure function of the history and a dump. Everything acknowledged must be present, and everything present
+//! must have been announced. A malformed history is a harness error, not a finding.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -10,10 +10,10 @@ mod kv;
 mod log;
 mod map;
 
-/// What kind of store it is.
+/// The kind of store, which determines the format of its operations and dump.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Oracle {
-    /// An operation is a line to append. The dump has the lines.
+    /// Each operation is a line to append, and the dump lists the lines.
     Log,
     /// Operations are `set KEY VALUE` and `del KEY`. The dump has a line `KEY VALUE` for each pair.
     Kv,
@@ -25,14 +25,14 @@ pub enum Oracle {
 /// Why a dump is wrong.
 type Reason = String;
 
-/// What an oracle says of a dump, or why it cannot read the history.
+/// The outer error reports a malformed history. The inner error reports an incorrect dump.
 pub type Verdict = Result<Result<(), String>, String>;
 
 impl Oracle {
-    /// Holds a dump against a history: operations, each announced (`false`) or acknowledged (`true`).
+    /// Checks a dump against a history. Each event is an operation being announced (`false`) or acknowledged (`true`).
     ///
     /// # Errors
-    /// If the history is not one of this kind of store.
+    /// If the history is malformed for this kind of store.
     pub fn judge<'t>(self, told: impl Iterator<Item = (&'t str, bool)>, dump: &str) -> Verdict {
         let operations = operations(told);
         match self {
@@ -43,19 +43,18 @@ impl Oracle {
     }
 }
 
-/// Something that the program did, or was about to do.
+/// An operation that the program announced, and may have completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Operation<'n> {
-    /// What.
     text: &'n str,
-    /// When it was announced, as a place in the history.
+    /// The position of its announcement in the history.
     begun: usize,
-    /// When it was acknowledged, if it was.
+    /// The position of its acknowledgement, if any.
     acked: Option<usize>,
 }
 
-/// The operations of a history, in the order in which they were announced. An acknowledgement is of the
-/// oldest announcement of the same text that has none; of none at all, it announces itself.
+/// Returns a history's operations in announcement order. An acknowledgement matches the oldest unacknowledged
+/// announcement with the same text. If there is none, it also counts as the announcement.
 fn operations<'t>(told: impl Iterator<Item = (&'t str, bool)>) -> Vec<Operation<'t>> {
     let mut operations: Vec<Operation<'_>> = Vec::new();
     let mut open: HashMap<&str, VecDeque<usize>> = HashMap::new();
@@ -74,7 +73,7 @@ fn operations<'t>(told: impl Iterator<Item = (&'t str, bool)>) -> Vec<Operation<
     operations
 }
 
-/// A word and what follows it.
+/// Splits off the first word.
 fn word(text: &str) -> (&str, &str) {
     text.split_once(' ').unwrap_or((text, ""))
 }
@@ -85,7 +84,7 @@ fn history<'t>(words: &'t [&str]) -> impl Iterator<Item = (&'t str, bool)> {
     words.iter().map(|word| (&word[1..], word.starts_with('=')))
 }
 
-/// Holds a dump against a history, and what is said of it against what is expected: nothing if it is right.
+/// Asserts that the oracle's message contains `expected`, or that the dump passes if `expected` is empty.
 #[cfg(test)]
 #[track_caller]
 fn check(oracle: Oracle, said: &[&str], dump: &str, expected: &str) {

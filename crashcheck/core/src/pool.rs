@@ -1,8 +1,7 @@
-//! Spreads numbered work over threads and takes the results in order.
+//! Runs numbered work items on a thread pool and delivers the results in order.
 //!
-//! I own the order: results are handed over by number, without gaps, whatever thread was faster, so that
-//! what comes out does not depend on the number of threads, and a later call can go on at `next`. A clock
-//! decides only when to stop, never what comes out below `next`.
+//! Results have no gaps and do not depend on the number of threads, so a later call can resume at [`Progress::next`].
+//! The time limit affects only where the pool stops.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -13,18 +12,18 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How far a pool came.
+/// Where a call to [`pool`] stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// The first number whose result was not taken.
+    /// The number of the first item whose result was not delivered.
     pub next: u64,
-    /// Whether the work ran out, and not the time or the patience of the one who takes the results.
+    /// Whether all work was completed, without reaching the time limit or a break from `take`.
     pub finished: bool,
 }
 
-/// Does `work` on `jobs` threads. The items are numbered from `first`. `each` does one item, and gives
-/// `None` if it stopped because the flag was raised; `take` gets the results in the order of their
-/// numbers, on this thread, and may break; after `limit` no more is begun and the flag is raised.
+/// Processes `work` on `jobs` threads, numbering the items from `first`. `each` processes one item, and returns `None`
+/// if it stopped because its flag was set. `take` receives the results in order on the calling thread, and can break to
+/// stop the pool. After `limit`, the flag is set and no more items start.
 ///
 /// # Panics
 /// If `jobs` is 0, or if `each` or `take` panics.
@@ -40,7 +39,7 @@ pub fn pool<W, R: Send>(
     let begun = Instant::now();
     let (source, stop) = (Mutex::new((first..).zip(work.fuse())), AtomicBool::new(false));
     let draw = || source.lock().expect("the work does not panic").next();
-    // How many results came, the first number that was not taken, and whether any more is to be.
+    // The number of results received, the next number to deliver, and whether `take` wants more.
     let (mut came, mut next, mut wanted) = (0, first, true);
     thread::scope(|scope| {
         let (sender, results) = sync_channel(jobs);

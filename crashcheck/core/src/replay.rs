@@ -1,6 +1,4 @@
-//! A crash state again, by its name.
-//!
-//! I own the words for people: what was kept, lost and torn, by steps and paths. I do not choose states (see `choices`).
+//! Rebuilds a crash state from its ID, and describes which changes were kept, lost and torn.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -15,14 +13,14 @@ use crate::state::View;
 use crate::subject::{judge, Subject, Violation};
 use crate::trace::{Ino, Op, Step, Trace};
 
-/// Why a name means nothing here.
+/// Why an ID does not identify a state of this run. Each variant holds the nesting depth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayError {
-    /// The trace at this depth is shorter.
+    /// The crash point is beyond the end of the trace.
     NoSuchCut(usize),
-    /// What is kept needs something that is not, or the tear is not one, at this depth.
+    /// The kept set violates the profile's order, or the tear is invalid.
     NotAState(usize),
-    /// The recovery of the state at this depth left no trace: it panicked.
+    /// The recovery panicked, so there is no trace to crash in.
     NoRecovery(usize),
 }
 
@@ -38,26 +36,26 @@ impl fmt::Display for ReplayError {
 
 impl std::error::Error for ReplayError {}
 
-/// A state tried again.
+/// A replayed crash state.
 #[derive(Clone, Debug)]
 pub struct Replayed {
-    /// What was kept, lost and torn at each depth, and what was wrong.
+    /// A description of the kept, lost and torn changes at each depth, and of the violations.
     pub text: String,
-    /// What was wrong.
+    /// The violated properties.
     pub violations: Vec<Violation>,
-    /// The state's bytes.
+    /// The state's contents.
     pub image: Image,
-    /// The free micro-operations' order at each depth.
+    /// The order of the free micro-operations at each depth.
     pub orders: Vec<Order>,
 }
 
-/// Rebuilds the state of a name and judges it again.
+/// Rebuilds the state with the given ID and checks it again.
 ///
 /// # Errors
-/// If the name is not one of this run under these bounds.
+/// If the ID is not valid for this run and these bounds.
 ///
 /// # Panics
-/// If the name has no cut.
+/// If the ID's path is empty.
 pub fn replay<S: Subject>(
     subject: &S,
     run: &S::Run,
@@ -68,7 +66,7 @@ pub fn replay<S: Subject>(
     let mut trace = subject.trace(run).clone();
     let mut done =
         Replayed { text: String::new(), violations: Vec::new(), image: Image::default(), orders: Vec::new() };
-    // What had been exposed before the trace, and what was at its end.
+    // The states exposed before the current trace and at its end.
     let (mut exposed, mut end): (Option<S::Exposed>, Option<S::Exposed>) = (None, None);
     let mut crash = None;
     for (depth, (at, choice)) in id.path.iter().enumerate() {
@@ -111,7 +109,7 @@ pub fn replay<S: Subject>(
     Ok(done)
 }
 
-/// Whether a crash can leave a choice's state.
+/// Returns whether a crash can produce the state that `choice` selects.
 fn is_state(view: &View<'_>, choice: &Choice) -> bool {
     let torn = choice.tear.is_none_or(|tear| {
         let known = tear.bit < view.order.len() && !choice.kept.has(tear.bit);
@@ -122,7 +120,7 @@ fn is_state(view: &View<'_>, choice: &Choice) -> bool {
     torn && view.order.is_closed(&choice.kept)
 }
 
-/// The last path of each inode, for people.
+/// Tracks the most recent path of each inode, for use in messages.
 #[derive(Clone, Debug)]
 pub struct Paths {
     names: BTreeMap<String, Ino>,
@@ -130,7 +128,7 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// The paths of the trace's initial tree.
+    /// Starts with the paths of the trace's initial tree.
     #[must_use]
     pub fn new(trace: &Trace) -> Self {
         let mut paths = Self { names: BTreeMap::new(), last: BTreeMap::new() };
@@ -138,7 +136,7 @@ impl Paths {
         paths
     }
 
-    /// Goes past a step.
+    /// Applies one step.
     pub fn pass(&mut self, step: &Step) {
         match &step.op {
             Op::Create { path, ino } | Op::Link { path, ino } => self.put(path, *ino),
@@ -159,7 +157,7 @@ impl Paths {
         }
     }
 
-    /// The last path of a file.
+    /// Returns a file's most recent path.
     #[must_use]
     pub fn of(&self, ino: Ino) -> &str {
         self.last.get(&ino).map_or("a file without a name", String::as_str)
@@ -171,7 +169,7 @@ impl Paths {
     }
 }
 
-/// Takes out what is at a path and under it, each with what follows the path in its own.
+/// Removes `path` and everything below it. Returns each value with its key's suffix after `path`.
 pub fn take_out<T>(things: &mut BTreeMap<String, T>, path: &str) -> Vec<(String, T)> {
     let is_in = |name: &str| name.strip_prefix(path).is_some_and(|r| r.is_empty() || r.starts_with('/'));
     let names: Vec<String> = things.keys().filter(|name| is_in(name)).cloned().collect();
@@ -198,7 +196,7 @@ fn describe(steps: &[Step], at: usize, view: &View<'_>, choice: &Choice, paths: 
                 format!("{}, data of pages {indexes:?}", paths.of(*ino))
             }
             Effect::Size { ino, from, to } => format!("{}, length {from} to {to}", paths.of(*ino)),
-            // A rename alone may change names twice.
+            // Only a cross-directory rename produces two directory changes.
             Effect::Names(_) if bit > 0 && view.op(bit - 1).step == op.step => {
                 format!("{step}, the end of the old name")
             }
@@ -209,7 +207,7 @@ fn describe(steps: &[Step], at: usize, view: &View<'_>, choice: &Choice, paths: 
     text
 }
 
-/// What a step did.
+/// Describes a step for a report.
 #[must_use]
 pub fn step_text(step: &Step, paths: &Paths) -> String {
     let text = match &step.op {

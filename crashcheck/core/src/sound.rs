@@ -1,26 +1,25 @@
-//! Whether a trace is one: what a file says is not believed before anything is made of it.
+//! Validates an untrusted trace, so that [`split`](super::micro::split) can process it without panicking.
 //!
-//! I own the bounds and the names. (N1) A path is relative, its parts are names that a directory may hold, and
-//! what is above it is a directory there and then, never a link. (N2) A file is made once, and known before it
-//! is written, synced or named. (N3) No length and no offset goes beyond [`LONGEST_FILE`]. (N4) Directories are at most
-//! [`DEEPEST`] deep, and none is moved into itself. What I let pass, [`split`](super::micro::split) takes
-//! without a panic. I do not know what encoding the names are in.
+//! - Paths are relative, with valid components, and each parent is a directory (never a link) at that point.
+//! - Each inode is created once, before it is written, synced or linked.
+//! - No length or offset exceeds [`LONGEST_FILE`].
+//! - Directories are nested at most [`DEEPEST`] deep, and none is moved into itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::trace::{Ino, Op, Trace};
 
-/// How long a file may be, as of Linux; holes are free.
+/// The maximum file size, as on Linux.
 pub const LONGEST_FILE: u64 = i64::MAX as u64;
-/// How deep directories may be within one another.
+/// The maximum directory depth.
 pub const DEEPEST: usize = 512;
-/// How many directories may be moved within others, all moves together: each is looked at.
+/// The maximum total number of directories visited while validating moves, which bounds the validation time.
 pub const MOST_MOVED: usize = 1 << 23;
-/// The longest name in a directory, in bytes, and the longest path; as of Linux. A name that is not UTF-8 is
-/// longer as a text.
+/// The maximum lengths of a file name and a path: Linux's limits, tripled because a non-UTF-8 byte is encoded as three
+/// bytes.
 const LONGEST: [usize; 2] = [3 * 255, 3 * 4096];
 
-/// What a name names.
+/// The target of a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum What {
     File(Ino),
@@ -28,11 +27,11 @@ enum What {
     Link,
 }
 
-/// Goes through a trace with names and lengths alone.
+/// Replays a trace's namespace changes, without file contents.
 #[derive(Debug, Default)]
 struct Walk<'t> {
     names: BTreeMap<(usize, &'t str), What>,
-    /// The directory that each directory is in, or was in last, and the same the other way.
+    /// Each directory's current or last parent, and the inverse relation.
     above: Vec<usize>,
     within: BTreeSet<(usize, usize)>,
     files: BTreeSet<Ino>,
@@ -41,10 +40,10 @@ struct Walk<'t> {
 
 type Checked<T> = Result<T, String>;
 
-/// Checks a trace whose marks stand for so many notes.
+/// Validates a trace. Its marks must refer to a list of `notes` entries.
 ///
 /// # Errors
-/// What does not hold.
+/// Describes the first violation.
 pub fn check(trace: &Trace, notes: usize) -> Checked<()> {
     let mut walk = Walk { above: vec![0], ..Walk::default() };
     for path in &trace.initial.dirs {
@@ -74,7 +73,7 @@ pub fn check(trace: &Trace, notes: usize) -> Checked<()> {
     must(marks <= notes, || format!("{marks} marks stand for {notes} notes"))
 }
 
-/// Something that must hold, or else these words.
+/// Returns an error with the given message unless `holds` is true.
 fn must(holds: bool, words: impl FnOnce() -> String) -> Checked<()> {
     if holds {
         Ok(())
@@ -127,7 +126,7 @@ impl<'t> Walk<'t> {
         }
     }
 
-    /// The directory at a path; the root is at the empty one.
+    /// Looks up the directory at a path. The root is the empty path.
     fn dir(&self, path: &'t str) -> Checked<usize> {
         let mut parts = path.split('/').filter(|_| !path.is_empty());
         parts.try_fold(0, |dir, part| match self.names.get(&(dir, part)) {
@@ -136,7 +135,7 @@ impl<'t> Walk<'t> {
         })
     }
 
-    /// The directory that a path is in, and its name there.
+    /// Validates a path and splits it into its parent directory and file name.
     fn place(&self, path: &'t str) -> Checked<(usize, &'t str)> {
         let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
         let is_name = !matches!(name, "" | "." | "..") && !name.contains('\0');
@@ -153,7 +152,7 @@ impl<'t> Walk<'t> {
         Ok((at, *what))
     }
 
-    /// Names something, in the place of what had the name; gives the directory that the name is in.
+    /// Inserts or replaces an entry, and returns its parent directory.
     fn put(&mut self, path: &'t str, what: What) -> Checked<usize> {
         let at = self.place(path)?;
         self.names.insert(at, what);
@@ -181,13 +180,13 @@ impl<'t> Walk<'t> {
         must(self.files.contains(&ino), || format!("the file {} was never made", ino.0))
     }
 
-    /// Bytes of a file up to `end`.
+    /// Checks that a file exists and that `end` is a valid offset.
     fn bytes(&self, ino: Ino, end: u64) -> Checked<()> {
         self.file(ino)?;
         length(end)
     }
 
-    /// How deep a directory is.
+    /// Returns a directory's depth, or an error if it is too deep or in a cycle.
     fn depth(&self, dir: usize) -> Checked<usize> {
         let (mut at, mut depth) = (dir, 0);
         while at != 0 {
@@ -197,7 +196,7 @@ impl<'t> Walk<'t> {
         Ok(depth)
     }
 
-    /// Notes where a directory is now, with all that is in it.
+    /// Records a directory's new parent and checks the depth of its subtree.
     fn moved(&mut self, what: What, to: usize) -> Checked<()> {
         let What::Dir(dir) = what else { return Ok(()) };
         self.within.remove(&(std::mem::replace(&mut self.above[dir], to), dir));

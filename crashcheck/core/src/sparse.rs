@@ -1,24 +1,23 @@
-//! A list by number in which holes cost nothing: a file's pages, or what is known of each.
+//! A sparse vector, used for a file's pages and their hashes.
 //!
-//! I own where things are: the first `BLOCK` are a plain vector, so that a small file is one; the others are in
-//! blocks, each only where something is. Copies share what is far, until one of them changes it. What was never set
-//! is the default. Lists are equal if they hold the same, whichever blocks they have.
+//! The first `BLOCK` elements are a plain vector, which keeps small files cheap. The rest are in copy-on-write blocks
+//! that are allocated on demand. Unset elements have the default value, and equality ignores the layout.
 
 use std::collections::BTreeMap;
 use std::ptr;
 use std::sync::Arc;
 
-/// How many things a block has.
+/// The number of elements in a block.
 const BLOCK: usize = 32;
 
-/// A list of which most may be holes.
+/// A vector in which ranges of default values take no memory.
 #[derive(Clone, Debug, Default)]
 pub struct Sparse<T> {
     near: Vec<T>,
     far: Option<Arc<Blocks<T>>>,
 }
 
-/// Blocks by their numbers, from 1 on.
+/// Blocks by number, starting at 1.
 type Blocks<T> = BTreeMap<usize, Arc<[T]>>;
 
 impl<T: Clone + Default + PartialEq> Sparse<T> {
@@ -31,25 +30,25 @@ impl<T: Clone + Default + PartialEq> Sparse<T> {
         }
     }
 
-    /// The numbers of the blocks that are far.
+    /// Iterates over the numbers of the allocated blocks in `far`.
     fn numbers(&self) -> impl Iterator<Item = &usize> {
         self.far.iter().flat_map(|far| far.keys())
     }
 
-    /// What is at a number; `None` where nothing was set.
+    /// Returns the element at `index`, or `None` if no storage is allocated for it.
     #[must_use]
     pub fn get(&self, index: usize) -> Option<&T> {
         self.block(index / BLOCK).get(index % BLOCK)
     }
 
-    /// Sets what is at a number.
+    /// Sets the element at `index`.
     pub fn set(&mut self, index: usize, value: T) {
         if value != T::default() || self.get(index).is_some() {
             *self.slot(index) = value;
         }
     }
 
-    /// What is at a number, to change; takes room, if only for the default.
+    /// Returns a mutable reference to an element, allocating storage if necessary.
     pub(crate) fn slot(&mut self, index: usize) -> &mut T {
         if index < BLOCK {
             if self.near.len() <= index {
@@ -62,7 +61,7 @@ impl<T: Clone + Default + PartialEq> Sparse<T> {
         &mut Arc::make_mut(block)[index % BLOCK]
     }
 
-    /// Forgets all from a number on.
+    /// Resets all elements from index `len` on.
     pub fn truncate(&mut self, len: usize) {
         self.near.truncate(len);
         if let Some(far) = &mut self.far {
@@ -74,7 +73,7 @@ impl<T: Clone + Default + PartialEq> Sparse<T> {
         }
     }
 
-    /// What is there from a number on, without what is the default, in order.
+    /// Iterates in order over the non-default elements from index `first` on.
     pub fn from(&self, first: usize) -> impl Iterator<Item = (usize, &T)> {
         let near = self.near.iter().enumerate().skip(first);
         let far = self.far.iter().flat_map(move |far| far.range(first / BLOCK..));
@@ -82,7 +81,7 @@ impl<T: Clone + Default + PartialEq> Sparse<T> {
         near.chain(far).filter(move |(index, value)| *index >= first && **value != T::default())
     }
 
-    /// The numbers at which another list holds something else, in order.
+    /// Returns the indexes at which the two vectors differ, in ascending order.
     #[must_use]
     pub fn differing(&self, other: &Self) -> Vec<usize> {
         let others = other.numbers().filter(|number| self.block(**number).is_empty());
@@ -112,7 +111,7 @@ impl<T: Clone + Default + Eq> Eq for Sparse<T> {}
 mod tests {
     use super::*;
 
-    /// A list with the given numbers set to themselves.
+    /// Returns a vector in which each given index holds itself.
     fn of(numbers: &[usize]) -> Sparse<usize> {
         let mut list = Sparse::default();
         numbers.iter().for_each(|n| list.set(*n, *n));

@@ -1,10 +1,8 @@
-//! One crash state: its hash without building it, and its bytes.
+//! Builds crash states, and hashes them without building them.
 //!
-//! I own the arithmetic. A [`View`] is a cut with its free micro-operations numbered; `hash` of a choice
-//! equals the hash of `image` of that choice, always. A file of which only data is pending is hashed by
-//! adding one difference for each micro-operation kept (the order of a unit's writes makes the
-//! differences add up); a file whose length is pending is built once for each set of its own
-//! micro-operations, and remembered. I do not know which choices are tried.
+//! [`View::hash`] of a choice always equals the hash of its [`View::image`]. If only data is pending in a file, the
+//! hash is updated by one delta per kept micro-operation; the deltas add up because writes to a unit are ordered. If a
+//! size is pending, the file is built once per subset of its micro-operations, and the hash is cached.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -18,52 +16,52 @@ use crate::image::{file_term, Content, Image};
 use crate::micro::{tear_places, Effect, MicroOp};
 use crate::trace::Ino;
 
-/// A cut, ready to make states of.
+/// A crash point with its free micro-operations numbered, from which states are built.
 #[derive(Debug)]
 pub struct View<'a> {
     doubt: &'a Doubt<'a>,
     /// The order of the free micro-operations.
     pub order: Order,
-    /// For each free micro-operation its number in the trace.
+    /// The index in the trace of each free micro-operation.
     pub free: Vec<usize>,
-    /// For each pending micro-operation its number among the free; `None` is always kept.
+    /// The bit number of each pending micro-operation; `None` if it is forced.
     bits: Vec<Option<usize>>,
-    /// Whether there were more in doubt than can be told apart; the newest are then taken as lost.
+    /// Whether more than [`MAX_FREE`] micro-operations are free. The newest are then treated as lost.
     pub truncated: bool,
     files: BTreeMap<Ino, Touched>,
-    /// The free changes of names.
+    /// The free directory changes.
     name_mask: Mask,
     names: FastMap<Mask, Rc<Names>>,
 }
 
-/// A file of which something is pending.
+/// A file with pending changes.
 #[derive(Debug, Default)]
 struct Touched {
     /// Its free micro-operations.
     mask: Mask,
-    /// Its pending micro-operations, by place in `doubt.pending`.
+    /// Its pending micro-operations, as indexes into `doubt.pending`.
     pending: Vec<usize>,
-    /// Whether a length is pending or something is forced, so that the bytes are made to be hashed.
+    /// Whether the file must be built to hash it, because a size change or a forced change is pending.
     is_made: bool,
-    /// The free ones with what keeping each adds to the sum of the file's pages.
+    /// For each free micro-operation, its bit and what it adds to the sum of the page terms.
     deltas: Vec<(usize, u128)>,
     memo: FastMap<Mask, (u128, u64)>,
 }
 
-/// The names of one set of pending changes of names.
+/// The namespace that results from one subset of the pending directory changes.
 #[derive(Debug)]
 struct Names {
     list: Vec<Listed>,
-    /// The part of the hash that no pending data changes.
+    /// The part of the hash that does not depend on pending data.
     fixed: u128,
-    /// The hashed paths of files of which something is pending.
+    /// The path hash and inode of each file with pending changes.
     touched: Vec<(u128, Ino)>,
 }
 
-/// A map whose keys are hashes already.
+/// A map for keys that are already hashes.
 pub type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<Fold>>;
 
-/// A hasher for masks and for keys that are hashes already.
+/// A fast hasher for masks and for keys that are already hashes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Fold(u64);
 
@@ -86,7 +84,7 @@ impl Hasher for Fold {
     }
 
     fn write_u128(&mut self, n: u128) {
-        // The keys are hashes: their low half is as good as any.
+        // The key is already a hash, so its low half is enough.
         self.0 = n as u64;
     }
 
@@ -96,7 +94,7 @@ impl Hasher for Fold {
 }
 
 impl<'a> View<'a> {
-    /// The view of a place in a trace.
+    /// Creates the view for the current position of `doubt`.
     #[must_use]
     pub fn new(doubt: &'a Doubt<'a>) -> Self {
         let mut view = Self {
@@ -116,7 +114,7 @@ impl<'a> View<'a> {
         view
     }
 
-    /// Numbers the free micro-operations and closes their order.
+    /// Numbers the free micro-operations and computes their transitive order.
     fn number(&mut self) {
         let mut after: Vec<Vec<usize>> = Vec::new();
         for pending in &self.doubt.pending {
@@ -136,7 +134,7 @@ impl<'a> View<'a> {
         self.order = Order::new(&after);
     }
 
-    /// Sorts a pending micro-operation to what it changes.
+    /// Assigns a pending micro-operation to its file, or to the namespace.
     fn place(&mut self, at: usize) {
         let pending = &self.doubt.pending[at];
         let effect = &self.doubt.op(pending).effect;
@@ -153,19 +151,19 @@ impl<'a> View<'a> {
         bit.into_iter().for_each(|bit| mask.insert(bit));
     }
 
-    /// A free micro-operation.
+    /// Looks up a free micro-operation by bit number.
     #[must_use]
     pub fn op(&self, bit: usize) -> &'a MicroOp {
         &self.doubt.micro.ops[self.free[bit]]
     }
 
-    /// Where a free micro-operation can be torn: after each differing byte but the last.
+    /// Returns the offsets at which a free micro-operation can be torn.
     #[must_use]
     pub fn places(&self, bit: usize) -> Vec<usize> {
         tear_places(&self.op(bit).effect)
     }
 
-    /// The hash of a choice's state.
+    /// Returns the hash of the state that `choice` selects.
     pub fn hash(&mut self, choice: &Choice) -> u128 {
         let names = self.names(&choice.kept);
         names.touched.iter().fold(names.fixed, |total, (path, ino)| {
@@ -200,7 +198,7 @@ impl<'a> View<'a> {
         self.bits[at].is_none_or(|bit| kept.has(bit))
     }
 
-    /// A file of which something is pending, in a choice's state.
+    /// Builds a file with pending changes, as `choice` leaves it.
     fn body(&self, ino: Ino, choice: &Choice) -> Body {
         let mut body = self.doubt.base.bodies.get(&ino).cloned().unwrap_or_default();
         for at in &self.files[&ino].pending {
@@ -215,7 +213,7 @@ impl<'a> View<'a> {
         body
     }
 
-    /// The names of a kept set.
+    /// Returns the namespace for a kept set.
     fn names(&mut self, kept: &Mask) -> Rc<Names> {
         let key = kept.and(&self.name_mask);
         if let Some(known) = self.names.get(&key) {
@@ -239,7 +237,7 @@ impl<'a> View<'a> {
         names
     }
 
-    /// The bytes of a choice's state.
+    /// Builds the state that `choice` selects.
     pub fn image(&mut self, choice: &Choice) -> Image {
         let names = self.names(&choice.kept);
         let mut image = Image::default();

@@ -1,8 +1,7 @@
-//! What the core asks of the storage code under test: recover this disk, and judge what came back.
+//! The interface to the system under test: recover from a disk image and check the result.
 //!
-//! I own the interface. A subject is deterministic: the same image gives the same answer and the same
-//! recorded trace, in any thread, in any order. I do not know what a history is; the core passes a
-//! [`Cut`] and the subject knows what had been issued and acknowledged by then.
+//! A subject must be deterministic: the same image gives the same result and trace, on any thread and in any order. The
+//! subject owns its history, and uses a [`Cut`] to determine what was issued and acknowledged before the crash.
 
 use std::hash::Hash;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -10,41 +9,38 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use crate::image::Image;
 use crate::trace::{Cut, Trace};
 
-/// The property that a panic violates: recovery ends on any bytes.
+/// The property that a panic violates: recovery must handle arbitrary bytes.
 pub const TOTAL: &str = "P22";
 
-/// Storage code with an oracle.
+/// A system under test, together with the oracle that checks it.
 pub trait Subject: Sync {
-    /// One executed sequence of operations with its history and its trace.
+    /// One executed workload, with its history and trace.
     type Run: Sync;
 
-    /// What a completed recovery showed to its user; equal hashes mean equal states.
+    /// The state that a completed recovery exposes to the application. Equal hashes must mean equal states.
     type Exposed: Hash;
 
-    /// The trace of a run.
+    /// Returns a run's trace.
     fn trace<'a>(&self, run: &'a Self::Run) -> &'a Trace;
 
-    /// A number for what the judge sees at a cut. Equal numbers mean equal histories, within a run and
-    /// across runs: a state counts once by its bytes and its judged history. For cuts of one run it may
-    /// change only at a mark. How many marks there were is enough where runs differ in length alone.
+    /// Returns a key for the history at `cut`, used to deduplicate states. Equal keys must mean equal histories, also
+    /// across runs, and the key may change only at a mark. The default, the number of marks, suffices if runs differ
+    /// only in length.
     fn history_key(&self, _run: &Self::Run, cut: Cut) -> u64 {
         cut.marks as u64
     }
 
-    /// The first cut worth exploring; all cuts before it are those of another run, which is explored as
-    /// well (a longer sequence need not repeat its prefix).
+    /// Returns the first crash point to explore. Override this to skip a prefix that another run already covers.
     fn first_cut(&self, _run: &Self::Run) -> usize {
         0
     }
 
-    /// Recovers `image` with the unmodified program, and judges the result against the run's history
-    /// up to `cut`.
+    /// Runs the unmodified recovery on `image` and checks the result against the history up to `cut`.
     ///
-    /// `exposed` is the state that an earlier recovery completed with and showed just before this
-    /// crash: the result must equal it. With `record`, the trace of the recovery itself comes back,
-    /// from `image` up to the moment when it exposed its result.
+    /// If an earlier recovery completed just before this crash, `exposed` is its result, and this one must match it. If
+    /// `record` is set, also returns the trace of the recovery, up to the point where it exposed its result.
     ///
-    /// A panic is caught by the core and counts as a violation of P22.
+    /// A panic is caught and counts as a violation of [`TOTAL`].
     fn check(
         &self,
         run: &Self::Run,
@@ -55,7 +51,7 @@ pub trait Subject: Sync {
     ) -> Checked<Self::Exposed>;
 }
 
-/// Asks a subject; a panic is a violation of [`TOTAL`]. The trace of a recovery begins on `image`.
+/// Calls [`Subject::check`], turns a panic into a violation, and sets the recovery trace's initial tree to `image`.
 pub(crate) fn judge<S: Subject>(
     subject: &S,
     run: &S::Run,
@@ -77,26 +73,26 @@ pub(crate) fn judge<S: Subject>(
     }
 }
 
-/// What a subject said of one state.
+/// The result of checking one state.
 #[derive(Clone, Debug)]
 pub struct Checked<E> {
-    /// What was wrong; empty if nothing was.
+    /// The violated properties; empty if the state passed.
     pub violations: Vec<Violation>,
-    /// The recovery's own trace, if it was asked for; `initial` may be left empty (it is the image).
+    /// The recovery's trace, if requested. Its `initial` tree may be left empty.
     pub trace: Option<Trace>,
-    /// What the recovery exposed; `None` if it refused.
+    /// The recovered state; `None` if recovery refused to open the store.
     pub exposed: Option<E>,
 }
 
-/// A property that did not hold.
+/// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Its name in the model, such as `"P1"`.
+    /// The property's name, such as `"P1"`.
     pub property: &'static str,
-    /// Whether the user would not have noticed.
+    /// Whether the application would not have noticed the violation.
     pub silent: bool,
-    /// Whether an alarm was raised with no fault to explain it.
+    /// Whether the system reported a fault that did not occur.
     pub false_alarm: bool,
-    /// What was expected and what came.
+    /// A description of the expected and actual results.
     pub text: String,
 }

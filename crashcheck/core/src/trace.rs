@@ -1,10 +1,8 @@
-//! What was done to a disk: the operations of one run, in order, by inode.
+//! A trace: the file operations of one run, by inode.
 //!
-//! I own the vocabulary. A trace is complete (every change of the tree is in it) and in the order in
-//! which the file system did the operations. A sync is where it *returned*: until then it promises
-//! nothing. It covers the operations before it, or, if others went on meanwhile, those before it
-//! *began* ([`Step::since`]). Attributes such as modes and times are not part of a trace's tree. I do not
-//! know what a crash does to it (see `doubt`) nor who recorded it.
+//! A trace contains every change to the tree, in the order in which the file system executed them. A sync appears at
+//! the point where it *returned*, and covers the operations that preceded its *start* ([`Step::since`]). Attributes
+//! such as modes and timestamps are not included.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,91 +12,91 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::Image;
 
-/// An inode's number, never used twice within a trace.
+/// An inode number. Numbers are never reused within a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub struct Ino(pub u32);
 
-/// One operation. Paths are relative to the root, with `/` between parts; the root is `""`.
+/// One operation. Paths are relative to the root and `/`-separated; the root is `""`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub enum Op {
-    /// A new, empty directory.
+    /// Creates an empty directory.
     CreateDir {
-        /// Its path.
+        /// The new directory.
         path: String,
     },
-    /// A directory removed; it was empty.
+    /// Removes an empty directory.
     RemoveDir {
-        /// Its path.
+        /// The removed directory.
         path: String,
     },
-    /// A new, empty file.
+    /// Creates an empty file.
     Create {
-        /// Its path.
+        /// The new file's path.
         path: String,
-        /// Its inode.
+        /// The new file's inode.
         ino: Ino,
     },
-    /// A new, empty file without a name (`O_TMPFILE`).
+    /// Creates an empty file without a name (`O_TMPFILE`).
     CreateUnnamed {
-        /// Its inode.
+        /// The new file's inode.
         ino: Ino,
     },
-    /// A further name, or the first, of a file.
+    /// Adds a hard link to a file, which may have had no name.
     Link {
         /// The new path.
         path: String,
         /// The file.
         ino: Ino,
     },
-    /// A new symbolic link.
+    /// Creates a symbolic link.
     Symlink {
-        /// Its path.
+        /// The link's path.
         path: String,
-        /// What it says.
+        /// The link's target.
         target: String,
     },
-    /// Bytes written; the file grows if they end past its end.
+    /// Writes data, extending the file if necessary.
     Write {
         /// The file.
         ino: Ino,
-        /// Where.
+        /// The offset in bytes.
         offset: u64,
-        /// What.
+        /// The bytes written.
         data: Arc<[u8]>,
     },
-    /// The length set: bytes past a shorter one are gone, those up to a longer one are zero.
+    /// Truncates a file, or extends it with zeros.
     SetLen {
         /// The file.
         ino: Ino,
         /// The new length.
         len: u64,
     },
-    /// Bytes within the file made zero; the length stays (a punched hole, a zeroed range).
+    /// Zeroes a range without changing the file's size, as when punching a hole.
     Zero {
         /// The file.
         ino: Ino,
-        /// Where.
+        /// The offset in bytes.
         offset: u64,
-        /// How many; what lies past the file's end has no effect.
+        /// The length in bytes. Any part beyond the end of the file is ignored.
         len: u64,
     },
-    /// A file, link or directory renamed, over whatever had the new name.
+    /// Renames a file, link or directory, replacing whatever is at the new path.
     Rename {
         /// The old path.
         from: String,
         /// The new path.
         to: String,
     },
-    /// Two names that exchange what they name.
+    /// Swaps two directory entries (`RENAME_EXCHANGE`).
     Exchange {
         /// One path.
         one: String,
-        /// The other.
+        /// The other path.
         other: String,
     },
-    /// A name of a file or link removed; a file that is open lives on without it.
+    /// Unlinks a file or symbolic link. An open file remains usable.
     Remove {
         /// The path.
         path: String,
@@ -118,31 +116,30 @@ pub enum Op {
         /// The directory.
         path: String,
     },
-    /// An event of the subject's history, such as a call or its acknowledgement.
+    /// An event in the application's history, such as the start or acknowledgement of a call.
     Mark(u32),
-    /// msync of a part of a file: fdatasync of these bytes alone.
+    /// msync: like fdatasync, but only for a range.
     SyncRange {
         /// The file.
         ino: Ino,
-        /// Where.
+        /// The offset in bytes.
         offset: u64,
-        /// How many.
+        /// The length in bytes.
         len: u64,
     },
 }
 
-/// An operation and how it ended.
+/// An operation and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub struct Step {
-    /// What was done.
+    /// The operation.
     pub op: Op,
-    /// Whether it returned an error. Only a sync can fail and still have an effect: what it covers is
-    /// in doubt for good. Any other failed operation is left out by the recorder, or recorded as what
-    /// it did.
+    /// Whether the operation returned an error. This matters only for a sync: what it covered can be lost even after
+    /// later syncs. The recorder omits other failed operations, or records their partial effect.
     pub failed: bool,
-    /// For a sync during which other operations went on: how many steps there were when it began. It
-    /// covers those alone. `None`: it covers all steps before it.
+    /// For a sync that overlapped other operations, the number of steps completed when it started. It covers only those
+    /// steps. `None` means that it covers all earlier steps.
     pub since: Option<usize>,
 }
 
@@ -152,28 +149,28 @@ impl From<Op> for Step {
     }
 }
 
-/// A run's operations, on top of a tree that is durable.
+/// A durable initial tree and the operations applied to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trace {
-    /// The tree before the first operation; all of it is durable.
+    /// The tree before the first operation.
     pub initial: Image,
-    /// The inode of each file of `initial`, and of no other; names of one file share one.
+    /// The inode of each file in `initial`. Hard links share an inode.
     pub inos: BTreeMap<String, Ino>,
     /// The operations.
     pub steps: Vec<Step>,
 }
 
-/// Where a crash falls: after the first `steps` steps of a run.
+/// A crash point: the position after the first `steps` steps of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Cut {
-    /// How many steps of the trace are done.
+    /// The number of completed steps.
     pub steps: usize,
-    /// How many of those are marks: the judged history is the first `marks` events of the run.
+    /// The number of marks among them. A state is checked against the first `marks` events of the history.
     pub marks: usize,
 }
 
 impl Trace {
-    /// The cut after the first `steps` steps.
+    /// Returns the crash point after the first `steps` steps.
     ///
     /// # Panics
     /// If the trace is shorter.
@@ -183,7 +180,7 @@ impl Trace {
         Cut { steps, marks }
     }
 
-    /// The trace with one of its syncs covering nothing.
+    /// Returns a copy of the trace in which the sync at step `at` covers nothing.
     #[must_use]
     pub fn without_sync(&self, at: usize) -> Self {
         let mut trace = self.clone();

@@ -1,10 +1,9 @@
-//! Generated workloads: sequences of operations on a store, and the shortest that loses data.
+//! Generates workloads ("programs") for a store and minimises the first one that loses data.
 //!
-//! I own the search. (W1) All short programs come first, the shorter before the longer: most faults need three operations
-//! or fewer (J. Mohan et al., "Finding Crash-Consistency Bugs with Bounded Black-Box Crash Testing", OSDI 2018). (W2) Random
-//! ones grow from those that made calls in a new order. (W3) A program that fails is made smaller until it needs each of its
-//! operations and each of its long values. (W4) The same plan and the same answers give the same programs. [`search`]
-//! does not know how a program is run; [`fuzz`] runs a [`Store`] on the disk in memory.
+//! All short programs run first, shortest first, because most bugs need at most three operations (J. Mohan et al.,
+//! "Finding Crash-Consistency Bugs with Bounded Black-Box Crash Testing", OSDI 2018). Random programs then mutate those
+//! that produced a new call sequence. The search is deterministic for a given plan and results. [`fuzz`] tests a
+//! [`Store`] on the in-memory disk, and [`search`] accepts any way of running a program.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -20,66 +19,66 @@ mod moves;
 
 use moves::Move;
 
-/// The operation that closes the store and opens it again. It is no part of a history.
+/// The operation that closes and reopens the store. It does not appear in histories.
 pub const REOPEN: &str = "reopen";
 
-/// How many operations a random program has at most.
+/// The maximum number of operations in a random program.
 const LONGEST: usize = 32;
-/// How many keys short programs have, and random ones.
+/// The number of keys in short programs and in random programs.
 const KEYS: [usize; 2] = [2, 8];
-/// So many calls in a row are an order.
+/// The length of the call sequences used as coverage feedback.
 const ORDER: usize = 3;
 
-/// Which programs are tried.
+/// Configures which programs are generated.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The kind of store.
     pub oracle: Oracle,
-    /// All programs of up to so many operations.
+    /// Every program of up to this many operations is tested.
     pub depth: usize,
-    /// Then so many random ones, less those that were tried before.
+    /// The number of random programs to generate afterwards. Duplicates are skipped.
     pub random: u64,
-    /// The lengths of values, in bytes; there must be one.
+    /// The value sizes in bytes. Must not be empty.
     pub sizes: Vec<usize>,
-    /// Names the random ones.
+    /// The seed for the random programs.
     pub seed: u64,
 }
 
 impl Plan {
-    /// All programs of three operations, and a hundred random ones. The longer values take more than a sector.
+    /// Returns the default plan: depth 3, 100 random programs, and values both smaller and larger than a sector.
     #[must_use]
     pub fn new(oracle: Oracle) -> Self {
         Self { oracle, depth: 3, random: 100, sizes: vec![8, 600], seed: 1 }
     }
 }
 
-/// What came of one program.
+/// The result of running one program.
 #[derive(Debug)]
 pub enum Tried<F> {
-    /// No crash state failed. Here is a number for the site of each call that the store made, in order.
+    /// No crash state failed. Holds an ID for the call site of each of the store's calls, in order.
     Passed(Vec<u64>),
-    /// One did.
+    /// A crash state failed.
     Failed(F),
-    /// There is no time for it, or for any other.
+    /// Time ran out, so the search must stop.
     Over,
 }
 
-/// What came of a search.
+/// The result of a search.
 #[derive(Debug)]
 pub struct Searched<F> {
-    /// How many short programs were tried.
+    /// The number of short programs tested.
     pub short: u64,
-    /// Whether all of them were tried and passed.
+    /// Whether all short programs were tested and passed.
     pub is_short_done: bool,
-    /// How many random ones were tried.
+    /// The number of random programs tested.
     pub random: u64,
     /// The plan's seed.
     pub seed: u64,
-    /// How many different orders of calls were seen.
+    /// The number of distinct call sequences seen.
     pub orders: usize,
-    /// Whether the time ended first. A program that fails may then be longer than it need be.
+    /// Whether time ran out. A failing program may then not be fully minimised.
     pub is_cut_off: bool,
-    /// The smallest program that fails, and how it does.
+    /// The smallest failing program found, and its failure.
     pub found: Option<(Vec<String>, F)>,
 }
 
@@ -99,13 +98,13 @@ impl<F: fmt::Display> fmt::Display for Searched<F> {
     }
 }
 
-/// A program in a line.
+/// Formats a program on one line.
 #[must_use]
 pub fn listing(program: &[String]) -> String {
     abridged(&program.iter().fold("open".to_owned(), |text, operation| text + "; " + operation))
 }
 
-/// A text with the beginning and the length of each long value in its place.
+/// Replaces each long value in `text` with its prefix and length.
 #[must_use]
 pub fn abridged(text: &str) -> String {
     const ENDS: [char; 4] = [' ', '\n', ';', '"'];
@@ -116,7 +115,7 @@ pub fn abridged(text: &str) -> String {
     text.split_inclusive(ENDS).map(short).collect()
 }
 
-/// A number for a call site.
+/// Hashes a call site into an ID.
 #[must_use]
 pub fn number(of: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -124,14 +123,14 @@ pub fn number(of: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Tries programs until one fails, and makes that small. `run` gets the operations, and how many of the first of them have
-/// passed as a program of their own: crashes within those need not be tried again.
+/// Runs programs until one fails, then minimises it. `run` receives the operations and the length of a prefix that has
+/// already passed, whose crash states it can skip.
 ///
 /// # Errors
-/// The first of `run`, unless a program has failed before it: that one is kept, as if the time had ended.
+/// Returns the first error from `run`. If a program has already failed, returns that result instead, marked as cut off.
 ///
 /// # Panics
-/// If the plan has no size.
+/// If `plan.sizes` is empty.
 pub fn search<F, E>(
     plan: &Plan,
     mut run: impl FnMut(&[String], usize) -> Result<Tried<F>, E>,
@@ -155,17 +154,17 @@ type Run<'r, F, E> = &'r mut dyn FnMut(&[String], usize) -> Result<Tried<F>, E>;
 struct Search<'s, F, E> {
     plan: &'s Plan,
     run: Run<'s, F, E>,
-    /// The programs that passed, and the orders that they had, by their numbers.
+    /// Hashes of the programs that passed, and of the call sequences seen.
     passed: BTreeSet<u64>,
     orders: BTreeSet<u64>,
-    /// The programs that had a new order.
+    /// The programs that produced a new call sequence.
     corpus: Vec<Vec<Move>>,
     error: Option<E>,
     done: Searched<F>,
 }
 
 impl<F, E> Search<'_, F, E> {
-    /// Whether a program fails; `None` if it passed before, or the search is over.
+    /// Returns whether a program fails, or `None` if it already passed or the search is over.
     fn fails(&mut self, moves: &[Move]) -> Option<bool> {
         let program = (!self.done.is_cut_off).then(|| moves::operations(moves))?;
         if self.passed.contains(&number(&program)) {
@@ -216,10 +215,10 @@ impl<F, E> Search<'_, F, E> {
             ((state >> 64) % bound as u128) as usize
         };
         for _ in 0..self.plan.random {
-            // The newer of two: less has grown from it.
+            // Pick the newer of two candidates, since it has been mutated less often.
             let mut moves = self.corpus[below(self.corpus.len()).max(below(self.corpus.len()))].clone();
             for _ in 0..=below(4) {
-                // Stores rotate and compact after many operations of one kind.
+                // Sometimes repeat an operation many times, to trigger rotation and compaction.
                 let times = if below(4) == 0 { 1 + below(LONGEST / 2) } else { 1 };
                 let at = below(2 * moves.len() + 1).min(moves.len());
                 moves.splice(at..at, vec![all[below(all.len())]; times]);
@@ -234,7 +233,7 @@ impl<F, E> Search<'_, F, E> {
         None
     }
 
-    /// Each program that fails here is smaller than the one before, so the last is the one to keep.
+    /// Each failing candidate is smaller than the previous one, so `done.found` ends up holding the smallest.
     fn minimise(&mut self, failing: Vec<Move>, least: usize) {
         let mut next = Some(failing);
         while let Some(moves) = next {
@@ -246,29 +245,29 @@ impl<F, E> Search<'_, F, E> {
     }
 }
 
-/// A store on the disk in memory. [`Oracle`] says what its operations and its dump look like. To drop it closes it.
+/// A store that [`fuzz`] can test. [`Oracle`] defines its operations and dump format. Dropping it closes it.
 pub trait Store: Sized {
-    /// Makes the store on an empty disk, or recovers it.
+    /// Creates the store on an empty disk, or recovers an existing one.
     ///
     /// # Errors
-    /// After a crash, any is a finding.
+    /// An error after a crash is a finding.
     fn open(disk: &Disk) -> io::Result<Self>;
 
-    /// Does an operation, which is durable when this returns. It does not call [`Disk::ack`].
+    /// Applies an operation and returns once it is durable. Must not call [`Disk::ack`].
     ///
     /// # Errors
-    /// Any ends the search.
+    /// An error ends the search.
     fn apply(&mut self, operation: &str) -> io::Result<()>;
 
-    /// All that it holds, in lines.
+    /// Returns the store's contents as lines of text.
     ///
     /// # Errors
-    /// Any is a finding.
+    /// An error is a finding.
     fn dump(&mut self) -> io::Result<String>;
 }
 
-/// Runs generated programs on a store, and checks the crash states of each within the bounds. The disk knows no call
-/// sites: the kinds of its calls stand for them.
+/// Runs generated programs on a store and checks their crash states. The in-memory disk records no call sites, so the
+/// kinds of its operations serve as coverage feedback.
 ///
 /// # Errors
 /// If the store fails without a crash.
@@ -287,7 +286,7 @@ pub fn fuzz<S: Store>(plan: &Plan, bounds: &Bounds) -> io::Result<Searched<Repor
     })
 }
 
-/// Each operation is said twice: when it begins, and when it is durable.
+/// Runs a program. Each operation is recorded twice with `ack`: when it starts and when it is durable.
 fn apply<S: Store>(disk: &Disk, program: &[String]) -> io::Result<()> {
     for operations in program.split(|operation| operation == REOPEN) {
         let mut store = S::open(disk)?;

@@ -1,4 +1,4 @@
-//! Every code point and every byte through every kind of output.
+//! Tests every code point and every byte with each kind of escaping.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 
 use super::*;
 
-/// Controls, formats, and the ends of lines and paragraphs: the categories Cc, Cf, Zl and Zp of Unicode 14. Those that
-/// turn the direction of what is read are among them.
+/// Characters that a terminal may interpret: the Unicode 14 categories Cc, Cf, Zl and Zp, which include the
+/// bidirectional overrides.
 const OBEYED: &[(u32, u32)] = &[
     (0x0, 0x1f),
     (0x7f, 0x9f),
@@ -39,7 +39,7 @@ fn is_obeyed(c: char) -> bool {
     OBEYED.iter().any(|(first, last)| (*first..=*last).contains(&u32::from(c)))
 }
 
-/// The production Char of XML 1.0.
+/// Implements the `Char` production of XML 1.0.
 fn is_char_of_xml(c: char) -> bool {
     matches!(u32::from(c), 0x9 | 0xa | 0xd | 0x20..=0xd7ff | 0xe000..=0xfffd | 0x1_0000..=0x10_ffff)
 }
@@ -48,7 +48,7 @@ fn all() -> impl Iterator<Item = char> {
     (0..=0x10_ffff).filter_map(char::from_u32)
 }
 
-/// What a [`word`] was made of: the text again, if nothing is lost.
+/// Reverses [`word`].
 fn unworded(shown: &str) -> String {
     let (mut out, mut rest) = (String::new(), shown);
     while let Some(at) = rest.find('\\') {
@@ -101,14 +101,14 @@ fn every_byte_of_a_name_is_shown() {
     assert_eq!(word(&names::text(&OsString::from_vec(b"a\xff\xc3.db".to_vec()))), "a\\xff\\xc3.db");
 }
 
-/// The attributes and texts of the elements in an XML document, as expat reads them, which is strict.
+/// Parses a document with expat, a strict parser, and returns each element's attribute and text.
 fn read_by_expat(document: &str) -> Vec<(String, String)> {
     let script = "import json, sys, xml.etree.ElementTree as tree\n\
                   root = tree.fromstring(sys.stdin.buffer.read())\n\
                   print(json.dumps([[element.get('b'), element.text] for element in root]))";
     let mut python = Command::new("python3");
     let mut child = python.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    // It reads all before it prints anything.
+    // The script reads all input before it prints, so this cannot deadlock.
     child.stdin.take().unwrap().write_all(document.as_bytes()).unwrap();
     let done = child.wait_with_output().unwrap();
     assert!(done.status.success(), "the document is not well-formed");
@@ -150,7 +150,7 @@ fn json_comes_back() {
     }
 }
 
-/// What bash makes of a line, one word after the other with a byte 0 behind each.
+/// Returns the words into which bash splits a line, each terminated by a NUL byte.
 fn read_by_shell(line: &str) -> Vec<u8> {
     let script = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(script.path(), format!("printf '%s\\0' {line}\n")).unwrap();

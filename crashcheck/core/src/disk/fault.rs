@@ -1,9 +1,6 @@
-//! Errors that a disk gives on request.
+//! The calls and faults that a fault injector works with. The caller decides when to inject which.
 //!
-//! I own the words for a call and for what may go wrong with it. When to inject what is the
-//! business of whoever sets the faults.
-//!
-//! Source of the four behaviours of a failed sync: Rebello et al., "Can Applications Recover from
+//! The four fsync failure modes come from Rebello et al., "Can Applications Recover from
 //! fsync Failures?", USENIX ATC 2020.
 
 use std::sync::Arc;
@@ -45,48 +42,47 @@ pub enum CallKind {
     IsNamed,
 }
 
-/// A call that is about to be made.
+/// A call that is about to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// Counts every call since the faults were set, from 0.
+    /// The call's position since the injector was installed, starting at 0.
     pub number: u64,
-    /// Which call.
+    /// The method being called.
     pub kind: CallKind,
-    /// The path given (the old one of a rename), or the name that the file has now; `""` if none.
+    /// The path argument (the source, for a rename) or the open file's current path; `""` if there is none.
     pub path: String,
-    /// Where a read or write begins; the new length of `SetLen`.
+    /// The offset of a read or write, or the new size for `SetLen`.
     pub offset: u64,
-    /// How many bytes a read or write asks for.
+    /// The number of bytes requested by a read or write.
     pub bytes: usize,
 }
 
-/// What goes wrong with a call.
+/// A fault to inject into one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fault {
-    /// The call changes nothing and returns the system's error of this number. On a sync it loses nothing either:
-    /// what was unsynced stays so.
+    /// The call fails with this OS error code and has no effect. After such a sync, a retry can still succeed.
     Errno(i32),
-    /// A write takes at most this many bytes.
+    /// A write stores at most this many bytes.
     ShortWrite(usize),
-    /// A read gives at most this many bytes.
+    /// A read returns at most this many bytes.
     ShortRead(usize),
-    /// A sync fails as file systems do.
+    /// A sync fails during writeback, as on a real file system.
     FailSync(SyncFailure),
 }
 
-/// What a failed sync leaves behind. What it covered stays in doubt until it is written again,
-/// whatever a later sync says. Each description is told of it once.
+/// The effect of a failed sync. The data it covered can be lost until it is rewritten, even if a later sync succeeds.
+/// Each open file handle reports the error once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum SyncFailure {
-    /// The new bytes stay in the cache, clean, and are not on disk (ext4 ordered, xfs).
+    /// The new data stays in the cache, marked clean, but is not on disk (ext4 `data=ordered`, xfs).
     KeptClean,
-    /// The cache goes back to the bytes and length on disk (btrfs). Names are kept as they are.
+    /// The cache reverts to the data and size on disk (btrfs). Directory entries are not reverted.
     Reverted,
-    /// Success now, with nothing on disk, and the error at the next sync (ext4 data=journal).
+    /// This sync reports success without writing anything, and the next one fails (ext4 `data=journal`).
     Late,
-    /// Every second page or name reaches the disk, the first does not; the rest as `KeptClean`.
+    /// Every second page or directory entry persists, starting with the second. The others behave as in `KeptClean`.
     Partial,
 }
 
-/// Decides for each call whether it fails. Runs outside the disk's lock.
+/// A fault injector: decides for each call whether it fails. It runs outside the disk's lock.
 pub type Faults = Arc<dyn Fn(&Call) -> Option<Fault> + Send + Sync>;

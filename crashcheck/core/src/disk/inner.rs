@@ -1,9 +1,8 @@
-//! A disk behind its lock: files, names, capacity, faults and the recording.
+//! The state behind a disk's lock, and the implementation of each call.
 //!
-//! I own what each call does, and the order of the recording. A write changes what readers see; what is durable is
-//! kept apart, once someone asks for that, and changes only by a sync, as fsync(2) says: names with their directory,
-//! data and a grown length with fdatasync, a shrunk length with fsync. Invariant: a file's number is its place in
-//! `inodes` and never changes. Nothing here draws on a clock or on chance. I do not know who calls.
+//! A write changes what readers see. When tracking is on, a separate durable view changes only on a sync: directory
+//! entries on a directory sync, data and size increases on fdatasync, and truncations on fsync. An inode number is a
+//! fixed index into `inodes`. All behaviour is deterministic.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::AtomicU64;
@@ -15,22 +14,22 @@ use super::names::{parent, Change, Names, Tree};
 use crate::image::{Content, Image, PAGE};
 use crate::trace::{Ino, Op, Step, Trace};
 
-/// Free blocks of a disk without a limit.
+/// The number of free blocks reported when no capacity is set.
 const PLENTY: u64 = 1 << 31;
 
-/// No file is longer: offsets are signed (off_t).
+/// The maximum file size, since `off_t` is signed.
 const MAX_LEN: u64 = i64::MAX as u64;
 
-/// What the clones of a disk share.
+/// The state shared by all clones of a disk.
 #[derive(Default)]
 pub(super) struct Inner {
     names: Names,
     inodes: Vec<Inode>,
-    /// Whether what is durable is kept apart.
+    /// Whether the durable view is maintained.
     tracking: bool,
-    /// The recording, if there is one.
+    /// The recording in progress.
     pub(super) trace: Option<Trace>,
-    /// What the store said is durable.
+    /// The acknowledgements so far.
     pub(super) acks: Vec<String>,
     pub(super) faults: Option<Faults>,
     pub(super) calls: u64,
@@ -38,7 +37,7 @@ pub(super) struct Inner {
     descriptions: u32,
 }
 
-/// For a call that can only fail whole.
+/// Turns an injected fault into an error, for a call that cannot partially fail.
 pub(super) fn fail_whole(fault: Option<Fault>) -> io::Result<()> {
     match fault {
         None => Ok(()),
@@ -59,7 +58,7 @@ impl Inner {
         Self { names: Names::new(Tree { dirs, files }), inodes, ..Self::default() }
     }
 
-    /// An independent disk with the same names, bytes and limit.
+    /// Returns an independent disk with the same files and capacity.
     pub(super) fn copy(&self) -> Self {
         Self {
             names: Names::new(self.names.live.clone()),
@@ -88,7 +87,7 @@ impl Inner {
         }
     }
 
-    /// Keeps what is durable apart from now on; what is there counts as durable.
+    /// Starts maintaining the durable view. If tracking was off or `afresh` is set, the current contents become durable.
     pub(super) fn track(&mut self, afresh: bool) {
         if afresh || !self.tracking {
             self.names.settle();
@@ -113,7 +112,7 @@ impl Inner {
         }
     }
 
-    /// The same, of an open file; what is done to one that had no name when the recording began, no crash shows.
+    /// Records an operation on an open file, unless the file was unlinked before the recording started.
     fn note_on(&mut self, ino: Ino, op: impl FnOnce() -> Op, failed: bool) {
         if !self.inode(ino).unseen {
             self.note_sync(op, failed);
@@ -128,7 +127,7 @@ impl Inner {
         &mut self.inodes[ino.0 as usize]
     }
 
-    /// The name that a file has now.
+    /// Returns a file's current path, or `""` if it is unlinked.
     pub(super) fn name_of(&self, ino: Ino) -> String {
         let mut names = self.names.live.files.iter();
         let named = names.find(|(_, i)| **i == ino);
@@ -143,7 +142,7 @@ impl Inner {
         }
     }
 
-    /// That the directory of a path is there.
+    /// Fails unless the parent directory exists.
     fn need_parent(&self, path: &str) -> io::Result<()> {
         self.need_dir(parent(path))
     }
@@ -192,7 +191,7 @@ impl Inner {
         self.need_parent(to)?;
         let ino = self.lookup(from)?;
         if self.names.has_dir(to) {
-            // Linux's answer for a directory above the file.
+            // Linux returns ENOTEMPTY if the target is an ancestor of the source.
             let above = from.strip_prefix(to).is_some_and(|rest| rest.starts_with('/') || to.is_empty());
             let kind = if above { ErrorKind::DirectoryNotEmpty } else { ErrorKind::IsADirectory };
             return Err(kind.into());
@@ -220,7 +219,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Gives up a file that has no name and no description, unless a crash may bring it back.
+    /// Frees an unlinked, closed file, unless a crash could bring it back.
     fn reclaim(&mut self, ino: Ino) {
         let tracking = self.tracking;
         let inode = self.inode_mut(ino);
@@ -237,7 +236,7 @@ impl Inner {
         told(ok)
     }
 
-    /// A new description: its number, and the count of errors that it has not missed.
+    /// Opens a file handle. Returns its ID and the number of sync errors that it should not report.
     pub(super) fn describe(&mut self, ino: Ino) -> (u32, u64) {
         self.descriptions += 1;
         let inode = self.inode_mut(ino);
@@ -259,7 +258,7 @@ impl Inner {
         *self.inode_mut(ino).lock.get_or_insert(description) == description
     }
 
-    /// Blocks that may still be taken.
+    /// Returns the number of free blocks.
     fn free(&self) -> u64 {
         let Some(capacity) = self.capacity else {
             return PLENTY;
@@ -316,7 +315,7 @@ impl Inner {
     }
 }
 
-/// How a sync is to fail once it has begun.
+/// Returns an injected writeback failure, or an error if the sync should fail before it starts.
 fn sync_failure(fault: Option<Fault>) -> io::Result<Option<SyncFailure>> {
     match fault {
         Some(Fault::FailSync(failure)) => Ok(Some(failure)),

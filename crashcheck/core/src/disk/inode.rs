@@ -1,7 +1,6 @@
-//! One file of a disk: its bytes in the cache and, apart from them, those on disk.
+//! One simulated file: its cached contents, its on-disk contents, and the effect of successful and failed syncs.
 //!
-//! I own what a sync makes durable and what a failed one leaves behind. Invariant: every page that
-//! the cache and the disk may differ in is in `dirty`, unless a failed sync dropped it. I know no name.
+//! Every page that may differ between cache and disk is in `dirty`, unless a failed sync marked it clean.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -10,27 +9,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::fault::SyncFailure;
 use crate::image::{pages_of, Content, PAGE};
 
-/// A file.
 #[derive(Debug, Default)]
 pub(super) struct Inode {
-    /// What a reader sees.
+    /// The cached contents, which readers see.
     pub(super) live: Content,
-    /// Pages that the file spans but that were never written: they take no block.
+    /// Ranges of pages that were never written and occupy no blocks.
     holes: Vec<Range<usize>>,
-    /// What is on disk; `None` while it is what `live` says.
+    /// The on-disk contents; `None` if they equal `live`.
     kept: Option<Content>,
     dirty: BTreeSet<usize>,
     len_dirty: bool,
-    /// How many syncs failed, and whether the last failure was reported to anyone (errseq_t).
+    /// The number of failed syncs, and whether the latest has been reported (like Linux's `errseq_t`).
     errors: u64,
     reported: bool,
-    /// Whether a name leads here.
+    /// Whether a directory entry refers to this file.
     pub(super) linked: bool,
-    /// How many descriptions are open.
+    /// The number of open handles.
     pub(super) open: u32,
-    /// The description that holds the lock.
+    /// The handle that holds the file lock.
     pub(super) lock: Option<u32>,
-    /// Whether no name led here when the recording began.
+    /// Whether the file was already unlinked when the recording started.
     pub(super) unseen: bool,
 }
 
@@ -39,7 +37,7 @@ impl Inode {
         Self { live, linked: true, reported: true, ..Self::default() }
     }
 
-    /// The same bytes in a file of another disk, all durable; nothing, if no name leads here.
+    /// Copies the file for another disk, with all contents durable. An unlinked file becomes empty.
     pub(super) fn copy(&self) -> Self {
         if !self.linked {
             return Self::default();
@@ -51,7 +49,7 @@ impl Inode {
         self.kept.as_ref().unwrap_or(&self.live)
     }
 
-    /// Counts everything as durable.
+    /// Marks the current contents as durable.
     pub(super) fn settle(&mut self) {
         self.kept = None;
         self.dirty.clear();
@@ -59,17 +57,16 @@ impl Inode {
         self.unseen = !self.linked;
     }
 
-    /// Blocks that the file takes.
+    /// Returns the number of allocated blocks.
     pub(super) fn blocks(&self) -> u64 {
         (pages_of(self.live.len) - self.holes.iter().map(Range::len).sum::<usize>()) as u64
     }
 
-    /// Whether a page takes no block.
     pub(super) fn has_hole(&self) -> bool {
         !self.holes.is_empty()
     }
 
-    /// Takes pages out of the holes.
+    /// Removes a range of pages from `holes`.
     fn fill(&mut self, pages: &Range<usize>) {
         if self.has_hole() {
             let around = |hole: &Range<usize>| {
@@ -79,7 +76,7 @@ impl Inode {
         }
     }
 
-    /// How many of `len` bytes at `offset` can be written if only `free` more blocks can be taken.
+    /// Returns how many of `len` bytes at `offset` can be written with `free` blocks available.
     pub(super) fn fits(&self, offset: u64, len: usize, mut free: u64) -> usize {
         let (old_end, end) = (pages_of(self.live.len), pages_of(offset + len as u64));
         for page in page_at(offset)..end {
@@ -117,7 +114,7 @@ impl Inode {
         if tracking && len != self.live.len {
             let kept = self.kept.get_or_insert_with(|| self.live.clone());
             self.len_dirty = true;
-            // The page that the cut goes through, and of those cut off what the disk holds.
+            // Dirty the page that contains the new end, and the truncated pages that have data on disk.
             let cut = page_at(len)..old_end;
             self.dirty.extend(cut.clone().take(1));
             self.dirty.extend(kept.pages.from(cut.start).map(|(page, _)| page).take_while(|p| *p < cut.end));
@@ -126,8 +123,8 @@ impl Inode {
         self.fill(&(end..usize::MAX));
     }
 
-    /// The error count that a new description starts from. An error that nobody has seen is
-    /// reported to the next opener too, as the kernel does.
+    /// Returns the initial error count for a new handle. As on Linux, a new handle also reports an error that no handle
+    /// has reported yet.
     pub(super) fn errors_seen_at_open(&self) -> u64 {
         if self.reported || self.errors == 0 {
             self.errors
@@ -136,13 +133,13 @@ impl Inode {
         }
     }
 
-    /// fsync (`all`) or fdatasync; `false` is an error. `seen` is the caller's description's.
+    /// Performs fsync (`all`) or fdatasync, and returns `false` on error. `seen` is the calling handle's error count.
     pub(super) fn sync(&mut self, all: bool, failure: Option<SyncFailure>, seen: &AtomicU64) -> bool {
         match failure {
             None => self.write_back(all),
             Some(failure) => self.fail(all, failure),
         }
-        // What fails late is told next time.
+        // A late failure is reported by the next sync.
         let late = u64::from(failure == Some(SyncFailure::Late));
         let told = self.errors - late;
         let ok = seen.swap(told, Ordering::Relaxed) == told;
@@ -181,11 +178,11 @@ impl Inode {
             kept.pages.set(page, self.live.pages.get(page).cloned().flatten());
         }
         kept.clear_tail();
-        // fdatasync leaves a cut undone, and with it what was cut off.
+        // fdatasync does not persist a truncation, so the truncated pages stay dirty.
         self.dirty.retain(|page| shrink_waits && *page >= end);
     }
 
-    /// Lets a reader see of clean pages what is on disk. Pages that the disk's length does not reach stay.
+    /// Reloads clean pages from disk. Pages beyond the on-disk size are unchanged.
     pub(super) fn forget(&mut self, pages: Range<usize>) {
         let Some(kept) = &self.kept else { return };
         let end = pages.end.min(pages_of(self.live.len.min(kept.len)));
@@ -209,7 +206,7 @@ impl Inode {
     }
 }
 
-/// The page that an offset lies in.
+/// Returns the index of the page that contains `offset`.
 fn page_at(offset: u64) -> usize {
     pages_of(offset + 1) - 1
 }

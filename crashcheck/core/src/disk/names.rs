@@ -1,8 +1,7 @@
-//! The names of a disk, volatile and durable apart.
+//! The namespace of a simulated disk, in a live and a durable view.
 //!
-//! I own which path names which file, and which changes of names a power loss would undo. A change
-//! becomes durable when every directory that it touches was synced, a rename in one piece, and
-//! never before an earlier change of the same path. I know no bytes.
+//! A change becomes durable, atomically, once every directory it touches has been synced. Earlier changes to the same
+//! paths become durable with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +15,7 @@ pub(super) struct Tree {
     pub(super) files: BTreeMap<String, Ino>,
 }
 
-/// A change of names.
+/// A namespace change.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Dir(String),
@@ -56,25 +55,24 @@ impl Change {
 #[derive(Debug)]
 struct Pending {
     change: Change,
-    /// The directories that were not synced since.
+    /// The affected directories that have not been synced since the change.
     waits: BTreeSet<String>,
-    /// A sync of one of them failed, and it waits for that one for good: only a later change of the
-    /// same path makes it durable.
+    /// Whether a sync that covered this change failed. Only a later change to the same path can then make it durable.
     doomed: bool,
 }
 
-/// The volatile names, and what of them is durable.
+/// The live namespace, the durable namespace and the changes between them.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     pub(super) live: Tree,
-    /// The durable names; `None` while they are the live ones.
+    /// The durable namespace; `None` if it equals `live`.
     kept: Option<Tree>,
     pending: Vec<Pending>,
     /// Directories whose next sync reports an earlier failure.
     late: BTreeSet<String>,
 }
 
-/// The directory that a path lies in.
+/// Returns the parent directory of a path.
 pub(super) fn parent(path: &str) -> &str {
     path.rfind('/').map_or("", |at| &path[..at])
 }
@@ -97,7 +95,7 @@ impl Names {
         names
     }
 
-    /// Makes a change; when `tracking`, it waits for the directories that it touches.
+    /// Applies a change. With `tracking`, it stays pending until the affected directories are synced.
     pub(super) fn change(&mut self, change: Change, tracking: bool) {
         if tracking {
             self.kept.get_or_insert_with(|| self.live.clone());
@@ -110,7 +108,7 @@ impl Names {
         }
     }
 
-    /// Counts everything as durable.
+    /// Marks the live namespace as durable.
     pub(super) fn settle(&mut self) {
         self.kept = None;
         self.pending.clear();
@@ -121,7 +119,7 @@ impl Names {
         self.kept.as_ref().unwrap_or(&self.live)
     }
 
-    /// Syncs a directory; `false` is an error.
+    /// Syncs a directory, and returns `false` on error.
     pub(super) fn sync(&mut self, dir: &str, failure: Option<SyncFailure>) -> bool {
         let mut nth = 0_usize;
         for pending in &mut self.pending {
@@ -150,7 +148,7 @@ impl Names {
         }
     }
 
-    /// Applies every change that waits for nothing, with all earlier ones of the same paths.
+    /// Makes every fully synced change durable, along with earlier changes to the same paths.
     fn keep_what_is_ready(&mut self) {
         let Some(kept) = &mut self.kept else { return };
         let mut touched = BTreeSet::new();
@@ -171,7 +169,7 @@ impl Names {
 }
 
 impl Tree {
-    /// Whether a path can be reached: all directories above it are there.
+    /// Returns whether all ancestors of a path exist.
     pub(super) fn reaches(&self, path: &str) -> bool {
         path.match_indices('/').all(|(at, _)| self.dirs.contains(&path[..at]))
     }

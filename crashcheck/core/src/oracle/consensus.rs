@@ -1,20 +1,17 @@
-//! The dump of a consensus log against its history.
+//! The consensus log oracle.
 //!
-//! I own what such a log promises. Operations are `vote TERM WHO`, `append INDEX TERM DATA` and
-//! `truncate INDEX`; an append replaces what is at its index and after it, a truncation removes it. A dump
-//! has at most one line `vote TERM WHO`, and `entry INDEX TERM DATA` for each entry. (C1) The vote is the
-//! last acknowledged one or a later one. (C2) The entries are what some first part of the operations
-//! makes of an empty log, and that part has every acknowledged one: none is missing, none is invented,
-//! and there is no hole.
+//! An append replaces the entries from its index on, and a truncation removes them. The recovered vote must be the last
+//! acknowledged one or a later one. The entries must result from a prefix of the operations that includes every
+//! acknowledged one, so none is missing or invented and there are no gaps.
 
 use std::collections::BTreeMap;
 
 use super::map::Changes;
 use super::{word, Operation, Reason, Verdict};
 
-/// A term and whom it is for.
+/// A term and the candidate voted for.
 type Vote<'t> = (u64, &'t str);
-/// A term and what was appended in it.
+/// An entry's term and data.
 type Entry<'t> = (u64, &'t str);
 
 fn vote(text: &str) -> Option<Vote<'_>> {
@@ -22,7 +19,7 @@ fn vote(text: &str) -> Option<Vote<'_>> {
     Some((term.parse().ok()?, who))
 }
 
-/// `INDEX TERM DATA`.
+/// Parses `INDEX TERM DATA`.
 fn entry(text: &str) -> Option<(u64, Entry<'_>)> {
     let (index, rest) = word(text);
     let (term, data) = word(rest);
@@ -36,10 +33,10 @@ fn change(text: &str) -> Option<(u64, Option<Entry<'_>>)> {
     Some((text.strip_prefix("truncate ")?.parse().ok()?, None))
 }
 
-/// Judges a dump.
+/// Checks a dump.
 ///
 /// # Errors
-/// If an operation is none of a consensus log.
+/// If an operation is malformed.
 pub(super) fn judge(operations: &[Operation<'_>], dump: &str) -> Verdict {
     // The last acknowledged vote, and those after it.
     let (mut last, mut later) = (None, Vec::new());
@@ -73,7 +70,7 @@ pub(super) fn judge(operations: &[Operation<'_>], dump: &str) -> Verdict {
     Ok(judge_vote(last, &later, voted).and_then(|()| judge_entries(&changes, &shown)))
 }
 
-/// The vote `last` was cast, and perhaps later ones.
+/// Checks that the recovered vote is `last`, the last acknowledged one, or one of `later`.
 fn judge_vote(last: Option<Vote<'_>>, later: &[Vote<'_>], shown: Option<Vote<'_>>) -> Result<(), Reason> {
     match (shown, last) {
         (None, None) => Ok(()),

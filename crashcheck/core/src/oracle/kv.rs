@@ -1,24 +1,21 @@
-//! A map's dump against its history.
-//!
-//! I own what a map promises: it is what some first part of the operations makes of an empty map, and that
-//! part has every acknowledged one. Operations are `set KEY VALUE` and `del KEY`; a dump has a line
-//! `KEY VALUE` for each pair, in any order. A key has no space.
+//! The key-value oracle. The dump must equal the result of applying a prefix of the operations to an empty map, and
+//! that prefix must include every acknowledged operation. The dump's lines can be in any order.
 
 use std::collections::BTreeMap;
 
 use super::map::Changes;
 use super::{word, Operation, Verdict};
 
-/// `set KEY VALUE` or `del KEY`.
+/// Parses `set KEY VALUE` or `del KEY`. Keys contain no spaces.
 fn change(text: &str) -> Option<(&str, Option<&str>)> {
     let set = text.strip_prefix("set ").map(word).map(|(key, value)| (key, Some(value)));
     set.or_else(|| Some((text.strip_prefix("del ")?, None)))
 }
 
-/// Judges a dump.
+/// Checks a dump.
 ///
 /// # Errors
-/// If an operation is none of a map.
+/// If an operation is malformed.
 pub(super) fn judge(operations: &[Operation<'_>], dump: &str) -> Verdict {
     let mut changes = Changes::new(false);
     for Operation { text, acked, .. } in operations {
@@ -38,7 +35,7 @@ pub(super) fn judge(operations: &[Operation<'_>], dump: &str) -> Verdict {
     Ok(changes.missed(&shown).map_or(Ok(()), |least| Err(difference(&changes, &least, &shown))))
 }
 
-/// The first thing that is wrong, in words.
+/// Describes the first discrepancy.
 fn difference<'t>(
     changes: &Changes<&'t str, &'t str>,
     least: &BTreeMap<&'t str, &'t str>,

@@ -1,23 +1,20 @@
-//! A log's dump against its history.
-//!
-//! I own what a log of lines promises: every acknowledged line is there, no line is there that was not
-//! announced or more often than it was, and a line that was announced when another had been acknowledged
-//! comes after that. Lines that were under way at the same time may be in any order.
+//! The log oracle. Every acknowledged line must be present, and no line may appear more often than it was announced. A
+//! line announced after another was acknowledged must follow it. Concurrent appends can appear in any order.
 
 use std::collections::{HashMap, VecDeque};
 
 use super::{Operation, Reason};
 
-/// Judges a dump, whose lines are the log's.
+/// Checks a dump of the log's lines.
 ///
 /// # Errors
-/// If it breaks the promise: how.
+/// Describes the first violation.
 pub(super) fn judge(operations: &[Operation<'_>], dump: &str) -> Result<(), Reason> {
     let mut left: HashMap<&str, VecDeque<usize>> = HashMap::new();
     for (at, operation) in operations.iter().enumerate() {
         left.entry(operation.text).or_default().push_back(at);
     }
-    // The one of the lines so far that was announced last.
+    // The most recently announced of the lines seen so far.
     let mut newest: Option<&Operation<'_>> = None;
     for line in dump.lines() {
         let Some(places) = left.get_mut(line) else {
@@ -57,7 +54,7 @@ mod tests {
         check(&["+a", "=a", "+b"], "a\nb\n", "");
         check(&["+a", "=a", "+a"], "a\na\n", "");
         check(&["=a", "=b"], "a\nb\n", "");
-        // Both were under way.
+        // The two appends were concurrent.
         check(&["+a", "+b", "=b"], "b\na\n", "");
     }
 

@@ -1,18 +1,16 @@
-//! What changes make of a map: what the oracles of maps and of consensus logs have in common.
-//!
-//! I own the promise: such a map is what some first part of its changes makes of an empty one, and that part has every
-//! acknowledged one. I do not know how a change is written, nor how a broken promise is told.
+//! The prefix check shared by the key-value and consensus oracles: a recovered map must result from a prefix of its
+//! changes that includes every acknowledged one.
 
 use std::collections::BTreeMap;
 
-/// The changes of a map, in their order.
+/// The changes to a map, in order.
 #[derive(Debug)]
 pub(super) struct Changes<K, V> {
-    /// The key of each, and what it puts there; it removes what is there if that is nothing.
+    /// Each change's key and new value, where `None` is a deletion.
     all: Vec<(K, Option<V>)>,
-    /// How many of them are there at least.
+    /// The length of the shortest prefix that includes every acknowledged change.
     done: usize,
-    /// Whether a change removes all that comes after its key.
+    /// Whether a change also removes all greater keys, as in a Raft log.
     cuts: bool,
 }
 
@@ -28,7 +26,7 @@ impl<K: Ord + Copy, V: PartialEq + Copy> Changes<K, V> {
         }
     }
 
-    /// What the acknowledged changes make, if neither they nor some of the later ones with them make what is shown.
+    /// Returns `None` if `shown` matches an allowed prefix, and otherwise the map after the acknowledged prefix.
     pub(super) fn missed(&self, shown: &BTreeMap<K, V>) -> Option<BTreeMap<K, V>> {
         let (done, pending) = self.all.split_at(self.done);
         let mut map = BTreeMap::new();
@@ -52,12 +50,12 @@ impl<K: Ord + Copy, V: PartialEq + Copy> Changes<K, V> {
         };
     }
 
-    /// Whether one of them puts a value at a key.
+    /// Returns whether any change sets `key` to `value`.
     pub(super) fn puts(&self, key: K, value: V) -> bool {
         self.all.contains(&(key, Some(value)))
     }
 
-    /// Whether what is at a key may have been changed since the last acknowledgement.
+    /// Returns whether a change after the last acknowledged one affects `key`.
     pub(super) fn is_pending(&self, key: K) -> bool {
         self.all[self.done..].iter().any(|(at, _)| *at == key || (self.cuts && *at < key))
     }

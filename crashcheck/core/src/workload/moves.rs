@@ -1,9 +1,8 @@
-//! What programs are made of.
+//! Moves: the abstract steps from which programs are generated.
 //!
-//! I own the way from moves to operations. (M1) Any list of moves is a program that a store must take, so that moves can be
-//! added and taken out freely: indexes and terms follow from what came before, and a move with nothing to work on is left
-//! out. (M2) Keys are named in the order of their first use: programs that differ in names alone are one. (M3) No value is
-//! like another, nor one part of it like another. I do not know which programs are tried.
+//! Any list of moves yields a valid program, so the search can insert and remove moves freely. Indexes and terms are
+//! derived from earlier moves, and inapplicable moves are skipped. Keys are numbered by first use, which merges
+//! programs that differ only in key names. Values encode their operation and offset, so misplaced data is detectable.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +12,7 @@ use crate::oracle::Oracle;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Move {
     kind: Kind,
-    /// The length of its value; 0 if it has none.
+    /// The value size in bytes, or 0 if the move has no value.
     size: usize,
 }
 
@@ -24,15 +23,15 @@ enum Kind {
     Del(usize),
     Vote,
     Append,
-    /// An entry of a new term takes the place of so many at the end.
+    /// Replaces this many trailing entries with one entry of a new term.
     Replace(usize),
-    /// So many entries at the end go.
+    /// Removes this many trailing entries.
     Truncate(usize),
     Reopen,
 }
 
 impl Move {
-    /// The same with the shortest value, and with one entry less.
+    /// Returns smaller variants: with the shortest value, and affecting one entry fewer.
     pub(super) fn smaller(self, least: usize) -> impl Iterator<Item = Self> {
         let fewer = match self.kind {
             Kind::Replace(count @ 2..) => Some(Kind::Replace(count - 1)),
@@ -44,13 +43,13 @@ impl Move {
     }
 }
 
-/// The moves over so many keys, or so many of the last entries.
+/// Returns all moves over `width` keys, or over the last `width` entries.
 pub(super) fn all(plan: &Plan, width: usize) -> Vec<Move> {
     let each = |kind: fn(usize) -> Kind| (1..=width).map(kind).collect::<Vec<_>>();
     let (valued, plain) = match plan.oracle {
         Oracle::Log => (vec![Kind::Line], Vec::new()),
         Oracle::Kv => (each(Kind::Set), each(Kind::Del)),
-        // As many that add as that take away, or no random log would grow.
+        // Balance additions and removals, or a random log would never grow.
         Oracle::Consensus => (
             [each(|_| Kind::Append), each(Kind::Replace)].concat(),
             [each(|_| Kind::Vote), each(Kind::Truncate)].concat(),
@@ -60,7 +59,7 @@ pub(super) fn all(plan: &Plan, width: usize) -> Vec<Move> {
     valued.chain(plain.into_iter().chain([Kind::Reopen]).map(|kind| Move { kind, size: 0 })).collect()
 }
 
-/// The operations, as the oracles read them.
+/// Converts moves to operations in the oracles' text format.
 pub(super) fn operations(moves: &[Move]) -> Vec<String> {
     let (mut used, mut there, mut operations) = (Vec::new(), BTreeSet::new(), Vec::new());
     let mut name = |key| {
