@@ -1,8 +1,4 @@
-//! `seawall-bench backends`: ways to make bytes durable in a file that was filled with zeros.
-//!
-//! I own what was weighed before the engine was given pwrite and fdatasync: a description with `O_DSYNC`,
-//! one with `O_DIRECT` too, a ring, and the same by eight threads at once, each with a description of its
-//! own. In a round each is measured once; ratios are to pwrite and fdatasync of the same round.
+//! `seawall-bench backends`: compares `pwrite` and `fdatasync` with `O_DSYNC`, `O_DIRECT` and `io_uring` on a zero-filled file.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -19,7 +15,6 @@ use seawall_bench::stats::{Estimate, in_rounds, median};
 
 /// Sizes of a write.
 const SIZES: [usize; 3] = [512, 4096, 65536];
-/// The threads.
 const THREADS: [usize; 2] = [1, 8];
 /// The part of the file that a thread has.
 const PART: usize = 8 << 20;
@@ -42,13 +37,12 @@ const WAYS: [(Way, &str); 5] = [
     (Way::Ring, "io_uring, write and fsync linked"),
 ];
 
-/// Measure ways to make bytes durable.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Rounds.
+    /// Number of rounds.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Milliseconds of one measurement.
+    /// Duration of one measurement, in milliseconds.
     #[arg(long, default_value_t = 100)]
     milliseconds: u64,
 }
@@ -88,7 +82,6 @@ impl Open {
 }
 
 impl Args {
-    /// Measures, then prints a row for each way.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let mut zeros = tempfile::NamedTempFile::new_in(dir)?;
         let piece = vec![0; 1 << 20];
@@ -113,12 +106,12 @@ impl Args {
     }
 }
 
-/// Writes a second, of all threads together.
+/// Returns writes per second over all threads.
 fn rate(way: Way, path: &Path, bytes: usize, threads: usize, time: Duration) -> anyhow::Result<f64> {
     let together = Barrier::new(threads);
     let one = |thread: usize| -> anyhow::Result<f64> {
         let mut open = way.open(path)?;
-        // A mapping begins with a page, as O_DIRECT asks.
+        // A mapping is page-aligned, as `O_DIRECT` requires.
         let mut buffer = MmapMut::map_anon(bytes)?;
         buffer.fill(7);
         together.wait();

@@ -1,8 +1,4 @@
-//! The other end of `serve`: processes that have an engine open in a directory of its own.
-//!
-//! I own the processes and their directories, and where the executable of a peer comes from: cargo builds the
-//! package of peers on request. A process that is dropped closes its store and ends; a directory goes when nobody
-//! needs it any more.
+//! Builds and starts the child processes that host an engine, each in its own temporary directory.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -36,7 +32,7 @@ pub(crate) fn build_peers(features: &[&str]) -> anyhow::Result<PathBuf> {
     executable.context("cargo names an executable of the peers")
 }
 
-/// A program; each of its syncs takes so many microseconds longer (strace(1), "Tampering").
+/// A command that runs under strace if `slow` asks for a delay in each sync (see strace(1), "Tampering").
 fn slowed(executable: &Path, slow: Option<u32>) -> Command {
     let Some(micros) = slow else { return Command::new(executable) };
     let mut strace = Command::new("strace");
@@ -54,14 +50,13 @@ pub(crate) struct Home<'a> {
 }
 
 impl<'a> Home<'a> {
-    /// An empty one. The arguments say which store it is to have.
+    /// Creates an empty directory. `arguments` select the engine and its settings.
     pub(crate) fn new(executable: &'a Path, dir: &Path, arguments: &[&str]) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("seawall-bench-").tempdir_in(dir.canonicalize()?)?;
         let arguments = arguments.iter().map(ToString::to_string).collect();
         Ok(Self { executable, arguments, dir: Rc::new(dir) })
     }
 
-    /// The directory.
     pub(crate) fn path(&self) -> &Path {
         self.dir.path()
     }
@@ -70,12 +65,12 @@ impl<'a> Home<'a> {
     pub(crate) fn command(&self, role: &str, slow: Option<u32>) -> Command {
         let mut command = slowed(self.executable, slow);
         command.arg(role).args(&self.arguments).arg("--dir").arg(self.dir.path());
-        // Some engines write to the directory that they run in; walrus would say on standard output what it does.
+        // Some engines write to their working directory, and walrus logs to standard output by default.
         command.current_dir(self.dir.path()).env("WALRUS_QUIET", "1").stdin(Stdio::null());
         command
     }
 
-    /// A process that has opened the store, and what it said then.
+    /// Starts a child process and returns it with its first message, sent once the store is open.
     pub(crate) fn serve<A: DeserializeOwned>(
         &self,
         role: &str,
@@ -114,13 +109,12 @@ impl Served {
         Ok(writeln!(requests, "{}", serde_json::to_string(request)?)?)
     }
 
-    /// Asks for something.
     pub(crate) fn ask<A: DeserializeOwned>(&mut self, request: &impl Serialize) -> anyhow::Result<A> {
         self.request(request)?;
         self.answer()
     }
 
-    /// Asks while syncs are counted. The process is of no use afterwards.
+    /// Sends a request while counting sync calls. The process cannot be used afterwards.
     pub(crate) fn count_syncs<A: DeserializeOwned>(
         mut self,
         request: &impl Serialize,
@@ -134,7 +128,7 @@ impl Served {
 
 impl Drop for Served {
     fn drop(&mut self) {
-        // Its input ends with this call. Its status says nothing that an answer has not said.
+        // `wait` closes the child's standard input, which ends it. Failures have already shown in its answers.
         drop(self.child.wait());
     }
 }

@@ -1,6 +1,4 @@
-//! What `bench/cluster` measured, as it is kept for the plots.
-//!
-//! I own the form of that file, and how it is printed. I measure nothing.
+//! The results of `bench/cluster`: their JSON format and their table.
 
 use std::fmt;
 
@@ -8,33 +6,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::stats::{Estimate, median};
 
-/// What a run of a cluster came to.
+/// The measurements of one cluster run.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Sample {
-    /// Writes that were acknowledged.
+    /// Acknowledged writes per second.
     pub writes_per_second: f64,
-    /// The median of their latencies.
+    /// Median write latency.
     pub p50_micros: f64,
-    /// Their 99th percentile.
+    /// 99th percentile of write latency.
     pub p99_micros: f64,
-    /// How often a thread of any node went to sleep, for each write.
+    /// Voluntary context switches per write, over all nodes.
     pub switches: f64,
-    /// Flushes that the device got, for each write.
+    /// Device cache flushes per write.
     pub flushes: f64,
-    /// Bytes that it got, for each write.
+    /// Bytes written to the device per write.
     pub bytes: f64,
 }
 
-/// A store under a framework and a load.
+/// The results for one combination of framework, client count and store.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Line {
-    /// Its name and version.
+    /// The Raft framework's name and version.
     pub framework: String,
-    /// How many wrote at once.
+    /// The number of concurrent clients.
     pub clients: usize,
-    /// Its name.
+    /// The store's name.
     pub store: String,
-    /// Its version.
+    /// The store's version.
     pub version: String,
     /// The median of each figure over the rounds.
     pub medians: Sample,
@@ -42,9 +40,9 @@ pub struct Line {
     pub ratios: [Estimate; 3],
 }
 
-/// What stands above the lines.
+/// The table's header.
 pub const HEAD: &str = "\
-| framework | clients | store | writes/s | p50 us | p99 us | switches | flushes | bytes | seawall's writes | its p50 | its p99 |
+| framework | clients | store | writes/s | p50 us | p99 us | switches | flushes | bytes | throughput ratio | p50 ratio | p99 ratio |
 |---|---:|---|---:|---:|---:|---:|---:|---:|---|---|---|";
 
 impl Sample {
@@ -79,6 +77,9 @@ impl fmt::Display for Line {
             "| {framework} | {clients} | {store} {version} | {writes_per_second:.0} | {p50_micros:.0} | "
         )?;
         write!(f, "{p99_micros:.0} | {switches:.2} | {flushes:.2} | {bytes:.0} |")?;
+        if store == "seawall" {
+            return f.write_str(" | | |");
+        }
         ratios.iter().try_for_each(|Estimate { median, low, high }| {
             write!(f, " {median:.2} ({low:.2} to {high:.2}) |")
         })

@@ -1,6 +1,4 @@
-//! `seawall-bench compare`: engines side by side, as ratios to the raw limit of the same round.
-//!
-//! I own which engines are measured on which workloads, in rounds (see `stats`), and under which conditions.
+//! `seawall-bench compare`: measures durable appends of several engines in rounds, relative to the raw baseline.
 
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
@@ -22,57 +20,54 @@ use seawall_bench::stats::in_rounds;
 /// For how many milliseconds the syncs of an engine are counted.
 const COUNTED: u64 = 50;
 
-/// Compare engines on durable appends.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Under five minutes: raw, seawall, raft-engine and okaywal, 40 rounds of 0.1 s. Without it there are 40 of 0.2 s, which
-    /// take twenty minutes.
+    /// Run a short comparison: seawall, raft-engine and okaywal, without the bulk workloads. Takes under five minutes instead of twenty.
     #[arg(long)]
     quick: bool,
-    /// Engines; the raw limit is always measured [default: all but rocksdb].
+    /// Engines to measure, separated by commas; the raw baseline is always included [default: all but rocksdb].
     #[arg(long, value_delimiter = ',')]
     engines: Vec<String>,
-    /// With rocksdb, which takes ten minutes to build and needs libclang.
+    /// Include rocksdb, which is slow to build and needs libclang.
     #[arg(long)]
     heavy: bool,
-    /// Workloads.
+    /// Workloads, by name or by code: 1-writer (W1-256), 1-writer-4k (W1-4096), 64-writers (W2), pipelined (W2a),
+    /// batch (W3), bulk-4k (W4-4096), bulk-64k (W4-65536), 1000-groups (W10) [default: all].
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<String>,
-    /// Rounds.
+    /// Number of rounds [default: 40].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: Option<u32>,
-    /// Milliseconds of one measurement.
+    /// Duration of one measurement, in milliseconds [default: 200, or 100 with --quick].
     #[arg(long)]
     milliseconds: Option<u64>,
-    /// Milliseconds for which each engine writes before it is measured. With few, a new store still prepares its files meanwhile.
+    /// Warm-up time for each engine. After a short one, a new store may still be preallocating files.
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 50)]
     warm_up: u64,
-    /// Every sync takes so many microseconds longer, as on a slow disk; needs strace.
+    /// Add this delay to every sync, to simulate a slow disk (needs strace).
     #[arg(long, value_name = "MICROSECONDS")]
     slow: Option<u32>,
-    /// A neighbour writes and syncs a MiB over and over on the same disk.
+    /// Add disk load: a thread that continuously writes and syncs 1 MiB blocks.
     #[arg(long)]
     neighbour: bool,
-    /// A thread for each processor computes all the time, as on a busy machine.
+    /// Add CPU load: one spinning thread per CPU.
     #[arg(long)]
     busy: bool,
-    /// Keeps what was measured in this file, for `table` and `plots`.
+    /// Save the results to this file, for `table` and `plots`.
     #[arg(long)]
     keep: Option<PathBuf>,
-    /// One JSON object instead of a table.
+    /// Print one JSON object instead of a table.
     #[arg(long)]
     json: bool,
 }
 
-/// Show what a comparison kept as a table.
 #[derive(clap::Args)]
 pub(crate) struct TableArgs {
-    /// What `compare --keep` wrote.
+    /// A file written by `compare --keep`.
     results: PathBuf,
 }
 
 impl TableArgs {
-    /// Prints the table.
     pub(crate) fn run(&self) -> anyhow::Result<()> {
         let results = Results::read(&self.results)?;
         Ok(write!(io::stdout(), "{}", Table(&results, &results.rows()?))?)
@@ -80,7 +75,6 @@ impl TableArgs {
 }
 
 impl Args {
-    /// Measures, then prints a row for each engine and workload.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let (engines, workloads) = (self.engines()?, self.workloads()?);
         let (rounds, milliseconds) = self.effort();
@@ -104,13 +98,13 @@ impl Args {
                     Err(e) => leave_out(engine.name, Some(workload.name), &e, &mut left_out),
                 }
             }
-            eprintln!("{}: {}", workload.name, workload.what);
+            eprintln!("{}: {}", workload.label, workload.what);
             in_rounds(rounds, &mut all, |(_, served, samples)| {
                 samples.push(served.ask::<Sample>(&milliseconds)?);
                 Ok(())
             })?;
             for (engine, served, samples) in all {
-                // Under strace nobody else may trace.
+                // A process can have only one tracer, and `--slow` uses strace.
                 let counted = if self.slow.is_some() { None } else { count(engine, served) };
                 records.push(Record::new(workload, engine, &samples, counted));
             }
@@ -154,8 +148,7 @@ impl Args {
         if self.workloads.is_empty() {
             return Ok(APPENDS.iter().filter(|w| w.quick || !self.quick).collect());
         }
-        let named = |name: &String| Workload::named(name).with_context(|| format!("no workload {name:?}"));
-        self.workloads.iter().map(named).collect()
+        self.workloads.iter().map(|name| Workload::parse(name)).collect()
     }
 
     fn effort(&self) -> (u32, u64) {
@@ -164,7 +157,7 @@ impl Args {
     }
 }
 
-/// The executable of each engine; one that does not build is left out.
+/// Finds or builds the executable of each engine. An engine that fails to build is skipped.
 pub(crate) fn executables(
     engines: &[Engine],
     left_out: &mut Vec<LeftOut>,
@@ -173,7 +166,7 @@ pub(crate) fn executables(
     let (mut peers, here): (Vec<Engine>, Vec<Engine>) =
         engines.iter().copied().partition(|e| e.peer.is_some());
     let mut found: Vec<_> = here.into_iter().map(|engine| (engine, own.clone())).collect();
-    // All at once; if that fails, without those that take the most.
+    // Build all peers together. On failure, drop the most demanding feature and retry.
     while let Some(last) = peers.iter().filter_map(|e| e.peer).max() {
         let features: Vec<&str> = peers.iter().filter_map(|e| e.peer).collect();
         match child::build_peers(&features) {
@@ -191,7 +184,6 @@ pub(crate) fn executables(
     Ok(found)
 }
 
-/// Says that an engine is not measured, and why.
 fn leave_out(engine: &str, workload: Option<&str>, why: &anyhow::Error, left_out: &mut Vec<LeftOut>) {
     let workload = workload.map(str::to_owned);
     let left = LeftOut { engine: engine.to_owned(), workload, why: format!("{why:#}") };
@@ -199,7 +191,7 @@ fn leave_out(engine: &str, workload: Option<&str>, why: &anyhow::Error, left_out
     left_out.push(left);
 }
 
-/// Another process's load on the disk: a MiB is written and synced over and over, until what is returned is dropped.
+/// Writes and syncs 1 MiB blocks on a thread until the returned guard is dropped.
 fn neighbour(dir: &Path) -> anyhow::Result<Arc<()>> {
     let file = tempfile::tempfile_in(dir)?;
     let wanted = Arc::new(());
@@ -211,7 +203,7 @@ fn neighbour(dir: &Path) -> anyhow::Result<Arc<()>> {
                 break;
             }
             if let Err(e) = file.write_all_at(&bytes, offset).and_then(|()| file.sync_data()) {
-                eprintln!("the neighbour did not write to the end: {e}");
+                eprintln!("the background disk load stopped early: {e}");
                 break;
             }
         }
@@ -219,7 +211,7 @@ fn neighbour(dir: &Path) -> anyhow::Result<Arc<()>> {
     Ok(wanted)
 }
 
-/// Another process's load on the processors, until what is returned is dropped.
+/// Keeps every CPU busy until the returned guard is dropped.
 fn busy(processors: usize) -> Arc<()> {
     let wanted = Arc::new(());
     for still in std::iter::repeat_n(Arc::downgrade(&wanted), processors) {
@@ -242,7 +234,7 @@ fn start(
     Ok(served)
 }
 
-/// Counts an engine's syncs, after it was measured. `None` where that is not allowed.
+/// Counts an engine's sync calls in an extra run. Returns `None` if ptrace is not permitted.
 fn count(engine: &str, served: Served) -> Option<(u64, Syncs)> {
     let counted = served.count_syncs::<Sample>(&COUNTED);
     let counted = counted.inspect_err(|e| eprintln!("{engine}: syncs are not counted: {e:#}")).ok();

@@ -1,8 +1,6 @@
-//! `seawall-bench crowd`: an open, a rotation and the memory of a group, by the number of groups.
+//! `seawall-bench crowd`: open time, segment rotation and memory use by number of groups.
 //!
-//! I own the store: default options, and in each group a vote, a snapshot pointer and an entry. Each open is a process
-//! of its own (see `seawall_bench::reopen`). A rotation is the wait for the append of 64 KiB that begins a segment, and what
-//! its thread writes meanwhile.
+//! Each group has a vote, a snapshot pointer and one entry.
 
 use std::path::Path;
 
@@ -21,16 +19,15 @@ use crate::small::milliseconds;
 use crate::{print, print_head};
 use seawall_bench::stats::median;
 
-/// Measure opens, rotations and memory by the number of groups.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Groups.
+    /// Numbers of groups to measure.
     #[arg(long, value_delimiter = ',', default_value = "1000,10000,100000", value_parser = clap::value_parser!(u64).range(1..))]
     groups: Vec<u64>,
-    /// Rotations, and opens of the closed store; the median counts.
+    /// Number of rotations and of clean opens; the median is reported.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// One JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
@@ -47,9 +44,8 @@ struct Row {
 }
 
 impl Args {
-    /// Measures and prints each size.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
-        let head = "| groups | open, ms | open without a close, ms | rotation, ms | it writes, KiB | memory a group, B | disk, MiB |";
+        let head = "| groups | open, ms | open if not closed, ms | rotation, ms | rotation writes, KiB | memory per group, B | disk, MiB |";
         print_head(self.json, &format!("{head}\n|---:|---:|---:|---:|---:|---:|---:|"))?;
         for groups in &self.groups {
             let row = self.measure(dir, *groups)?;
@@ -66,7 +62,7 @@ impl Args {
         let store = home.path().join("store");
         fill(&create(&store, &CreateOptions::new(1, 1))?, groups)?;
         let disk_mib = disk_kib(&store)? >> 10;
-        // The first finds no close; each ends with one.
+        // The first open recovers a store that was not closed. Every open ends with a clean close.
         let open = |_| Ok(home.serve("reopen", None)?.1);
         let opens = (0..=self.rounds).map(open).collect::<anyhow::Result<Vec<Cost>>>()?;
         let ms: Vec<_> = opens.iter().map(|cost| cost.seconds * 1e3).collect();
@@ -109,7 +105,7 @@ fn fill(engine: &Engine, groups: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Appends until another segment is begun; milliseconds and KiB of the append that began it, from when it was taken.
+/// Appends until a new segment starts. Returns the wait in milliseconds and the KiB written for that append.
 fn rotate(engine: &Engine, store: &Path) -> anyhow::Result<(f64, f64)> {
     let newest = || -> anyhow::Result<_> {
         let paths = std::fs::read_dir(store)?.flatten().map(|entry| entry.path());
@@ -130,7 +126,7 @@ fn rotate(engine: &Engine, store: &Path) -> anyhow::Result<(f64, f64)> {
     }
 }
 
-/// What this thread has given to calls that write (proc_pid_io(5)).
+/// KiB that this thread has passed to write calls (see `proc_pid_io(5)`).
 fn written_kib() -> anyhow::Result<f64> {
     let counts = std::fs::read_to_string("/proc/thread-self/io")?;
     let bytes = counts.lines().find_map(|line| line.strip_prefix("wchar: ")).context("a count of bytes")?;

@@ -1,6 +1,4 @@
-//! What a block device has taken so far.
-//!
-//! I own the reading of its counters (Documentation/block/stat.rst of Linux). They count for all who use the device.
+//! Reads a block device's write counters (Linux's Documentation/block/stat.rst). They include all users of the device.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -8,7 +6,7 @@ use std::path::Path;
 
 use nix::sys::stat::{major, minor};
 
-/// The counters of a device; NaN where it does not say.
+/// A device's counters; NaN if unavailable.
 #[derive(Clone, Copy, Debug)]
 pub struct Device {
     /// Bytes that were written.
@@ -18,7 +16,7 @@ pub struct Device {
 }
 
 impl Device {
-    /// Of the device that holds a directory, as of now.
+    /// Reads the counters of the device that holds `dir`.
     pub fn under(dir: &Path) -> io::Result<Self> {
         let device = dir.metadata()?.dev();
         let counts =
@@ -27,7 +25,7 @@ impl Device {
         Ok(Self { bytes: field(6).unwrap_or(f64::NAN) * 512.0, flushes: field(15).unwrap_or(f64::NAN) })
     }
 
-    /// As [`Device::under`], once nothing of its file system is left to be written.
+    /// Like [`Device::under`], after flushing the file system.
     pub fn synced(dir: &Path) -> io::Result<Self> {
         nix::unistd::syncfs(std::fs::File::open(dir)?)?;
         Self::under(dir)

@@ -1,9 +1,6 @@
-//! Drives an engine through a workload for a while.
+//! Runs a workload against an engine and records the latency of each acknowledgement.
 //!
-//! I own the callers and the clock: all start at once, go on until the time is over, and keep the
-//! latency of each acknowledgement. (B2) Every engine runs through the same lines. (B3) After each
-//! so many bytes of payload the engine is told that everything before is needed no more, as a host
-//! does that has a snapshot; what that costs is part of the measurement. I do not know the engines.
+//! Every engine goes through the same code. The log is compacted periodically, and that cost is part of the measurement.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,10 +13,10 @@ use crate::sample::{Latencies, Sample};
 use crate::subject::{Item, Subject};
 use crate::workload::{Payloads, Shape, Workload};
 
-/// Different payloads, so many that no compressor finds one twice in its window.
+/// Enough distinct payloads that none repeats within a compressor's window.
 const PAYLOADS: usize = 1024;
 
-/// An engine in the middle of a workload: what comes next in each group.
+/// A workload in progress on one engine.
 pub struct Run {
     subject: Arc<dyn Subject>,
     workload: Workload,
@@ -28,7 +25,7 @@ pub struct Run {
     data: Payloads,
 }
 
-/// Where one caller stands.
+/// One writer's position in its groups.
 struct Caller {
     groups: Vec<u64>,
     next: u64,
@@ -36,7 +33,7 @@ struct Caller {
 }
 
 impl Run {
-    /// The start of a workload. Older entries are given up after each `forget_bytes`; 0 is never.
+    /// Starts a workload that compacts the log after every `forget_bytes`; 0 never compacts.
     #[must_use]
     pub fn new(subject: Arc<dyn Subject>, workload: Workload, forget_bytes: u64) -> Self {
         let callers = match workload.shape {
@@ -63,7 +60,7 @@ impl Run {
         let one = |caller: &Mutex<Caller>| -> anyhow::Result<Latencies> {
             let mut latencies = Latencies::default();
             let mut caller = lock(caller);
-            // The strace of `--slow` stops a new thread at every call, until that makes one which it traces.
+            // With `--slow`, strace stops a new thread at every system call until it makes a traced one.
             std::hint::black_box(std::os::unix::process::parent_id());
             start.wait();
             while latencies.count() == 0 || !stop.load(Ordering::Relaxed) {
@@ -152,7 +149,7 @@ impl Run {
     }
 }
 
-/// What a host does whose engine has no callbacks: one thread takes all that is waiting as one batch.
+/// Emulates callbacks for engines without them: one thread appends all waiting entries as one batch.
 #[derive(Default)]
 struct Queue {
     waiting: Mutex<Waiting>,

@@ -1,6 +1,4 @@
-//! Where and when a result was measured.
-//!
-//! I own what a reader needs to judge a figure: kernel, file system, device, processors, commit, date.
+//! Records where and when a result was measured.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -9,7 +7,6 @@ use std::process::Command;
 use nix::sys::stat::{major, minor};
 use serde::{Deserialize, Serialize};
 
-/// Where and when.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Environment {
     pub(crate) kernel: String,
@@ -41,7 +38,7 @@ impl Environment {
             device,
             processors: std::thread::available_parallelism()?.get(),
             commit: commit(),
-            date: said("date", &["-u", "+%F"]).unwrap_or_else(unknown),
+            date: output_of("date", &["-u", "+%F"]).unwrap_or_else(unknown),
         })
     }
 }
@@ -49,11 +46,11 @@ impl Environment {
 /// The commit that this program was built from, if git can tell, and whether the tree had changes.
 fn commit() -> String {
     let tree = env!("CARGO_MANIFEST_DIR");
-    said("git", &["-C", tree, "describe", "--always", "--dirty", "--abbrev=12"]).unwrap_or_else(unknown)
+    output_of("git", &["-C", tree, "describe", "--always", "--dirty", "--abbrev=12"]).unwrap_or_else(unknown)
 }
 
-/// What a program says, if it is there and succeeds.
-fn said(program: &str, args: &[&str]) -> Option<String> {
+/// Returns a program's standard output, if it runs and succeeds.
+fn output_of(program: &str, args: &[&str]) -> Option<String> {
     let output = Command::new(program).args(args).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
@@ -62,7 +59,7 @@ fn unknown() -> String {
     "unknown".to_owned()
 }
 
-/// Kind and source of the mount that holds a directory (proc(5), mountinfo).
+/// The file system type and source of the mount that holds `dir` (see proc(5), mountinfo).
 fn mount_of(dir: &Path) -> anyhow::Result<(String, String)> {
     let device = std::fs::metadata(dir)?.dev();
     let number = format!("{}:{}", major(device), minor(device));

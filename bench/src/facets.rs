@@ -1,7 +1,4 @@
-//! `seawall-bench facets`: what a store does besides durable appends, each beside what bounds it.
-//!
-//! I own W7 to W9: appends under compaction, truncation, snapshots. Each is measured in turns with
-//! its bound, round by round; a ratio divides within a round. Sizes are small by default and are options.
+//! `seawall-bench facets`: compaction, truncation and snapshot I/O, each paired with a baseline in every round.
 
 use std::fs::File;
 use std::hint::black_box;
@@ -26,16 +23,15 @@ const TRUNCATED: u64 = 1000;
 /// Entries between two compactions, in batches of 64.
 const COMPACTED: u64 = 64 * 64;
 
-/// Measure compaction, truncation and snapshots.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// MiB of a snapshot.
+    /// Size of the snapshot in MiB.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=16 << 10))]
     mib: u64,
-    /// Rounds.
+    /// Number of rounds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// One JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
@@ -53,7 +49,7 @@ struct Facet {
 }
 
 impl Facet {
-    /// From pairs of a value and its bound.
+    /// Summarizes `(value, baseline)` pairs.
     fn new(
         workload: &'static str,
         what: &'static str,
@@ -68,23 +64,21 @@ impl Facet {
 }
 
 impl Args {
-    /// Measures and prints each facet.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let temporary = tempfile::tempdir_in(dir)?;
         let mut facets = Vec::new();
         facets.extend(self.compaction(temporary.path())?);
         facets.push(self.truncation(&temporary.path().join("truncation"))?);
         facets.extend(self.snapshots(temporary.path())?);
-        let head = "| workload | what | | bound | | ratio | 95 % |\n|---|---|---:|---|---:|---:|---|";
+        let head =
+            "| measurement | result | baseline | its result | ratio | 95 % |\n|---|---:|---|---:|---:|---|";
         print_head(self.json, head)?;
         for facet in &facets {
-            let Facet { workload, what, unit, value, bound, bound_value, ratio } = facet;
+            let Facet { what, unit, value, bound, bound_value, ratio, .. } = facet;
             print(
                 self.json,
                 facet,
-                format_args!(
-                    "| {workload} | {what} | {value:.0} {unit} | {bound} | {bound_value:.0} {unit} | {ratio} |"
-                ),
+                format_args!("| {what} | {value:.0} {unit} | {bound} | {bound_value:.0} {unit} | {ratio} |"),
             )?;
         }
         Ok(())
@@ -94,7 +88,7 @@ impl Args {
         (0..self.rounds).map(|_| one()).collect()
     }
 
-    /// W7: batches of 64 x 256 B with a compaction every 4,096 entries, beside the same without.
+    /// Appends batches of 64 x 256 B, with and without a compaction every 4,096 entries.
     fn compaction(&self, dir: &Path) -> anyhow::Result<[Facet; 2]> {
         let data = Payloads::new(1024, 256);
         let (compacted, kept) = (new_store(&dir.join("compacted"))?, new_store(&dir.join("kept"))?);
@@ -116,7 +110,7 @@ impl Args {
         ])
     }
 
-    /// W8: a batch that truncates 1,000 entries and appends them again, beside a batch that appends them.
+    /// Compares a batch that truncates and rewrites 1,000 entries with one that only appends them.
     fn truncation(&self, store: &Path) -> anyhow::Result<Facet> {
         let engine = new_store(store)?;
         let data = Payloads::new(1024, 256);
@@ -152,7 +146,7 @@ impl Args {
         Ok(Facet::new("W8", what, "us", "append alone", &pairs))
     }
 
-    /// W9: a snapshot out and in, beside zstd and one file, in pieces as long as the longest chunk.
+    /// Compares writing and reading a snapshot with zstd on a plain file.
     fn snapshots(&self, dir: &Path) -> anyhow::Result<[Facet; 2]> {
         let engine = new_store(&dir.join("snapshots"))?;
         append(&engine, 1..2, &Payloads::new(1024, KIB))?;
@@ -165,7 +159,7 @@ impl Args {
         let mut chunks: Vec<Vec<u8>> = (0..count).map(|_| half_random(&mut random, chunk)).collect();
         let mut ins = Vec::new();
         let outs = self.pairs(|| {
-            // No chunk is one that the store has already.
+            // Change every chunk, so that deduplication cannot skip any.
             chunks
                 .iter_mut()
                 .flat_map(|chunk| chunk.chunks_mut(64 << 10))
@@ -216,7 +210,7 @@ fn new_store(store: &Path) -> anyhow::Result<Engine> {
     Ok(engine)
 }
 
-/// Bytes of which zstd saves a part, as it does of a state machine's.
+/// Partly compressible bytes, like a state machine's.
 fn half_random(random: &mut fastrand::Rng, bytes: usize) -> Vec<u8> {
     let mut all = vec![0; bytes];
     random.fill(&mut all);
@@ -232,7 +226,7 @@ fn append(engine: &Engine, indexes: std::ops::Range<u64>, data: &Payloads) -> an
     durably(engine, batch)
 }
 
-/// Entries a second, and the worst batch in microseconds.
+/// Returns entries per second and the longest batch latency in microseconds.
 fn appends(
     engine: &Engine,
     indexes: std::ops::Range<u64>,

@@ -1,6 +1,4 @@
-//! Entries in flight: submitted, and neither durable nor refused yet.
-//!
-//! I own the window that limits them, and what became of each. I know no engine.
+//! Limits the number of entries in flight in the pipelined workload, and records their outcomes.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Instant;
@@ -8,7 +6,7 @@ use std::time::Instant;
 use crate::lock;
 use crate::sample::Latencies;
 
-/// An entry in flight: called when it is durable, or will never be. To drop it is to say that it was refused.
+/// The completion callback of one entry. Dropping it without a call reports the entry as refused.
 pub struct Done {
     begun: Instant,
     /// `None` when it was called.
@@ -21,7 +19,7 @@ impl Done {
         Self { begun: Instant::now(), window: Some(window.clone()) }
     }
 
-    /// Says what became of the entry.
+    /// Reports the entry's outcome.
     pub fn call(mut self, result: anyhow::Result<()>) {
         if let Some(window) = self.window.take() {
             window.settle(self.begun, result);
@@ -47,14 +45,14 @@ pub(crate) struct Window {
 #[derive(Default)]
 struct Seen {
     in_flight: usize,
-    /// Fewer in flight than this wake the caller.
+    /// The writer wakes when fewer than this many are in flight.
     wanted: usize,
     latencies: Latencies,
     failed: Option<String>,
 }
 
 impl Window {
-    /// Waits until less than half of `depth` is in flight, takes the rest and says how many.
+    /// Waits until fewer than half of `depth` are in flight, then reserves the free slots and returns their number.
     pub(crate) fn wait_for(&self, depth: usize) -> usize {
         let mut seen = lock(&self.seen);
         let wanted = depth.div_ceil(2);
@@ -73,7 +71,7 @@ impl Window {
     /// How long the entries took.
     ///
     /// # Errors
-    /// What the last that failed said.
+    /// Returns the last failure, if any.
     pub(crate) fn close(&self) -> anyhow::Result<Latencies> {
         let seen = std::mem::take(&mut *lock(&self.seen));
         seen.failed.map_or(Ok(seen.latencies), |e| Err(anyhow::anyhow!(e)))
@@ -86,7 +84,7 @@ impl Window {
             Ok(()) => seen.latencies.record(begun.elapsed()),
             Err(e) => seen.failed = Some(format!("{e:#}")),
         }
-        // Once: each call is one of the kernel's, whether somebody waits or not.
+        // Notify only once: each notification is a system call, even without a waiter.
         if seen.in_flight + 1 == seen.wanted {
             self.settled.notify_one();
         }

@@ -1,7 +1,4 @@
-//! A store that is made and takes a few entries, in a process of its own.
-//!
-//! I own what that costs: the time until it takes entries, and its blocks as du(1) counts them while it is open. I do
-//! not know who asks.
+//! Measures the creation time and disk use of a new store, in a child process.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +12,7 @@ use crate::workload::Payloads;
 
 /// Bytes in an entry.
 pub const ENTRY_BYTES: usize = 100;
-/// For what an engine prepares in the background.
+/// Time for an engine's background preallocation to finish.
 const REST: Duration = Duration::from_millis(300);
 
 /// Makes a store and appends to it.
@@ -31,14 +28,14 @@ pub struct Fresh {
     batch: usize,
 }
 
-/// What it cost.
+/// The cost of a new store.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Cost {
-    /// Until it was made, open and had a group.
+    /// Time to create and open the store and add a group.
     pub ready_ms: f64,
-    /// On disk then.
+    /// Disk use of the empty store.
     pub new_kib: u64,
-    /// On disk with the entries.
+    /// Disk use after the appends.
     pub filled_kib: u64,
 }
 

@@ -1,14 +1,13 @@
-//! Group commit for an engine that has none: its host writes what waits as one batch.
+//! Group commit for engines that allow only one writer.
 //!
-//! I own the queue in front of one writer. The first caller of a batch leads it: it waits until the writer
-//! is free, takes all who joined meanwhile, and wakes them by one call. I do not know what is written.
+//! The first caller to join a batch is its leader: it waits for the writer, writes the batch and wakes the other callers.
 
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::lock;
 use crate::subject::{Item, Subject};
 
-/// Many callers of an engine with one writer.
+/// Batches concurrent callers for a single writer.
 pub struct Grouped<S> {
     writer: Mutex<S>,
     forming: Mutex<Forming>,
@@ -21,7 +20,7 @@ struct Forming {
 }
 
 impl<S: Subject> Grouped<S> {
-    /// Callers in front of a writer.
+    /// Wraps a writer.
     pub fn new(writer: S) -> Self {
         Self { writer: Mutex::new(writer), forming: Mutex::default() }
     }
@@ -52,13 +51,12 @@ impl<S: Subject> Subject for Grouped<S> {
     }
 }
 
-/// How far each group is given up, for an engine with one log for all of them: it may give up what is
-/// below the least.
+/// Each group's compaction point, for an engine with one shared log. The log can be dropped below the lowest.
 #[derive(Default)]
 pub struct Floors(std::collections::BTreeMap<u64, u64>);
 
 impl Floors {
-    /// These groups will not need what stands before `place`. The least place of all groups.
+    /// Records that these groups need nothing before `place`, and returns the lowest point of all groups.
     pub fn raise(&mut self, groups: &[(u64, u64)], place: u64) -> u64 {
         self.0.extend(groups.iter().map(|(group, _)| (*group, place)));
         self.0.values().min().copied().unwrap_or(0)

@@ -1,8 +1,4 @@
-//! `seawall-bench groups`: what a call costs in a store of many groups, beside the same in one of few.
-//!
-//! I own the sizes and the calls: a first vote of each group, one after the other, as in an election storm; a
-//! scrub; a look at all groups. A figure is of one call, its ratio to that at the smallest size, the median of the
-//! rounds. What grows with the number of groups is seen here and nowhere else.
+//! `seawall-bench groups`: the cost per group of votes, scrubs and status calls, to expose anything that scales badly.
 
 use std::path::Path;
 use std::time::Instant;
@@ -15,16 +11,15 @@ use serde::Serialize;
 use crate::{print, print_head};
 use seawall_bench::stats::median;
 
-/// Measure votes, scrubs and looks in stores of many groups.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Groups, the fewest first.
+    /// Numbers of groups; ratios are relative to the first.
     #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000, 20_000])]
     groups: Vec<u64>,
-    /// Rounds.
+    /// Number of rounds.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// One JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
@@ -43,9 +38,8 @@ type Costs = [f64; 3];
 const CALLS: [&str; 3] = ["vote, a group", "scrub, a group", "status, a group"];
 
 impl Args {
-    /// Measures and prints each call.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
-        ensure!(self.groups.iter().all(|n| *n > 0), "a store of no groups tells nothing");
+        ensure!(self.groups.iter().all(|n| *n > 0), "--groups must be at least 1");
         let temporary = tempfile::tempdir_in(dir)?;
         print_head(self.json, "| groups | call | us | ratio to the fewest |\n|---:|---|---:|---:|")?;
         let mut fewest = None;
@@ -66,7 +60,7 @@ impl Args {
     }
 }
 
-/// A store of so many groups with an entry each; then each call, and its microseconds a group.
+/// Creates `groups` groups with one entry each, and returns each call's microseconds per group.
 fn measure(store: &Path, groups: u64) -> anyhow::Result<Costs> {
     let engine = create(store, &at_full_size())?;
     let ids: Vec<u64> = (1..=groups).collect();

@@ -1,9 +1,6 @@
-//! `seawall-bench instructions`: user instructions of the hot paths, counted by valgrind.
+//! `seawall-bench instructions`: counts the hot paths' instructions with valgrind and compares them with `instructions.json`.
 //!
-//! I own the paths that are counted and the comparison with the counts in `instructions.json`. A path runs
-//! twice in processes of their own, once with twice the work; the difference is what the work costs,
-//! without opening and closing. Instructions repeat on a noisy machine where times do not. valgrind shows
-//! no AVX-512, so checksums count for more here than they cost.
+//! Each path runs twice, the second time with twice the work. The difference excludes opening and closing the store.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -36,18 +33,16 @@ const PATHS: &[Counted] = &[
     Counted { name: "decode", units: 16_384, what: "entry of 256 B, verified as frames" },
 ];
 
-/// Count the instructions of the hot paths.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Writes the counts as the new baseline.
+    /// Save the counts as the new baseline.
     #[arg(long)]
     write: bool,
-    /// One JSON object instead of a table.
+    /// Print one JSON object instead of a table.
     #[arg(long)]
     json: bool,
 }
 
-/// Runs one path.
 #[derive(clap::Args)]
 pub(crate) struct One {
     path: String,
@@ -59,7 +54,6 @@ fn baseline() -> PathBuf {
 }
 
 impl Args {
-    /// Counts, then prints each path beside its baseline.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let before: BTreeMap<String, u64> = match std::fs::read_to_string(baseline()) {
             Ok(text) => serde_json::from_str(&text).context("the baseline")?,
@@ -103,7 +97,7 @@ fn count(dir: &Path, name: &str, units: u64) -> anyhow::Result<u64> {
         .args(["instructions-one", name, &units.to_string(), "--dir"])
         .arg(temporary.path())
         .output()
-        .context("valgrind runs (Debian's package of that name)")?;
+        .context("cannot run valgrind; install the package of that name")?;
     let said = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success(), "{name} failed: {said}");
     let collected = said.lines().find_map(|line| line.split_once("Collected : "));
@@ -112,7 +106,6 @@ fn count(dir: &Path, name: &str, units: u64) -> anyhow::Result<u64> {
 }
 
 impl One {
-    /// Runs the path once.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let store = dir.join("store");
         let engine = create(&store, &at_full_size())?;
@@ -194,7 +187,7 @@ fn read(store: &Path, engine: Engine, units: u64, each: u64) -> anyhow::Result<(
     Ok(())
 }
 
-/// Verifies every frame of a store as often as makes the units.
+/// Verifies a store repeatedly, until `units` entries have been checked.
 fn decode(dir: &Path, units: u64) -> anyhow::Result<()> {
     let each = PATHS[6].units;
     let store = dir.join("small-segments");

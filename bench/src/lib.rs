@@ -1,9 +1,5 @@
-//! The parts that a measurement of one engine is made of.
-//!
-//! I own what every engine is given alike: the workloads, the callers that drive them, the process
-//! that serves one measurement and the protocol that it is asked by. The engines of other projects
-//! live in a package of their own (`bench/peers`) and use these parts. So do the clusters (`bench/cluster`).
-//! I know neither.
+//! The benchmark harness: workloads, the threads that drive them, and the child processes that host an engine.
+//! `bench/peers` and `bench/cluster` reuse it for other projects' engines.
 
 pub mod cluster;
 pub mod device;
@@ -25,7 +21,7 @@ use std::io;
 use std::process::ExitCode;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks, whether a thread panicked with it or not.
+/// Locks a mutex, ignoring poisoning.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -37,7 +33,7 @@ pub fn version<'a>(lock: &'a str, package: &str) -> &'a str {
     entry.and_then(|(_, rest)| rest.split('"').next()).unwrap_or("unknown")
 }
 
-/// How a program ends that did what it was asked, or failed. A reader of its output that went away is no failure.
+/// Prints the error, if any, and returns the exit code. A broken pipe counts as success.
 #[must_use]
 pub fn end(program: &str, done: anyhow::Result<()>) -> ExitCode {
     let Err(e) = done else { return ExitCode::SUCCESS };

@@ -1,7 +1,4 @@
-//! `seawall-bench`: what durable writes and an open cost, beside the raw disk and other engines.
-//!
-//! I own the command line. Absolute figures of a shared disk do not repeat; a ratio to the raw limit
-//! of the same round does. I do not know how a workload is driven (see the library).
+//! The `seawall-bench` command line. `docs/benchmarks.md` describes the method and the results.
 
 mod backends;
 mod child;
@@ -12,6 +9,8 @@ mod environment;
 mod facets;
 mod groups;
 mod instructions;
+#[cfg(test)]
+mod manual;
 mod mirror;
 mod mixed;
 mod open;
@@ -35,12 +34,11 @@ use clap::{Parser, Subcommand};
 use seawall_bench::role::{self, Role};
 use serde::Serialize;
 
-/// Measures seawall beside the raw disk and other engines.
+/// Benchmark seawall against the raw disk and other storage engines.
 #[derive(Parser)]
 #[command(version)]
 struct Cli {
-    /// Where to put temporary stores; choose the disk to be measured [default: the system's
-    /// temporary directory].
+    /// Directory for temporary stores, on the disk to measure [default: the system's temporary directory].
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -49,41 +47,41 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Durable appends of seawall and its peers, as ratios to the raw limit of the same round.
+    /// Compare the throughput and latency of durable appends across engines.
     Compare(compare::Args),
-    /// What a comparison kept, as a table.
+    /// Print the results saved by `compare --keep` as a table.
     Table(compare::TableArgs),
-    /// What a comparison kept, as plots and as one page.
+    /// Draw the results saved by `compare --keep` as SVG plots and an HTML page.
     Plots(plots::Args),
-    /// Gigabytes into a new store without a rest, beside a raw writer and other engines.
+    /// Measure throughput and write amplification over gigabytes of continuous appends.
     Sustained(sustained::Args),
-    /// The worst append of ten minutes with rotations, compactions, merges, snapshots and a scrub, beside a raw writer's.
+    /// Measure append latency during compaction, segment rewrites, snapshots and scrubbing.
     Mixed(mixed::Args),
-    /// Compaction, truncation and snapshots of one store, each beside what bounds it.
+    /// Measure the cost of compaction, truncation and snapshot I/O.
     Facets(facets::Args),
-    /// Votes, scrubs and looks in stores of many groups, beside one of few.
+    /// Measure the cost per group of votes, scrubs and status calls.
     Groups(groups::Args),
-    /// A snapshot of real files through the `seawall` command: sent, changed, and killed on its way.
+    /// Measure full, incremental and interrupted snapshot transfers with the `seawall` command.
     Snapshots(snapshots::Args),
-    /// An open, a rotation and the memory of a group, with up to 100,000 groups.
+    /// Measure open time, segment rotation and memory use with up to 100,000 groups.
     Crowd(crowd::Args),
-    /// The time and the space of a new store, and of one with a few entries, beside other engines.
+    /// Measure the creation time and disk use of new and small stores.
     Small(small::Args),
-    /// The longest waits of callers while a sync stalls, and while segments are recycled.
+    /// Measure the longest waits while a sync stalls or segments are recycled.
     Stalls(stalls::Args),
-    /// The disk and the appends of a store in which a few groups never compact.
+    /// Measure disk use and throughput when a few groups never compact.
     Pinned(pinned::Args),
-    /// Appends while one side of a mirror is killed, filled, stalled and rotted, beside one disk.
+    /// Measure appends while one mirror member fails, fills up, stalls or is corrupted.
     Mirror(mirror::Args),
-    /// The time and the memory of an open, by the size of the store, beside other engines.
+    /// Measure the time and memory needed to open stores of several sizes.
     Open(open::Args),
-    /// Scans and random reads, beside other engines and memory.
+    /// Compare sequential and random reads across engines.
     Reads(reads::Args),
-    /// Ways to make bytes durable: descriptions that sync, direct I/O, a ring.
+    /// Compare I/O interfaces for durable writes: fdatasync, synchronous and direct I/O, io_uring.
     Backends(backends::Args),
-    /// User instructions of the hot paths, beside the stored baseline.
+    /// Count the instructions of the hot paths and compare them with the baseline (needs valgrind).
     Instructions(instructions::Args),
-    /// One path, to be counted.
+    /// Run one hot path; `instructions` starts this under valgrind.
     #[command(hide = true)]
     InstructionsOne(instructions::One),
     #[command(flatten)]
@@ -117,12 +115,12 @@ fn main() -> ExitCode {
     seawall_bench::end("seawall-bench", done)
 }
 
-/// Prints what stands above the results, which `--json` does without.
+/// Prints a table's heading, unless the output is JSON.
 fn print_head(json: bool, text: &str) -> io::Result<()> {
     if json { Ok(()) } else { writeln!(io::stdout(), "{text}") }
 }
 
-/// Prints a result: with `--json` as an object on a line, else as this text.
+/// Prints a result as a line of JSON or as `text`.
 fn print(json: bool, result: &impl Serialize, text: fmt::Arguments<'_>) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     Ok(if json { writeln!(out, "{}", serde_json::to_string(result)?) } else { writeln!(out, "{text}") }?)

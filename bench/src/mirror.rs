@@ -1,7 +1,6 @@
-//! `seawall-bench mirror`: appends while one side of a mirror is in trouble, beside one disk in the same trouble.
+//! `seawall-bench mirror`: appends and reads while a fault affects one mirror member, compared with a single disk.
 //!
-//! I own the course of a row. A writer appends and a reader reads all the time; the trouble comes and goes; the side comes
-//! back by itself. Then each directory is read alone, and what it lacks of what was acknowledged is lost.
+//! After the fault ends and the member has rejoined, each directory is read on its own to count lost entries.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -23,22 +22,21 @@ mod troubled;
 
 use troubled::{Trouble, Troubled};
 
-/// Measure appends while one side of a mirror is killed, filled, stalled and rotted.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Where to put the second side; best on another disk [default: beside the first].
+    /// Directory for the second member, ideally on another disk [default: the same as for the first].
     #[arg(long)]
     second: Option<PathBuf>,
-    /// The trouble is of the second side, and not of the first.
+    /// Inject the faults into the second member instead of the first.
     #[arg(long)]
     trouble_second: bool,
-    /// How long each trouble lasts, in milliseconds.
+    /// Duration of each fault, in milliseconds.
     #[arg(long, default_value_t = 2_000)]
     lasts: u64,
-    /// How long a side may hold a write up, in milliseconds.
+    /// How long a member may delay a write before the mirror degrades, in milliseconds.
     #[arg(long, default_value_t = 250)]
     patience: u64,
-    /// One JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
@@ -47,9 +45,9 @@ const GROUP: GroupId = GroupId(1);
 /// Small, so that a full disk is met soon.
 const SEGMENT: u64 = 1 << 20;
 const PACE: Duration = Duration::from_millis(1);
-/// Entries before the trouble; every tenth of them rots.
+/// Entries written before the fault. The corruption fault damages every tenth one.
 const BEFORE: u64 = 100;
-/// A side that is not back by then is a failure.
+/// The run fails if the member has not rejoined by then.
 const LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(Default, Serialize)]
@@ -63,7 +61,7 @@ struct Row {
     lost: u64,
     median_ms: f64,
     worst_ms: f64,
-    /// From the end of the trouble until both sides were in.
+    /// Time from the end of the fault until the member rejoined.
     back_ms: f64,
     status: String,
 }
@@ -81,9 +79,8 @@ fn ms(time: Duration) -> f64 {
 }
 
 impl Args {
-    /// Measures and prints each mode in each trouble.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
-        let head = "| trouble | store | appends | failed calls | lost | median, ms | worst, ms | back after, ms | the status said |\n\
+        let head = "| fault | store | appends | failed calls | lost | median, ms | max, ms | rejoined after, ms | status |\n\
                     |---|---|---:|---:|---:|---:|---:|---:|---|";
         print_head(self.json, head)?;
         for trouble in [Trouble::None, Trouble::Killed, Trouble::Filled, Trouble::Stalled, Trouble::Rotted] {
@@ -100,7 +97,7 @@ impl Args {
                 )?;
                 ensure!(
                     mode.is_none() || failed + lost == 0,
-                    "the mirror did not hide the trouble of one side"
+                    "the mirror did not mask the fault of one member"
                 );
             }
         }
@@ -120,7 +117,7 @@ impl Args {
             let (sides, options) = (disks.clone(), Options { mirror: Some(mirror), ..Options::default() });
             let (engine, _) = Engine::open_mirrored_in(move |side| sides[side].clone(), options)?;
             self.load(&engine, &disks[usize::from(self.trouble_second)], &mut row)?;
-            // Rot on the side that nobody read is found by this alone.
+            // Only a resync finds corruption on a member that was never read.
             engine.resync()?;
             if let Some(healed @ 1..) = engine.status().mirror.map(|mirror| mirror.healed) {
                 row.status = format!("files healed: {healed}");
@@ -173,7 +170,7 @@ impl Args {
         Ok(())
     }
 
-    /// The trouble comes and goes; returns when both sides are in.
+    /// Injects the fault, removes it, and waits until the member has rejoined.
     fn suffer<V: Vfs>(
         &self,
         engine: &Engine<V>,
@@ -198,7 +195,7 @@ impl Args {
         disk.set(Trouble::None);
         let ended = Instant::now();
         while let Some(out) = engine.status().mirror.and_then(|mirror| mirror.out) {
-            ensure!(ended.elapsed() < LIMIT, "it did not come back: {out}");
+            ensure!(ended.elapsed() < LIMIT, "the member did not rejoin: {out}");
             thread::sleep(PACE);
         }
         row.back_ms = ms(ended.elapsed());

@@ -1,8 +1,6 @@
-//! `seawall-bench mixed`: the worst append while a store does everything that it can do.
+//! `seawall-bench mixed`: append latency during compaction, segment rewrites, snapshots and scrubbing.
 //!
-//! I own the load. One thread appends batches of many sizes to a hundred groups; others compact, write snapshots and scrub;
-//! the store rotates, and merges for two groups that never compact. A raw writer appends the same batches at the same
-//! time, and so meets the same disk. Then it does so alone.
+//! A raw writer appends the same batches concurrently, so it sees the same disk contention. It then runs alone.
 
 use std::io::Write;
 use std::path::Path;
@@ -20,30 +18,28 @@ use serde_json::json;
 use crate::{print, print_head};
 
 const GROUPS: u64 = 100;
-/// The first so many never compact; the next has the snapshots.
+/// This many groups never compact. The next group takes the snapshots.
 const SLOW: u64 = 2;
 const SNAPSHOT_BYTES: usize = 64 << 20;
-const HEAD: &str = "| appends of | seconds | batches | p50 ms | p99 ms | p99.9 ms | worst ms |\n|---|---:|---:|---:|---:|---:|---:|";
+const HEAD: &str = "| writer | seconds | batches | p50 ms | p99 ms | p99.9 ms | worst ms |\n|---|---:|---:|---:|---:|---:|---:|";
 
-/// What is done beside the appends, over and over, with the number of the turn.
+/// A background task; the argument counts its calls.
 type Chore = fn(&Store, u64) -> Result<()>;
 
-/// Measure the worst append of a mixed load.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How long the store runs.
+    /// Duration of the mixed load, in seconds.
     #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// How long the raw writer runs alone afterwards.
+    /// How long the raw writer then runs alone, in seconds.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     alone: u64,
-    /// One JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
 
 impl Args {
-    /// Measures and prints each row.
     pub(crate) fn run(&self, dir: &Path) -> Result<()> {
         print_head(self.json, HEAD)?;
         let dir = tempfile::tempdir_in(dir)?;
@@ -91,7 +87,7 @@ impl Args {
     }
 }
 
-/// Calls after each pause of so many milliseconds, with the number of the call; says how many there were.
+/// Calls `call` after every `pause` milliseconds until `end`, and returns the number of calls.
 fn repeat(pause: u64, end: Instant, mut call: impl FnMut(u64) -> Result<()>) -> Result<u64> {
     let (pause, mut calls) = (Duration::from_millis(pause), 0);
     while Instant::now() + pause < end {
@@ -120,14 +116,14 @@ fn append(subject: &dyn Subject, end: Instant) -> Result<Latencies> {
     Ok(latencies)
 }
 
-/// The groups take turns to give up all that they have.
+/// Compacts one group's whole log, round-robin.
 fn compact(store: &Store, turn: u64) -> Result<()> {
     let group = SLOW + 1 + turn % (GROUPS - SLOW - 1);
     let last = store.engine().group(GroupId(group))?.last.index.0;
     if last == 0 { Ok(()) } else { store.forget(&[(group, last)]) }
 }
 
-/// No chunk of it is that of another.
+/// Writes a snapshot that shares no chunks with earlier ones.
 fn snapshot(store: &Store, seed: u64) -> Result<()> {
     let (engine, group) = (store.engine(), GroupId(SLOW));
     let last = engine.group(group)?.last;

@@ -1,10 +1,7 @@
-//! `seawall-bench open`: what an open costs, by the size of the store, beside other engines.
+//! `seawall-bench open`: the time and memory needed to open a store, each time in a new process.
 //!
-//! I own the stores that are opened; each open is a process of its own (see `seawall_bench::reopen`). A
-//! store is measured as it was closed and as it was left without a close, with its files in the page cache
-//! ("warm") and, as root, after that was dropped ("cold"). What an open does to a store that was left is
-//! undone by filling another one, so that each is measured once; a closed one is opened again, and the
-//! median counts.
+//! A cleanly closed store is opened several times and the median is reported. Opening a store that was not closed
+//! recovers it, so each of those measurements needs a newly filled store.
 
 use std::path::{Path, PathBuf};
 
@@ -21,19 +18,18 @@ use seawall_bench::stats::median;
 /// How often a closed store is opened.
 const OPENS: usize = 5;
 
-/// Measure an open by the size of the store.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Sizes in MiB of 1 KiB entries.
+    /// Store sizes in MiB; entries are 1 KiB each.
     #[arg(long, value_delimiter = ',', default_value = "64,256,1024")]
     sizes: Vec<u64>,
-    /// Groups that have the entries.
+    /// Numbers of groups to spread the entries over.
     #[arg(long, value_delimiter = ',', default_value = "1")]
     groups: Vec<u64>,
-    /// Engines.
+    /// Engines to measure, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "seawall")]
     engines: Vec<String>,
-    /// A JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
@@ -49,12 +45,12 @@ struct Row {
     cost: Cost,
 }
 
-/// The engines of these names, each with its executable; the raw limit keeps no store.
+/// Looks up engines and their executables. The raw baselines have no store to open.
 pub(crate) fn stores(names: &[String]) -> anyhow::Result<Vec<(Engine, PathBuf)>> {
     executables(&named(names, |engine| !engine.name.starts_with(RAW))?, &mut Vec::new())
 }
 
-/// A store that is filled, of so many MiB and groups.
+/// Creates and fills a store. With `leave`, it is not closed.
 pub(crate) fn filled<'a>(
     engine: &str,
     executable: &'a Path,
@@ -71,19 +67,18 @@ pub(crate) fn filled<'a>(
 }
 
 impl Args {
-    /// Measures and prints each store.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let engines = stores(&self.engines)?;
         print_head(
             self.json,
-            "| engine | MiB | groups | closed | cache | ms | own memory KiB | file-backed KiB | peak KiB |\n\
+            "| engine | MiB | groups | closed | cache | ms | anonymous memory KiB | file-backed KiB | peak KiB |\n\
              |---|---:|---:|---|---|---:|---:|---:|---:|",
         )?;
         for (&mib, &groups) in self.sizes.iter().flat_map(|mib| self.groups.iter().map(move |g| (mib, g))) {
             for &(Engine { name, .. }, ref executable) in &engines {
                 match rows(name, executable, dir, (mib, groups)) {
                     Ok(rows) => rows.iter().try_for_each(|row| row.print(self.json))?,
-                    Err(e) => eprintln!("{name} is left out: {e:#}"),
+                    Err(e) => eprintln!("{name} was skipped: {e:#}"),
                 }
             }
         }
@@ -126,7 +121,7 @@ fn rows(
         }
         Ok(home.serve("reopen", None)?.1)
     };
-    // Who is not root cannot drop the cache.
+    // Only root can drop the page cache.
     let caches: &[_] = if nix::unistd::geteuid().is_root() { &["warm", "cold"] } else { &["warm"] };
     let closed = fill(false)?;
     for &cache in caches {
@@ -140,7 +135,7 @@ fn rows(
     Ok(rows)
 }
 
-/// Drops what the kernel holds of files (proc_sys_vm(5), drop_caches).
+/// Drops the page cache (see `proc_sys_vm(5)`).
 fn drop_cache() -> anyhow::Result<()> {
     nix::unistd::sync();
     std::fs::write("/proc/sys/vm/drop_caches", "3").context("/proc/sys/vm/drop_caches")

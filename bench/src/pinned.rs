@@ -1,8 +1,7 @@
-//! `seawall-bench pinned`: the disk and the appends of a store in which a few groups never compact.
+//! `seawall-bench pinned`: disk use and throughput when a few groups never compact.
 //!
-//! I own the workload: each batch has an entry for every group, and the groups take turns to compact all that they have.
-//! It runs without merging, with it, and without it again, which shows the noise. Then all that with no slow group. The disk is
-//! what `du` says of the whole store.
+//! Each batch has one entry per group. The workload runs with segment rewriting off, on, and off again as a control
+//! for noise. It is then repeated with every group compacting.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
@@ -21,31 +20,30 @@ use crate::{print, print_head};
 use seawall_bench::stats::{Estimate, in_rounds, median};
 
 const BYTES: u64 = 256;
-/// Where the entries a second stand among the figures of a run.
+/// The index of the throughput in the array that `measure` returns.
 const RATE: usize = 5;
 const MIB: f64 = (1 << 20) as f64;
-const HEAD: &str = "| slow groups | merging | live MiB | bound | disk at most | at the end | moved | entries/s | of the first | 95 % | p99 ms | worst ms |\n\
+const HEAD: &str = "| lagging groups | rewrite | live MiB | bound MiB | peak MiB | final MiB | moved MiB | entries/s | ratio | 95 % | p99 ms | max ms |\n\
                     |---:|---|---:|---:|---:|---:|---:|---:|---:|---|---:|---:|";
 
-/// Measure the disk and the appends of a store in which a few groups never compact.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Groups.
+    /// Number of groups.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     groups: u64,
-    /// Those of them that never compact.
+    /// Number of groups that never compact.
     #[arg(long, default_value_t = 10)]
     slow: u64,
-    /// Entries of 256 bytes, of all groups together.
+    /// Total number of 256-byte entries.
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     entries: u64,
-    /// Each other group compacts after so many entries of its own.
+    /// The other groups each compact after this many of their own entries.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     every: u64,
-    /// Rounds; each figure is their median.
+    /// Number of rounds; each figure is the median over them.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// One JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
@@ -61,14 +59,13 @@ struct Row {
     end_mib: f64,
     moved_mib: f64,
     entries_per_second: f64,
-    /// That, to the first row of as many slow groups in the same round.
+    /// Throughput relative to the first run without rewriting.
     ratio: Estimate,
     p99_ms: f64,
     worst_ms: f64,
 }
 
 impl Args {
-    /// Measures and prints each row.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         print_head(self.json, HEAD)?;
         for slow in BTreeSet::from([self.slow, 0]).into_iter().rev() {
@@ -107,7 +104,7 @@ impl Args {
 
     /// The figures of a [`Row`], in its order.
     fn measure(&self, store: &Path, slow: u64, merging: bool) -> anyhow::Result<[f64; 8]> {
-        // Nothing of the round before is left for the disk to do.
+        // Flush the previous round's writes before timing this one.
         nix::unistd::syncfs(std::fs::File::open(store)?)?;
         let create = CreateOptions::new(1, 1);
         Engine::create(store, &create)?;
@@ -126,7 +123,7 @@ impl Args {
             let begun = Instant::now();
             durably(&engine, batch)?;
             waits.push(begun.elapsed());
-            // In a frame of their own: a snapshot pointer would have the entries written twice.
+            // Use a separate batch: a frame with a snapshot pointer is written twice, entries included.
             let mut batch = WriteBatch::new();
             for id in (slow..self.groups).filter(|id| (id + index).is_multiple_of(self.every)).map(GroupId) {
                 batch
@@ -156,7 +153,7 @@ impl Args {
     }
 }
 
-/// Bytes that the files of a running store take.
+/// Bytes allocated to the files of an open store.
 fn used(store: &Path) -> std::io::Result<u64> {
     Ok(std::fs::read_dir(store)?.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.blocks() * 512)).sum())
 }

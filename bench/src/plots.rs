@@ -1,7 +1,5 @@
-//! `seawall-bench plots`: what a comparison kept, drawn.
-//!
-//! I own three kinds of plots, all SVG: ratios with their intervals, of engines and of clusters; for each workload how
-//! latencies are distributed; and speeds over time. And a page that holds them all. I measure nothing and compute no ratio.
+//! `seawall-bench plots`: draws ratios, latency distributions and throughput over time as SVG, and collects the plots
+//! in an HTML page.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,15 +14,14 @@ use seawall_bench::workload::{APPENDS, Workload};
 use crate::engines::{ENGINES, GROWING, RAW};
 use crate::results::{Results, Row};
 
-/// Draw what a comparison kept.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// What `compare --keep` wrote.
+    /// A file written by `compare --keep`.
     results: PathBuf,
-    /// What `seawall-bench-cluster --keep` wrote.
+    /// A file written by `seawall-bench-cluster --keep`.
     #[arg(long)]
     clusters: Option<PathBuf>,
-    /// Where to put the plots, and `index.html`, which holds every plot that is there.
+    /// Directory for the plots and for `index.html`, which embeds every plot in it.
     #[arg(short, long, default_value = ".")]
     output: PathBuf,
 }
@@ -34,7 +31,7 @@ const ROW: u32 = 20;
 const MARGIN: u32 = 60;
 /// The width and height that a label needs for itself.
 const LABEL: (i32, i32) = (100, 12);
-/// Ours, then those that are told apart by a color of their own; the rest is grey.
+/// Engines that are not listed are drawn in grey.
 const COLORS: &[(&str, RGBColor)] = &[
     ("seawall", RGBColor(0xc0, 0x1f, 0x2e)),
     (RAW, RGBColor(0x20, 0x20, 0x20)),
@@ -53,7 +50,6 @@ fn color(engine: &str) -> RGBColor {
 }
 
 impl Args {
-    /// Draws every plot and says where it is.
     pub(crate) fn run(&self) -> anyhow::Result<()> {
         let results = Results::read(&self.results)?;
         std::fs::create_dir_all(&self.output)
@@ -73,8 +69,9 @@ impl Args {
         }
         if let Some(clusters) = &self.clusters {
             let read = || anyhow::Ok(serde_json::from_slice::<Vec<Line>>(&std::fs::read(clusters)?)?);
-            let lines =
-                read().with_context(|| format!("{} is not what a cluster kept", clusters.display()))?;
+            let lines = read().with_context(|| {
+                format!("{} is not a results file of the cluster benchmark", clusters.display())
+            })?;
             let path = self.output.join("clusters.svg");
             ratios(&path, &of_clusters(&lines), 0.1..5.0)
                 .map_err(|e| anyhow::anyhow!("drawing {}: {e}", path.display()))?;
@@ -91,23 +88,23 @@ type Drawn = Result<(), Box<dyn std::error::Error>>;
 /// What the plots of the page show, by the start of their files' names.
 const SECTIONS: [(&str, &str); 5] = [
     ("clusters", "Three nodes: seawall as a ratio to each other store"),
-    ("ratios", "Durable appends, as a ratio to the raw limit"),
-    ("latency", "How long an acknowledgement takes"),
-    ("sustained", "Into a new store without a rest"),
-    ("snapshots", "A snapshot between two stores"),
+    ("ratios", "Append throughput, as a ratio to the raw baseline"),
+    ("latency", "Append latency"),
+    ("sustained", "Sustained writes"),
+    ("snapshots", "Snapshot transfer"),
 ];
 
-/// Writes one page with all plots of a directory in it, and says where.
+/// Writes an HTML page that embeds every plot in `dir`, and returns its path.
 fn page(dir: &Path, results: &Results) -> anyhow::Result<PathBuf> {
     let mut names =
         std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<anyhow::Result<Vec<_>>>()?;
     names.sort();
     let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
     let mut page = format!(
-        "<!doctype html><html lang=en><meta charset=utf-8><title>seawall, measured</title>\
+        "<!doctype html><html lang=en><meta charset=utf-8><title>seawall benchmarks</title>\
          <style>body{{font:16px sans-serif;max-width:{WIDTH}px;margin:2em auto}}svg{{max-width:100%;height:auto}}</style>\
-         <h1>seawall, measured</h1><p>A bar is the interval of 95 %. RESULTS.md has the figures, their dates and commands.\n\
-         The durable appends are of {}.\n",
+         <h1>seawall benchmarks</h1><p>Bars are 95 % intervals. docs/benchmarks.md describes the method.\n\
+         Appends were measured on {}.\n",
         escaped(&results.environment.to_string()),
     );
     for (start, title) in SECTIONS {
@@ -139,7 +136,7 @@ fn of_engines(rows: &[Row]) -> Vec<Panel> {
         };
         let mut own: Vec<_> = own.map(ratio).collect();
         own.sort_by(|(_, a), (_, b)| b.median.total_cmp(&a.median));
-        (format!("{}: {}", workload.name, workload.what), own)
+        (format!("{}: {}", workload.label, workload.what), own)
     };
     APPENDS.iter().map(panel).filter(|(_, own)| !own.is_empty()).collect()
 }
@@ -147,9 +144,9 @@ fn of_engines(rows: &[Row]) -> Vec<Panel> {
 /// A panel for each load and other store.
 fn of_clusters(lines: &[Line]) -> Vec<Panel> {
     let panel = |Line { framework, clients, store, version, ratios, .. }: &Line| {
-        let names = ["writes a second", "p50 of latency", "p99 of latency"].map(str::to_owned);
+        let names = ["throughput", "p50 latency", "p99 latency"].map(str::to_owned);
         (
-            format!("{framework}, clients: {clients}, beside {store} {version}"),
+            format!("{framework}, clients: {clients}, relative to {store} {version}"),
             names.into_iter().zip(*ratios).collect(),
         )
     };
@@ -211,7 +208,7 @@ fn ratios(path: &Path, panels: &[Panel], range: Range<f64>) -> Drawn {
     Ok(root.present()?)
 }
 
-/// For each engine the latency in microseconds above which one acknowledgement of so many lies.
+/// For each engine, points `(n, latency)`: one in `n` acknowledgements took longer than `latency` microseconds.
 type Curves = BTreeMap<usize, (&'static str, Vec<(f64, f64)>)>;
 
 fn curves(results: &Results, workload: &Workload) -> Curves {
@@ -240,7 +237,7 @@ fn latencies(path: &Path, workload: &Workload, curves: &Curves) -> Drawn {
     let least_us = points().map(|(_, us)| *us).fold(f64::INFINITY, f64::min);
     let most_us = points().map(|(_, us)| *us).fold(1.0, f64::max);
     let mut chart = ChartBuilder::on(&root)
-        .caption(format!("{}: {}", workload.name, workload.what), ("sans-serif", 16))
+        .caption(format!("{}: {}", workload.label, workload.what), ("sans-serif", 16))
         .margin(12)
         .margin_right(110)
         .x_label_area_size(38)
@@ -250,7 +247,7 @@ fn latencies(path: &Path, workload: &Workload, curves: &Curves) -> Drawn {
         .configure_mesh()
         .light_line_style(TRANSPARENT)
         .bold_line_style(RGBColor(0xe8, 0xe8, 0xe8))
-        .x_desc("of so many acknowledgements one took longer (2: the median, 100: p99, 1000: p99.9)")
+        .x_desc("1 in N acknowledgements took longer (2: median, 100: p99, 1000: p99.9)")
         .y_desc("microseconds")
         .x_label_formatter(&|of| format!("{of:.0}"))
         .y_label_formatter(&|us| format!("{us:.0}"))
@@ -276,7 +273,7 @@ fn latencies(path: &Path, workload: &Workload, curves: &Curves) -> Drawn {
     Ok(root.present()?)
 }
 
-/// Seconds since the start, and MiB a second just before.
+/// Throughput over time, as `(seconds, MiB/s)`.
 pub(crate) type Course = Vec<(f64, f64)>;
 
 /// A panel for each title, and in it a line for each engine.

@@ -1,8 +1,4 @@
-//! The raw limit: pwrite and fdatasync into a file that was filled with zeros before.
-//!
-//! I own the file and the way in which many callers share a sync. No framing, no checksum, no index, no
-//! memory of what was written: what a log cannot beat with as many syncs in flight. Checksums may be asked for. I do not know
-//! seawall.
+//! The raw baseline: `pwrite` and `fdatasync` into a zero-filled file, without framing, checksums or an index.
 
 use std::fs::File;
 use std::io::Write;
@@ -18,22 +14,21 @@ use crate::subject::{Item, Subject};
 /// The size of the file; writes start again at its beginning when it is full.
 const FILE_BYTES: usize = 64 << 20;
 
-/// A zero-filled file that callers share. The first caller of a batch leads it: it waits until a sync is
-/// free, writes and syncs for all who joined meanwhile, and wakes them with one call. Nobody takes a
-/// lock to learn the outcome.
+/// A shared file with a minimal group commit. The first writer to join a batch is its leader: it waits for a free
+/// sync slot, writes and syncs the batch, and wakes the other writers, which read the outcome without locking.
 pub struct Raw {
     file: File,
-    /// Where writes start again at the beginning.
+    /// The offset at which writes wrap around.
     end: usize,
     /// Syncs that may run at once.
     most: usize,
-    /// If there is one, each entry has its length and its checksum before it.
+    /// If set, each entry is prefixed with its length and checksum.
     crc: Option<Hasher>,
     state: Mutex<State>,
     freed: Condvar,
 }
 
-/// What waits to be written together, and the word that its callers wait for.
+/// Bytes to write together, and the outcome that their writers wait for.
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
@@ -59,19 +54,19 @@ impl Raw {
         Ok(Self { file, end: FILE_BYTES, most, crc: None, state: Mutex::default(), freed: Condvar::new() })
     }
 
-    /// An empty file that each write makes longer: the limit of a log that has nothing prepared.
+    /// A baseline that appends to an empty file, like a log without preallocation.
     pub fn growing(dir: &Path) -> anyhow::Result<Self> {
         let file = tempfile::tempfile_in(dir)?;
         Ok(Self { file, end: usize::MAX, most: 1, crc: None, state: Mutex::default(), freed: Condvar::new() })
     }
 
-    /// The same with the least that any log does: a length and a CRC-32 for each entry.
+    /// Adds a length and a CRC-32 to each entry.
     #[must_use]
     pub fn with_checksums(self) -> Self {
         Self { crc: Some(Hasher::new()), ..self }
     }
 
-    /// Writes the forming batch as soon as a sync is free, and says what became of it.
+    /// Waits for a free sync slot, writes the pending batch and publishes its outcome.
     fn lead(&self, mut state: MutexGuard<'_, State>) {
         while state.running == self.most {
             state = self.freed.wait(state).unwrap_or_else(PoisonError::into_inner);

@@ -1,8 +1,6 @@
-//! `seawall-bench reads`: scans and random reads of a store in the page cache, beside other engines.
+//! `seawall-bench reads`: sequential and random reads of a store in the page cache.
 //!
-//! I own W6. Every engine is filled, closed and opened again in a process of its own, which serves reads;
-//! in a round each is measured once, and the first of a round is another in each. What bounds them is
-//! memory of the same size, from which as many bytes are copied.
+//! Each store is filled, closed and reopened in its own process. The baseline copies the same bytes from memory.
 
 use std::path::Path;
 
@@ -16,26 +14,25 @@ use crate::open::{filled, stores};
 use crate::{print, print_head};
 use seawall_bench::stats::{Estimate, in_rounds, median};
 
-/// Measure scans and random reads.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Engines.
+    /// Engines to measure, separated by commas.
     #[arg(
         long,
         value_delimiter = ',',
         default_value = "seawall,seawall-read,raft-engine,lmdb,redb,sqlite,fjall,raft-log,sled"
     )]
     engines: Vec<String>,
-    /// MiB of entries of 1 KiB.
+    /// Size of the store in MiB; entries are 1 KiB each.
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..=16 << 10))]
     mib: u64,
-    /// Entries that are scanned in a round; an eighth of them is read at random.
+    /// Entries to scan per round; an eighth as many are read at random.
     #[arg(long, default_value_t = 1 << 17)]
     entries: u64,
-    /// Rounds.
+    /// Number of rounds.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// A JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
@@ -48,22 +45,20 @@ struct Row<'a> {
     engine: &'a str,
     entries_per_second: f64,
     ratio_to_memory: Estimate,
-    /// The process's own memory after all reads.
+    /// The process's anonymous memory after all reads.
     anonymous_kib: f64,
 }
 
-/// An engine that is measured.
 struct Measured<'a> {
     name: &'a str,
     served: Served,
-    /// Entries a second of each round, scanned and at random.
+    /// Entries per second in each round: sequential, then random.
     rates: [Vec<f64>; 2],
 }
 
 const WHAT: [&str; 2] = ["scan", "random reads"];
 
 impl Args {
-    /// Measures, then prints a row for each engine and kind.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let engines = stores(&self.engines)?;
         let environment = Environment::of(dir)?;
@@ -72,7 +67,7 @@ impl Args {
         for &(Engine { name, .. }, ref executable) in &engines {
             match measured(name, executable, dir, self.mib) {
                 Ok(one) => all.push(one),
-                Err(e) => eprintln!("{name} is left out: {e:#}"),
+                Err(e) => eprintln!("{name} was skipped: {e:#}"),
             }
         }
         in_rounds(self.rounds, &mut all, |one| {
@@ -90,8 +85,8 @@ impl Args {
             *json,
             &format!(
                 "{date}, Linux {kernel}, {processors} processors, commit {commit}, {mib} MiB, {rounds} rounds\n\n\
-                 | workload | what | engine | entries/s | ratio to memory | 95 % | own memory KiB |\n\
-                 |---|---|---|---:|---:|---|---:|"
+                 | access | engine | entries/s | ratio to memory | 95 % | anonymous memory KiB |\n\
+                 |---|---|---:|---:|---|---:|"
             ),
         )?;
         let memory = all[0].rates.clone();
@@ -106,7 +101,7 @@ impl Args {
                     self.json,
                     &row,
                     format_args!(
-                        "| W6 | {what} | {engine} | {entries_per_second:.0} | {ratio_to_memory:.3} | {anonymous_kib:.0} |"
+                        "| {what} | {engine} | {entries_per_second:.0} | {ratio_to_memory:.3} | {anonymous_kib:.0} |"
                     ),
                 )?;
             }
@@ -115,7 +110,7 @@ impl Args {
     }
 }
 
-/// A store that is filled, opened again and warm; it has answered once.
+/// Fills and reopens a store, and warms it up with one full scan.
 fn measured<'a>(name: &'a str, executable: &Path, dir: &Path, mib: u64) -> anyhow::Result<Measured<'a>> {
     let (mut served, _) = filled(name, executable, dir, (mib, 1), false)?.serve::<Cost>("reopen", None)?;
     served.ask::<Answer>(&Request::Scan(mib << 10))?;

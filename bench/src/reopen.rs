@@ -1,8 +1,6 @@
-//! A store that is filled, opened again in a process of its own, and read.
+//! Child processes that fill a store, reopen it and serve reads.
 //!
-//! I own what an open costs: its time, and the memory that the process holds then, of which only its own
-//! (anonymous) counts against an engine: pages of files are the kernel's to take back. After the open the
-//! process serves reads, as [`serve`](crate::serve) serves appends. I do not know who asks.
+//! Only anonymous memory counts against an engine, because the kernel can reclaim file-backed pages.
 
 use std::hint::black_box;
 use std::path::PathBuf;
@@ -19,12 +17,12 @@ use crate::workload::Payloads;
 
 /// Bytes in an entry.
 pub const ENTRY_BYTES: u64 = 1024;
-/// The engine that is no engine: memory, read as a store would be, which bounds a scan.
+/// The name of the baseline for reads, which copies entries from memory.
 pub const MEMORY: &str = "memory";
 /// Entries in a batch while a store is filled, and in one call of a scan.
 const BATCH: u64 = 1000;
 
-/// Which store.
+/// Identifies a store and its contents.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Of {
     /// The engine.
@@ -36,7 +34,7 @@ pub struct Of {
     /// MiB of entries of 1 KiB.
     #[arg(long)]
     pub mib: u64,
-    /// Groups, which have the entries in turns of a batch.
+    /// The number of groups; batches go to them round-robin.
     #[arg(long, default_value_t = 1)]
     pub groups: u64,
 }
@@ -44,10 +42,10 @@ pub struct Of {
 /// Fills a store.
 #[derive(clap::Args)]
 pub struct Fill {
-    /// Which.
+    /// The store to fill.
     #[command(flatten)]
     pub of: Of,
-    /// Leave it without a close, as a process that is killed does.
+    /// Exit without closing the store, like a killed process.
     #[arg(long)]
     pub leave: bool,
 }
@@ -57,26 +55,26 @@ pub struct Fill {
 pub struct Cost {
     /// How long it took.
     pub seconds: f64,
-    /// The process's own memory after it, above what it held before.
+    /// The growth of anonymous memory during the open.
     pub anonymous_kib: u64,
     /// Pages of files that were mapped by then.
     pub file_kib: u64,
-    /// The most memory of both kinds that the process ever held.
+    /// The peak resident memory.
     pub peak_kib: u64,
 }
 
-/// What is asked of an open store.
+/// A request to an open store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// So many entries in order, from the first on and from the first again.
+    /// Read this many entries in order, wrapping around at the end.
     Scan(u64),
-    /// So many entries, one by one, anywhere.
+    /// Read this many entries at random indexes.
     Random(u64),
-    /// How much memory of its own the process holds.
+    /// Report the process's anonymous memory.
     Memory,
 }
 
-/// What is answered: entries a second, or KiB.
+/// Entries per second, or KiB for [`Request::Memory`].
 pub type Answer = f64;
 
 impl Of {
@@ -93,7 +91,7 @@ impl Of {
         open(&self.engine, &self.dir, self.groups)
     }
 
-    /// Opens it, says what that cost, and serves reads.
+    /// Opens the store, reports the cost and serves reads.
     pub(crate) fn serve(&self, open: Open) -> anyhow::Result<()> {
         let before = memory("RssAnon")?;
         let begun = Instant::now();
@@ -112,7 +110,6 @@ impl Of {
 }
 
 impl Fill {
-    /// Fills it.
     pub(crate) fn run(&self, open: Open) -> anyhow::Result<()> {
         let subject = self.of.open(open)?;
         let data = Payloads::new(64, usize::try_from(ENTRY_BYTES)?);

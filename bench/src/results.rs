@@ -1,8 +1,7 @@
-//! What a comparison measured, as a file, as rows and as a table.
+//! The results of `compare`: their JSON format and their table.
 //!
-//! I own the form in which results are kept: for each engine on each workload the rate of every round and
-//! one histogram of all latencies. (B6) A ratio divides by the raw limit of its own round. (B7) An engine
-//! that acknowledged a lone caller without a sync is listed apart: it did other work. I measure nothing.
+//! Each record keeps the rate of every round, so that ratios can be paired by round. An engine that acknowledged a
+//! single writer without a sync is listed separately, because its writes were not durable.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,7 +16,6 @@ use crate::environment::Environment;
 use crate::syncs::Syncs;
 use seawall_bench::stats::{Estimate, median};
 
-/// A comparison.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Results {
     pub(crate) environment: Environment,
@@ -33,17 +31,16 @@ pub(crate) struct Results {
     pub(crate) records: Vec<Record>,
 }
 
-/// What was so for all alike.
+/// Conditions that applied to every engine.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Conditions {
-    /// How many microseconds longer each sync took.
+    /// The delay added to each sync.
     pub(crate) slow_us: Option<u32>,
-    /// Whether a neighbour wrote and synced.
+    /// Whether another thread loaded the disk.
     pub(crate) neighbour: bool,
-    /// Whether each processor had other work.
+    /// Whether other threads loaded every CPU.
     #[serde(default)]
     pub(crate) busy: bool,
-    /// For how many milliseconds each engine wrote before it was measured.
     pub(crate) warm_up_ms: Option<u64>,
 }
 
@@ -59,7 +56,7 @@ pub(crate) struct LeftOut {
 impl fmt::Display for LeftOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let on = self.workload.as_ref().map_or(String::new(), |workload| format!(" on {workload}"));
-        write!(f, "{} is left out{on}: {}", self.engine, self.why)
+        write!(f, "{} was skipped{on}: {}", self.engine, self.why)
     }
 }
 
@@ -70,28 +67,27 @@ pub(crate) struct Record {
     pub(crate) engine: String,
     /// Acknowledgements and seconds of each round.
     rounds: Vec<(u64, f64)>,
-    /// Those of all rounds.
     pub(crate) latencies: Latencies,
-    /// The acknowledgements of a measurement apart, and the syncs that it made; `None` without ptrace.
+    /// Acknowledgements and sync calls of a separate, traced run; `None` without ptrace.
     counted: Option<(u64, Syncs)>,
 }
 
-/// What is said of one engine on one workload.
+/// Summary statistics of one [`Record`].
 #[derive(Debug, Serialize)]
 pub(crate) struct Row {
     pub(crate) workload: String,
     pub(crate) engine: String,
     /// The median of the rounds' ratios.
     pub(crate) ratio_to_raw: f64,
-    /// In this interval lie 95 % of the medians of resampled rounds.
+    /// The 95 % bootstrap interval.
     pub(crate) ratio_low: f64,
     pub(crate) ratio_high: f64,
     /// Medians of the rounds.
     acks_per_second: f64,
-    entries_per_second: f64,
+    pub(crate) entries_per_second: f64,
     /// Over all rounds.
     p50_us: f64,
-    p99_us: f64,
+    pub(crate) p99_us: f64,
     p999_us: f64,
     max_us: f64,
     /// Calls that make bytes durable for each acknowledgement; `None` where ptrace is not allowed.
@@ -120,7 +116,7 @@ impl Record {
     }
 
     /// The rate of each round.
-    fn rates(&self) -> Vec<f64> {
+    pub(crate) fn rates(&self) -> Vec<f64> {
         self.rounds.iter().map(|(acks, seconds)| *acks as f64 / seconds).collect()
     }
 
@@ -130,29 +126,28 @@ impl Record {
 }
 
 impl Results {
-    /// Reads a file that a comparison kept.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
         serde_json::from_str(&text)
-            .with_context(|| format!("{} is not what `compare --keep` wrote", path.display()))
+            .with_context(|| format!("{} is not a results file of `compare --keep`", path.display()))
     }
 
-    /// Keeps them in a file.
     pub(crate) fn write(&self, path: &PathBuf) -> anyhow::Result<()> {
         std::fs::write(path, serde_json::to_string(self)?)
             .with_context(|| format!("writing {}", path.display()))
     }
 
-    /// A row for each record.
     pub(crate) fn rows(&self) -> anyhow::Result<Vec<Row>> {
         self.records.iter().map(|record| self.row(record)).collect()
     }
 
+    pub(crate) fn record(&self, workload: &str, engine: &str) -> Option<&Record> {
+        self.records.iter().find(|r| r.workload == workload && r.engine == engine)
+    }
+
     fn row(&self, record: &Record) -> anyhow::Result<Row> {
-        let of =
-            |engine: &str| self.records.iter().find(|r| r.workload == record.workload && r.engine == engine);
-        let raw = of(RAW).context("the raw limit was measured")?.rates();
-        let workload = Workload::named(&record.workload).context("a workload that is known")?;
+        let raw = self.record(&record.workload, RAW).context("the results lack the raw baseline")?.rates();
+        let workload = Workload::parse(&record.workload)?;
         let rates = record.rates();
         let (ratio, rate, all) = (Estimate::of_ratios(&rates, &raw), median(&rates), &record.latencies);
         Ok(Row {
@@ -173,7 +168,7 @@ impl Results {
         })
     }
 
-    /// Whether no workload shows that an engine acknowledged a lone caller without a sync.
+    /// False if a single-writer workload shows an acknowledgement without a sync.
     fn synced(&self, engine: &str) -> bool {
         let alone = |r: &&Record| Workload::named(&r.workload).is_some_and(|w| w.shape == Shape::Callers(1));
         let own = self.records.iter().filter(|r| r.engine == engine).filter(alone);
@@ -188,6 +183,7 @@ const HEAD: &str = "\
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { workload, engine, ratio_to_raw, ratio_low, ratio_high, .. } = self;
+        let workload = Workload::named(workload).map_or(workload.as_str(), |w| w.label);
         let syncs = self.syncs_per_ack.map_or_else(|| "not measured".to_owned(), |n| format!("{n:.3}"));
         write!(
             f,
@@ -197,7 +193,7 @@ impl fmt::Display for Row {
     }
 }
 
-/// The results as a page.
+/// Formats the results as Markdown.
 pub(crate) struct Table<'a>(pub(crate) &'a Results, pub(crate) &'a [Row]);
 
 impl fmt::Display for Table<'_> {
@@ -206,16 +202,16 @@ impl fmt::Display for Table<'_> {
             self;
         writeln!(f, "{environment}, {rounds} rounds of {milliseconds} ms")?;
         if let Some(milliseconds) = conditions.warm_up_ms {
-            writeln!(f, "Each engine wrote for {milliseconds} ms before.")?;
+            writeln!(f, "Each engine warmed up for {milliseconds} ms.")?;
         }
         if let Some(micros) = conditions.slow_us {
             writeln!(f, "Each sync took {micros} microseconds longer (strace).")?;
         }
         if conditions.neighbour {
-            writeln!(f, "A neighbour wrote and synced a MiB over and over on the same disk.")?;
+            writeln!(f, "Another thread continuously wrote and synced 1 MiB blocks on the same disk.")?;
         }
         if conditions.busy {
-            writeln!(f, "A thread for each processor computed all the time.")?;
+            writeln!(f, "One spinning thread per CPU competed with the engines.")?;
         }
         left_out.iter().try_for_each(|left| writeln!(f, "{left}."))?;
         if conditions.slow_us.is_none() && !conditions.neighbour && !conditions.busy {
@@ -234,7 +230,7 @@ impl fmt::Display for Table<'_> {
     }
 }
 
-/// What seawall reached of what it is to reach, and the best of the others that sync.
+/// Prints seawall's ratio and target for each workload, and the fastest other engine that syncs.
 fn targets(f: &mut fmt::Formatter<'_>, rows: &[Row]) -> fmt::Result {
     let of = |row: &&Row| row.engine == "seawall";
     if !rows.iter().any(|row| of(&row)) {
@@ -242,10 +238,12 @@ fn targets(f: &mut fmt::Formatter<'_>, rows: &[Row]) -> fmt::Result {
     }
     writeln!(
         f,
-        "\n| workload | target | reached | missed by | best of the others |\n|---|---:|---:|---:|---|"
+        "\n| workload | target | reached | missed by | fastest other engine |\n|---|---:|---:|---:|---|"
     )?;
     for row in rows.iter().filter(of) {
-        let Some(target) = Workload::named(&row.workload).and_then(|w| w.target) else { continue };
+        let Some(Workload { label, target: Some(target), .. }) = Workload::named(&row.workload) else {
+            continue;
+        };
         let is_other = |other: &&Row| {
             let own = [RAW, "raw-8", "raw-crc", "seawall", "seawall-512", "seawall-batched"]
                 .contains(&other.engine.as_str());
@@ -255,7 +253,7 @@ fn targets(f: &mut fmt::Formatter<'_>, rows: &[Row]) -> fmt::Result {
         let best = best.map_or_else(String::new, |best| format!("{} {:.2}", best.engine, best.ratio_to_raw));
         let missed = target - row.ratio_to_raw;
         let missed = if missed < 0.005 { "-".to_owned() } else { format!("{missed:.2}") };
-        writeln!(f, "| {} | {target:.2} | {:.2} | {missed} | {best} |", row.workload, row.ratio_to_raw)?;
+        writeln!(f, "| {label} | {target:.2} | {:.2} | {missed} | {best} |", row.ratio_to_raw)?;
     }
     Ok(())
 }
@@ -277,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_sync_stands_apart() {
+    fn an_engine_that_does_not_sync_is_listed_separately() {
         let environment = Environment::of(&std::env::temp_dir()).expect("Linux tells");
         let records = vec![
             record("W1-256", RAW, 100, 100),
@@ -298,7 +296,7 @@ mod tests {
         );
         let page = Table(&results, &rows).to_string();
         let (synced, apart) = page.split_once("Not comparable").expect("one does not sync");
-        assert!(synced.contains("| W2 | honest |") && !synced.contains("quick"), "{page}");
-        assert!(apart.contains("| W1-256 | quick |") && apart.contains("| W2 | quick |"), "{page}");
+        assert!(synced.contains("| 64-writers | honest |") && !synced.contains("quick"), "{page}");
+        assert!(apart.contains("| 1-writer | quick |") && apart.contains("| 64-writers | quick |"), "{page}");
     }
 }

@@ -1,6 +1,4 @@
-//! A write and its sync through io_uring, one linked to the other.
-//!
-//! I own the one unsafe call that a ring needs. I do not know what is compared with it.
+//! A write linked to an fsync, submitted through `io_uring`.
 
 use std::fs::File;
 use std::io;

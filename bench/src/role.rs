@@ -1,12 +1,9 @@
-//! What a process does that a measurement starts: of this package, or of that of the peers.
-//!
-//! I own the command line of such a process, and the engines of this package. I do not know who starts it.
+//! The hidden subcommands that run in a benchmark's child processes, and the engines built into this package.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use seawall::CreateOptions;
 
 use crate::drive::Run;
@@ -18,31 +15,31 @@ use crate::store::{Batched, Owning, Store, at_full_size};
 use crate::subject::Subject;
 use crate::workload::Workload;
 
-/// What it does.
+/// The job of a child process.
 #[derive(clap::Subcommand)]
 pub enum Role {
     /// Serves measurements of one engine on one workload.
     #[command(hide = true)]
     Serve(Serve),
-    /// Makes a store, appends a little, and says what that cost.
+    /// Creates a store, appends a few entries and reports the cost.
     #[command(hide = true)]
     Fresh(Fresh),
     /// Fills a store.
     #[command(hide = true)]
     Fill(Fill),
-    /// Opens a store that was filled, says what that cost, and serves reads of it.
+    /// Opens a filled store, reports the cost, and then serves reads.
     #[command(hide = true)]
     Reopen(Of),
 }
 
-/// Opens an engine and measures it as often as is asked.
+/// Opens an engine and runs a measurement for each request.
 #[derive(clap::Args)]
 pub struct Serve {
     #[arg(long)]
     engine: String,
     #[arg(long)]
     workload: String,
-    /// MiB that are appended before all older entries are given up; 0 is never.
+    /// Compact the whole log after this many MiB; 0 never compacts.
     #[arg(long, default_value_t = 64)]
     compact: u32,
     #[arg(long)]
@@ -50,11 +47,11 @@ pub struct Serve {
 }
 
 impl Role {
-    /// Does it, with the engines that `open` knows.
+    /// Runs the job, using `open` to open the engine.
     pub fn run(&self, open: Open) -> anyhow::Result<()> {
         match self {
             Self::Serve(Serve { engine, workload, compact, dir }) => {
-                let workload = Workload::named(workload).context("an unknown workload")?;
+                let workload = Workload::parse(workload)?;
                 let run =
                     Run::new(open(engine, dir, workload.all_groups())?, *workload, u64::from(*compact) << 20);
                 answer(&(), |milliseconds| run.go(Duration::from_millis(milliseconds)))
@@ -66,8 +63,7 @@ impl Role {
     }
 }
 
-/// The engines of this package: the raw limit with one and with eight syncs, and seawall with both
-/// alignment units, a host that batches, or segments that have their full size from the start.
+/// Opens one of the raw baselines or seawall configurations by name.
 pub fn open(engine: &str, dir: &Path, groups: u64) -> anyhow::Result<Arc<dyn Subject>> {
     let store =
         |unit| Store::open(&dir.join("store"), groups, &CreateOptions { unit, ..CreateOptions::new(1, 1) });

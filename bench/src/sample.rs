@@ -1,6 +1,4 @@
-//! What one measurement saw: how many acknowledgements, in how long, and how long each took.
-//!
-//! I own the latency histogram and its form on the wire. I measure nothing myself.
+//! The result of one measurement: acknowledgements, elapsed time and a latency histogram.
 
 use std::time::{Duration, Instant};
 
@@ -19,17 +17,17 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// Adds one.
+    /// Records one latency.
     pub fn record(&mut self, latency: Duration) {
         self.0.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1));
     }
 
-    /// Adds those of another.
+    /// Merges another histogram into this one.
     pub fn add(&mut self, other: &Self) {
         self.0.add(&other.0).expect("the same bounds");
     }
 
-    /// The value below which a share of all lies, in microseconds.
+    /// The latency at a quantile, in microseconds.
     #[must_use]
     pub fn quantile_us(&self, share: f64) -> f64 {
         Duration::from_nanos(self.0.value_at_quantile(share)).as_secs_f64() * 1e6
@@ -41,7 +39,7 @@ impl Latencies {
         Duration::from_nanos(self.0.max()).as_secs_f64() * 1e6
     }
 
-    /// How many there are.
+    /// The number of recorded latencies.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.0.len()
@@ -74,19 +72,19 @@ pub struct Sample {
     pub acks: u64,
     /// From the first start to the last end.
     pub seconds: f64,
-    /// How long each took.
+    /// The latency of each acknowledgement.
     pub latencies: Latencies,
 }
 
 impl Sample {
-    /// The acknowledgements of every caller.
+    /// Creates a sample from the latencies of all writers.
     #[must_use]
     pub fn new(latencies: Latencies, elapsed: Duration) -> Self {
         Self { acks: latencies.count(), seconds: elapsed.as_secs_f64(), latencies }
     }
 }
 
-/// So many in the time that it takes, a second.
+/// Times `run` and returns `count` per second.
 pub fn per_second(count: u64, run: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
     let begun = Instant::now();
     run()?;

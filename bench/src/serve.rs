@@ -1,8 +1,6 @@
-//! How a process that has an engine open is asked.
+//! The protocol of a child process: one JSON line when its store is open, then one for each request on standard input.
 //!
-//! I own the protocol: JSON in lines, an answer on standard output for each request on standard input, and one before
-//! the first, when the store is open. A process of its own keeps the engines' threads, memory and descriptors apart,
-//! and lets its system calls be counted from outside. I do not know who asks, nor what.
+//! A separate process isolates each engine's threads, memory and descriptors, and lets the parent trace its system calls.
 
 use std::io::{BufRead, Write};
 use std::path::Path;
@@ -13,10 +11,10 @@ use serde::de::DeserializeOwned;
 
 use crate::subject::Subject;
 
-/// Opens an engine of this name in a directory, for so many groups.
+/// Opens an engine by name in a directory, with a number of groups.
 pub type Open = fn(&str, &Path, u64) -> anyhow::Result<Arc<dyn Subject>>;
 
-/// Says that the store is open, then answers until standard input ends.
+/// Reports that the store is open, then answers requests until standard input ends.
 pub(crate) fn answer<Q: DeserializeOwned, A: Serialize>(
     opened: &impl Serialize,
     mut answer: impl FnMut(Q) -> anyhow::Result<A>,

@@ -1,7 +1,4 @@
-//! `seawall-bench small`: what a new store costs, and one with a few entries, beside other engines.
-//!
-//! I own the table, the bound that a new store must keep, and the comparison of the ways to get a file of zeros. Each
-//! store is made by a process of its own (see `seawall_bench::fresh`). Times are medians.
+//! `seawall-bench small`: the cost of new and small stores, and of the ways to create a zero-filled file.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -19,35 +16,32 @@ use crate::open::stores;
 use crate::{print, print_head};
 use seawall_bench::stats::median;
 
-/// What a new store with default options may take.
+/// The command fails if a new store with default options is larger than this.
 const NEW_KIB: u64 = 2048;
-/// Of fallocate(2), since Linux 6.17.
+/// A flag of fallocate(2), available since Linux 6.17.
 const WRITE_ZEROES: FallocateFlags = FallocateFlags::from_bits_retain(0x80);
-/// Bytes of a file of zeros.
 const ZEROS: u32 = 4 << 20;
 
-/// Measure new and small stores.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Entries of 100 bytes.
+    /// Number of 100-byte entries.
     #[arg(long, default_value_t = 10_000)]
     entries: u64,
-    /// Entries that share a sync.
+    /// Batch sizes to measure, in entries per sync.
     #[arg(long, value_delimiter = ',', default_value = "100,1", value_parser = clap::value_parser!(u32).range(1..))]
     batches: Vec<u32>,
-    /// Engines.
+    /// Engines to measure, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "seawall,seawall-full-size,raft-engine,raft-log")]
     engines: Vec<String>,
-    /// Rounds.
+    /// Number of rounds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// One JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
 
 impl Args {
-    /// Measures and prints.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let entries = self.entries.to_string();
         let head = format!(
@@ -84,7 +78,7 @@ impl Args {
         self.zeros(dir)
     }
 
-    /// What a file of zeros costs, and the first write and sync of a page of it.
+    /// Times the creation of a zero-filled file, and the first write and sync of each page.
     fn zeros(&self, dir: &Path) -> anyhow::Result<()> {
         print_head(
             self.json,
@@ -127,7 +121,7 @@ fn first_writes(file: &File, flags: Option<FallocateFlags>) -> anyhow::Result<(f
     Ok((made, median(&syncs)))
 }
 
-/// How long something takes.
+/// Times `work`.
 pub(crate) fn milliseconds(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
     let begun = Instant::now();
     work()?;

@@ -1,7 +1,6 @@
-//! `seawall-bench snapshots`: a snapshot of real files, written, sent, changed, sent again, and killed on its way.
+//! `seawall-bench snapshots`: full, incremental and interrupted transfers of a tar archive of the Rust toolchain.
 //!
-//! I own the objectives and their plot. The files are those of the Rust toolchain, as a tar. An objective that is missed fails
-//! the command, unless it is a time. How the `seawall` command is driven is in [`stores`].
+//! The command fails if it misses an objective for size or memory. Throughput objectives are only reported.
 
 mod stores;
 
@@ -30,25 +29,25 @@ const MIB: f64 = 1_048_576.0;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The size of the snapshot.
+    /// Size of the snapshot in MiB.
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..1 << 20))]
     mib: u64,
-    /// In how many places 1 % of it is changed.
+    /// Number of places over which a 1 % change is spread.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     places: u64,
-    /// How often sender and receiver are killed, in turn.
+    /// Number of times to kill the sender or the receiver, alternately.
     #[arg(long, default_value_t = 50)]
     kills: usize,
-    /// How often the writing is timed.
+    /// Number of rounds for timing snapshot writes.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
-    /// Chooses the places and the kills.
+    /// Random seed for the changes and the kills.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Draw the objectives into this SVG file.
+    /// Plot the results against their objectives to this SVG file.
     #[arg(long)]
     plot: Option<PathBuf>,
-    /// A JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
@@ -58,7 +57,7 @@ pub(crate) struct Args {
 enum Objective {
     None,
     AtMost(f64),
-    /// Of a speed.
+    /// Used for throughput.
     AtLeast(f64),
 }
 
@@ -129,7 +128,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The whole way once. Says how many bytes travel.
+    /// Publishes and transfers the whole snapshot. Returns the bytes sent.
     fn first(&mut self) -> Result<u64> {
         let (mib, begun) = (self.args.mib as f64, Instant::now());
         self.stores.publish(&self.file)?;
@@ -214,7 +213,7 @@ impl Run<'_> {
             let mut times = [0.0; 4];
             self.random.shuffle(&mut order);
             for way in order {
-                // Nothing of the one before is left for the disk to do.
+                // Flush earlier writes before timing this one.
                 nix::unistd::syncfs(File::open(&dir)?)?;
                 times[way] = milliseconds(ways[way])?;
             }
@@ -231,7 +230,7 @@ impl Run<'_> {
     }
 }
 
-/// Gives their space back and keeps them: after files were removed, ext4 without a journal takes longer to create the next.
+/// Truncates files instead of removing them: ext4 without a journal creates files slowly after removals.
 fn empty_files(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         fs::read_dir(path)?.try_for_each(|entry| empty_files(&entry?.path()))
@@ -246,7 +245,7 @@ fn percent(part: u64, whole: u64) -> f64 {
 
 /// The first bytes of a tar of the toolchain.
 fn toolchain(file: &Path, bytes: u64) -> Result<()> {
-    // Through a shell that does not wait for it, so that the compiler's memory is not counted as a command's.
+    // The shell does not wait for rustc, so its memory stays out of `RUSAGE_CHILDREN`.
     let root = Command::new("sh").args(["-c", "rustc --print sysroot &"]).output()?.stdout;
     let mut tar = Command::new("tar");
     tar.args(["--sort=name", "--mtime=@0", "-c", "-C", str::from_utf8(&root)?.trim(), "."]);
@@ -272,7 +271,7 @@ fn lacking(had: &[ChunkRef], wanted: &[ChunkRef]) -> Vec<u64> {
     wanted.iter().filter(|part| had.insert(part.hash)).map(|part| part.raw_len.into()).collect()
 }
 
-/// At the same level on as many threads, into one file.
+/// Runs the zstd command with seawall's level and thread count.
 fn zstd_command(file: &Path, dir: &Path) -> Result<()> {
     let out = File::create(dir.join("zstd"))?;
     let mut zstd = Command::new("zstd");
@@ -281,7 +280,7 @@ fn zstd_command(file: &Path, dir: &Path) -> Result<()> {
     Ok(out.sync_all()?)
 }
 
-/// The same pieces at the same level on as many threads, a synced file for each. Nothing is cut, hashed or copied.
+/// Compresses seawall's chunks into one synced file each, without chunking or hashing.
 /// A thread writes `window` files before it syncs them.
 fn zstd_alone(file: &File, chunks: &[ChunkRef], dir: &Path, window: usize) -> io::Result<()> {
     let dir = dir.join(window.to_string());

@@ -1,8 +1,6 @@
-//! `seawall-bench stalls`: how long a call waits while something else takes long, beside the same without it.
+//! `seawall-bench stalls`: the longest waits while a sync stalls or segments are recycled.
 //!
-//! I own the situations: a sync of a batch that does not return for as long as is asked for, the same of a rotation,
-//! and a compaction that frees segments; and the callers, who go on meanwhile, each with a call every millisecond.
-//! A figure is the longest wait of a caller that began or ended while it lasted. I do not know how a disk stalls.
+//! Three threads each make one call per millisecond. Calls that overlap the event are compared with those that do not.
 
 use std::io;
 use std::path::Path;
@@ -22,28 +20,26 @@ use serde::Serialize;
 
 use crate::{print, print_head};
 
-/// Measure the longest waits of callers while a sync stalls, and while segments are recycled.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// How long a sync stalls, in milliseconds.
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..))]
     stall: u64,
-    /// Segments that a compaction frees.
+    /// Number of segments that the compaction frees.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u64).range(1..))]
     segments: u64,
-    /// One JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
 
-/// Who calls.
 const CALLERS: [&str; 3] = ["read of an entry", "append, taken", "append, durable"];
 /// The groups of the two that append; the first is read as well.
 const TAKEN: GroupId = GroupId(1);
 const DURABLE: GroupId = GroupId(2);
 const SEGMENT: u64 = 16 << 20;
 const PACE: Duration = Duration::from_millis(1);
-/// How long callers go on without anything else.
+/// Undisturbed time before the event.
 const CALM: Duration = Duration::from_secs(2);
 
 /// A caller in a situation.
@@ -57,11 +53,9 @@ struct Row {
 }
 
 impl Args {
-    /// Measures and prints each situation.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let temporary = tempfile::tempdir_in(dir)?;
-        let head =
-            "| while | it lasted, ms | call | longest wait, ms | beside, ms |\n|---|---:|---|---:|---:|";
+        let head = "| event | duration, ms | call | longest wait, ms | without the event, ms |\n|---|---:|---|---:|---:|";
         print_head(self.json, head)?;
         for situation in ["a batch's sync stalls", "a rotation's sync stalls", "segments are recycled"] {
             let (lasted, waits) = self.measure(&temporary.path().join("store"), situation)?;
@@ -104,7 +98,7 @@ impl Args {
             });
             let taken = scope.spawn(move || {
                 paced(over, |n| {
-                    // Until it is time for a rotation, and no faster than segments are prepared: who finds none waits for one.
+                    // Write large entries to force a rotation, but only while preallocated segments are available.
                     let is_prepared = engine.status().reserve > RESERVE;
                     let bytes = if vfs.awaits_names() && is_prepared { 64 << 10 } else { 256 };
                     let mut batch = WriteBatch::new();
@@ -140,7 +134,7 @@ impl Args {
         Ok((ended - began, waits))
     }
 
-    /// Entries until more segments are full than a compaction is to free; the last of them.
+    /// Fills more segments than the compaction will free, and returns the last index.
     fn fill(&self, engine: &Engine<StallingVfs>) -> anyhow::Result<u64> {
         let entries = (self.segments + 1) * SEGMENT / (64 << 10);
         for first in (1..=entries).step_by(32) {
@@ -157,7 +151,7 @@ impl Args {
     }
 }
 
-/// Compacts all that is large away, and gives it back.
+/// Compacts the large entries and recycles their segments.
 fn compact(engine: &Engine<StallingVfs>, filled: u64) -> anyhow::Result<()> {
     let upto = filled - 1_000;
     engine.record_external_snapshot(TAKEN, LogId::new(upto, 1), Digest([1; 32]))?;
@@ -165,12 +159,12 @@ fn compact(engine: &Engine<StallingVfs>, filled: u64) -> anyhow::Result<()> {
     Ok(engine.maintain()?)
 }
 
-/// Prepared segments that entries leave alone.
+/// Preallocated segments that appends may not use.
 const RESERVE: usize = 4;
 
 type Calls = Vec<(Instant, Duration)>;
 
-/// Calls at a pace until it is over: when each began and how long it took.
+/// Repeats `call` until `over` is set. Returns each call's start time and duration.
 fn paced(over: &AtomicBool, mut call: impl FnMut(u64) -> anyhow::Result<()>) -> anyhow::Result<Calls> {
     let mut calls = Vec::new();
     for n in 0.. {
@@ -185,17 +179,17 @@ fn paced(over: &AtomicBool, mut call: impl FnMut(u64) -> anyhow::Result<()>) -> 
     Ok(calls)
 }
 
-/// A sync of data, or of the names in a directory.
+/// A sync of a file or of a directory.
 #[derive(Clone, Copy, PartialEq)]
 enum Sync {
     Data,
     Names,
 }
 
-/// Which sync is to stall, for how long, and who is told when it began to and when it returned.
+/// The sync to stall, the duration, and a channel for the stall's start and end.
 type Stall = (Sync, Duration, Sender<(Instant, Instant)>);
 
-/// The real file system, of which one sync takes long.
+/// The real file system, with one sync delayed on request.
 #[derive(Clone)]
 struct StallingVfs {
     inner: OsVfs,
@@ -203,14 +197,14 @@ struct StallingVfs {
 }
 
 impl StallingVfs {
-    /// Lets the next such sync stall; when it began to and when it returned.
+    /// Stalls the next sync of this kind, and returns the stall's start and end.
     fn stall(&self, sync: Sync, long: Duration) -> anyhow::Result<(Instant, Instant)> {
         let (told, stalled) = channel();
         *lock(&self.next) = Some((sync, long, told));
         stalled.recv_timeout(long + Duration::from_secs(60)).context("no such sync came in a minute")
     }
 
-    /// Whether the sync of names that is to stall has not come yet.
+    /// Whether a requested stall of a directory sync is still pending.
     fn awaits_names(&self) -> bool {
         matches!(*lock(&self.next), Some((Sync::Names, ..)))
     }
@@ -220,7 +214,7 @@ impl StallingVfs {
         if let Some((_, long, told)) = next {
             let began = Instant::now();
             thread::sleep(long);
-            // Who waited longer than a minute listens no more.
+            // The receiver is gone if it timed out.
             let _ = told.send((began, Instant::now()));
         }
     }

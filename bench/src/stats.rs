@@ -1,9 +1,7 @@
-//! Rounds, their medians and how far to trust them.
+//! Measurement rounds, medians and confidence intervals.
 //!
-//! I own the order of measurements. (B5) In a round everything is measured once, one after the other, and the first of a
-//! round is another in each. Absolute figures of a shared disk do not repeat; ratios within a round do. I own the
-//! bootstrap: the interval in which 95 % of the medians of resampled rounds lie. It is seeded,
-//! so that the same samples give the same interval.
+//! Absolute figures on a shared disk do not repeat, but ratios within a round do. The bootstrap has a fixed seed, so the
+//! same samples always give the same interval.
 
 use std::fmt;
 
@@ -17,9 +15,9 @@ const SEED: u64 = 0x5ea_0a11;
 pub struct Estimate {
     /// The median.
     pub median: f64,
-    /// Where the interval begins.
+    /// The lower bound of the interval.
     pub low: f64,
-    /// Where it ends.
+    /// The upper bound of the interval.
     pub high: f64,
 }
 
@@ -40,12 +38,12 @@ impl fmt::Display for Estimate {
 }
 
 impl Estimate {
-    /// The ratios of values to others, each to that of the same round.
+    /// Estimates the median of `values[i] / to[i]`, pairing measurements of the same round.
     pub fn of_ratios(values: &[f64], to: &[f64]) -> Self {
         Self::of(&values.iter().zip(to).map(|(value, to)| value / to).collect::<Vec<_>>())
     }
 
-    /// The median of the values, of which there is at least one.
+    /// Estimates the median of `values`, which must not be empty.
     pub fn of(values: &[f64]) -> Self {
         assert!(!values.is_empty(), "a median of nothing");
         let mut random = fastrand::Rng::with_seed(SEED);
@@ -60,7 +58,7 @@ impl Estimate {
     }
 }
 
-/// Measures all of them in each round.
+/// Measures every item once per round, rotating the order between rounds.
 pub fn in_rounds<T>(
     rounds: u32,
     all: &mut [T],

@@ -1,7 +1,4 @@
-//! A seawall store as a subject.
-//!
-//! I own how the workloads' items become batches of seawall, with the options that a user gets by
-//! default. I do not know the other engines.
+//! Adapts seawall, with its default options, to the benchmark's [`Subject`] trait.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -38,7 +35,7 @@ impl Store {
             batch.create_group(GroupId(group));
         }
         durably(&engine, batch)?;
-        // The spares that rotation takes are made before the clock starts, as at any node's start.
+        // Preallocate segments before the measurement starts.
         engine.maintain()?;
         Ok(Self { engine: Some(engine) })
     }
@@ -50,7 +47,7 @@ impl Store {
     }
 }
 
-/// The defaults, but that every segment has the full size from the start: no measurement sees a store grow.
+/// Default options with full-size segments from the start, to exclude store growth from a measurement.
 #[must_use]
 pub fn at_full_size() -> CreateOptions {
     CreateOptions { first_segment_bytes: u64::MAX, ..CreateOptions::new(1, 1) }
@@ -111,7 +108,7 @@ impl Subject for Store {
     }
 }
 
-/// A store whose host keeps the entries that it reads.
+/// A store that is read with `Engine::read`, which returns owned entries.
 pub struct Owning(pub Store);
 
 impl Subject for Owning {
@@ -125,15 +122,15 @@ impl Subject for Owning {
     }
 }
 
-/// A store with one group whose host batches what waits, as it would for an engine without callbacks.
+/// A single-group store without callbacks, so that the harness batches waiting entries.
 pub struct Batched {
     store: Store,
-    /// The last index that is durable: what waits is not to be given up.
+    /// The last durable index. Compaction must not go past it.
     last: AtomicU64,
 }
 
 impl Batched {
-    /// Puts a host before a store.
+    /// Wraps a store.
     #[must_use]
     pub fn new(store: Store) -> Self {
         Self { store, last: AtomicU64::new(0) }

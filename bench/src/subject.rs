@@ -1,7 +1,4 @@
-//! What a workload asks of an engine, the same of each.
-//!
-//! I own the trait that every engine is driven through. (B1) `append` returns only when the items are
-//! durable by the engine's own word; whether it syncs is counted from outside. I know no engine.
+//! The trait through which the benchmarks drive every engine.
 
 use std::sync::Arc;
 
@@ -29,8 +26,7 @@ pub trait Subject: Send + Sync {
     /// Appends the items as one batch and waits until it is durable.
     fn append(&self, items: &[Item]) -> anyhow::Result<()>;
 
-    /// What is at or below the index is needed no more, in each of these groups. An engine that gives up nothing,
-    /// or does so by itself, does nothing here.
+    /// Compacts each group up to and including its index. Does nothing for engines that compact on their own or never.
     fn forget(&self, _upto: &[(u64, u64)]) -> anyhow::Result<()> {
         Ok(())
     }
@@ -38,13 +34,13 @@ pub trait Subject: Send + Sync {
     /// Reads entries of a group, and gives how many bytes they have.
     ///
     /// # Errors
-    /// If they are not all there, or this engine is not read here.
+    /// If an entry is missing, or the engine does not support reads.
     fn read(&self, group: u64, first: u64, count: u64) -> anyhow::Result<u64> {
         anyhow::bail!("no entries {first} to {} of group {group} are read here", first + count - 1)
     }
 
-    /// Appends one item and calls back when it is durable. `Err` gives the arguments back: this
-    /// engine has no such call, and its host batches what is waiting (see `drive`).
+    /// Appends one item and calls back when it is durable. An engine without callbacks returns the arguments in
+    /// `Err`, and the harness batches them instead.
     fn submit(&self, item: Item, done: Done) -> Result<(), (Item, Done)> {
         Err((item, done))
     }

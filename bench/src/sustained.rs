@@ -1,11 +1,10 @@
-//! `seawall-bench sustained`: gigabytes into a new store without a rest, beside a raw writer and other engines.
+//! `seawall-bench sustained`: writes gigabytes to a new store without pausing.
 //!
-//! I own the table. Each engine has the disk to itself from its first append to its last, so that what it does in the
-//! background is paid for too. The device counts the bytes: nothing else may write to it meanwhile.
+//! Each engine has the disk to itself for its whole run, so its background work counts. Write amplification comes from
+//! the device's counters, so nothing else may write to the device meanwhile.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
 use seawall_bench::device::Device;
 use seawall_bench::sample::{Latencies, Sample};
 use seawall_bench::workload::Workload;
@@ -21,54 +20,52 @@ use seawall_bench::stats::{Estimate, in_rounds, median};
 const MIB: f64 = (1 << 20) as f64;
 /// Milliseconds between two points of a plot.
 const STEP: u64 = 200;
-const HEAD: &str = "| workload | compacted after MiB | engine | MiB | MiB/s | of the first | p99 ms | worst ms | to the device |\n\
+const HEAD: &str = "| workload | compacted after MiB | engine | MiB | MiB/s | ratio to first | p99 ms | max ms | write amplification |\n\
                     |---|---:|---|---:|---:|---:|---:|---:|---:|";
 
-/// Measure long runs.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Engines; ratios divide by the first.
+    /// Engines to measure, separated by commas; ratios are relative to the first.
     #[arg(long, value_delimiter = ',', default_value = "raw-growing,seawall,raft-engine,okaywal,wal-db")]
     engines: Vec<String>,
-    /// Workloads, as for `compare`.
-    #[arg(long, value_delimiter = ',', default_value = "W1-256,W3,W4-65536,W10")]
+    /// Workloads, by name or by code; see `compare --help`.
+    #[arg(long, value_delimiter = ',', default_value = "1-writer,batch,bulk-64k,1000-groups")]
     workloads: Vec<String>,
-    /// All entries are given up after each so many MiB; 0 is never.
+    /// Compact the whole log after this many MiB; 0 never compacts.
     #[arg(long, value_delimiter = ',', default_value = "0,576", value_name = "MIB")]
     compact: Vec<u32>,
-    /// A run ends after so many MiB of entries.
+    /// End a run after this many MiB of entries.
     #[arg(long, default_value_t = 10_240, value_parser = clap::value_parser!(u32).range(1..))]
     mib: u32,
-    /// Or after so many seconds.
+    /// End a run after this many seconds.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Rounds; each figure is their median.
+    /// Number of rounds; each figure is the median over them.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Draws the speed over time of the first round into this SVG file.
+    /// Plot the first round's throughput over time to this SVG file.
     #[arg(long)]
     plot: Option<PathBuf>,
-    /// One JSON object a line instead of a table.
+    /// Print one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }
 
-/// One engine, from a new store on.
+/// One run of one engine on a new store.
 #[derive(Default)]
 struct Run {
     mib: f64,
     seconds: f64,
     latencies: Latencies,
-    /// MiB that the device took; NaN where it does not say.
+    /// MiB written to the device; NaN if it has no counters.
     written: f64,
     course: Course,
 }
 
 impl Args {
-    /// Measures and prints each row.
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
-        let known = |name: &String| Workload::named(name).with_context(|| format!("no workload {name:?}"));
-        let workloads = self.workloads.iter().map(known).collect::<anyhow::Result<Vec<_>>>()?;
+        let workloads =
+            self.workloads.iter().map(|name| Workload::parse(name)).collect::<anyhow::Result<Vec<_>>>()?;
         let engines = executables(&named(&self.engines, |_| true)?, &mut Vec::new())?;
         print_head(self.json, HEAD)?;
         let mut panels = Vec::new();
@@ -83,7 +80,7 @@ impl Args {
             })?;
             let when = if compact == 0 { "never".to_owned() } else { compact.to_string() };
             for (engine, _, runs) in &all {
-                self.print_row([workload.name, &when, engine], runs, &all[0].2)?;
+                self.print_row(workload, [&when, engine], runs, &all[0].2)?;
             }
             let firsts = all.into_iter().map(|(engine, _, mut runs)| (engine, runs.swap_remove(0).course));
             panels.push((format!("{}; compacted after MiB: {when}", workload.what), firsts.collect()));
@@ -110,7 +107,8 @@ impl Args {
 
     fn print_row(
         &self,
-        [workload, compact, engine]: [&str; 3],
+        workload: &Workload,
+        [compact, engine]: [&str; 2],
         runs: &[Run],
         first: &[Run],
     ) -> anyhow::Result<()> {
@@ -122,11 +120,12 @@ impl Args {
             (of(|run| run.latencies.quantile_us(0.99) / 1e3), of(|run| run.latencies.max_us() / 1e3));
         let (mib, amplification) = (of(|run| run.mib), of(|run| run.written / run.mib));
         let row = json!({
-            "workload": workload, "compact": compact, "engine": engine, "mib": mib, "mib_per_second": speed,
+            "workload": workload.name, "compact": compact, "engine": engine, "mib": mib, "mib_per_second": speed,
             "ratio": ratio, "p99_ms": p99, "worst_ms": worst, "write_amplification": amplification,
         });
         let text = format_args!(
-            "| {workload} | {compact} | {engine} | {mib:.0} | {speed:.1} | {ratio:.2} | {p99:.1} | {worst:.1} | {amplification:.2} |"
+            "| {} | {compact} | {engine} | {mib:.0} | {speed:.1} | {ratio:.2} | {p99:.1} | {worst:.1} | {amplification:.2} |",
+            workload.label
         );
         print(self.json, &row, text)
     }

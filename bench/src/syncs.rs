@@ -1,10 +1,7 @@
-//! Counts the system calls that make a child's bytes durable.
+//! Counts a child's sync calls by tracing all of its threads with ptrace. Tracing is slow, so nothing is timed meanwhile.
 //!
-//! I own a ptrace loop over every thread of the child, from one request to its answer. (B4) A sync is
-//! counted where the kernel sees it, whatever library asked: fsync, fdatasync, msync with MS_SYNC,
-//! sync_file_range (apart: it makes nothing durable), and writes through a description with O_DSYNC or
-//! with RWF_DSYNC. io_uring hides what it is asked, so its calls are counted as such. Tracing slows the
-//! child, so nothing is timed meanwhile. I do not know which engine it is.
+//! `fsync`, `fdatasync`, `msync(MS_SYNC)` and writes with `O_DSYNC` or `RWF_DSYNC` count as syncs. `sync_file_range`, which
+//! is not durable, and `io_uring` calls, whose operations are not visible, are counted separately.
 #![cfg(target_os = "linux")]
 
 use std::fs;
@@ -25,7 +22,7 @@ pub(crate) struct Syncs {
     pub(crate) msync: u64,
     /// Writes that are durable on return.
     pub(crate) synced_writes: u64,
-    /// Not durable; shown to tell an engine that does nothing else.
+    /// Not durable; reported to expose engines that rely on it.
     pub(crate) sync_file_range: u64,
     pub(crate) io_uring: u64,
 }
@@ -131,8 +128,7 @@ impl Tracer {
 }
 
 impl Drop for Tracer {
-    /// Ends the child. A thread that is traced is gone only when its tracer has been told, and until
-    /// then nobody can wait for the process.
+    /// Kills the child. The tracer must reap every traced thread before anyone can wait for the process.
     fn drop(&mut self) {
         if kill(self.child, Signal::SIGKILL).is_err() {
             return;
@@ -149,7 +145,7 @@ impl Drop for Tracer {
 fn call_of(thread: Pid) -> Option<Call> {
     let text = loop {
         let text = fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
-        // The thread has told its tracer that it stops, and is not off its processor yet.
+        // The thread has reported its stop but is still on its CPU.
         if text.trim() != "running" {
             break text;
         }

@@ -1,21 +1,21 @@
-//! The workloads: who writes how much at once, and who waits for it.
-//!
-//! I own their names, shapes and payloads. I do not know how callers are driven (see `drive`).
+//! The append workloads and their payloads. The `drive` module runs them.
 
 use std::sync::Arc;
 
-/// Different payloads of random bytes.
+use anyhow::Context;
+
+/// A pool of random payloads.
 pub struct Payloads(Vec<Arc<[u8]>>);
 
 impl Payloads {
-    /// So many.
+    /// Generates `count` payloads of `bytes` bytes each.
     #[must_use]
     pub fn new(count: usize, bytes: usize) -> Self {
         let mut random = fastrand::Rng::with_seed(1);
         Self((0..count).map(|_| (0..bytes).map(|_| random.u8(..)).collect()).collect())
     }
 
-    /// That of a number; the first again after the last.
+    /// Returns a payload, cycling through the pool.
     #[must_use]
     pub fn get(&self, number: u64) -> Arc<[u8]> {
         let at = number % self.0.len() as u64;
@@ -23,7 +23,7 @@ impl Payloads {
     }
 }
 
-/// Who waits for what.
+/// How writers wait for durability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// Each caller writes a batch, waits until it is durable, and writes the next.
@@ -35,11 +35,13 @@ pub enum Shape {
 /// A workload of durable appends.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// The name in results.
+    /// The short code, used in JSON output and in file names.
     pub name: &'static str,
-    /// What it does, for a table.
+    /// The descriptive name, used in tables and plots.
+    pub label: &'static str,
+    /// A one-line description.
     pub what: &'static str,
-    /// Who waits for what.
+    /// How writers wait for durability.
     pub shape: Shape,
     /// Groups in one batch, an entry each; 1 means that each caller has a group of its own.
     pub groups: u64,
@@ -47,9 +49,9 @@ pub struct Workload {
     pub entries: u64,
     /// Bytes in an entry.
     pub bytes: usize,
-    /// Whether the comparison of five minutes has it.
+    /// Whether `compare --quick` includes it.
     pub quick: bool,
-    /// The ratio to the raw limit that seawall is to reach.
+    /// seawall's target throughput, as a ratio to the raw baseline.
     pub target: Option<f64>,
 }
 
@@ -69,17 +71,25 @@ impl Workload {
         }
     }
 
-    /// The workload of that name.
+    /// Finds a workload by its label or its code.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
-        APPENDS.iter().find(|w| w.name == name)
+        APPENDS.iter().find(|w| w.label == name || w.name == name)
+    }
+
+    /// Like [`Workload::named`], with an error that lists the valid names.
+    pub fn parse(name: &str) -> anyhow::Result<&'static Self> {
+        let labels: Vec<_> = APPENDS.iter().map(|w| w.label).collect();
+        Self::named(name)
+            .with_context(|| format!("unknown workload {name:?}; choose from {}", labels.join(", ")))
     }
 }
 
-/// One caller with small entries, a sync for each: what the others differ from.
+/// The simplest workload, and the defaults for the others.
 const ALONE: Workload = Workload {
     name: "W1-256",
-    what: "one caller, 256 B, a sync each",
+    label: "1-writer",
+    what: "1 writer, one 256 B entry per sync",
     shape: Shape::Callers(1),
     groups: 1,
     entries: 1,
@@ -91,24 +101,33 @@ const ALONE: Workload = Workload {
 /// The workloads of durable appends.
 pub const APPENDS: &[Workload] = &[
     ALONE,
-    Workload { name: "W1-4096", what: "one caller, 4 KiB, a sync each", bytes: 4096, ..ALONE },
+    Workload {
+        name: "W1-4096",
+        label: "1-writer-4k",
+        what: "1 writer, one 4 KiB entry per sync",
+        bytes: 4096,
+        ..ALONE
+    },
     Workload {
         name: "W2",
-        what: "64 callers, 256 B, each waits for its own",
+        label: "64-writers",
+        what: "64 writers, each waiting for its own 256 B entry",
         shape: Shape::Callers(64),
         target: Some(0.95),
         ..ALONE
     },
     Workload {
         name: "W2a",
-        what: "256 B by callbacks, 4,096 in flight",
+        label: "pipelined",
+        what: "1 writer, up to 4,096 entries of 256 B in flight, a callback for each",
         shape: Shape::Deep(4096),
         target: Some(0.85),
         ..ALONE
     },
     Workload {
         name: "W3",
-        what: "one caller, 100 x 1 KiB a batch",
+        label: "batch",
+        what: "1 writer, 100 entries of 1 KiB per batch",
         entries: 100,
         bytes: 1024,
         target: Some(0.9),
@@ -116,7 +135,8 @@ pub const APPENDS: &[Workload] = &[
     },
     Workload {
         name: "W4-4096",
-        what: "one caller, 4 MiB a batch in entries of 4 KiB",
+        label: "bulk-4k",
+        what: "1 writer, 4 MiB per batch in 4 KiB entries",
         entries: 1024,
         bytes: 4096,
         quick: false,
@@ -125,7 +145,8 @@ pub const APPENDS: &[Workload] = &[
     },
     Workload {
         name: "W4-65536",
-        what: "one caller, 4 MiB a batch in entries of 64 KiB",
+        label: "bulk-64k",
+        what: "1 writer, 4 MiB per batch in 64 KiB entries",
         entries: 64,
         bytes: 65536,
         quick: false,
@@ -134,7 +155,8 @@ pub const APPENDS: &[Workload] = &[
     },
     Workload {
         name: "W10",
-        what: "one caller, 1,000 groups x 256 B a batch",
+        label: "1000-groups",
+        what: "1 writer, one 256 B entry for each of 1,000 groups per batch",
         groups: 1000,
         target: Some(0.75),
         ..ALONE

@@ -1,7 +1,4 @@
-//! `seawall-bench-cluster`: clusters of openraft and of raft-rs on seawall, beside the same on other stores.
-//!
-//! I own the table of stores and what is compared: in each round every store runs once, one after the other,
-//! and what counts is seawall's ratio to it in the same round. I do not know how a cluster is run.
+//! `seawall-bench-cluster`: compares openraft and raft-rs clusters on seawall with the same clusters on other stores.
 
 mod measure;
 mod openraft;
@@ -21,33 +18,32 @@ use seawall_bench::stats::in_rounds;
 use seawall_conformance::subjects::raft_log::OfRaftLog;
 use seawall_conformance::subjects::redb::Redb;
 
-/// Measures clusters of three nodes over several stores.
+/// Benchmark three-node Raft clusters on several stores.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// Where to put temporary stores; choose the disk to be measured [default: the system's temporary
-    /// directory].
+    /// Directory for temporary stores, on the disk to measure [default: the system's temporary directory].
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Which frameworks
+    /// Raft frameworks to measure
     #[arg(long, value_delimiter = ',', default_value = "openraft,raft", value_parser = ["openraft", "raft"])]
     frameworks: Vec<String>,
-    /// How many rounds
+    /// Number of rounds
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// How long a run of one store is measured
+    /// Duration of one measurement, in milliseconds
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     milliseconds: u32,
-    /// Bytes of an entry
+    /// Size of an entry in bytes
     #[arg(long, default_value_t = 256)]
     bytes: usize,
-    /// How many clients write
+    /// Numbers of concurrent clients
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64])]
     clients: Vec<usize>,
-    /// Keeps the lines in this file as JSON, for `seawall-bench plots --clusters`
+    /// Save the results to this JSON file, for `seawall-bench plots --clusters`
     #[arg(long)]
     keep: Option<PathBuf>,
-    /// Prints instead when the write of a lone client reaches each node of openraft, in microseconds
+    /// Instead, show when a single client's write reaches each openraft node, in microseconds
     #[arg(long, conflicts_with_all = ["frameworks", "clients", "keep"])]
     timeline: bool,
 }
@@ -63,7 +59,7 @@ const CLUSTERS: [(&str, &str, Run); 5] = [
     ("raft", "raft-engine", raft_rs::run::<raft_rs::stores::RaftEngine>),
 ];
 
-/// Segments have their full size: a run of a second would else measure how a store grows.
+/// Uses full-size segments; otherwise a one-second run would mostly measure store growth.
 fn create_options(node: u64) -> CreateOptions {
     CreateOptions { node, ..seawall_bench::store::at_full_size() }
 }
@@ -73,7 +69,7 @@ fn compare(framework: &str, load: Load, rounds: u32, dir: &Path) -> Result<Vec<L
     let stores = CLUSTERS.iter().filter(|(of, ..)| *of == framework);
     let mut stores: Vec<_> = stores.map(|(_, store, run)| (*store, run, Vec::new())).collect();
     in_rounds(rounds, &mut stores, |(_, run, samples)| {
-        // Nothing of the run before is left for the disk to do.
+        // Flush the previous run's writes before timing this one.
         Device::synced(dir)?;
         samples.push(run(tempfile::tempdir_in(dir)?.path(), load)?);
         Ok(())

@@ -1,7 +1,4 @@
-//! What is asked of a cluster, and how a run is measured.
-//!
-//! I own the clock and the counters, which are those of the whole process and the whole device: nothing else may use
-//! that meanwhile. I know no framework and no store.
+//! Times a cluster run. The counters cover the whole process and device, so nothing else may use the device meanwhile.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

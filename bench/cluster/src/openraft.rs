@@ -1,7 +1,4 @@
-//! Three nodes of openraft in one process over one kind of store, and clients that write to the leader.
-//!
-//! I own the cluster. A write is acknowledged when openraft says so: two of three stores called
-//! it durable, and the leader's machine applied it. I do not know how a store keeps its entries.
+//! A three-node openraft cluster in one process. A write counts once a quorum has stored it and the leader has applied it.
 
 use std::collections::BTreeMap;
 use std::path::Path;

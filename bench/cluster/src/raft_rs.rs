@@ -1,7 +1,5 @@
-//! Three nodes of raft-rs over one kind of store, a thread each, and clients that write to the leader.
-//!
-//! I own the loop of a node, which is that of the adapter's example and the same for each store. A write is acknowledged
-//! when the leader applies it, and its client then proposes the next. I do not know which store it is.
+//! A three-node raft-rs cluster with one thread per node and the same event loop for every store.
+//! A write counts when the leader applies it; its client then proposes the next.
 
 pub(crate) mod stores;
 

@@ -1,7 +1,5 @@
-//! The way of one write through a cluster of openraft: when each node's store got it, and called it durable.
-//!
-//! I own the moments and their medians. A store is heard through a channel and a task of its own, which makes each a little
-//! slower, and all alike. I know no store.
+//! Records when a write reaches each openraft node's store and when it becomes durable there.
+//! The instrumentation adds a channel and a task, which slows every store by the same small amount.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,4 @@
-//! The engines that seawall is measured beside, each driven through the same lines.
-//!
-//! I own the table of engines. A process of mine serves one measurement (see `seawall_bench::role`). I
-//! do not know what is compared with what.
+//! The child process that hosts other projects' engines for `seawall-bench` (see `seawall_bench::role`).
 
 #[cfg(feature = "more")]
 mod more;

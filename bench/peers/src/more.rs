@@ -1,8 +1,7 @@
-//! The peers that only the full comparison has.
+//! The engines that only the full comparison includes.
 //!
-//! I own their names. Databases get a row an entry, its key group and index; logs without groups get the
-//! entries of all of them in one stream. An engine that has no group commit gets that of its host
-//! ([`Grouped`]), as anybody would write who uses it under many callers.
+//! Databases store one row per entry, keyed by group and index. Logs without groups get one stream for all groups.
+//! Engines without group commit are wrapped in [`Grouped`].
 
 mod fjall;
 mod heed;

@@ -1,8 +1,7 @@
-//! okaywal: a write-ahead log with one stream. It fills its files with zeros and uses them again.
+//! okaywal: a single-stream write-ahead log that zero-fills and reuses its files.
 //!
-//! Sizes as seawall's: files of 64 MiB, of which the last quarter is room for the batch that crosses
-//! the checkpoint. An entry of okaywal is one batch, a chunk for each item. It gives up old entries by
-//! itself, at its checkpoints.
+//! Files are 64 MiB, like seawall's; the last quarter is slack for the batch that crosses the checkpoint.
+//! Each batch is one okaywal entry. okaywal drops old entries at its own checkpoints.
 
 use std::path::Path;
 

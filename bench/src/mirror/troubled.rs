@@ -1,6 +1,4 @@
-//! A real directory whose disk can be made to die, fill or stall.
-//!
-//! I own what each call meets then. I do not know when.
+//! A real directory with injectable faults: I/O errors, a full disk or a stall.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex};
@@ -11,7 +9,7 @@ use seawall::vfs::{Access, File, Vfs};
 use seawall_bench::lock;
 use serde::Serialize;
 
-/// What befalls a disk.
+/// An injected fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) enum Trouble {
     #[default]
@@ -20,9 +18,9 @@ pub(super) enum Trouble {
     Killed,
     /// No file can be made or grow.
     Filled,
-    /// Nothing that changes it returns.
+    /// Every call that modifies the disk blocks.
     Stalled,
-    /// Bytes of entries change, which no call notices.
+    /// Entries are silently corrupted.
     Rotted,
 }
 

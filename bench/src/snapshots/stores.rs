@@ -1,6 +1,4 @@
-//! Three stores, named 1 to 3, and the `seawall` command at work on them. Store 1 sends.
-//!
-//! I own the processes, and the wire between them: every byte of it passes here and is counted. I know no objective.
+//! Runs the `seawall` command on three stores. Store 1 sends, and this process relays and counts every byte.
 
 use std::fs;
 use std::io::{self, Read};
@@ -61,7 +59,7 @@ impl Stores {
         Ok(([sender, receiver], sent))
     }
 
-    /// Says how many bytes were sent, and how many chunks were new.
+    /// Returns the bytes sent and the number of new chunks.
     pub(super) fn transfer(&self, to: &str) -> Result<(u64, usize)> {
         let (both, sent) = self.relay(to, u64::MAX)?;
         let [exported, imported] = both.map(end);
@@ -70,9 +68,9 @@ impl Stores {
         Ok((sent?, count.context(said)?))
     }
 
-    /// SIGKILL for the sender (0) or the receiver (1). The other one finds its peer gone, and must end by itself.
+    /// Kills the sender (0) or the receiver (1). The other process must notice and exit on its own.
     pub(super) fn kill_after(&self, to: &str, bytes: u64, side: usize) -> Result<()> {
-        // One byte at least: then both have opened the way back.
+        // Relay at least one byte, so that both processes have opened the request pipe.
         let (mut both, sent) = self.relay(to, bytes.max(1))?;
         both[side].kill()?;
         both[0].stdout = None;

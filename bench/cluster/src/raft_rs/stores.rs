@@ -1,7 +1,5 @@
-//! The stores under raft-rs: seawall through its adapter, and raft-engine.
-//!
-//! I own what raft-engine lacks of a [`Storage`]. The terms of its entries are kept in memory, as seawall keeps them.
-//! Neither store has a cache of the host's before it. I do not know how a node runs.
+//! The stores under raft-rs: seawall's adapter, and a [`Storage`] for raft-engine.
+//! Both keep the entries' terms in memory, and neither has an entry cache.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
