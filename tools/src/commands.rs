@@ -1,7 +1,6 @@
-//! The subcommands, one file each.
+//! The subcommands, one per file, and their shared helpers.
 //!
-//! I own what they share: opening a store for looking, and the bounds of a read. Only `create`, `snapshot`, `upgrade` and
-//! `append` open a store for writing; every other subcommand uses [`look`] or [`ask`], which cannot write.
+//! Only `create`, `snapshot`, `upgrade` and `append` open a store for writing. The others only read it, or query its monitor.
 
 pub(crate) mod append;
 #[cfg(feature = "archive")]
@@ -27,31 +26,31 @@ use seawall_monitor::Reading;
 
 use crate::exit::{Exit, Failure};
 
-/// How many bytes of entries one call of the library may return.
+/// The most entry bytes to request in one read.
 pub(crate) const READ_BYTES: u64 = 1 << 20;
 
-/// Opens the store for looking. Writes nothing, and works beside a live writer.
-pub(crate) fn look(dir: &Path) -> Result<(Store, RecoveryReport), Failure> {
+/// Opens a store read-only. This works while another process writes to it.
+pub(crate) fn open_read_only(dir: &Path) -> Result<(Store, RecoveryReport), Failure> {
     let _busy = crashcheck_console::busy("reading the log");
     Store::open_read_only(dir).map_err(|e| Failure::store(dir, e))
 }
 
-/// Asks the process that has the store open.
-pub(crate) fn ask(dir: &Path) -> Result<Reading, Failure> {
+/// Queries the monitor of the process that has the store open.
+pub(crate) fn query_monitor(dir: &Path) -> Result<Reading, Failure> {
     seawall_monitor::ask(dir).map_err(|e| {
         let (exit, next) = match e.kind() {
             ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ConnectionRefused => (
                 Exit::Refused,
-                "check the path, and that the host runs a `seawall_monitor::Monitor`; `seawall status` needs none",
+                "check the path, and that the application runs a `seawall_monitor::Monitor`; `seawall status` works without one",
             ),
             ErrorKind::PermissionDenied => (Exit::Io, "run it as the store's owner"),
-            _ => (Exit::Io, "see whether the host has ended or is stopped, and whether its disk hangs"),
+            _ => (Exit::Io, "check whether the application has exited or is suspended, and whether its disk is stalled"),
         };
         Failure::new(exit, format!("{}: no monitor answers: {e}", dir.display()), next)
     })
 }
 
-/// The group's state, or a message that names the groups there are.
+/// Returns a group's status, or a usage error that lists the existing groups.
 pub(crate) fn group_of(store: &Store, dir: &Path, group: GroupId) -> Result<GroupStatus, Failure> {
     let groups = store.groups();
     if !groups.contains(&group) {

@@ -1,7 +1,4 @@
-//! Exit codes and failures.
-//!
-//! I own the table of exit codes, which scripts rely on, and which code an error of the library
-//! becomes. Every failure carries a next step. I do not print.
+//! Exit codes and error messages. Scripts rely on the codes, and every message includes a next step.
 
 use std::fmt;
 use std::io;
@@ -14,27 +11,23 @@ use seawall::{Error, SnapshotFault};
 /// The table of exit codes, as `--help` shows it.
 pub(crate) const HELP: &str = "\
 Exit codes:
-  0  done; also when the reader of the output has gone away
-  1  the store is damaged, or the place is not fit for one; the archive is damaged
-  2  the command line asks for something that cannot be done
-  3  not a store, a place for a new one that is not empty, or the store refuses: it is locked, of another node,
-     or made by a newer program; no monitor runs; the archive is empty, or another store's;
-     a snapshot is refused, or has not arrived whole
-  4  an input or output error";
+  0  success, or the output pipe was closed early
+  1  the store or archive is damaged, or `doctor` found the location unsuitable
+  2  invalid arguments
+  3  refused: not a store; the target directory is not empty; the store is locked, belongs to another node
+     or needs a newer release; no monitor is running; the archive is empty or belongs to another store;
+     a snapshot was rejected or is incomplete
+  4  I/O error";
 
-/// What the process ends with.
+/// An exit code; see [`HELP`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Exit {
-    /// Done.
     Ok = 0,
-    /// The store is damaged, or the place is not fit for one.
     Damage = 1,
-    /// The command line asks for something that cannot be done. clap uses the same number.
+    /// clap also exits with 2.
     Usage = 2,
-    /// Not a store, or the store refuses.
     Refused = 3,
-    /// An input or output error.
     Io = 4,
 }
 
@@ -44,43 +37,41 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a subcommand could not do what it was asked, and what to do next.
+/// An error message and the operator's next step.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// The exit code; `Ok` if the reader of the output has gone away.
+    /// `Ok` for a broken output pipe, which is not reported.
     pub(crate) exit: Exit,
     what: String,
     next: String,
 }
 
 impl Failure {
-    /// What happened, and what to do next.
     pub(crate) fn new(exit: Exit, what: impl Into<String>, next: impl Into<String>) -> Self {
         Self { exit, what: what.into(), next: next.into() }
     }
 
-    /// The command line asks for something that cannot be done.
     pub(crate) fn usage(what: impl Into<String>, next: impl Into<String>) -> Self {
         Self::new(Exit::Usage, what, next)
     }
 
     /// Reading the input failed.
     pub(crate) fn input(name: &str, error: &io::Error) -> Self {
-        Self::new(Exit::Io, format!("{name}: {error}"), "check that the file is there and readable")
+        Self::new(Exit::Io, format!("{name}: {error}"), "check that the file exists and is readable")
     }
 
-    /// The library said no.
+    /// Converts a library error.
     pub(crate) fn store(dir: &Path, error: Error) -> Self {
         let (exit, next) = advice(&error);
         let what = match &error {
-            // The library's advice is the same.
+            // Omit the library's own advice, which would repeat the next step.
             Error::NotAStore { why } => format!("not a store: {why}"),
             _ => chain(&error),
         };
         Self::new(exit, format!("{}: {what}", dir.display()), next)
     }
 
-    /// The same failure with more to say about what happened before it.
+    /// Appends a note about the progress made before the failure.
     pub(crate) fn after(mut self, fact: &str) -> Self {
         self.what = format!("{}; {fact}", self.what);
         self
@@ -94,7 +85,7 @@ impl fmt::Display for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// Commands use `?` on nothing but their output.
+    /// Subcommands apply `?` to an `io::Error` only when writing their output.
     fn from(error: io::Error) -> Self {
         let exit = if error.kind() == io::ErrorKind::BrokenPipe { Exit::Ok } else { Exit::Io };
         let next = "check what the output is redirected to; the store itself is not affected";
@@ -114,7 +105,7 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// The exit code of an error, and what to do about it where its own words do not say.
+/// The exit code and next step for a library error.
 fn advice(error: &Error) -> (Exit, &'static str) {
     match error {
         Error::UnsupportedVersion { .. }
@@ -123,41 +114,40 @@ fn advice(error: &Error) -> (Exit, &'static str) {
             (Exit::Refused, "keep the store as it is, and use the release that last wrote it, or a later one")
         }
         Error::Corrupt { .. } | Error::Damaged { .. } | Error::Snapshot { .. } => {
-            (Exit::Damage, "keep a copy of the directory; `seawall verify` names the damaged bytes")
+            (Exit::Damage, "keep a copy of the directory; `seawall verify` lists the damaged byte ranges")
         }
-        Error::Unusual { .. } => {
-            (Exit::Damage, "`ls -lR` shows what stands there, and how many names each file has")
-        }
-        Error::Locked => (Exit::Refused, "`lslocks` names the process; `seawall status` works beside it"),
-        Error::Io { .. } => {
-            (Exit::Io, "check the path, or mend the file system or the permissions, then run it again")
-        }
-        Error::NoSpace { .. } => (Exit::Io, "free space on the file system, then run it again"),
+        Error::Unusual { .. } => (Exit::Damage, "check the file types and link counts with `ls -lR`"),
+        Error::Locked => (
+            Exit::Refused,
+            "find the process with `lslocks`; `seawall status` works while the store is locked",
+        ),
+        Error::Io { .. } => (Exit::Io, "check the path, the permissions and the file system, then retry"),
+        Error::NoSpace { .. } => (Exit::Io, "free some space on the file system, then retry"),
         Error::OutOfDescriptors { .. } => (Exit::Io, "`ulimit -n 1024` is enough for any store"),
         Error::Poisoned { .. } | Error::NotAcknowledged { .. } => {
-            (Exit::Io, "mend the disk, then look with `seawall status` at what is there before going on")
+            (Exit::Io, "fix the disk, then check what was stored with `seawall status` before continuing")
         }
-        Error::TooLarge { .. } => (Exit::Usage, "cut the input into smaller entries"),
+        Error::TooLarge { .. } => (Exit::Usage, "split the input into smaller entries"),
         Error::StateFull { .. } => (Exit::Usage, "remove groups, or create a store with larger segments"),
-        Error::InvalidOption { .. } => (Exit::Usage, "change the option; `--help` names the defaults"),
+        Error::InvalidOption { .. } => (Exit::Usage, "change the option; `--help` shows the defaults"),
         Error::Compacted { .. } | Error::PastEnd { .. } | Error::UnknownGroup { .. } => {
-            (Exit::Usage, "run `seawall status` to see which groups and indexes there are")
+            (Exit::Usage, "run `seawall status` to list the groups and their index ranges")
         }
         Error::CreationIncomplete => (
             Exit::Refused,
-            "remove the directory, then run again what was making it, such as `seawall create` or `restore`",
+            "remove the directory, then repeat the interrupted command, such as `seawall create` or `restore`",
         ),
-        Error::NotEmpty { .. } => (Exit::Refused, "name a new directory, or an empty one"),
+        Error::NotEmpty { .. } => (Exit::Refused, "choose a new or empty directory"),
         Error::NotAStore { .. } => (
             Exit::Refused,
-            "check the path; `seawall create` makes a store, and `--replacement` one for a node that lost its own",
+            "check the path; `seawall create` creates a store (add `--replacement` if the node has lost its store)",
         ),
         Error::Transfer { .. } => {
-            (Exit::Refused, "what has arrived stays; `seawall snapshot cancel` gives its space back")
+            (Exit::Refused, "the chunks received so far are kept; `seawall snapshot cancel` deletes them")
         }
-        Error::NoSnapshot { .. } => (Exit::Usage, "`seawall snapshot list` says which groups have one"),
-        Error::IsBackup => (Exit::Refused, "`seawall restore` makes a store of it"),
-        Error::Recovering { .. } => (Exit::Refused, "start the node: it alone can catch up with the others"),
-        _ => (Exit::Refused, "run `seawall status` on the directory to see what is there"),
+        Error::NoSnapshot { .. } => (Exit::Usage, "`seawall snapshot list` shows which groups have one"),
+        Error::IsBackup => (Exit::Refused, "use `seawall restore` to create a store from it"),
+        Error::Recovering { .. } => (Exit::Refused, "start the node so that it can catch up with its peers"),
+        _ => (Exit::Refused, "run `seawall status` on the directory to inspect it"),
     }
 }

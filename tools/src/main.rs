@@ -1,8 +1,4 @@
-//! `seawall`: the operator's command.
-//!
-//! I own the command line and the way out of the process: one exit code, one message, and an end
-//! without noise when the reader of my output has gone away. I do not know what a subcommand does
-//! (see [`commands`]) nor what the bytes of a store mean (see the library).
+//! The `seawall` command: parses the command line, runs a subcommand and turns its result into an exit code.
 
 mod commands;
 mod exit;
@@ -17,7 +13,7 @@ use crate::exit::{Exit, Failure};
 
 const EXAMPLES: &str = include_str!("examples.txt");
 
-/// Looks into a seawall store, and writes to one only where the subcommand's name says so.
+/// Inspect, back up and maintain seawall stores. Subcommands marked read-only never modify a store.
 #[derive(Parser)]
 #[command(name = "seawall", version, after_help = exit::HELP)]
 struct Cli {
@@ -67,7 +63,7 @@ impl Command {
             Self::Archive(args) => args.run(out),
             Self::Generate(args) => match args.run(Cli::command(), EXAMPLES, out) {
                 Err(e) if e.kind() != io::ErrorKind::BrokenPipe => {
-                    Err(Failure::new(Exit::Io, e.to_string(), "name a place that you can write to"))
+                    Err(Failure::new(Exit::Io, e.to_string(), "choose a writable location"))
                 }
                 _ => Ok(Exit::Ok),
             },
@@ -89,7 +85,7 @@ fn main() -> ExitCode {
         Ok(exit) => exit.into(),
         Err(failure) if failure.exit == Exit::Ok => Exit::Ok.into(),
         Err(failure) => {
-            // What was written so far is true, and belongs before the message.
+            // Output printed so far is valid, and should appear before the error.
             let _ = out.flush();
             eprintln!("seawall: {failure}");
             failure.exit.into()

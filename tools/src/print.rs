@@ -1,8 +1,4 @@
-//! How values look: bytes in JSON, one group in JSON and in a line of text.
-//!
-//! I own the shapes that `status`, `dump` and `read` share. Numbers stay numbers, digests are
-//! base16, and bytes are a string if they are UTF-8 and base16 under another name if they are not,
-//! so that a reader never has to guess. I do not know where the values come from.
+//! Text and JSON formatting shared by the subcommands.
 
 use std::fmt::Write as _;
 use std::io;
@@ -21,7 +17,6 @@ pub(crate) struct Data<'a> {
 }
 
 impl<'a> Data<'a> {
-    /// The one field that fits.
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) => Self { data: Some(text), data_hex: None },
@@ -37,7 +32,7 @@ impl std::fmt::Display for Data<'_> {
     }
 }
 
-/// A value as one line of JSON.
+/// Prints a value as one line of JSON.
 pub(crate) fn json(out: &mut impl io::Write, value: &impl Serialize) -> io::Result<()> {
     writeln!(out, "{}", escape::json(value)?)
 }
@@ -50,7 +45,6 @@ pub(crate) fn base16(bytes: &[u8]) -> String {
     })
 }
 
-/// A vote.
 #[derive(Serialize)]
 pub(crate) struct VoteView<'a> {
     term: u64,
@@ -59,7 +53,6 @@ pub(crate) struct VoteView<'a> {
     data: Data<'a>,
 }
 
-/// A group.
 #[derive(Serialize)]
 pub(crate) struct GroupView<'a> {
     group: u64,
@@ -77,7 +70,6 @@ pub(crate) struct GroupView<'a> {
 }
 
 impl<'a> GroupView<'a> {
-    /// What is said of a group.
     pub(crate) fn new(group: GroupId, status: &'a GroupStatus) -> Self {
         let vote = |Vote { key, data }: &'a Vote| {
             let data = Data::new(data);
@@ -99,7 +91,7 @@ impl<'a> GroupView<'a> {
         }
     }
 
-    /// The group in one line.
+    /// Formats the group as a line of `seawall status`.
     pub(crate) fn line(&self) -> String {
         let mut text = format!("group {}: ", self.group);
         if self.last_index < self.first_index {

@@ -1,7 +1,4 @@
-//! The `seawall` command as its user meets it: one file for each subcommand.
-//!
-//! I own the way to run the binary. Every test runs the real program on a real directory and knows
-//! nothing of the bytes in it, except where a test damages one.
+//! End-to-end tests of the `seawall` binary on real directories, with one module per subcommand.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -25,11 +22,11 @@ mod cli {
     pub(crate) mod verify;
 }
 
-/// A file system that lasts as long as the value.
+/// A mount that is removed on drop.
 struct Mounted(tempfile::TempDir);
 
 impl Mounted {
-    /// `mount ARGS DIR`; `None`, and a line that says so, where that cannot be done.
+    /// Runs `mount ARGS DIR`. If that fails, reports a skipped test and returns `None`.
     fn new(args: &[&str]) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let done = Command::new("mount").args(args).arg(dir.path()).output();
@@ -49,7 +46,7 @@ impl Drop for Mounted {
     }
 }
 
-/// A temporary directory with a store in `store`, and the command to look at it.
+/// A temporary directory with a store in `store`.
 struct Bench {
     dir: tempfile::TempDir,
 }
@@ -86,7 +83,7 @@ impl Bench {
         run(&all, input)
     }
 
-    /// One flipped bit in every place that holds `needle`: no copy is left whole.
+    /// Flips one bit in every occurrence of `needle`, so that no intact copy remains.
     fn damage(&self, needle: &[u8]) {
         let mut copies = 0;
         for path in files(&self.store()) {

@@ -1,8 +1,7 @@
-//! No program that is shipped holds a planted bug.
+//! Checks that no shipped binary contains injected bugs.
 //!
-//! I own two facts about a binary: whether the checker's wrapper is compiled into it, by its type's
-//! name among the symbols, and whether a bug's text is among the bytes that a run loads. The
-//! checker's own binary must show both, so that the search is known to find what it looks for.
+//! It searches for the checker's wrapper type among the symbols, and for the bugs' descriptions in the loaded segments.
+//! The checker's own binary must contain both, which shows that the search works.
 
 #![cfg(target_os = "linux")]
 

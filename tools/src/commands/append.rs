@@ -1,8 +1,6 @@
-//! `seawall append`: entries from a file or from standard input, durable before they are confirmed.
+//! `seawall append`: splits its input into entries and appends them in batches.
 //!
-//! I own the cutting of the input into entries and batches. What I have printed as durable is
-//! durable; after an error I say how far that is. An entry waits for others no longer than it is told to. The indexes follow the group's last, the term is
-//! that of the last entry unless the command line gives a higher one.
+//! An index is reported only once it is durable, and errors include the last durable index.
 
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
@@ -22,46 +20,45 @@ use crate::exit::{Exit, Failure};
 pub(crate) struct Args {
     /// The store's directory.
     dir: PathBuf,
-    /// What to append [default: `-`, standard input].
+    /// Input file [default: `-`, standard input].
     #[arg(value_hint = values::FILE_OR_STDIN)]
     file: Option<PathBuf>,
-    /// The group; created if the store does not have it.
+    /// Group ID; the group is created if necessary.
     #[arg(long, default_value_t = 1)]
     group: u64,
-    /// The term of the entries [default: that of the group's last entry, or 1].
+    /// Term of the new entries [default: the term of the group's last entry, or 1].
     #[arg(long)]
     term: Option<u64>,
     /// Create the store if the directory is missing or empty.
     #[arg(long)]
     create: bool,
-    /// With --create: the cluster that the new store belongs to.
+    /// With --create: the cluster ID of the new store.
     #[arg(long, default_value_t = 1, requires = "create")]
     cluster: u64,
-    /// With --create: the node that the new store belongs to.
+    /// With --create: the node ID of the new store.
     #[arg(long, default_value_t = 1, requires = "create")]
     node: u64,
-    /// How many entries are made durable together.
+    /// Maximum number of entries per batch.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     batch: u64,
-    /// How long an entry waits for others to be made durable with it; a plain number is milliseconds.
+    /// Maximum time to wait for more input before writing a batch; a plain number is milliseconds.
     #[arg(long, default_value = "200ms", value_name = "DURATION", value_parser = values::millis)]
     wait: Duration,
-    /// One entry with all bytes of the input, instead of an entry for each line.
+    /// Append the whole input as one entry instead of one entry per line.
     #[arg(long)]
     whole_file: bool,
-    /// Answer `seawall top` and `seawall metrics` meanwhile.
+    /// Run a monitor for `seawall top` and `seawall metrics`.
     #[arg(long)]
     monitor: bool,
-    /// No progress on standard error.
+    /// Do not show progress.
     #[arg(long)]
     quiet: bool,
-    /// One JSON object instead of text.
+    /// Print one JSON object instead of text.
     #[arg(long)]
     json: bool,
 }
 
 impl Args {
-    /// Appends, and says how far the group is durable.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         let (name, input) = self.input()?;
         if self.create && is_missing_or_empty(&self.dir) {
@@ -78,22 +75,22 @@ impl Args {
         if report.is_alarm() && report.lost.is_empty() {
             return Err(Failure::new(
                 Exit::Refused,
-                format!("{}: recovery mended damage, and nothing was appended", self.dir.display()),
-                "`seawall history` says what it was; nothing is lost, so run it again",
+                format!("{}: recovery repaired damage, so nothing was appended", self.dir.display()),
+                "no data was lost, so you can retry; `seawall history` shows the repair",
             ));
         }
         if report.is_alarm() {
             return Err(Failure::new(
                 Exit::Refused,
-                format!("{}: recovery reports a loss, and nothing was appended", self.dir.display()),
-                "run `seawall status` to see what is lost, and settle that first",
+                format!("{}: recovery reports data loss, so nothing was appended", self.dir.display()),
+                "run `seawall status` to see what was lost, and repair it first",
             ));
         }
         let engine = Arc::new(engine);
         let monitor =
             self.monitor.then(|| Monitor::start(engine.clone(), &self.dir)).transpose().map_err(|e| {
                 let what = format!("{}: {e}", self.dir.join(SOCKET).display());
-                Failure::new(Exit::Io, what, "remove what has that name, or leave --monitor out")
+                Failure::new(Exit::Io, what, "remove that file, or omit --monitor")
             })?;
         let source = Source { name, input, limit, whole: self.whole_file, line: 0 };
         let mut sink = Sink::open(self, &engine)?;
@@ -134,7 +131,7 @@ fn is_missing_or_empty(dir: &Path) -> bool {
     }
 }
 
-/// The input, cut into entries.
+/// Splits the input into entries.
 struct Source {
     name: String,
     input: Box<dyn BufRead + Send>,
@@ -143,15 +140,15 @@ struct Source {
     line: u64,
 }
 
-/// The bytes of entries as they are read; the last may be the error that ended it.
+/// A channel of entries; an error ends it.
 type Entries = Receiver<Result<Vec<u8>, Failure>>;
 
-/// Entries that are read before the store takes them; each may be as large as any.
+/// How many entries to read ahead. Kept small because each may have the maximum size.
 const AHEAD: usize = 8;
 
 impl Source {
-    /// Reads on a thread of its own, so that who waits for the next entry can do something else meanwhile. Nobody
-    /// waits for the thread: it may be in a read that never ends.
+    /// Reads on a separate thread, so that the caller can flush a batch on a timeout. The thread is never joined,
+    /// because it may be blocked in a read.
     fn read_ahead(mut self) -> Result<Entries, Failure> {
         let (give, entries) = sync_channel(AHEAD);
         let read = move || {
@@ -163,19 +160,18 @@ impl Source {
             }
         };
         let thread = std::thread::Builder::new().name("input".to_owned()).spawn(read);
-        thread.map_err(|e| Failure::input("the thread that reads", &e))?;
+        thread.map_err(|e| Failure::input("the input thread", &e))?;
         Ok(entries)
     }
 
-    /// The next entry's bytes, or `None` at the end. An empty input is no entry, unless it is taken
-    /// whole.
+    /// Returns the next entry, or `None` at the end. Empty input yields an entry only with `--whole-file`.
     fn next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         if self.whole && self.line > 0 {
             return Ok(None);
         }
         self.line += 1;
         let mut bytes = Vec::new();
-        // One byte for the newline and one to see that there is too much.
+        // Allow one byte for the newline and one to detect an oversized entry.
         let mut bounded = (&mut self.input).take(self.limit + 2);
         let read =
             if self.whole { bounded.read_to_end(&mut bytes) } else { bounded.read_until(b'\n', &mut bytes) };
@@ -189,14 +185,14 @@ impl Source {
         if bytes.len() as u64 > self.limit {
             return Err(Failure::usage(
                 format!("{}: entry {} is larger than {} bytes", self.name, self.line, self.limit),
-                "cut it into smaller entries, or keep it elsewhere and append its name",
+                "split it into smaller entries, or store it elsewhere and append a reference to it",
             ));
         }
         Ok(Some(bytes))
     }
 }
 
-/// The batch that is being filled, and how far the group is durable.
+/// The pending batch and the group's last durable index.
 struct Sink<'a> {
     engine: &'a Engine,
     dir: &'a Path,
@@ -246,7 +242,7 @@ impl<'a> Sink<'a> {
         })
     }
 
-    /// Takes the whole input; a last batch that is not full stays pending. None has more bytes than the store takes.
+    /// Consumes the input, writing batches of at most `batch_bytes`. A final partial batch stays pending.
     fn take(&mut self, source: &Entries, args: &Args, batch_bytes: u64) -> Result<(), Failure> {
         let mut begun = Instant::now();
         loop {
@@ -278,7 +274,7 @@ impl<'a> Sink<'a> {
         }
     }
 
-    /// Makes what is pending durable, then says so.
+    /// Makes the pending entries durable, then reports progress.
     fn flush(&mut self) -> Result<(), Failure> {
         let pending = std::mem::take(&mut self.pending);
         self.bytes = 0;
@@ -291,7 +287,7 @@ impl<'a> Sink<'a> {
         Ok(())
     }
 
-    /// One batch; or two halves, if the store's segments are too small for it.
+    /// Writes one batch, splitting it in half recursively if it does not fit in a segment.
     fn write(&mut self, entries: &[Entry]) -> Result<(), Failure> {
         // An empty input still creates the group, so that it reads back as empty.
         if entries.is_empty() && !self.create {
@@ -315,10 +311,11 @@ impl<'a> Sink<'a> {
         };
         let outcome = ticket.wait();
         if outcome != Outcome::Durable {
+            let state = if outcome == Outcome::Unknown { "may or may not be" } else { "is not" };
             return Err(Failure::new(
                 Exit::Io,
-                format!("{}: a batch is not confirmed (its outcome is {outcome:?})", self.dir.display()),
-                "mend the disk, then look with `seawall status` at what is there before going on",
+                format!("{}: a write failed, and the last batch {state} durable", self.dir.display()),
+                "fix the disk, then check what was stored with `seawall status` before continuing",
             ));
         }
         self.create = false;

@@ -1,6 +1,4 @@
-//! `seawall archive`: a store's past in object storage.
-//!
-//! I own the command line, the shape of the answers, and the exit code of each error. I write to no store that is there.
+//! `seawall archive`: incremental backups in a directory or in S3. It never modifies an existing store.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -14,45 +12,45 @@ use super::backup::{self, OUTSIDE, Target, progress, source, written};
 use crate::exit::{Exit, Failure};
 use crate::print::json;
 
-/// Push a store to a directory or to S3, and restore it to a position.
+/// Back up a store incrementally to a directory or S3, and restore it to a log position.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
     what: What,
-    /// JSON instead of text, an object a line.
+    /// Print one JSON object per line instead of text.
     #[arg(long, global = true)]
     json: bool,
-    /// No progress on a terminal.
+    /// Do not show progress.
     #[arg(long, global = true)]
     quiet: bool,
 }
 
 #[derive(clap::Subcommand)]
 enum What {
-    /// Add a point: the store as it is now, also if it runs. Sends what the archive lacks.
+    /// Add a restore point with the store's current state, uploading only new data. The store may be running.
     Push {
         /// The store's directory, or that of one member of a mirror.
         dir: PathBuf,
-        /// A directory, or s3://bucket/prefix with the AWS_ variables of the environment.
+        /// A directory, or s3://bucket/prefix (configured by the AWS_ environment variables).
         archive: PathBuf,
-        /// Compare every block, and send again what is damaged.
+        /// Compare every block and upload damaged ones again.
         #[arg(long)]
         repair: bool,
         /// Change the archive's format [default: incremental for a new archive, otherwise the one it has].
         #[arg(long, value_enum)]
         format: Option<FormatName>,
     },
-    /// The points, and where there are gaps.
+    /// List the restore points and any gaps between them.
     List {
         /// A directory, or s3://bucket/prefix.
         archive: PathBuf,
     },
-    /// Read and check every byte, and name what is damaged.
+    /// Verify every byte and report the damaged objects.
     Verify {
         /// A directory, or s3://bucket/prefix.
         archive: PathBuf,
     },
-    /// Remove old points, and the blocks that only they need. Always keeps the newest point.
+    /// Remove old restore points and the blocks that only they use. The newest point is always kept.
     Prune {
         /// A directory, or s3://bucket/prefix.
         archive: PathBuf,
@@ -62,16 +60,16 @@ enum What {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Make a node's store.
+    /// Create a node's store from the archive.
     Restore {
         /// A directory, or s3://bucket/prefix.
         archive: PathBuf,
         #[command(flatten)]
         target: Target,
-        /// The last position to restore [default: that of the newest point].
+        /// Last log position to restore [default: that of the newest point].
         #[arg(long)]
         position: Option<u64>,
-        /// A checkpoint to look into, from which no node starts.
+        /// Create a read-only checkpoint for inspection instead of a store.
         #[arg(long, conflicts_with = "keep_votes")]
         checkpoint: bool,
     },
@@ -79,9 +77,9 @@ enum What {
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum FormatName {
-    /// Every release can read it; each push sends up to 2 MiB again.
+    /// Readable by every release; each push uploads up to 2 MiB again.
     Compatible,
-    /// A push sends about what is new; releases without this option refuse the archive as too new.
+    /// Each push uploads little more than the new data; releases without this option cannot read it.
     Incremental,
 }
 
@@ -143,7 +141,11 @@ impl Args {
                     found.damage.iter().map(|(object, what)| format!("{object} {what}")).collect();
                 let (word, exit) =
                     if lines.is_empty() { ("ok", Exit::Ok) } else { ("DAMAGED", Exit::Damage) };
-                lines.push(format!("{word}: {} whole points, {} bytes read", found.whole.len(), found.bytes));
+                lines.push(format!(
+                    "{word}: {} intact points, {} bytes read",
+                    found.whole.len(),
+                    found.bytes
+                ));
                 lines.extend((exit != Exit::Ok).then(|| format!("next: {AFTER_DAMAGE}")));
                 self.say(out, &found, &lines.join("\n")).map(|_| exit)
             }
@@ -169,8 +171,7 @@ impl Args {
     }
 }
 
-const AFTER_DAMAGE: &str =
-    "`seawall archive verify --json` lists the whole points; `push --repair` mends what the store still has";
+const AFTER_DAMAGE: &str = "`seawall archive verify --json` lists the intact points; `push --repair` restores the blocks that the store still has";
 
 fn summary(Pruned { removed, kept, blocks, bytes, .. }: &Pruned, dry_run: bool) -> String {
     let (remove, keep) = if dry_run { ("would remove", "would keep") } else { ("removed", "kept") };
@@ -201,10 +202,10 @@ fn failure(archive: &Path, store: &Path) -> impl FnOnce(Error) -> Failure {
             Error::Damaged { .. } => (Exit::Damage, AFTER_DAMAGE),
             Error::Place { .. } => (Exit::Usage, "`seawall archive --help` has examples"),
             Error::Storage(_) | Error::Io(_) => {
-                (Exit::Io, "check room and permissions, and for S3 the AWS_ variables")
+                (Exit::Io, "check free space and permissions, and for S3 the AWS_ environment variables")
             }
-            Error::Empty => (Exit::Refused, "`seawall archive push` begins an archive"),
-            _ => (Exit::Refused, "`seawall archive list` shows what is there; no point was changed"),
+            Error::Empty => (Exit::Refused, "`seawall archive push` creates an archive"),
+            _ => (Exit::Refused, "`seawall archive list` shows the archive's contents; no point was changed"),
         };
         Failure::new(exit, format!("{}: {error}", archive.display()), next)
     }

@@ -1,6 +1,4 @@
-//! `seawall checkpoint` and `seawall restore`: a copy of a store, and a store from a copy.
-//!
-//! I own their command lines, and what is said of votes. I never write to the directory that is read.
+//! `seawall checkpoint` and `seawall restore`. Neither modifies its source directory.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -12,18 +10,18 @@ use seawall::{Error, Lost, Position, Store};
 
 use crate::exit::{Exit, Failure};
 
-/// Copy a store, also one that runs, and check the copy (writes the copy alone).
+/// Make a verified copy of a store, which may be running (writes only the copy).
 #[derive(clap::Args)]
 pub(crate) struct Checkpoint {
     /// The store's directory, or that of one member of a mirror.
     dir: PathBuf,
-    /// The directory of the copy; missing or empty, and outside of the store.
+    /// Directory for the copy, outside the store; must be empty or not exist.
     to: PathBuf,
     #[command(flatten)]
     output: Output,
 }
 
-/// Make a node's store from a checkpoint or another copy (writes the new store alone).
+/// Create a node's store from a checkpoint or another copy (writes only the new store).
 #[derive(clap::Args)]
 pub(crate) struct Restore {
     /// The directory of the copy.
@@ -36,19 +34,20 @@ pub(crate) struct Restore {
 
 #[derive(clap::Args)]
 struct Output {
-    /// No progress on a terminal.
+    /// Do not show progress.
     #[arg(long)]
     quiet: bool,
-    /// One JSON object instead of text.
+    /// Print one JSON object instead of text.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(clap::Args)]
 pub(super) struct Target {
-    /// The directory of the new store; missing or empty.
+    /// Directory for the new store; must be empty or not exist.
     pub to: PathBuf,
-    /// The exact state, and no replacement. Unsafe in a cluster that has gone on since: the node forgets what it promised.
+    /// Restore the exact state, including votes, instead of creating a replacement. Unsafe if the cluster has run since the
+    /// backup: the node forgets its later votes and acknowledged entries.
     #[arg(long)]
     keep_votes: bool,
 }
@@ -87,11 +86,11 @@ fn copy(
     written(out, to, position, purpose, output.json)
 }
 
-/// The backup of a store, a checkpoint or a member of a mirror. Warns if it may lack acknowledged writes.
+/// Opens a store, checkpoint or mirror member as a backup source. Warns if it may lack acknowledged writes.
 pub(super) fn source(dir: &Path) -> Result<Backup, Failure> {
     let backup = Backup::of_member(dir).map_err(|e| failure(dir, e))?;
     if let Some(caveat) = backup.caveat() {
-        // A closed standard error is no reason to go without a backup.
+        // Do not fail the backup because standard error is closed.
         drop(writeln!(std::io::stderr(), "warning: {}: {caveat}", path(dir)));
     }
     Ok(backup)
@@ -111,7 +110,7 @@ pub(super) fn failure(dir: &Path, error: Error) -> Failure {
 
 pub(super) const OUTSIDE: &str = "nothing was changed; run it again with another target";
 
-/// Says what a new directory is, and what it has lost.
+/// Reports what kind of directory was written, and any data that it lacks.
 pub(super) fn written(
     out: &mut impl Write,
     to: &Path,
@@ -129,12 +128,14 @@ pub(super) fn written(
         return Ok(Exit::Ok);
     }
     let meaning = match purpose {
-        Purpose::Checkpoint => "a checkpoint: look into it, or make a store of it with `seawall restore`",
+        Purpose::Checkpoint => {
+            "a checkpoint: you can inspect it, or create a store from it with `seawall restore`"
+        }
         Purpose::Replacement => {
-            "a replacement: it holds what was committed, and votes once it has caught up with the other nodes"
+            "a replacement: it holds the committed entries, and votes once it has caught up with its peers"
         }
         Purpose::Original => {
-            "the exact state, with its votes: start it only if nobody relies on what the node promised later"
+            "the exact state, with its votes: start it only if no peer relies on the node's later votes or acknowledgements"
         }
     };
     writeln!(out, "wrote {} as of position {position}\n{meaning}", path(to))?;
@@ -166,7 +167,7 @@ pub(super) fn written(
     Ok(Exit::Ok)
 }
 
-/// A bar on a terminal, which goes when this is dropped.
+/// A progress callback that draws a bar on a terminal and clears it when dropped.
 pub(super) fn progress(quiet: bool) -> impl Fn(u64, u64) + Send + Sync + 'static {
     let bar = if quiet { ProgressBar::hidden() } else { ProgressBar::no_length() };
     let style =

@@ -1,7 +1,4 @@
-//! `seawall create`: makes a new store.
-//!
-//! I own the command line of creation. The library refuses a directory that holds anything; I add
-//! nothing to that rule.
+//! `seawall create`: creates an empty store.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -16,30 +13,30 @@ use crate::print::{base16, json};
 /// Create a new, empty store (writes).
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The directory of the new store; missing or empty.
+    /// Directory for the new store; must be empty or not exist.
     dir: PathBuf,
-    /// The cluster that the store belongs to.
+    /// Cluster ID.
     #[arg(long)]
     cluster: u64,
-    /// The node within the cluster that the store belongs to.
+    /// Node ID within the cluster.
     #[arg(long)]
     node: u64,
-    /// The size of a segment file, in bytes or with a unit such as K, M or G [default: 64M].
+    /// Size of a segment file, in bytes or with a unit such as K, M or G [default: 64M].
     #[arg(long, value_name = "SIZE", value_parser = values::bytes::<u64>)]
     segment_bytes: Option<u64>,
-    /// The size that segments begin with; with that of --segment-bytes none grows [default: 256K].
+    /// Size of the first segments; later ones grow up to --segment-bytes [default: 256K].
     #[arg(long, value_name = "SIZE", value_parser = values::bytes::<u64>)]
     first_segment_bytes: Option<u64>,
-    /// The alignment unit, 512 or 4K [default: 4K].
+    /// Write alignment, 512 or 4K [default: 4K].
     #[arg(long, value_name = "SIZE", value_parser = values::bytes::<u32>)]
     unit: Option<u32>,
-    /// This node had a store, which is lost: each group votes only after it has caught up with the other nodes.
+    /// Replace a node's lost store: each group must catch up with its peers before it votes again.
     #[arg(long)]
     replacement: bool,
-    /// Use no format feature that this release lacks, so that the node can be rolled back to it (7ededbd).
+    /// Use only format features that this release can read, so that the node can be rolled back to it (7ededbd).
     #[arg(long, value_name = "RELEASE", value_parser = release)]
     readable_by: Option<Release>,
-    /// One JSON object instead of text.
+    /// Print one JSON object instead of text.
     #[arg(long)]
     json: bool,
 }
@@ -53,14 +50,13 @@ fn release(text: &str) -> Result<Release, String> {
 }
 
 impl Args {
-    /// Creates the store and names it.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         let mut options = CreateOptions::new(self.cluster, self.node);
         options.segment_bytes = self.segment_bytes.unwrap_or(options.segment_bytes);
         options.first_segment_bytes = self.first_segment_bytes.unwrap_or(options.first_segment_bytes);
         options.unit = self.unit.unwrap_or(options.unit);
         options.replacement = self.replacement;
-        let busy = crashcheck_console::busy("preparing segments");
+        let busy = crashcheck_console::busy("preallocating segments");
         let builder = self.readable_by.into_iter().fold(Engine::builder(), seawall::Builder::readable_by);
         let identity = builder.create(&self.dir, &options).map_err(|e| Failure::store(&self.dir, e))?;
         drop(busy);
@@ -78,9 +74,9 @@ impl Args {
             base16(&identity.store)
         )?;
         let meaning = if self.replacement {
-            "a replacement: no group votes or takes entries until it has caught up with the other nodes"
+            "a replacement: no group votes or accepts entries until it has caught up with its peers"
         } else {
-            "a new node, which has promised nothing; if it had a store before, remove this one and add --replacement"
+            "this store is for a new node; if the node had a store before, remove this one and add --replacement"
         };
         writeln!(out, "{meaning}")?;
         Ok(Exit::Ok)

@@ -1,7 +1,6 @@
-//! `seawall doctor`: whether a place is fit for a store.
+//! `seawall doctor`: checks whether a directory is suitable for a store.
 //!
-//! I own the judgements: each names its threshold and where that comes from. What Linux says of the place is
-//! [`place`]'s, what writes and syncs take is [`trial`]'s. I leave nothing behind.
+//! [`place`] describes the mount and its disks, [`trial`] times test writes, and this module evaluates both.
 
 mod place;
 mod trial;
@@ -19,12 +18,12 @@ use crate::print::json;
 use place::{Disks, Place};
 use trial::{Latency, Lock, Trial};
 
-/// Find out whether a place is fit for a store: writes up to 17 MiB there, syncs them and gives them back.
+/// Check whether a directory is suitable for a store (writes up to 17 MiB of temporary files).
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The directory of a store, or where one is to be made.
+    /// An existing or planned store directory.
     dir: PathBuf,
-    /// One JSON object instead of text.
+    /// Print one JSON object instead of text.
     #[arg(long)]
     json: bool,
 }
@@ -34,9 +33,9 @@ pub(crate) struct Args {
 #[serde(rename_all = "lowercase")]
 enum Level {
     Ok,
-    /// Worth knowing; a store keeps its promises.
+    /// Worth knowing, but the store's guarantees hold.
     Note,
-    /// A store cannot keep its promises here.
+    /// The store's guarantees do not hold here.
     Unfit,
 }
 
@@ -56,10 +55,9 @@ struct View<'a> {
 }
 
 impl Args {
-    /// Prints what was found. A place that is not fit makes the exit code.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         let failed = |e: std::io::Error| {
-            let next = "name a directory that can be written to, or one that can be made in such a directory";
+            let next = "choose a writable directory, or a new one inside a writable directory";
             Failure::new(Exit::Io, format!("{}: {e}", self.dir.display()), next)
         };
         let dir = nearest(&self.dir);
@@ -79,7 +77,7 @@ impl Args {
     }
 }
 
-/// The directory, or the nearest above it that is there.
+/// `dir` or its nearest existing ancestor.
 fn nearest(dir: &Path) -> &Path {
     dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."))
 }
@@ -92,6 +90,8 @@ impl View<'_> {
                 Level::Note => "note",
                 Level::Unfit => "UNFIT",
             };
+            // `of` is also a JSON value, which must stay as released.
+            let of = of.replace("time of a sync", "sync latency").replace("ways to write", "write modes");
             writeln!(out, "{level:5}  {of}: {}", word(what))?;
         }
         Ok(writeln!(out, "{}", if self.fit { "fit for a store" } else { "NOT FIT for a store" })?)
@@ -111,52 +111,54 @@ fn judge(place: &Place, trial: &Trial) -> Vec<Finding> {
     judged.into_iter().map(|(of, (level, what))| Finding { level, of, what }).collect()
 }
 
-/// Options that turn a sync's flush off are those of ext4(5), xfs(5), btrfs(5) and the kernel's overlayfs.rst.
+/// The options that disable flushes come from ext4(5), xfs(5), btrfs(5) and the kernel's overlayfs.rst.
 fn file_system(place: &Place) -> (Level, String) {
     let Place { file_system, options, .. } = place;
     let is_on = |option: &&str| options.split(',').any(|one| one == *option);
     let unsafe_option = ["nobarrier", "barrier=0", "volatile", "fsync=volatile"].into_iter().find(is_on);
-    let here = format!("{file_system} on {}", place.device.as_deref().unwrap_or("no disk of this machine"));
+    let here = format!("{file_system} on {}", place.device.as_deref().unwrap_or("no local disk"));
     match (file_system.as_str(), unsafe_option) {
         ("tmpfs" | "ramfs", _) => {
             (Level::Unfit, format!("{file_system}: files are in memory, and a restart loses them"))
         }
         (_, Some(option)) => (
             Level::Unfit,
-            format!("{here} is mounted with {option}: a sync does not reach the disk; mount it without"),
+            format!(
+                "{here} is mounted with {option}: syncs do not reach the disk; remount it without that option"
+            ),
         ),
         ("btrfs" | "zfs", _) => {
-            (Level::Note, format!("{here} copies on write: votes may find no space when the disk is full"))
+            (Level::Note, format!("{here} is copy-on-write: votes may fail when the disk is full"))
         }
         _ if place.is_remote() => {
-            (Level::Note, format!("{file_system}: a sync is as durable as its server makes it"))
+            (Level::Note, format!("{file_system}: durability depends on the file server"))
         }
         _ if file_system.starts_with("fuse") || file_system == "virtiofs" => {
-            (Level::Note, format!("{file_system}: a sync is as durable as its user-space driver makes it"))
+            (Level::Note, format!("{file_system}: durability depends on the user-space driver"))
         }
         _ => (Level::Ok, here),
     }
 }
 
-/// Whether what was synced arrived. Other programs' writes can hide a lie, and can make nobody a liar.
+/// Checks that synced data reached a disk. Other programs' writes can hide a problem but cannot cause a false alarm.
 fn reached(place: &Place, wrote: &Disks, syncs: u64) -> (Level, String) {
     let bytes = syncs * trial::PAGE as u64;
-    let below = place.device.as_deref().unwrap_or("any disk of this machine");
+    let below = place.device.as_deref().unwrap_or("any local disk");
     if wrote.bytes < bytes {
         let level = if place.is_remote() { Level::Note } else { Level::Unfit };
         let what = format!(
-            "{syncs} syncs of {bytes} bytes returned, and {} bytes were written to {below}: they are in memory, or on \
-            another machine that has to answer for them",
+            "{syncs} syncs of {bytes} bytes succeeded, but only {} bytes were written to {below}: the data is in memory, or \
+            its durability depends on another machine",
             wrote.bytes
         );
         return (level, what);
     }
     match wrote.flushes {
-        // One flush answers for one of syncs that follow one another; half as many leaves room for a miscount.
+        // Each sequential sync needs its own flush. Requiring only half allows for miscounting.
         Some(flushes) if place.device.is_some() && place.has_write_cache && flushes < syncs / 2 => (
             Level::Unfit,
             format!(
-                "{below} has a write cache, and {syncs} syncs flushed it {flushes} times: a power loss empties it"
+                "{below} has a write cache, but {syncs} syncs flushed it only {flushes} times: a power failure can lose data"
             ),
         ),
         Some(flushes) => {
@@ -164,31 +166,33 @@ fn reached(place: &Place, wrote: &Disks, syncs: u64) -> (Level, String) {
         }
         None => (
             Level::Ok,
-            format!("{syncs} syncs: {} bytes reached {below}; the kernel counts no flushes", wrote.bytes),
+            format!(
+                "{syncs} syncs: {} bytes reached {below}; this kernel does not count flushes",
+                wrote.bytes
+            ),
         ),
     }
 }
 
-/// 10 ms for the slowest of a hundred is what etcd's guide to hardware asks of a disk.
+/// The limit of 10 ms at the 99th percentile follows etcd's hardware guidance.
 fn time(place: &Place, syncs: &Latency) -> (Level, String) {
-    /// Half a turn at 15,000 per minute, the fastest that disks were made.
+    /// Half a rotation at 15,000 rpm, the speed of the fastest hard disks.
     const HALF_A_TURN: Duration = Duration::from_millis(2);
     const SLOW: Duration = Duration::from_millis(10);
     if syncs.p99 > SLOW {
-        return (Level::Note, format!("{syncs}: elections need timeouts well above that"));
+        return (Level::Note, format!("{syncs}: set election timeouts well above this"));
     }
     if place.rotates && syncs.median < HALF_A_TURN {
-        let why =
-            "the disk is said to rotate, and cannot be so fast; ask who provides it what a power loss leaves";
+        let why = "too fast for a disk that is reported as rotational; ask its provider whether synced data survives a power failure";
         return (Level::Note, format!("{syncs}: {why}"));
     }
     (Level::Ok, syncs.to_string())
 }
 
 fn ways(trial: &Trial) -> String {
-    let direct = trial.direct.as_ref().map_or("not possible here".to_owned(), ToString::to_string);
+    let direct = trial.direct.as_ref().map_or("not supported".to_owned(), ToString::to_string);
     format!(
-        "units of 512 bytes {}; direct and synchronous {direct}; beside another writer {}",
+        "512-byte writes: {}; direct I/O: {direct}; with a competing writer: {}",
         trial.sectors, trial.crowded
     )
 }
@@ -196,9 +200,9 @@ fn ways(trial: &Trial) -> String {
 /// A store is locked by flock(2), so that two processes never write to it.
 fn lock(lock: &Lock) -> (Level, String) {
     match lock {
-        Lock::Works => (Level::Ok, "a second process is kept out".into()),
-        Lock::Shared => (Level::Unfit, "two can hold it at once: nothing keeps a second process out".into()),
-        Lock::Refused(why) => (Level::Unfit, format!("it cannot be taken: {why}")),
+        Lock::Works => (Level::Ok, "flock excludes a second process".into()),
+        Lock::Shared => (Level::Unfit, "flock does not exclude a second process".into()),
+        Lock::Refused(why) => (Level::Unfit, format!("flock failed: {why}")),
     }
 }
 
@@ -208,14 +212,14 @@ fn space(free: u64) -> (Level, String) {
     (level, format!("{} MiB are free; a new store takes {} MiB", free >> 20, needed.div_ceil(1 << 20)))
 }
 
-/// Since 4.13 each open file hears of a write-back that failed (errseq_t; lwn.net/Articles/724307).
+/// Since Linux 4.13, a write-back error is reported to every open file (`errseq_t`; lwn.net/Articles/724307).
 fn kernel(release: &str) -> (Level, String) {
     let mut numbers =
         release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse::<u32>().ok());
     match (numbers.next(), numbers.next()) {
         (Some(major), Some(minor)) if (major, minor) < (4, 13) => {
-            (Level::Unfit, format!("{release} can forget a write that failed; 4.13 and newer tell"))
+            (Level::Unfit, format!("{release} can lose write errors; use Linux 4.13 or newer"))
         }
-        _ => (Level::Ok, format!("{release} tells of writes that failed")),
+        _ => (Level::Ok, format!("{release} reports write errors")),
     }
 }

@@ -1,7 +1,4 @@
-//! `seawall dump`: every record of the stream, in stream order.
-//!
-//! I own the shape of a dumped record. I look and never write, and I show a damaged record as
-//! damaged instead of leaving it out.
+//! `seawall dump`: prints every record in log order. Damaged records are marked, not omitted.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -9,19 +6,19 @@ use std::path::PathBuf;
 use seawall::{DumpRecord, Proof};
 use serde::Serialize;
 
-use super::look;
+use super::open_read_only;
 use crate::exit::{Exit, Failure};
 use crate::print::{Data, json};
 
-/// Print every record in stream order (writes nothing).
+/// Print every record in log order (read-only).
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The store's directory.
     dir: PathBuf,
-    /// Only the records of this group.
+    /// Print only this group's records.
     #[arg(long)]
     group: Option<u64>,
-    /// One JSON object a line: bytes are `data` if they are UTF-8 and `data_hex` if not.
+    /// Print one JSON object per line; payloads are in `data` if they are UTF-8, otherwise in `data_hex`.
     #[arg(long)]
     json: bool,
 }
@@ -35,9 +32,8 @@ struct View<'a> {
 }
 
 impl Args {
-    /// Prints the records.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        let (store, _) = look(&self.dir)?;
+        let (store, _) = open_read_only(&self.dir)?;
         let mut exit = Exit::Ok;
         for record in store.records().map_err(|e| Failure::store(&self.dir, e))? {
             let record = record.map_err(|e| Failure::store(&self.dir, e))?;

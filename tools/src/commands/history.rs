@@ -1,7 +1,4 @@
-//! `seawall history`: what was done to stored bytes, and the memberships that groups had.
-//!
-//! I own the shape of what is printed. I look and never write, and I work on a store whose log refuses to
-//! open.
+//! `seawall history`: prints the audit log and the groups' memberships. It works even if the store cannot be opened.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -13,15 +10,15 @@ use serde::Serialize;
 use crate::exit::{Exit, Failure};
 use crate::print::{Data, json};
 
-/// Print the evidence and the memberships, also of a store that refuses to open (writes nothing).
+/// Print the audit log and membership history, even if the store cannot be opened (read-only).
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The store's directory.
     dir: PathBuf,
-    /// Only the memberships of this group.
+    /// Print only this group's memberships.
     #[arg(long)]
     group: Option<u64>,
-    /// One JSON object a line: bytes are `data` if they are UTF-8 and `data_hex` if not.
+    /// Print one JSON object per line; payloads are in `data` if they are UTF-8, otherwise in `data_hex`.
     #[arg(long)]
     json: bool,
 }
@@ -58,7 +55,7 @@ impl View<'_> {
                 }
                 writeln!(out)
             }
-            Self::EvidenceGone { fault } => writeln!(out, "evidence is damaged: {fault}"),
+            Self::EvidenceGone { fault } => writeln!(out, "the audit log is damaged: {fault}"),
             Self::Membership { membership: Membership { source, group, id, state, .. }, data } => {
                 let source = format!("{source:?}").to_lowercase();
                 let state = format!("{state:?}").to_lowercase();
@@ -69,7 +66,7 @@ impl View<'_> {
 }
 
 impl Args {
-    /// Prints the evidence, oldest first, then the memberships.
+    /// Prints the audit log, oldest event first, then the memberships.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         let failed = |e| Failure::store(&self.dir, e);
         let evidence = Store::evidence(&self.dir).map_err(failed)?;

@@ -1,24 +1,22 @@
-//! `seawall metrics`: how a store that runs stands, for Prometheus.
-//!
-//! I own the command line. Names and text are the monitor's.
+//! `seawall metrics`: prints a running store's metrics in the Prometheus text format.
 
 use std::io::Write;
 use std::path::PathBuf;
 
-use super::ask;
+use super::query_monitor;
 use crate::exit::{Exit, Failure};
 
-/// Print the metrics of a store that runs, as text for Prometheus (writes nothing).
+/// Print a running store's metrics in the Prometheus text format (read-only).
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The store's directory; its host must have started a monitor.
+    /// The store's directory; the application must have started a monitor.
     dir: PathBuf,
 }
 
 impl Args {
-    /// Prints one reading. Damage is in the numbers and not in the exit code: a collector must go on.
+    /// Damage shows in the metrics but not in the exit code, so that a collector keeps running.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        ask(&self.dir)?.write_prometheus(out)?;
+        query_monitor(&self.dir)?.write_prometheus(out)?;
         Ok(Exit::Ok)
     }
 }

@@ -1,22 +1,19 @@
-//! `seawall read`: the entries of one group, their bytes and nothing else.
-//!
-//! I own the separators: a newline after each entry, which gives back a text file that `append`
-//! took line by line. I look and never write.
+//! `seawall read`: prints a group's payloads, one per line, as the inverse of `seawall append`.
 
 use std::io::Write;
 use std::path::PathBuf;
 
 use seawall::{GroupId, Index};
 
-use super::{READ_BYTES, group_of, look};
+use super::{READ_BYTES, group_of, open_read_only};
 use crate::exit::{Exit, Failure};
 
-/// Print the bytes of a group's entries, each followed by a newline (writes nothing).
+/// Print the payloads of a group's entries, one per line (read-only).
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The store's directory.
     dir: PathBuf,
-    /// The group.
+    /// Group ID.
     #[arg(long, default_value_t = 1)]
     group: u64,
     /// The first index to print [default: the group's first].
@@ -25,18 +22,17 @@ pub(crate) struct Args {
     /// The last index to print [default: the group's last].
     #[arg(long)]
     to: Option<u64>,
-    /// No newline after the last entry: gives back a text whose last line had none.
+    /// Omit the newline after the last entry.
     #[arg(long)]
     no_final_newline: bool,
-    /// No newlines at all: gives back what `append --whole-file` took.
+    /// Omit all newlines, to reproduce the input of `append --whole-file`.
     #[arg(long, conflicts_with = "no_final_newline")]
     raw: bool,
 }
 
 impl Args {
-    /// Prints the entries.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        let (store, _) = look(&self.dir)?;
+        let (store, _) = open_read_only(&self.dir)?;
         let group = GroupId(self.group);
         let status = group_of(&store, &self.dir, group)?;
         let (first, last) = (status.first.0, status.last.index.0);

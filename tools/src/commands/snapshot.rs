@@ -1,6 +1,4 @@
-//! `seawall snapshot`: the snapshots of a store, and their way in and out.
-//!
-//! I own the command line, and what looks at a snapshot or copies its raw bytes. How one travels is in [`stream`].
+//! `seawall snapshot`: inspects, reads and writes snapshots. Export and import are in [`stream`].
 
 mod stream;
 
@@ -16,11 +14,11 @@ use seawall::vfs::os::OsVfs;
 use seawall::{Engine, Error, GroupId, Index, LogId, Options, SnapshotFault, SnapshotOwner, SnapshotReader};
 use serde_json::json;
 
-use super::{group_of, look};
+use super::{group_of, open_read_only};
 use crate::exit::{Exit, Failure};
 use crate::print::{self, Data};
 
-/// List, check, read and write snapshots, and move them between stores.
+/// List, verify, read and write snapshots, and transfer them between stores.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -29,45 +27,45 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// The snapshot of each group (writes nothing).
+    /// List each group's snapshot (read-only).
     List {
         /// The store's directory.
         dir: PathBuf,
-        /// A JSON object a line instead of text.
+        /// Print one JSON object per line instead of text.
         #[arg(long)]
         json: bool,
     },
-    /// The membership and the chunks of a group's snapshot (writes nothing).
+    /// Show the membership and chunks of a group's snapshot (read-only).
     Show(Report),
-    /// Check every chunk of a group's snapshot, and name the damaged ones (writes nothing).
+    /// Verify every chunk of a group's snapshot and report the damaged ones (read-only).
     Verify(Report),
-    /// Print the bytes of a group's snapshot (writes nothing).
+    /// Print the contents of a group's snapshot (read-only).
     Read(Place),
     /// Publish FILE or standard input as a group's snapshot (writes).
     Write(Publish),
-    /// Print a group's snapshot as `import` takes it: the manifest, then compressed chunks (writes nothing).
+    /// Write a group's snapshot to standard output in the format that `import` reads (read-only).
     Export {
         #[command(flatten)]
         place: Place,
-        /// Only the chunks whose hashes are the lines of this file, pipe or `-`, as `import --ask` writes them.
+        /// Export only the chunks listed in this file, pipe or `-`, one hash per line, as written by `import --ask`.
         #[arg(long, value_name = "FILE", value_hint = values::FILE_OR_STDIN)]
         only: Option<PathBuf>,
     },
-    /// Receive what `export` printed, and install it: the log then begins after it (writes).
+    /// Install an exported snapshot; the group's log then starts after it (writes).
     Import {
         #[command(flatten)]
         report: Report,
-        /// What `export` printed [default: `-`, standard input].
+        /// The output of `export` [default: `-`, standard input].
         #[arg(value_hint = values::FILE_OR_STDIN)]
         file: Option<PathBuf>,
         /// Write the hashes of the missing chunks to this file or pipe, for `export --only`.
         #[arg(long, value_name = "FILE")]
         ask: Option<PathBuf>,
-        /// Receive at most this many bytes a second, such as 50M.
+        /// Limit the transfer to this many bytes per second, such as 50M.
         #[arg(long, value_name = "SIZE", value_parser = values::bytes::<NonZeroU64>)]
         rate: Option<NonZeroU64>,
     },
-    /// Give up an import that broke off, and free its space (writes).
+    /// Cancel an interrupted import and free its space (writes).
     Cancel(Place),
 }
 
@@ -75,10 +73,10 @@ enum Command {
 struct Place {
     /// The store's directory.
     dir: PathBuf,
-    /// The group.
+    /// Group ID.
     #[arg(long, default_value_t = 1)]
     group: u64,
-    /// No progress on a terminal.
+    /// Do not show progress.
     #[arg(long)]
     quiet: bool,
 }
@@ -87,7 +85,7 @@ struct Place {
 struct Report {
     #[command(flatten)]
     place: Place,
-    /// One JSON object instead of text.
+    /// Print one JSON object instead of text.
     #[arg(long)]
     json: bool,
 }
@@ -96,22 +94,21 @@ struct Report {
 struct Publish {
     #[command(flatten)]
     report: Report,
-    /// The bytes [default: `-`, standard input].
+    /// Input file [default: `-`, standard input].
     #[arg(value_hint = values::FILE_OR_STDIN)]
     file: Option<PathBuf>,
-    /// The last entry that the snapshot covers [default: the group's last].
+    /// Index of the last entry that the snapshot covers [default: the group's last].
     #[arg(long)]
     index: Option<u64>,
-    /// The membership at that entry [default: that of the present snapshot].
+    /// Membership at that entry [default: that of the current snapshot].
     #[arg(long)]
     membership: Option<String>,
-    /// The level of zstd; 0 for no compression.
+    /// zstd compression level; 0 disables compression.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(0..=22))]
     level: i32,
 }
 
 impl Args {
-    /// Does what the subcommand says.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         match &self.command {
             Command::List { dir, json } => return list(dir, *json, out),
@@ -125,7 +122,7 @@ impl Args {
             }
             Command::Cancel(place) => place.change(Options::default(), |engine| {
                 engine.snapshot_receiver(place.group()).cancel();
-                place.said(engine.group(place.group())).map(drop)
+                place.context(engine.group(place.group())).map(drop)
             })?,
         }
         Ok(Exit::Ok)
@@ -133,14 +130,14 @@ impl Args {
 }
 
 fn list(dir: &Path, as_json: bool, out: &mut impl Write) -> Result<Exit, Failure> {
-    let ((store, _), mut exit) = (look(dir)?, Exit::Ok);
+    let ((store, _), mut exit) = (open_read_only(dir)?, Exit::Ok);
     for group in store.groups() {
         let Some(pointer) = store.group(group).map_err(|e| Failure::store(dir, e))?.snapshot else {
             continue;
         };
         let mut view = json!({ "group": group.0, "snapshot": pointer });
         let text = match (pointer.owner == SnapshotOwner::Owned).then(|| store.snapshot_reader(group)) {
-            None => "kept by the host".to_owned(),
+            None => "stored by the application".to_owned(),
             Some(Ok(reader)) => {
                 (view["bytes"], view["chunks"]) = (reader.len().into(), reader.chunks().len().into());
                 format!("{} bytes in {} chunks", reader.len(), reader.chunks().len())
@@ -210,26 +207,26 @@ impl Publish {
         let (group, mut input) = (place.group(), Input::open(self.file.as_deref())?);
         let options = Options { zstd_level: (self.level > 0).then_some(self.level), ..Options::default() };
         let (id, bytes) = place.change(options, |engine| {
-            let index = self.index.map_or(place.said(engine.group(group))?.last.index, Index);
+            let index = self.index.map_or(place.context(engine.group(group))?.last.index, Index);
             if index == Index(0) {
                 return Err(Failure::usage(
-                    "a snapshot covers one entry at least",
+                    "a snapshot must cover at least one entry",
                     "`seawall append` adds one",
                 ));
             }
-            let id = LogId { index, term: place.said(engine.term(group, index))? };
+            let id = LogId { index, term: place.context(engine.term(group, index))? };
             let membership = match (&self.membership, engine.snapshot_reader(group)) {
                 (Some(text), _) => text.clone().into_bytes(),
                 (None, Err(Error::NoSnapshot { .. })) => Vec::new(),
-                (None, present) => place.said(present)?.membership().to_vec(),
+                (None, present) => place.context(present)?.membership().to_vec(),
             };
             let (mut writer, bar) =
-                (place.said(engine.snapshot_writer(group, id, &membership))?, place.bar(input.len));
+                (place.context(engine.snapshot_writer(group, id, &membership))?, place.bar(input.len));
             match writer.read_from(bar.wrap_read(&mut input.bytes)) {
                 Err(e) if writer.flush().is_ok() => return Err(Failure::input(&input.name, &e)),
                 written => written.map_err(|e| place.failed("writing", e))?,
             };
-            place.said(writer.publish()).map(|_| (id, bar.position()))
+            place.context(writer.publish()).map(|_| (id, bar.position()))
         })?;
         if *json {
             return Ok(print::json(out, &json!({ "id": id, "bytes": bytes }))?);
@@ -257,14 +254,15 @@ impl Place {
     }
 
     fn reader(&self) -> Result<SnapshotReader<OsVfs>, Failure> {
-        let (store, _) = look(&self.dir)?;
+        let (store, _) = open_read_only(&self.dir)?;
         group_of(&store, &self.dir, self.group())?;
-        self.said(store.snapshot_reader(self.group()))
+        self.context(store.snapshot_reader(self.group()))
     }
 
-    /// A node that runs removes the files of a snapshot when it has a newer one. That is no damage.
+    /// A running node deletes a snapshot's files when it publishes a newer one. Do not report that as damage.
     fn check_unreplaced(&self, id: LogId) -> Result<(), Failure> {
-        let what = format!("{}: snapshot {id} was replaced meanwhile", self.dir.display());
+        let what =
+            format!("{}: snapshot {id} was replaced by a newer one during the read", self.dir.display());
         if self.reader()?.id() == id {
             Ok(())
         } else {
@@ -278,20 +276,20 @@ impl Place {
         options: Options,
         change: impl FnOnce(&Engine) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let (engine, report) = self.said(Engine::open(&self.dir, options))?;
-        // No reason to stop: a snapshot may be the cure.
+        let (engine, report) = self.context(Engine::open(&self.dir, options))?;
+        // Continue anyway: a snapshot may be what repairs the store.
         if report.is_alarm() {
             eprintln!("seawall: recovery reports: {}", word(&report.to_string()));
         }
-        let (changed, closed) = (change(&engine), self.said(engine.close()));
+        let (changed, closed) = (change(&engine), self.context(engine.close()));
         changed.and_then(|value| closed.map(|()| value))
     }
 
-    fn said<T>(&self, result: seawall::Result<T>) -> Result<T, Failure> {
+    fn context<T>(&self, result: seawall::Result<T>) -> Result<T, Failure> {
         result.map_err(|e| Failure::store(&self.dir, e))
     }
 
-    /// An error of a snapshot's reader or writer.
+    /// Converts an I/O error from a snapshot reader or writer.
     fn failed(&self, doing: &'static str, error: io::Error) -> Failure {
         let error = match error.downcast::<SnapshotFault>() {
             Ok(fault) => fault.into(),
@@ -301,7 +299,7 @@ impl Place {
         Failure::store(&self.dir, error)
     }
 
-    /// Drawn on a terminal alone, and cleared when it is dropped.
+    /// A progress bar, shown only on a terminal and cleared when dropped.
     fn bar(&self, bytes: Option<u64>) -> ProgressBar {
         let (bar, template) = match bytes {
             _ if self.quiet => return ProgressBar::hidden(),

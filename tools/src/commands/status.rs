@@ -1,6 +1,4 @@
-//! `seawall status`: who the store belongs to, what each group holds, what an open would report.
-//!
-//! I own the shape of the answer. I look and never write.
+//! `seawall status`: prints a store's identity, its groups and any damage that recovery would report.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -9,16 +7,16 @@ use crashcheck_console::escape::word;
 use seawall::{Feature, GroupStatus, Identity, RecoveryReport};
 use serde::Serialize;
 
-use super::look;
+use super::open_read_only;
 use crate::exit::{Exit, Failure};
 use crate::print::{GroupView, base16, json};
 
-/// Show the store's identity, its groups and what recovery would report (writes nothing).
+/// Show the store's identity, its groups and what recovery would report (read-only).
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The store's directory.
     dir: PathBuf,
-    /// One JSON object instead of text.
+    /// Print one JSON object instead of text.
     #[arg(long)]
     json: bool,
 }
@@ -34,9 +32,9 @@ struct View<'a> {
 }
 
 impl Args {
-    /// Prints the status. Damage that recovery would report makes the exit code.
+    /// Exits with [`Exit::Damage`] if recovery would report damage.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        let (store, report) = look(&self.dir)?;
+        let (store, report) = open_read_only(&self.dir)?;
         let mut groups: Vec<(_, GroupStatus)> = Vec::new();
         for group in store.groups() {
             groups.push((group, store.group(group).map_err(|e| Failure::store(&self.dir, e))?));
@@ -85,7 +83,7 @@ impl View<'_> {
             writeln!(out, "DAMAGED; recovery would report:")?;
             let report = serde_json::to_string_pretty(self.report).map_err(io::Error::from)?;
             report.lines().try_for_each(|line| writeln!(out, "{}", word(line)))?;
-            writeln!(out, "next: `seawall verify` names the damaged bytes")?;
+            writeln!(out, "next: `seawall verify` lists the damaged byte ranges")?;
         }
         Ok(())
     }

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use crashcheck_console::escape::{path, word};
 use seawall::{Engine, Feature, Options};
 
-use super::look;
+use super::open_read_only;
 use crate::exit::{Exit, Failure};
 use crate::print::json;
 
-/// Upgrade a store of an older release, as opening it would (writes).
+/// Upgrade a store from an older release, as opening it would (writes).
 ///
 /// Only stores of release 948f855 need it. The log and the snapshots stay where they are, so it takes no longer than an
 /// open and works on a full disk. Afterwards, older releases refuse the store as too new.
@@ -21,7 +21,7 @@ pub(crate) struct Args {
     /// Report what would be done, and write nothing.
     #[arg(long)]
     dry_run: bool,
-    /// One JSON object instead of text.
+    /// Print one JSON object instead of text.
     #[arg(long)]
     json: bool,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Args {
 impl Args {
     /// Upgrades the store if it needs that. Corruption that recovery reports sets the exit code.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        let (store, mut report) = look(&self.dir)?;
+        let (store, mut report) = open_read_only(&self.dir)?;
         let needed = store.needs_upgrade();
         let upgraded = needed && !self.dry_run;
         if upgraded {
@@ -46,7 +46,7 @@ impl Args {
             self.text(out, needed)?;
             if alarm {
                 writeln!(out, "recovery reports: {}", word(&report.to_string()))?;
-                writeln!(out, "next: `seawall verify` names the damaged bytes")?;
+                writeln!(out, "next: `seawall verify` lists the damaged byte ranges")?;
             }
         }
         Ok(if alarm { Exit::Damage } else { Exit::Ok })

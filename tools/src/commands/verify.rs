@@ -1,6 +1,4 @@
-//! `seawall verify`: reads every byte of the store and names the damaged ranges.
-//!
-//! I own the shape of the answer. I look and never write; mending is not done here.
+//! `seawall verify`: checks every byte of a store and reports the damaged ranges. It repairs nothing.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -9,16 +7,16 @@ use crashcheck_console::escape::word;
 use seawall::{RecoveryReport, VerifyReport};
 use serde::Serialize;
 
-use super::look;
+use super::open_read_only;
 use crate::exit::{Exit, Failure};
 use crate::print::json;
 
-/// Read and check every byte, and name what is damaged (writes nothing).
+/// Verify every byte and report the damaged ranges (read-only).
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The store's directory.
     dir: PathBuf,
-    /// One JSON object instead of text.
+    /// Print one JSON object instead of text.
     #[arg(long)]
     json: bool,
 }
@@ -32,9 +30,8 @@ struct View<'a> {
 }
 
 impl Args {
-    /// Prints what was read and every damaged range.
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        let (store, report) = look(&self.dir)?;
+        let (store, report) = open_read_only(&self.dir)?;
         let progress = crashcheck_console::busy("reading every byte");
         let found = store.verify();
         progress.finish_and_clear();
@@ -70,7 +67,10 @@ fn text(out: &mut impl Write, found: &VerifyReport, ok: bool) -> Result<(), Fail
         found.damage.len()
     )?;
     if !ok {
-        writeln!(out, "next: keep a copy of the directory; `seawall status` says what an open would report")?;
+        writeln!(
+            out,
+            "next: keep a copy of the directory; `seawall status` shows what recovery would report"
+        )?;
     }
     Ok(())
 }

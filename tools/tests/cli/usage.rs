@@ -1,4 +1,4 @@
-//! The command line itself: usage, help, and readers that go away.
+//! Usage errors, help, escaping and broken pipes.
 
 use std::io::Read;
 
@@ -11,7 +11,7 @@ fn usage_errors_have_their_own_code() {
     }
 }
 
-/// A name may hold what a terminal would obey, and so may what a store holds.
+/// File names and stored entries may contain terminal control sequences.
 #[test]
 fn nothing_that_a_terminal_obeys_comes_through() {
     let harmless = |text: &str| {
@@ -40,7 +40,7 @@ fn nothing_that_a_terminal_obeys_comes_through() {
 #[test]
 fn help_names_the_exit_codes() {
     let help = run(&["--help"], b"").expect_code(0).out();
-    for line in ["0  done", "1  the store is damaged", "2  ", "3  not a store", "4  "] {
+    for line in ["0  success", "1  the store or archive is damaged", "2  ", "3  refused", "4  "] {
         assert!(help.contains(line), "{line:?} is missing in\n{help}");
     }
 }

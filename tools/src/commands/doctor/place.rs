@@ -1,7 +1,7 @@
-//! What Linux says of a place: its mount, and the disks below it.
+//! Finds a directory's mount and the disks under it.
 //!
-//! I own the ways to ask: /proc/self/fdinfo and mountinfo (proc(5)), and sysfs (the kernel's
-//! Documentation/block/stat.rst and ABI/stable/sysfs-block). I judge nothing.
+//! The sources are /proc/self/fdinfo and mountinfo (see proc(5)), and sysfs (see the kernel's
+//! Documentation/block/stat.rst and ABI/stable/sysfs-block).
 
 use std::fs::{self, File};
 use std::io;
@@ -11,26 +11,26 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-/// A sector of the kernel's counts, whatever the disk's own are.
+/// The unit of the kernel's counters, regardless of the disk's sector size.
 const SECTOR: u64 = 512;
 
-/// Where a directory lies.
+/// The storage under a directory.
 #[derive(Debug, Serialize)]
 pub(super) struct Place {
-    /// The kind, as mount(8) names it.
+    /// The file system type, as in mount(8).
     pub(super) file_system: String,
-    /// The mount's options and the file system's, with commas between.
+    /// Mount and superblock options, separated by commas.
     pub(super) options: String,
-    /// The disk, if it is one of this machine.
+    /// The block device, if it is local.
     pub(super) device: Option<String>,
-    /// Whether a disk below has a cache that a flush empties.
+    /// Whether an underlying disk has a volatile write cache.
     pub(super) has_write_cache: bool,
-    /// Whether a disk below says that it rotates.
+    /// Whether an underlying disk reports itself as rotational.
     pub(super) rotates: bool,
     /// Bytes that are free for this user.
     pub(super) free: u64,
     pub(super) kernel: String,
-    /// The disks that are written to in the end, as directories of sysfs.
+    /// The sysfs directories of the underlying disks.
     #[serde(skip)]
     disks: Vec<PathBuf>,
 }
@@ -39,7 +39,7 @@ pub(super) struct Place {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Disks {
     pub(super) bytes: u64,
-    /// Flushes of their caches; `None` from a kernel before 5.5, which counts none.
+    /// Cache flushes; `None` before Linux 5.5, which does not count them.
     pub(super) flushes: Option<u64>,
 }
 
@@ -64,13 +64,13 @@ impl Place {
         })
     }
 
-    /// Whether the bytes are another machine's by what the file system is.
+    /// Whether this is a network file system.
     pub(super) fn is_remote(&self) -> bool {
         let remote = ["nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "afs", "coda", "lustre", "gpfs", "beegfs"];
         remote.contains(&self.file_system.as_str())
     }
 
-    /// What was written since the machine started, to the place's disks or else to all.
+    /// Writes since boot to the underlying disks, or to all disks if those are unknown.
     pub(super) fn written(&self) -> Disks {
         let counts = self.disks.iter().map(|disk| {
             let text = read(&disk.join("stat"));
@@ -120,7 +120,7 @@ impl Mount {
         Some(Self { device: device.into(), kind, source, options })
     }
 
-    /// The disk in sysfs. File systems over several disks have a number of their own, and name one of them.
+    /// The disk's sysfs directory. A multi-device file system has an anonymous device number, so its mount source is used.
     fn disk(&self) -> Option<PathBuf> {
         let numbers = match self.device.starts_with("0:") {
             true => {
@@ -130,12 +130,12 @@ impl Mount {
             false => self.device.clone(),
         };
         let found = fs::canonicalize(Path::new("/sys/dev/block").join(numbers)).ok()?;
-        // The counts and the queue are the whole disk's.
+        // Counters and queue settings belong to the whole disk, not the partition.
         if found.join("partition").exists() { found.parent().map(Path::to_path_buf) } else { Some(found) }
     }
 }
 
-/// The disks that a device of device-mapper or md is made of, or itself.
+/// The disks under a device-mapper or md device, or else the device itself.
 fn leaves(device: &Path) -> Vec<PathBuf> {
     let parts = names(&device.join("slaves"));
     if parts.is_empty() {
@@ -145,7 +145,7 @@ fn leaves(device: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// Every disk that is made of no other; a loop device is a file of another disk.
+/// Every disk that is neither a loop device nor stacked on other devices.
 fn all_disks() -> Vec<PathBuf> {
     let is_made_of_another =
         |disk: &PathBuf| disk.join("loop").exists() || !names(&disk.join("slaves")).is_empty();

@@ -1,7 +1,6 @@
-//! What writes and syncs take in a place.
+//! Times writes and syncs on temporary files, which are unnamed where the file system allows it.
 //!
-//! I own the files that are written, which have no name where the file system allows that, and the clock. (D1) Each way
-//! to write gets at most a second and at most [`MOST`] tries. I judge nothing.
+//! Each measurement stops after one second or [`MOST`] writes.
 
 use std::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -17,24 +16,23 @@ use serde::Serialize;
 
 use super::place::{Disks, Place};
 
-/// The larger unit of a store.
+/// The default write alignment of a store.
 pub(super) const PAGE: usize = 4096;
 const SECTOR: usize = 512;
 const MOST: usize = 200;
 const LONGEST: Duration = Duration::from_secs(1);
 
-/// What was measured.
 #[derive(Debug, Serialize)]
 pub(super) struct Trial {
-    /// A write of 4096 bytes and a sync, one after the other.
+    /// Sequential 4096-byte writes, each followed by a sync.
     pub(super) syncs: Latency,
-    /// What the disks counted meanwhile.
+    /// The change in the disks' counters during `syncs`.
     pub(super) wrote: Disks,
-    /// The same with 512 bytes.
+    /// Like `syncs`, with 512-byte writes.
     pub(super) sectors: Latency,
-    /// One call that writes past the page cache and syncs; `None` where that cannot be done.
+    /// Writes with `O_DIRECT` and `O_DSYNC`; `None` if they fail.
     pub(super) direct: Option<Latency>,
-    /// As `syncs`, while a neighbour writes and syncs a megabyte at a time.
+    /// Like `syncs`, while another thread writes and syncs 1 MiB blocks.
     pub(super) crowded: Latency,
     pub(super) lock: Lock,
 }
@@ -46,7 +44,7 @@ pub(super) struct Latency {
     pub(super) p99: Duration,
 }
 
-/// What became of a second lock beside a first.
+/// The result of locking a file twice through different file handles.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Lock {
@@ -58,7 +56,7 @@ pub(super) enum Lock {
 impl fmt::Display for Latency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |time: Duration| time.as_secs_f64() * 1000.0;
-        write!(f, "{:.2} ms, one in a hundred {:.2} ms", ms(self.median), ms(self.p99))
+        write!(f, "median {:.2} ms, p99 {:.2} ms", ms(self.median), ms(self.p99))
     }
 }
 
@@ -86,7 +84,7 @@ impl Trial {
     }
 }
 
-/// As the log's own segments are prepared: a sync of what is overwritten has no names or lengths to write.
+/// Zero-fills a file like a preallocated segment, so that later syncs need no metadata update.
 fn full_of_zeros(dir: &Path) -> io::Result<File> {
     let file = tempfile::tempfile_in(dir)?;
     file.write_all_at(&vec![0; MOST * PAGE], 0)?;
@@ -110,7 +108,7 @@ fn measure(mut write: impl FnMut(usize) -> io::Result<()>) -> io::Result<Latency
     })
 }
 
-/// Another description of a file, whether it has a name or not.
+/// Opens an independent handle to a file, which may be unnamed.
 fn reopened(file: &File, flags: OFlags) -> io::Result<File> {
     let flags = i32::try_from(flags.bits()).expect("flags of open are an int");
     OpenOptions::new()
@@ -122,7 +120,7 @@ fn reopened(file: &File, flags: OFlags) -> io::Result<File> {
 
 fn direct(file: &File) -> io::Result<Latency> {
     let file = reopened(file, OFlags::DIRECT | OFlags::DSYNC)?;
-    // O_DIRECT wants an address as aligned as the place on disk.
+    // O_DIRECT requires an aligned buffer.
     let room = vec![1; 2 * PAGE];
     let bytes = &room[room.as_ptr().align_offset(PAGE)..][..PAGE];
     measure(|n| file.write_all_at(bytes, (n * PAGE) as u64))

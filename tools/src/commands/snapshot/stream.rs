@@ -1,7 +1,7 @@
-//! `seawall snapshot export` and `import`: a transfer through a file or a pipe.
+//! `seawall snapshot export` and `import`: transfers a snapshot through a file or a pipe.
 //!
-//! I own the stream: messages, each after its length in four bytes, little-endian. The first is the manifest, the others are
-//! chunks. The way back, if there is one, is a hash a line. The library checks every message.
+//! The stream is the manifest followed by chunks, each prefixed with its length as a little-endian `u32`. The optional
+//! request channel lists one chunk hash per line. The library validates every message.
 
 use std::fs::{File, Metadata};
 use std::io::{self, BufRead, IsTerminal, Read, Write};
@@ -14,7 +14,7 @@ use seawall::{ChunkRef, Digest, Engine, Error, Options, SnapshotSender};
 use super::{Input, Place, Report};
 use crate::exit::{Exit, Failure};
 
-/// More than any manifest or chunk has.
+/// An upper bound on the size of a manifest or chunk.
 const LONGEST: u32 = 65 << 20;
 
 pub(super) fn raw_bytes(parts: &[ChunkRef]) -> u64 {
@@ -22,11 +22,11 @@ pub(super) fn raw_bytes(parts: &[ChunkRef]) -> u64 {
 }
 
 pub(super) fn export(place: &Place, only: Option<&Path>, out: &mut impl Write) -> Result<(), Failure> {
-    // First of all: the other end of a pipe waits for it.
+    // Open this first: if it is a FIFO, the other process is blocked until then.
     let only = only.map(|path| Input::open(Some(path))).transpose()?;
     if io::stdout().is_terminal() {
         return Err(Failure::usage(
-            "an export is not text",
+            "refusing to write binary data to a terminal",
             "redirect it to a file, or to `seawall snapshot import`",
         ));
     }
@@ -35,22 +35,23 @@ pub(super) fn export(place: &Place, only: Option<&Path>, out: &mut impl Write) -
     let parts = only.map_or_else(|| Ok(sender.chunks().to_vec()), |only| asked(only, sender.chunks()))?;
     let bar = place.bar(Some(raw_bytes(&parts)));
     for part in parts {
-        let chunk = place.said(sender.chunk(part.hash));
+        let chunk = place.context(sender.chunk(part.hash));
         send(out, &chunk.or_else(|failure| place.check_unreplaced(sender.spec().id).and(Err(failure)))?)?;
         bar.inc(part.raw_len.into());
     }
     Ok(())
 }
 
-/// Those of the chunks that the lines name.
+/// Reads a list of hashes and returns the matching chunks.
 fn asked(Input { name, bytes, .. }: Input, all: &[ChunkRef]) -> Result<Vec<ChunkRef>, Failure> {
     let one = |line: io::Result<String>| {
         let hash = Digest::parse(&line.map_err(|e| Failure::input(&name, &e))?);
         let at = hash.and_then(|hash| all.binary_search_by_key(&hash, |part| part.hash).ok());
-        let wrong = || format!("{name}: a line names no chunk of this snapshot");
-        at.map(|at| all[at]).ok_or_else(|| Failure::usage(wrong(), "let `import --ask` write it anew"))
+        let wrong = || format!("{name}: a line is not the hash of a chunk in this snapshot");
+        at.map(|at| all[at])
+            .ok_or_else(|| Failure::usage(wrong(), "create the list again with `import --ask`"))
     };
-    // One byte more than the longest list, so that a longer one ends in a wrong line.
+    // Read one byte past the longest valid list, so that a longer one ends in an invalid line.
     bytes.take(65 * all.len() as u64 + 1).lines().map(one).collect()
 }
 
@@ -71,11 +72,11 @@ pub(super) fn import(
     let inode =
         |path: &Path| path.metadata().ok().filter(Metadata::is_file).map(|found| (found.dev(), found.ino()));
     if ask.and_then(inode).is_some_and(|ask| inode(file.unwrap_or("/dev/stdin".as_ref())) == Some(ask)) {
-        return Err(Failure::usage("--ask names the export itself", "name another file: it is written"));
+        return Err(Failure::usage("--ask would overwrite the input", "choose another file for --ask"));
     }
     let unasked =
-        |e| Failure::new(Exit::Io, format!("--ask: {e}"), "check the path, and that the export runs");
-    // First of all: the other end of a pipe waits for it.
+        |e| Failure::new(Exit::Io, format!("--ask: {e}"), "check the path, and that the export is running");
+    // Open this first: if it is a FIFO, the other process is blocked until then.
     let (ask, mut input) = (ask.map(File::create).transpose().map_err(unasked)?, Input::open(file)?);
     let manifest =
         input.message()?.filter(|bytes| seawall::is_manifest(bytes)).ok_or_else(|| input.is_no_export())?;
@@ -83,7 +84,7 @@ pub(super) fn import(
     let pointer =
         place.change(Options { transfer_bytes_per_second: rate, ..Options::default() }, |engine| {
             let (receiver, missing) =
-                (engine.snapshot_receiver(place.group()), place.said(offer(engine, place, &manifest))?);
+                (engine.snapshot_receiver(place.group()), place.context(offer(engine, place, &manifest))?);
             if let Some(mut ask) = ask {
                 let lines: Vec<_> = missing.iter().map(|part| format!("{}\n", part.hash)).collect();
                 ask.write_all(lines.concat().as_bytes()).map_err(unasked)?;
@@ -91,13 +92,13 @@ pub(super) fn import(
             let bar = place.bar(Some(raw_bytes(&missing)));
             while let Some(chunk) = input.message()? {
                 bytes += chunk.len();
-                if place.said(receiver.put(&chunk))? {
+                if place.context(receiver.put(&chunk))? {
                     // An export sends them in this order.
                     bar.inc(missing[chunks].raw_len.into());
                     chunks += 1;
                 }
             }
-            place.said(receiver.finish(&manifest).and_then(|received| receiver.install(received)))
+            place.context(receiver.finish(&manifest).and_then(|received| receiver.install(received)))
         })?;
     let (id, group) = (pointer.id, place.group);
     if *json {
@@ -110,7 +111,7 @@ pub(super) fn import(
     )?)
 }
 
-/// The group is created only for a manifest that is sound, and of this cluster and group.
+/// Offers the manifest. A missing group is created only if the manifest is valid for this cluster and group.
 fn offer(engine: &Engine, place: &Place, manifest: &[u8]) -> seawall::Result<Vec<ChunkRef>> {
     let receiver = engine.snapshot_receiver(place.group());
     match receiver.offer(manifest) {
@@ -129,7 +130,7 @@ impl Input {
         if len > LONGEST { Err(self.is_no_export()) } else { self.exactly(len) }
     }
 
-    /// Takes memory for the bytes that come, not for those that are announced.
+    /// Allocates for the bytes that arrive, not for the length claimed in the stream.
     fn exactly(&mut self, len: u32) -> Result<Option<Vec<u8>>, Failure> {
         let mut bytes = Vec::new();
         let read = self.bytes.by_ref().take(len.into()).read_to_end(&mut bytes);
@@ -137,7 +138,7 @@ impl Input {
     }
 
     fn is_no_export(&self) -> Failure {
-        let next = "give it what `seawall snapshot export` prints; `snapshot write` takes raw bytes";
-        Failure::new(Exit::Refused, format!("{}: no export of a snapshot, or a damaged one", self.name), next)
+        let next = "pass the output of `seawall snapshot export`; use `snapshot write` for raw bytes";
+        Failure::new(Exit::Refused, format!("{}: not a snapshot export, or damaged", self.name), next)
     }
 }

@@ -1,7 +1,7 @@
-//! The lines of `seawall top`, from one reading after the other.
+//! Formats successive monitor readings as the lines of `seawall top`.
 //!
-//! I own rates, the sparkline and the words. A rate is over two readings of one open, by the host's clock. What the
-//! host does not count is said to be missing, and is never a zero. I know no socket and no clock.
+//! Rates use the application's clock and reset when the store is reopened. Without a recorder, sync statistics are
+//! shown as missing rather than as zero.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use seawall_monitor::{Distribution, GroupReading, Reading};
 /// Intervals in the sparkline.
 const HISTORY: usize = 48;
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// From here on a write that is under way is called a stall.
+/// A write that has been in progress this long is shown as a stall.
 const STALL_SECONDS: f64 = 1.0;
 
 /// The last two readings, and the mean time of a sync in each interval that had one.
@@ -28,7 +28,7 @@ impl View {
         Self { before: first.clone(), now: first, syncs: VecDeque::new() }
     }
 
-    /// Takes the next reading, and gives the lines that show it.
+    /// Adds a reading and returns the lines to display.
     pub(super) fn next(&mut self, reading: Reading) -> Vec<String> {
         if reading.epoch != self.now.epoch || reading.seconds < self.now.seconds {
             *self = Self::new(reading.clone());
@@ -47,7 +47,7 @@ impl View {
         lines.extend(self.alarms().map(|alarm| style(alarm).red().bold().to_string()));
         lines.push(String::new());
         lines.extend(self.work());
-        lines.extend(self.room());
+        lines.extend(self.space());
         lines.push(String::new());
         let width = groups.iter().map(|of| of.group.to_string().len()).fold(8, usize::max);
         lines.push(
@@ -67,11 +67,11 @@ impl View {
             self.now
                 .poison
                 .as_ref()
-                .map(|why| format!("POISONED: {}; mend the disk, then restart", word(why))),
+                .map(|why| format!("POISONED: {}; fix the disk, then restart", word(why))),
             removed.then(|| "REMOVED: the store's files are gone; replace the node".to_owned()),
             (stalled >= STALL_SECONDS).then(|| format!("STALLED for {}; move leaders away", time(stalled))),
             (damaged > 0.0).then(|| format!("DAMAGED groups: {damaged}; repair them from a peer")),
-            degraded.then(|| "DEGRADED: a side of the mirror is out; look at its disk".to_owned()),
+            degraded.then(|| "DEGRADED: a mirror member is out of service; check its disk".to_owned()),
             (recovering > 0.0).then(|| format!("RECOVERING groups: {recovering}; they vote once caught up")),
         ];
         alarms.into_iter().flatten()
@@ -84,7 +84,7 @@ impl View {
         else {
             return vec![
                 records,
-                "syncs    not counted: the host has no seawall_monitor::Recorder".to_owned(),
+                "syncs    not counted: the application has no seawall_monitor::Recorder".to_owned(),
             ];
         };
         let took = mean(&syncs).map_or_else(String::new, |mean| {
@@ -109,7 +109,7 @@ impl View {
         ]
     }
 
-    fn room(&self) -> [String; 2] {
+    fn space(&self) -> [String; 2] {
         let bytes = |name| HumanBytes(self.value(name) as u64);
         let (waiting, age) =
             (bytes("seawall_in_flight_bytes"), time(self.value("seawall_in_flight_seconds")));

@@ -1,4 +1,4 @@
-//! A file system that says yes to each sync and keeps its files in memory.
+//! A FUSE file system that acknowledges every sync but keeps its files in memory.
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -12,7 +12,7 @@ use fuser::{
     ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 
-/// Mounts it until the value is dropped; `None`, and a line that says so, where that cannot be done.
+/// Mounts it until the result is dropped. If that fails, reports a skipped test and returns `None`.
 pub(super) fn mount(dir: &Path) -> Option<BackgroundSession> {
     let mounted = fuser::spawn_mount(Liar::default(), dir, &Config::default());
     mounted.inspect_err(|e| println!("SKIPPED 1 test: a file system of its own needs FUSE: {e}")).ok()
