@@ -1,9 +1,7 @@
-//! The writable handle: create, open, submit, read, snapshot, close.
+//! [`Engine`], the writable handle of a store: create, open, write, inspect and close.
 //!
-//! I own the public face of a store and put its parts together. (E1) What I accept is readable at
-//! once and durable when its ticket says so. (E2) A read never has a hole and is never short. (E3) A
-//! refusal changes nothing. I do not know bytes on disk (see log), threads (see commit), nor the
-//! rules of a batch (see submit).
+//! An accepted write is readable at once, and durable when its ticket reports it. A rejected write changes nothing. The
+//! rules for a valid batch are in `submit`, group commit is in `commit`, and the files are managed by `log`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -57,22 +55,25 @@ pub use snapshots::SnapshotWriter;
 use submitted::Written;
 pub use transfer::{Received, SnapshotReceiver, SnapshotSender};
 
-/// A store, open for writing. Shared by reference between threads.
+/// A store that is open for writing: one write-ahead log and one snapshot store, shared by any number of Raft groups.
+///
+/// Share the handle between threads by reference or in an `Arc`. The first failed write or fsync *poisons* it: all later
+/// writes fail with [`Error::Poisoned`] until the store is reopened.
 pub struct Engine<V: Vfs = OsVfs> {
     shared: Arc<Shared<V>>,
     shape: Shape,
     epoch: Epoch,
     /// The bits of the store's format features.
     features: AtomicU32,
-    /// Where the last scrub ended; held by the one that runs.
+    /// Where the last scrub stopped. The lock is held for the duration of a scrub.
     scrubbed: Mutex<Option<damage::Scrub>>,
-    /// Corrupt entries that a read has recorded, and that the next scrub is still to report.
+    /// Corrupt entries that a read has found and the next scrub has yet to report.
     found_by_reads: Mutex<BTreeMap<(GroupId, Index), Lost>>,
-    /// Unfinished snapshot writers.
+    /// The number of unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
     transfers: transfer::Transfers<V>,
     claims: claim::Claims,
-    /// If the store replaces a lost one.
+    /// Set if this store replaces a lost one.
     replacement: Option<replacement::Replacement>,
     mirror: Option<Arc<dyn Tended>>,
 }
@@ -80,12 +81,12 @@ pub struct Engine<V: Vfs = OsVfs> {
 impl Engine<OsVfs> {
     /// Creates an empty store in a directory that is missing or empty. Durable on return.
     ///
-    /// A node that had a store before needs [`CreateOptions::replacement`]: else it votes as if it had promised nothing.
+    /// If the node had a store before, set [`CreateOptions::replacement`]. Otherwise it may vote twice in one term.
     pub fn create(dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
         Self::builder().create(dir, options)
     }
 
-    /// Opens a store for writing: recovers it and takes its lock. What it returns is durable.
+    /// Locks a store, runs crash recovery and opens it for writing. The recovered state is durable on return.
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<(Self, RecoveryReport)> {
         match options.mirror.as_ref().map(|mirror| mirror.dir.clone()) {
             None => Self::open_in(OsVfs::at(dir), options),
@@ -95,16 +96,15 @@ impl Engine<OsVfs> {
 }
 
 impl<V: Vfs> Engine<V> {
-    /// As [`Engine::create`], on any file system.
+    /// Like [`Engine::create`], on any file system.
     ///
-    /// Steps: the identity under another name; the prepared segments, the first segment and the
-    /// snapshots' directory; then the identity's name, which is the commit point. A crash before it
-    /// leaves [`Error::CreationIncomplete`].
+    /// The identity file is written under a temporary name, and renamed once the segments and the snapshot directory exist.
+    /// That rename is the commit point: after an earlier crash, opening fails with [`Error::CreationIncomplete`].
     pub fn create_in(vfs: &V, options: &CreateOptions) -> Result<Identity> {
         Builder::default().create_in(vfs, options)
     }
 
-    /// As [`Engine::open`], on any file system.
+    /// Like [`Engine::open`], on any file system.
     pub fn open_in(vfs: V, options: Options) -> Result<(Self, RecoveryReport)> {
         options.check()?;
         let _span = tracing::info_span!("open").entered();
@@ -112,7 +112,7 @@ impl<V: Vfs> Engine<V> {
         Self::open_locked(vfs, lock, &found, options)
     }
 
-    /// Opens a store whose identity is locked and read.
+    /// Opens a store whose identity file has already been locked and read.
     fn open_locked(
         vfs: V,
         lock: V::File,
@@ -156,7 +156,7 @@ impl<V: Vfs> Engine<V> {
         *crate::sync::lock(&shared.suspect_chunks) = suspects;
         shared.note_snapshot_sizes();
         shared.attend_reserve().inspect_err(|_| shared.shut())?;
-        let caveat = shared.segments.vfs.caveat().map_err(Error::io("look at", "the file system"))?;
+        let caveat = shared.segments.vfs.caveat().map_err(Error::io("inspect", "the file system"))?;
         report.caveat = caveat.or(report.caveat);
         let (scrubbed, found_by_reads, writers, claims) = Default::default();
         let replacement = found.is_replacement.then(Mutex::default);
@@ -180,33 +180,33 @@ impl<V: Vfs> Engine<V> {
         ))
     }
 
-    /// Whose store it is.
+    /// The cluster, node and unique id of this store.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.shape.identity
     }
 
-    /// The epoch of this open.
+    /// The epoch of this handle. It increases with every writable open.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// Submits a batch. It is readable on return and durable when the ticket says so. Refused whole,
-    /// with nothing changed, if a rule, a size or the admission window forbids it.
+    /// Submits a batch without waiting for an fsync. It is readable on return, and durable when the ticket reports it.
+    ///
+    /// A batch that is invalid, too large or over the in-flight limit ([`Error::Overloaded`]) is rejected as a whole.
     pub fn write(&self, mut batch: WriteBatch) -> Result<Ticket<V>> {
         self.try_write(&mut batch)
     }
 
-    /// Whether a batch is small enough to be written as one. What does not fit is refused as
-    /// [`Error::TooLarge`], now and later.
+    /// Whether a batch is within the size limits. If not, writing it always fails with [`Error::TooLarge`].
     #[must_use]
     pub fn fits(&self, batch: &WriteBatch) -> bool {
         self.check_sizes(batch, batch.weight()).is_ok()
     }
 
-    /// As [`Engine::write`] and then [`Ticket::on_durable`] in one step, for a host that keeps many small batches
-    /// in flight: gives the batch's last position. Nobody is called back for a batch that is refused.
+    /// Combines [`Engine::write`] and [`Ticket::on_durable`], which is cheaper when many small batches are in flight.
+    /// Returns the position of the batch's last record. The callback is not called if the batch is rejected.
     pub fn write_then(
         &self,
         mut batch: WriteBatch,
@@ -218,9 +218,9 @@ impl<V: Vfs> Engine<V> {
         Ok(position)
     }
 
-    /// As [`Engine::write`], but waits for admission.
+    /// Like [`Engine::write`], but waits up to `timeout` for the in-flight limit, and then fails with [`Error::TimedOut`].
     pub fn write_timeout(&self, mut batch: WriteBatch, timeout: Duration) -> Result<Ticket<V>> {
-        // None for a time that no clock reaches.
+        // `None` if the deadline overflows, which means no timeout.
         let deadline = Instant::now().checked_add(timeout);
         loop {
             match self.try_write(&mut batch) {
@@ -238,7 +238,7 @@ impl<V: Vfs> Engine<V> {
             } else {
                 let last = front.submitted;
                 drop(front);
-                // A call may hang: with threads it is not the caller's.
+                // The fsync may hang, so leave it to a background thread if there is one.
                 let _ = match self.shared.options.driver {
                     Driver::Caller => Some(self.shared.wait(last)),
                     Driver::Threads => self.shared.wait_for(last, left.unwrap_or(Duration::MAX)),
@@ -247,7 +247,7 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// Takes the batch if there is room for it.
+    /// Submits the batch, or leaves it untouched if admission rejects it.
     fn try_write(&self, batch: &mut WriteBatch) -> Result<Ticket<V>> {
         let mut front = self.submit(batch)?;
         Ok(Ticket::new(self.shared.clone(), &mut front))
@@ -288,14 +288,15 @@ impl<V: Vfs> Engine<V> {
         Ok(())
     }
 
-    /// Waits for no place in the window, but for room on disk; that is made while others go on.
+    /// Admits a batch and returns the queue's lock. Fails at once on the in-flight limit, but waits, with the lock
+    /// released, for segments to be preallocated.
     fn admitted(&self, group: GroupId, weight: &Weight) -> Result<MutexGuard<'_, Front>> {
         let mut weight = *weight;
         loop {
             let mut front = self.shared.front();
             let Some(lack) = self.admit(&mut front, group, &weight)? else { return Ok(front) };
             match (self.shared.make_room(front, lack, priority(&weight)), lack) {
-                // It may add less than it seems: a long vote in place of another.
+                // `growth` is an upper bound: a long vote may only replace another. Check again after validation.
                 (Err(Error::NoSpace { .. }), Lack::Floor(_)) if weight.growth > 0 => weight.growth = 0,
                 (Err(Error::NoSpace { .. }), _) if self.try_end_stale_offers() => {}
                 (made, _) => made?,
@@ -303,7 +304,8 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// Admission: handle alive, window, and room on disk, in this order. Says what is missing of that room.
+    /// Checks the handle, the in-flight limits and the preallocated space, in this order. Returns the space that is
+    /// missing.
     fn admit(&self, front: &mut Front, group: GroupId, weight: &Weight) -> Result<Option<Lack>> {
         if let Some(cause) = &front.poison {
             return Err(Error::Poisoned { cause: cause.clone() });
@@ -338,7 +340,7 @@ impl<V: Vfs> Engine<V> {
         Ok(self.shared.missing_room(front, &weight.content, weight.growth))
     }
 
-    /// The state of all groups must fit a checkpoint.
+    /// Checks that the state of all groups still fits in the state header of a segment.
     fn check_state(&self, front: &Front) -> Result<()> {
         if front.draft.growth <= 0 {
             return Ok(());
@@ -346,7 +348,7 @@ impl<V: Vfs> Engine<V> {
         let state = front.state.saturating_add_signed(front.draft.growth);
         check_state(state, &self.shared.space)?;
         if state > front.space.state() && !V::planted(Bug::StateOutgrowsReserve) {
-            return Err(Error::NoSpace { doing: "making the reserve as long as the state needs" });
+            return Err(Error::NoSpace { doing: "enlarging the reserved segments for the groups' state" });
         }
         Ok(())
     }
@@ -372,9 +374,9 @@ impl<V: Vfs> Engine<V> {
         Err(Error::NotAcknowledged { outcome, cause })
     }
 
-    /// After an acknowledgement: recycles what it freed. What was acknowledged stands whatever comes
-    /// of this; an error poisons, and the next call says so. A replaced snapshot may have thousands of files:
-    /// they go in the background, if there is one. So do segments that others freed.
+    /// Reclaims the space that an acknowledged batch has freed. An error here does not fail the batch: it poisons the
+    /// handle, and the next call reports it. Replaced snapshots, which may have thousands of files, and segments freed by
+    /// other batches are left to the background thread if there is one.
     fn tidy(&self, position: Position) {
         let durable = self.shared.front().durable;
         let (dead, retired, has_dropped) = {
@@ -389,21 +391,21 @@ impl<V: Vfs> Engine<V> {
         if let Err(e) = dropped {
             self.shared.poison_on(&e);
             metrics::counter!("seawall_reclaim_failures").increment(1);
-            tracing::warn!(%e, "space was not reclaimed");
+            tracing::warn!(%e, "failed to reclaim disk space");
         }
     }
 
-    /// Creates a group; in a [replacement](CreateOptions::replacement) it is recovering. Durable on return.
+    /// Creates a group. Durable on return. In a [replacement](CreateOptions::replacement), it starts out as recovering.
     pub fn create_group(&self, group: GroupId) -> Result<()> {
         self.durably(group, Op::Create)
     }
 
-    /// Removes a group. Durable on return.
+    /// Removes a group with its log, vote and snapshot. Durable on return.
     pub fn remove_group(&self, group: GroupId) -> Result<()> {
         self.durably(group, Op::Remove).inspect(|()| self.end_stale_offers())
     }
 
-    /// Appends entries as one batch. Durable on return.
+    /// Appends entries as one atomic batch: see [`WriteBatch::append`]. Durable on return.
     pub fn append(&self, group: GroupId, entries: &[Entry]) -> Result<()> {
         let mut batch = WriteBatch::with_capacity(entries.len());
         for entry in entries {
@@ -412,33 +414,34 @@ impl<V: Vfs> Engine<V> {
         self.commit_batch(batch)
     }
 
-    /// Stores a vote. Durable on return.
+    /// Stores a vote: see [`WriteBatch::vote`]. Durable on return.
     pub fn save_vote(&self, group: GroupId, vote: Vote) -> Result<()> {
         self.durably(group, Op::Vote(vote.into()))
     }
 
-    /// Raises the commit index. Durable on return.
+    /// Advances the commit index. Durable on return.
     pub fn commit(&self, group: GroupId, index: Index) -> Result<()> {
         self.durably(group, Op::Commit(index))
     }
 
-    /// Removes the entries from `from` on. Durable on return.
+    /// Removes the entries at `from` and above, which must be uncommitted. Durable on return.
     pub fn truncate_suffix(&self, group: GroupId, from: Index) -> Result<()> {
         self.durably(group, Op::Truncate(from))
     }
 
-    /// Removes the entries up to `upto`, and recycles the segments that nothing needs any more.
+    /// Removes the entries up to and including `upto`, which a snapshot must cover, and recycles the segments that are no
+    /// longer needed. Durable on return.
     pub fn compact_prefix(&self, group: GroupId, upto: Index) -> Result<()> {
         let _span = tracing::debug_span!("compact", group = group.0, upto = upto.0).entered();
         self.durably(group, Op::Compact(upto))
     }
 
-    /// Records a snapshot that the host keeps. Durable on return.
+    /// Records a snapshot that the application stores itself, so that the log can be compacted. Durable on return.
     pub fn record_external_snapshot(&self, group: GroupId, id: LogId, digest: Digest) -> Result<()> {
         self.durably(group, Op::Snapshot(SnapshotPointer { id, owner: SnapshotOwner::External, digest }))
     }
 
-    /// The groups, ascending.
+    /// The ids of all groups, in ascending order.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
         let mut groups: Vec<GroupId> = self.shared.front().groups.iter().map(|(id, _)| *id).collect();
@@ -446,7 +449,7 @@ impl<V: Vfs> Engine<V> {
         groups
     }
 
-    /// A group as submitted, and how far it is durable.
+    /// The state of a group, including writes that are not durable yet.
     pub fn group(&self, group: GroupId) -> Result<GroupStatus> {
         let front = self.shared.front();
         let line = front.groups.get(group).ok_or(Error::UnknownGroup { group })?;
@@ -469,15 +472,15 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// Writes what is queued as one frame, to be synced by the caller. `None` if nothing is queued
-    /// or as many flushes as allowed are under way.
+    /// Writes all queued batches as one frame, which the caller must then sync. Returns `None` if nothing is queued or
+    /// [`Options::max_syncs_in_flight`] flushes are already in progress.
     pub fn begin_flush(&self) -> Result<Option<Flush<V>>> {
         self.shared.begin()
     }
 
-    /// Recycles dead segments, keeps the reserve filled, drops snapshots that no pointer names, and, if nothing
-    /// is under way, marks all that is durable. `NoSpace` changes nothing; any other error poisons.
-    /// With [`Driver::Caller`] it also merges once if that is due, and heals a mirror or brings a side that is out one file further.
+    /// Runs maintenance: recycles unused segments, refills the reserve, deletes unreferenced snapshots and, if no write is
+    /// in flight, persists the durable watermark. With [`Driver::Caller`], it also does one segment rewrite if one is due,
+    /// and one step of a mirror's repair or resync. [`Error::NoSpace`] changes nothing; an I/O error poisons the handle.
     pub fn maintain(&self) -> Result<()> {
         if let (Some(mirror), Driver::Caller) = (&self.mirror, self.shared.options.driver) {
             mirror.maintain();
@@ -487,13 +490,13 @@ impl<V: Vfs> Engine<V> {
         if self.shared.check_writable().is_ok() && !self.shared.segments.unshare() {
             tracing::warn!("{SHARED_BLOCKS}");
         }
-        // First, for on a full disk it makes room.
+        // Rewrite first, because that frees space on a full disk.
         let policy = self.shared.options.merge.filter(|_| self.shared.options.driver == Driver::Caller);
         let merged = policy.map_or(Ok(false), |policy| self.shared.merge(&policy));
         self.shared.maintain().and(merged.map(drop))
     }
 
-    /// How the store stands; works on a poisoned handle too.
+    /// The current status of the store. This also works on a poisoned handle.
     #[must_use]
     pub fn status(&self) -> Status {
         let front = self.shared.front();
@@ -523,39 +526,43 @@ impl<V: Vfs> Engine<V> {
             groups: BTreeMap::new(),
         };
         drop(front);
-        // Nobody waits for the disk, nor while they are sorted.
+        // The system call and the sorting happen without the lock.
         status.removed = !self.shared.lock_is_named(identity::NAME);
         status.mirror = self.mirror.as_deref().map(Tended::status);
         status.groups = groups.into_iter().collect();
         status
     }
 
-    /// Calls back, from a thread of its own, when a frame is written and synced for as long as `limit`, or a batch waits
-    /// for room of which nothing more was prepared for as long; once for each, with how long that is by then. A limit
-    /// below a millisecond counts as one, and time in which the process was paused does not count. What the host may do: step down as a leader, and [`Engine::abandon`]. The callback
-    /// lives as long as the engine, so it holds a `Weak` of it at most.
+    /// Calls `callback` from a watchdog thread, once for each stall, with the duration of the stall so far.
+    ///
+    /// A stall is a write and fsync of a frame that takes `limit` or longer, or a batch that waits that long while
+    /// preallocation makes no progress. `limit` is at least 1 ms, and time during which the process was paused does not
+    /// count. A typical callback steps down as leader and calls [`Engine::abandon`]. It lives as long as the engine, so it
+    /// must hold at most a `Weak` reference to it.
     ///
     /// # Errors
-    /// No thread can be started.
+    /// Fails if the thread cannot be started.
     pub fn on_stall(&self, limit: Duration, callback: impl FnMut(Duration) + Send + 'static) -> Result<()> {
-        self.shared.on_stall(limit, callback).map_err(Error::io("start", "the watching thread"))
+        self.shared.on_stall(limit, callback).map_err(Error::io("start", "the stall watchdog thread"))
     }
 
-    /// Gives the store up without a word from the disk, which may never answer. What is not acknowledged is
-    /// `Unknown` or `NotDurable` at once, and who waits for room is refused; only whose own call hangs is not answered.
-    /// The handle is poisoned, and dropping it waits for nothing. The store stays locked until the last call has
-    /// returned and the last ticket is dropped, or the process has ended: no bytes appear under the next handle.
+    /// Poisons the handle without waiting for the disk, which may never respond. Dropping the handle then does not block.
+    ///
+    /// Unacknowledged batches complete at once as `Unknown` or `NotDurable`, and writers that wait for space get an error.
+    /// Only a thread that is stuck in a system call stays blocked. The store stays locked until that call returns and the
+    /// last ticket is dropped, or until the process exits, so a late write cannot reach a reopened store.
     pub fn abandon(&self) {
         self.shared.abandon();
         self.mirror.as_deref().inspect(|mirror| mirror.abandon());
     }
 
-    /// Gives the store up ([`Engine::abandon`]) when the disk holds something up for `limit` ([`Engine::on_stall`]); then
-    /// calls back, with how long it has done so. Consensus hears of a failed storage, and leads no longer. It holds while
-    /// [`Engine::close`] waits too; a handle that is dropped is watched no more, and the drop waits for the disk.
+    /// Calls [`Engine::abandon`] on the first [stall](Engine::on_stall) of `limit`, and then `callback` with its duration.
+    ///
+    /// The Raft library then sees a storage error and stops leading. The watchdog also covers [`Engine::close`]. It does
+    /// not cover dropping the handle, which waits for the disk.
     ///
     /// # Errors
-    /// No thread can be started.
+    /// Fails if the watchdog thread cannot be started.
     pub fn abandon_on_stall(
         &self,
         limit: Duration,
@@ -571,10 +578,10 @@ impl<V: Vfs> Engine<V> {
         })
     }
 
-    /// Makes everything durable, seals the store and gives the lock back. An error leaves an unclean
-    /// store, which the next open settles.
+    /// Makes all submitted writes durable, seals the active segment and releases the lock. After an error, the next open
+    /// recovers the store as it does after a crash.
     pub fn close(self) -> Result<()> {
-        // Of a handle that is still there only `abandon` says so: the host waits for no call any more.
+        // On a live handle, only `abandon` sets `closed`. In that case we must not wait for the disk.
         let (last, given_up) = {
             let front = self.shared.front();
             (front.submitted, front.closed)
@@ -607,18 +614,18 @@ impl<V: Vfs> Drop for Engine<V> {
     }
 }
 
-/// Whether a batch may take the segment that is kept for urgent batches.
+/// Whether a batch may use the segment that is reserved for urgent batches.
 fn priority(weight: &Weight) -> Priority {
     if weight.is_urgent || weight.content.is_control() { Priority::Urgent } else { Priority::Normal }
 }
 
-/// The state of all groups must fit a checkpoint.
+/// Checks that `size` bytes of group state fit in the state header of a segment.
 fn check_state(size: u64, space: &Space) -> Result<()> {
     let limit = space.state();
     if size > limit { Err(Error::StateFull { size, limit }) } else { Ok(()) }
 }
 
-/// A host whose commit index goes back has broken its own invariant: operators are told.
+/// Counts an attempt to lower the commit index, which means that the application has violated a Raft invariant.
 fn count_regression(error: &Error) {
     if let Error::CommitOutOfRange { offered, present, .. } = error
         && offered < present

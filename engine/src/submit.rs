@@ -1,9 +1,8 @@
-//! What a batch may say, and what it becomes: records of the stream. Pure but for look-ups.
+//! Validates a batch, applies it to the in-memory state of the groups and turns it into log records.
 //!
-//! I own the rules of submission, and the state that they change: what callers see. (B1) A batch is let
-//! through whole or refused whole: what a refused one changed is put back under the same lock. (B2) Each
-//! operation sees those before it in the batch. (B3) What is there already, the same, becomes no record. I
-//! do not know files or threads.
+//! A batch is atomic: if one operation is rejected, the earlier ones are rolled back under the same lock. Each operation
+//! sees the effects of those before it. Repeating a stored entry, vote or commit index produces no record. This module does
+//! no I/O of its own: it looks up earlier entries through [`Present`].
 
 use smallvec::SmallVec;
 
@@ -25,26 +24,26 @@ mod batch;
 pub use batch::WriteBatch;
 pub(crate) use batch::{Op, Weight};
 
-/// A group as callers see it.
+/// The state of a group, including writes that are not durable yet.
 #[derive(Clone, Debug)]
 pub(crate) struct SubmittedGroup {
     pub(crate) state: Group,
-    /// Its newest entries, among them all that are not durable, as the starts of runs: entries with consecutive
-    /// indexes and positions.
+    /// The log positions of the newest entries, which include all that are not durable. Each element is the start of a run
+    /// of entries with consecutive indexes and consecutive positions.
     pub(crate) pending: Runs,
-    /// Bytes of batches in flight that began with this group.
+    /// In-flight bytes of the batches whose first operation is for this group.
     pub(crate) share: u64,
-    /// The last record that may have replaced entries.
+    /// The position of the last record that may have replaced entries. Readers use it to detect a concurrent truncation.
     pub(crate) cut: Position,
 }
 
 /// Index and position of the first entry of a run.
 pub(crate) type Start = (Index, Position);
 
-/// Runs, of which a group seldom has more than one.
+/// A group rarely has more than one run, so one is stored inline.
 type Runs = SmallVec<[Start; 1]>;
 
-/// Runs that a group keeps room for while it has none.
+/// An empty list of runs keeps its allocation up to this capacity.
 const KEPT_ROOM: usize = 16;
 
 impl SubmittedGroup {
@@ -53,12 +52,12 @@ impl SubmittedGroup {
         Self { state, pending: Runs::new(), share: 0, cut }
     }
 
-    /// How many runs begin below an index.
+    /// The number of runs that start below `index`.
     fn runs_below(&self, index: Index) -> usize {
         self.pending.partition_point(|(first, _)| *first < index)
     }
 
-    /// Where an entry that is not durable is in the stream.
+    /// The log position of an entry, if the entry is not durable yet.
     pub(crate) fn pending(&self, index: Index, durable: Position) -> Option<Position> {
         let run = self.runs_below(index.next()).checked_sub(1)?;
         let (first, at) = self.pending[run];
@@ -73,7 +72,7 @@ impl SubmittedGroup {
         pending.map_or(self.state.last.index, |(first, _)| Index(first.0 - 1))
     }
 
-    /// How many runs are durable, and what is not of the one that is so in part.
+    /// Returns the number of fully durable runs and, if the next run is partly durable, where its pending part starts.
     fn durable_runs(&self, durable: Position) -> (usize, Option<Start>) {
         let begun = self.pending.partition_point(|(_, at)| *at <= durable);
         let Some(runs) = begun.checked_sub(1) else { return (0, None) };
@@ -84,12 +83,12 @@ impl SubmittedGroup {
         if next < end { (runs, Some((next, Position(at.0 + settled)))) } else { (begun, None) }
     }
 
-    /// The next entry is pending, and those that are durable by now need not be. Says how many runs there are without it.
+    /// Adds a pending entry and drops durable runs. Returns the number of runs to keep if the append is rolled back.
     #[inline(always)]
     fn push(&mut self, index: Index, at: Position, durable: Position) -> usize {
         let goes_on = |(first, of): &Start| at.0 - of.0 == index.0 - first.0;
         let is_short = !self.pending.spilled();
-        // Most groups have one run, of which all is durable or nothing.
+        // Fast paths: most groups have one run, which is either fully pending or fully durable.
         match &mut self.pending[..] {
             [only] if only.1 > durable && goes_on(only) => 1,
             [only] if only.1 <= durable && is_short && index.0 - only.0.0 <= durable.0 - only.1.0 + 1 => {
@@ -119,10 +118,10 @@ impl SubmittedGroup {
     }
 }
 
-/// Every group as callers see it.
+/// The state of all groups, including writes that are not durable yet.
 pub(crate) type SubmittedGroups = ByGroup<SubmittedGroup>;
 
-/// Where submission finds what was submitted before.
+/// Looks up the records of earlier batches.
 pub(crate) trait Present {
     /// A record that is not durable yet.
     fn pending(&self, position: Position) -> &Record;
@@ -132,34 +131,34 @@ pub(crate) trait Present {
     fn entry(&self, group: GroupId, index: Index) -> Result<Entry>;
 }
 
-/// How a group was before a control record.
+/// The state of a group before a control record, for rollback.
 enum Before {
     Absent,
-    /// With the pending runs that the record took away; it left so many.
+    /// The old state with only the pending runs that the record removed, and the number of runs that it kept.
     Changed(Box<SubmittedGroup>, usize),
     Removed(Box<SubmittedGroup>),
 }
 
-/// How a group ended before some appends: its last entry, and how many runs were pending.
+/// A group's last entry and number of pending runs before an append, for rollback.
 type End = (LogId, usize);
 
-/// What a batch became, until it is taken for good.
+/// The records of a validated batch, with the undo log that is needed until the batch is queued.
 #[derive(Default)]
 pub(crate) struct Draft {
     pub(crate) records: Vec<Record>,
-    /// Entries among the records.
+    /// The number of records that are entries.
     pub(crate) entries: u64,
     /// Payload bytes of the records.
     pub(crate) bytes: u64,
     /// Bytes that the records add to the state of all groups.
     pub(crate) growth: i64,
-    /// What to put back, in the order of the batch: an end, or else the next of `changed`.
+    /// The undo log, in batch order. `Some` undoes an append; `None` refers to the next element of `changed`.
     undo: Vec<(GroupId, Option<End>)>,
     changed: Vec<Before>,
 }
 
 impl Draft {
-    /// Ready for the next batch.
+    /// Resets the draft for the next batch.
     #[inline]
     pub(crate) fn clear(&mut self) {
         self.records.clear();
@@ -168,7 +167,7 @@ impl Draft {
         (self.entries, self.bytes, self.growth) = (0, 0, 0);
     }
 
-    /// Puts back what the batch changed.
+    /// Rolls back the changes that the batch made to `groups`.
     pub(crate) fn take_back(&mut self, groups: &mut SubmittedGroups) {
         for (group, end) in self.undo.drain(..).rev() {
             if let Some((last, kept)) = end {
@@ -192,13 +191,13 @@ impl Draft {
         self.clear();
     }
 
-    /// What a frame of the records holds.
+    /// The number and size of the records.
     pub(crate) fn content(&self) -> Content {
         Content { records: self.records.len() as u64, entries: self.entries, payload: self.bytes }
     }
 }
 
-/// A batch under examination.
+/// The state of validation for one batch.
 struct Examined<'a, P> {
     groups: &'a mut SubmittedGroups,
     present: &'a P,
@@ -207,8 +206,8 @@ struct Examined<'a, P> {
     draft: &'a mut Draft,
 }
 
-/// Checks a batch against the submitted state, changes it and makes the records, the first of which gets
-/// the position after `last`; what is `durable` is not pending. The batch is used up; a refusal changes nothing else.
+/// Validates a batch, applies it to `groups` and adds its records to `draft`, at the positions after `last`. The entries
+/// are moved out of the batch even if it is rejected; `groups` is then unchanged.
 #[inline(always)]
 pub(crate) fn examine<V: Vfs, P: Present>(
     groups: &mut SubmittedGroups,
@@ -263,7 +262,7 @@ impl<P: Present> Examined<'_, P> {
         Ok(&self.line(id)?.state)
     }
 
-    /// Makes a control record and changes the group as it says.
+    /// Creates a control record and applies it to the group.
     fn emit<V: Vfs>(&mut self, group: GroupId, kind: Kind, id: LogId, data: impl Into<std::sync::Arc<[u8]>>) {
         let position = self.next;
         self.next = position.next();
@@ -287,7 +286,7 @@ impl<P: Present> Examined<'_, P> {
                 Before::Removed(Box::new(line))
             }
             Some(line) => {
-                // Now, and not for a later entry of the batch: after a cut a run may seem durable that is not.
+                // Drop durable runs now: after a truncation, a later append could mistake a pending run for durable.
                 if !V::planted(Bug::RefusalMakesDurable) {
                     line.settle(self.durable);
                 }
@@ -298,7 +297,7 @@ impl<P: Present> Examined<'_, P> {
                 }
                 transition::change(&mut line.state, position, &record);
                 self.draft.growth += weight(&line.state) - weight(&state);
-                // An install or a compaction beyond the log: the next entry does not follow these.
+                // An install, or a compaction past the end of the log, ends all runs: the next entry is not adjacent.
                 let kept = if line.state.last == state.last { line.pending.len() } else { below };
                 let pending = line.pending.drain(kept..).collect();
                 Before::Changed(Box::new(SubmittedGroup { state, pending, share, cut }), kept)
@@ -310,7 +309,7 @@ impl<P: Present> Examined<'_, P> {
         self.draft.records.push(record);
     }
 
-    /// The term at an index within purged..=last.
+    /// The term at an index in `purged..=last`.
     fn term(&self, group: GroupId, index: Index) -> Result<Term> {
         let line = self.line(group)?;
         let g = &line.state;
@@ -326,7 +325,7 @@ impl<P: Present> Examined<'_, P> {
         }
     }
 
-    /// A record that is not durable yet, of this batch or of one before.
+    /// A pending record of this batch or an earlier one.
     fn pending(&self, position: Position) -> &Record {
         let records = &self.draft.records;
         let back = usize::try_from(self.next.0 - position.0).expect("in memory");
@@ -336,8 +335,8 @@ impl<P: Present> Examined<'_, P> {
         }
     }
 
-    /// Appends the entry of the first operation, and those after it that go on with its group, index and term. Gives the
-    /// operations that are left.
+    /// Appends the first entry of `ops` and all that follow it with the same group and term and consecutive indexes.
+    /// Returns the remaining operations.
     #[inline]
     fn append<'o>(&mut self, mut ops: &'o mut [(GroupId, Op)]) -> Result<&'o mut [(GroupId, Op)]> {
         let [(group, Op::Append(entry)), ..] = &*ops else { unreachable!("the caller has seen it") };
@@ -350,7 +349,7 @@ impl<P: Present> Examined<'_, P> {
         let Draft { records, entries, bytes, undo, .. } = &mut *self.draft;
         undo.push((group, Some((last, line.push(id.index, self.next, self.durable)))));
         while let Some((_, op)) = ops.split_off_first_mut() {
-            // So the record is made in its place, and not copied there.
+            // Ruling out a reallocation lets the compiler build the record in place.
             assert!(records.len() < records.capacity(), "there is room for a record of each operation");
             let Op::Append(Entry { leader, kind, data, .. }) = std::mem::replace(op, Op::Taken) else {
                 unreachable!("just seen")
@@ -373,7 +372,7 @@ impl<P: Present> Examined<'_, P> {
         Ok(ops)
     }
 
-    /// An entry that is not the next one is refused, unless it is there already.
+    /// Handles an entry that does not extend the log. It is rejected unless an identical entry is already stored.
     #[cold]
     fn append_elsewhere(&self, group: GroupId, entry: &Entry) -> Result<()> {
         let (g, LogId { index, .. }) = (self.group(group)?, entry.id);
@@ -474,7 +473,7 @@ impl<P: Present> Examined<'_, P> {
         Ok(())
     }
 
-    /// Whether a snapshot's last entry is the one that the log has there; `None` above the log.
+    /// Whether the log has a snapshot's last entry with the same term. `None` if the index is past the end of the log.
     fn agrees(&self, group: GroupId, id: LogId) -> Result<Option<bool>> {
         let g = self.group(group)?;
         let floor = g.snapshot.map_or(g.purged, |(_, p)| p.id.max(g.purged));
@@ -498,7 +497,7 @@ impl<P: Present> Examined<'_, P> {
         }
         match known {
             Some(false) => return Err(Error::Conflict { group, id: pointer.id }),
-            // What we made ourselves covers only what we have; a host may hold more.
+            // A snapshot published here cannot be ahead of the log. An external one can.
             None if pointer.owner == SnapshotOwner::Owned => {
                 return Err(Error::PastEnd { group, index: pointer.id.index, last: g.last.index });
             }
@@ -521,7 +520,7 @@ impl<P: Present> Examined<'_, P> {
     }
 }
 
-/// What has no next index is refused, as a decoder does.
+/// Rejects an index that has no successor, because the decoder would reject it on recovery.
 fn check_index(group: GroupId, index: Index) -> Result<()> {
     if index > Index::LAST { Err(Error::OutOfRange { group, index }) } else { Ok(()) }
 }

@@ -1,7 +1,6 @@
-//! Backups of a store that runs.
+//! Online backups: choose a consistent point in the log, and pin the files that are needed to copy it.
 //!
-//! I own the instant of a backup, and what stays as it was then (P41). Appends wait for a look at memory, and for nothing
-//! else. I do not know which bytes a backup has, nor how it is written (see backup).
+//! Appends are blocked only while that point is read from memory. `crate::backup` selects and writes the bytes.
 
 use std::cell::OnceCell;
 use std::path::Path;
@@ -20,15 +19,15 @@ use crate::vfs::Vfs;
 use crate::vfs::os::{OsVfs, SHARED};
 
 impl Engine<OsVfs> {
-    /// Copies the store into a directory that is missing or empty, while it goes on. The copy holds all that was submitted
-    /// before the call, up to the position that is returned. It is read back and checked, and durable on return.
+    /// Copies the store into a missing or empty directory while writes continue, and returns the last position in the copy.
+    /// The copy includes everything submitted before the call. It is verified, and durable on return.
     ///
-    /// On the same file system, sealed segments and snapshots are hard links, through which no store writes. Such a
-    /// checkpoint shares the fate of the disk. [`Store`](crate::Store) opens it; [`Backup::write_to`] makes a node's store of it.
+    /// On the same file system, sealed segments and snapshots are hard-linked and never modified. Such a checkpoint does
+    /// not protect against a disk failure. Read it with [`Store`](crate::Store), or restore it with [`Backup::write_to`].
     ///
     /// # Errors
-    /// Those of the other directory leave the store as it is. What was begun there says [`Error::CreationIncomplete`].
-    /// [`Error::InsideStore`] if the directory is inside this store's.
+    /// An error in the target directory does not affect this store. Opening a partial copy fails with
+    /// [`Error::CreationIncomplete`]. Returns [`Error::InsideStore`] if `dir` is inside this store's directory.
     pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Position> {
         let (segments, to, shares) = (&self.shared.segments, OsVfs::at(dir), OnceCell::new());
         target::refuse_inside(&to, &self.shape.identity)?;
@@ -39,7 +38,7 @@ impl Engine<OsVfs> {
                 let agreed = agreed.inspect_err(|e| self.shared.poison_on(e))?;
                 shares.get_or_init(|| agreed);
             }
-            // A full disk ends pins. Who recycles a file then must see its second name.
+            // A full disk releases pins. Link under the lock, so that recycling sees the new link and spares the file.
             segments.undisturbed(|| shares.get() == Some(&true) && segments.vfs.link(path, &to))
         };
         Target { vfs: &to, purpose: Purpose::Checkpoint, link: &link, progress: &|_, _| () }
@@ -48,8 +47,8 @@ impl Engine<OsVfs> {
 }
 
 impl<V: Vfs> Engine<V> {
-    /// The store with all that was submitted so far, which is durable on return. Its files stay as they are until the
-    /// backup is dropped, the handle goes or the disk is full.
+    /// Waits until everything submitted is durable, and returns a consistent view of the store. Its files are pinned until
+    /// the backup or the engine is dropped, or the disk fills up.
     pub fn backup(&self) -> Result<Backup> {
         let (shared, segments) = (&self.shared, &self.shared.segments);
         let submitted = shared.front().submitted;
@@ -86,19 +85,19 @@ impl<V: Vfs> Engine<V> {
         Ok(backup)
     }
 
-    /// Says that an archive holds a backup durably: the segments before its last are
-    /// [pinned](crate::Options::unarchived_segments) no more.
+    /// Reports that a backup is durable in an archive. This [unpins](crate::Options::unarchived_segments) all of its
+    /// segments except the last.
     pub fn archived(&self, backup: &Bookmark) {
         let early = u64::from(V::planted(Bug::BackupUnpinsTooMuch));
         self.shared.segments.catalog().pins.archived(SegmentId(backup.segment + early));
         self.shared.ask_for_upkeep();
     }
 
-    /// Seals the active segment with all that was submitted so far, unless it holds no record, and goes on in a fresh one.
-    /// Gives the last position that is sealed. The file keeps its length until it is recycled. No backup needs this.
+    /// Seals the active segment, unless it is empty, and starts a new one. Returns the last sealed position, which covers
+    /// everything submitted before the call. The file keeps its size until it is recycled. Backups do not require this.
     ///
     /// # Errors
-    /// `NoSpace` changes nothing: the reserve is not for this.
+    /// [`Error::NoSpace`], with nothing changed, if a new segment would have to come from the reserve.
     pub fn seal_now(&self) -> Result<Position> {
         let submitted = self.shared.front().submitted;
         self.await_position(submitted)?;

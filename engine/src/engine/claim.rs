@@ -1,7 +1,4 @@
-//! Who drives a group: one host object in a process at a time.
-//!
-//! I own the list of claims. (E8) A group is claimed at most once at a time; the engine itself asks for no
-//! claim. I do not know what the claimer does.
+//! Advisory, in-process locks on group ids. A group has at most one claim at a time, but writes do not require one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,8 +12,8 @@ use crate::vfs::Vfs;
 /// The groups that are claimed.
 pub(super) type Claims = Arc<Mutex<BTreeSet<GroupId>>>;
 
-/// Says that its holder alone drives a group; dropping it gives the group up.
-#[must_use = "the claim is given up when this is dropped"]
+/// An advisory lock on a group, returned by [`Engine::claim`]. Dropping it releases the group.
+#[must_use = "the claim is released when this is dropped"]
 #[derive(Debug)]
 pub struct Claim {
     claims: Claims,
@@ -24,12 +21,13 @@ pub struct Claim {
 }
 
 impl<V: Vfs> Engine<V> {
-    /// Claims a group for one consensus instance, so that two that were given the same number by mistake do
-    /// not write into one log. Writes nothing. A claim is on the id and outlasts a removal of the group, so guard its
-    /// batches with [`WriteBatch::expect_incarnation`](crate::WriteBatch::expect_incarnation).
+    /// Claims a group for one Raft instance, so that two instances with the same id cannot share a log by mistake.
+    ///
+    /// Nothing is written. The claim is on the id and survives removal of the group, so guard the instance's batches with
+    /// [`WriteBatch::expect_incarnation`](crate::WriteBatch::expect_incarnation).
     ///
     /// # Errors
-    /// [`Error::GroupInUse`] while an earlier claim lives.
+    /// [`Error::GroupInUse`] if the group is already claimed.
     pub fn claim(&self, group: GroupId) -> Result<Claim> {
         let claims = self.claims.clone();
         if !lock(&claims).insert(group) {
@@ -40,7 +38,7 @@ impl<V: Vfs> Engine<V> {
 }
 
 impl Claim {
-    /// The group.
+    /// The claimed group.
     #[must_use]
     pub fn group(&self) -> GroupId {
         self.group

@@ -1,7 +1,7 @@
-//! Groups that have lost acknowledged data: the scrub that finds them, and what they may not do.
+//! Scrubbing, and the blocking of groups that have lost acknowledged data.
 //!
-//! A group with a loss accepts no vote and no entry (E6). A loss is forgotten when the data verifies again, or when an
-//! accepted operation makes it unnecessary (E7).
+//! A group with a loss accepts no votes and no entries. The loss is cleared when the data verifies again, or when an
+//! accepted operation makes the data unnecessary.
 
 use super::Engine;
 use crate::commit::Front;
@@ -13,37 +13,38 @@ use crate::sync::lock;
 use crate::types::{GroupId, Index};
 use crate::vfs::Vfs;
 
-/// A round of scrubbing: the groups that were there when it began and are not done, the next last, and where
-/// it goes on in that one.
+/// The progress of a scrub pass: the remaining groups in reverse order, and the next index in the current group.
 pub(super) struct Scrub {
     groups: Vec<GroupId>,
     next: Index,
 }
 
-/// What a scrub read and found.
+/// The result of one call of [`Engine::scrub`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// Payload bytes that hold.
+    /// Payload bytes that passed verification.
     pub bytes: u64,
     /// Entries read.
     pub entries: u64,
     /// Corrupt entries that neither the open nor an earlier scrub has reported.
     pub lost: Vec<Lost>,
-    /// The last entry was reached; the next call begins with the first.
+    /// The pass is complete. The next call starts again from the first entry.
     pub wrapped: bool,
 }
 
 impl<V: Vfs> Engine<V> {
-    /// The acknowledged data that is corrupt or missing, as found by the open, a scrub or any read. Empty for a sound store.
+    /// The acknowledged data that is corrupt or missing, as found by recovery, a scrub or a read. Empty for a healthy
+    /// store.
     #[must_use]
     pub fn lost(&self) -> Vec<Lost> {
         self.shared.front().blocked.clone()
     }
 
-    /// Reads entries again, about `max_bytes` of them, and checks them; goes on where the last call ended.
-    /// What is damaged is added to [`Engine::lost`], blocks its group and is written down as evidence.
-    /// Call it at the rate that the
-    /// disk can spare. It sees what the kernel gives: of the bytes in the page cache only those that fail are fetched anew.
+    /// Verifies the checksums of about `max_bytes` of entries, continuing where the previous call stopped.
+    ///
+    /// A corrupt entry is added to [`Engine::lost`] and to the audit log, and blocks its group. Call this as often as the
+    /// disk can afford. It reads through the page cache: cached bytes are read from the disk again only if they fail
+    /// verification.
     pub fn scrub(&self, max_bytes: u64) -> Result<Scrubbed> {
         let mut done = Scrubbed::default();
         let mut scrub = lock(&self.scrubbed);
@@ -64,10 +65,10 @@ impl<V: Vfs> Engine<V> {
                     metrics::counter!("seawall_scrub_damaged").increment(found.is_some().into());
                     done.lost.extend(found);
                 }
-                // Compacted, truncated or removed since.
+                // The entry was removed concurrently.
                 Err(Error::Compacted { .. } | Error::PastEnd { .. } | Error::UnknownGroup { .. }) => continue,
                 Err(e) => {
-                    // The next call tries it again.
+                    // Retry this entry in the next call.
                     if let Some(scrub) = scrub.as_mut() {
                         scrub.next = index;
                     }
@@ -80,7 +81,7 @@ impl<V: Vfs> Engine<V> {
         Ok(done)
     }
 
-    /// The next entry, in the order of groups and indexes; `None` after the last, and then a round begins anew.
+    /// The next entry to scrub, by group and index. Returns `None` at the end of a pass, and resets the progress.
     fn next_entry(&self, scrub: &mut Option<Scrub>) -> Option<(GroupId, Index)> {
         let Scrub { groups, next } = scrub.get_or_insert_with(|| {
             let mut groups = self.groups();
@@ -109,7 +110,7 @@ impl<V: Vfs> Engine<V> {
         self.shared.found_corrupt_entry(group, index, term)
     }
 
-    /// Takes an entry that has verified off the list of losses.
+    /// Removes an entry that passed verification from the list of losses.
     pub(super) fn forget_lost_entry(&self, group: GroupId, index: Index) {
         let mut front = self.shared.front();
         if front.blocked.iter().any(|lost| lost.holds_entry(group, index)) {
@@ -119,7 +120,7 @@ impl<V: Vfs> Engine<V> {
     }
 }
 
-/// What is left of a loss when one entry is back.
+/// The parts of a loss that remain after one entry has been repaired.
 fn without(lost: &Lost, group: GroupId, index: Index) -> Vec<Lost> {
     match lost {
         Lost::Entries { from, to, term, .. } if lost.holds_entry(group, index) => {
@@ -131,8 +132,8 @@ fn without(lost: &Lost, group: GroupId, index: Index) -> Vec<Lost> {
     }
 }
 
-/// What groups still lack after the batch that is examined; refuses one with a vote or an entry for such a
-/// group.
+/// Returns the losses that remain after the batch in `front.draft`. Rejects the batch if it has a vote or an entry for a
+/// group that would still be blocked.
 pub(super) fn still_lost<V: Vfs>(front: &Front) -> Result<Vec<Lost>> {
     let left_of = |lost: &Lost| match left_of(front, lost) {
         Some(_) if V::planted(Bug::LossKeptWhole) => Some(lost.clone()),
@@ -151,7 +152,7 @@ pub(super) fn still_lost<V: Vfs>(front: &Front) -> Result<Vec<Lost>> {
     Ok(left)
 }
 
-/// What the batch that is examined leaves of a loss: nothing can be missing of what is gone or replaced.
+/// The part of a loss that remains after the batch in `front.draft`. Data that it removes or replaces is no longer lost.
 fn left_of(front: &Front, lost: &Lost) -> Option<Lost> {
     let mut left = lost.clone();
     for record in front.draft.records.iter().filter(|record| Some(record.name.group) == lost.group()) {

@@ -1,6 +1,6 @@
-//! The handle of a store in two directories.
+//! Opens a mirrored store, and adds the mirror's state to the recovery report.
 //!
-//! I own how a mirror and a handle are put together, and what the report says of it. The handle itself sees one file system.
+//! The rest of the engine sees the two directories as one file system.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ impl Engine<OsVfs> {
         let second = dirs[Side::Second].canonicalize().ok();
         let is_second = |name| second.is_some() && first.join(name).canonicalize().ok() == second;
         if [crate::snapshot::DIR, crate::quarantine::DIR].into_iter().any(is_second) {
-            let why = "is a directory that the store uses itself; choose an empty one, best on another disk";
+            let why =
+                "is a directory that the store uses itself; choose an empty one, ideally on another disk";
             return Err(Error::InvalidOption { option: "mirror", why });
         }
         Self::open_over(
@@ -35,8 +36,8 @@ impl Engine<OsVfs> {
 }
 
 impl<V: Vfs> Engine<Mirrored<V>> {
-    /// As [`Engine::open`] with [`Options::mirror`], on any file system. `places` stands for both paths. It is asked again
-    /// whenever a side is to come back.
+    /// Like [`Engine::open`] with [`Options::mirror`], on any file system. `places` returns the file system of each member,
+    /// instead of the two paths. It is called again whenever a degraded member is to be resynced.
     pub fn open_mirrored_in(
         places: impl Fn(Side) -> V + Send + Sync + 'static,
         options: Options,
@@ -59,14 +60,13 @@ impl<V: Vfs> Engine<V> {
         let (mut engine, mut report) = recovered.inspect_err(|_| opened.stream.end(false))?;
         report.side_out = opened.out.clone().or_else(|| opened.stream.status(0).out);
         if let Some(out) = opened.out.as_ref().filter(|out| out.fault == SideFault::Damaged) {
-            let what = "the store goes on from the other side, which is copied over it";
-            report.repaired.push(Repair { file: format!("the {} side", out.side), what });
+            let what = "recovered from the other member, which will be copied over this one";
+            report.repaired.push(Repair { file: format!("the {} member", out.side), what });
         }
         let mut events = Vec::new();
         for healed in &opened.healed {
-            report
-                .repaired
-                .push(Repair { file: healed.file.clone(), what: "damaged bytes, from the other side" });
+            let what = "corrupt bytes, restored from the other member";
+            report.repaired.push(Repair { file: healed.file.clone(), what });
             report.quarantined.push(healed.copy.clone());
             events.push(healed.event.clone());
         }
@@ -89,18 +89,19 @@ impl<V: Vfs> Engine<V> {
         self.mirror.as_deref().ok_or(NOT_SET)
     }
 
-    /// Makes the two sides of a mirror alike, and returns when both are in. It reads every segment and snapshot on both,
-    /// and heals each from the other. A side that is out is brought back now, and not in the background. Writes go on
-    /// meanwhile. Call it now and then: reads and scrubs see one side only.
+    /// Synchronizes the two members of a mirror while writes continue, and returns when both are healthy.
+    ///
+    /// Reads every segment and snapshot on both members, repairs each from the other, and resyncs a degraded member
+    /// immediately. Call it periodically, because reads and scrubs check only one member.
     ///
     /// # Errors
-    /// [`Error::Mirror`] says why a side stays out.
+    /// [`Error::Mirror`] if a member remains degraded.
     pub fn resync(&self) -> Result<()> {
         self.tended()?.resync(false)
     }
 
-    /// As [`Engine::resync`], and a directory without any files of a store is taken for a new disk. Other files in it are
-    /// left alone. No other call writes to such a directory, because it may be the mount point of a missing volume.
+    /// Like [`Engine::resync`], but treats a directory without store files as a new disk and fills it, leaving other files
+    /// alone. No other call writes to such a directory, because it may be the mount point of a missing volume.
     pub fn resync_new_disk(&self) -> Result<()> {
         self.tended()?.resync(true)
     }

@@ -1,6 +1,4 @@
-//! Which groups keep space from coming back, and how it does all the same.
-//!
-//! I own the public face of that. I do not know what a merge does (see log).
+//! The public API of garbage collection: which groups pin segments, and segment rewrite on demand (see `log::merge`).
 
 use super::Engine;
 use crate::error::Result;
@@ -10,19 +8,20 @@ use crate::types::GroupId;
 use crate::vfs::Vfs;
 
 impl<V: Vfs> Engine<V> {
-    /// How many sealed segments hold entries of a group; 0 if there is no such group. A segment is used again when no
-    /// group pins it, so these wait for this group's compaction, or for a merge.
+    /// The number of sealed segments that hold entries of a group, or 0 for an unknown group. These segments cannot be
+    /// recycled until the group compacts its log or the segments are rewritten.
     #[must_use]
     pub fn pinned_segments(&self, group: GroupId) -> usize {
         self.shared.segments.catalog().index.sealed_segments(group)
     }
 
-    /// Merges on this thread until nothing is due by this policy, whatever the options say. Durable on return. Appends and
-    /// reads go on meanwhile. Nothing is merged while the host holds a flush that drops entries.
+    /// Rewrites segments on the calling thread until `policy` is satisfied, regardless of
+    /// [`Options::merge`](crate::Options::merge). Durable on return. Appends and reads continue. Nothing is rewritten while
+    /// the caller holds a flush that removes entries.
     ///
     /// # Errors
-    /// `NoSpace` changes nothing; a failed write or sync poisons. A segment that cannot be read is no error, nor a disk
-    /// that is known to be too full: [`MergeStatus::held`] says so.
+    /// [`Error::NoSpace`] changes nothing. A failed write or fsync poisons the handle. An unreadable segment, or a disk
+    /// that is known to be too full, is reported in [`MergeStatus::held`] instead.
     pub fn merge(&self, policy: &MergePolicy) -> Result<MergeStatus> {
         policy.check()?;
         while self.shared.merge(policy)? {}

@@ -1,10 +1,8 @@
-//! Reads of a group's log.
+//! Reads of a group's log, concurrent with appends, truncations and compactions.
 //!
-//! I own what a reader sees while others append, truncate and compact. (E9) A read without a limit is one
-//! view of the log: every entry of the range as of one moment. It is looked up in rounds, so that nobody waits
-//! for a long one, and begun again if the group's entries were replaced meanwhile. (E10) An entry that went away between the
-//! view and the read of its bytes is missing, never damaged. I do not know where an entry is (see
-//! submitted).
+//! A read without a byte limit returns the whole range as of one instant. Entries are looked up in rounds to keep the lock
+//! hold time short, and the read restarts if entries were replaced between rounds. An entry that is removed between its
+//! lookup and the disk read is reported as missing, never as corrupt.
 
 use std::ops::{ControlFlow, Range};
 
@@ -19,25 +17,26 @@ use crate::sync::lock;
 use crate::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
 use crate::vfs::Vfs;
 
-/// Entries that are looked up at once.
+/// The number of entries that are looked up under one acquisition of the lock.
 const ROUND: u64 = 1024;
 
-/// Where the entries of a range are, as of one moment.
+/// The locations of a range of entries at one instant.
 struct View<V: Vfs> {
     /// The last record that may have replaced entries of the group.
     cut: Option<Position>,
-    /// Neighbours, each with where the first of them is.
+    /// Runs of adjacent entries, each with the location of its first entry.
     runs: SmallVec<[(Range<u64>, Source<V>); 1]>,
-    /// Why the entry after them is nowhere, if they are not all.
+    /// The error for the first entry that was not found, if any.
     end: Result<()>,
 }
 
 impl<V: Vfs> Engine<V> {
-    /// Reads a range of entries: all of it, or as many from its start as fit `max_bytes`, at least
-    /// one. Each counts as its bytes and [`Entry::OVERHEAD`], so that many empty ones are bounded too.
+    /// Reads a range of entries, or the longest prefix of it that fits in `max_bytes`, but at least one entry. Each entry
+    /// counts as its payload plus [`Entry::OVERHEAD`], so the limit also bounds the number of empty entries.
     ///
     /// # Errors
-    /// [`Error::Damaged`] for a corrupt entry. It is added to [`Engine::lost`], and its group is blocked until it is repaired.
+    /// [`Error::Compacted`] or [`Error::PastEnd`] for an index outside the log. [`Error::Damaged`] for a corrupt entry,
+    /// which is added to [`Engine::lost`] and blocks its group until it is repaired.
     pub fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut ahead = Ahead::default();
@@ -56,12 +55,12 @@ impl<V: Vfs> Engine<V> {
             for (indexes, mut source) in runs {
                 for index in indexes.map(Index) {
                     let entry = match source.take(&mut ahead) {
-                        // Its segment may have been recycled. If the damage is real, a second look says so too.
+                        // The segment may have been recycled. Real corruption shows again after a new lookup.
                         Err(Error::Damaged { .. }) => match self.entry(group, index) {
                             Err(Error::Damaged { .. }) if V::planted(Bug::DamageEndsRead) => {
                                 return Ok(entries);
                             }
-                            // Another is there now.
+                            // The entry was replaced concurrently.
                             Ok(now) if max_bytes == u64::MAX && (now.id, now.leader) != source.name() => {
                                 entries.clear();
                                 (at, first_cut) = (range.start, None);
@@ -85,12 +84,11 @@ impl<V: Vfs> Engine<V> {
         Ok(entries)
     }
 
-    /// Reads a range of entries one after the other into the same memory, until `each` breaks: for who looks
-    /// at many and keeps few. The log is viewed 1,024 entries at a time; entries that were truncated or
-    /// compacted away meanwhile end it with an error.
+    /// Calls `each` for the entries of a range until it breaks, reusing one buffer instead of allocating for each entry.
+    /// Entries are looked up 1,024 at a time, so a concurrent truncation or compaction can end the scan with an error.
     ///
     /// # Errors
-    /// As [`Engine::read`], after the entries before.
+    /// Like [`Engine::read`]. `each` has then been called for the preceding entries.
     pub fn scan(
         &self,
         group: GroupId,
@@ -106,7 +104,7 @@ impl<V: Vfs> Engine<V> {
             for (indexes, mut source) in runs {
                 for index in indexes.map(Index) {
                     let flow = match source.view(&mut ahead) {
-                        // Recycled, or damaged: a second look says which.
+                        // A new lookup distinguishes a recycled segment from corruption.
                         Err(Error::Damaged { .. }) => {
                             let again = Source::<V>::Memory(self.entry(group, index)?);
                             each(again.view(&mut Ahead::default())?)
@@ -124,14 +122,13 @@ impl<V: Vfs> Engine<V> {
         Ok(())
     }
 
-    /// As [`Engine::read`], of what the log holds of the range: nothing where it ends before the range or
-    /// begins after it.
+    /// Like [`Engine::read`], but clamps the range to the entries that the log has. The result may be empty.
     pub fn read_present(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         loop {
             let status = self.group(group)?;
             let present = range.start.max(status.first)..range.end.min(status.last.index.next());
             match self.read(group, present, max_bytes) {
-                // The log became shorter since.
+                // The log was truncated or compacted concurrently.
                 Err(Error::Compacted { .. } | Error::PastEnd { .. }) => {}
                 other => return other,
             }
@@ -176,7 +173,7 @@ impl<V: Vfs> Engine<V> {
         read_found(|| self.source(group, index))
     }
 
-    /// The term of an entry, or of the last one that was compacted away.
+    /// The term of an entry in the log, or of the last compacted entry.
     pub fn term(&self, group: GroupId, index: Index) -> Result<Term> {
         let front = self.shared.front();
         let g = &front.groups.get(group).ok_or(Error::UnknownGroup { group })?.state;
@@ -187,8 +184,7 @@ impl<V: Vfs> Engine<V> {
         self.name(group, index).map(|(id, _)| id.term)
     }
 
-    /// The identity of an entry and who led then. Reads no byte of the entry, so that rot in it is no
-    /// obstacle.
+    /// The log id and leader tag of an entry. The payload is not read, so this also works if the payload is corrupt.
     pub fn name(&self, group: GroupId, index: Index) -> Result<(LogId, LeaderTag)> {
         Ok(self.source(group, index)?.name())
     }

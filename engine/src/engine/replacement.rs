@@ -1,8 +1,8 @@
-//! A store that replaces a lost one: its node has forgotten what it promised.
+//! Rejoining a cluster with a replacement store, after the node has lost its votes and entries.
 //!
-//! I own when a group of such a store takes part again (P31). It is recovering for as long as it has no vote, so that
-//! nothing but the identity and the vote must survive a crash. Its first vote is stored in one batch with the committed
-//! entry that holds its second token. I do not know peers: that an entry is committed is the host's word.
+//! A group of a replacement is *recovering* for as long as it has no vote, so no other state needs to survive a crash. Its
+//! first vote is stored atomically with the committed entry that contains its second token. The engine trusts the
+//! application that the entries are committed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,17 +15,18 @@ use crate::sync::{Mutex, lock};
 use crate::types::{Entry, GroupId, Identity, Vote, VoteKey};
 use crate::vfs::Vfs;
 
-/// What the handle of a replacement remembers: the first tokens that it has seen committed. After a restart it asks again.
+/// The first tokens that this handle has seen committed. They are not persisted: after a restart, the first is requested
+/// again.
 pub(super) type Replacement = Mutex<BTreeSet<String>>;
 
 impl<V: Vfs> Engine<V> {
-    /// What the other nodes must commit next, so that a group of a [replacement](crate::CreateOptions::replacement) can
-    /// take part again; `None` once it does. Start consensus then, and not before.
+    /// The token that the cluster must commit next before a group of a [replacement](crate::CreateOptions::replacement) can
+    /// rejoin. Returns `None` once the group has rejoined. Do not start its Raft instance before that.
     ///
-    /// The host proposes any command that holds these ASCII bytes as they are, calls [`Engine::catch_up`], and asks again.
-    /// No entry from before the loss holds a token, so a quorum that commits one has overruled all that the lost store
-    /// promised. It takes two tokens; [the model](crate::docs::model#replace-a-store) says why. The idea is the nonce in
-    /// Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.3.
+    /// Propose any command that contains these ASCII bytes unchanged, pass the committed entries to [`Engine::catch_up`],
+    /// and call this again. No entry from before the loss can contain a token, so a quorum that commits one has superseded
+    /// all votes and acknowledgements of the lost store. Two tokens are needed: `docs/design/fault-model.md` explains why.
+    /// The idea is the nonce in Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.3.
     ///
     /// ```
     /// # use seawall::{CreateOptions, Engine, Entry, GroupId, Options, Vote};
@@ -61,17 +62,18 @@ impl<V: Vfs> Engine<V> {
         Ok(self.replacement.as_ref().filter(|_| status.recovering).map(|seen| (seen, [1, 2].map(token))))
     }
 
-    /// Gives a recovering group the next entries of a peer, which must know them to be **committed**. Durable on return.
-    /// Where the peer has compacted its log, install its snapshot first.
+    /// Appends a peer's entries to a recovering group. The peer must know that they are **committed**. Durable on return.
+    /// If the peer has compacted its log, install its snapshot first.
     ///
-    /// With the entry that holds its last [token](Engine::rejoin_token) the group takes part again. `vote` says under which
-    /// vote that entry was written. Later entries are left to consensus, as are all for a group that is not recovering.
+    /// The group rejoins at the entry that contains its last [token](Engine::rejoin_token). `vote` must return the vote
+    /// under which that entry was written. Later entries are ignored, as are all entries for a group that is not
+    /// recovering.
     ///
     /// # Errors
-    /// As [`Engine::append`]; [`Error::StaleVote`] for a vote below the entry's term. Earlier entries may be stored then.
-    /// Go on after [`GroupStatus::last`](crate::GroupStatus::last), as after a crash.
+    /// Like [`Engine::append`], and [`Error::StaleVote`] if the vote is below the entry's term. Some of the entries may
+    /// have been stored: resume after [`GroupStatus::last`](crate::GroupStatus::last), as after a crash.
     pub fn catch_up(&self, group: GroupId, committed: &[Entry], vote: impl Fn(&Entry) -> Vote) -> Result<()> {
-        // Before the tokens: they prove nothing for a group that is created after them.
+        // Read this before the tokens, which prove nothing about a group that is recreated afterwards.
         let incarnation = self.group(group)?.incarnation;
         let Some((seen, [first, second])) = self.tokens(group)? else { return Ok(()) };
         let find = |token: &str| {
@@ -106,12 +108,12 @@ impl<V: Vfs> Engine<V> {
         Ok(())
     }
 
-    /// Creates a group of which this node was never a member, so that there is nothing that it can have forgotten. In
-    /// a [replacement](crate::CreateOptions::replacement) it takes part at once, with the lowest vote: term 0, rank 0, no
-    /// bytes. In any other store this is [`Engine::create_group`]. Durable on return.
+    /// Creates a group of which this node has never been a member, and which therefore needs no recovery. Durable on
+    /// return. In a [replacement](crate::CreateOptions::replacement), the group is usable at once and starts with an empty
+    /// vote of term 0 and rank 0. In any other store, this is the same as [`Engine::create_group`].
     ///
     /// # Errors
-    /// [`Error::GroupExists`], also of one that is recovering; or of writing.
+    /// [`Error::GroupExists`], even if the existing group is recovering, or any error of a write.
     pub fn create_new_group(&self, group: GroupId) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.push(group, Op::Vouch).create_group(group);
@@ -122,7 +124,7 @@ impl<V: Vfs> Engine<V> {
     }
 }
 
-/// Refuses a batch for a replacement in which a recovering group votes or takes an entry.
+/// Rejects a batch that has a vote or an entry for a recovering group.
 #[cold]
 pub(super) fn check_recovering<V: Vfs>(groups: &SubmittedGroups, batch: &WriteBatch) -> Result<()> {
     let mut created = BTreeSet::new();

@@ -33,8 +33,8 @@ use crate::vfs::os::OsVfs;
 use crate::vfs::{Vfs, read_exact_at};
 
 impl Backup {
-    /// Writes it into a directory that is missing or empty, and gives the position that was taken. Durable on return.
-    /// `progress` hears how much is done, and of how much.
+    /// Writes the backup into a missing or empty directory, and returns its last position. Durable on return. `progress` is
+    /// called with the amount of work done and the total.
     ///
     /// A corrupt entry, or a corrupt or missing snapshot file, does not fail a restore. It is logged, every open of the new
     /// directory reports it in [`RecoveryReport::lost`](crate::RecoveryReport::lost), and its group is blocked until it is
@@ -42,8 +42,8 @@ impl Backup {
     /// [`Engine::backup`]: repair that store first.
     ///
     /// # Errors
-    /// [`Error::InsideStore`] changes nothing. Otherwise what was begun gives its space back, and says
-    /// [`Error::CreationIncomplete`], as after a crash.
+    /// [`Error::InsideStore`] changes nothing. After any other error, the space of the partial copy is freed, and opening
+    /// it fails with [`Error::CreationIncomplete`], as after a crash.
     pub fn write_to(
         &self,
         dir: impl AsRef<Path>,
@@ -56,7 +56,7 @@ impl Backup {
         self.write_in(&OsVfs::at(dir), purpose, progress)
     }
 
-    /// As [`Backup::write_to`], on any file system.
+    /// Like [`Backup::write_to`], on any file system.
     pub fn write_in<V: Vfs>(
         &self,
         vfs: &V,
@@ -73,7 +73,7 @@ impl Backup {
     fn replace<V: Vfs>(&self, vfs: &V, progress: &dyn Fn(u64, u64)) -> Result<()> {
         self.check_for(Purpose::Replacement)?;
         let Shape { identity: Identity { cluster, node, store }, unit, size, .. } = self.shape;
-        // Not the old one's, also where entropy is simulated.
+        // Hash in the old id, so that the new one differs even if the entropy is simulated.
         let fresh = Digest::of(&[store, vfs.entropy().map_err(Error::io("read", "entropy"))?].concat());
         let seed =
             if V::planted(Bug::BackupKeepsTokens) { Some(store) } else { fresh.0.first_chunk().copied() };
@@ -86,7 +86,7 @@ impl Backup {
             &CreateOptions { segment_bytes: size, unit, seed, replacement: true, ..usual },
             0,
         )?;
-        // Whatever the old store took. The loader keeps what is in flight small.
+        // Accept any entry that the old store accepted. The loader limits the bytes in flight itself.
         let options = Options {
             driver: Driver::Caller,
             max_entry_bytes: u32::MAX,
@@ -223,11 +223,12 @@ fn kept_entries<V: Vfs>(group: &Group) -> RangeInclusive<Index> {
 }
 
 impl<V: Vfs> Engine<V> {
-    /// Says of a group that no consensus runs on it, as on one that only keeps snapshots. A [restore](Purpose::Replacement)
-    /// leaves it recovering, and no peer would end that. It is then as after [`Engine::create_new_group`]. Durable on return.
+    /// Ends the recovery of a group that runs no Raft instance, such as one that only stores snapshots. Durable on return.
+    /// A [restore](Purpose::Replacement) leaves such a group recovering, with no peer to catch up from. After this call, it
+    /// has the same vote as after [`Engine::create_new_group`].
     ///
     /// # Errors
-    /// [`Error::UnknownGroup`], or of writing.
+    /// [`Error::UnknownGroup`], or any error of a write.
     pub fn never_votes(&self, group: GroupId) -> Result<()> {
         if !self.group(group)?.recovering {
             return Ok(());

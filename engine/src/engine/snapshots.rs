@@ -1,9 +1,7 @@
-//! Writing a snapshot into the store: streamed, then published or installed in one batch.
+//! Writing and reading snapshots. A snapshot is streamed to files, and takes effect when its pointer is logged.
 //!
-//! I own the order between a snapshot's files and its pointer. (E5) The files are durable before the
-//! pointer is submitted; a pointer that is refused takes its files with it, in a poisoned store at the
-//! next open. (E11) Unfinished writers are bounded, and of those the ones with threads. I do not know the
-//! format of either (see snapshot).
+//! The files are durable before the pointer is submitted. If the pointer is rejected, the files are deleted, or left for
+//! the next open if the handle is poisoned. `crate::snapshot` implements the files themselves.
 
 use std::io;
 use std::sync::Arc;
@@ -22,7 +20,7 @@ use crate::vfs::Vfs;
 
 use super::Engine;
 
-/// A snapshot that is being written: chunks go to disk as they fill.
+/// Streams a snapshot to disk, chunk by chunk, through [`io::Write`]. Created by [`Engine::snapshot_writer`].
 pub struct SnapshotWriter<'a, V: Vfs> {
     engine: &'a Engine<V>,
     builder: SnapshotBuilder<V>,
@@ -30,20 +28,20 @@ pub struct SnapshotWriter<'a, V: Vfs> {
     /// The group may be removed and created again before the snapshot is finished.
     incarnation: Incarnation,
     id: LogId,
-    /// Its place among the unfinished ones.
+    /// This writer's slot in the limit on unfinished writers.
     place: Place,
 }
 
-/// Snapshots that may be written at once.
+/// The maximum number of unfinished snapshot writers.
 const MAX_WRITERS: usize = 64;
-/// Of those, how many have threads of their own; the others are packed by the thread that writes them.
+/// The number of writers that get worker threads. The others compress on the caller's thread.
 const MAX_WITH_THREADS: usize = 4;
 
-/// A place among the unfinished writers of an engine, and since when. Given back when it is dropped.
+/// A slot in the count of unfinished writers, and the time when it was taken. Dropping it frees the slot.
 struct Place(Arc<AtomicUsize>, Stopwatch);
 
 impl Place {
-    /// Takes one; says too whether the writer may have threads.
+    /// Takes a slot, and returns whether the writer gets worker threads.
     fn take(unfinished: &Arc<AtomicUsize>) -> Result<(Self, bool)> {
         let before = unfinished.fetch_add(1, Ordering::Relaxed);
         let place = Self(unfinished.clone(), Stopwatch::start());
@@ -61,14 +59,15 @@ impl Drop for Place {
 }
 
 impl<V: Vfs> SnapshotWriter<'_, V> {
-    /// Writes all that a reader gives, and says how many bytes. As [`io::copy`], but faster: the threads that pack take turns
-    /// at the reader, and each chunk stays with one of them.
+    /// Copies everything from `reader` into the snapshot, and returns the number of bytes. This is faster than
+    /// [`io::copy`], because the worker threads take turns reading, and each compresses the chunk that it has read.
     ///
     /// # Errors
-    /// Those of `write`; or the reader's, after which `flush` succeeds and the snapshot has what was read until then.
+    /// Any error of `write` or of the reader. After a reader's error, `flush` succeeds and the snapshot has the bytes read
+    /// so far.
     pub fn read_from(&mut self, reader: impl io::Read + Send) -> io::Result<u64> {
         let read = self.builder.read_from(reader);
-        // The reader may be that of another snapshot, whose errors say nothing of this store.
+        // The reader may be another snapshot's reader. Its errors must not poison this store.
         read.inspect_err(|e| {
             if self.builder.is_spent() {
                 self.engine.doubt(e);
@@ -76,8 +75,8 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
         })
     }
 
-    /// Publishes a snapshot of our own state machine: `id` must be an entry that we have. Durable on
-    /// return; only then may a compaction rely on it.
+    /// Publishes a snapshot of the local state machine. Its log id must be that of an entry in the log. The snapshot is
+    /// durable on return, and the log can then be compacted up to it.
     pub fn publish(self) -> Result<SnapshotPointer> {
         let (watch, bytes) = (self.place.1, self.builder.len());
         let pointer = self.finish(Op::Snapshot)?;
@@ -86,9 +85,8 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
         Ok(pointer)
     }
 
-    /// Installs a snapshot that a leader sent: snapshot and log change in one step. If `id` is an
-    /// entry that we have, what follows it is kept; otherwise the log is emptied and goes on after
-    /// `id`. Durable on return.
+    /// Installs a snapshot from a leader, and updates the log in the same atomic step. Durable on return. If the log has
+    /// the snapshot's last entry, later entries are kept. Otherwise the log is emptied, and continues after the snapshot.
     pub fn install(self) -> Result<SnapshotPointer> {
         let _span = tracing::info_span!("install", group = self.group.0, index = self.id.index.0).entered();
         let (watch, bytes) = (Stopwatch::start(), self.builder.len());
@@ -106,7 +104,7 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
     }
 }
 
-/// Tells operators how an install ended.
+/// Records the metrics of an install.
 pub(super) fn count_install<T>(installed: Result<T>, watch: Stopwatch, bytes: u64) -> Result<T> {
     let pointer = installed.inspect_err(count_failure)?;
     metrics::histogram!("seawall_install_seconds").record(watch.elapsed());
@@ -114,7 +112,7 @@ pub(super) fn count_install<T>(installed: Result<T>, watch: Stopwatch, bytes: u6
     Ok(pointer)
 }
 
-/// Tells operators why a leader's snapshot was not taken.
+/// Counts a failed install by its reason.
 pub(super) fn count_failure(error: &Error) {
     let reason = match error {
         Error::Transfer { refusal, .. } => refusal.reason(),
@@ -130,12 +128,11 @@ pub(super) fn count_failure(error: &Error) {
 }
 
 impl<V: Vfs> Engine<V> {
-    /// A writer for a snapshot of a group at `id`. Nothing counts until it is published or installed, which fails with
-    /// [`Error::StaleHandle`] if the group was removed and created again meanwhile. At most 64 writers may be unfinished,
-    /// and the first four of them have threads of their own.
+    /// Starts a snapshot of a group whose last included entry is `id`. It has no effect until it is published or installed,
+    /// which fails with [`Error::StaleHandle`] if the group was removed and created again meanwhile.
     ///
     /// # Errors
-    /// `Overloaded` if there are as many already.
+    /// [`Error::Overloaded`] if 64 writers are unfinished. (Only the first four get worker threads.)
     pub fn snapshot_writer(
         &self,
         group: GroupId,
@@ -195,7 +192,7 @@ impl<V: Vfs> Engine<V> {
         Ok(reader)
     }
 
-    /// Writes the pointer to a sealed snapshot, whose holds it takes over.
+    /// Logs the pointer to a finished snapshot. The pointer takes over the caller's references to the files.
     pub(super) fn point_to(
         &self,
         group: (GroupId, Incarnation),
@@ -224,11 +221,11 @@ impl<V: Vfs> Engine<V> {
         batch.expect_incarnation(group, incarnation).push(group, op(pointer));
         let vfs = shared.segments.vfs.clone();
         let discard = || {
-            // The disk may not answer. The next open removes them.
+            // The disk may be hung. The next open deletes the files.
             if shared.front().poison.is_some() {
                 return Ok(());
             }
-            collect::discard(&vfs, &shared.snapshots, digest).map_err(Error::io("drop", SNAPSHOTS))
+            collect::discard(&vfs, &shared.snapshots, digest).map_err(Error::io("clean up", SNAPSHOTS))
         };
         let submitted = self.write(batch);
         drop(pointing);
@@ -254,7 +251,7 @@ impl<V: Vfs> Engine<V> {
         Ok(pointer)
     }
 
-    /// Poisons if the file system failed to write or sync a snapshot's file.
+    /// Poisons the handle if the error is a failed write or fsync of a snapshot file.
     pub(super) fn doubt(&self, error: &io::Error) {
         if SnapshotIo::is_failure(error) {
             self.shared.poison(&format!("writing a snapshot: {error}"));

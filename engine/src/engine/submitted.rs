@@ -1,7 +1,6 @@
-//! Reads of the submitted state: what is pending, and under it what is written.
+//! Locates an entry: in the commit queue if it is pending, otherwise in a segment.
 //!
-//! I own where an entry that a caller may see is found. (E4) Pending entries of a poisoned handle are
-//! not shown: they may be gone after the next open. I do not know batches.
+//! A poisoned handle does not return pending entries, because they may be gone after the next open.
 
 use std::sync::Arc;
 
@@ -26,7 +25,7 @@ pub(super) fn check_bounds(group: GroupId, g: &Group, index: Index) -> Result<()
     Ok(())
 }
 
-/// Where an entry of the submitted state is.
+/// The location of an entry.
 pub(super) enum Source<V: Vfs> {
     Memory(Entry),
     Disk(Arc<Readable<V>>, Location),
@@ -40,7 +39,7 @@ impl<V: Vfs> Source<V> {
         }
     }
 
-    /// Goes to the next entry of those that were found together.
+    /// Advances to the next entry of the run.
     #[inline]
     pub(super) fn step(&mut self) {
         if let Source::Disk(_, location) = self {
@@ -48,7 +47,7 @@ impl<V: Vfs> Source<V> {
         }
     }
 
-    /// The entry, with bytes in `ahead` if they are on disk.
+    /// Borrows the entry. If it is on disk, its payload is read into `ahead`.
     #[inline]
     pub(super) fn view<'a>(&'a self, ahead: &'a mut Ahead) -> Result<EntryView<'a>> {
         match self {
@@ -64,7 +63,7 @@ impl<V: Vfs> Source<V> {
         }
     }
 
-    /// As [`Source::read`], for who reads entries one after the other.
+    /// Like [`Source::read`], with read-ahead for sequential access.
     #[inline]
     pub(super) fn take(&self, ahead: &mut Ahead) -> Result<Entry> {
         let Source::Disk(reader, location) = self else { return self.read() };
@@ -81,8 +80,8 @@ impl<V: Vfs> Source<V> {
     }
 }
 
-/// Reads the entry that `find` gives. A segment may be recycled or merged between the look-up and the read, so damage
-/// counts when the next look-up leads to the same file.
+/// Reads the entry that `find` locates. Its segment may be recycled or rewritten between the lookup and the read, so
+/// corruption is reported only if a second lookup returns the same location.
 pub(super) fn read_found<V: Vfs>(find: impl Fn() -> Result<Source<V>>) -> Result<Entry> {
     let mut source = find()?;
     loop {
@@ -97,8 +96,8 @@ pub(super) fn read_found<V: Vfs>(find: impl Fn() -> Result<Source<V>>) -> Result
     }
 }
 
-/// What finds an entry of a group in the submitted state, and the last that [`Source::step`] reaches from there. It
-/// locks the catalog when it first needs that, and until it is dropped.
+/// Returns a function that locates an entry of a group, along with the last index that [`Source::step`] can reach from it.
+/// The function locks the segment catalog on first need, and holds the lock until it is dropped.
 pub(super) fn finder<V: Vfs>(
     shared: &Shared<V>,
     front: &Front,
@@ -118,27 +117,27 @@ pub(super) fn finder<V: Vfs>(
             Some((reader, location @ Location::Active(..))) => Ok((Source::Disk(reader, location), index)),
             Some((reader, location)) => {
                 let end = catalog.index.end_of_run(group, index).expect("it was just found");
-                // What is not written yet may have replaced the rest of the run.
+                // Pending writes may have replaced the rest of the run.
                 Ok((Source::Disk(reader, location), end.min(line.durable_last(front.durable))))
             }
-            // Written but not durable operations of a poisoned handle took it away.
+            // On a poisoned handle, an operation that was written but never synced may have removed the entry.
             None => poisoned().unwrap_or_else(|| nowhere(group, index)),
         }
     }
 }
 
 fn nowhere(group: GroupId, index: Index) -> ! {
-    panic!("entry {index} of group {group} is within its bounds and nowhere")
+    panic!("entry {index} of group {group} is within the log's bounds but missing from the index")
 }
 
-/// What was submitted before.
+/// Gives batch validation access to the records of earlier batches.
 pub(super) struct Written<'a, V: Vfs> {
     pub(super) shared: &'a Shared<V>,
     pub(super) frames: &'a Frames,
 }
 
 impl<V: Vfs> Written<'_, V> {
-    /// Submission asks for nothing else, and of a handle that is not poisoned.
+    /// Locates an entry that must exist: validation asks only for such entries, and only on a healthy handle.
     fn known(&self, group: GroupId, index: Index) -> Source<V> {
         let found = self.shared.segments.catalog().locate(group, index);
         found.map_or_else(|| nowhere(group, index), |(reader, location)| Source::Disk(reader, location))

@@ -1,9 +1,8 @@
-//! A snapshot from one store to another, over whatever carries bytes (P39, P40).
+//! Resumable snapshot transfer between stores. The application provides the transport.
 //!
-//! I own which offers are taken and for how long. (T1) A group has one offer, the last that came; it holds its chunks before
-//! the one before it lets go. (T2) Offers are bounded in number, chunks, bytes and idle time. (T3) Nothing changes for the group
-//! before [`Received`] is installed, and no later offer takes its files away. I know no transport, and no file (see
-//! snapshot).
+//! A transfer starts with an *offer* of a manifest. A group has at most one offer; a new one references its chunks before
+//! the old one releases them. Offers are limited in number, chunks, bytes and idle time. The group does not change until
+//! [`Received`] is installed, and a later offer cannot delete its files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,11 +31,11 @@ use crate::types::{Digest, GroupId, Incarnation, Index, SnapshotPointer};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
-/// Snapshots that may be on their way in at once.
+/// The maximum number of concurrent incoming transfers.
 const MAX_OFFERS: usize = 64;
 
-/// Gives a peer the manifest of a snapshot, and the chunks that it asks for. It remembers nothing of the peer: after a restart
-/// a new one goes on. Any number of threads may use it.
+/// Serves the manifest and the chunks of a snapshot to peers. It keeps no state about a peer, so a new sender can resume a
+/// transfer after a restart. It can be shared between threads.
 #[derive(Debug)]
 pub struct SnapshotSender<V: Vfs = OsVfs> {
     reader: SnapshotReader<V>,
@@ -44,7 +43,7 @@ pub struct SnapshotSender<V: Vfs = OsVfs> {
     throttle: Option<Arc<Throttle>>,
 }
 
-/// Without a rate limit. For a reader of a read-only [`Store`](crate::Store).
+/// Creates a sender without a rate limit, for example from the reader of a read-only [`Store`](crate::Store).
 impl<V: Vfs> From<SnapshotReader<V>> for SnapshotSender<V> {
     fn from(reader: SnapshotReader<V>) -> Self {
         Self { parts: reader.manifest.distinct(), reader, throttle: None }
@@ -52,28 +51,28 @@ impl<V: Vfs> From<SnapshotReader<V>> for SnapshotSender<V> {
 }
 
 impl<V: Vfs> SnapshotSender<V> {
-    /// What the snapshot is of.
+    /// The snapshot's group, log id and membership.
     #[must_use]
     pub fn spec(&self) -> &SnapshotSpec {
         self.reader.spec()
     }
 
-    /// The chunks, each once, ordered by hash.
+    /// The distinct chunks, ordered by hash.
     #[must_use]
     pub fn chunks(&self) -> &[ChunkRef] {
         &self.parts
     }
 
-    /// The bytes for [`SnapshotReceiver::offer`]: 36 for each chunk, and the membership.
+    /// The encoded manifest, for [`SnapshotReceiver::offer`]. Its size is about 36 bytes per chunk, plus the membership.
     #[must_use]
     pub fn manifest(&self) -> Vec<u8> {
         self.reader.manifest.encode()
     }
 
-    /// The bytes for [`SnapshotReceiver::put`]: verified, and compressed as they are stored. Waits for the rate limit.
+    /// A verified chunk in its stored, compressed form, for [`SnapshotReceiver::put`]. Blocks for the rate limit.
     ///
     /// # Errors
-    /// [`Refusal::ForeignChunk`] if the snapshot has no such chunk; [`Error::Snapshot`] if it is damaged here.
+    /// [`Refusal::ForeignChunk`] if the snapshot has no such chunk, or [`Error::Snapshot`] if the local copy is corrupt.
     pub fn chunk(&self, hash: Digest) -> Result<Vec<u8>> {
         let at = self.parts.binary_search_by_key(&hash, |part| part.hash);
         let at =
@@ -85,9 +84,10 @@ impl<V: Vfs> SnapshotSender<V> {
     }
 }
 
-/// Takes a peer's snapshot for one group. The store remembers the transfer, over restarts too; this is only a way to it, and
-/// may be made anew for each message, on any thread. Every call blocks. If the group is removed and created again, the
-/// receiver refuses every call with [`Refusal::OtherIncarnation`].
+/// Receives a peer's snapshot for one group: call `offer`, `put` for each missing chunk, `finish` and `install`.
+///
+/// The store keeps the state of the transfer, even across restarts, so you can create a receiver for each message, on any
+/// thread. Every call blocks. If the group is removed and created again, calls fail with [`Refusal::OtherIncarnation`].
 pub struct SnapshotReceiver<'a, V: Vfs = OsVfs> {
     engine: &'a Engine<V>,
     group: GroupId,
@@ -95,7 +95,7 @@ pub struct SnapshotReceiver<'a, V: Vfs = OsVfs> {
     incarnation: Option<Incarnation>,
 }
 
-/// A snapshot that has arrived whole and does not count yet. It can be installed whatever is offered meanwhile.
+/// A complete snapshot that has been received but not installed. It stays installable even if another is offered.
 #[derive(Debug)]
 #[must_use = "nothing changes before it is installed"]
 pub struct Received<V: Vfs = OsVfs> {
@@ -104,7 +104,7 @@ pub struct Received<V: Vfs = OsVfs> {
 }
 
 impl<V: Vfs> Received<V> {
-    /// What the snapshot is of.
+    /// The snapshot's group, log id and membership.
     #[must_use]
     pub fn spec(&self) -> &SnapshotSpec {
         self.reader.spec()
@@ -112,22 +112,24 @@ impl<V: Vfs> Received<V> {
 }
 
 impl<V: Vfs> SnapshotReceiver<'_, V> {
-    /// Begins a transfer or goes on with it, and names the chunks that the store lacks. Durable on return. Another manifest
-    /// takes the place of the last one, and keeps the chunks that both name. So does an older one, for a new leader may
-    /// have no other. Chunks that are here are read and verified, once for each manifest and open.
+    /// Starts or resumes a transfer, and returns the chunks that the store is missing. Durable on return.
+    ///
+    /// A different manifest replaces the previous offer, and the chunks that they share are kept. It may be an older
+    /// snapshot, because a new leader may have no other. Existing chunks are verified once per manifest and open.
     ///
     /// # Errors
-    /// [`Error::Transfer`], [`Error::StaleSnapshot`]; [`Error::Overloaded`] while too much else is on its way in.
+    /// [`Error::Transfer`], [`Error::StaleSnapshot`], or [`Error::Overloaded`] if other incoming transfers use up the
+    /// limits.
     pub fn offer(&self, manifest: &[u8]) -> Result<Vec<ChunkRef>> {
         let offered = self.examine(manifest).and_then(|(digest, manifest)| self.begin(digest, manifest));
         let missing = offered.and_then(|incoming| incoming.missing().map_err(|e| self.failed(e)));
         missing.inspect_err(count_failure)
     }
 
-    /// Verifies and stores a chunk; `false` if it was there. Durable on return. Waits for the rate limit.
+    /// Verifies and stores a chunk. Returns `false` if it was already stored. Durable on return. Blocks for the rate limit.
     ///
     /// # Errors
-    /// [`Error::Transfer`]; the transfer goes on. After [`Error::NoSpace`] it is given up, so that the log has the room.
+    /// After [`Error::Transfer`], the transfer can continue. [`Error::NoSpace`] cancels it, to free the space for the log.
     pub fn put(&self, chunk: &[u8]) -> Result<bool> {
         self.engine.check_unpoisoned()?;
         let checked = self.offered().and_then(|(incoming, _)| {
@@ -146,20 +148,17 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         Ok(is_new)
     }
 
-    /// Makes all files of the offered snapshot durable. Consensus may then decide whether to [install](Self::install) it.
+    /// Makes all files of the offered snapshot durable. Raft can then decide whether to [install](Self::install) it.
     ///
     /// # Errors
-    /// [`Refusal::Incomplete`]; [`Refusal::NotOffered`] if this is not the manifest that was offered last.
+    /// [`Refusal::Incomplete`] if chunks are missing, or [`Refusal::NotOffered`] if this is not the latest offer.
     pub fn finish(&self, manifest: &[u8]) -> Result<Received<V>> {
         let received = self.examine(manifest).and_then(|(digest, _)| self.seal(digest));
         received.inspect(|_| self.engine.try_recheck_snapshots()).inspect_err(count_failure)
     }
 
-    /// Switches snapshot, log and membership in one step, as [`SnapshotWriter::install`](crate::SnapshotWriter::install) does,
-    /// with one record. Durable on return.
-    ///
-    /// # Errors
-    /// [`Error::StaleSnapshot`] and [`Error::Committed`] end the transfer, and change nothing else.
+    /// Atomically replaces the group's snapshot and membership and updates its log, like
+    /// [`SnapshotWriter::install`](crate::SnapshotWriter::install). Durable on return.
     pub fn install(&self, received: Received<V>) -> Result<SnapshotPointer> {
         let (&Self { engine, group, .. }, id, watch) = (self, received.spec().id, Stopwatch::start());
         let _span = tracing::info_span!("install", group = group.0, index = id.index.0).entered();
@@ -169,7 +168,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
             }
             self.check_not_stale().map_err(|refusal| self.refuse(refusal))?;
             engine.check_current(received.spec())?;
-            // It may be of another handle.
+            // `received` may come from another handle.
             if !lock(&engine.shared.snapshots).hold(received.digest) {
                 return Err(self.refuse(Refusal::NotOffered));
             }
@@ -181,8 +180,8 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         count_install(installed, watch, received.reader.len())
     }
 
-    /// Gives the transfer up, if there is one, and its space back, sooner than
-    /// [`max_incoming_idle`](crate::Options::max_incoming_idle) does. A crash may bring it back.
+    /// Cancels the transfer, if any, and frees its space without waiting for
+    /// [`max_incoming_idle`](crate::Options::max_incoming_idle). This is not durable: the offer may reappear after a crash.
     pub fn cancel(&self) {
         if self.check_not_stale().is_ok() {
             self.engine.end_offers(|incoming| incoming.manifest.spec.group == self.group);
@@ -197,7 +196,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         }
     }
 
-    /// A peer's manifest as this store would keep it, and its digest then.
+    /// Validates a peer's manifest and rewrites it with this store's identity. Returns it with its new digest.
     fn examine(&self, bytes: &[u8]) -> Result<(Digest, Manifest)> {
         self.engine.check_unpoisoned()?;
         let mut manifest = wire::manifest(bytes).map_err(|refusal| self.refuse(refusal))?;
@@ -209,7 +208,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         } else if spec.id.index > Index::LAST {
             return Err(Error::OutOfRange { group: self.group, index: spec.id.index });
         }
-        // An incarnation is a position in one store's log. That of another store says nothing here.
+        // An incarnation is a position in one store's log, so the peer's value is meaningless here.
         if spec.identity != identity {
             (spec.identity, spec.incarnation) = (identity, self.engine.group(self.group)?.incarnation);
         }
@@ -221,7 +220,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     fn begin(&self, digest: Digest, manifest: Manifest) -> Result<AtWork<V>> {
         let Engine { shared, transfers, .. } = self.engine;
         let is_replaced = |old: &Incoming<V>| old.manifest.spec.group == self.group && old.digest != digest;
-        // However idle it was, it keeps its chunks for this one.
+        // Keep the previous offer from expiring, so that this one can reuse its chunks.
         let _last = lock(&transfers.offers).get(&self.group).map(Offer::at_work);
         self.engine.end_offers(|old| V::planted(Bug::TransferBeginsAnew) && is_replaced(old));
         let mut offers = lock(&transfers.offers);
@@ -235,7 +234,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         let incoming = offer.at_work();
         let mut noted = if offer.since.is_none() { incoming.note() } else { Ok(()) };
         if let Some(old) = replaced.filter(|_| !V::planted(Bug::TransferKeepsReplaced)) {
-            // Synced, or the next open might take the old offer for the last one.
+            // Sync the directory, or the next open could resume the old offer.
             noted = noted.and(old.incoming.end()).and_then(|()| incoming.sync_names());
         }
         offer.since = offer.since.or(noted.is_ok().then(Stopwatch::start));
@@ -243,7 +242,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         noted.map(|()| incoming).map_err(|e| self.failed(e))
     }
 
-    /// Whether there is room for an offer beside those of the other groups.
+    /// Checks an offer against the limits, together with the offers of the other groups.
     fn admit(&self, offers: &BTreeMap<GroupId, Offer<V>>, manifest: &Manifest) -> Result<()> {
         let (size, limit) = (most_bytes(manifest), self.engine.shared.options.max_incoming_bytes);
         if size > limit {
@@ -269,7 +268,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         if incoming.unsettled() > 0 && !V::planted(Bug::TransferEndsEarly) {
             return Err(self.refuse(Refusal::Incomplete(missing)));
         }
-        // Under the lock: the chunks are there for as long as the offer is.
+        // Hold the lock: the chunks exist only for as long as the offer does.
         let builder = match lock(&transfers.offers).get(&self.group) {
             Some(offer) if Arc::ptr_eq(&offer.incoming, &incoming.0) => {
                 SnapshotBuilder::of_synced(vfs.clone(), &incoming.manifest, known.clone())
@@ -279,7 +278,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         let sealed = builder.and_then(SnapshotBuilder::finish).map_err(|e| self.failed(e))?;
         assert_eq!(sealed.digest, digest, "the offer is the manifest");
         let reader = SnapshotReader::open_pinned(vfs, &self.engine.identity(), digest, known);
-        collect::discard(vfs, known, digest).map_err(Error::io("drop", SNAPSHOTS))?;
+        collect::discard(vfs, known, digest).map_err(Error::io("clean up", SNAPSHOTS))?;
         metrics::histogram!("seawall_transfer_seconds").record(since.elapsed());
         Ok(Received { reader: reader?, digest })
     }
@@ -306,9 +305,9 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
 
 struct Offer<V: Vfs> {
     incoming: Arc<Incoming<V>>,
-    /// Since this handle made it durable.
+    /// Started when this handle made the offer durable.
     since: Option<Stopwatch>,
-    /// Since the last call ended that was at work on it.
+    /// Restarted whenever a call finishes using the offer.
     idle: Arc<Mutex<Stopwatch>>,
 }
 
@@ -321,13 +320,13 @@ impl<V: Vfs> Offer<V> {
         AtWork(self.incoming.clone(), self.idle.clone())
     }
 
-    /// Whether its peer has vanished.
+    /// Whether the offer is unused and has been idle for at least `most`.
     fn is_left(&self, most: Duration) -> bool {
         Arc::strong_count(&self.idle) == 1 && lock(&self.idle).elapsed() >= most
     }
 }
 
-/// An offer, for as long as a call is at work on it. That is no idle time.
+/// Keeps an offer from expiring while a call uses it.
 struct AtWork<V: Vfs>(Arc<Incoming<V>>, Arc<Mutex<Stopwatch>>);
 
 impl<V: Vfs> Deref for AtWork<V> {
@@ -346,11 +345,11 @@ impl<V: Vfs> Drop for AtWork<V> {
 
 /// The transfers of one handle.
 pub(super) struct Transfers<V: Vfs> {
-    /// Taken before the front's lock and the table's. No append waits for it.
+    /// Lock order: before the commit queue and the snapshot table. Appends never wait for this lock.
     offers: Mutex<BTreeMap<GroupId, Offer<V>>>,
     throttle: Option<Arc<Throttle>>,
     closed: Arc<AtomicBool>,
-    /// Held from the look at a group's pointer until the next is submitted: a pointer that comes twice is counted once.
+    /// Held from reading a group's pointer until the next one is submitted, so that a duplicate pointer is counted once.
     pub(super) pointing: Mutex<()>,
 }
 
@@ -367,14 +366,15 @@ impl<V: Vfs> Transfers<V> {
         }
     }
 
-    /// What outlives the handle removes no file: the next handle may need it.
+    /// Stops objects that outlive the handle from deleting files, which the next handle may need.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
     }
 }
 
 impl<V: Vfs> Engine<V> {
-    /// A sender of a group's owned snapshot. The files stay while it lives, also if a newer snapshot is published.
+    /// Creates a sender for a group's snapshot. Its files are kept while the sender exists, even if a newer one is
+    /// published.
     pub fn snapshot_sender(&self, group: GroupId) -> Result<SnapshotSender<V>> {
         Ok(SnapshotSender {
             throttle: self.transfers.throttle.clone(),
@@ -382,7 +382,7 @@ impl<V: Vfs> Engine<V> {
         })
     }
 
-    /// The receiver of a peer's snapshot for a group.
+    /// Creates a receiver for a peer's snapshot of a group.
     #[must_use]
     pub fn snapshot_receiver(&self, group: GroupId) -> SnapshotReceiver<'_, V> {
         SnapshotReceiver {
@@ -392,25 +392,26 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// The snapshots that were offered, and neither installed nor given up; by group.
+    /// The snapshots that have been offered but neither installed nor cancelled, ordered by group.
     #[must_use]
     pub fn incoming_snapshots(&self) -> Vec<SnapshotSpec> {
         lock(&self.transfers.offers).values().map(|offer| offer.incoming.manifest.spec.clone()).collect()
     }
 
-    /// Ends the offers that can be installed no more, or whose peer has vanished.
+    /// Cancels the offers that have expired or can no longer be installed.
     pub(super) fn end_stale_offers(&self) {
         self.end_offers(|_| false);
     }
 
-    /// As [`Engine::end_stale_offers`], for who needs room, and waits for no transfer. Says whether there was one.
+    /// Like [`Engine::end_stale_offers`], but does not wait for the lock. Returns whether any offer was cancelled.
     #[cold]
     pub(super) fn try_end_stale_offers(&self) -> bool {
         self.check_unpoisoned().is_ok()
             && self.transfers.offers.try_lock().is_ok_and(|mut offers| self.end_among(&mut offers, |_| false))
     }
 
-    /// Ends these offers, and the stale ones. A poisoned handle leaves them to the next open: its disk may not answer.
+    /// Cancels the matching offers and the stale ones. A poisoned handle leaves them for the next open, as the disk may be
+    /// hung.
     fn end_offers(&self, is_meant: impl Fn(&Incoming<V>) -> bool) {
         if self.check_unpoisoned().is_ok() {
             self.end_among(&mut lock(&self.transfers.offers), is_meant);
@@ -428,14 +429,14 @@ impl<V: Vfs> Engine<V> {
             let ends = is_left || is_meant(incoming) || self.check_current(&incoming.manifest.spec).is_err();
             if ends && let Err(e) = incoming.end() {
                 metrics::counter!("seawall_reclaim_failures").increment(1);
-                tracing::warn!(%e, "space was not reclaimed");
+                tracing::warn!(%e, "failed to reclaim disk space");
             }
             !ends
         });
         offers.len() < before
     }
 
-    /// Whether the group is still the one that a snapshot is for, and has no newer one.
+    /// Checks that the snapshot's group has the same incarnation and no newer snapshot.
     fn check_current(&self, spec: &SnapshotSpec) -> Result<()> {
         let (group, status) = (spec.group, self.group(spec.group)?);
         if status.incarnation != spec.incarnation {

@@ -1,7 +1,4 @@
-//! A batch, as a host makes it.
-//!
-//! I own its operations, and what they ask of admission, which is added up as they come. I do not know whether they are let
-//! through (see submit).
+//! [`WriteBatch`]: a list of operations, with a running total of their size for admission. `submit` validates them.
 
 use smallvec::SmallVec;
 
@@ -13,7 +10,7 @@ use crate::types::{Digest, Entry, GroupId, Incarnation, Index, LogId, SnapshotOw
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Op {
     Append(Entry),
-    /// In a box, so that every operation is short.
+    /// Boxed to keep the enum small.
     Vote(Box<Vote>),
     Commit(Index),
     Truncate(Index),
@@ -22,16 +19,16 @@ pub(crate) enum Op {
     Remove,
     Snapshot(SnapshotPointer),
     Install(SnapshotPointer),
-    /// No record: the engine itself made this batch, which a recovering group may take.
+    /// Marks a batch that the engine built itself, and that a recovering group may therefore accept. Writes no record.
     Vouch,
-    /// No record: the batch is refused unless the group is this incarnation.
+    /// Rejects the batch unless the group has this incarnation. Writes no record.
     Expect(Incarnation),
-    /// What is left of an append whose entry became a record.
+    /// An append whose entry has been moved into a record.
     Taken,
 }
 
 impl Op {
-    /// Bytes of the record's data.
+    /// The payload size of the record, in bytes.
     #[inline]
     fn payload(&self) -> usize {
         match self {
@@ -43,10 +40,12 @@ impl Op {
     }
 }
 
-/// Operations in their order, of which one takes no memory of its own.
+/// A batch with a single operation needs no allocation.
 type Ops = [(GroupId, Op); 1];
 
-/// Operations over any groups that become durable together or not at all.
+/// An atomic batch of operations on any number of groups: after a crash, either all of them are present or none is.
+///
+/// The operations are validated and applied in order by [`Engine::write`](crate::Engine::write).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     pub(super) ops: SmallVec<Ops>,
@@ -61,7 +60,7 @@ impl WriteBatch {
         Self::default()
     }
 
-    /// An empty batch with memory for so many operations.
+    /// An empty batch with capacity for the given number of operations.
     #[must_use]
     pub fn with_capacity(operations: usize) -> Self {
         Self { ops: SmallVec::with_capacity(operations), weight: Weight::default() }
@@ -74,29 +73,29 @@ impl WriteBatch {
         self
     }
 
-    /// Appends an entry at last + 1; the same entry again changes nothing.
+    /// Appends an entry, whose index must follow the last one. Appending an identical entry again is a no-op.
     #[inline]
     pub fn append(&mut self, group: GroupId, entry: Entry) -> &mut Self {
         self.push(group, Op::Append(entry))
     }
 
-    /// Stores a vote whose key is above the stored one; the same vote again changes nothing.
+    /// Stores a vote, whose key must be greater than that of the stored vote. Storing an identical vote again is a no-op.
     pub fn vote(&mut self, group: GroupId, vote: Vote) -> &mut Self {
         self.push(group, Op::Vote(vote.into()))
     }
 
-    /// Raises the commit index, up to the last index.
+    /// Advances the commit index, which can neither decrease nor exceed the last index.
     pub fn commit(&mut self, group: GroupId, index: Index) -> &mut Self {
         self.push(group, Op::Commit(index))
     }
 
-    /// Removes the entries from `from` on; none of them may be committed.
+    /// Removes the entries at `from` and above, which must be uncommitted.
     pub fn truncate_suffix(&mut self, group: GroupId, from: Index) -> &mut Self {
         self.push(group, Op::Truncate(from))
     }
 
-    /// Removes the entries up to `upto`, which a snapshot pointer must cover. Beyond the last entry
-    /// only the snapshot's own index is allowed; the next entry is then the one after it.
+    /// Removes the entries up to and including `upto`, which a snapshot must cover. If `upto` is past the end of the log,
+    /// it must be the snapshot's index, and the log continues after it.
     pub fn compact_prefix(&mut self, group: GroupId, upto: Index) -> &mut Self {
         self.push(group, Op::Compact(upto))
     }
@@ -111,7 +110,7 @@ impl WriteBatch {
         self.push(group, Op::Remove)
     }
 
-    /// Records that the host holds a durable snapshot of its own.
+    /// Records a snapshot that the application stores itself. The snapshot must already be durable.
     pub fn external_snapshot(&mut self, group: GroupId, id: LogId, digest: Digest) -> &mut Self {
         self.push(group, Op::Snapshot(SnapshotPointer { id, owner: SnapshotOwner::External, digest }))
     }
@@ -132,17 +131,17 @@ impl WriteBatch {
         self
     }
 
-    /// How many operations it holds.
+    /// The number of operations.
     #[must_use]
     #[inline]
     pub fn len(&self) -> usize {
         self.ops.len()
     }
 
-    /// Takes the operations from `at` on out, as a batch of their own.
+    /// Removes the operations at `at` and above, and returns them as a new batch.
     ///
     /// # Panics
-    /// If there are fewer.
+    /// Panics if `at > len`.
     #[must_use = "what was taken out is no longer part of the batch"]
     pub fn split_off(&mut self, at: usize) -> Self {
         let later = Self::of(self.ops.drain(at..).collect(), self.weight.is_urgent);
@@ -156,7 +155,7 @@ impl WriteBatch {
         Self { ops, weight }
     }
 
-    /// Adds the operations of another batch behind its own.
+    /// Appends the operations of another batch.
     pub fn join(&mut self, later: Self) -> &mut Self {
         self.weight.is_urgent |= later.weight.is_urgent;
         for (group, op) in later.ops {
@@ -165,25 +164,25 @@ impl WriteBatch {
         self
     }
 
-    /// Whether it says nothing.
+    /// Whether the batch has no operations.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
-    /// What it asks for, for admission.
+    /// The size of the batch, for admission.
     #[inline]
     pub(crate) fn weight(&self) -> &Weight {
         &self.weight
     }
 
-    /// Its operations, in their order.
+    /// The operations, in order.
     #[inline]
     pub(crate) fn ops(&self) -> &[(GroupId, Op)] {
         &self.ops
     }
 
-    /// The largest payload and what it belongs to.
+    /// The size of the largest payload and its kind, for error messages.
     pub(crate) fn largest(&self) -> (u64, &'static str) {
         let what = |op: &Op| match op {
             Op::Append(_) => "entry",
@@ -195,15 +194,15 @@ impl WriteBatch {
     }
 }
 
-/// What a batch asks for.
+/// What admission needs to know about a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Weight {
     pub(crate) content: Content,
-    /// What it adds to the weight of the state at most.
+    /// An upper bound on the bytes that the batch adds to the state header.
     pub(crate) growth: u64,
     /// Payload bytes of the largest record.
     pub(crate) largest: u64,
-    /// Whether it may use the segment that is kept for urgent batches.
+    /// Whether the batch may use the segment that is reserved for urgent batches.
     pub(crate) is_urgent: bool,
 }
 

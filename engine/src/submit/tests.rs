@@ -1,11 +1,11 @@
-//! What a batch asks for, and which entries of a group are pending.
+//! Tests of batch sizes and of the tracking of pending entries.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// What happens to a group: entries behind so many records of others; a truncation of so many entries; so
-/// many records more are durable; what is durable is forgotten.
+/// A step of the model: append entries after some records of other groups, truncate entries, advance the durable position,
+/// or drop the durable runs.
 #[derive(Clone, Debug)]
 enum Step {
     Append { skipped: u64, count: u64 },
@@ -59,7 +59,7 @@ fn what_is_durable_takes_little_memory() {
 }
 
 proptest! {
-    /// Against the position of every entry.
+    /// Compares the runs with a model that stores the position of every entry.
     #[test]
     fn what_is_not_durable_is_pending(steps in steps()) {
         let mut line = SubmittedGroup::new(Group::new(Incarnation(1)));
