@@ -1,80 +1,117 @@
-//! The errors, named by what the caller does next; all detail is in fields.
+//! [`Error`] and its classification, [`ErrorKind`].
 //!
-//! I own the kinds and their words. I know no file.
+//! Details are in fields, so callers never need to parse a message. A message says what happened and what to do next.
 
+use std::fmt;
 use std::io;
 use std::time::Duration;
 
 use crate::report::{Lost, RecoveryReport};
 use crate::sides::{Side, SideFault};
 use crate::snapshot::SnapshotFault;
-use crate::types::{GroupId, Identity, Index, LogId, Term, VoteKey};
+use crate::snapshot::wire::Refusal;
+use crate::types::{GroupId, Identity, Index, LogId, Outcome, Term, VoteKey};
 use crate::vfs::{OutOfDescriptors, Unusual, is_full};
 
-/// A result of this library.
+/// The result type of this library.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why admission was refused.
+/// The limit that caused an [`Error::Overloaded`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverloadReason {
-    /// Too many bytes wait for durability.
+    /// [`Options::max_in_flight_bytes`](crate::Options::max_in_flight_bytes).
     Bytes,
-    /// Too many entries wait for durability.
+    /// [`Options::max_in_flight_entries`](crate::Options::max_in_flight_entries).
     Entries,
-    /// One group holds its half of the window.
+    /// One group may use at most half of the in-flight bytes.
     GroupShare,
-    /// As many snapshots as may be are being written, or received.
+    /// The limits on snapshots that are being written or received.
     Snapshots,
+}
+
+impl fmt::Display for OverloadReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Bytes => "too many bytes are waiting for an fsync",
+            Self::Entries => "too many entries are waiting for an fsync",
+            Self::GroupShare => "the group has used its half of the in-flight limit",
+            Self::Snapshots => "too many snapshots are being written or received",
+        })
+    }
+}
+
+/// How a caller should react to an [`Error`]. Returned by [`Error::kind`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// A resource is busy or exhausted, or a snapshot transfer must resend something. Back off and try again.
+    Retry,
+    /// The call was rejected because of its arguments or the group's state, and the store is unharmed. This is usually a
+    /// bug in the caller, but a read can also lose a race with a compaction, and a peer can send an outdated snapshot.
+    InvalidRequest,
+    /// Stored data is corrupt, missing or rolled back. Repair it from a peer, or replace the store.
+    Corruption,
+    /// The store cannot be opened or used until an operator steps in or it is reopened. This includes every I/O error,
+    /// although a failed read need not [poison](crate::Status::poison) the handle.
+    Fatal,
 }
 
 fn in_group(group: Option<GroupId>) -> String {
     group.map_or_else(String::new, |id| format!(" in group {id}"))
 }
 
-/// What went wrong, and with it what to do next.
+fn fate(outcome: Outcome) -> &'static str {
+    if outcome == Outcome::NotDurable { "was not written" } else { "may or may not be durable" }
+}
+
+/// The errors of this library. [`Error::kind`] groups them by how to react.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The directory is missing or empty of a store.
+    /// The directory is missing or does not contain a store.
     #[error(
-        "not a store: {why}; check the path, or make a store with `create`: a replacement, if this node had one"
+        "not a store: {why}; check the path, or create a store (as a replacement, if this node had one before)"
     )]
     NotAStore {
         /// What was found instead.
         why: String,
     },
-    /// A `create`, a checkpoint or a restore was cut short before anything was acknowledged.
-    #[error("creation was cut short, and nothing was ever stored: remove the directory and create it again")]
+    /// A `create`, a checkpoint or a restore was interrupted. The directory holds no acknowledged data.
+    #[error(
+        "creation of the store was cut short, so it holds no data; remove the directory and create it again"
+    )]
     CreationIncomplete,
-    /// `create` found something in the directory.
-    #[error("the directory is not empty (found {found}); a store is created in an empty one")]
+    /// The directory for a new store is not empty.
+    #[error("the directory is not empty (found {found}); choose an empty or missing directory")]
     NotEmpty {
-        /// A name that is there.
+        /// The name of one file in it.
         found: String,
     },
-    /// Another process has the store open for writing.
+    /// Another handle has the store open for writing.
     #[error("locked by another writer; open it read-only, or stop the other process")]
     Locked,
-    /// The store belongs to somebody else.
-    #[error("the store belongs to cluster {} node {}, not to cluster {} node {}; see which volume is mounted", found.cluster, found.node, expected.0, expected.1)]
+    /// The store belongs to another cluster or node than [`Options::expect`](crate::Options::expect) specifies.
+    #[error("the store belongs to cluster {} node {}, not to cluster {} node {}; check which volume is mounted", found.cluster, found.node, expected.0, expected.1)]
     WrongIdentity {
-        /// Cluster and node that were asked for.
+        /// The expected cluster and node.
         expected: (u64, u64),
-        /// Who it belongs to.
+        /// The store's identity.
         found: Identity,
     },
-    /// A side of a mirror is of no use. An open is refused, because that side may hold acknowledged writes that the other lacks.
+    /// A mirror member is unusable. This fails an open if the member may hold acknowledged writes that the other lacks.
     #[error(
-        "the {side} side of the mirror {fault}; put that right, or open without what it alone holds by `Mirror::go_on_with`"
+        "the {side} member of the mirror {fault}; fix that, or set `Mirror::go_on_with` to open with one member and lose any writes that only the other has"
     )]
     Mirror {
-        /// Which.
+        /// The member.
         side: Side,
         /// What is wrong with it.
         fault: SideFault,
     },
-    /// The directory is one side of a mirror, and was opened for writing without the other.
-    #[error("this is one side of a mirror, and the other may hold more; open both, with `Options::mirror`")]
+    /// A mirror member was opened for writing without the other member.
+    #[error(
+        "this is one member of a mirror, and the other may have newer data; open both with `Options::mirror`"
+    )]
     OneSide,
     /// The directory is a [checkpoint](crate::Engine::checkpoint), and was opened for writing.
     #[error(
@@ -87,83 +124,85 @@ pub enum Error {
         /// The store's directory.
         store: std::path::PathBuf,
     },
-    /// The directory is a member of a mirror that is being overwritten from the other member.
+    /// The directory is a mirror member whose resync has not finished.
     #[error(
         "this member of a mirror is behind: its resync has not finished; use the other member, or wait for the resync"
     )]
     MemberBehind,
-    /// A backup cannot be taken back to this position.
-    #[error("position {position} cannot be restored: {why}; take one at which a backup ends")]
+    /// A backup cannot be restored to this position.
+    #[error("position {position} cannot be restored: {why}; choose a position at which a backup ends")]
     NotInBackup {
-        /// The position that was asked for.
+        /// The requested position.
         position: crate::types::Position,
         /// What is missing.
         why: &'static str,
     },
-    /// A newer program wrote this file.
-    #[error("{file} has format version {found}, this program reads up to {supported}; use a newer program")]
+    /// A newer release wrote this file.
+    #[error(
+        "{file} has format version {found}, but this release reads only up to {supported}; use a newer release"
+    )]
     UnsupportedVersion {
         /// The file.
         file: String,
         /// Its version.
         found: u32,
-        /// The newest version that this program reads.
+        /// The newest version that this release reads.
         supported: u32,
     },
-    /// A feature bit that this program does not know.
-    #[error("{file} uses features {bits:#x} that this program does not know; use a newer program")]
+    /// The store uses a format feature that this release does not know.
+    #[error("{file} uses format features {bits:#x} that this release does not support; use a newer release")]
     UnsupportedFeature {
         /// The file.
         file: String,
         /// The unknown bits.
         bits: u32,
     },
-    /// Open refused: what was acknowledged is damaged. Nothing was changed on disk.
+    /// Recovery found that acknowledged data is corrupt or missing, and refused to open the store. Nothing was changed.
     #[error(
-        "damaged: {report}; nothing was changed; read what is left with a read-only open, then move it away and create a replacement"
+        "the store is corrupt: {report}; nothing was changed; open it read-only to salvage data, then move it aside and create a replacement"
     )]
     Corrupt {
-        /// What is lost, by name.
+        /// The report that lists what is lost.
         report: Box<RecoveryReport>,
     },
-    /// The host's witness saw more than the directory shows. Nothing was changed on disk.
-    #[error("the directory was rolled back: {what} {found} where {witnessed} was seen{}; move it away, and create a replacement", in_group(*group))]
+    /// The store is older than the [rollback guard](crate::Witness) allows. Nothing was changed.
+    #[error("the store was rolled back: expected {what} {witnessed} or later{}, but found {found}; move it aside and create a replacement", in_group(*group))]
     RolledBack {
         /// "epoch" or "commit index".
         what: &'static str,
-        /// The group whose commit index it is.
+        /// The group, for a commit index.
         group: Option<GroupId>,
-        /// What the witness saw.
+        /// The value in the rollback guard.
         witnessed: u64,
-        /// What the directory shows; for a commit index, the last entry.
+        /// The value in the store. For a commit index, this is the last index of the log.
         found: u64,
     },
-    /// Open refused: a number of the store is so high that no store comes to it. Nothing was changed on disk.
+    /// A counter in the store is implausibly close to overflow, so the store was not opened. Nothing was changed.
     #[error(
-        "{what} {found} is next to the end of all numbers, where no store comes: it is forged or damaged; read what is there with a read-only open"
+        "{what} number {found} is close to overflow, so the store is corrupt or has been tampered with; open it read-only to salvage data"
     )]
     NumbersSpent {
-        /// "epoch", "segment", "position", "event".
+        /// The counter: "epoch", "segment", "position" or "event".
         what: &'static str,
-        /// The number.
+        /// Its value.
         found: u64,
     },
-    /// Bytes that were asked for are damaged.
+    /// A read found corrupt data.
     #[error(
-        "{file} is damaged at byte {offset}: {what}; fetch an entry from a peer, and anything else from a backup"
+        "{file} is damaged at byte {offset}: {what}; repair entries from a peer, or restore other data from a backup"
     )]
     Damaged {
         /// The file.
         file: String,
-        /// Where.
+        /// The offset in the file.
         offset: u64,
-        /// What is damaged.
+        /// What is corrupt.
         what: &'static str,
     },
-    /// Something stands where the store has a regular file with one name, or a directory: a link, a pipe, a device,
-    /// a directory, a file that has a second name. Nothing was read or written through it.
+    /// A path in the store has an unexpected file type, such as a symlink, a pipe or a device, or an unexpected hard link.
+    /// Nothing was read or written through it.
     #[error(
-        "{file} is {what}, where the store has a file or a directory of its own: put it back, or remove what stands there; of a file with a second name remove the other, or put a copy in its place"
+        "{file} is {what}, which the store does not expect; restore the original or remove the path; for a hard link, remove the other link or replace the file with a copy"
     )]
     Unusual {
         /// The file.
@@ -171,187 +210,201 @@ pub enum Error {
         /// What it is.
         what: &'static str,
     },
-    /// Acknowledged data of the group is damaged; it takes no vote and no entry until it is whole again.
-    #[error("group {group} has lost {lost:?}; repair it from a peer, install a snapshot, or truncate it")]
+    /// The group has lost acknowledged data, and accepts no votes or entries until it is repaired.
+    #[error(
+        "group {group} is blocked because it has lost {lost}; repair it from a peer, install a snapshot, or truncate the log"
+    )]
     Blocked {
         /// The group.
         group: GroupId,
-        /// The first thing that it lacks.
+        /// The first of its losses.
         lost: Lost,
     },
-    /// The store replaces a lost one, and the group has not caught up: it takes no vote and no entry.
+    /// The store replaces a lost one, and the group accepts no votes or entries until it has caught up.
     #[error(
-        "group {group} is recovering from the loss of its store; let the other nodes commit its `rejoin_token`, and `catch_up` with them"
+        "group {group} is recovering from the loss of its store; have the cluster commit its `rejoin_token`, then pass the committed entries to `catch_up`"
     )]
     Recovering {
         /// The group.
         group: GroupId,
     },
-    /// What was offered as a repair is not what was acknowledged. Nothing was changed.
-    #[error("group {group}: {offered} repairs nothing: {why}; fetch it from another peer")]
+    /// The data that was supplied for a repair differs from what was acknowledged. Nothing was changed.
+    #[error(
+        "group {group}: the copy of {offered} cannot be used for repair: {why}; fetch it from another peer"
+    )]
     RepairMismatch {
         /// The group.
         group: GroupId,
-        /// The entry offered.
+        /// The supplied entry, or the snapshot's last entry.
         offered: LogId,
         /// What differs.
         why: &'static str,
     },
-    /// An entry or a snapshot at an index that no log has.
-    #[error("index {index} of group {group} is above {last}, the last that a log can have: the message that it came in is wrong", last = Index::LAST)]
+    /// The index of an entry or a snapshot is above [`Index::LAST`].
+    #[error("group {group}: index {index} is above the maximum of {last}; discard the message that it came in", last = Index::LAST)]
     OutOfRange {
         /// The group.
         group: GroupId,
         /// The index.
         index: Index,
     },
-    /// The state of all groups would not fit the part of a segment that is kept for it.
+    /// The state of all groups (votes, commit indexes and snapshot pointers) would not fit in a segment's state header.
     #[error(
-        "the state of all groups would take {size} of the {limit} bytes that a segment has for it: remove groups, or create a store with larger segments"
+        "the state of all groups needs {size} bytes, but a segment has room for {limit}; remove groups, or create a store with larger segments"
     )]
     StateFull {
-        /// Its bytes.
+        /// The size of the state in bytes.
         size: u64,
-        /// What the longest segment of the store has for it.
+        /// The capacity of the store's largest segment size.
         limit: u64,
     },
-    /// An entry or a batch is over the limit: of the options, or of the size of a segment.
+    /// A record or a batch exceeds the size limit of the options or of a segment.
     #[error(
-        "{what} of {size} bytes is over the limit of {limit}: split it; the limit is that of the options, and at most a quarter of a segment"
+        "{what} of {size} bytes is over the limit of {limit}; split it, or raise `max_entry_bytes` or `max_batch_bytes` (a quarter of a segment at most)"
     )]
     TooLarge {
-        /// "entry", "batch", "vote", "record".
+        /// "entry", "batch", "vote" or "record".
         what: &'static str,
-        /// Its bytes.
+        /// Its size in bytes.
         size: u64,
         /// The limit in bytes.
         limit: u64,
     },
-    /// An index above last + 1.
-    #[error("group {group}: index {index} leaves a gap; the next is {expected}")]
+    /// An append would leave a gap in the log.
+    #[error("group {group}: appending index {index} would leave a gap; append index {expected} first")]
     Gap {
         /// The group.
         group: GroupId,
-        /// The index offered.
+        /// The rejected index.
         index: Index,
-        /// The index that would follow.
+        /// The next index of the log.
         expected: Index,
     },
-    /// The same index and term with other bytes: two leaders of one term, or a host's bug.
-    #[error("group {group}: another entry {id} is there already")]
+    /// An entry or a snapshot contradicts a stored entry, which indicates two leaders in one term or an application bug.
+    #[error(
+        "group {group}: {id} conflicts with the stored entry at that index; check that the group has only one leader per term"
+    )]
     Conflict {
         /// The group.
         group: GroupId,
-        /// The entry.
+        /// The rejected log id.
         id: LogId,
     },
-    /// Another term is at this index and was not truncated.
-    #[error("group {group}: {offered} would overwrite an entry of term {present}; truncate first")]
+    /// The log has an entry of another term at this index, which must be truncated first.
+    #[error("group {group}: {offered} would overwrite an entry of term {present}; truncate the log first")]
     WouldOverwrite {
         /// The group.
         group: GroupId,
-        /// The entry offered.
+        /// The rejected entry.
         offered: LogId,
-        /// The term that is there.
+        /// The term of the stored entry.
         present: Term,
     },
-    /// Below the first index.
-    #[error("group {group}: index {index} was compacted; the first is {first}")]
+    /// The index is below the first index of the log.
+    #[error("group {group}: index {index} was compacted; use the snapshot, or the log from index {first}")]
     Compacted {
         /// The group.
         group: GroupId,
-        /// The index asked for.
+        /// The requested index.
         index: Index,
         /// The first index.
         first: Index,
     },
-    /// Above the last index.
-    #[error("group {group}: index {index} is past the last, {last}")]
+    /// The index is above the last index of the log.
+    #[error("group {group}: index {index} is past the end of the log; use an index up to {last}")]
     PastEnd {
         /// The group.
         group: GroupId,
-        /// The index asked for.
+        /// The requested index.
         index: Index,
         /// The last index.
         last: Index,
     },
-    /// An entry's term is below that of the entry before it.
-    #[error("group {group}: {offered} has a lower term than the entry before it, {last}")]
+    /// An entry has a lower term than the entry before it.
+    #[error(
+        "group {group}: {offered} has a lower term than the last entry, {last}; truncate the log first, or discard the entry"
+    )]
     TermRegression {
         /// The group.
         group: GroupId,
-        /// The entry offered.
+        /// The rejected entry.
         offered: LogId,
         /// The last entry.
         last: LogId,
     },
-    /// A vote below the one that is stored, or another with the same key.
-    #[error("group {group}: vote {offered:?} does not follow {present:?}")]
+    /// A vote is older than the stored vote, or has the same key and different data.
+    #[error("group {group}: the vote (term {}, rank {}) is not newer than (term {}, rank {}); votes cannot go backwards, so discard it", offered.term, offered.rank, present.term, present.rank)]
     StaleVote {
         /// The group.
         group: GroupId,
-        /// The key offered.
+        /// The rejected key.
         offered: VoteKey,
-        /// The key stored.
+        /// The stored key.
         present: VoteKey,
     },
-    /// A commit index that falls or points past the last entry.
-    #[error("group {group}: commit index {offered} is outside {present}..={last}")]
+    /// The commit index would decrease or exceed the last index.
+    #[error(
+        "group {group}: commit index {offered} is out of range; use one from the current commit index, {present}, to the last index, {last}"
+    )]
     CommitOutOfRange {
         /// The group.
         group: GroupId,
-        /// The index offered.
+        /// The rejected index.
         offered: Index,
-        /// The commit index stored.
+        /// The stored commit index.
         present: Index,
         /// The last index.
         last: Index,
     },
-    /// A truncation or an install that would undo committed entries.
-    #[error("group {group}: index {index} is committed (up to {commit}) and cannot be undone")]
+    /// A truncation or a snapshot install would remove committed entries.
+    #[error(
+        "group {group}: index {index} is committed and cannot be removed; truncate only above the commit index, {commit}"
+    )]
     Committed {
         /// The group.
         group: GroupId,
-        /// The index that would be undone.
+        /// The committed index that would be removed.
         index: Index,
         /// The commit index.
         commit: Index,
     },
-    /// A compaction that no snapshot pointer covers.
-    #[error("group {group}: no snapshot covers index {index}; publish one first")]
+    /// A compaction would remove entries that no snapshot covers.
+    #[error("group {group}: no snapshot covers index {index}; publish a snapshot before compacting")]
     NotCovered {
         /// The group.
         group: GroupId,
-        /// The index to compact to.
+        /// The requested index.
         index: Index,
-        /// What the snapshot covers.
+        /// The last entry of the current snapshot, if there is one.
         covered: Option<LogId>,
     },
-    /// A snapshot older than what is there. Nothing was changed.
-    #[error("group {group}: snapshot {offered} is not newer than {present}")]
+    /// A snapshot is older than the stored snapshot or the compacted prefix. Nothing was changed.
+    #[error(
+        "group {group}: snapshot {offered} is older than {present}, which the store already covers; discard it"
+    )]
     StaleSnapshot {
         /// The group.
         group: GroupId,
-        /// The snapshot offered.
+        /// The rejected snapshot.
         offered: LogId,
-        /// What the store has.
+        /// The last entry that the store already covers.
         present: LogId,
     },
-    /// A step of a snapshot's transfer was refused. Nothing was changed.
+    /// A step of a snapshot transfer was rejected. Nothing was changed.
     #[error("group {group}: {refusal}")]
     Transfer {
         /// The group.
         group: GroupId,
-        /// Why.
-        refusal: crate::snapshot::wire::Refusal,
+        /// The reason.
+        refusal: Refusal,
     },
-    /// The group has no owned snapshot.
-    #[error("group {group} has no snapshot in this store")]
+    /// The group has no snapshot, or only one that the application stores itself.
+    #[error("group {group} has no snapshot in this store; publish or install one first")]
     NoSnapshot {
         /// The group.
         group: GroupId,
     },
-    /// No such group.
+    /// The group does not exist.
     #[error("group {group} does not exist; create it first")]
     UnknownGroup {
         /// The group.
@@ -365,88 +418,90 @@ pub enum Error {
         /// The group.
         group: GroupId,
     },
-    /// The group is there already.
-    #[error("group {group} exists already")]
+    /// The group already exists.
+    #[error("group {group} already exists; use it, or choose another id")]
     GroupExists {
         /// The group.
         group: GroupId,
     },
-    /// Something else in this process drives the group already.
-    #[error("group {group} is in use already; give each consensus group a number of its own")]
+    /// The group is already [claimed](crate::Engine::claim).
+    #[error("group {group} is already in use; give each Raft instance its own group id")]
     GroupInUse {
         /// The group.
         group: GroupId,
     },
-    /// Too much waits for durability. No byte was written.
+    /// An in-flight limit was reached. Nothing was written.
     #[error(
-        "overloaded ({reason:?}): {in_flight} bytes in flight; try again when {until_admission} fewer are"
+        "overloaded: {reason} ({in_flight} bytes in flight); nothing was written; try again when some have completed"
     )]
     Overloaded {
-        /// Which limit.
+        /// The limit that was reached.
         reason: OverloadReason,
         /// Bytes in flight.
         in_flight: u64,
-        /// Bytes that must become durable first.
+        /// The number of bytes that must complete before a retry can succeed.
         until_admission: u64,
     },
-    /// `write_timeout` waited this long for admission.
-    #[error("not admitted within {waited:?}; nothing was written: slow down, then try again")]
+    /// [`Engine::write_timeout`](crate::Engine::write_timeout) timed out waiting for admission. Nothing was written.
+    #[error(
+        "timed out after {waited:?} waiting for the in-flight limit; nothing was written; slow down and try again"
+    )]
     TimedOut {
-        /// How long.
+        /// The timeout.
         waited: Duration,
     },
-    /// No space for a new segment or chunk, or, at an open, for the damaged bytes that it sets aside. Nothing
-    /// changed; a handle goes on, with votes, truncations and compactions too.
-    #[error("no space while {doing}: nothing changed; free some, then try again")]
+    /// The disk has no space for a new segment or chunk, or for the corrupt bytes that recovery must quarantine. Nothing
+    /// was changed. The handle remains usable, and still accepts votes, truncations and compactions.
+    #[error("no space left while {doing}; nothing was changed; free disk space and try again")]
     NoSpace {
-        /// What was being prepared.
+        /// The operation that needed the space.
         doing: &'static str,
     },
-    /// No file could be opened or made for want of a descriptor. Nothing changed; a handle goes on.
-    #[error("{doing} {path}: {limit}; nothing changed: raise that limit, or close files, then try again")]
+    /// No file descriptor was available (`EMFILE` or `ENFILE`). Nothing was changed, and the handle remains usable.
+    #[error("{doing} {path}: {limit}; nothing was changed; raise that limit or close files, and try again")]
     OutOfDescriptors {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
         /// The file.
         path: String,
-        /// Which limit was reached.
+        /// The limit that was reached.
         limit: &'static str,
     },
-    /// A write or a sync failed; this handle never says Durable again.
-    #[error("poisoned by: {cause}; close it and open again, which settles what is unknown")]
+    /// An earlier write or fsync failed, or the store was abandoned. This handle accepts no more writes.
+    #[error("the handle is poisoned: {cause}; close and reopen the store to recover its durable state")]
     Poisoned {
         /// The first error.
         cause: String,
     },
-    /// A batch was not made durable.
-    #[error("not durable: the outcome is {outcome:?}; {cause}")]
+    /// A submitted batch did not become durable.
+    #[error("the batch {}: {cause}; close and reopen the store to recover its durable state", fate(*outcome))]
     NotAcknowledged {
-        /// Unknown or NotDurable.
-        outcome: crate::types::Outcome,
+        /// [`Outcome::Unknown`] or [`Outcome::NotDurable`].
+        outcome: Outcome,
         /// The first error.
         cause: String,
     },
-    /// The call needs a writable handle.
+    /// The handle has been closed.
     #[error("the handle was closed; open the store again")]
     Closed,
-    /// An option out of range.
+    /// An option has an invalid value.
     #[error("option {option} {why}")]
     InvalidOption {
         /// Its name.
         option: &'static str,
-        /// What it must be.
+        /// What is wrong, or which values are valid.
         why: &'static str,
     },
-    /// A file of a snapshot is damaged.
+    /// A snapshot file is corrupt, missing or unreadable.
     #[error("{fault}; {}", fault.advice())]
     Snapshot {
-        /// Which, and how.
+        /// The file and its fault.
         fault: SnapshotFault,
     },
-    /// A call of the operating system failed; what was asked for was not done.
+    /// A system call failed.
     #[error("{doing} {path}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
         /// The file.
         path: String,
@@ -456,7 +511,7 @@ pub enum Error {
 }
 
 impl From<SnapshotFault> for Error {
-    /// A want of descriptors is no fault of the snapshot.
+    /// Running out of file descriptors is not reported as a fault of the snapshot.
     fn from(fault: SnapshotFault) -> Self {
         match fault {
             SnapshotFault::Unreadable { file, descriptors: Some(out), .. } => {
@@ -468,6 +523,80 @@ impl From<SnapshotFault> for Error {
 }
 
 impl Error {
+    /// Classifies the error by how a caller should react to it.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Transfer { refusal, .. } => match refusal {
+                Refusal::Malformed(_)
+                | Refusal::NotOffered
+                | Refusal::Incomplete(_)
+                | Refusal::ForeignChunk
+                | Refusal::ShortChunk
+                | Refusal::OversizedChunk
+                | Refusal::AlteredChunk => ErrorKind::Retry,
+                Refusal::Newer(_)
+                | Refusal::OtherCluster(_)
+                | Refusal::OtherGroup(_)
+                | Refusal::OtherIncarnation
+                | Refusal::TooLarge { .. } => ErrorKind::InvalidRequest,
+            },
+            Self::Locked
+            | Self::MemberBehind
+            | Self::Overloaded { .. }
+            | Self::TimedOut { .. }
+            | Self::NoSpace { .. }
+            | Self::OutOfDescriptors { .. } => ErrorKind::Retry,
+            Self::NotEmpty { .. }
+            | Self::OneSide
+            | Self::IsBackup
+            | Self::InsideStore { .. }
+            | Self::NotInBackup { .. }
+            | Self::Recovering { .. }
+            | Self::RepairMismatch { .. }
+            | Self::OutOfRange { .. }
+            | Self::StateFull { .. }
+            | Self::TooLarge { .. }
+            | Self::Gap { .. }
+            | Self::Conflict { .. }
+            | Self::WouldOverwrite { .. }
+            | Self::Compacted { .. }
+            | Self::PastEnd { .. }
+            | Self::TermRegression { .. }
+            | Self::StaleVote { .. }
+            | Self::CommitOutOfRange { .. }
+            | Self::Committed { .. }
+            | Self::NotCovered { .. }
+            | Self::StaleSnapshot { .. }
+            | Self::NoSnapshot { .. }
+            | Self::UnknownGroup { .. }
+            | Self::StaleHandle { .. }
+            | Self::GroupExists { .. }
+            | Self::GroupInUse { .. }
+            | Self::InvalidOption { .. } => ErrorKind::InvalidRequest,
+            Self::NotAStore { .. }
+            | Self::CreationIncomplete
+            | Self::WrongIdentity { .. }
+            | Self::Mirror { .. }
+            | Self::UnsupportedVersion { .. }
+            | Self::UnsupportedFeature { .. }
+            | Self::Snapshot {
+                fault: SnapshotFault::Unreadable { .. } | SnapshotFault::Unsupported { .. },
+            }
+            | Self::Poisoned { .. }
+            | Self::NotAcknowledged { .. }
+            | Self::Closed
+            | Self::Io { .. } => ErrorKind::Fatal,
+            Self::Corrupt { .. }
+            | Self::RolledBack { .. }
+            | Self::NumbersSpent { .. }
+            | Self::Damaged { .. }
+            | Self::Unusual { .. }
+            | Self::Blocked { .. }
+            | Self::Snapshot { .. } => ErrorKind::Corruption,
+        }
+    }
+
     pub(crate) fn io(doing: &'static str, path: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| {
@@ -481,7 +610,7 @@ impl Error {
         }
     }
 
-    /// As `io`, but a full disk is `NoSpace`.
+    /// Like [`Error::io`], but maps a full disk to `NoSpace`.
     pub(crate) fn space(doing: &'static str, path: &str) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| {
@@ -490,7 +619,7 @@ impl Error {
     }
 }
 
-/// What stands where a file of the store belongs, if that is what an error says, or the error that it is from.
+/// The unexpected file type that an error or one of its sources reports.
 fn unusual(e: &io::Error) -> Option<&'static str> {
     let inner = e.get_ref()?;
     match inner.downcast_ref::<Unusual>() {

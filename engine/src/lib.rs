@@ -1,7 +1,7 @@
-//! A durable log and snapshot store for consensus nodes.
+//! A write-ahead log and snapshot store for Raft nodes.
 //!
-//! A node never restarts with silently partial state: after any crash, [`Engine::open`] returns
-//! exactly what was acknowledged, or that state repaired, or a report that names what is lost.
+//! Any number of Raft groups share one log, and group commit lets them share each fsync. After a crash, [`Engine::open`]
+//! recovers every acknowledged write. If the disk has corrupted one, it repairs it or reports exactly what is lost.
 //!
 //! ```
 //! use seawall::{CreateOptions, Engine, Entry, GroupId, Index, Options, Vote};
@@ -27,8 +27,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Where to look: [`Engine`] is the writable handle and [`Store`] the read-only one; [`docs`] holds
-//! the architecture, the format, the glossary and the model.
+//! [`Engine`] is the writable handle, [`WriteBatch`] groups writes atomically, and [`Store`] is the read-only handle.
+//! [`Error::kind`] tells you how to react to an error. The manual is in the repository's `docs` directory.
 #![deny(missing_docs)]
 
 #[cfg(not(target_pointer_width = "64"))]
@@ -36,7 +36,7 @@ compile_error!("seawall needs 64-bit offsets: build it for a 64-bit target");
 #[cfg(windows)]
 compile_error!("seawall needs fsync of directories and POSIX rename, which Windows does not have");
 
-// The bytes of the files, under the names that this library uses.
+// The on-disk format.
 use seawall_format::{checksum, frame, record, segment, space, state, types};
 
 pub mod backup;
@@ -74,7 +74,7 @@ pub use commit::{Flush, Synced, Ticket, TicketFuture};
 pub use engine::{
     Builder, Claim, Engine, Received, Scrubbed, SnapshotReceiver, SnapshotSender, SnapshotWriter,
 };
-pub use error::{Error, OverloadReason, Result};
+pub use error::{Error, ErrorKind, OverloadReason, Result};
 pub use identity::{Feature, Release};
 pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store, VerifyReport};
 pub use options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, Witness};

@@ -1,6 +1,4 @@
-//! What a caller may choose: once at creation, and again at each open.
-//!
-//! I own the defaults and the checks. I know no file.
+//! [`CreateOptions`], which are fixed for the life of a store, and [`Options`], which each open chooses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,50 +10,47 @@ use crate::sides::Mirror;
 use crate::space::{self, Space};
 use crate::types::{Epoch, GroupId, Identity, Index, Shape};
 
-/// Prepared segments that stand behind every entry: one for the next recovery, one that it may fill with
-/// entries of an unfinished frame, two that control records use in turn on a full disk.
+/// Preallocated segments that ordinary entries cannot use: one for the next recovery, one for the unfinished frame that it
+/// may rewrite, and two in which control records alternate on a full disk.
 pub(crate) const RESERVED_SEGMENTS: usize = 4;
-/// So many prepared segments are kept when others are dead. More than the one that is prepared ahead: a log that is
-/// compacted as it grows then neither fills segments nor removes any, whichever comes first. Where segments grow, only
-/// while the store is busy.
+/// The number of preallocated segments that recycling keeps. The surplus lets a log that is compacted as fast as it grows
+/// run without zero-filling or deleting segments. A store with growing segments keeps this many only while busy.
 pub(crate) const SEGMENTS_KEPT: usize = RESERVED_SEGMENTS + 4;
 
-/// Chunks of a snapshot that are packed or unpacked at once, if there are as many processors.
+/// The number of snapshot chunks that are compressed or decompressed in parallel, given enough processors.
 pub(crate) const SNAPSHOT_THREADS: usize = 2;
 
-/// What `create` fixes for the life of a store.
+/// The settings that are fixed when a store is created.
 #[derive(Clone, Debug)]
 pub struct CreateOptions {
     /// The cluster that the store belongs to.
     pub cluster: u64,
     /// The node within the cluster.
     pub node: u64,
-    /// Bytes in a segment file of full size. 64 MiB by default.
+    /// The size of a full-size segment file. The default is 64 MiB.
     pub segment_bytes: u64,
-    /// Bytes in the first segments at least. 256 KiB by default. Segments double with use up to `segment_bytes`, and up
-    /// to four times that where the state of all groups needs it.
+    /// The minimum size of the first segments. The default is 256 KiB. Segment sizes double with use up to `segment_bytes`,
+    /// or up to four times that if the state of all groups needs it.
     ///
-    /// With `segment_bytes` here, or more, nothing grows: every segment has the full size, those of the reserve too, and
-    /// more are kept for reuse. No batch then waits for a longer reserve, and the store holds five to nine segments
-    /// beside its sealed ones.
+    /// Set this to `segment_bytes` or more for fixed-size segments. No batch then waits for larger segments to be
+    /// preallocated, but the store keeps five to nine full-size segments in addition to the sealed ones.
     pub first_segment_bytes: u64,
-    /// The alignment unit in bytes, 4096 or 512: a batch starts on a fresh one, and it is what a
-    /// power loss is assumed to write whole. 512 writes less, and trusts the disk's sectors more.
+    /// The alignment unit in bytes: 4096 (the default) or 512. Each frame starts at a new unit, so that a torn write cannot
+    /// damage earlier frames. 512 writes less padding, but relies more on the disk to write its sectors independently.
     pub unit: u32,
-    /// The store's sixteen bytes of identity; drawn at random when absent. Fix it to get the same
-    /// bytes for the same operations.
+    /// The store's unique id, which is random by default. With a fixed id, the same operations produce the same bytes.
     pub seed: Option<[u8; 16]>,
     /// Accepts NFS. Other network file systems and FUSE are accepted without it. On all of them a sync is only as
     /// durable as the server or driver makes it, which [`RecoveryReport::caveat`](crate::RecoveryReport::caveat) reports.
     pub allow_any_file_system: bool,
-    /// The node had a store before, which is lost or refused. Each group is then recovering from its creation, over
-    /// restarts and crashes, until it has caught up ([`Engine::rejoin_token`](crate::Engine::rejoin_token)). No process
-    /// may use the old store any more, and `seed` must not be the old one's.
+    /// Set this if the node had a store before, which is lost or unusable. Every group then starts out as recovering, and
+    /// stays so across restarts until it has [caught up](crate::Engine::rejoin_token). The old store must never be used
+    /// again, and `seed` must differ from the old store's.
     pub replacement: bool,
 }
 
 impl CreateOptions {
-    /// The defaults for a node of a cluster.
+    /// The default options for a node of a cluster.
     #[must_use]
     pub fn new(cluster: u64, node: u64) -> Self {
         Self {
@@ -70,14 +65,14 @@ impl CreateOptions {
         }
     }
 
-    /// Bytes that a new store takes on disk: its first segment and the reserve.
+    /// The disk space that a new store takes: its first segment and the preallocated reserve.
     #[must_use]
     pub fn initial_bytes(&self) -> u64 {
         let first = self.check().map_or(self.segment_bytes, |()| self.shape([0; 16]).at_least(0));
         first.saturating_mul(1 + RESERVED_SEGMENTS as u64)
     }
 
-    /// The shape of a store with these options, which were checked.
+    /// The geometry of a store with these options, which must have passed `check`.
     pub(crate) fn shape(&self, store: [u8; 16]) -> Shape {
         let identity = Identity { cluster: self.cluster, node: self.node, store };
         let shape = |halvings| Shape { identity, unit: self.unit, size: self.segment_bytes, halvings };
@@ -95,74 +90,74 @@ impl CreateOptions {
         if Space::is_enough(self.segment_bytes, self.unit) {
             return Ok(());
         }
-        let why =
-            "no room for a vote and an entry in units of 4096; 24 KiB, 28 KiB, and 36 KiB and more have it";
+        let why = "is too small for a vote and an entry with a unit of 4096; valid sizes are 24 KiB, 28 KiB, and 36 KiB and more";
         Err(Error::InvalidOption { option: "segment_bytes", why })
     }
 }
 
-/// Who does the work that no caller waits for.
+/// Who performs background work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Driver {
-    /// Background threads: one commits what nobody waits for, and for many callers at once; one prepares and recycles segments,
-    /// one merges them, one delivers callbacks once there are any; up to three more while a snapshot is written, up to two while
-    /// one is streamed, and one for each batch that waits for room. A mirror has three more.
+    /// Background threads. One commits batches that nobody waits for or that many callers share, one preallocates and
+    /// recycles segments, one rewrites segments, and one runs callbacks once there are any. More run temporarily: up to
+    /// three per snapshot writer, two per snapshot reader and one per batch that waits for space. A mirror adds three.
     #[default]
     Threads,
-    /// Nothing runs in the background: `wait`, `begin_flush` and `maintain` do everything on the
-    /// caller's thread. For hosts with a loop of their own, and for deterministic tests.
+    /// The caller. `wait`, `begin_flush` and `maintain` do all work on the calling thread. Use this with your own event
+    /// loop, or for deterministic tests.
     Caller,
 }
 
-/// What an open does about acknowledged entries or a snapshot that are damaged while all their names are
-/// known. Any other loss refuses a writable open, whatever the policy.
+/// What a writable open does if acknowledged entries or snapshots are corrupt, and recovery can identify all of them. Any
+/// other loss always fails the open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RecoveryPolicy {
-    /// The open goes on and the report names them. The groups that they belong to take no vote and no
-    /// entry until a peer gave them back ([`Engine::repair`](crate::Engine::repair)) or a truncation, a
-    /// compaction or an installed snapshot made them needless.
+    /// Open the store and list the losses in the report. An affected group accepts no votes or entries until the data is
+    /// [repaired](crate::Engine::repair), or removed by a truncation, a compaction or a snapshot install.
     #[default]
     Block,
-    /// The open refuses.
+    /// Fail the open with [`Error::Corrupt`].
     Refuse,
 }
 
-/// What a host has seen of a store and keeps elsewhere. A directory that was rolled back as a whole is
-/// consistent in itself; only a witness from outside tells.
+/// A rollback guard (not a Raft witness): progress of the store that the application records somewhere else. A directory
+/// that was restored from an old copy is consistent in itself, so only such an external record can reveal the rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Witness {
-    /// The newest epoch that an open returned.
+    /// The newest epoch that an open has returned.
     pub epoch: Epoch,
-    /// Commit indexes that were reached, by group.
+    /// The commit index that each group has reached.
     pub commits: BTreeMap<GroupId, Index>,
 }
 
-/// When the live entries of old segments are merged into a shorter file, so that the segments can be used again. Without
-/// that, one group that does not compact keeps every segment that it wrote to.
+/// When to garbage-collect the log by *merging*: rewriting the live entries of old segments into a smaller file, so that
+/// the segments can be recycled. Without it, a group that never compacts pins every segment that it has written to.
 ///
-/// A merge is due when sealed segments exceed both `amplification` and `dead_bytes`. An entry counts as its bytes and 21
-/// more; all else is dead, the padding of small frames too.
+/// A rewrite is due when the sealed segments exceed both `amplification` and `dead_bytes`. A live entry counts as its
+/// payload plus 21 bytes. Everything else is garbage, including the padding of small frames.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct MergePolicy {
-    /// Bytes on disk for each live byte; at least 1.25, and 2 by default. The lower, the more often entries move.
+    /// The target space amplification: disk bytes per live byte, at least 1.25. The default is 2. Lower values rewrite
+    /// more.
     pub amplification: f64,
-    /// So many dead bytes are left alone. 32 MiB by default.
+    /// The amount of garbage that is always tolerated. The default is 32 MiB.
     pub dead_bytes: u64,
-    /// A store is busy until no segment was sealed for so long, or the disk has no room for one. 10 s by default. With
-    /// [`Driver::Caller`] no time passes: a host that knows its store to be quiet merges with zero.
+    /// The store counts as busy until no segment has been sealed for this long, or the disk has no space for another. The
+    /// default is 10 s. With [`Driver::Caller`] this time never elapses, so pass zero when you know that the store is idle.
     ///
-    /// A busy store neither counts nor merges a segment whose entries die fast, so that all would be gone eight segments
-    /// later; unless few are left and a slow group has some of them. Nor one of the last four whose groups have all
-    /// compacted within those. With [`Driver::Threads`] it also keeps up to four
-    /// dead segments for reuse, unless the disk is nearly full. A quiet or closed store keeps one.
+    /// A busy store skips segments that compaction is likely to free soon. These are segments that would be empty eight
+    /// segments later at the current rate (unless few entries remain and a slow group has some of them), and the last four
+    /// segments if all their groups have compacted within them. With [`Driver::Threads`], a busy store also keeps up to
+    /// four free segments for reuse unless the disk is nearly full. An idle or closed store keeps one.
     pub age: Duration,
-    /// How fast a merge writes, with [`Driver::Threads`]. 128 MiB by default. That slows no append down: where a merge falls
-    /// behind, the store grows.
+    /// The rate limit for rewrites with [`Driver::Threads`]. The default is 128 MiB/s. Appends are never throttled: if
+    /// rewriting falls behind, the store grows.
     pub bytes_per_second: u64,
 }
 
 impl MergePolicy {
-    /// As much as can be had, at once: for [`Engine::merge`](crate::Engine::merge) when space is short.
+    /// Reclaims as much space as possible, without delay. Pass it to [`Engine::merge`](crate::Engine::merge) when space is
+    /// low.
     pub const EAGER: Self =
         Self { amplification: 1.25, dead_bytes: 0, age: Duration::ZERO, bytes_per_second: u64::MAX };
 
@@ -170,7 +165,7 @@ impl MergePolicy {
         if self.amplification >= Self::EAGER.amplification && self.bytes_per_second > 0 {
             return Ok(());
         }
-        let why = "amplification must be at least 1.25, and bytes_per_second at least 1";
+        let why = "needs an amplification of at least 1.25 and a bytes_per_second of at least 1";
         Err(Error::InvalidOption { option: "merge", why })
     }
 }
@@ -186,52 +181,52 @@ impl Default for MergePolicy {
     }
 }
 
-/// What each open may choose.
+/// The settings for opening a store. They may differ from one open to the next.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Cluster and node that the store must belong to; unchecked when absent.
+    /// The cluster and node that the store must belong to. `None` skips the check.
     pub expect: Option<(u64, u64)>,
-    /// What the host knows of the store's past; unchecked when absent.
+    /// The rollback guard. `None` skips the check.
     pub witness: Option<Witness>,
-    /// What to do about damage that single groups can be healed of.
+    /// What to do about corruption that affects only individual groups.
     pub recovery: RecoveryPolicy,
-    /// The largest entry in bytes. 8 MiB by default; at most a quarter of a segment in any case.
+    /// The maximum size of an entry. The default is 8 MiB. It is capped at a quarter of a segment.
     pub max_entry_bytes: u32,
-    /// The largest batch in bytes. 16 MiB by default; at most a quarter of a segment in any case.
+    /// The maximum size of a batch. The default is 16 MiB. It is capped at a quarter of a segment.
     pub max_batch_bytes: u32,
-    /// Bytes that may wait for durability at once. 64 MiB by default.
+    /// The limit on bytes that are submitted but not durable yet. The default is 64 MiB.
     pub max_in_flight_bytes: u64,
-    /// Entries that may wait for durability at once. 65,536 by default.
+    /// The limit on entries that are submitted but not durable yet. The default is 65,536.
     pub max_in_flight_entries: u64,
-    /// Syncs that may run at once. 2 by default.
+    /// The maximum number of concurrent fsyncs of the log. The default is 2.
     pub max_syncs_in_flight: u32,
-    /// When nothing happened for so long, all that is durable is marked so: a stop after that leaves no
-    /// [`maybe_acked`](crate::RecoveryReport::maybe_acked) entries behind. Costs two small writes and syncs,
-    /// for which no append waits. `None` by default; needs [`Driver::Threads`], elsewhere `maintain` does it.
+    /// Persists the durable watermark after this much idle time, so that a later crash leaves no entries in
+    /// [`maybe_acked`](crate::RecoveryReport::maybe_acked). This costs two small writes and fsyncs, which do not block
+    /// appends. The default is `None`. It needs [`Driver::Threads`]; otherwise call `maintain`.
     pub mark_when_idle: Option<Duration>,
-    /// So many of the newest sealed segments are pinned until an archive [has them](crate::Engine::archived), also over
-    /// restarts. Beyond that, and on a full disk, pins are given up. Each segment that goes before the archive has said that it
-    /// has it brings a warning; an open forgets what was said, so push soon after it. 0 by default: there is no archive.
+    /// How many of the newest sealed segments stay pinned, even across restarts, until they are
+    /// [archived](crate::Engine::archived). The default is 0, for a store without an archive. Older segments, and all of
+    /// them on a full disk, are recycled anyway with a warning. An open forgets what was archived, so push soon after it.
     pub unarchived_segments: u32,
-    /// Who does the work that no caller waits for.
+    /// Who performs background work.
     pub driver: Driver,
-    /// When old segments are merged; with `None` never, but by [`Engine::merge`](crate::Engine::merge).
+    /// When to rewrite old segments. With `None`, only [`Engine::merge`](crate::Engine::merge) does so.
     pub merge: Option<MergePolicy>,
-    /// Level of zstd for snapshot chunks, or `None` to store them as they are. 1 by default.
+    /// The zstd level for snapshot chunks, or `None` for no compression. The default is 1.
     pub zstd_level: Option<i32>,
-    /// The most bytes in a snapshot chunk before compression. 1 MiB by default. The content says where a chunk ends, after a quarter of
-    /// this at least, and after 4 KiB. Give all nodes the same, or their own snapshots share no chunks.
-    /// While a snapshot is written there is memory for about ten chunks, and with `read_from` for up to 3 MiB more on each of its
-    /// threads. While one is streamed there is for six; with [`Driver::Caller`] for two.
+    /// The maximum uncompressed size of a snapshot chunk. The default is 1 MiB. Chunk boundaries are content-defined, with
+    /// a minimum of a quarter of this size and of 4 KiB. Use the same value on all nodes, so that their snapshots share
+    /// chunks. A writer buffers about ten chunks, plus up to 3 MiB per thread in `read_from`. A reader buffers six, or two
+    /// with [`Driver::Caller`].
     pub chunk_bytes: u32,
-    /// Bytes, before compression, of all snapshots that are on their way in. 256 GiB by default.
+    /// The limit on the total uncompressed size of all incoming snapshots. The default is 256 GiB.
     pub max_incoming_bytes: u64,
-    /// A transfer without a call for so long has lost its peer. It is given up by the next offer or snapshot writer of any group, by a
-    /// batch that finds the disk full, or by `maintain`. The time begins anew at an open. 10 minutes by default.
+    /// The idle time after which an incoming transfer expires. The default is 10 minutes, and an open restarts the timer.
+    /// Expired transfers are cancelled by the next offer, snapshot writer, `maintain` or batch that finds the disk full.
     pub max_incoming_idle: Duration,
-    /// Bytes of chunks, as they travel, that the store sends and receives in a second. No limit by default.
+    /// The rate limit for snapshot chunks, sent and received together, in compressed bytes. The default is no limit.
     pub transfer_bytes_per_second: Option<std::num::NonZeroU64>,
-    /// A second directory that holds the same. `None` by default.
+    /// A second copy of the store in another directory. The default is `None`.
     pub mirror: Option<Mirror>,
 }
 
@@ -261,12 +256,12 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Threads beside the host's own that pack a snapshot: one more than work at once, for one waits for a sync.
+    /// The worker threads of a snapshot writer. There is one extra, because one is usually waiting for an fsync.
     pub(crate) fn packing_threads(&self) -> usize {
         self.threads().map_or(0, |threads| threads + 1)
     }
 
-    /// Threads beside the host's own that unpack a snapshot.
+    /// The worker threads of a snapshot reader.
     pub(crate) fn unpacking_threads(&self) -> usize {
         self.threads().unwrap_or(0)
     }
@@ -285,16 +280,16 @@ impl Options {
         let bad = |option, why| Err(Error::InvalidOption { option, why });
         self.merge.as_ref().map_or(Ok(()), MergePolicy::check)?;
         if !(1..=64).contains(&self.max_syncs_in_flight) {
-            return bad("max_syncs_in_flight", "must be 1 to 64");
+            return bad("max_syncs_in_flight", "must be between 1 and 64");
         }
         if !(512..=64 << 20).contains(&self.chunk_bytes) {
-            return bad("chunk_bytes", "must be 512 to 64 MiB");
+            return bad("chunk_bytes", "must be between 512 bytes and 64 MiB");
         }
         if self.max_batch_bytes == 0 || self.max_in_flight_bytes < u64::from(self.max_batch_bytes) {
             return bad("max_in_flight_bytes", "must be at least max_batch_bytes");
         }
         if self.mirror.is_some() {
-            return bad("mirror", "is for `open` and `open_mirrored_in`");
+            return bad("mirror", "is supported only by `open` and `open_mirrored_in`");
         }
         if self.max_in_flight_entries == 0 {
             return bad("max_in_flight_entries", "must be at least 1");

@@ -1,6 +1,4 @@
-//! What a recovery found and did, as a typed value and as JSON.
-//!
-//! I own the words of the report and what counts as an alarm. I decide nothing (see recovery).
+//! [`RecoveryReport`]: what recovery found and did, as a typed value, as text and as JSON.
 
 use std::fmt;
 
@@ -9,10 +7,10 @@ use serde::Serialize;
 use crate::sides::SideOut;
 use crate::types::{Epoch, GroupId, Index, Position, SegmentId, Term};
 
-/// Positions that may have been acknowledged although nothing on disk says so.
+/// The records above the durable watermark. They may have been acknowledged, but nothing on disk proves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct MaybeAcked {
-    /// The largest mark: everything up to here was acknowledged, and is there or in `lost`.
+    /// The durable watermark. Every record up to here was durable, and is either present or listed in `lost`.
     pub above: Position,
     /// The highest position seen on disk.
     pub observed: Position,
@@ -22,17 +20,17 @@ pub struct MaybeAcked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Tail {
-    /// Sealed by a close.
+    /// Sealed by a clean close.
     Sealed,
-    /// Sealed by a rotation or a recovery, which was cut short before it went on in the next segment.
+    /// Sealed by a rotation or a recovery that was interrupted before it started the next segment.
     Ended,
-    /// Ends after its last whole batch.
+    /// Unsealed, and ends with a complete batch.
     Whole,
-    /// A batch above the largest mark is torn; it was dropped.
+    /// Ends with a torn batch above the durable watermark, which was discarded.
     Torn,
 }
 
-/// Something that was acknowledged and is gone.
+/// Acknowledged data that is corrupt or missing. It displays as a noun phrase, such as "the vote of group 3".
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
 pub enum Lost {
@@ -44,7 +42,7 @@ pub enum Lost {
         from: Index,
         /// The last lost index.
         to: Index,
-        /// Their term, where a name survived.
+        /// Their term, if their record headers survived.
         term: Option<Term>,
     },
     /// A vote.
@@ -73,39 +71,39 @@ pub enum Lost {
         /// The index.
         index: Index,
     },
-    /// A snapshot pointer, or the snapshot that it names.
+    /// A snapshot pointer, or the snapshot's files.
     SnapshotPointer {
         /// The group.
         group: GroupId,
         /// The last index that it covers.
         index: Index,
     },
-    /// A creation or a removal.
+    /// The creation or removal of a group.
     GroupEvent {
         /// The group.
         group: GroupId,
     },
-    /// Records without a surviving name.
+    /// Records whose headers are lost too, so that their groups and kinds are unknown.
     Unnamed {
         /// The first position.
         from: Position,
         /// The last position.
         to: Position,
     },
-    /// A record that its group's log cannot have had there, whatever its checksums say: no writer made it. What
-    /// comes after it is not believed either.
+    /// A record that has valid checksums but breaks the rules of its group's log, so the engine cannot have written it. The
+    /// records after it are not trusted either.
     Unsound {
         /// Its position.
         position: Position,
         /// Its group.
         group: GroupId,
     },
-    /// The state of every group as of a position.
+    /// The state header of a segment, which holds the state of all groups.
     State {
-        /// The segment whose checkpoint is gone.
+        /// The segment.
         segment: SegmentId,
     },
-    /// A whole file that must be there.
+    /// A required file.
     File {
         /// Its name.
         name: String,
@@ -113,7 +111,7 @@ pub enum Lost {
 }
 
 impl Lost {
-    /// The group that it belongs to; `None` if it may be any.
+    /// The affected group, or `None` if any group may be affected.
     #[must_use]
     pub fn group(&self) -> Option<GroupId> {
         match self {
@@ -135,68 +133,100 @@ impl Lost {
     }
 }
 
-/// Damage that redundancy made good.
+impl fmt::Display for Lost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Entries { group, from, to, .. } if from == to => write!(f, "entry {from} of group {group}"),
+            Self::Entries { group, from, to, .. } => write!(f, "entries {from} to {to} of group {group}"),
+            Self::Vote { group } => write!(f, "the vote of group {group}"),
+            Self::Truncate { group, from } => write!(f, "the truncation of group {group} from index {from}"),
+            Self::Purge { group, to } => write!(f, "the compaction of group {group} up to index {to}"),
+            Self::Commit { group, index } => write!(f, "commit index {index} of group {group}"),
+            Self::SnapshotPointer { group, index } => write!(f, "snapshot {index} of group {group}"),
+            Self::GroupEvent { group } => write!(f, "the creation or removal of group {group}"),
+            Self::Unnamed { from, to } => write!(f, "unidentified records at positions {from} to {to}"),
+            Self::Unsound { position, group } => {
+                write!(f, "the records from position {position} on (an invalid record of group {group})")
+            }
+            Self::State { segment } => write!(f, "the state header of segment {segment}"),
+            Self::File { name } => write!(f, "the file {name}"),
+        }
+    }
+}
+
+/// Corruption that recovery repaired from a redundant copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Repair {
     /// The file.
     pub file: String,
-    /// What was made good, and from what.
+    /// What was repaired, and from which source.
     pub what: &'static str,
 }
 
-/// Bytes that were wrong when they were first read, and right when they were read again past the page cache.
+impl fmt::Display for Repair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.file, self.what)
+    }
+}
+
+/// A transient read error: the bytes failed their checksum, but were correct when read again from the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Misread {
     /// The file.
     pub file: String,
-    /// The first of the bytes.
+    /// The offset of the first byte.
     pub offset: u64,
 }
 
+impl fmt::Display for Misread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "transient read error in {} at byte {}", self.file, self.offset)
+    }
+}
+
 impl Misread {
-    /// Places in one file.
+    /// One `Misread` for each offset in a file.
     pub(crate) fn all(file: &str, places: &[u64]) -> impl Iterator<Item = Self> {
         places.iter().map(move |offset| Self { file: file.to_owned(), offset: *offset })
     }
 }
 
-/// What an open found and did.
+/// What recovery found and did when the store was opened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RecoveryReport {
-    /// The epoch of this open; of a read-only one, the newest epoch on disk.
+    /// The epoch of this open. For a read-only open, the newest epoch on disk.
     pub epoch: Epoch,
-    /// A close was the last that was done to the store.
+    /// Whether the store had been closed cleanly.
     pub clean: bool,
     /// How the newest segment ended.
     pub tail: Tail,
-    /// The last position of the state that open returned.
+    /// The position of the last recovered record.
     pub position: Position,
-    /// Present unless a seal or a clean close preceded: information, not an alarm.
+    /// Set unless the log ended with a sealed segment, as it does after a clean close. This is normal after a crash.
     pub maybe_acked: Option<MaybeAcked>,
-    /// What was acknowledged and is gone, by name.
+    /// The acknowledged data that is corrupt or missing.
     pub lost: Vec<Lost>,
-    /// What redundancy made good.
+    /// The corruption that was repaired from redundant copies.
     pub repaired: Vec<Repair>,
-    /// What a writable open had to read again to find it sound: nothing is lost, and no alarm. A disk, a controller or
-    /// a memory that does it more than once is not to be trusted. Empty for a read-only open, which cannot tell it from
-    /// what a writer changes meanwhile.
+    /// Transient read errors. Nothing was lost, but if they recur, suspect the disk, its controller or the memory. Always
+    /// empty for a read-only open, which cannot distinguish them from concurrent writes.
     pub misread: Vec<Misread>,
-    /// Where damaged bytes were set aside before they were changed.
+    /// The files in which corrupt bytes were saved before they were overwritten.
     pub quarantined: Vec<String>,
-    /// Records above the mark that were written again into fresh space.
+    /// The number of records above the durable watermark that were rewritten to new space.
     pub rewritten: u64,
-    /// Files in the directory that are not ours; left alone.
+    /// Files in the directory that do not belong to the store. They were not touched.
     pub unknown: Vec<String>,
-    /// What the file system cannot promise, whatever is synced.
+    /// A warning for the operator, such as a file system on which fsync does not guarantee durability.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub caveat: Option<&'static str>,
-    /// The side of a mirror without which the open went on. After a crash one is behind, which is no alarm.
+    /// The degraded member of a mirror. One member is normally behind after a crash, which is not an alarm.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub side_out: Option<SideOut>,
 }
 
 impl RecoveryReport {
-    /// Whether it says more than a plain crash may: something was lost or repaired.
+    /// Whether anything was lost, repaired or quarantined. A crash alone never causes an alarm.
     #[must_use]
     pub fn is_alarm(&self) -> bool {
         !self.lost.is_empty()
@@ -210,25 +240,25 @@ impl fmt::Display for RecoveryReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "epoch {}, position {}", self.epoch, self.position)?;
         if let Some(m) = self.maybe_acked {
-            write!(f, ", maybe acknowledged above {} (seen up to {})", m.above, m.observed)?;
+            write!(f, ", durable watermark {} (records seen up to {})", m.above, m.observed)?;
         }
         for lost in &self.lost {
-            write!(f, ", lost {lost:?}")?;
+            write!(f, ", lost {lost}")?;
         }
         for repair in &self.repaired {
-            write!(f, ", repaired {}: {}", repair.file, repair.what)?;
+            write!(f, ", repaired {repair}")?;
         }
-        for Misread { file, offset } in &self.misread {
-            write!(f, ", misread once {file} at byte {offset}")?;
+        for misread in &self.misread {
+            write!(f, ", {misread}")?;
         }
         for copy in &self.quarantined {
-            write!(f, ", set aside {copy}")?;
+            write!(f, ", quarantined {copy}")?;
         }
         if let Some(out) = &self.side_out {
             write!(f, ", {out}")?;
         }
         if let Some(caveat) = self.caveat {
-            write!(f, ", beware: {caveat}")?;
+            write!(f, ", warning: {caveat}")?;
         }
         Ok(())
     }

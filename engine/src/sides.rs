@@ -1,6 +1,4 @@
-//! A store in two directories: what a host chooses, and what it is told.
-//!
-//! I own the plain values and their words. I hold no logic (see mirror).
+//! The options and status values of a mirrored store. The API calls each of its two members a *side*.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -9,22 +7,22 @@ use std::time::Duration;
 pub use seawall_format::mirror::Side;
 use serde::Serialize;
 
-/// Whose answer a write waits for while both sides are in. Every write goes to both.
+/// When a write is acknowledged while both members are healthy. Every write is sent to both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MirrorMode {
-    /// That of both. What is acknowledged is on two disks.
+    /// When both members have it. Acknowledged data is on two disks.
     Both,
-    /// The earlier one. A pause of one disk holds nothing up; the newest writes may be on one disk only.
+    /// When either member has it. A slow disk does not delay writes, but the newest writes may be on one disk only.
     Either,
-    /// That of the first side. The second follows, and takes over when the first fails or stalls.
+    /// When the first member has it. The second follows asynchronously, and takes over if the first fails or stalls.
     Standby,
 }
 
-/// A second directory for a store, best on another device: [`Options::mirror`](crate::Options::mirror).
+/// A second copy of the store, ideally on another device: see [`Options::mirror`](crate::Options::mirror).
 ///
-/// The first open with it binds the directory to the store and fills it in the background. From then on no writable open
-/// takes one of the two without the other.
+/// The first open with a mirror binds the directory to the store and fills it in the background. After that, neither member
+/// can be opened for writing as a plain store.
 ///
 /// ```
 /// use seawall::{CreateOptions, Engine, Mirror, MirrorMode, Options};
@@ -46,56 +44,57 @@ pub enum MirrorMode {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Mirror {
-    /// The second side. It must be there, and empty at first. It is never made: its volume may not be mounted.
+    /// The second member's directory. It must exist, and be empty at first. It is never created, as its volume may be
+    /// unmounted.
     pub dir: PathBuf,
-    /// Whose answer a write waits for. Each open may choose another.
+    /// When a write is acknowledged. This may differ from one open to the next.
     pub mode: MirrorMode,
-    /// How long a call waits for one member. A read then goes to the other member too, unless the store has no threads
-    /// ([`Driver::Caller`](crate::Driver::Caller)). A member is put out if the other has completed the call and it has
-    /// completed none meanwhile. A second by default; `Duration::MAX` for never.
+    /// The timeout for an operation on one member. The default is 1 s, and `Duration::MAX` disables it. A read that times
+    /// out is also sent to the other member, except with [`Driver::Caller`](crate::Driver::Caller). A member is degraded if
+    /// it completes nothing for this long while the other has completed the operation.
     pub patience: Duration,
-    /// Bytes in memory by which a side may be behind. Beyond that writes wait for it. 128 MiB by default.
+    /// The bytes that may be buffered for a lagging member before writes wait for it. The default is 128 MiB.
     pub max_lag_bytes: u64,
-    /// The operator's answer to [`Error::Mirror`](crate::Error::Mirror): open with this side, though the other may hold
-    /// more. The report says so. A member that was in the middle of a resync is rolled back to the state that it had
-    /// before. For one open, not for a configuration file.
+    /// Overrides [`Error::Mirror`](crate::Error::Mirror): opens with this member, even though the other may have newer
+    /// writes. The report records this. An unfinished resync of this member is rolled back. Set this for a single open, on
+    /// an operator's decision, and never in a configuration file.
     pub go_on_with: Option<Side>,
 }
 
 impl Mirror {
-    /// The defaults.
+    /// A mirror in `dir` with the default settings.
     pub fn new(dir: impl Into<PathBuf>, mode: MirrorMode) -> Self {
         let (patience, max_lag_bytes) = (Duration::from_secs(1), 128 << 20);
         Self { dir: dir.into(), mode, patience, max_lag_bytes, go_on_with: None }
     }
 }
 
-/// What is wrong with a side.
+/// Why a mirror member is degraded or unusable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum SideFault {
-    /// It may lack what the other has: it is new, it was out, or the store was not closed.
+    /// It may lack writes: it is new, it was degraded, or the store was not closed cleanly.
     Behind,
-    /// There is no such directory, or it is empty.
+    /// Its directory is missing or empty.
     Missing,
-    /// It holds files, and nothing says that it is a side of this store.
+    /// Its directory has files, but is not a member of this mirror.
     Foreign,
-    /// It says that it is the other side.
+    /// The two directories were given in the wrong order.
     Swapped,
-    /// It is older than the other knows it to be: a copy was put in its place.
+    /// It has been replaced by an older copy of itself.
     Stale,
-    /// Each side went on without the other.
+    /// Both members have been written to independently (split brain).
     Diverged,
-    /// It has lost something that it held.
+    /// It has corrupt or missing data.
     Damaged,
-    /// Another writer has it.
+    /// Another writer has locked it.
     Locked,
     /// Its disk is full.
     Full,
-    /// It did not answer within [`Mirror::patience`], or did not keep up while it was filled.
+    /// It exceeded the [timeout](Mirror::patience), or could not keep up during a resync.
     Stalled,
-    /// A call failed.
+    /// A system call failed.
     Failed {
         /// The error.
         cause: String,
@@ -115,50 +114,50 @@ impl fmt::Display for SideFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Behind => "is behind",
-            Self::Missing => "is missing or empty, as when its volume is not mounted",
-            Self::Foreign => "is no side of this store",
-            Self::Swapped => "is in the place of the other",
-            Self::Stale => "is an older copy of itself",
-            Self::Diverged => "went on alone, as the other did",
+            Self::Missing => "is missing or empty (its volume may not be mounted)",
+            Self::Foreign => "does not belong to this store",
+            Self::Swapped => "is swapped with the other member",
+            Self::Stale => "has been replaced by an older copy",
+            Self::Diverged => "has diverged from the other member",
             Self::Damaged => "is damaged",
             Self::Locked => "is locked by another writer",
-            Self::Full => "is full",
-            Self::Stalled => "does not answer in time",
+            Self::Full => "is out of disk space",
+            Self::Stalled => "is not responding in time",
             Self::Failed { cause } => return write!(f, "failed: {cause}"),
         })
     }
 }
 
-/// A side that does not count, and why. The store is on one disk meanwhile.
+/// A degraded mirror member. The store runs on one disk until the member has been resynced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SideOut {
-    /// Which.
+    /// The member.
     pub side: Side,
-    /// Why.
+    /// The reason.
     pub fault: SideFault,
-    /// It may hold acknowledged writes that the store lacks. Only in the report of an open that needed
-    /// [`Mirror::go_on_with`].
+    /// The member may hold acknowledged writes that the store now lacks. This is set only in the report of an open that
+    /// needed [`Mirror::go_on_with`].
     pub maybe_ahead: bool,
 }
 
 impl fmt::Display for SideOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let more = if self.maybe_ahead { "; what it alone acknowledged is lost" } else { "" };
-        write!(f, "the {} side {}{more}", self.side, self.fault)
+        let more = if self.maybe_ahead { "; any writes that only it had are lost" } else { "" };
+        write!(f, "the {} member {}{more}", self.side, self.fault)
     }
 }
 
-/// How the two sides stand.
+/// The status of a mirror.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MirrorStatus {
-    /// Whose answer a write waits for.
+    /// When a write is acknowledged.
     pub mode: MirrorMode,
-    /// The side that is out; `None` while both are in.
+    /// The degraded member, or `None` if both are healthy.
     pub out: Option<SideOut>,
-    /// Files that are left, while that side is resynchronised.
+    /// The number of files left to copy, during a resync.
     pub files_to_copy: Option<usize>,
-    /// Bytes of calls that wait for the first side, and for the second.
+    /// The bytes that are queued for the first and for the second member.
     pub lag_bytes: [u64; 2],
-    /// How often this handle healed a file from the other side.
+    /// How many times this handle has repaired a file from the other member.
     pub healed: u64,
 }

@@ -1,6 +1,4 @@
-//! How a store stands, as plain values.
-//!
-//! I own the shapes that operators and hosts read. I hold no logic.
+//! Status values for applications and operators.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,16 +9,16 @@ use crate::report::Lost;
 use crate::sides::MirrorStatus;
 use crate::types::{Epoch, GroupId, Identity, Incarnation, Index, LogId, Position, SnapshotPointer, Vote};
 
-/// One group.
+/// The state of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct GroupStatus {
-    /// Tells it from an earlier group of the same id.
+    /// Distinguishes this group from a removed group that had the same id.
     pub incarnation: Incarnation,
     /// The first index of the log.
     pub first: Index,
-    /// The last entry, or the last one compacted away.
+    /// The last entry or, if the log is empty, the last compacted entry.
     pub last: LogId,
-    /// The last entry compacted away.
+    /// The last compacted entry.
     pub purged: LogId,
     /// The newest vote.
     pub vote: Option<Vote>,
@@ -30,23 +28,23 @@ pub struct GroupStatus {
     pub snapshot: Option<SnapshotPointer>,
     /// The last index that is durable.
     pub durable_last: Index,
-    /// Its store replaces a lost one, and it has not caught up yet: it takes no vote, and entries through
-    /// [`Engine::catch_up`](crate::Engine::catch_up) alone.
+    /// The store replaces a lost one and the group has not caught up yet. It accepts no votes, and accepts entries only
+    /// through [`Engine::catch_up`](crate::Engine::catch_up).
     pub recovering: bool,
-    /// What it lacks of what was acknowledged; while this is not empty it takes no vote and no entry.
+    /// The group's acknowledged data that is corrupt or missing. It accepts no votes or entries until this is empty.
     pub lost: Vec<Lost>,
 }
 
-/// How [merging](crate::MergePolicy) stands.
+/// The status of [segment rewrite](crate::MergePolicy).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct MergeStatus {
-    /// Bytes that merges wrote since the open.
+    /// Bytes written by segment rewrites since the store was opened.
     pub moved_bytes: u64,
-    /// Why a merge that is due does not happen, in words for an operator.
+    /// Why a rewrite that is due cannot run, as a message for the operator.
     pub held: Option<String>,
 }
 
-/// How much room the log has left: see [`Engine::space`](crate::Engine::space).
+/// The space that is left for the log: see [`Engine::space`](crate::Engine::space).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct SpaceStatus {
@@ -60,10 +58,10 @@ pub struct SpaceStatus {
     pub is_low: bool,
 }
 
-/// A store.
+/// The status of an open store: see [`Engine::status`](crate::Engine::status).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Status {
-    /// Whose it is.
+    /// The cluster, node and unique id of the store.
     pub identity: Identity,
     /// The epoch of this open.
     pub epoch: Epoch,
@@ -71,31 +69,30 @@ pub struct Status {
     pub format: u32,
     /// The alignment unit in bytes.
     pub unit: u32,
-    /// Bytes in a segment of full size.
+    /// The size of a full-size segment in bytes.
     pub segment_bytes: u64,
-    /// Segments with records, the active one included.
+    /// The number of segments with records, including the active one.
     pub segments: usize,
-    /// Prepared segments.
+    /// The number of preallocated segments.
     pub reserve: usize,
-    /// How merging stands.
+    /// The status of segment rewrite.
     pub merge: MergeStatus,
-    /// The last position submitted.
+    /// The position of the last submitted record.
     pub submitted: Position,
-    /// The last position acknowledged.
+    /// The position of the last durable record.
     pub durable: Position,
-    /// Bytes that wait for durability.
+    /// Bytes that have been submitted but are not durable yet.
     pub in_flight_bytes: u64,
-    /// How long ago the oldest record was submitted that is not durable, whether or not anybody writes it yet.
+    /// The age of the oldest record that is not durable yet, whether it is queued or being written.
     pub in_flight_age: Option<Duration>,
-    /// How long the disk holds up what has waited longest: a frame that the store itself writes or syncs, or a batch that
-    /// has no room yet.
+    /// The duration of the longest current wait for the disk: a write or fsync of a frame by the engine itself, or a batch
+    /// that waits for preallocation.
     pub stalled: Option<Duration>,
-    /// The store's files lost their names under this handle: somebody removed them, or the directory. What is
-    /// acknowledged is gone when the handle is.
+    /// The store's files or directory were deleted while it was open. All data is lost when this handle is dropped.
     pub removed: bool,
     /// The error that poisoned the handle.
     pub poison: Option<String>,
-    /// How the two sides stand, if there are two.
+    /// The status of the mirror, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mirror: Option<MirrorStatus>,
     /// Every group.

@@ -351,6 +351,6 @@ fn a_file_system_in_memory_is_said_in_the_report() {
     Engine::create(home.path(), &small(1)).unwrap();
     let (engine, report) = Engine::open(home.path(), caller()).unwrap();
     assert!(report.caveat.unwrap().contains("in memory"));
-    assert!(!report.is_alarm() && report.to_string().contains("beware"));
+    assert!(!report.is_alarm() && report.to_string().contains("warning: "));
     engine.close().unwrap();
 }

@@ -6,6 +6,7 @@ mod backup;
 mod builder;
 mod damage;
 mod engine;
+mod errors;
 mod forged;
 mod full_disk_open;
 mod growth;
