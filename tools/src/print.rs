@@ -37,6 +37,11 @@ pub(crate) fn json(out: &mut impl io::Write, value: &impl Serialize) -> io::Resu
     writeln!(out, "{}", escape::json(value)?)
 }
 
+/// The name that a unit variant has in JSON, so that text output uses the same word.
+pub(crate) fn name(variant: &impl Serialize) -> String {
+    serde_json::json!(variant).as_str().unwrap_or_default().to_owned()
+}
+
 /// Lower-case base16.
 pub(crate) fn base16(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {

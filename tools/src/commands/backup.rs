@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use crashcheck_console::escape::path;
+use crashcheck_console::escape::{path, word};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use seawall::backup::{Backup, Purpose};
 use seawall::{Error, Lost, Position, Store};
@@ -155,7 +155,7 @@ pub(super) fn written(
             Lost::SnapshotPointer { group, .. } => {
                 writeln!(out, "LOST: a file of the snapshot of group {group}")
             }
-            other => writeln!(out, "LOST: {other:?}"),
+            other => writeln!(out, "LOST: {}", word(&other.to_string())),
         }?;
     }
     if !report.lost.is_empty() {

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::open_read_only;
 use crate::exit::{Exit, Failure};
-use crate::print::{Data, json};
+use crate::print::{Data, json, name};
 
 /// Print every record in log order (read-only).
 #[derive(clap::Args)]
@@ -54,7 +54,7 @@ impl Args {
 }
 
 fn line(out: &mut impl Write, record: &DumpRecord) -> Result<(), Failure> {
-    let state = format!("{:?}", record.state).to_lowercase();
+    let state = name(&record.state);
     writeln!(
         out,
         "{:>8}  group {}  {:<10} {:<12} {state:<8}  segment {} offset {}  {} B  {}",

@@ -8,7 +8,7 @@ use seawall::{Membership, Noted, Store};
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
-use crate::print::{Data, json};
+use crate::print::{Data, json, name};
 
 /// Print the audit log and membership history, even if the store cannot be opened (read-only).
 #[derive(clap::Args)]
@@ -42,7 +42,7 @@ impl View<'_> {
     fn line(&self, out: &mut impl Write) -> std::io::Result<()> {
         match self {
             Self::Evidence(Noted { sequence, epoch, event }) => {
-                let act = format!("{:?}", event.act).to_lowercase();
+                let act = name(&event.act);
                 write!(out, "{sequence:>8}  epoch {epoch}  {act:<13} {}", word(&event.text))?;
                 if !event.bytes.is_empty() {
                     write!(out, ", bytes {}..{}", event.bytes.start, event.bytes.end)?;
@@ -57,8 +57,7 @@ impl View<'_> {
             }
             Self::EvidenceGone { fault } => writeln!(out, "the audit log is damaged: {fault}"),
             Self::Membership { membership: Membership { source, group, id, state, .. }, data } => {
-                let source = format!("{source:?}").to_lowercase();
-                let state = format!("{state:?}").to_lowercase();
+                let (source, state) = (name(source), name(state));
                 writeln!(out, "group {group}  {source:<8} {}.{}  {state:<8}  {data}", id.term, id.index)
             }
         }

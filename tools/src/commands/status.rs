@@ -1,6 +1,6 @@
 //! `seawall status`: prints a store's identity, its groups and any damage that recovery would report.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use crashcheck_console::escape::word;
@@ -80,9 +80,7 @@ impl View<'_> {
             writeln!(out, "{}", group.line())?;
         }
         if self.alarm {
-            writeln!(out, "DAMAGED; recovery would report:")?;
-            let report = serde_json::to_string_pretty(self.report).map_err(io::Error::from)?;
-            report.lines().try_for_each(|line| writeln!(out, "{}", word(line)))?;
+            writeln!(out, "DAMAGED; recovery would report:\n{}", word(&self.report.to_string()))?;
             writeln!(out, "next: `seawall verify` lists the damaged byte ranges")?;
         }
         Ok(())
