@@ -1,4 +1,4 @@
-//! A producer that is faster than the disk, and a shutdown that leaves nobody without an answer.
+//! Backpressure for a producer that is faster than the disk, and a clean shutdown that completes every write.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ const WINDOW_BYTES: u64 = 64 << 10;
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let dir = tempfile::tempdir()?;
     Engine::create(&dir, &CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(7, 1) })?;
-    // The window has room for the largest batch, and that for the largest entry.
+    // The in-flight limit must fit the largest batch, which must fit the largest entry.
     let options = Options {
         max_in_flight_bytes: WINDOW_BYTES,
         max_batch_bytes: 32 << 10,
@@ -27,9 +27,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for index in 1..=ENTRIES {
         let mut batch = WriteBatch::new();
         batch.append(GROUP, Entry::command(index, 1, vec![0; 1024]));
-        // A clone shares the bytes of the entries.
+        // Cloning a batch does not copy its payloads.
         let ticket = match engine.write(batch.clone()) {
-            // Nothing was written. A server tells its client to try again; a producer waits for room.
+            // Nothing was written. A server would ask its client to retry; this producer waits instead.
             Err(Error::Overloaded { .. }) => {
                 waits += 1;
                 engine.write_timeout(batch, Duration::from_secs(600))?
@@ -42,7 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     drop(answer);
 
-    // To shut down: submit no more, then close. That makes the rest durable, or says why not.
+    // To shut down, stop submitting and close. That makes the remaining writes durable, or returns an error.
     engine.close()?;
     assert!(answers.iter().eq((1..=ENTRIES).map(|_| Outcome::Durable)));
 

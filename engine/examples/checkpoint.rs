@@ -1,6 +1,6 @@
-//! A checkpoint of a store that goes on. Sealed segments and snapshots are hard links, so it takes little time and room.
+//! Takes a checkpoint of a running store. Sealed segments and snapshots are hard-linked, so this is fast and cheap.
 //!
-//! With a directory as its argument it works there. `crashcheck` can then watch it, and reads the lines that say `durable-ack`.
+//! Pass a directory to run it there. `crashcheck` can then record it, using the `durable-ack` lines as acknowledgements.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const GROUP: GroupId = GroupId(1);
 
-/// Appends an entry, seals its segment, and gives up all entries before it for a snapshot.
+/// Appends an entry, seals its segment, takes a snapshot and compacts the earlier entries.
 fn go_on(engine: &Engine, index: u64) -> Result<()> {
     engine.append(GROUP, &[Entry::command(index, 1, format!("entry {index}").into_bytes())])?;
     engine.seal_now()?;

@@ -1,7 +1,7 @@
-//! Many groups in one store, with tokio: a task for each awaits its tickets, and they share their syncs.
+//! Many groups in one store, with Tokio. Each group's task awaits its own tickets, and all of them share the fsyncs.
 //!
-//! A ticket is a future by its waker alone, so any executor will do. What waits for the disk, as `create`, `open` and
-//! `close` do, stays outside of the runtime.
+//! A ticket is a plain future that works with any executor. Call blocking methods such as `create`, `open` and `close`
+//! outside the runtime.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ const GROUPS: u64 = 500;
 const ENTRIES: u64 = 10;
 
 async fn follow(engine: Arc<Engine>, group: GroupId) -> Result<()> {
-    // A second task that is given this number by mistake is refused.
+    // The claim rejects a second task that is given the same group by mistake.
     let _claim = engine.claim(group)?;
     for index in 1..=ENTRIES {
         let mut batch = WriteBatch::new();
@@ -26,7 +26,7 @@ async fn follow(engine: Arc<Engine>, group: GroupId) -> Result<()> {
         if outcome != Outcome::Durable {
             return Err(format!("entry {index} of group {group} is {outcome:?}").into());
         }
-        // Here a follower answers its leader.
+        // A follower would now acknowledge the entry to its leader.
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! One group with a state machine of its own: apply what is committed, take a snapshot, come back after a crash.
+//! One group with its own state machine: apply committed entries, take a snapshot and recover after a crash.
 //!
-//! The node is a cluster of one, so what is durable is committed. No runtime is needed.
+//! This is a single-node cluster, so an entry is committed as soon as it is durable. No async runtime is needed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,7 +20,7 @@ struct Node {
 }
 
 impl Node {
-    /// At every start: the snapshot, then the committed entries after it, then a new term.
+    /// On every start: load the snapshot, begin a new term and replay the committed entries after the snapshot.
     fn open(dir: &Path) -> Result<Self> {
         let (engine, report) = Engine::open(dir, Options { expect: Some((7, 1)), ..Options::default() })?;
         if !report.lost.is_empty() {
@@ -41,7 +41,7 @@ impl Node {
         Ok(node)
     }
 
-    /// The client is answered when the entry is durable, and not before.
+    /// Returns to the client only when the entry is durable.
     fn deposit(&mut self, account: &str, amount: i64) -> Result<()> {
         let index = self.applied.index.next();
         let entry = Entry::command(index.0, self.term, serde_json::to_vec(&(account, amount))?);
@@ -49,8 +49,8 @@ impl Node {
         batch.append(GROUP, entry).commit(GROUP, index);
         match self.engine.write(batch)?.wait() {
             Outcome::Durable => self.apply(index),
-            Outcome::NotDurable => Err("it did not happen; restart the node".into()),
-            Outcome::Unknown => Err("it may have happened; restart the node, and look".into()),
+            Outcome::NotDurable => Err("the deposit was not stored; restart the node".into()),
+            Outcome::Unknown => Err("the deposit may have been stored; restart the node and check".into()),
         }
     }
 
@@ -65,7 +65,7 @@ impl Node {
         Ok(())
     }
 
-    /// The snapshot first: the store refuses to compact what none covers.
+    /// The snapshot comes first, because the store refuses to compact entries that no snapshot covers.
     fn compact(&self) -> Result<()> {
         let mut writer = self.engine.snapshot_writer(GROUP, self.applied, b"node 1")?;
         serde_json::to_writer(&mut writer, &self.balances)?;
@@ -83,7 +83,7 @@ fn main() -> Result<()> {
     node.deposit("food", 20)?;
     node.compact()?;
     node.deposit("rent", -30)?;
-    drop(node); // without a close, as a crash would
+    drop(node); // No `close`, as in a crash.
 
     let node = Node::open(dir.path())?;
     assert_eq!((node.term, node.balances["rent"], node.balances["food"]), (2, 70, 20));

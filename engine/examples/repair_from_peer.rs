@@ -1,4 +1,4 @@
-//! A bit rots in an entry that was acknowledged. The store names the entry, and a peer gives it back.
+//! A bit flips in an acknowledged entry. A scrub finds the entry, and it is repaired with a peer's copy.
 
 use std::fs;
 use std::path::Path;
@@ -9,11 +9,11 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const GROUP: GroupId = GroupId(1);
 
-/// Asks a peer for every entry that is lost. The store takes none but the one that it had.
-fn heal(engine: &Engine, peer: &Engine) -> Result<()> {
+/// Fetches every lost entry from a peer. The store accepts only a copy that matches what it had acknowledged.
+fn repair(engine: &Engine, peer: &Engine) -> Result<()> {
     while let Some(lost) = engine.lost().pop() {
         let Lost::Entries { group, from, to, .. } = lost else {
-            return Err(format!("{lost:?} needs a snapshot of the leader").into());
+            return Err(format!("lost {lost}; install a snapshot from the leader").into());
         };
         println!("group {group} has lost entries {from} to {to}");
         engine.repair_range(group, &peer.read(group, from..to.next(), 1 << 20)?)?;
@@ -29,8 +29,8 @@ fn replica(dir: &Path, id: u64, entries: &[Entry]) -> Result<Engine> {
     Ok(engine)
 }
 
-/// What a disk may do: flips a bit where a segment holds these bytes.
-fn rot(dir: &Path, needle: &[u8]) -> Result<()> {
+/// Simulates disk corruption: flips a bit wherever a segment contains `needle`.
+fn corrupt(dir: &Path, needle: &[u8]) -> Result<()> {
     for file in fs::read_dir(dir)? {
         let path = file?.path();
         if path.extension().is_some_and(|extension| extension == "seg") {
@@ -50,15 +50,15 @@ fn main() -> Result<()> {
         (1..=5).map(|n| Entry::command(n, 1, format!("payment {n}").into_bytes())).collect();
     let peer = replica(theirs.path(), 2, &entries)?;
     replica(ours.path(), 1, &entries)?.close()?;
-    rot(ours.path(), b"payment 3")?;
+    corrupt(ours.path(), b"payment 3")?;
 
-    // An open does not read every entry. A scrub does; a host calls it at the rate that its disk can spare.
+    // Opening does not verify every entry, but a scrub does. Run it as often as the disk can afford.
     let (engine, _) = Engine::open(&ours, Options::default())?;
     while !engine.scrub(1 << 20)?.wrapped {}
     let vote = || engine.save_vote(GROUP, Vote::new(2, 0, *b"node 2"));
-    assert!(matches!(vote(), Err(Error::Blocked { .. })), "a group with a hole does not vote");
+    assert!(matches!(vote(), Err(Error::Blocked { .. })), "a group that has lost data must not vote");
 
-    heal(&engine, &peer)?;
+    repair(&engine, &peer)?;
     vote()?;
     assert_eq!(engine.read(GROUP, Index(1)..Index(6), u64::MAX)?, entries);
     println!("repaired: the group votes again");

@@ -1,7 +1,7 @@
-//! A snapshot goes from a leader to a follower chunk by chunk, and is never in memory as a whole.
+//! Streams a snapshot from a leader to a follower chunk by chunk, without ever holding all of it in memory.
 //!
-//! The first transfer breaks off. That leaves the follower as it was: nothing counts before `install`.
-//! The second goes on with what is missing, though the follower has restarted.
+//! The first transfer is interrupted, which leaves the follower unchanged: nothing takes effect before `install`. The
+//! second sends only the missing chunks, even though the follower has restarted.
 
 use std::io::{self, BufRead, Write};
 use std::path::Path;
@@ -13,7 +13,8 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 const GROUP: GroupId = GroupId(1);
 const ROWS: u64 = 300_000;
 
-/// Sends the leader's snapshot over a connection that breaks after so many chunks. Only bytes and hashes go between the two.
+/// Sends the leader's snapshot over a connection that breaks after `breaks_after` chunks. Only bytes and hashes are
+/// exchanged.
 fn transfer(leader: &Engine, follower: &Engine, breaks_after: usize) -> Result<()> {
     let (sender, receiver) = (leader.snapshot_sender(GROUP)?, follower.snapshot_receiver(GROUP));
     let manifest = sender.manifest();
@@ -48,7 +49,7 @@ fn main() -> Result<()> {
     rows().try_for_each(|row| writeln!(writer, "{row}"))?;
     writer.publish()?;
 
-    println!("{}", transfer(&leader, &follower, 2).expect_err("it is longer"));
+    println!("{}", transfer(&leader, &follower, 2).expect_err("the snapshot has more than two chunks"));
     assert_eq!(follower.snapshot(GROUP)?, None);
 
     drop(follower);

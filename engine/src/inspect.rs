@@ -1,8 +1,7 @@
-//! A store that is looked at and not touched: read, list every record, verify every byte.
+//! [`Store`], the read-only handle: read entries, list every record and verify every checksum.
 //!
-//! I own the read-only handle. (K1) I change no byte and take no lock; beside a live writer I see
-//! what was written when I looked. (K2) Each record is marked durable, unproven or damaged. I do not
-//! repair (see recovery).
+//! It takes no lock and neither writes nor repairs anything, so it can run concurrently with a writer. It then sees what
+//! had been written when it read the files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -38,75 +37,75 @@ mod history;
 
 pub use history::{Membership, MembershipSource};
 
-/// How sure a record is.
+/// Whether a record is known to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Proof {
-    /// At or below the largest mark: it was acknowledged.
+    /// At or below the durable watermark.
     Durable,
-    /// Above the largest mark: it may have been acknowledged, or may go in the next recovery.
+    /// Above the durable watermark. It may have been acknowledged, or the next recovery may discard it.
     Unproven,
-    /// Named by a frame whose bytes are damaged.
+    /// Its header survives, but its frame is corrupt.
     Damaged,
 }
 
-/// One record, as it stands in a segment. Serialized without its bytes.
+/// A record as it is stored in a segment. Serialization omits the payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DumpRecord {
-    /// Its place in the stream.
+    /// Its position in the log.
     pub position: Position,
     /// Its group.
     pub group: GroupId,
-    /// Which group of that id.
+    /// The incarnation of the group.
     pub incarnation: Incarnation,
-    /// What it is, in one word.
+    /// The record type, as one word.
     pub kind: &'static str,
-    /// Index and term, as the kind says.
+    /// The index and term. Their meaning depends on the record type.
     #[serde(flatten)]
     pub id: LogId,
     /// The segment.
     pub segment: SegmentId,
-    /// Where its frame starts.
+    /// The offset of its frame in the segment.
     pub offset: u64,
-    /// How sure it is.
+    /// Whether it is known to be durable.
     pub state: Proof,
-    /// Whether a merge moved it here. Its position is then made up, and it may also stand where it came from.
+    /// Whether a segment rewrite moved it here. Its position is then synthetic, and the original may be listed too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub moved: bool,
-    /// Its bytes; empty if damaged.
+    /// The payload. Empty if the record is corrupt.
     #[serde(skip)]
     pub data: Arc<[u8]>,
 }
 
-/// A range of damaged bytes.
+/// A corrupt byte range of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Damage {
     /// The file.
     pub file: String,
-    /// The first byte.
+    /// The start offset.
     pub from: u64,
-    /// The byte after the last.
+    /// The end offset, exclusive.
     pub to: u64,
-    /// What is damaged.
+    /// What is corrupt.
     pub what: String,
 }
 
-/// What a verification read and found.
+/// The result of [`Store::verify`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct VerifyReport {
     /// Segment files read.
     pub segments: u64,
-    /// Records whose bytes hold.
+    /// Records read.
     pub records: u64,
-    /// Bytes of those records' frames.
+    /// The total size of their frames.
     pub bytes: u64,
-    /// Owned snapshots read.
+    /// Snapshots read, not counting external ones.
     pub snapshots: u64,
-    /// What is damaged.
+    /// The corruption that was found.
     pub damage: Vec<Damage>,
 }
 
-/// A store, open for looking.
+/// A read-only handle of a store. It takes no lock and never writes.
 pub struct Store<V: Vfs = OsVfs> {
     vfs: V,
     identified: Identified,
@@ -118,23 +117,23 @@ pub struct Store<V: Vfs = OsVfs> {
 }
 
 impl Store<OsVfs> {
-    /// Opens a store for looking; works beside a writer and on a read-only mount.
+    /// Opens a store read-only. This works concurrently with a writer, and on a read-only mount.
     pub fn open_read_only(dir: impl AsRef<Path>) -> Result<(Self, RecoveryReport)> {
         Self::open_read_only_in(OsVfs::at(dir))
     }
 }
 
-/// How often a writer may move segments under our eyes before we give up.
+/// How often an inspection is retried when a concurrent writer changes the files.
 const ATTEMPTS: u32 = 64;
 
-/// An alarm, with the position of the snapshot pointer that it speaks of: a writer beside us replaces snapshots
-/// and recycles segments while we look, so an alarm counts when two looks in a row agree on it.
+/// A finding, with the position of the snapshot pointer that it concerns. A concurrent writer replaces snapshots and
+/// recycles segments, which can look like corruption, so a finding counts only if two consecutive inspections agree on it.
 type Alarm<T> = (T, Option<Position>);
 
-/// Looks again until two looks in a row have an alarm in common, or one has none.
+/// Repeats an inspection until it has no finding, or shares one with the previous attempt.
 ///
 /// # Errors
-/// Of a look, if the next one has the same, or if none agreed.
+/// Returns an inspection's error if the next attempt fails in the same way, or if the attempts run out.
 fn look_until_sure<T, A: Ord>(
     mut look: impl FnMut() -> Result<T>,
     alarms: impl Fn(&T) -> BTreeSet<Alarm<A>>,
@@ -161,12 +160,12 @@ fn look_until_sure<T, A: Ord>(
 }
 
 impl<V: Vfs> Store<V> {
-    /// As [`Store::open_read_only`], on any file system. Damage is in the report, not an error.
+    /// Like [`Store::open_read_only`], on any file system. Lost data is listed in the report, and is not an error.
     pub fn open_read_only_in(vfs: V) -> Result<(Self, RecoveryReport)> {
         let identified = identify(&vfs)?;
         let alarms = |(store, report): &(Self, RecoveryReport)| {
             let lost = report.lost.iter().map(|lost| (format!("{lost:?}"), store.pointer_of(lost.group())));
-            // A footer that is being written is one that a recovery would make good.
+            // A footer that a writer is still writing looks like one that needs repair.
             lost.chain(report.repaired.iter().map(|repaired| (format!("{repaired:?}"), None))).collect()
         };
         look_until_sure(|| Self::look(&vfs, &identified), alarms)
@@ -184,7 +183,7 @@ impl<V: Vfs> Store<V> {
         let mut view = recovery::view(&facts, verdict);
         let misread = &mut view.report.misread;
         let lost = recovery::check_snapshots(vfs, shape, &view.groups, facts.has_snapshots, misread)?;
-        // A writer beside us may have changed the bytes between two reads.
+        // A concurrent writer may have changed the bytes between two reads.
         misread.clear();
         view.report.lost.extend(lost);
         let newest_id = facts.segments[view.newest].id;
@@ -223,7 +222,7 @@ impl<V: Vfs> Store<V> {
         self.identified.needs_upgrade
     }
 
-    /// Whose store it is.
+    /// The cluster, node and unique id of the store.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.identified.shape.identity
@@ -241,13 +240,13 @@ impl<V: Vfs> Store<V> {
         (self.identified.shape.unit, self.identified.shape.size)
     }
 
-    /// What was found at open.
+    /// The recovery report of this open.
     #[must_use]
     pub fn report(&self) -> &RecoveryReport {
         &self.report
     }
 
-    /// The groups, ascending.
+    /// The ids of all groups, in ascending order.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
         self.groups.keys().copied().collect()
@@ -282,19 +281,19 @@ impl<V: Vfs> Store<V> {
         if index > g.last.index {
             return Err(Error::PastEnd { group, index, last: g.last.index });
         }
-        let what = "an entry is not where the log says";
+        let what = "an entry is missing from the index";
         let damaged = || Error::Damaged { file: self.newest.path.clone(), offset: 0, what };
         self.index.locate(group, index).ok_or_else(damaged)
     }
 
-    /// Reads a range of entries: all of it, or as many from its start as fit `max_bytes`, at least
-    /// one. Each counts as its bytes and [`Entry::OVERHEAD`]. What a writer has used again since the open is read as
-    /// it is now, and may be compacted or cut off.
+    /// Reads a range of entries, or the longest prefix of it that fits in `max_bytes`, but at least one entry. Each entry
+    /// counts as its payload plus [`Entry::OVERHEAD`]. If a writer has recycled a segment since the open, the read uses the
+    /// store's current state, in which the entries may have been compacted or truncated.
     pub fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         self.or_anew(|store| store.read_here(group, range.clone(), max_bytes))
     }
 
-    /// Calls; if something is damaged that way, again with new looks until they agree.
+    /// Runs `call`. If it finds corruption or an I/O error, reopens the store and repeats it until two attempts agree.
     fn or_anew<T>(&self, call: impl Fn(&Self) -> Result<T>) -> Result<T> {
         let is_sure =
             |e: &Error| !matches!(e, Error::Damaged { .. } | Error::Snapshot { .. } | Error::Io { .. });
@@ -327,7 +326,7 @@ impl<V: Vfs> Store<V> {
         Ok(entries)
     }
 
-    /// The term of an entry, or of the last one that was compacted away.
+    /// The term of an entry in the log, or of the last compacted entry.
     pub fn term(&self, group: GroupId, index: Index) -> Result<Term> {
         let g = self.known(group)?;
         if index == g.purged.index {
@@ -336,8 +335,8 @@ impl<V: Vfs> Store<V> {
         Ok(self.locate(group, index)?.name().id.term)
     }
 
-    /// A reader of a group's owned snapshot. A writer that replaces the snapshot removes its chunks, though they are
-    /// read here: damage is what two readers in a row say, and a new one has the new snapshot.
+    /// A reader of a group's snapshot. A concurrent writer that replaces the snapshot deletes its chunks, even during a
+    /// read. If a read fails, retry with a new reader, and assume corruption only if that fails too.
     pub fn snapshot_reader(&self, group: GroupId) -> Result<SnapshotReader<V>> {
         self.or_anew(|store| store.snapshot_here(group))
     }
@@ -349,14 +348,13 @@ impl<V: Vfs> Store<V> {
         reader.map_err(Error::from)
     }
 
-    /// Every record that stands in a segment, live or not, in the order of the stream. Records that
-    /// a recovery wrote again come once.
+    /// Every record in the segments, live or not, in log order. Records that recovery has rewritten are listed once.
     pub fn records(&self) -> Result<Records<V>> {
         let mark = self.report.maybe_acked.map_or(self.report.position, |m| m.above);
         Ok(Records::new(&self.vfs, &self.identified, segment_names(&self.vfs)?, mark))
     }
 
-    /// Reads every frame, footer, snapshot and the identity, and names each range that is damaged.
+    /// Verifies every frame, footer and snapshot and the identity file, and reports each corrupt range.
     pub fn verify(&self) -> Result<VerifyReport> {
         let mut first = true;
         let look = || {
@@ -373,7 +371,7 @@ fn is_moving(e: &std::io::Error) -> bool {
     matches!(e.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::UnexpectedEof)
 }
 
-/// Whether bytes were others each time they were read.
+/// Whether the bytes changed on every read, because a writer is active.
 fn is_written(e: &std::io::Error) -> bool {
     e.kind() == std::io::ErrorKind::ResourceBusy
 }
@@ -391,10 +389,10 @@ fn segment_names<V: Vfs>(vfs: &V) -> Result<Vec<SegmentId>> {
     Ok(names.iter().filter_map(|n| crate::segment::parse_name(n)).collect())
 }
 
-/// What is damaged, once.
+/// A verification report and its set of findings.
 type Verified = (VerifyReport, BTreeSet<Alarm<(String, u64, String)>>);
 
-/// Reads everything, and names what is damaged, with the snapshots that these groups have.
+/// Verifies all files once, including the snapshots of `groups`.
 fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified> {
     let mut out = VerifyReport::default();
     let file = vfs.open(identity::NAME, Access::Read).map_err(Error::io("open", identity::NAME))?;
@@ -405,7 +403,7 @@ fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified
     }
     let look = gather(vfs, shape, identified.checksums())?;
     let facts = &look.facts;
-    // Where nothing can be decided, nothing is excused.
+    // Without a clean verdict from recovery, no damage can be attributed to a crash.
     let verdict = recovery::decide::<V>(facts, shape).ok().filter(|verdict| verdict.report.lost.is_empty());
     if let Some(what) = facts.evidence.fault(facts.evidence_reached()) {
         let what = what.into();
@@ -420,7 +418,7 @@ fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified
     }
     let alarm = |damage: &Damage, at| ((damage.file.clone(), damage.from, damage.what.clone()), at);
     let mut alarms: BTreeSet<_> = out.damage.iter().map(|damage| alarm(damage, None)).collect();
-    // Nothing is read or named twice because two pointers name it.
+    // Read and report a snapshot only once, even if two pointers refer to it.
     let (mut seen, mut known, mut files) = (Seen::default(), BTreeMap::new(), BTreeSet::new());
     let mut incarnations = BTreeMap::new();
     for (group, digest, _) in owned(groups.iter().map(|(id, g)| (*id, g))) {
@@ -457,13 +455,13 @@ fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified
     Ok((out, alarms))
 }
 
-/// Damage of all bytes of a file, which has none if it is missing.
+/// Reports a whole file as corrupt. The range is empty if the file is missing.
 fn whole_file<V: Vfs>(vfs: &V, file: &str, what: String) -> Damage {
     let len = vfs.open(file, Access::Read).and_then(|file| file.len()).unwrap_or(0);
     Damage { file: file.to_owned(), from: 0, to: len, what }
 }
 
-/// Names what is damaged of a segment, where a crash cannot have been. Without a verdict, nothing is excused.
+/// Reports the corruption in a segment that a crash cannot explain, or all of it if there is no verdict.
 fn verify_segment<V: Vfs>(
     look: &Look<V>,
     at: usize,
@@ -491,12 +489,12 @@ fn verify_segment<V: Vfs>(
     };
     let Some(scan) = scan else {
         if verdict.is_none() {
-            damage(0..fact.len, "no byte of this segment was found");
+            damage(0..fact.len, "the file contains no valid data of this segment");
         }
         return Ok(());
     };
     for (range, what) in recovery::mended(facts, at, newest, &scan) {
-        damage(range, &format!("damaged; it can be made good: {what}"));
+        damage(range, &format!("damaged, but repairable: {what}"));
     }
     let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(|fact| fact.known_header());
     let proven = recovery::proven(fact, &scan, next);
@@ -514,7 +512,7 @@ fn verify_segment<V: Vfs>(
             damage(range, &format!("entry {} of group {} is damaged", name.id, name.group));
         }
     }
-    // Without a footer, what its successors lack would be lost, and there would be no verdict.
+    // Without a footer, records that later segments lack would count as lost, and there would be no verdict.
     if scan.position < proven && (fact.footer.is_some() || verdict.is_none()) {
         let to = fact.footer.as_ref().map_or(fact.len, |f| u64::from(f.trailer.cut));
         damage(u64::from(scan.offset)..to, "acknowledged records are damaged");
@@ -529,22 +527,22 @@ fn verify_segment<V: Vfs>(
     Ok(())
 }
 
-/// Every record of a store, segment by segment.
+/// An iterator over every record of a store, segment by segment.
 pub struct Records<V: Vfs> {
     vfs: V,
     shape: Shape,
     checksums: Checksums,
-    /// The segments that are still to come, the next one last.
+    /// The remaining segments, in reverse order.
     segments: Vec<SegmentId>,
     ready: Vec<DumpRecord>,
     mark: Position,
     last: Position,
 }
 
-/// What stands in one segment.
+/// The records of one segment.
 struct Found {
     records: Vec<DumpRecord>,
-    /// The last position that was taken, there or before.
+    /// The last position seen in this segment or an earlier one.
     last: Position,
 }
 
@@ -555,8 +553,7 @@ impl<V: Vfs> Records<V> {
         Self { vfs: vfs.clone(), shape, checksums, segments, ready: Vec::new(), mark, last: Position(0) }
     }
 
-    /// Looks at a segment. Damage counts when two looks agree on it: a writer beside us may use the segment again while
-    /// it is read.
+    /// Reads a segment. Corruption counts only if two reads agree, as a concurrent writer may be recycling the segment.
     fn look(&self, id: SegmentId) -> Result<Found> {
         let is_damaged = |record: &&DumpRecord| record.state == Proof::Damaged;
         look_until_sure(
@@ -572,7 +569,7 @@ impl<V: Vfs> Records<V> {
             other => other.map_err(Error::io("open", &path))?,
         };
         let found = self.read(&file, id, nothing);
-        // A merged segment may have taken its name and its live entries, and it was emptied.
+        // A segment rewrite may have replaced the file and then emptied it.
         if file.is_named(&path).is_ok_and(|is_named| !is_named) {
             return Err(Error::io("read", &path)(std::io::ErrorKind::NotFound.into()));
         }
@@ -644,8 +641,8 @@ impl<V: Vfs> Records<V> {
         Ok(())
     }
 
-    /// What a damaged frame still names. Above all marks nothing tells torn from rotten, nor either from what
-    /// a writer beside us has begun.
+    /// Lists the records whose headers survive in a corrupt frame. Above the durable watermark they are unproven, because
+    /// corruption cannot be distinguished from a torn write or a write in progress.
     fn take_damaged(&self, scan: &Scan, segment: SegmentId, found: &mut Found) {
         let Some(broken) = &scan.broken else { return };
         let mark = self.mark.max(scan.mark());

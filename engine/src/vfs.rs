@@ -1,14 +1,13 @@
-//! The file-system seam: every byte that the engine reads or writes passes here.
+//! The file system abstraction. All of the engine's I/O goes through [`Vfs`] and [`File`].
 //!
-//! I own the list of calls and, for each, what a crash may undo. I know nothing of logs. A path is
-//! relative to the store's directory, with `/` between parts; the store's directory itself is `""`.
-//! The two implementations are [`os`] (the only user of `std::fs` and of `unsafe`) and, with the feature `mem`, a
-//! simulated disk (volatile and durable state apart, every operation recorded, errors injected on request).
-//! [`Mirrored`] makes one of two.
-//! What changes a disk is told who calls (`track_caller`): the checker leaves out each call in turn.
+//! Each method documents what a crash may undo. Paths are relative to the store's directory, which itself is `""`, and use
+//! `/` as the separator. [`os`] is the real file system, and the only user of `std::fs` and `unsafe`. The feature `mem`
+//! adds a simulated disk that separates volatile from durable state, records every operation and injects errors.
+//! [`Mirrored`] combines two file systems into one. Mutating methods are `#[track_caller]`, so that the checker can skip
+//! each call site in turn.
 //!
-//! Sources: fsync(2), rename(2), open(2); Rebello et al., "Can Applications Recover from fsync
-//! Failures?", USENIX ATC 2020, for what a failed sync leaves behind.
+//! Sources: fsync(2), rename(2), open(2), and, for the state after a failed fsync, Rebello et al., "Can Applications
+//! Recover from fsync Failures?", USENIX ATC 2020.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -25,12 +24,12 @@ pub use mirrored::{Mirrored, MirroredFile};
 
 use crate::planted::Bug;
 
-/// What stands where a store has a regular file with one name, or a directory. Carried by an [`io::Error`].
+/// An [`io::Error`] payload that describes an unexpected file type, such as a symlink, a pipe or a hard-linked file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unusual(pub &'static str);
 
 impl Unusual {
-    /// The error of a call, where the system has a kind of its own for it.
+    /// Wraps this in an [`io::Error`] of the given kind.
     #[must_use]
     pub fn of_kind(self, kind: io::ErrorKind) -> io::Error {
         io::Error::new(kind, self)
@@ -56,28 +55,28 @@ pub(crate) fn is_full(e: &io::Error) -> bool {
     matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// A call that found no file descriptor free, and did nothing. Carried by an [`io::Error`].
+/// An [`io::Error`] payload: no file descriptor was available, and the call had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutOfDescriptors(&'static str);
 
-/// The kernel's numbers, the same on Linux and macOS.
+/// These errno values are the same on Linux and macOS.
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 const LIMITS: [(i32, &str); 2] = [
-    (EMFILE, "this process has as many files open as `ulimit -n` (RLIMIT_NOFILE) allows"),
-    (ENFILE, "the system has as many files open as the sysctl fs.file-max allows"),
+    (EMFILE, "too many open files in this process (`ulimit -n`, RLIMIT_NOFILE)"),
+    (ENFILE, "too many open files in the system (sysctl fs.file-max)"),
 ];
 
 impl OutOfDescriptors {
-    /// The error of a call that opens or makes a file or lists a directory, and that did nothing if it found no
-    /// descriptor. Of other calls a number says nothing: they may have done half.
+    /// Converts `EMFILE` and `ENFILE` to this type, and returns other errors unchanged. Use it only for calls that open or
+    /// create a file or list a directory. Other calls may have had a partial effect.
     #[must_use]
     pub fn of_opening(error: io::Error) -> io::Error {
         let limit = LIMITS.into_iter().find(|(number, _)| error.raw_os_error() == Some(*number));
         limit.map_or(error, |(_, limit)| io::Error::other(Self(limit)))
     }
 
-    /// What an error carries, itself or in what it wraps.
+    /// Finds this payload in an error or its chain of sources.
     #[must_use]
     pub fn carried(error: &io::Error) -> Option<Self> {
         let mut inner = error.get_ref().map(|inner| inner as &(dyn std::error::Error + 'static));
@@ -93,7 +92,7 @@ impl OutOfDescriptors {
         None
     }
 
-    /// Which limit was reached, in words for an operator.
+    /// The limit that was reached, as a message for the operator.
     #[must_use]
     pub fn limit(self) -> &'static str {
         self.0
@@ -111,84 +110,82 @@ impl std::error::Error for OutOfDescriptors {}
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Reads only; works on a read-only mount. What a store shares with a checkpoint may have a second name.
+    /// Read-only, which works on a read-only mount. A file that is shared with a checkpoint may have another hard link.
     Read,
-    /// As `Read`, of a file that was open before, or written: it may have got a second name since.
+    /// Like `Read`, for a file that the engine has opened or written before. It may have been hard-linked since.
     Again,
     /// Reads and writes.
     ReadWrite,
 }
 
-/// A directory tree that holds one store. What opens or makes a file or lists a directory says that no descriptor was
-/// free by [`OutOfDescriptors`], and has then done nothing.
+/// The directory tree of one store. If no file descriptor is available, a method that opens or creates a file or lists a
+/// directory must fail with [`OutOfDescriptors`] and have no effect.
 pub trait Vfs: Clone + Send + Sync + 'static {
-    /// An open file description.
+    /// An open file handle.
     type File: File;
 
-    /// Bytes that are worth a call of their own: a larger frame is written in pieces of so many, each on
-    /// its way to the disk while the next is written.
+    /// Larger frames are written in pieces of about this many bytes, so that writeback of one overlaps with writing the
+    /// next.
     const PIECE: usize;
 
-    /// Descriptions of segments that are written no more and may be read again, that are open at once.
+    /// The maximum number of sealed segments that are kept open for reading.
     const OPEN_FILES: usize;
 
-    /// Creates the store's directory if it is not there, and makes its name durable.
+    /// Creates the store's directory if it is missing, and makes its directory entry durable.
     fn create_root(&self) -> io::Result<()>;
 
-    /// Creates a subdirectory; `AlreadyExists` if there is one. A crash may undo it until the
-    /// parent is synced.
+    /// Creates a subdirectory, or fails with `AlreadyExists`. A crash may undo this until the parent is synced.
     fn create_dir(&self, path: &str) -> io::Result<()>;
 
-    /// The names of the entries of a directory, sorted. `NotFound` if there is no such directory.
+    /// The sorted names of a directory's entries. Fails with `NotFound` if the directory is missing.
     fn list(&self, dir: &str) -> io::Result<Vec<String>>;
 
-    /// Creates an empty file that must not exist. A crash may undo the name until its directory is
-    /// synced, whatever was synced of the file.
+    /// Creates an empty file, which must not exist. A crash may undo this until its directory is synced, even if the file
+    /// itself has been synced.
     fn create(&self, path: &str) -> io::Result<Self::File>;
 
-    /// Opens an existing regular file with one name, but for [`Access::Again`], as a *new open file description*: the kernel reports a writeback
-    /// error once for each description that was open before the write.
+    /// Opens an existing regular file, which must have no other hard link unless [`Access`] allows it. The handle must be a
+    /// *new open file description*, because the kernel reports a writeback error once to each that was open before the
+    /// write.
     fn open(&self, path: &str, access: Access) -> io::Result<Self::File>;
 
-    /// Renames a file within the store, replacing `to`. Atomic; a crash may undo it until the
-    /// directories of both names are synced.
+    /// Atomically renames a file within the store, replacing `to`. A crash may undo this until both directories are synced.
     #[track_caller]
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a name. A crash may undo it until its directory is synced.
+    /// Unlinks a file. A crash may undo this until its directory is synced.
     #[track_caller]
     fn remove(&self, path: &str) -> io::Result<()>;
 
-    /// Makes the names in a directory durable. After an error they are in doubt for good.
+    /// Makes a directory's entries durable. After an error their durability is unknown, even if a later sync succeeds.
     #[track_caller]
     fn sync_dir(&self, dir: &str) -> io::Result<()>;
 
-    /// Bytes that an unprivileged writer may still take.
+    /// The free bytes that are available to an unprivileged process.
     fn available_space(&self) -> io::Result<u64>;
 
-    /// Gives a file blocks of its own where it shares them with a copy (a reflink, as `cp -a` makes on xfs). A write to a
-    /// shared block needs free space, so a preallocated file that has any reserves nothing. No byte of the file changes. Does
-    /// nothing where blocks are never shared, or always copied on write.
+    /// Unshares the blocks that a file shares with a reflink copy, such as `cp -a` makes on XFS, without changing its
+    /// content. Writing to a shared block needs free space, which defeats preallocation. Does nothing on file systems that
+    /// never share blocks or always copy on write.
     fn unshare_blocks(&self, _path: &str) -> io::Result<()> {
         Ok(())
     }
 
-    /// What this file system cannot promise whatever is synced, in words for an operator.
+    /// A warning for the operator, if this file system cannot give the guarantees that the engine relies on.
     fn caveat(&self) -> io::Result<Option<&'static str>> {
         Ok(None)
     }
 
-    /// Sixteen bytes that no other store has. Called by `create` only.
+    /// Sixteen random bytes for the unique id of a new store.
     fn entropy(&self) -> io::Result<[u8; 16]>;
 
-    /// Where every file is kept twice: each copy as a file system to read, for who found `path` damaged. One may be
-    /// behind, so only what a checksum vouches for is to be taken. The copies of `path` are healed from one another later.
+    /// For a mirror, returns each member as a file system to read from after `path` was found corrupt, and schedules `path`
+    /// for repair. A member may be behind, so use only data that passes its checksum.
     fn copies(&self, _path: &str) -> Vec<Self> {
         Vec::new()
     }
 
-    /// Whether a planted bug is switched on. Only the checker's own wrapper says yes; everywhere
-    /// else this is a constant `false` that the compiler removes.
+    /// Whether an injected bug is enabled. Only the checker overrides this; elsewhere the compiler removes the branch.
     #[doc(hidden)]
     #[inline(always)]
     #[must_use]
@@ -197,17 +194,17 @@ pub trait Vfs: Clone + Send + Sync + 'static {
     }
 }
 
-/// An open file description.
+/// An open file handle: an *open file description* in POSIX terms.
 pub trait File: Send + Sync + 'static {
     /// The file's length in bytes.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether the file has no byte.
+    /// Whether the file is empty.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Reads up to `buf.len()` bytes; fewer is not an error, zero is the end of the file.
+    /// Reads up to `buf.len()` bytes. A short read is not an error, and zero means the end of the file.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
 
     /// Fills `buf` if the page cache has all of the range, without waiting for the disk (preadv2(2), `RWF_NOWAIT`). Returns
@@ -216,78 +213,76 @@ pub trait File: Send + Sync + 'static {
         false
     }
 
-    /// Begins to read a range into the page cache, and waits for nothing (posix_fadvise(2), `POSIX_FADV_WILLNEED`). A hint: it
-    /// reports nothing, and hides no error from a later read.
+    /// A hint to prefetch a range into the page cache (posix_fadvise(2), `POSIX_FADV_WILLNEED`). It must not block, or hide
+    /// an error from a later read.
     fn begin_read(&self, _offset: u64, _len: u64) {}
 
-    /// Lets the next read of a range ask the disk and not the page cache (posix_fadvise(2), `POSIX_FADV_DONTNEED`). What
-    /// was written and is not on the disk yet stays: it did not come from there. But after a failed sync the cache alone
-    /// may hold what it calls written. So the page in which the range begins stays, unless it is wrong within the
-    /// range. A hint: where a system has no such call the cache answers again.
+    /// A hint to evict a range from the page cache, so that the next read goes to the disk (posix_fadvise(2),
+    /// `POSIX_FADV_DONTNEED`). Dirty pages stay. After a failed fsync, a clean page may be the only copy of its data, so
+    /// the page in which the range starts also stays, unless it is wrong within the range.
     fn forget(&self, _offset: u64, _len: u64) {}
 
-    /// Writes up to `buf.len()` bytes; fewer is not an error. A crash may keep any of the
-    /// alignment units that were written since the last sync, in any order, each old, new or torn.
+    /// Writes up to `buf.len()` bytes. A short write is not an error. After a crash, each alignment unit that was written
+    /// since the last sync may be old, new or torn, regardless of the order of the writes.
     #[track_caller]
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize>;
 
-    /// As [`File::write_at`] of these slices after one another (pwritev(2)); a system without such a call
-    /// writes the first that is not empty.
+    /// Like [`File::write_at`], for several buffers (pwritev(2)). The default writes only the first non-empty one.
     #[track_caller]
     fn write_vectored_at(&self, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
         self.write_at(slices.iter().find(|slice| !slice.is_empty()).map_or(&[], |slice| slice), offset)
     }
 
-    /// Begins to move what was written in a range towards the disk, so that a sync finds less to do. A
-    /// hint: it promises nothing, reports nothing, and hides no error from a later sync.
+    /// A hint to start writeback of a range, so that a later sync is faster. It guarantees nothing, and must not hide an
+    /// error from that sync.
     fn begin_sync(&self, _offset: u64, _len: u64) {}
 
-    /// Extends the file to a length, with zeros that take room on the disk and are not written (fallocate(2)). `false` where
-    /// the system cannot: the zeros must be written then. A crash may undo it until [`File::sync_all`] returns.
+    /// Extends the file with allocated but unwritten zeros (fallocate(2)). Returns `false` if that is unsupported, and the
+    /// caller must then write the zeros. A crash may undo this until [`File::sync_all`] returns.
     #[track_caller]
     fn allocate(&self, _len: u64) -> io::Result<bool> {
         Ok(false)
     }
 
-    /// Empties a file that has no name any more, a piece at a time. Its last close would give all blocks back at once, and
-    /// where the disk discards them the syncs of others wait that long. The removal must be durable, or a crash may bring
-    /// the name back with a part of the file. A hint; a file with a name stays as it is.
+    /// A hint to free the blocks of an unlinked file gradually. Closing it would free them all at once, which stalls other
+    /// fsyncs on a disk that discards blocks. The unlink must be durable first, or a crash may bring back a truncated file.
+    /// Does nothing to a file that still has a name.
     fn release(&self) {}
 
-    /// Sets the length. A crash may undo it until [`File::sync_all`] returns.
+    /// Sets the length. A crash may undo this until [`File::sync_all`] returns.
     #[track_caller]
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Makes the file's data durable, and a length that grew (fdatasync). After an error each
-    /// covered write may or may not be durable, and a later success says nothing about it.
+    /// Makes the file's data, and any growth in length, durable (fdatasync). After an error, each write that it covered may
+    /// or may not be durable, even if a later sync succeeds.
     #[track_caller]
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Makes the file's data and all attributes durable (fsync). Errors as for `sync_data`.
+    /// Makes the file's data and all metadata durable (fsync). Errors mean the same as for `sync_data`.
     #[track_caller]
     fn sync_all(&self) -> io::Result<()>;
 
-    /// Takes the exclusive lock of the file's inode, or says `false` at once. Given back when the
-    /// description closes; not inherited through exec.
+    /// Takes an exclusive lock on the inode, or returns `false` without blocking. The lock is released when the handle is
+    /// closed, and is not inherited across exec.
     fn try_lock(&self) -> io::Result<bool>;
 
-    /// Whether the file has another name besides, through which others see what is written.
+    /// Whether the file has another hard link, through which writes would be visible.
     fn is_shared(&self) -> io::Result<bool> {
         Ok(false)
     }
 
-    /// Whether there is a place in the file that takes no room on the disk, so that a write may find none (lseek(2),
-    /// `SEEK_HOLE`). What was allocated is none. `false` where the system does not say.
+    /// Whether the file is sparse, so that a write may fail for lack of space (lseek(2), `SEEK_HOLE`). Allocated but
+    /// unwritten ranges are not holes. Returns `false` if the system cannot tell.
     fn has_hole(&self) -> io::Result<bool> {
         Ok(false)
     }
 
-    /// Whether `path` still names this file's inode.
+    /// Whether `path` still refers to this file's inode.
     fn is_named(&self, path: &str) -> io::Result<bool>;
 }
 
-/// Reads exactly `buf.len()` bytes; goes on after `EINTR` and short counts; `UnexpectedEof` if the
-/// file is shorter.
+/// Reads exactly `buf.len()` bytes, continuing after `EINTR` and short reads. Fails with `UnexpectedEof` at the end of the
+/// file.
 pub fn read_exact_at(file: &(impl File + ?Sized), mut buf: &mut [u8], mut offset: u64) -> io::Result<()> {
     while !buf.is_empty() {
         match file.read_at(buf, offset) {
@@ -309,18 +304,18 @@ pub(crate) fn pages_begun(offset: u64, len: u64, page: u64) -> Range<u64> {
     offset.next_multiple_of(page)..(offset + len).next_multiple_of(page)
 }
 
-/// The smallest page of a cache.
+/// The smallest page size.
 const PAGE: u64 = 4096;
 
-/// As [`File::forget`], and the page in which the range begins. For bytes before which nothing is relied on that was not
-/// read already.
+/// Like [`File::forget`], but also evicts the page in which the range starts. The caller must already have read everything
+/// that it needs from that page before the range.
 pub(crate) fn forget_around(file: &impl File, bytes: Range<u64>) {
     let start = bytes.start / PAGE * PAGE;
     file.forget(start, bytes.end - start);
 }
 
-/// Reads what a checksum vouches for. What does not hold is read once more past the page cache before anybody calls it
-/// damaged: a disk, or the cache, may give wrong bytes once. If it holds then, its place is noted in `misread`.
+/// Reads checksummed data. If `holds` rejects it, reads it once more bypassing the page cache, because a disk or the cache
+/// can return wrong bytes transiently. If the second read passes, its offset is added to `misread`.
 pub(crate) fn read_checked<T, E>(
     file: &impl File,
     bytes: Range<u64>,
@@ -341,28 +336,28 @@ pub(crate) fn read_checked<T, E>(
     Ok(again)
 }
 
-/// Tells whoever watches the disk of places that were misread.
+/// Logs and counts transient read errors.
 pub(crate) fn tell_misread(path: &str, places: &[u64]) {
     for offset in places {
         metrics::counter!("seawall_misreads").increment(1);
-        tracing::warn!(path, offset, "wrong bytes were read, and the right ones when they were read again");
+        tracing::warn!(path, offset, "transient read error: the data was correct when read again");
     }
 }
 
-/// Writes all of `buf` at `offset`; goes on at the same offsets after `EINTR` and short counts.
+/// Writes all of `buf` at `offset`, continuing after `EINTR` and short writes.
 #[track_caller]
 pub fn write_all_at<V: Vfs>(file: &V::File, buf: &[u8], offset: u64) -> io::Result<()> {
     write_slices_at::<V>(file, &mut [IoSlice::new(buf)], offset)
 }
 
-/// As [`write_all_at`], of these slices after one another, which are used up.
+/// Like [`write_all_at`], for several buffers. The slices are consumed.
 #[track_caller]
 pub fn write_slices_at<V: Vfs>(
     file: &V::File,
     mut slices: &mut [IoSlice<'_>],
     mut offset: u64,
 ) -> io::Result<()> {
-    // Leaves out empty ones at the front.
+    // Skip leading empty slices.
     IoSlice::advance_slices(&mut slices, 0);
     while !slices.is_empty() {
         let written = match slices {
@@ -388,11 +383,10 @@ pub fn write_slices_at<V: Vfs>(
     Ok(())
 }
 
-/// So many bytes are on their way to the disk while more are written, or taken into state and index; for
-/// fewer the call costs more than it saves.
+/// The smallest write for which starting writeback early saves more than the extra system call costs.
 const WORTH_A_HINT: usize = 32 << 10;
 
-/// Writes parts after one another, a piece of them with each call, and begins to sync what was written.
+/// Writes `parts` consecutively, about [`Vfs::PIECE`] bytes per call, and starts writeback of each large piece.
 #[track_caller]
 pub fn write_parts_at<'p, V: Vfs>(
     file: &V::File,

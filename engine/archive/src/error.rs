@@ -1,61 +1,60 @@
-//! The errors, named by what the caller does next.
-//!
-//! I own the kinds and their words. After any of them the archive holds the points that it held, except those that a prune
-//! was asked to remove.
+//! The errors of the archive. No error loses a restore point, except those that a prune was asked to remove.
 
 use seawall::Position;
 
-/// A result of this library.
+/// The result type of this library.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// What went wrong, and with it what to do next.
+/// The errors of this library. Each message says what happened and what to do next.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The name of the place cannot be used.
-    #[error("not a place for an archive: {why}")]
+    /// The location cannot be used for an archive.
+    #[error("invalid archive location: {why}")]
     Place {
-        /// What it must be.
+        /// The reason.
         why: &'static str,
     },
     /// The target of a restore is inside the archive's directory. Nothing was changed.
     #[error("the target is inside the archive; choose a directory outside of it")]
     InsideArchive,
-    /// No push was ever finished there.
-    #[error("nothing is archived here; check the place")]
+    /// No push to this location has completed.
+    #[error("nothing is archived here; check the path or URL")]
     Empty,
-    /// It holds another store: of another node, or the one that this store replaces.
-    #[error("the archive belongs to {owner}; give each store a place of its own")]
+    /// The archive belongs to another node's store, or to the store that this one replaces.
+    #[error("the archive belongs to {owner}; give each store its own archive")]
     Foreign {
-        /// Whose it is.
+        /// The identity of that store.
         owner: String,
     },
-    /// The store was rolled back, or another copy of it pushes too.
+    /// The store was rolled back, or a copy of it pushes to the same archive.
     #[error(
-        "the archive holds records up to position {archived} that this store lacks; if it was restored, push to a new place"
+        "the archive has records up to position {archived} that this store lacks; if the store was restored, push to a new archive"
     )]
     Diverged {
-        /// Where the archive ends.
+        /// The last position in the archive.
         archived: Position,
     },
-    /// Somebody else finished a push meanwhile.
-    #[error("another push made point {point} first; run one uploader for each store, and push again")]
+    /// A concurrent push finished first.
+    #[error("a concurrent push created point {point} first; run one uploader per store, and push again")]
     Raced {
-        /// The number that both wanted.
+        /// The number that both tried to create.
         point: u64,
     },
-    /// The storage writes over an object although it is told not to.
-    #[error("the storage ignores conditional puts, so nodes could overwrite one another; use another")]
+    /// The object store overwrites an existing object despite a conditional put.
+    #[error(
+        "the storage ignores conditional puts, so nodes could overwrite one another; use storage that supports them"
+    )]
     Unconditional,
     /// The position is after the archive's end, or in a gap.
     #[error("position {position} is not archived; the nearest point is at {nearest}")]
     NotArchived {
-        /// What was asked for.
+        /// The requested position.
         position: Position,
         /// The first point after it, or else the last.
         nearest: Position,
     },
-    /// An object is missing, cut short or changed.
+    /// An object is missing, truncated or corrupt.
     #[error("{object} {what}; restore an earlier position, or repair the archive from the store")]
     Damaged {
         /// Its name.
@@ -63,19 +62,19 @@ pub enum Error {
         /// What is wrong.
         what: &'static str,
     },
-    /// A newer program wrote the archive.
-    #[error("{object} has a format that this program does not know; use a newer program")]
+    /// A newer release wrote the archive.
+    #[error("{object} has a format that this release does not support; use a newer release")]
     Unsupported {
         /// Its name.
         object: String,
     },
-    /// The storage failed. A push goes on where it was.
-    #[error("the storage failed: {0}; mend that, then try again")]
+    /// A request to the object store failed. Repeating a push resumes it.
+    #[error("the storage failed: {0}; fix that and try again")]
     Storage(#[from] object_store::Error),
-    /// A call of the operating system failed.
-    #[error("{0}; mend that, then try again")]
+    /// A system call failed.
+    #[error("{0}; fix that and try again")]
     Io(#[from] std::io::Error),
-    /// Of the store that is read or written.
+    /// An error of the store that is being archived or restored.
     #[error(transparent)]
     Store(#[from] seawall::Error),
 }

@@ -19,7 +19,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Every call blocks. In a program with Tokio, make them by `spawn_blocking`.
+//! Every call blocks, so use `spawn_blocking` under Tokio.
 
 mod blocks;
 mod error;
@@ -40,7 +40,7 @@ pub use prune::{Pruned, Retention};
 pub use push::{Format, Pushed};
 pub use restore::Verified;
 
-/// The archive of one store.
+/// The archive of one store: a series of restore [points](Point) in a directory or in object storage.
 pub struct Archive {
     objects: Arc<objects::Objects>,
     progress: Arc<dyn Fn(u64, u64) + Send + Sync>,
@@ -48,7 +48,7 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// An archive in any storage whose puts are atomic, durable on return, and can be conditional.
+    /// An archive in any object store whose puts are atomic and durable on return, and that supports conditional puts.
     pub fn new(storage: Arc<dyn object_store::ObjectStore>) -> Result<Self> {
         objects::Objects::new(storage, None).map(Self::of)
     }
@@ -57,7 +57,7 @@ impl Archive {
         Self { objects: Arc::new(objects), progress: Arc::new(|_, _| ()), format: None }
     }
 
-    /// Tells how much of a step is done, and of how much.
+    /// Sets a callback that receives the work done and the total work of the current step.
     #[must_use]
     pub fn with_progress(self, progress: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {
         Self { progress: Arc::new(progress), ..self }

@@ -1,4 +1,4 @@
-//! Every call of the object storage.
+//! All requests to the object store.
 //!
 //! No object is read that is longer than a block. A put succeeds only if the storage has the object.
 
@@ -16,23 +16,23 @@ use tokio::task::JoinSet;
 use crate::blocks::{BLOCK, Block};
 use crate::{Error, Result};
 
-/// Requests that run at once.
+/// The maximum number of concurrent requests.
 const IN_FLIGHT: usize = 6;
 /// The pauses before a put that met a conflict is sent again.
 const PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_millis(20), Duration::from_millis(100)];
 
-/// A text after a line with its hash.
+/// Prefixes a text with a line that holds its hash.
 pub(crate) fn with_hash(text: &str) -> Vec<u8> {
     format!("{}\n{text}", Digest::of(text.as_bytes())).into_bytes()
 }
 
-/// A storage, and its directory if it is one.
+/// An object store, and its directory if it is local.
 #[derive(Clone)]
 struct Storage(Arc<dyn ObjectStore>, Option<Arc<Path>>);
 
 impl Storage {
     async fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
-        // The storage would follow a link, and wait for a pipe.
+        // The local object store would follow a symlink and block on a FIFO.
         if self
             .1
             .as_ref()
@@ -75,14 +75,14 @@ impl Storage {
     }
 }
 
-/// A storage, and the runtime that drives it.
+/// An object store, and the runtime that drives it.
 pub(crate) struct Objects {
     storage: Storage,
     runtime: Option<Runtime>,
 }
 
 impl Drop for Objects {
-    /// A runtime that is simply dropped panics inside another.
+    /// Dropping a runtime normally would panic inside another runtime.
     fn drop(&mut self) {
         self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
     }
@@ -95,7 +95,7 @@ impl Objects {
     }
 
     fn runtime(&self) -> &Runtime {
-        self.runtime.as_ref().expect("it goes with the storage")
+        self.runtime.as_ref().expect("the runtime is taken only on drop")
     }
 
     /// The archive's directory, if it is in one.
@@ -178,7 +178,7 @@ impl Requests {
             if storage.has(&name, &bytes).await? == Some(true) {
                 return Ok(0);
             }
-            // Whoever else puts this name puts these bytes.
+            // The name is the content's hash, so a concurrent put stores the same bytes.
             storage.put(&name, &bytes, PutMode::Overwrite).await.map(|_| bytes.len() as u64)
         })
     }

@@ -1,6 +1,4 @@
-//! From the name of a place to its storage.
-//!
-//! I own which names there are: a directory, or `s3://bucket/prefix`. I read no object.
+//! Opens the object store for an archive location: a directory, or `s3://bucket/prefix`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,17 +14,17 @@ use crate::point::POINTS;
 use crate::{Archive, Error, Result};
 
 impl Archive {
-    /// The archive in a directory or, with the feature `s3`, at `s3://bucket/prefix`. Endpoint, region and keys come from the
-    /// environment's `AWS_` variables.
+    /// Opens the archive in a directory or, with the feature `s3`, at `s3://bucket/prefix`. The endpoint, the region and
+    /// the credentials come from the `AWS_` environment variables.
     pub fn open(place: impl AsRef<Path>) -> Result<Self> {
         let place = place.as_ref();
         let is_odd = |name: &&str| place.join(name).symlink_metadata().is_ok_and(|found| !found.is_dir());
         match url(place) {
             Some(("s3", rest)) => Self::new(s3(rest)?),
-            Some(_) => Err(Error::Place { why: "name a directory, or s3://bucket/prefix" }),
+            Some(_) => Err(Error::Place { why: "use a directory, or s3://bucket/prefix" }),
             None if !place.try_exists()? => Err(Error::Empty),
             None if [BLOCKS, POINTS].iter().any(is_odd) => {
-                Err(Error::Place { why: "`blocks` and `points` in it must be directories, and no links" })
+                Err(Error::Place { why: "its `blocks` and `points` must be directories, not links" })
             }
             None => {
                 let storage = LocalFileSystem::new_with_prefix(place)?.with_fsync(true);
@@ -35,8 +33,8 @@ impl Archive {
         }
     }
 
-    /// As [`Archive::open`], but the directories that are missing are made, for their owner alone. A directory inside a
-    /// store is refused.
+    /// Like [`Archive::open`], but creates missing directories, accessible only to their owner. A directory inside a store
+    /// is rejected.
     pub fn create(place: impl AsRef<Path>) -> Result<Self> {
         if url(place.as_ref()).is_none() {
             seawall::backup::refuse_inside_store(&place)?;
@@ -57,7 +55,7 @@ fn url(place: &Path) -> Option<(&str, &str)> {
 
 #[cfg(feature = "s3")]
 fn s3(place: &str) -> Result<Arc<dyn ObjectStore>> {
-    // It fails if the host has chosen one.
+    // This fails harmlessly if the application has already installed a provider.
     #[expect(
         deprecated,
         reason = "ring has no post-quantum key exchange; the other provider is a large C build"
@@ -66,7 +64,7 @@ fn s3(place: &str) -> Result<Arc<dyn ObjectStore>> {
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
     if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
     {
-        return Err(Error::Place { why: "the name of a bucket is letters, digits, dots and hyphens" });
+        return Err(Error::Place { why: "a bucket name consists of letters, digits, dots and hyphens" });
     }
     let bucket = object_store::aws::AmazonS3Builder::from_env().with_bucket_name(bucket).build()?;
     Ok(Arc::new(object_store::prefix::PrefixStore::new(bucket, prefix)))

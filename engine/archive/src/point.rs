@@ -1,4 +1,4 @@
-//! Points: what each push leaves.
+//! Restore points. Each push creates one.
 //!
 //! A point is put once, after all the blocks that it refers to, and never changed. Numbers count up without a hole from the
 //! oldest point that was not pruned. `LATEST` holds the newest number, so that the loss of any point is detected.
@@ -13,7 +13,7 @@ use crate::blocks::{Block, Blocks};
 use crate::objects::{Objects, with_hash};
 use crate::{Archive, Error, Result};
 
-/// Whose archive it is.
+/// The object that holds the identity of the archived store.
 pub(crate) const OWNER: &str = "OWNER";
 pub(crate) const LATEST: &str = "LATEST";
 pub(crate) const POINTS: &str = "points";
@@ -21,12 +21,12 @@ pub(crate) const POINTS: &str = "points";
 const PLAIN: &str = "1";
 /// The version of any other point.
 pub(crate) const EXTENDED: &str = "1.1";
-/// No list of files is longer: a million files fit.
+/// The size limit for a list of files, enough for a million files.
 pub(crate) const MAX_LIST_BYTES: u64 = 320 << 20;
-/// No file of a store is longer.
+/// The size limit for a file of a store.
 const MAX_FILE_BYTES: u64 = 4 << 30;
 
-/// The store as one push found it.
+/// A restore point: the state of the store at one push.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Point {
@@ -34,9 +34,9 @@ pub struct Point {
     pub number: u64,
     /// The last position that it holds.
     pub position: Position,
-    /// Whether every record since the point before is archived, so that positions between the two can be restored.
+    /// Whether every record since the previous point is archived, so that positions between the two can be restored.
     pub unbroken: bool,
-    /// Bytes of its files, most of which other points share.
+    /// The total size of its files, most of which are shared with other points.
     pub bytes: u64,
 }
 
@@ -100,7 +100,7 @@ pub(crate) type ListCache = BTreeMap<Block, Vec<u8>>;
 
 fn short(number: u64) -> Result<u32> {
     u32::try_from(number)
-        .map_err(|_| Error::Place { why: "no number is left for a point; push to a new place" })
+        .map_err(|_| Error::Place { why: "its point numbers are exhausted; push to a new archive" })
 }
 
 pub(crate) fn name(number: u64) -> String {
@@ -113,24 +113,25 @@ impl Archive {
         Ok(self.records()?.map(|record| Ok(record?.point())).collect())
     }
 
-    /// The points, oldest first, as they are asked for.
+    /// The points, oldest first, read lazily.
     pub(crate) fn records(&self) -> Result<impl DoubleEndedIterator<Item = Result<Record>>> {
         let numbers = self.numbers()?;
         let oldest = *numbers.first().ok_or(Error::Empty)?;
-        // Each point says it too.
+        // Each point also records the owner.
         let of_points = || numbers.iter().find_map(|number| Some(self.objects.record(*number).ok()?.owner));
         let owner = self.unless_damaged(OWNER)?.or_else(of_points);
         let records = numbers.into_iter().map(move |number| -> Result<Record> {
             let record = self.objects.record(number)?;
             if Some(&record.owner) != owner.as_ref() {
-                return Err(Error::damaged(&name(number), "is of another store than the archive"));
+                return Err(Error::damaged(&name(number), "belongs to another store than the archive"));
             }
             Ok(Record { unbroken: record.unbroken && number > oldest, ..record })
         });
         Ok(records.filter(|record| !record.as_ref().is_ok_and(|record| record.repeats.is_some())))
     }
 
-    /// The text of an object that no restore needs. A verification names its damage, and a push mends it.
+    /// The text of an object that restores do not need. Corruption is ignored here: `verify` reports it and a push repairs
+    /// it.
     fn unless_damaged(&self, name: &str) -> Result<Option<String>> {
         match self.objects.text(name) {
             Err(Error::Damaged { .. }) => Ok(None),
@@ -161,7 +162,7 @@ impl Archive {
         }
         let adds_up = |list: &List| list.values().all(|file| file.blocks.bytes() <= MAX_FILE_BYTES);
         let list = serde_json::from_slice(&json).ok().filter(adds_up);
-        list.ok_or_else(|| Error::damaged(&name(record.number), "has a list of files that does not add up"))
+        list.ok_or_else(|| Error::damaged(&name(record.number), "has an invalid list of files"))
     }
 
     /// The commit point of a push or a prune.

@@ -82,7 +82,7 @@ struct Plan {
     needs_tombstone: bool,
 }
 
-/// Stands in for point 1 once it is removed, so that a program without `prune` calls the archive too new, not damaged.
+/// Replaces point 1 once it is pruned, so that a release without `prune` reports the archive as too new instead of corrupt.
 fn tombstone() -> Vec<u8> {
     with_hash(&format!("{EXTENDED}\npruned\n"))
 }

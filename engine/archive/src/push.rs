@@ -1,7 +1,7 @@
-//! From a store to a point.
+//! Pushes a backup of a store to the archive, as a new restore point.
 //!
-//! The order is: claim the place, put and check the blocks, put the point, unpin. A push that is cut short leaves blocks that
-//! the next one does not send again. No state is kept between two pushes.
+//! The steps are: claim the archive, upload and verify the blocks, put the point, unpin the segments. After an interrupted
+//! push, the next one reuses its blocks. No local state is kept between pushes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,17 +27,17 @@ const ATTEMPTS: usize = 4;
 pub enum Format {
     /// Every release can read it. Each push sends the last block of the log again, which is up to 2 MiB.
     Compatible,
-    /// A push sends about what is new. Releases without this type refuse the archive as too new.
+    /// A push sends roughly the new data only. Releases without this type reject the archive as too new.
     Incremental,
 }
 
-/// What a push did.
+/// The result of a push.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Pushed {
-    /// The newest point: the one before, if nothing has changed.
+    /// The newest point. If the store has not changed, this is the previous one.
     pub point: Point,
-    /// Bytes of files that were sent.
+    /// The bytes of file data that were uploaded.
     pub sent: u64,
 }
 
@@ -46,18 +46,18 @@ impl Archive {
     pub fn push<V: Vfs>(&self, engine: &Engine<V>) -> Result<Pushed> {
         let backup = engine.backup()?;
         let pushed = self.push_backup(&backup)?;
-        // While the backup holds them: none goes before the store has heard of it.
+        // Report this while the backup still pins the segments, so that none is recycled as unarchived.
         engine.archived(&backup.bookmark()?);
         Ok(pushed)
     }
 
-    /// Archives a backup, as one of a store that another process has open.
+    /// Archives a backup, for example of a store that another process has open.
     pub fn push_backup(&self, backup: &Backup) -> Result<Pushed> {
         self.add(backup, false)
     }
 
-    /// As [`Archive::push_backup`], but trusts nothing that is archived. Each block of the backup is compared, and put again
-    /// if it is damaged. That mends all points which share it.
+    /// Like [`Archive::push_backup`], but compares every archived block with the backup and uploads it again if it is
+    /// corrupt. This repairs all points that share the block.
     pub fn repair(&self, backup: &Backup) -> Result<Pushed> {
         self.add(backup, true)
     }
@@ -90,7 +90,7 @@ impl Archive {
             None | Some(Err(Error::Damaged { .. })) => (List::new(), false),
             Some(list) => (list?, true),
         };
-        // No point is built on a block that is gone or cut short.
+        // A new point must not refer to a missing or truncated block.
         let previous = last.as_ref().map_or_else(BTreeSet::new, |last| last.blocks(&known));
         let (there, mut present) = (self.objects.list(BLOCKS)?, previous.clone());
         let is_trusted = has_list && !repairs;
@@ -140,7 +140,7 @@ impl Archive {
                 is_plain,
             ))
         };
-        // A newer backup helps against nothing else. After any other error `known` may name blocks that are not there.
+        // Only errors of the store are retried with a newer backup. After any other, `known` may list missing blocks.
         let (record, is_plain) = backup.with_retries(|backup| match attempt(backup) {
             Err(Error::Store(e)) => Err(e),
             other => Ok(other),
@@ -161,13 +161,13 @@ impl Archive {
         match self.format {
             None => Ok(last.is_none_or(|last| last.incremental)),
             Some(Format::Compatible) if last.is_some_and(|last| last.generation > 0) => Err(Error::Place {
-                why: "it was pruned, so it cannot have the compatible format; push to a new place",
+                why: "it was pruned, so it cannot use the compatible format; push to a new archive",
             }),
             Some(format) => Ok(format == Format::Incremental),
         }
     }
 
-    /// Makes the place this store's, unless it is another's, and sees that nobody can take it away.
+    /// Claims the archive for this store unless another owns it, and checks that conditional puts protect the claim.
     fn claim(&self, Identity { cluster, node, store }: Identity, last: Option<&Record>) -> Result<String> {
         let own = format!("cluster {cluster}, node {node}, store {:032x}", u128::from_be_bytes(store));
         let check = |owner: &str| match owner == own {
@@ -178,7 +178,7 @@ impl Archive {
         let text = with_hash(&own);
         match self.objects.text(OWNER) {
             Ok(None) => drop(self.objects.create(OWNER, &text)?),
-            // A point has said whose it is.
+            // The last point has already confirmed the owner.
             Err(Error::Damaged { .. }) if last.is_some() => self.objects.put(OWNER, &text)?,
             found => drop(found?),
         }
@@ -186,7 +186,7 @@ impl Archive {
         if self.objects.ignores_conditions(OWNER, text)? { Err(Error::Unconditional) } else { Ok(own) }
     }
 
-    /// Sends the files that are not `known`, which then are.
+    /// Uploads the files that are not in `known`, and adds them to it.
     fn upload(&self, backup: &Backup, known: &mut List, sender: &Sender) -> Result<List> {
         let tag = |file: &BackupFile| file.tag().map(|tag| tag.to_string());
         let is_known = |path: &str, file: &BackupFile| {

@@ -1,7 +1,7 @@
-//! From a point to a store, and whether that would work. Nothing here writes to the archive.
+//! Restores and verifies points. Nothing here writes to the archive.
 //!
-//! Each block is checked against its hash, and the engine then judges the files as it judges any backup. A block of a segment
-//! or a snapshot that fails its hash is passed on all the same: the engine's checksums tell which entries or chunks it spoils.
+//! Each block is checked against its hash, and the engine then validates the files like any backup. A corrupt block of a
+//! segment or a snapshot is passed on anyway, because the engine's checksums narrow the damage down to entries or chunks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,20 +18,20 @@ use crate::objects::Objects;
 use crate::point::{LATEST, ListCache, OWNER, Record};
 use crate::{Archive, Error, Result};
 
-/// What a verification read and found.
+/// The result of [`Archive::verify`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Verified {
-    /// The numbers of the points that are whole.
+    /// The numbers of the intact points.
     pub whole: Vec<u64>,
-    /// Bytes of the blocks that hold.
+    /// The total size of the intact blocks.
     pub bytes: u64,
-    /// The objects that are damaged, and how.
+    /// The corrupt or missing objects, each with what is wrong.
     pub damage: BTreeMap<String, &'static str>,
 }
 
 impl Verified {
-    /// Notes damage. Any other error ends the verification.
+    /// Records corruption. Any other error ends the verification.
     fn note<T>(&mut self, read: Result<T>) -> Result<Option<T>> {
         let Err(Error::Damaged { object, what }) = read else { return read.map(Some) };
         self.damage.insert(object, what);
@@ -40,14 +40,14 @@ impl Verified {
 }
 
 impl Archive {
-    /// Reads every point and every block that one names, and checks their hashes.
+    /// Reads every point and every block that it refers to, and checks their hashes.
     pub fn verify(&self) -> Result<Verified> {
         let (mut found, mut sound) = (Verified::default(), BTreeSet::new());
         let (records, mut lists) = (self.records()?.collect::<Vec<_>>(), ListCache::new());
         found.note(
             self.objects.text(OWNER).and_then(|text| text.ok_or(Error::damaged(OWNER, "is missing"))),
         )?;
-        // The first push may have ended before it.
+        // `LATEST` may be missing if the first push was interrupted.
         found.note(self.objects.text(LATEST))?;
         let points = records.len() as u64;
         for (done, record) in (0..).zip(records) {
@@ -67,8 +67,8 @@ impl Archive {
         Ok(found)
     }
 
-    /// Writes the store as of a position, or of the newest point, into a directory that is missing or empty. Gives the
-    /// position that was reached: batches that were synced together are [not parted](Backup::rewind).
+    /// Restores the store as of a position, or of the newest point, into a missing or empty directory. Returns the position
+    /// that was reached, which may differ because batches that were synced together are [not split](Backup::rewind).
     ///
     /// A corrupt entry or snapshot chunk does not fail the restore. It is logged, every open of the directory reports it, and
     /// its group is blocked until it is repaired: see [`Backup::write_to`].
@@ -86,7 +86,7 @@ impl Archive {
         self.with_backup(position, |backup| Ok(backup.write_to(&dir, purpose, &*self.progress)?))
     }
 
-    /// As [`Archive::restore`], on any file system.
+    /// Like [`Archive::restore`], on any file system.
     pub fn restore_in<V: Vfs>(
         &self,
         position: Option<Position>,
@@ -157,7 +157,7 @@ impl Archive {
     }
 }
 
-/// Fetches the blocks of one restore. It remembers what was wrong with them, which the engine's errors do not say.
+/// Fetches the blocks of one restore. It remembers their errors, which are more specific than those of the engine.
 struct Fetcher {
     objects: Arc<Objects>,
     /// The first error that the engine saw as a failed read.

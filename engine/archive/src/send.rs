@@ -37,7 +37,7 @@ struct State {
     generation: u32,
     /// The generations of the blocks of the previous point, which keep their names.
     generations: BTreeMap<Digest, u32>,
-    /// Blocks that are in the archive, or on their way.
+    /// Blocks that are in the archive or being uploaded.
     present: BTreeSet<Block>,
     /// The slots of the current file that were sent: the hash of all their bytes, and their blocks.
     slots: BTreeMap<u64, (Digest, Vec<Block>)>,

@@ -14,8 +14,8 @@ use metrics_0_25 as next;
 use crate::Recorder;
 
 impl Recorder {
-    /// As [`Recorder::install`], and also forwards every metric to the recorder of `metrics` 0.25. Install that one
-    /// before the first open too. Needs the feature `metrics-0_25`.
+    /// Like [`Recorder::install`], but also forwards every metric to the recorder of `metrics` 0.25. Install both before
+    /// opening a store. Requires the feature `metrics-0_25`.
     pub fn install_with_metrics_0_25() -> bool {
         metrics::set_global_recorder(Forward).is_ok()
     }

@@ -1,6 +1,6 @@
-//! Lets `seawall top` and `seawall metrics` look at a store that runs.
+//! Lets `seawall top` and `seawall metrics` observe a running store.
 //!
-//! A host starts a [`Monitor`], which answers each [`ask`] with a [`Reading`].
+//! The application starts a [`Monitor`], which answers each [`ask`] with a [`Reading`].
 //!
 #![doc = include_str!("../README.md")]
 

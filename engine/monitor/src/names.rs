@@ -1,20 +1,18 @@
-//! The names of the metrics, as one table.
-//!
-//! I own each name, its kind and its words. Tests hold the engine's source, the README, the alert rules and the dashboard
-//! against me. I measure nothing.
+//! The table of all metrics. Tests compare it with the engine's source, the documentation, the alert rules and the
+//! dashboard.
 
-/// What kind of number a metric is.
+/// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
-    /// It only grows.
+    /// A monotonic counter.
     Counter,
-    /// It goes up and down.
+    /// A value that can go up and down.
     Gauge,
     /// A gauge for each group that a reading lists.
     ByGroup,
     /// A counter for each of these values of the label `reason`.
     ByReason(&'static [&'static str]),
-    /// Observations, in buckets with these upper bounds and one above them.
+    /// A histogram with these upper bucket bounds, plus an unbounded bucket.
     Histogram(&'static [f64]),
 }
 
@@ -26,10 +24,10 @@ pub struct Metric {
     pub name: &'static str,
     /// Its kind.
     pub kind: Kind,
-    /// What it says.
+    /// Its description.
     pub help: &'static str,
-    /// Whether the [`Recorder`](crate::Recorder) counts it, over all stores of the process. The others are asked of
-    /// one store.
+    /// Whether the [`Recorder`](crate::Recorder) collects it across all stores of the process. Otherwise it is read from
+    /// the status of one store.
     pub of_process: bool,
 }
 

@@ -1,7 +1,7 @@
-//! How a store stands at one moment, as a value and as text for Prometheus.
+//! [`Reading`]: the metrics of a store at one instant, as a value and in the Prometheus text format.
 //!
-//! I own what goes over the socket. Its size does not grow with the store. Host and command may differ in version: a
-//! field or a name that one does not know is left out. I know no socket.
+//! This is the message on the monitor's socket, and its size is bounded. The application and the command may be of
+//! different releases, so unknown fields and metric names are ignored.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::{Kind, METRICS, Metric};
 
-/// Groups that a reading lists: each is a series in Prometheus.
+/// The maximum number of groups in a reading. Each is a time series in Prometheus.
 const GROUPS_LISTED: usize = 64;
 
-/// One answer of a monitor.
+/// The metrics of a store at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -33,59 +33,59 @@ pub struct Reading {
     pub poison: Option<String>,
     /// Counters and gauges, by the names of [`METRICS`].
     pub values: BTreeMap<String, f64>,
-    /// Histograms, likewise.
+    /// Histograms, by the same names.
     pub distributions: BTreeMap<String, Distribution>,
-    /// 64 groups at most: the damaged ones, then those that pin most.
+    /// Up to 64 groups: those that have lost data first, then those that pin the most segments.
     pub groups: Vec<GroupReading>,
 }
 
-/// One group.
+/// The metrics of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct GroupReading {
-    /// Its number.
+    /// The group id.
     pub group: u64,
     /// Sealed segments that hold its entries.
     pub pinned_segments: usize,
     /// The first index of its log.
     pub first: u64,
-    /// The last one.
+    /// The last index of its log.
     pub last: u64,
     /// The commit index.
     pub commit: u64,
     /// The last index that its snapshot covers.
     pub snapshot: Option<u64>,
-    /// Whether it lacks something that was acknowledged.
+    /// Whether it has lost acknowledged data.
     pub damaged: bool,
 }
 
-/// Observations, in buckets.
+/// A histogram.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Distribution {
-    /// The upper bound of each bucket but the last, which has none.
+    /// The upper bound of each bucket except the last, which is unbounded.
     pub bounds: Vec<f64>,
-    /// How many fell into each.
+    /// The number of observations in each bucket.
     pub counts: Vec<u64>,
-    /// The sum of all.
+    /// The sum of all observations.
     pub sum: f64,
 }
 
 impl Distribution {
-    /// How many observations there are.
+    /// The number of observations.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.cumulative().last().map_or(0, |(_, count)| count)
     }
 
-    /// Those that were made after an earlier reading.
+    /// The observations that were made since an earlier reading.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let counts = self.counts.iter().zip(&earlier.counts).map(|(now, then)| now.saturating_sub(*then));
         Self { bounds: self.bounds.clone(), counts: counts.collect(), sum: self.sum - earlier.sum }
     }
 
-    /// The lowest bound that this share of them is within; `None` if no bound is so high.
+    /// The upper bound of the bucket that contains the quantile `share` (0 to 1), or `None` for the unbounded bucket.
     #[must_use]
     pub fn bound_of(&self, share: f64) -> Option<f64> {
         let wanted = self.count() as f64 * share;
@@ -101,7 +101,7 @@ impl Distribution {
 }
 
 impl Reading {
-    /// What the store itself says.
+    /// The metrics that come from the store's status.
     pub(crate) fn of<V: Vfs>(engine: &Engine<V>, seconds: f64) -> Self {
         let status = engine.status();
         let groups = status.groups.iter().map(|(id, group)| GroupReading {
@@ -150,10 +150,10 @@ impl Reading {
         }
     }
 
-    /// Writes it in the text format of Prometheus.
+    /// Writes the reading in the Prometheus text format.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// Any error of `out`.
     pub fn write_prometheus(&self, out: &mut impl Write) -> io::Result<()> {
         let labels = format!("cluster=\"{}\",node=\"{}\"", self.cluster, self.node);
         for Metric { name, kind, help, .. } in METRICS {

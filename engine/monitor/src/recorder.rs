@@ -1,7 +1,6 @@
-//! What the engine tells the `metrics` facade, kept for readings.
+//! A recorder for the `metrics` facade that keeps the engine's metrics for readings.
 //!
-//! I own a cell for each metric of the process. Memory is fixed, and who counts takes no lock. Names that are not in
-//! the table are the host's: I drop them. I know no store.
+//! It uses a fixed amount of memory, and updates are lock-free. Metrics that are not in the table are ignored.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,23 +11,23 @@ use metrics::{Counter, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Met
 use crate::names::{Kind, METRICS};
 use crate::reading::{Distribution, Reading};
 
-/// Keeps seawall's metrics for every [`Monitor`](crate::Monitor) of the process.
+/// Collects seawall's metrics for every [`Monitor`](crate::Monitor) of the process.
 #[derive(Clone, Copy, Debug)]
 pub struct Recorder;
 
 impl Recorder {
-    /// Makes it the recorder of the process. `false` if there is one already, which stays.
+    /// Installs this as the global recorder. Returns `false`, and changes nothing, if one is already installed.
     pub fn install() -> bool {
         metrics::set_global_recorder(Self).is_ok()
     }
 }
 
-/// Absent until the recorder is used: a zero would say that nothing happened.
+/// Unset until the recorder is used, so that readings do not report misleading zeros.
 static CELLS: OnceLock<BTreeMap<&str, Cell>> = OnceLock::new();
 
 enum Cell {
     Counter(Arc<AtomicU64>),
-    /// The bits of a float, which is no number until it is set.
+    /// The bits of an `f64`, which is NaN until the gauge is set.
     Gauge(Arc<AtomicU64>),
     Histogram(Arc<Buckets>),
     ByReason(BTreeMap<&'static str, Arc<AtomicU64>>),
@@ -60,7 +59,7 @@ impl Cell {
 struct Buckets {
     bounds: &'static [f64],
     counts: Vec<AtomicU64>,
-    /// The bits of a float.
+    /// The bits of an `f64`.
     sum: AtomicU64,
 }
 
@@ -98,7 +97,7 @@ impl metrics::Recorder for Recorder {
     }
 }
 
-/// Adds what was counted to a reading.
+/// Adds the recorded metrics to a reading.
 pub(crate) fn add_to(reading: &mut Reading) {
     let float = |bits: &AtomicU64| f64::from_bits(bits.load(Relaxed));
     for (name, cell) in CELLS.get().into_iter().flatten() {

@@ -1,7 +1,7 @@
-//! The socket in a store's directory, from both ends.
+//! The server and the client of the Unix socket in a store's directory.
 //!
-//! I own its name and its thread. Who connects gets one reading as JSON, and the end of the stream. Nothing is read from
-//! a client, and no lock of the store is held while one is written to. I remove nothing but a socket.
+//! Each connection receives one reading as JSON and is then closed. The server reads nothing from clients, holds no lock of
+//! the store while it writes, and never deletes a file that is not a socket.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -24,29 +24,29 @@ use crate::recorder;
 /// The name of the socket in a store's directory.
 pub const SOCKET: &str = "monitor.sock";
 
-/// How long either end waits for the other.
+/// The read and write timeout.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Far more than any reading has.
+/// The size limit for a reading, far above any real one.
 const ANSWER_BYTES: u64 = 1 << 20;
 
-/// Answers for one store until it is dropped. It holds the engine, so drop it before the store is closed. The drop
-/// removes the socket, and so waits for a file system that hangs.
+/// Serves readings of one store until it is dropped. It holds a reference to the engine, so drop it before closing the
+/// store. Dropping it deletes the socket, which blocks if the file system hangs.
 #[derive(Debug)]
-#[must_use = "it answers until it is dropped"]
+#[must_use = "the monitor stops when it is dropped"]
 pub struct Monitor {
     dir: Directory,
-    /// The listener again, as the type that can be shut down.
+    /// A duplicate of the listener's descriptor, as a type that has `shutdown`.
     listener: UnixStream,
     ended: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Monitor {
-    /// Begins to answer for `engine` in `dir`, the directory of its store.
+    /// Starts serving readings of `engine` on a socket in `dir`, the store's directory.
     ///
     /// # Errors
-    /// `AddrInUse` if another monitor answers there, or the name is not that of a socket; and if no socket or no
-    /// thread can be made.
+    /// `AddrInUse` if another monitor is running there, or if another kind of file has the socket's name. Also fails if the
+    /// socket or the thread cannot be created.
     pub fn start<V: Vfs>(engine: Arc<Engine<V>>, dir: impl AsRef<Path>) -> io::Result<Self> {
         let dir = Directory::open(dir.as_ref())?;
         if dir.connect().is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused) {
@@ -64,20 +64,20 @@ impl Monitor {
 
 impl Drop for Monitor {
     fn drop(&mut self) {
-        // One that stays is replaced by the next monitor.
+        // If this fails, the next monitor replaces the stale socket.
         let _ = fs::remove_file(self.dir.socket());
         self.ended.store(true, Ordering::SeqCst);
-        // That wakes the thread.
+        // The shutdown wakes the thread from `accept`.
         if self.listener.shutdown(Shutdown::Both).is_ok() {
             let _ = self.thread.take().map(JoinHandle::join);
         }
     }
 }
 
-/// Asks the monitor of the store in `dir`.
+/// Fetches a reading from the monitor of the store in `dir`.
 ///
 /// # Errors
-/// `NotFound` or `ConnectionRefused` if none runs; `WouldBlock` if it says nothing for half a minute.
+/// `NotFound` or `ConnectionRefused` if no monitor is running, or `WouldBlock` if it does not respond within 30 seconds.
 pub fn ask(dir: impl AsRef<Path>) -> io::Result<Reading> {
     let stream = Directory::open(dir.as_ref())?.connect()?;
     stream.set_read_timeout(Some(PATIENCE))?;
@@ -93,26 +93,26 @@ fn serve<V: Vfs>(listener: &UnixListener, engine: &Engine<V>, ended: &AtomicBool
         recorder::add_to(&mut reading);
         client.set_write_timeout(Some(PATIENCE))?;
         client.write_all(&serde_json::to_vec(&reading)?)?;
-        // A child that the host forked meanwhile would keep the stream open.
+        // Closing is not enough: a forked child of the application would keep the stream open.
         client.shutdown(Shutdown::Both)
     };
     for client in listener.incoming().take_while(|_| !ended.load(Ordering::SeqCst)) {
         match client {
-            // A client that went away is no news for the host.
+            // Ignore clients that disconnect.
             Ok(client) => _ = answer(client),
-            // No descriptor is free; the client waits in the queue.
+            // Probably out of file descriptors. The client waits in the backlog.
             Err(_) => thread::sleep(Duration::from_millis(100)),
         }
     }
 }
 
-/// A directory by its descriptor: the path of a socket has 107 bytes at most, and that of a store any number.
+/// A directory that is addressed through its descriptor, because the path of a socket is limited to 107 bytes.
 #[derive(Debug)]
 struct Directory(File);
 
 impl Directory {
     fn open(path: &Path) -> io::Result<Self> {
-        // With the dot nothing but a directory is opened: a pipe would wait.
+        // The dot makes this fail on anything but a directory. Opening a FIFO would block.
         File::open(path.join(".")).map(Self)
     }
 

@@ -1,8 +1,7 @@
-//! The past of a store, also of one that refuses to open: evidence, and the memberships of each group.
+//! The history of a store: its audit log and the memberships of each group.
 //!
-//! I own what can be told without a state. (K3) I need the identity and nothing else: a segment or a snapshot
-//! that is damaged is passed over, and what it would have told is missing. A membership is a fold over the
-//! entries after the newest snapshot; I list both and fold nothing.
+//! This needs only the identity file, so it works on a store that cannot be opened. Corrupt segments and snapshots are
+//! skipped. Memberships are listed as stored: working out the current one is left to the caller.
 
 use std::path::Path;
 
@@ -18,58 +17,58 @@ use crate::types::{Digest, GroupId, Incarnation, LogId, Position};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
-/// Where a membership stands.
+/// Where a membership is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MembershipSource {
-    /// In the manifest of an owned snapshot, live or not.
+    /// In the manifest of a snapshot, current or not.
     Snapshot,
     /// In a membership entry, live or not.
     Entry,
 }
 
-/// One membership that a group had, or was to have. Serialized without its bytes.
+/// A committed or proposed membership of a group. Serialization omits the payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Membership {
-    /// Where it stands.
+    /// Where it is stored.
     pub source: MembershipSource,
     /// The group.
     pub group: GroupId,
-    /// Which group of that id.
+    /// The incarnation of the group.
     pub incarnation: Incarnation,
     /// The entry, or the last one that the snapshot covers.
     #[serde(flatten)]
     pub id: LogId,
-    /// The entry's place in the stream; `None` for a snapshot, and after a merge.
+    /// The entry's position in the log. `None` for a snapshot, or after a segment rewrite.
     pub position: Option<Position>,
-    /// How sure it is; of a snapshot nothing is known without the log.
+    /// Whether it is known to be durable. Always `Unproven` for a snapshot.
     pub state: Proof,
-    /// The host's bytes; empty if damaged.
+    /// The application's encoding of the membership. Empty if it is corrupt.
     #[serde(skip)]
     pub data: Vec<u8>,
 }
 
 impl Store<OsVfs> {
-    /// The evidence of the store in a directory; see [`Store::evidence_in`].
+    /// The audit log of the store in a directory: see [`Store::evidence_in`].
     pub fn evidence(dir: impl AsRef<Path>) -> Result<Evidence> {
         Self::evidence_in(&OsVfs::at(dir))
     }
 
-    /// The memberships in the store in a directory; see [`Store::memberships_in`].
+    /// The memberships of the store in a directory: see [`Store::memberships_in`].
     pub fn memberships(dir: impl AsRef<Path>) -> Result<Vec<Membership>> {
         Self::memberships_in(&OsVfs::at(dir))
     }
 }
 
 impl<V: Vfs> Store<V> {
-    /// What was done to stored bytes other than appending. Read from a directory whose log may refuse to
-    /// open; what is damaged is in the answer.
+    /// The audit log, which records changes to stored data other than appends. This works even if the store cannot be
+    /// opened. Corruption of the audit log is reported in the result.
     pub fn evidence_in(vfs: &V) -> Result<Evidence> {
         evidence::read(vfs, &identify(vfs)?.shape.identity.store)
     }
 
-    /// Every membership that stands in a directory whose log may refuse to open: those of snapshots, then
-    /// those of entries in the order of the stream. An entry is proven only if the log can be looked at.
+    /// Lists the memberships of all snapshots, then those of all entries in log order. This works even if the store cannot
+    /// be opened, but no entry is then reported as durable.
     pub fn memberships_in(vfs: &V) -> Result<Vec<Membership>> {
         let identified = identify(vfs)?;
         let shape = identified.shape;
@@ -96,7 +95,7 @@ impl<V: Vfs> Store<V> {
             Err(_) => Position(0),
         };
         let records = Records::new(vfs, &identified, segment_names(vfs)?, mark);
-        // A segment that cannot be walked tells nothing; the next one may.
+        // Skip segments that cannot be read.
         for record in records.flatten().filter(|record| record.kind == Kind::Membership.name()) {
             found.push(Membership {
                 source: MembershipSource::Entry,
