@@ -1,5 +1,5 @@
-//! Bytes whose checksums hold and whose claims do not: an open or a look takes memory for what is there, not for
-//! what is claimed, and reads nothing twice because it is named twice. Memory and bytes are counted, never time.
+//! Files with valid checksums and false lengths or counts must not cause large allocations or repeated reads. The tests
+//! count memory and bytes, never time.
 #![expect(unsafe_code, reason = "an allocator that counts is unsafe by nature")]
 
 use std::alloc::{GlobalAlloc, Layout, System};

@@ -1,5 +1,4 @@
-//! Descriptors that run out: a store needs few, however many segments it has, and where there is none a call is
-//! refused and the handle goes on.
+//! File descriptor exhaustion: a store needs few regardless of its size, and running out fails only the current call.
 
 use std::ops::ControlFlow;
 use std::path::Path;

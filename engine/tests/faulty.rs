@@ -1,5 +1,5 @@
-//! A disk that errs, shrinks or is full under an engine that goes on: an error for who asked, no signal, and no
-//! doubt about the log where there is none.
+//! Read errors, truncated files and a full disk under a running engine. The caller gets an error, no signal is raised, and
+//! the handle is not poisoned needlessly.
 
 use std::fs::OpenOptions;
 use std::io::{self, BufWriter, Read, Write};

@@ -1,4 +1,4 @@
-//! A host that forks: the child has the handles, none of the threads, and no say about the store.
+//! After a fork, the child has the handles but none of the threads, and must not affect the store.
 #![cfg(target_os = "linux")]
 #![expect(unsafe_code, reason = "fork(2) has no safe wrapper")]
 

@@ -1,5 +1,5 @@
-//! The store's directory as others may leave it: renamed and replaced, links and pipes in place of files, files of
-//! other users, several creations at once.
+//! Interference with the store's directory: renames, links and pipes in place of files, files of other users, and
+//! concurrent creations.
 #![cfg(target_os = "linux")]
 
 use std::fs;

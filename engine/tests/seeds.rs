@@ -1,8 +1,7 @@
-//! The fuzz targets' functions over seeds and 10,000 deterministic mutations of them.
+//! Runs the fuzz targets on their seeds and on 10,000 deterministic mutations.
 //!
-//! I own the mutations. Decoders and recovery are judged by whether they end without a panic;
-//! operations by the model that the fuzz target uses. Seeds are the golden files and a store made
-//! here, so that today's format is always among them.
+//! Decoders and recovery must not panic, and operations must match the fuzz target's model. The seeds are the golden files
+//! and a freshly written store, so they always include the current format.
 
 #[path = "../../fuzz/src/operations.rs"]
 #[expect(unreachable_pub, reason = "the fuzz crate exports it")]

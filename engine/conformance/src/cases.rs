@@ -1,8 +1,7 @@
-//! The cases that the suites of the frameworks do not have.
+//! Fault tests that the frameworks' own suites lack.
 //!
-//! I own what each case does and what it takes for a fault. A case makes a store in a new place, does
-//! something that was acknowledged, lets the power go, opens what is left and asks for what was
-//! acknowledged. I know stores by their trait alone.
+//! A typical case creates a store, performs acknowledged operations, simulates a power loss, reopens what survives and
+//! checks that nothing acknowledged is missing.
 
 use std::io;
 use std::sync::Arc;
@@ -14,42 +13,42 @@ use crate::outcome::{Miss, Tally, Verdict, caught};
 use crate::place::Place;
 use crate::store::{Entry, Id, Store, Vote};
 
-/// How a store under test is made.
+/// A factory for the store under test.
 pub trait Subject: Sync {
-    /// An empty place of the kind that the store lives in: a simulated disk, if it can.
+    /// An empty location for the store. Prefer a simulated disk, which supports more cases.
     ///
     /// # Errors
-    /// Of making it.
+    /// If the location cannot be created.
     fn place(&self) -> io::Result<Place> {
         Ok(Place::simulated())
     }
 
-    /// Opens the store in a place; makes it if the place is empty.
+    /// Opens the store in a location, creating it if the location is empty.
     ///
     /// # Errors
-    /// As the store says.
+    /// Any error of the store.
     fn open(&self, place: &Place) -> io::Result<Box<dyn Store>>;
 
-    /// Makes a store in an empty place, for a node that lost its own. `false` if there is no way to say so.
+    /// Creates a replacement store for a node that has lost its own. Returns `false` if the store has no such concept.
     ///
     /// # Errors
-    /// As the store says.
+    /// Any error of the store.
     fn replace(&self, _place: &Place) -> io::Result<bool> {
         Ok(false)
     }
 }
 
-/// A case whose fault is a crash: what the store does until then.
+/// A crash case: a sequence of steps, with a simulated crash after each.
 pub(crate) struct Crash {
     /// Its name.
     pub(crate) name: &'static str,
     /// Its steps.
     pub(crate) history: fn() -> History,
-    /// Whether it is about snapshots alone.
+    /// Whether it applies only to stores that keep snapshots.
     pub(crate) snapshots: bool,
 }
 
-/// The cases whose fault is a crash, after each step.
+/// The crash cases.
 pub(crate) const CRASHES: &[Crash] = &[
     Crash { name: "acknowledged_from_cache", history: acknowledged_from_cache, snapshots: false },
     Crash { name: "vote_lost", history: vote_lost, snapshots: false },
@@ -61,7 +60,7 @@ pub(crate) const CRASHES: &[Crash] = &[
 
 type Case = (&'static str, fn(&dyn Subject, &Place, Box<dyn Store>) -> Verdict);
 
-/// The other cases. The last three need a disk that fails on request.
+/// The other cases. The last three need fault injection.
 const CASES: &[Case] = &[
     ("readable_before_durable", readable_before_durable),
     ("callback_dropped_with_the_store", callback_dropped_with_the_store),
@@ -72,7 +71,7 @@ const CASES: &[Case] = &[
     ("restart_on_a_full_disk", restart_on_a_full_disk),
 ];
 
-/// Runs the cases over a store in its kind of place.
+/// Runs all cases on a store.
 pub fn run(subject: &dyn Subject) -> Tally {
     let mut tally = Tally::default();
     let fresh = || -> Result<_, String> {
@@ -95,7 +94,7 @@ pub fn run(subject: &dyn Subject) -> Tally {
     tally
 }
 
-/// Takes each step and after it, in copies, everything that may be left.
+/// Runs each step, and then checks a copy of every crash state.
 fn crash(subject: &dyn Subject, place: &Place, mut store: Box<dyn Store>, case: &Crash) -> Verdict {
     if case.snapshots && !store.keeps_snapshots() {
         return Err(Miss::NotMeasured("the store keeps no snapshots".into()));
@@ -111,7 +110,7 @@ fn crash(subject: &dyn Subject, place: &Place, mut store: Box<dyn Store>, case: 
     Ok(())
 }
 
-/// Opens everything that may be left of a place and asks each.
+/// Opens the store in each crash state of a location, and runs a check on it.
 fn after_loss(
     subject: &dyn Subject,
     place: &Place,
@@ -124,41 +123,41 @@ fn after_loss(
     Ok(())
 }
 
-/// What was called durable is there, whatever else a power loss takes.
+/// Entries that were acknowledged as durable survive a power loss.
 fn acknowledged_from_cache() -> History {
     History((0..4).map(|round| Step::Append(entries(1, round * 3..round * 3 + 3))).collect())
 }
 
-/// A vote that returned is there; a node that forgets it votes twice.
+/// A saved vote survives. A node that forgets its vote may vote twice in one term.
 fn vote_lost() -> History {
     let votes = [Vote { term: 1, node: 2 }, Vote { term: 3, node: 1 }, Vote { term: 4, node: 3 }];
     History(votes.map(Step::Vote).into())
 }
 
-/// Entries that were replaced stay away.
+/// Truncated entries do not reappear.
 fn truncation_resurrected() -> History {
     History(vec![Step::Append(entries(1, 0..8)), Step::Truncate(4), Step::Append(vec![entry(2, 4)])])
 }
 
-/// A vote that returned came after a truncation: with it there, the truncation is too.
+/// Writes are not reordered: if a vote survives, so does the truncation before it.
 fn history_reordered() -> History {
     let vote = Vote { term: 2, node: 1 };
     History(vec![Step::Append(entries(1, 0..6)), Step::Truncate(3), Step::Vote(vote)])
 }
 
-/// After a purge the log begins where it says that it begins, and what follows is there.
+/// After a purge, the log starts where it reports, and the later entries survive.
 fn purge_forgotten() -> History {
     let upto = Id { term: 1, index: 3 };
     History(vec![
         Step::Append(entries(1, 0..6)),
-        // What a framework does before it lets a log be purged.
+        // A framework takes a snapshot before it purges the log.
         Step::Snapshot(upto, "up to three"),
         Step::Purge(upto),
         Step::Append(entries(1, 6..8)),
     ])
 }
 
-/// Wherever entries are gone, a snapshot that covers them is there.
+/// Purged entries are always covered by a surviving snapshot.
 fn purge_before_snapshot() -> History {
     let upto = Id { term: 1, index: 4 };
     History(vec![Step::Append(entries(1, 0..6)), Step::Snapshot(upto, "up to four"), Step::Purge(upto)])
@@ -181,7 +180,7 @@ fn expect_entries(store: &mut dyn Store, expected: &[Entry]) -> Result<(), Strin
     ensure(found == expected, || format!("acknowledged {:?}, found {:?}", ids(expected), ids(&found)))
 }
 
-/// An entry is read as soon as `append` returned.
+/// Entries are readable as soon as `append` returns.
 fn readable_before_durable(_: &dyn Subject, _: &Place, mut store: Box<dyn Store>) -> Verdict {
     let (done, answer) = watched();
     text("append", store.append(entries(1, 0..3), done))?;
@@ -189,7 +188,7 @@ fn readable_before_durable(_: &dyn Subject, _: &Place, mut store: Box<dyn Store>
     Ok(answer.recv_timeout(PATIENCE).map_err(|_| "the callback never came")?.map_err(|e| e.to_string())?)
 }
 
-/// Every hundredth byte of every file flipped, one at a time: an error, or everything as it was.
+/// Flips a bit in every 101st byte of every file, one at a time. The store must return an error or the original data.
 fn damage(subject: &dyn Subject, place: &Place, mut store: Box<dyn Store>) -> Verdict {
     append(&mut *store, entries(1, 0..12))?;
     let vote = Vote { term: 3, node: 2 };
@@ -209,7 +208,7 @@ fn damage(subject: &dyn Subject, place: &Place, mut store: Box<dyn Store>) -> Ve
     let (_, closed) = text("what is left", place.remains())?.pop().expect("one at least");
     let (mut flips, mut silent, mut panicked) = (0, Vec::new(), Vec::new());
     for (name, bytes) in text("what is left", closed.contents())? {
-        // Pre-filled space is not data.
+        // Skip preallocated space.
         for at in (0..bytes.len()).step_by(FLIP_STEP).filter(|at| near_data(&bytes, *at)) {
             let mut flipped = bytes.clone();
             flipped[at] ^= 0x10;
@@ -226,20 +225,20 @@ fn damage(subject: &dyn Subject, place: &Place, mut store: Box<dyn Store>) -> Ve
         list.first().map_or(String::new(), |first| format!("; {} {what}, such as {first}", list.len()))
     };
     Ok(ensure(silent.is_empty() && panicked.is_empty(), || {
-        let silent = told("changed what is read and no call said so", &silent);
+        let silent = told("silently changed the data", &silent);
         format!("{flips} flips{silent}{}", told("made the store panic", &panicked))
     })?)
 }
 
 const FLIP_STEP: usize = 101;
 
-/// Whether a byte other than zero is within a step.
+/// Whether there is a non-zero byte within one step.
 fn near_data(bytes: &[u8], at: usize) -> bool {
     let around = at.saturating_sub(FLIP_STEP)..bytes.len().min(at + FLIP_STEP);
     bytes[around].iter().any(|byte| *byte != 0)
 }
 
-/// A replacement takes no vote and no entry until it has caught up, after a crash either. Then it takes both.
+/// A replacement rejects votes and entries until it has caught up, even after a crash, and accepts both afterwards.
 fn votes_with_amnesia(subject: &dyn Subject, _: &Place, _lost: Box<dyn Store>) -> Verdict {
     let place = text("place", subject.place())?;
     if !text("replace", subject.replace(&place))? {
@@ -250,7 +249,9 @@ fn votes_with_amnesia(subject: &dyn Subject, _: &Place, _lost: Box<dyn Store>) -
             let (appends, votes) =
                 (append(left, vec![entry(2, next)]), left.save_vote(Vote { term: 3, node: 2 }));
             ensure(appends.is_ok() == expected && votes.is_ok() == expected, || {
-                format!("with {next} entries of its peers an append gives {appends:?}, a vote {votes:?}")
+                format!(
+                    "after {next} entries from its peers, an append returns {appends:?} and a vote {votes:?}"
+                )
             })
         })
     };
@@ -273,7 +274,7 @@ fn is_sync(kind: CallKind) -> bool {
     matches!(kind, CallKind::SyncData | CallKind::SyncAll | CallKind::SyncDir)
 }
 
-/// The simulated disk of a store, which fails on request.
+/// The store's simulated disk, for fault injection.
 fn disk(place: &Place) -> Result<&MemVfs, Miss> {
     place.disk().map_err(|_| Miss::NotMeasured("a real disk does not fail on request".into()))
 }
@@ -285,7 +286,7 @@ fn fail_syncs(place: &Place) -> Result<(), Miss> {
     Ok(())
 }
 
-/// After a failed sync nothing is called durable that is not, also when later syncs succeed.
+/// After a failed fsync, nothing is falsely acknowledged as durable, even if later fsyncs succeed.
 fn error_swallowed(subject: &dyn Subject, place: &Place, mut store: Box<dyn Store>) -> Verdict {
     append(&mut *store, entries(1, 0..3))?;
     fail_syncs(place)?;
@@ -295,7 +296,7 @@ fn error_swallowed(subject: &dyn Subject, place: &Place, mut store: Box<dyn Stor
     }
     disk(place)?.set_faults(None);
     if acknowledged.len() == 5 || all(&mut *store).is_ok_and(|found| found.len() == 5) {
-        // The store goes on as if nothing had been; then what it acknowledges now must be there.
+        // If the store carries on, whatever it acknowledges now must survive, with the entries before it.
         if append(&mut *store, entries(1, 5..7)).is_ok() {
             acknowledged = entries(1, 0..7);
         }
@@ -308,22 +309,24 @@ fn error_swallowed(subject: &dyn Subject, place: &Place, mut store: Box<dyn Stor
     })?)
 }
 
-/// A failed sync is told to the callback, once, and no vote returns without an error.
+/// A failed fsync is reported to the callback exactly once, and a later vote fails too.
 fn callback_dropped_after_an_error(_: &dyn Subject, place: &Place, mut store: Box<dyn Store>) -> Verdict {
     append(&mut *store, entries(1, 0..3))?;
     fail_syncs(place)?;
     let (done, answer) = watched();
     let returned = store.append(entries(1, 3..5), done);
     match answer.recv_timeout(PATIENCE) {
-        Ok(Ok(())) => Err("a failed sync was called durable".to_owned()),
+        Ok(Ok(())) => Err("an append was acknowledged although its fsync failed".to_owned()),
         Ok(Err(_)) => ensure(answer.recv().is_err(), || "the callback came twice".into()),
-        // An error on return is an answer too.
+        // Returning the error from `append` is acceptable too.
         Err(_) => ensure(returned.is_err(), || "the callback never came".into()),
     }?;
-    Ok(ensure(store.save_vote(Vote { term: 9, node: 1 }).is_err(), || "a vote returned well".into())?)
+    Ok(ensure(store.save_vote(Vote { term: 9, node: 1 }).is_err(), || {
+        "a vote succeeded without an fsync".into()
+    })?)
 }
 
-/// A store that is dropped answers what is outstanding.
+/// Dropping a store completes all outstanding callbacks.
 fn callback_dropped_with_the_store(
     subject: &dyn Subject,
     place: &Place,
@@ -345,11 +348,11 @@ fn callback_dropped_with_the_store(
     }
     Ok(after_loss(subject, place, |left| {
         let found = all(left)?.len();
-        ensure(found >= durable, || format!("{durable} were called durable, {found} are there"))
+        ensure(found >= durable, || format!("{durable} entries were acknowledged, but {found} survived"))
     })?)
 }
 
-/// A store opens on a full disk, shows what it has, and a vote is durable or refused.
+/// A store opens on a full disk and returns its entries, and a vote is either durable or rejected.
 fn restart_on_a_full_disk(subject: &dyn Subject, place: &Place, mut store: Box<dyn Store>) -> Verdict {
     append(&mut *store, entries(1, 0..12))?;
     text("save_vote", store.save_vote(Vote { term: 2, node: 1 }))?;

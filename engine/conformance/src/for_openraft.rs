@@ -1,7 +1,7 @@
-//! Any store of this kit as the log storage of openraft 0.10, and its suite over it.
+//! Adapts any [`Store`] to openraft 0.10's log storage, so that openraft's suite can run on it.
 //!
-//! I own the translation. A vote's committed bit is the lowest of the stored node number. An entry's payload
-//! is JSON. The leader ids are those of standard Raft: a term has one leader, so an id needs no node.
+//! A vote's committed flag is the lowest bit of the stored node number, and payloads are JSON. As in standard Raft, a term
+//! has one leader, so log ids need no node.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -28,7 +28,7 @@ use crate::suite::{self, Restarts};
 use crate::suite_0_10;
 
 openraft::declare_raft_types!(
-    /// Texts as commands, and one leader in a term.
+    /// Strings as commands, and one leader per term.
     pub Types:
         D = String,
         R = (),
@@ -60,10 +60,10 @@ impl Log {
         self.store.lock().expect("no panic under the lock")
     }
 
-    /// Closes the store, if nobody else holds it.
+    /// Closes the store.
     ///
     /// # Errors
-    /// Of closing, or if a reader holds it.
+    /// If closing fails, or a reader still holds the store.
     pub fn close(self) -> io::Result<()> {
         let store =
             Arc::into_inner(self.store).ok_or_else(|| io::Error::other("a reader holds the store"))?;
@@ -71,7 +71,7 @@ impl Log {
     }
 }
 
-/// A store of the kit in a directory, as the suite of openraft 0.10 takes it.
+/// Presents a store in a directory to openraft 0.10's suite.
 #[derive(Clone)]
 struct InDirectory(&'static dyn Subject);
 
@@ -92,7 +92,7 @@ impl suite::Subject for InDirectory {
     }
 }
 
-/// The suite of openraft 0.10 over a store that lives in a directory.
+/// Runs openraft 0.10's suite on a store that uses a directory.
 #[must_use]
 pub fn run_suite(store: &'static dyn Subject, restarts: Restarts) -> Tally {
     suite_0_10::run(InDirectory(store), restarts)
@@ -193,7 +193,7 @@ struct State {
 /// A snapshot's description and its bytes.
 type Stored = (SnapshotMetaOf<Types>, Vec<u8>);
 
-/// A state machine in memory, for stores that keep logs alone.
+/// An in-memory state machine, for stores that keep only a log.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
     state: Arc<Mutex<State>>,

@@ -1,8 +1,7 @@
-//! What a store is made to do, step by step, and what it may hold after a crash.
+//! The model for the crash cases: a sequence of steps, and the states that a crash may leave.
 //!
-//! I own the model: a store holds what it held after some step of its history, an append being a step for
-//! each of its entries, and never less than what was acknowledged. I know neither places nor how a crash is
-//! made.
+//! After a crash, a store must be in the state after some prefix of the steps, and that prefix must include every
+//! acknowledged step. Each entry of an append counts as a step.
 
 use std::fmt;
 use std::io;
@@ -12,7 +11,7 @@ use std::time::Duration;
 
 use crate::store::{Done, Entry, Id, Store, Vote};
 
-/// How long a callback may take. Only a store that never calls back waits for it.
+/// The timeout for a callback.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// One call of a store.
@@ -21,11 +20,11 @@ pub(crate) enum Step {
     Append(Vec<Entry>),
     /// Acknowledged on return.
     Vote(Vote),
-    /// Durable with what follows.
+    /// Durable no later than the next write.
     Truncate(u64),
-    /// Acknowledged on return. A store that keeps no snapshots does without.
+    /// Acknowledged on return. Skipped for a store that keeps no snapshots.
     Snapshot(Id, &'static str),
-    /// Durable with what follows.
+    /// Durable no later than the next write.
     Purge(Id),
 }
 
@@ -54,15 +53,15 @@ pub(crate) fn entries(term: u64, indexes: Range<u64>) -> Vec<Entry> {
     indexes.map(|index| entry(term, index)).collect()
 }
 
-/// A callback, and where its answer comes.
+/// A callback, and a channel that receives its result.
 pub(crate) fn watched() -> (Done, Receiver<io::Result<()>>) {
     let (sender, answer) = channel();
-    // Nobody listens any more when a case gave up.
+    // The receiver is gone if the case has timed out.
     let done = move |result| drop(sender.send(result));
     (Box::new(done), answer)
 }
 
-/// Appends and waits until the store says that it is durable.
+/// Appends entries and waits for the acknowledgement.
 pub(crate) fn append(store: &mut dyn Store, entries: Vec<Entry>) -> Result<(), String> {
     let (done, answer) = watched();
     text("append", store.append(entries, done))?;
@@ -90,7 +89,7 @@ impl fmt::Display for State {
 }
 
 impl State {
-    /// Asks a store what it holds.
+    /// Reads the state of a store.
     pub(crate) fn of(store: &mut dyn Store) -> Result<Self, String> {
         let (purged, last) = text("ends", store.ends())?;
         Ok(Self {
@@ -102,7 +101,7 @@ impl State {
         })
     }
 
-    /// Takes one step that is done as a whole or not at all.
+    /// Applies one atomic step.
     fn take(&mut self, step: &Step, keeps_snapshots: bool) {
         match step {
             Step::Append(entries) => self.entries.extend_from_slice(entries),
@@ -122,7 +121,7 @@ impl State {
 }
 
 impl Step {
-    /// Does the step; whether it is acknowledged.
+    /// Runs the step, and returns whether it was acknowledged.
     pub(crate) fn run(&self, store: &mut dyn Store) -> Result<bool, String> {
         match self {
             Self::Append(entries) => append(store, entries.clone()).map(|()| true),
@@ -138,7 +137,7 @@ impl Step {
 }
 
 impl History {
-    /// Each state that the history goes through, with how many steps are done in it.
+    /// Every state of the history, with the number of steps that are complete in it.
     fn states(&self, keeps_snapshots: bool) -> Vec<(usize, State)> {
         let mut now = State::default();
         let mut states = vec![(0, now.clone())];
@@ -157,22 +156,26 @@ impl History {
         states
     }
 
-    /// Fails unless what a crash left is a state of the history in which at least the first `acknowledged`
-    /// steps are done, and the store goes on from there.
+    /// Checks that a recovered store is in a state of the history that includes the first `acknowledged` steps, and that it
+    /// accepts another append.
     pub(crate) fn judge(&self, acknowledged: usize, store: &mut dyn Store) -> Result<(), String> {
         let found = State::of(store)?;
         let states = self.states(store.keeps_snapshots());
         let mut alike = states.iter().filter(|(_, state)| *state == found).map(|(done, _)| *done);
         match alike.clone().max() {
-            None => return Err(format!("it holds what it never held: {found}")),
+            None => return Err(format!("the store recovered to a state that it never had: {found}")),
             Some(_) if !alike.any(|done| done >= acknowledged) => {
-                return Err(format!("what was acknowledged is gone; left are {found}"));
+                return Err(format!("acknowledged writes were lost; the store has {found}"));
             }
             Some(_) => {}
         }
         let next = entry(9, found.last.map_or(0, |last| last.index + 1));
-        append(store, vec![next.clone()]).map_err(|e| format!("it does not go on: {e}"))?;
+        append(store, vec![next.clone()]).map_err(|e| format!("an append after recovery failed: {e}"))?;
         let again = text("read", store.read(next.id.index, next.id.index + 1))?;
-        if again == [next] { Ok(()) } else { Err(format!("it goes on, but reads {again:?}")) }
+        if again == [next] {
+            Ok(())
+        } else {
+            Err(format!("an append after recovery reads back as {again:?}"))
+        }
     }
 }

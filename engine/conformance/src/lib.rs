@@ -1,15 +1,14 @@
-//! Proves a store for consensus against the contract that its framework states, with crashes.
+//! A conformance kit that tests a Raft log store against its framework's contract, including crashes.
 //!
-//! - [`suite_0_9`] and [`suite_0_10`] run openraft's own suites over a store on a real disk, plainly and with
-//!   the store opened anew before every call. A store implements [`suite::Subject`].
-//! - [`cases`] does what no suite does: it takes the power away after each acknowledgement and asks what is
-//!   left, makes syncs fail, damages bytes, fills the disk. A store implements [`store::Store`] and
-//!   [`cases::Subject`]; one of openraft 0.10 can also be made of it, with [`for_openraft`].
-//! - [`recorded`] takes the power away from a store on real files, through a recording of crashcheck.
-//! - [`outcome`] counts.
+//! - [`suite_0_9`] and [`suite_0_10`] run openraft's own test suites on a real disk, optionally reopening the store before
+//!   every call. Implement [`suite::Subject`] to use them.
+//! - [`cases`] adds what those suites lack: power loss after each acknowledgement, failed fsyncs, corruption and a full
+//!   disk. Implement [`store::Store`] and [`cases::Subject`]. [`for_openraft`] turns such a store into an openraft 0.10
+//!   log.
+//! - [`recorded`] simulates power loss for a store on real files, using a crashcheck recording.
+//! - [`outcome`] holds the results.
 //!
-//! The command of this package (feature `command`) runs all of it over seawall and over the other
-//! [`subjects`].
+//! This package's command (feature `command`) runs all of these on seawall and on the other [`subjects`].
 #![deny(missing_docs)]
 
 pub mod cases;

@@ -1,9 +1,9 @@
-//! `seawall-conformance`: the kit over seawall and over other stores.
+//! `seawall-conformance`: runs the conformance kit on seawall and on other stores.
 //!
 //! `cargo run --release -p seawall-conformance -- [--json] [--store NAME]`
 //!
-//! Exit codes: 0 as expected (seawall passed everything, the stores that ignore crashes were found out), 1
-//! not so, 2 usage.
+//! Exit codes: 0 if seawall passed every case and the stores that ignore crashes were caught, 1 otherwise, and 2 for a
+//! usage error.
 
 use std::process::ExitCode;
 
@@ -34,7 +34,7 @@ struct Arguments {
     store: Option<String>,
 }
 
-/// What one store came to.
+/// The results of one store.
 #[derive(Serialize)]
 struct Line {
     store: &'static str,
@@ -63,13 +63,13 @@ struct Row {
 enum Expected {
     /// It passes everything.
     Pass,
-    /// It is blind to crashes: it fails the cases of [`IGNORES_CRASHES`], or the kit is blind.
+    /// It ignores crashes, so it must fail the cases in [`IGNORES_CRASHES`]. This tests the kit itself.
     Fails,
-    /// What is found is told.
+    /// Its results are only reported.
     Nothing,
 }
 
-/// What a store fails that acknowledges what no disk holds.
+/// The cases that a store must fail if it acknowledges writes that are not on disk.
 const IGNORES_CRASHES: &[&str] = &[
     "simulated disk: acknowledged_from_cache",
     "simulated disk: vote_lost",
@@ -150,7 +150,7 @@ impl Row {
             _ => "death of the process",
         };
         tally.add(place, cases::run(self.subject));
-        // What fails on a simulated disk by design needs no real one.
+        // A store that is expected to fail on the simulated disk needs no recording.
         if self.expected != Expected::Fails {
             tally.add("recorded power loss", recorded::run(self.store, self.subject));
         }
@@ -199,7 +199,7 @@ fn main() -> ExitCode {
         return exit;
     }
     let arguments = Arguments::parse();
-    // A case that panics is told in the table.
+    // Panics are reported in the table.
     std::panic::set_hook(Box::new(|_| {}));
     let rows: Vec<&Row> = match arguments.store.as_deref() {
         Some(name) => row(name).into_iter().collect(),
@@ -207,7 +207,7 @@ fn main() -> ExitCode {
     };
     if rows.is_empty() {
         let names: Vec<&str> = ROWS.iter().map(|row| row.store).collect();
-        eprintln!("no such store; there are {}", names.join("; "));
+        eprintln!("unknown store; choose one of: {}", names.join("; "));
         return ExitCode::from(2);
     }
     let mut lines = Vec::new();

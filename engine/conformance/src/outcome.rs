@@ -1,17 +1,15 @@
-//! What came of the cases, as plain values.
-//!
-//! I own the shape of the result and how a case that panics is told. I run nothing else.
+//! The results of test cases. A case that panics counts as failed.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde::Serialize;
 
-/// Why a case was not passed.
+/// Why a case did not pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Miss {
-    /// The store does not do what is asked.
+    /// The store violated the contract.
     Failed(String),
-    /// It cannot be asked here, or not of this store: neither a failure nor a pass.
+    /// The case was skipped, because this store or this machine does not support it.
     NotMeasured(String),
 }
 
@@ -27,7 +25,7 @@ impl From<&str> for Miss {
     }
 }
 
-/// What a case came to.
+/// The result of one case.
 pub type Verdict = Result<(), Miss>;
 
 /// A case that a store did not pass.
@@ -35,20 +33,20 @@ pub type Verdict = Result<(), Miss>;
 pub struct Missed {
     /// The case.
     pub case: String,
-    /// What was seen.
+    /// What was observed, or why the case was skipped.
     pub reason: String,
 }
 
-/// What came of the cases of one store.
+/// The results of all cases for one store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Tally {
     /// Cases that ran.
     pub cases: usize,
     /// Cases that passed.
     pub passed: usize,
-    /// Those that did not.
+    /// Cases that failed.
     pub failed: Vec<Missed>,
-    /// Cases that could not run; they are not among `cases`.
+    /// Cases that were skipped. They are not counted in `cases`.
     pub not_measured: Vec<Missed>,
 }
 
@@ -69,7 +67,7 @@ impl Tally {
         }
     }
 
-    /// Adds the cases of another tally, each under a name of its kind.
+    /// Adds the results of another tally, with `kind` as a prefix of their names.
     pub fn add(&mut self, kind: &str, other: Self) {
         let named = |missed: Vec<Missed>| {
             missed
@@ -84,7 +82,7 @@ impl Tally {
     }
 }
 
-/// Runs what may panic; the panic's text is the error.
+/// Runs a closure, and turns a panic into an error with the panic's message.
 ///
 /// # Errors
 /// If it panics.

@@ -1,9 +1,7 @@
-//! Where a store lives, and what is left of it when the power or the process goes.
+//! The location of a store under test, and its possible states after a crash.
 //!
-//! I own the two kinds of places and what each can tell. On a simulated disk a power loss is exact: what was
-//! synced is there, and of the rest nothing or everything. In a real directory I know the death of the process
-//! alone: everything that was written is there; what a power loss leaves there a recording shows
-//! (`recorded`). I do not know stores.
+//! A simulated disk yields two crash states: only the synced data, and everything that was written. A real directory yields
+//! only the latter, as after a process crash. `recorded` simulates power loss for real directories.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,16 +10,16 @@ use std::sync::Arc;
 use seawall::vfs::mem::{Content, MemVfs};
 use tempfile::TempDir;
 
-/// A place for one store. A clone is the same place.
+/// The location of one store. Clones refer to the same location.
 #[derive(Clone, Debug)]
 pub enum Place {
     /// A simulated disk.
     Simulated(MemVfs),
     /// A real directory.
     Directory {
-        /// Where it is.
+        /// Its path.
         path: PathBuf,
-        /// Removes it with the last clone, if it is a temporary one.
+        /// For a temporary directory, deletes it when the last clone is dropped.
         temporary: Option<Arc<TempDir>>,
     },
 }
@@ -41,13 +39,13 @@ impl Place {
     /// An empty temporary directory.
     ///
     /// # Errors
-    /// Of making it.
+    /// If the directory cannot be created.
     pub fn directory() -> io::Result<Self> {
         let dir = tempfile::tempdir()?;
         Ok(Self::Directory { path: dir.path().to_owned(), temporary: Some(Arc::new(dir)) })
     }
 
-    /// A directory that stays.
+    /// An existing directory, which is not deleted afterwards.
     #[must_use]
     pub fn at(path: &Path) -> Self {
         Self::Directory { path: path.to_owned(), temporary: None }
@@ -103,7 +101,7 @@ impl Place {
         }
     }
 
-    /// A copy in which a file has other bytes.
+    /// A copy in which one file's content is replaced.
     pub(crate) fn with(&self, name: &str, bytes: Vec<u8>) -> io::Result<Self> {
         match self {
             Self::Simulated(disk) => {
@@ -119,10 +117,10 @@ impl Place {
         }
     }
 
-    /// What may be left now, each in a place of its own, with words for it.
+    /// The states that a crash could leave now, each with a description and in a location of its own.
     ///
     /// # Errors
-    /// Of copying a directory.
+    /// If a directory cannot be copied.
     pub fn remains(&self) -> io::Result<Vec<(&'static str, Self)>> {
         match self {
             Self::Simulated(disk) => Ok(vec![

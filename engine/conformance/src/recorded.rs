@@ -1,10 +1,9 @@
-//! What a power loss leaves of a store on real files: the store runs in a recorded directory, and every
-//! crash state that is tried is judged by a process of its own.
+//! Power-loss tests for a store on real files. crashcheck records the store's I/O, and a separate process checks each crash
+//! state against the same model as `cases`.
 //!
-//! I own the workload and the checker, which are this program started again with other arguments ([`role`]), as are
-//! crashcheck's own commands. What is judged is what
-//! `cases` judges on the simulated disk. (R1) Where nothing can be recorded, which needs root and FUSE, a case is
-//! not measured. (R2) Before the store was first opened nothing was promised: then it may fail to open.
+//! The workload, the checker and crashcheck's own commands are this program, started again with other arguments (see
+//! [`role`]). Recording needs root and FUSE; without them, a case is reported as not measured. A store may fail to open if
+//! the crash came before its first open had completed.
 
 use std::io::{self, Write};
 use std::iter::once;
@@ -31,8 +30,8 @@ const SECONDS: u64 = 600;
 /// The stores that a program can run, by name.
 pub type Stores<'a> = &'a dyn Fn(&str) -> Option<&'static dyn Subject>;
 
-/// What this program does if it was started by itself. To be asked first in `main`, before any thread is
-/// made.
+/// Runs the workload, the checker or a crashcheck command if this process was started as one, and returns its exit code.
+/// Call this first in `main`, before starting any thread.
 #[must_use]
 pub fn role(stores: Stores) -> Option<ExitCode> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -52,14 +51,14 @@ pub fn role(stores: Stores) -> Option<ExitCode> {
     Some(match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
-            // The last line is what crashcheck takes for the reason.
+            // crashcheck takes the last line as the reason.
             let _ = writeln!(io::stderr(), "{}", reason.replace('\n', " "));
             ExitCode::FAILURE
         }
     })
 }
 
-/// Runs what may panic; the panic is told as a failure is.
+/// Turns a panic into a failure.
 fn told(run: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
     std::panic::set_hook(Box::new(|_| {}));
     caught(run).and_then(|done| done)
@@ -70,8 +69,7 @@ fn named(stores: Stores, store: &str, case: &str) -> Result<(&'static dyn Subjec
     stores(store).zip(found).ok_or_else(|| format!("no store {store} or no case {case}"))
 }
 
-/// Runs the cases whose fault is a crash over a store that lives in a directory; this program must know it by
-/// this name.
+/// Runs the crash cases on a store that uses a directory. The [`Stores`] passed to [`role`] must know it by this name.
 pub fn run(store: &str, subject: &dyn Subject) -> Tally {
     let mut tally = Tally::default();
     let keeps_snapshots = keeps_snapshots(subject);
@@ -108,13 +106,13 @@ fn judge(store: &str, case: &str) -> Verdict {
     match row.verdict {
         report::Verdict::Pass => Ok(()),
         report::Verdict::Fail => Err(Miss::Failed(findings(&row))),
-        // Where nothing can be recorded, nothing is explored.
+        // No state was explored, so recording is unavailable.
         report::Verdict::NotMeasured if row.states == 0 => Err(Miss::NotMeasured(reason)),
         report::Verdict::NotMeasured | report::Verdict::HarnessBroken => Err(Miss::Failed(reason)),
     }
 }
 
-/// The classes of failures in a line, those that differ in details as one.
+/// Summarizes the classes of failures in one line, merging those that differ only in details.
 fn findings(row: &Row) -> String {
     let mut told: Vec<String> = Vec::new();
     for Finding { symptom, missing_sync, profiles, .. } in &row.findings {
@@ -128,7 +126,7 @@ fn findings(row: &Row) -> String {
     format!("{} of {} crash states: {}", row.failed, row.states, told.join("; "))
 }
 
-/// Says that so many steps are durable.
+/// Acknowledges that this many steps are durable.
 fn acknowledge(steps: usize) -> Result<(), String> {
     let mut out = io::stdout().lock();
     writeln!(out, "durable-ack {steps}").and_then(|()| out.flush()).map_err(|e| e.to_string())
@@ -146,7 +144,7 @@ fn workload(subject: &dyn Subject, case: &Crash, dir: &str) -> Result<(), String
     store.close().map_err(|e| format!("close: {e}"))
 }
 
-/// The judging process: the store in a crash state, and what was acknowledged before.
+/// The checker process: verifies a crash state against the steps that were acknowledged before it.
 fn check(subject: &dyn Subject, case: &Crash) -> Result<(), String> {
     let variable = |name: &str| std::env::var(name).map_err(|e| format!("{name}: {e}"));
     let acks = std::fs::read_to_string(variable("CRASHCHECK_ACKS")?).map_err(|e| e.to_string())?;

@@ -1,11 +1,10 @@
-//! The small trait that every store is driven through, whatever framework it is for.
+//! The minimal, framework-independent interface through which the cases drive a store.
 //!
-//! I own what a case may ask of a store. One log of one group, driven by one caller; indexes begin where the
-//! caller begins. I judge nothing.
+//! It models the log of one group with one caller, who chooses the first index.
 
 use std::io;
 
-/// The identity of an entry.
+/// A log id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Id {
     /// Its term.
@@ -17,22 +16,22 @@ pub struct Id {
 /// An entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its identity.
+    /// Its log id.
     pub id: Id,
     /// The application's command.
     pub payload: String,
 }
 
-/// A vote: later ones are greater.
+/// A vote. Later votes compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Vote {
     /// The term.
     pub term: u64,
-    /// Who was voted for.
+    /// The node that was voted for.
     pub node: u64,
 }
 
-/// Told once what became of an append.
+/// A callback that receives the result of an append, exactly once.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// The purged and the last id of a log.
@@ -40,7 +39,7 @@ pub type Ends = (Option<Id>, Option<Id>);
 
 /// A store under test.
 pub trait Store: Send {
-    /// Appends entries that follow the last. Readable on return; `done` is told when they are durable.
+    /// Appends entries to the log. They must be readable on return, and `done` must be called when they are durable.
     fn append(&mut self, entries: Vec<Entry>, done: Done) -> io::Result<()>;
 
     /// Stores a vote. Durable on return.
@@ -49,13 +48,14 @@ pub trait Store: Send {
     /// The stored vote.
     fn vote(&mut self) -> io::Result<Option<Vote>>;
 
-    /// Removes the entries from an index on. Durable at the latest with what follows it.
+    /// Removes the entries at `from` and above. This must be durable no later than the next write.
     fn truncate(&mut self, from: u64) -> io::Result<()>;
 
-    /// Removes the entries up to an id, which may be beyond the last. Durable at the latest with what follows.
+    /// Removes the entries up to an id, which may be past the end of the log. This must be durable no later than the next
+    /// write.
     fn purge(&mut self, upto: Id) -> io::Result<()>;
 
-    /// What the log holds of a range.
+    /// The entries that the log has in a range.
     fn read(&mut self, from: u64, to: u64) -> io::Result<Vec<Entry>>;
 
     /// The purged and the last id; the last is the purged one if the log is empty.
@@ -76,17 +76,17 @@ pub trait Store: Send {
         Ok(None)
     }
 
-    /// What the other nodes must commit next, if the store replaces a lost one and has not caught up.
+    /// The token that the other nodes must commit next, if the store replaces a lost one and has not caught up.
     fn rejoin_token(&mut self) -> io::Result<Option<String>> {
         Ok(None)
     }
 
-    /// Gives such a store the next entries that the other nodes have committed. Durable on return.
+    /// Passes the next committed entries to a replacement that is catching up. Durable on return.
     fn catch_up(&mut self, _committed: Vec<Entry>) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Closes the store as a program that ends well does.
+    /// Closes the store cleanly.
     fn close(self: Box<Self>) -> io::Result<()> {
         Ok(())
     }

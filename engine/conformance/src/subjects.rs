@@ -1,4 +1,4 @@
-//! The stores that the command runs over.
+//! The stores that the command tests.
 
 #[cfg(feature = "others")]
 pub mod memory;

@@ -1,7 +1,6 @@
-//! How a suite of openraft is run over a store on a real disk, whatever the line of openraft.
+//! Runs openraft's test suite on a store on a real disk, independently of the openraft version.
 //!
-//! I own the store under test: open all the time, or closed and opened anew before every call, which the
-//! suites themselves never do. I know neither line of openraft.
+//! The store either stays open, or is reopened before every call, which the suite itself never does.
 
 use std::future::Future;
 use std::io;
@@ -13,26 +12,26 @@ use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
 
 /// A store under test, in a directory.
 pub trait Subject: Clone + Send + Sync + 'static {
-    /// The type configuration of its openraft.
+    /// Its openraft type configuration.
     type Config: 'static;
     /// Its log.
     type Log: Send + Sync + 'static;
     /// The state machine that it is used with.
     type Machine: Send + Sync + 'static;
-    /// What keeps it open besides the log; closed after the log is gone.
+    /// Whatever else keeps the store open. It is closed after the log has been dropped.
     type Open: Send + Sync + 'static;
 
-    /// Opens the store in a directory, which is made if it is missing.
+    /// Opens the store in a directory, creating it if it is missing.
     fn open(
         &self,
         dir: &Path,
     ) -> impl Future<Output = io::Result<(Self::Open, Self::Log, Self::Machine)>> + Send;
 
-    /// Closes the store as a program that ends well does.
+    /// Closes the store cleanly.
     fn close(&self, open: Self::Open) -> impl Future<Output = io::Result<()>> + Send;
 }
 
-/// When the store under test is closed and opened anew.
+/// When the store under test is closed and reopened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restarts {
     /// It stays open, as in the suites themselves.
@@ -53,7 +52,7 @@ pub(crate) type Held<S> = (TempDir, <S as Subject>::Open);
 impl<S: Subject> Builder<S> {
     pub(crate) async fn make(&self) -> io::Result<(Held<S>, Tested<S>, S::Machine)> {
         let dir = tempfile::tempdir()?;
-        // The machine's store stays open: the suite takes no restart of it into account.
+        // The state machine's store stays open, because the suite does not expect it to restart.
         let (open, _, machine) = self.subject.open(&dir.path().join("machine")).await?;
         let (subject, path) = (self.subject.clone(), dir.path().join("log"));
         let log = Tested { subject, dir: path, restarts: self.restarts, current: Arc::default() };
@@ -64,7 +63,7 @@ impl<S: Subject> Builder<S> {
 /// An open log, and what keeps it open.
 type Current<S> = (<S as Subject>::Log, <S as Subject>::Open);
 
-/// The log under test; its store is opened at the first call, or anew at every call.
+/// The log under test. Its store is opened on the first call, or reopened on every call.
 #[derive(Clone)]
 pub(crate) struct Tested<S: Subject> {
     subject: S,
@@ -90,13 +89,13 @@ impl<S: Subject> Tested<S> {
     }
 }
 
-/// A reader of the log under test: the log's own, or one that is made anew at every call.
+/// A reader of the log under test: the log's own, or one that is recreated for every call.
 pub(crate) enum Reader<S: Subject, R> {
     Own(R),
     Anew(Tested<S>),
 }
 
-/// Time does not pass for a case: its sleeps end at once.
+/// Runs a case with Tokio's clock paused, so that sleeps return immediately.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime of one thread").block_on(future)

@@ -1,7 +1,4 @@
-//! The suite that openraft 0.9 ships, case by case.
-//!
-//! I own how it runs over a store on a real disk: plainly, and with the store closed and opened anew before
-//! every call, which the suite itself never does. I judge nothing that the suite does not.
+//! Runs openraft 0.9's test suite case by case, on a real disk, with or without a restart before every call.
 
 use std::fmt::Debug;
 use std::io;

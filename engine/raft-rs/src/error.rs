@@ -66,5 +66,5 @@ pub(crate) fn snapshot_write_failed(e: io::Error) -> Error {
 
 /// The error for stored bytes that pass their checksum but were not written by this crate.
 pub(crate) fn malformed(what: &str) -> Error {
-    Error::Store(StorageError::Other(format!("what is stored is not {what} of raft").into()))
+    Error::Store(StorageError::Other(format!("the stored data is not {what} of raft").into()))
 }

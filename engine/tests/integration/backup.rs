@@ -1,4 +1,5 @@
-//! Checkpoints on a real file system, which alone has hard links and writers that do not wait. Crashes are the checker's, and `tools/scripts/test-linked-checkpoint`'.
+//! Checkpoints on a real file system, with hard links and concurrent writers. Crashes are covered by the checker and by
+//! `tools/scripts/test-linked-checkpoint`.
 
 use std::collections::BTreeMap;
 use std::fs;

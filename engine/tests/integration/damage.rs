@@ -1,4 +1,4 @@
-//! Acknowledged bytes that rot: what open says, what the group may still do, and how a peer heals it.
+//! Corruption of acknowledged data: what recovery reports, what the group may still do, and repair from a peer.
 
 mod repair;
 

@@ -1,4 +1,4 @@
-//! The engine through its public face, on the simulated disk and on a real one.
+//! The engine's public API, on the simulated disk and on a real one.
 
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex, mpsc};

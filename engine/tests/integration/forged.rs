@@ -1,5 +1,5 @@
-//! Stores whose every checksum holds and that no writer made: records that do not follow from one another, and
-//! numbers next to the end of all numbers. What an open takes is consistent and goes on; else it says so.
+//! Forged stores with valid checksums: inconsistent records, and counters close to overflow. An open must either return a
+//! consistent, usable store or report the problem.
 
 use seawall::internals::{SegmentFact, hostile, look};
 use seawall::vfs::mem::MemVfs;

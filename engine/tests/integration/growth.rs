@@ -1,4 +1,4 @@
-//! Stores that begin small: what they hold on disk as they grow, and that nothing is let through that has no room.
+//! Stores with growing segments: their disk usage, and that every admitted batch has space.
 
 use std::sync::Arc;
 

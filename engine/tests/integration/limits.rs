@@ -1,4 +1,4 @@
-//! The limits: what admission lets through has room, whatever it is, and no number is the last of all.
+//! Limits: every admitted batch has space, and no index or counter overflows.
 
 use proptest::prelude::*;
 use seawall::vfs::mem::MemVfs;

@@ -1,4 +1,4 @@
-//! Merging from outside: beside writers and readers, on a full disk, past damage, and by itself.
+//! Segment rewrite: concurrent with writers and readers, on a full disk, with corruption, and in the background.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};

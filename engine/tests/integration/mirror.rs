@@ -1,6 +1,7 @@
-//! A mirror with its threads, and on real directories. Crashes, mishaps and rot are the checker's ("two directories").
+//! A mirror with background threads, and on real directories. The checker's row "two directories" covers crashes and
+//! corruption.
 //!
-//! Nothing here is timed: a test waits until something is so, and a disk hangs until it is let go.
+//! No test depends on timing: each waits for a condition, and a disk hangs until the test releases it.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -1,7 +1,7 @@
-//! A mirror with its threads, whose disks fail, pause and come back at random, until the power goes.
+//! A mirror with background threads, whose disks fail, pause and recover at random until a power loss.
 //!
-//! `SEAWALL_SEEDS=17..18 cargo test -p seawall --test integration mirror_chaos` runs other seeds. A seed names the faults; the order
-//! of threads is the machine's.
+//! `SEAWALL_SEEDS=17..18 cargo test -p seawall --test integration mirror_chaos` runs other seeds. A seed determines the
+//! faults, but not the thread schedule.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};

@@ -1,4 +1,4 @@
-//! A disk that gives wrong bytes for one read and holds the right ones: nothing may come of it, least of all on disk.
+//! A transient read error must have no lasting effect, least of all on disk.
 
 use std::slice::from_ref;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

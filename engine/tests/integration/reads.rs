@@ -1,4 +1,4 @@
-//! Reads while others write, and who may drive a group.
+//! Reads that run concurrently with writes, and claims on groups.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

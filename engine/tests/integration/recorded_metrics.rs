@@ -1,4 +1,4 @@
-//! What the engine tells the `metrics` facade on this thread.
+//! The metrics that the engine reports to the `metrics` facade on the calling thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,4 +1,4 @@
-//! A store that replaces a lost one: what its groups refuse, and what ends that.
+//! Replacement stores: what a recovering group rejects, and how it rejoins.
 
 use seawall::vfs::mem::MemVfs;
 use seawall::{

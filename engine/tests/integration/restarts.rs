@@ -1,4 +1,4 @@
-//! Restarts on a full disk, none of which eats the reserve, and opens that the disk fails.
+//! Restarts on a full disk, which must not use up the reserve, and I/O errors during an open.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! What backups and restores cost with many groups, what a restore makes of a corrupt backup, and where it may write.
+//! The cost of backups and restores with many groups, restores of corrupt backups, and valid target directories.
 
 use std::fs;
 use std::io::{Read, Write};

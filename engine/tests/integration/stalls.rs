@@ -1,4 +1,4 @@
-//! A disk whose sync does not return: whoever asked for durability waits, and nobody else does.
+//! A hung fsync blocks only the callers that wait for durability.
 
 use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What is submitted and not durable: refused batches, compactions, shared frames, what may wait and who is told.
+//! Writes that are submitted but not durable yet: rejected batches, compactions, shared frames, deferral and callbacks.
 
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Transfers of snapshots: bad input, bounds, threads, and where chunks end. Crashes are in the checker's row "transfer".
+//! Snapshot transfer: bad input, limits, threads and chunk boundaries. The checker's row "transfer" covers crashes.
 
 use std::io::{Read, Write};
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! A thread that panics in the middle of a write or a sync: the handle is poisoned, everybody is answered, and
-//! nobody hangs or panics for it.
+//! A panic during a write or an fsync poisons the handle and wakes every waiter. No other thread hangs or panics.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};

@@ -1,5 +1,5 @@
-//! The file-system seam's contract, on the real file system and on the simulated disk, and what
-//! only the simulated disk does: recordings, faults, durable state, capacity, copies.
+//! The `Vfs` contract on the real and the simulated file system, and the simulator's own features: recordings, faults,
+//! durable state, capacity and copies.
 
 mod random;
 

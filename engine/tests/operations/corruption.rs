@@ -1,4 +1,4 @@
-//! Any read records the corruption that it finds, and whatever corruption has switched off comes back when it is gone.
+//! Every read records the corruption that it finds, and whatever was blocked resumes once the corruption is gone.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicUsize, Ordering};

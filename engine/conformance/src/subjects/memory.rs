@@ -1,6 +1,4 @@
-//! A store in memory: what it acknowledges is gone with the process.
-//!
-//! I am what the kit must find guilty: openraft's own suite passes over me.
+//! An in-memory store that loses everything in a crash. It passes openraft's suite, and the kit must catch it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,7 +7,7 @@ use crate::cases::Subject;
 use crate::place::Place;
 use crate::store::{Done, Ends, Entry, Id, Store, Vote};
 
-/// Opens an empty one each time.
+/// Opens an empty store each time.
 pub struct Memory;
 
 #[derive(Default)]

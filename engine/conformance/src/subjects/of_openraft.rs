@@ -1,7 +1,6 @@
-//! Seawall through its adapters for openraft, on the simulated disk or in a directory.
+//! Seawall through its openraft adapters, on the simulated disk or in a directory.
 //!
-//! I own the way from the cases' trait to openraft's. The callback of 0.9 cannot be made outside of openraft:
-//! an append waits there for its answer.
+//! openraft 0.9's callback cannot be constructed outside of openraft, so appends through that adapter block until durable.
 
 use std::io;
 use std::time::Duration;
@@ -28,12 +27,12 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 mod stable {
     openraft_0_9::declare_raft_types!(
-        /// Texts as commands.
+        /// Strings as commands.
         pub(crate) Types: D = String, R = (), SnapshotData = std::io::Cursor<Vec<u8>>
     );
 }
 
-/// A store of seawall's, which lives on any file system of its kind.
+/// A seawall store that can be opened on any [`Vfs`].
 pub(super) trait OnVfs: Sync {
     /// Opens the store there; makes it if there is none.
     fn open_in<V: Vfs>(&self, vfs: V) -> io::Result<Box<dyn Store>>;

@@ -1,8 +1,7 @@
-//! Seawall through its adapter for raft-rs, on the simulated disk or in a directory.
+//! Seawall through its raft-rs adapter, on the simulated disk or in a directory.
 //!
-//! I own the way from the cases' trait to the adapter. A log of raft-rs begins at 1 with the first
-//! configuration, so the cases' index 0 is 2 there. raft-rs truncates by appending; here the record alone is
-//! written.
+//! A raft-rs log starts with the initial configuration at index 1, so the cases' index 0 maps to 2. raft-rs truncates only
+//! by appending, so a bare truncation is written directly to the engine.
 #![expect(
     clippy::field_reassign_with_default,
     reason = "the codecs generate different structs, which are made alike only this way"

@@ -1,6 +1,4 @@
-//! A store on raft-log, used as its documentation teaches: every call is followed by a flush.
-//!
-//! I own the mapping of types. It works on a real directory only.
+//! A store on raft-log, in a real directory only. As its documentation recommends, every call is followed by a flush.
 
 use std::io;
 use std::sync::Arc;
@@ -62,7 +60,7 @@ struct Wrapped {
 impl Wrapped {
     fn flush(&mut self) -> io::Result<()> {
         let (sender, receiver) = std::sync::mpsc::channel();
-        // Nobody listens any more if the flush was refused.
+        // The receiver is gone if the flush was rejected.
         self.log.flush(Flushed(Box::new(move |result| drop(sender.send(result)))))?;
         receiver.recv().map_err(io::Error::other)?
     }
@@ -89,7 +87,7 @@ impl Store for Wrapped {
     }
 
     fn truncate(&mut self, from: u64) -> io::Result<()> {
-        // To openraft a truncation beyond the end is none; to raft-log it is an index that is not found.
+        // openraft treats a truncation past the end as a no-op, but raft-log returns an error.
         let (_, last) = self.ends()?;
         if last.is_none_or(|last| last.index < from) {
             return Ok(());

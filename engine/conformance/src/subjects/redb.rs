@@ -1,9 +1,8 @@
-//! A store on redb, written as its documentation teaches: a table of entries, a table of the rest, a write
-//! transaction for each call, committed with the default durability.
+//! A store on redb: a table of entries, a table of metadata, and one write transaction per call with the default
+//! durability.
 //!
-//! I own the schema and, for the simulated disk, a backend that hands redb's calls on. The backend's file is
-//! made and its name synced before redb sees it. With `syncs` off the backend does nothing when asked to
-//! sync: a store that acknowledges from the cache.
+//! On the simulated disk, a custom backend forwards redb's I/O. Its file is created, and the directory synced, before redb
+//! sees it. With `syncs` off, the backend skips fsync, so the store acknowledges from the page cache.
 
 use std::fmt;
 use std::io;
@@ -23,7 +22,7 @@ const FILE: &str = "store.redb";
 
 /// A redb store on the simulated disk or in a directory.
 pub struct Redb {
-    /// Whether a sync is one, on the simulated disk.
+    /// Whether fsync has any effect on the simulated disk.
     pub syncs: bool,
 }
 

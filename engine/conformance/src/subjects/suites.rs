@@ -1,7 +1,6 @@
-//! openraft's suites over seawall on a real disk, with a state machine that keeps its snapshots in the store.
+//! Runs openraft's suites on seawall on a real disk, with the state machines of seawall-openraft's examples.
 //!
-//! I own how the store is made and closed. The state machines are those of seawall-openraft's examples. The
-//! suites are large generic code: they are compiled here once, for the command and for every test.
+//! The suites are large generic code, so they are instantiated once here for the command and all tests.
 
 // By symbolic links, of which a published package has copies.
 #[expect(clippy::duplicate_mod, reason = "what they share has the types of either line of openraft")]
@@ -37,7 +36,7 @@ pub fn ten(restarts: Restarts) -> Tally {
     suite_0_10::run(Ten, restarts)
 }
 
-/// The store in a directory, which was closed cleanly whenever it was open.
+/// Opens the store in a directory, expecting that it was closed cleanly.
 fn open_clean(dir: &Path) -> io::Result<Node> {
     let (node, report) = open_node(OsVfs::at(dir))?;
     assert!(report.clean && !report.is_alarm(), "{report}");

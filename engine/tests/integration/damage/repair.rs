@@ -1,4 +1,4 @@
-//! What a repair goes by, and what it leaves alone.
+//! What a repair verifies, and what it leaves unchanged.
 
 use super::*;
 

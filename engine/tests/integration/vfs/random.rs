@@ -1,5 +1,5 @@
-//! Random calls: the simulated disk beside the real one, and its durable state beside one that is
-//! worked out from the recording alone. A failure names its seed.
+//! Random calls that compare the simulated disk with the real one, and its durable state with one derived from the
+//! recording. A failure prints its seed.
 
 use seawall::vfs::mem::{Image, Ino, MemVfs, Op, PAGE, Trace};
 use seawall::vfs::os::OsVfs;
