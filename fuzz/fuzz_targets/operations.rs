@@ -1,4 +1,4 @@
-//! Any list of operations: the store does what the model in memory does, over unclean reopens too.
+//! Fuzzes sequences of operations and unclean restarts, comparing the store with an in-memory model.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {

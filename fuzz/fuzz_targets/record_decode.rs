@@ -1,4 +1,4 @@
-//! Any bytes as a frame: decoding ends, without a panic and with bounded memory.
+//! Fuzzes the frame decoder, which must terminate without a panic and with bounded memory.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {

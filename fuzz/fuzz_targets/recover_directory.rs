@@ -1,9 +1,9 @@
-//! Any files as a store: an open ends, without a panic and with bounded memory.
+//! Fuzzes recovery of a whole store, which must terminate without a panic and with bounded memory.
 #![no_main]
 
 use libfuzzer_sys::{fuzz_mutator, fuzzer_mutate};
 
-// Three of four changes are made to pass the checksums; one of four is a forgery besides.
+// Three mutations in four get valid checksums, and one of those three also gets a forged field.
 fuzz_mutator!(|data: &mut [u8], size: usize, max_size: usize, seed: u32| {
     let size = fuzzer_mutate(data, size, max_size);
     if seed % 4 == 1 {

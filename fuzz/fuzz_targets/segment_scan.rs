@@ -1,9 +1,9 @@
-//! Any bytes as a segment file: the scan ends, without a panic and with bounded memory.
+//! Fuzzes the segment scan, which must terminate without a panic and with bounded memory.
 #![no_main]
 
 use libfuzzer_sys::{fuzz_mutator, fuzzer_mutate};
 
-// Three of four changes are made to pass the checksums.
+// Three mutations in four get valid checksums.
 fuzz_mutator!(|data: &mut [u8], size: usize, max_size: usize, seed: u32| {
     let size = fuzzer_mutate(data, size, max_size);
     if !seed.is_multiple_of(4) {

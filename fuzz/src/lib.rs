@@ -1,8 +1,4 @@
-//! What the fuzz targets share: a directory as one input, the meaning of an operation's bytes, and mutations
-//! that get past checksums.
-//!
-//! I own the two encodings of fuzz inputs and what keeps them worth reading. I judge operations by a model in memory,
-//! and decoders only by whether they end.
+//! Code shared by the fuzz targets: input encodings for directories and operations, and checksum-aware mutators.
 
 pub mod mutate;
 pub mod operations;
@@ -11,10 +7,10 @@ pub mod pack;
 use std::path::Path;
 use std::{fs, io};
 
-/// The files below a directory, each by its path from there.
+/// Reads the files under a directory recursively, with their relative paths.
 ///
 /// # Errors
-/// Of reading them.
+/// If a directory or file cannot be read.
 pub fn files(dir: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut entries: Vec<_> = fs::read_dir(dir)?.collect::<Result<_, _>>()?;
     entries.sort_by_key(fs::DirEntry::path);

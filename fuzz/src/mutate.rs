@@ -1,9 +1,7 @@
-//! Mutations that keep an input worth reading: after libFuzzer's own change, places, chains and checksums
-//! are made to agree with whatever the bytes then say.
+//! Custom mutators, which recompute locations, hash chains and checksums after libFuzzer has changed an input.
 //!
-//! I own what is stamped where, and forgeries: numbers at the ends of what they may be, and records that no
-//! writer puts after one another. Lengths of files never change. Without this nearly every input ends at its first
-//! checksum. What the checksums cover is known to the format (see mend).
+//! Without them, nearly every input would be rejected at its first checksum. They also forge boundary values and record
+//! sequences that no writer produces. File lengths never change.
 
 use std::ops::Range;
 
@@ -25,7 +23,7 @@ const SCANNED: SegmentId = SegmentId(1);
 const UNIT: u32 = 512;
 const SIZE: u64 = 16 << 10;
 
-/// A segment of the store that `segment_scan` looks at.
+/// Makes the bytes a valid segment of the store that `segment_scan` expects.
 pub fn scanned(bytes: &mut [u8]) {
     if bytes.len() < segment::HeaderBytes::LEN {
         return;
@@ -37,7 +35,7 @@ pub fn scanned(bytes: &mut [u8]) {
         halvings: 0,
     };
     let header = segment::Header::first(&shape).encode();
-    // What the segment says of its epoch, its predecessor and its cut may be anything.
+    // Leave the epoch, predecessor and recovery positions to the fuzzer.
     let free = segment::HeaderBytes::at("epoch").start..segment::HeaderBytes::at("recovered_to").end;
     bytes[..free.start].copy_from_slice(&header[..free.start]);
     put::<segment::HeaderBytes>(bytes, "unit", &UNIT);
@@ -45,7 +43,7 @@ pub fn scanned(bytes: &mut [u8]) {
     mend::whole(bytes, &Place { store: STORE, segment: SCANNED, epoch, unit: UNIT });
 }
 
-/// The files of a directory, each as what its name says.
+/// Recomputes the checksums of each file in a packed directory, according to its name.
 pub fn directory(bytes: &mut [u8]) {
     for (name, range) in pack::places(bytes) {
         let content = &mut bytes[range];
@@ -65,8 +63,8 @@ pub fn directory(bytes: &mut [u8]) {
     }
 }
 
-/// Changes one number of one file of a directory, or the name of a record; [`directory`] makes it pass. Which one
-/// it is follows from `draw`.
+/// Changes one numeric field or record header in a packed directory, chosen by `draw`. Call [`directory`] afterwards to
+/// recompute the checksums.
 pub fn forge(bytes: &mut [u8], draw: u64) {
     let places = pack::places(bytes);
     if places.is_empty() {
@@ -122,7 +120,7 @@ fn shifted(fields: &[Range<usize>], by: usize) -> impl Iterator<Item = Range<usi
     fields.iter().map(move |field| field.start + by..field.end + by)
 }
 
-/// Numbers that follow from a first one.
+/// A deterministic random number generator.
 struct Draw(u64);
 
 impl Draw {
@@ -135,7 +133,7 @@ impl Draw {
         &all[self.below(all.len())]
     }
 
-    /// A number of so many bits, next to what was there or to an end.
+    /// Returns a value for a field of this width, close to the old value or to a boundary.
     fn number(&mut self, old: u64, bits: u32) -> u64 {
         let near = self.below(4) as u64;
         let whole = [0, u64::MAX, 1 << 63, 1 << 62, 1 << 32, 1 << 31, old];
@@ -187,7 +185,7 @@ fn number(bytes: &[u8], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    /// What stamps a segment makes of a golden one: a walk that takes all of its frames.
+    /// After its checksums are recomputed, every frame of a golden segment must decode.
     #[test]
     fn a_stamped_segment_is_walked_to_its_end() {
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../engine/tests/golden/0000000000000003.seg");

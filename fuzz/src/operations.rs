@@ -1,8 +1,7 @@
-//! Operations from bytes, done by the engine on a simulated disk and by a model in memory.
+//! Decodes bytes into operations, and runs them on the engine and on an in-memory model.
 //!
-//! I own the model: what a group of entries, a vote and a commit index must look like after each
-//! call. Two bytes are one operation, so that every input means something. I do not crash the disk;
-//! the checker does.
+//! Every two bytes are one operation, so every input is valid. The simulated disk never crashes: `seawall-check` covers
+//! that.
 
 use std::sync::Arc;
 
@@ -32,7 +31,7 @@ impl Model {
     }
 }
 
-/// Does the operations, and panics where the engine and the model differ.
+/// Runs the operations, and panics if the engine and the model disagree.
 pub fn run(bytes: &[u8]) {
     let disk = MemVfs::new();
     let create =

@@ -21,21 +21,21 @@ pub fn pack(files: &[(String, Vec<u8>)]) -> Vec<u8> {
     bytes
 }
 
-/// The files that a byte string describes. Names that are not UTF-8 are left out.
+/// Decodes the packed files, skipping those whose names are not UTF-8.
 #[must_use]
 pub fn unpack(bytes: &[u8]) -> Vec<(&str, &[u8])> {
     let text = |name: Range<usize>| std::str::from_utf8(&bytes[name]).ok();
     ranges(bytes).into_iter().filter_map(|(name, content)| Some((text(name)?, &bytes[content]))).collect()
 }
 
-/// The names of the files that a byte string describes, and where their contents are in it.
+/// Returns the name of each packed file and the range of its contents.
 #[must_use]
 pub fn places(bytes: &[u8]) -> Vec<(String, Range<usize>)> {
     let text = |name: Range<usize>| std::str::from_utf8(&bytes[name]).map(str::to_owned).ok();
     ranges(bytes).into_iter().filter_map(|(name, content)| Some((text(name)?, content))).collect()
 }
 
-/// Where each name and each content is.
+/// Returns the ranges of each file's name and contents.
 fn ranges(bytes: &[u8]) -> Vec<(Range<usize>, Range<usize>)> {
     let mut files = Vec::new();
     let mut at = 0;

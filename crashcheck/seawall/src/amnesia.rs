@@ -1,8 +1,8 @@
-//! Raft on real stores, of which some are lost and come back as replacements.
+//! Tests node replacement with a small Raft cluster on real stores, some of which lose their disks.
 //!
-//! I own a small Raft, its network and its judge (P31): no term is won twice, and whoever wins a later term holds what
-//! was committed. Any message may come late, twice or never, those of a lost store too. The nodes take no care of their
-//! own: each votes and acknowledges whenever its store lets it. I know the engine's interface, not the format.
+//! It checks P31: no term has two leaders, and every later leader has all committed entries. Messages may be delayed,
+//! duplicated or dropped, including those from a lost store. Nodes vote and acknowledge whenever their store allows it,
+//! so safety depends on the engine alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::planted::PlantedVfs;
 use crate::quiet_result;
 
 const GROUP: GroupId = GroupId(7);
-/// Steps of one cluster, before the network heals.
+/// The number of random steps before the network becomes reliable.
 const STEPS: u64 = 300;
 
-/// What is wrong with the cluster of this seed, if anything is. It has 3 nodes if the seed is even, and else 5.
+/// Runs one cluster and returns its first violation. It has 3 nodes for an even seed and 5 for an odd one.
 #[must_use]
 pub fn finding(seed: u64) -> Option<Finding> {
     let ran = quiet_result(|| Cluster::new(seed)?.run()).unwrap_or_else(|panic| Err(("panics", panic)));
@@ -53,15 +53,15 @@ enum Body {
     Grant,
     /// The leader's whole log.
     Append(Vec<Entry>),
-    /// So many entries of the leader are durable.
+    /// The follower has this many of the leader's entries on disk.
     Ack(usize),
 }
 
 enum Role {
     Follower,
-    /// With its voters.
+    /// Holds the nodes that voted for it.
     Candidate(BTreeSet<usize>),
-    /// With how many entries each node has acknowledged.
+    /// Holds the number of entries that each node has acknowledged.
     Leader(Vec<usize>),
 }
 
@@ -91,7 +91,7 @@ impl Node {
         Ok(Self { disk, engine, role: Role::Follower, backup: image })
     }
 
-    /// The node after a restart that finds this disk. The host remembers the last epoch.
+    /// Restarts the node on this disk image, with its last epoch as the rollback guard.
     fn restarted(&self, id: usize, image: Image) -> seawall::Result<Self> {
         Self::open(id, image, Some(Witness { epoch: self.engine.epoch(), ..Witness::default() }))
     }
@@ -112,7 +112,7 @@ impl Node {
         self.engine.read_present(GROUP, Index(1)..Index::LAST, u64::MAX).map_err(alarm)
     }
 
-    /// Whether the store takes it.
+    /// Writes a batch and returns whether it became durable.
     fn stores(&self, fill: impl FnOnce(&mut WriteBatch) -> &mut WriteBatch) -> Judged<bool> {
         let mut batch = WriteBatch::new();
         fill(&mut batch);
@@ -164,10 +164,10 @@ impl Cluster {
         self.heal()
     }
 
-    /// Once all messages arrive, every replacement takes part again.
+    /// Checks that every replacement rejoins once the network is reliable.
     fn heal(&mut self) -> Judged {
         self.network.clear();
-        // In the first round all come to one term; in each of the others some node wins and commits a token.
+        // The first round brings all nodes to one term. In each later round a leader commits a rejoin token.
         for id in (0..self.nodes.len()).cycle().take(3 * self.nodes.len()) {
             for step in [Self::stand, Self::propose] {
                 step(self, id)?;
@@ -202,7 +202,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A leader proposes a command, with the tokens of those that are recovering.
+    /// A leader proposes a command that includes the rejoin tokens of all recovering nodes.
     fn propose(&mut self, id: usize) -> Judged {
         let node = &self.nodes[id];
         if !matches!(node.role, Role::Leader(_)) {
@@ -218,7 +218,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Mostly one of the newest messages, so that older ones come very late.
+    /// Delivers a random message, usually a recent one, so that old messages arrive very late.
     fn deliver_any(&mut self) -> Judged {
         let Some(newest) = self.network.len().checked_sub(1) else { return Ok(()) };
         let reach = if self.random.below(4) == 0 { newest } else { newest.min(3) };
@@ -287,7 +287,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The power goes, or the process.
+    /// Simulates a power loss or a process crash.
     fn crash(&mut self, id: usize) -> Judged {
         let node = &self.nodes[id];
         let left = if self.random.below(2) == 0 { node.disk.durable_image() } else { node.disk.image() };
@@ -295,8 +295,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A node finds another disk than it left, if a quorum is there without it. The open must refuse; the operator then
-    /// makes a replacement.
+    /// Gives a node the wrong disk, provided that the others form a quorum. Opening it must fail, and the node is then
+    /// recreated as a replacement.
     fn lose(&mut self, id: usize) -> Judged {
         let is_sound = |other: &usize| *other != id && !self.nodes[*other].status().recovering;
         if !self.is_quorum((0..self.nodes.len()).filter(is_sound).count()) {
@@ -320,7 +320,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A recovering node fetches what is committed. In `trouble` it may hear of a part alone, and crash at any call.
+    /// A recovering node fetches committed entries. With `trouble`, it may get only some, or crash at any call.
     fn catch_up(&mut self, id: usize, trouble: bool) -> Judged {
         let (node, status) = (&self.nodes[id], self.nodes[id].status());
         let Some(log) = self.committed.values().next_back().filter(|_| status.recovering) else {
@@ -357,7 +357,7 @@ impl Cluster {
     }
 }
 
-/// Whether a node stores something new of a leader's log.
+/// Applies a leader's log to a follower, and returns whether it stored anything new.
 fn accepts(node: &Node, log: &[Entry]) -> Judged<bool> {
     let same = node.log()?.iter().zip(log).take_while(|(own, theirs)| own == theirs).count();
     let Some(first) = log.get(same).map(|entry| entry.id.index) else { return Ok(false) };

@@ -1,7 +1,7 @@
-//! Checkpoints, pins and restores (P41, P42).
+//! Test cases for checkpoints, segment pins and restores (P41, P42).
 //!
-//! I own the list of cases. What a backup must hold is what the store itself showed at that position, which the other rows
-//! judge. Copies that others make are in [`live`].
+//! A backup must hold the state that the store had at the backup's position. [`live`] covers copies made by other
+//! tools.
 
 use crashcheck_core::subject::Violation;
 use seawall::backup::Purpose;
@@ -19,37 +19,37 @@ use life::{Judged, OPERATIONS};
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
 
-/// Of the cases that come in long series the gate tries one in so many.
+/// The `gate` size runs one case in this many from each long series.
 pub const STRIDE: usize = 7;
 
-/// One thing that is tried.
+/// One test case.
 #[derive(Clone, Copy, Debug)]
 pub enum Case {
-    /// A backup is taken after so many operations and written when the store has gone on. The power goes at every step.
+    /// Takes a backup after this many operations and writes it later, with a power loss at every step.
     Written(Purpose, usize),
-    /// Each call of the directory that is written fails in turn.
+    /// Fails each call on the destination in turn.
     Failing(Purpose),
-    /// A writer does so many operations, before each call in turn of a backup that pins nothing.
+    /// Runs this many operations before each call in turn of a backup that pins no segments.
     Beside(usize),
-    /// One sector after the other of the store rots under a backup.
+    /// Corrupts each sector of the source in turn while a backup is held.
     Rotting(Purpose),
-    /// A backup is archived every so many operations, and each position restored.
+    /// Archives a backup at this interval of operations, and restores every position.
     Rewound(usize),
-    /// The store loses power at every step of an operation, while an archive waits.
+    /// Crashes the store at every step of this operation while segments await archiving.
     Crashed(usize),
-    /// After each operation, a copy lacks one segment after the other.
+    /// Omits each segment in turn from a copy, after each operation.
     Lacking,
-    /// Somebody copies all files at once, before each call.
+    /// Copies all files atomically before each call.
     AtOnce,
-    /// Somebody copies a file while so many operations change it.
+    /// Copies a file while this many operations modify it.
     Spliced(usize),
-    /// The archive never comes.
+    /// Never archives, and checks that the pinned segments stay within their limit.
     Bounded,
-    /// Nor does it on a full disk.
+    /// Never archives, on a full disk.
     Full,
 }
 
-/// The cases that come by each call which changes a directory, and in which it fails.
+/// Returns the cases that reach every call that modifies the destination, both succeeding and failing.
 #[must_use]
 pub fn of_calls() -> Vec<Case> {
     vec![
@@ -76,7 +76,7 @@ pub fn cases(stride: usize) -> Vec<Case> {
 }
 
 impl Case {
-    /// How many states were judged, or what was wrong with the first.
+    /// Returns the number of states checked, or the first violation.
     pub fn run(self) -> Result<u64, Violation> {
         let run = || -> Judged<u64> {
             match self {

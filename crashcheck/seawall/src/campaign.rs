@@ -1,9 +1,8 @@
-//! A campaign: sequences by number, each run and explored, within a budget.
+//! The main exploration loop: runs numbered sequences and checks their crash states until the budget is spent.
 //!
-//! I own the loop, the controls before it and what is made of a finding. (M1) What comes out depends on
-//! the seed, the bounds and how far the budget reached, not on the number of threads. (M2) Before
-//! anything is claimed, the complete state of the empty sequence must pass, and a planted bug must be
-//! found: otherwise the harness is broken. I do not print (see certificate).
+//! The result depends on the seed, the bounds and the number of sequences reached, but not on the number of threads.
+//! Two control runs come first: an empty sequence must pass, and an injected bug must be caught. If either fails, the
+//! campaign reports a broken harness and no verdict.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -27,35 +26,35 @@ use crashcheck_core::pool::pool;
 use crashcheck_core::replay::replay;
 use crashcheck_core::subject::{Subject, Violation};
 
-/// The most states that are told apart across runs.
+/// The capacity of the set that counts distinct states across runs.
 const MOST_SEEN: usize = 40_000_000;
-/// After so many runs with findings there is no point in going on.
+/// A campaign stops once it has this many findings.
 const ENOUGH_FINDINGS: usize = 12;
-/// One run in so many is run twice (P26).
+/// One run in this many is repeated to check determinism (P26).
 const TWICE: u64 = 8;
 
-/// What to do, and for how long.
+/// The scope and budget of a campaign.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Names the order of the enumerated sequences, and the sampled ones.
+    /// Determines the order of the enumerated sequences and the contents of the sampled ones.
     pub seed: u64,
     /// Each sequence up to this length is enumerated.
     pub length: u32,
     /// How many groups share the store, 2 to 4.
     pub groups: usize,
-    /// How each run is explored.
+    /// Bounds on the crash states of each run.
     pub bounds: Bounds,
-    /// One run in so many has its recoveries cut too.
+    /// One run in this many is also crashed during recovery.
     pub nested_every: u64,
-    /// When to stop.
+    /// The time limit.
     pub seconds: Option<u64>,
-    /// After so many states.
+    /// The limit on checked crash states.
     pub states: Option<u64>,
-    /// Whether to end with the enumerated sequences.
+    /// Whether to stop after the enumerated sequences instead of continuing with random ones.
     pub complete: bool,
-    /// Threads.
+    /// The number of threads.
     pub jobs: usize,
-    /// The first sequence.
+    /// The number of the first sequence.
     pub first: u64,
 }
 
@@ -76,55 +75,55 @@ impl Default for Options {
     }
 }
 
-/// Something wrong, and where.
+/// A violation and how to reproduce it.
 #[derive(Clone, Debug)]
 pub struct Found {
     /// The sequence.
     pub sequence: Sequence,
-    /// The state; `None` if the living handle did it.
+    /// The crash state, or `None` if the violation occurred without a crash.
     pub id: Option<Id>,
-    /// The property, and what was expected and what came; of a state made small also what was kept and what lost.
+    /// The violated property. After minimisation, its text also lists the writes that were kept and lost.
     pub violation: Violation,
 }
 
-/// What a campaign did.
+/// The results of a campaign.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
     /// The explorations' counters.
     pub counters: Counters,
-    /// Findings of living handles, by property.
+    /// Violations that occurred without a crash, by property.
     pub live: BTreeMap<&'static str, u64>,
     /// Sequences run.
     pub sequences: u64,
-    /// Runs whose recoveries were cut too.
+    /// Runs that were also crashed during recovery.
     pub nested_runs: u64,
     /// Steps by kind.
     pub kinds: BTreeMap<&'static str, u64>,
-    /// Different states over all runs, and whether they were all told apart.
+    /// The number of distinct states across all runs, and whether that number is exact.
     pub seen: (usize, bool),
-    /// The number to go on with.
+    /// The sequence number at which to resume.
     pub resume: u64,
-    /// Each sequence of at most so many steps was run.
+    /// Every sequence up to this length was run.
     pub complete_length: u32,
     /// Enumerated sequences.
     pub enumerated: u64,
     /// Seconds taken.
     pub seconds: f64,
-    /// The findings; at the end one of each property, as small as it could be made.
+    /// The findings. When the campaign ends, one minimised finding remains for each property.
     pub found: Vec<Found>,
-    /// What is broken about the harness.
+    /// Why a control run failed, if one did.
     pub broken: Option<String>,
 }
 
 impl Summary {
-    /// Whether nothing was wrong.
+    /// Returns whether no property was violated.
     #[must_use]
     pub fn is_pass(&self) -> bool {
         self.found.is_empty() && self.counters.violations.is_empty() && self.live.is_empty()
     }
 }
 
-/// Runs a campaign; `progress` hears of each run.
+/// Runs a campaign, calling `progress` after each run.
 pub fn campaign(options: &Options, mut progress: impl FnMut(&Summary) + Send) -> Summary {
     let begun = Instant::now();
     let plan = Plan::new(options.seed, options.length, options.groups);
@@ -186,8 +185,8 @@ fn one(options: &Options, plan: &Plan, number: u64, stop: &AtomicBool, seen: &Se
     Some(one)
 }
 
-/// What is wrong with the living handle of a run, and the first of each property that is wrong with its crash states;
-/// `None` if the exploration was stopped.
+/// Returns the violations of the run itself, and the first crash state that violates each property. Returns `None` if
+/// the exploration was stopped.
 pub fn all_failures(run: &Run, bounds: &Bounds, sink: Sink<'_>) -> Option<(Counters, Vec<Found>)> {
     let mut sink = Sink { max_findings: 1, ..sink };
     if !explore(&EngineSubject::default(), run, bounds, &mut sink) {
@@ -199,7 +198,7 @@ pub fn all_failures(run: &Run, bounds: &Bounds, sink: Sink<'_>) -> Option<(Count
     Some((sink.counters, found.collect()))
 }
 
-/// What is wrong with the harness itself, if something is.
+/// Performs the control runs and describes the first that fails.
 fn controls() -> Option<String> {
     let run = execute(&Sequence::of(Vec::new()));
     if let Some(wrong) = run.wrong.first() {
@@ -220,8 +219,7 @@ fn controls() -> Option<String> {
     (!found).then(|| "an engine that never syncs passes: the checker is blind".into())
 }
 
-/// The first thing that is wrong with a run, if something is: with the living handle, or with a crash state. And how many
-/// states that took.
+/// Returns the first violation, in the run itself or in a crash state, and the number of states checked.
 pub fn first_failure(run: &Run, bounds: &Bounds) -> Option<(Found, u64)> {
     let found = |id, violation| Found { sequence: run.sequence.clone(), id, violation };
     match run.wrong.first() {
@@ -233,7 +231,7 @@ pub fn first_failure(run: &Run, bounds: &Bounds) -> Option<(Found, u64)> {
     }
 }
 
-/// The first crash state of a run that violates a property, or one given property, and how many states that took.
+/// Returns the first crash state that violates `property` (or any, if `None`), and the number of states checked.
 pub fn crash_failure(run: &Run, bounds: &Bounds, property: Option<&str>) -> Option<(Id, Violation, u64)> {
     let found = AtomicBool::new(false);
     let subject = EngineSubject { until: Some((&found, property)), records_all: false };
@@ -244,7 +242,7 @@ pub fn crash_failure(run: &Run, bounds: &Bounds, property: Option<&str>) -> Opti
     Some((id, violation, sink.counters.distinct))
 }
 
-/// Makes a finding small: the steps, then the state.
+/// Minimises a finding: first its steps, then its crash state.
 pub fn minimise(found: Found, bounds: &Bounds) -> Found {
     let Found { sequence, id, violation } = &found;
     let property = violation.property;
@@ -265,7 +263,7 @@ pub fn minimise(found: Found, bounds: &Bounds) -> Found {
         let violation = lived(&run).unwrap_or_else(|| violation.clone());
         return Found { sequence: run.sequence, id: None, violation };
     }
-    // If the shorter sequences do not fail, nor this one without its prefix, what was found is kept.
+    // Keep the original finding if it cannot be reproduced.
     let Some((id, ..)) = crashed(&run) else { return found };
     let subject = EngineSubject::REPLAYED;
     let id = minimise_state(&subject, &run, &bounds, &id, property);

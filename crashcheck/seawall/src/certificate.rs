@@ -1,7 +1,6 @@
-//! What a campaign says at its end: for people, and as one line of JSON.
+//! Formats a campaign's results as text and JSON, and parses replay IDs.
 //!
-//! I own the words. A claim is never wider than what was done: each bound that cut something short is
-//! named, with how often it did. I run nothing.
+//! The report claims only what was checked: it lists each bound that limited the search, and how often it did.
 
 use serde_json::{Value, json};
 
@@ -13,8 +12,8 @@ use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::counts::{Counters, CutBounds};
 use crashcheck_core::id::Id;
 
-/// The text of a sequence in a replay id: steps, with `!` before them if it starts from nothing. Before that comes,
-/// each with a `:`, the alignment unit if it is not 512, and the number of groups if they are not two.
+/// Formats a sequence as `[4096:][GROUPS:][!]STEPS`. The prefixes give a non-default alignment unit and group count,
+/// and `!` means that the store's creation is also crashed.
 #[must_use]
 pub fn sequence_text(sequence: &Sequence) -> String {
     let unit = if sequence.unit == 512 { "" } else { "4096:" };
@@ -23,7 +22,7 @@ pub fn sequence_text(sequence: &Sequence) -> String {
     format!("{unit}{groups}{nothing}{}", step::text(&sequence.steps))
 }
 
-/// Reads a replay id: a sequence, and after `@` the state in it.
+/// Parses a replay ID: a sequence, optionally followed by `@` and a crash state.
 pub fn parse_replay(text: &str) -> Result<(Sequence, Option<Id>), String> {
     let (steps, state) = text.split_once('@').map_or((text, None), |(steps, state)| (steps, Some(state)));
     let (unit, steps) = steps.strip_prefix("4096:").map_or((512, steps), |rest| (4096, rest));
@@ -47,13 +46,13 @@ pub fn replay_id(found: &Found) -> String {
     sequence_text(&found.sequence) + &state
 }
 
-/// The command that shows a finding again.
+/// Returns the command that reproduces a finding.
 #[must_use]
 pub fn replay_command(found: &Found, options: &Options) -> String {
     format!("seawall-check replay --profile {} '{}'", options.bounds.profile.name(), replay_id(found))
 }
 
-/// The certificate for people.
+/// Formats the report as text.
 #[must_use]
 pub fn text(summary: &Summary, options: &Options) -> String {
     let findings: String = summary.found.iter().map(|found| finding(found, options)).collect();
@@ -123,7 +122,7 @@ mix                {structural} % of the steps truncate, compact, publish or ins
     )
 }
 
-/// Structural steps among all, in percent.
+/// Returns the percentage of steps that truncate, compact, publish or install.
 fn share(summary: &Summary) -> u64 {
     let all: u64 = summary.kinds.values().sum();
     let kinds = Kind::ALL.iter().filter(|k| k.is_structural());
@@ -147,7 +146,7 @@ fn rate(summary: &Summary) -> f64 {
     if summary.seconds > 0.0 { summary.counters.distinct as f64 / summary.seconds } else { 0.0 }
 }
 
-/// The certificate for machines.
+/// Formats the report as JSON.
 #[must_use]
 pub fn machine(summary: &Summary, options: &Options) -> Value {
     let counters = &summary.counters;

@@ -1,7 +1,6 @@
-//! The `seawall-check` command: one subcommand for each way to look for what is wrong with the engine.
+//! The `seawall-check` command line, with one subcommand for each way of testing the engine.
 //!
-//! I own what a user types. How a command talks and ends is the checker's ([`crashcheck_console`]). I check
-//! nothing myself.
+//! Output conventions and exit codes come from [`crashcheck_console`].
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -29,6 +28,7 @@ mod calls;
 mod killed;
 mod mutants;
 mod scoreboard;
+mod tour;
 
 const EXAMPLES: &str = include_str!("cli/examples.txt");
 
@@ -41,34 +41,37 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Runs sequences of operations on a simulated disk, and tries the crash states of each
+    /// Show in a few seconds how a store is crashed and recovered, and how an injected bug is caught
+    #[command(after_help = EXIT_CODES)]
+    Tour,
+    /// Run sequences of operations on a simulated disk and check recovery from their crash states
     #[command(after_help = EXIT_CODES)]
     Explore(ExploreArgs),
-    /// Shows one finding of `explore` again
+    /// Reproduce a finding of `explore`
     #[command(after_help = EXIT_CODES)]
     Replay(ReplayArgs),
-    /// Tries every kind of fault, and prints a row for each
+    /// Test every kind of fault and print a row of results for each
     #[command(after_help = EXIT_CODES)]
     Scoreboard(scoreboard::ScoreboardArgs),
-    /// Shows that each planted bug is found
+    /// Check that every injected bug is caught
     #[command(after_help = EXIT_CODES)]
     Mutants(HuntArgs),
-    /// Leaves out each sync of the engine, and ignores each error of what changes a disk, one place at a time
+    /// Skip each fsync and ignore each write error in turn, and check that the change is caught
     #[command(after_help = EXIT_CODES)]
     MutateCalls(HuntArgs),
-    /// Flips every bit of a small store, and cuts each of its files everywhere
+    /// Flip every bit of a small store and truncate each of its files at every length
     #[command(after_help = EXIT_CODES)]
     FlipBits(Common),
-    /// Damages the copies of the same entries in several replicas, and lets them heal each other
+    /// Corrupt the same entries on several replicas and check that they repair each other
     #[command(after_help = EXIT_CODES)]
     Replicas(ReplicasArgs),
-    /// Asks a second reader of the format, in Python, about the same bytes
+    /// Compare the engine with an independent Python reader of the on-disk format
     #[command(after_help = EXIT_CODES)]
     SecondReader(ReaderArgs),
-    /// Writes what runs did as traces for the specification
+    /// Write execution traces for validation against the TLA+ specification
     #[command(after_help = EXIT_CODES)]
     SpecTraces(TracesArgs),
-    /// Kills a process that writes to a real directory, again and again
+    /// Repeatedly kill a process that writes to a real directory, and check what it acknowledged
     #[command(after_help = EXIT_CODES)]
     Kill(killed::KillArgs),
     Generate(console::manual::Generate),
@@ -87,16 +90,16 @@ enum Command {
     },
 }
 
-/// What most commands take.
+/// Options that most subcommands share.
 #[derive(Args, Debug)]
 struct Common {
-    /// Names the order of what is tried
+    /// Seed for the choice and order of test cases
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Threads; one for each processor unless given
+    /// Number of threads (default: one for each processor)
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=512))]
     jobs: Option<u16>,
-    /// End with one line of JSON
+    /// Print the result as JSON on the last line
     #[arg(long)]
     json: bool,
 }
@@ -112,13 +115,13 @@ impl Common {
     }
 }
 
-/// Which changes of the engine are hunted.
+/// Options of the mutation-testing subcommands.
 #[derive(Args, Debug)]
 struct HuntArgs {
-    /// Only those whose names hold this
+    /// Test only the mutants whose name contains this text
     #[arg(long, value_name = "NAME", default_value = "")]
     row: String,
-    /// Give up on one after this time; unless given, on a planted bug after 2m, on a call after 20s
+    /// Time limit for each mutant (default: 2m for an injected bug, 20s for a call)
     #[arg(long, value_parser = values::whole_seconds)]
     seconds: Option<u64>,
     #[command(flatten)]
@@ -130,7 +133,7 @@ impl HuntArgs {
         Duration::from_secs(self.seconds.unwrap_or(unless_given))
     }
 
-    /// Ends with one line of JSON, if wanted, and by how many of all were not found.
+    /// Prints the JSON result if requested, and returns the exit code.
     fn end(&self, total: usize, survivors: &[&str], value: &Value) -> anyhow::Result<Exit> {
         print_json(self.common.json, value)?;
         Ok(match total {
@@ -144,31 +147,31 @@ impl HuntArgs {
     }
 }
 
-/// Which crash states there are.
+/// Bounds on the crash states to explore.
 #[derive(Args, Debug)]
 struct States {
-    /// Try every set of up to this many unsynced units at a crash point
+    /// Test every subset of the unsynced sectors and operations at crash points with at most this many
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=16))]
     max_units: u8,
-    /// Above that, omit (and keep) at most this many
+    /// At crash points with more, lose (or keep) at most this many
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=4))]
     omissions: u8,
-    /// Whether units are torn inside
+    /// Whether a sector can be torn
     #[arg(long, value_enum, default_value = "none")]
     tears: TearsArg,
-    /// Crash inside recovery this many times in a row
+    /// Number of consecutive recoveries to interrupt with another crash
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=3))]
     nested: u8,
-    /// What order the file system keeps: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs, btrfs
+    /// File-system ordering model: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs or btrfs
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum TearsArg {
-    /// Each unit of 512 bytes is old or new
+    /// Each 512-byte sector is written atomically
     None,
-    /// One unit of a state may be torn at any byte
+    /// One sector in each state may be torn at any byte
     One,
 }
 
@@ -197,46 +200,46 @@ struct ExploreArgs {
     /// Enumerate every sequence of up to this many operations
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=6))]
     length: u32,
-    /// How many groups share the store
+    /// Number of Raft groups in the store
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=4))]
     groups: u8,
-    /// Crash inside the recoveries of one run in so many
+    /// Crash during recovery in one out of this many runs
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
     nested_every: u64,
     /// Stop after this time, such as 90 or 10m (60 seconds unless another limit is given)
     #[arg(long, value_parser = values::whole_seconds)]
     seconds: Option<u64>,
-    /// Stop after this many states
+    /// Stop after this many crash states
     #[arg(long = "states", value_name = "N")]
     most_states: Option<u64>,
-    /// Stop when every enumerated sequence is done
+    /// Stop when all enumerated sequences have been checked
     #[arg(long)]
     complete: bool,
-    /// Go on with this sequence, as an earlier certificate says
+    /// Start at this sequence number, which an earlier run printed as "next"
     #[arg(long, default_value_t = 0)]
     resume: u64,
 }
 
 #[derive(Args, Debug)]
 struct ReplayArgs {
-    /// OPERATIONS, for their crash states up to the first that is wrong, or OPERATIONS@STATE as a finding prints it
+    /// OPERATIONS@STATE as a finding prints it, or OPERATIONS alone to search for the first failing crash state
     id: String,
     #[command(flatten)]
     states: States,
-    /// End with one line of JSON
+    /// Print the result as JSON on the last line
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Args, Debug)]
 struct ReplicasArgs {
-    /// How many there are
+    /// Number of replicas
     #[arg(value_parser = clap::value_parser!(u32).range(2..=6))]
     replicas: u32,
-    /// Of all combinations of damage, how many
+    /// Maximum number of corruption patterns to test
     #[arg(long, default_value_t = 50_000)]
     cases: u64,
-    /// Go on with this case
+    /// Start at this case number
     #[arg(long, default_value_t = 0)]
     resume: u64,
     /// Stop after this time, such as 90 or 10m
@@ -248,10 +251,10 @@ struct ReplicasArgs {
 
 #[derive(Args, Debug)]
 struct ReaderArgs {
-    /// How many inputs
+    /// Number of inputs to compare
     #[arg(long, default_value_t = 20_000)]
     cases: u64,
-    /// Go on with this input
+    /// Start at this input number
     #[arg(long, default_value_t = 0)]
     resume: u64,
     #[command(flatten)]
@@ -260,10 +263,10 @@ struct ReaderArgs {
 
 #[derive(Args, Debug)]
 struct TracesArgs {
-    /// How many
+    /// Number of traces
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
-    /// Write the modules below this directory
+    /// Directory for the generated TLA+ modules
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     #[command(flatten)]
@@ -278,6 +281,7 @@ pub fn main() -> ExitCode {
         Err(exit) => return exit,
     };
     console::end(match cli.command {
+        Command::Tour => tour::run(),
         Command::Explore(args) => explore(&args),
         Command::Replay(args) => replay_one(&args),
         Command::Scoreboard(args) => scoreboard::run(&args),
@@ -299,7 +303,7 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// A line of text for each finding, the verdict, what was counted, and the counts for `--json`.
+/// Prints the findings, the verdict and the counts, and returns the exit code.
 fn tell(
     passed: bool,
     findings: &[String],

@@ -1,10 +1,8 @@
-//! Runs a sequence of steps on the real engine over a recorded disk.
+//! Runs a sequence of steps on the real engine and records what it does to a simulated disk.
 //!
-//! I own one run: its trace, its history with a mark in the trace for each event, and what the living
-//! handle did that the model does not allow. (X1) A batch is marked as issued before the engine hears
-//! of it, and as acknowledged after the engine said so. (X2) After every step the whole readable state
-//! is compared with the model's. I do not explore crashes (see the core) nor judge what comes back
-//! after one (see judge).
+//! Each event in the history has a marker in the disk trace, which tells the explorer what had been promised at any
+//! crash point. A batch is marked as issued before it is submitted, and as acknowledged only after the engine reports
+//! it durable. After every step, the whole readable state is compared with the model.
 
 mod backup;
 mod faults;
@@ -41,9 +39,9 @@ use snapshots::receive_snapshot;
 pub(crate) use snapshots::write_snapshot;
 pub use stalled::{stall, stalls};
 
-/// The value of every mark: they are counted, not read.
+/// The value of every trace marker. Only their count matters.
 const MARK: u32 = 0;
-/// Bytes in a chunk of a snapshot.
+/// The snapshot chunk size in bytes.
 const CHUNK: usize = 512;
 
 /// One executed sequence.
@@ -51,35 +49,35 @@ const CHUNK: usize = 512;
 pub struct Run {
     /// What was run.
     pub sequence: Sequence,
-    /// What was done to the disk.
+    /// The operations on the disk.
     pub trace: Trace,
-    /// What was called and what came back.
+    /// The calls to the engine and their results.
     pub history: History,
-    /// Events that happened before the recording began.
+    /// The number of events before the recording began.
     pub before: usize,
-    /// A number for each moment of it, equal for equal histories.
+    /// A hash of each moment in the history, used to deduplicate crash states.
     pub keys: Vec<u64>,
-    /// What must be there of earlier damage, from so many events on; empty if there was none.
+    /// The quarantined data and audit events that must survive, from each event count onwards.
     pub kept: Vec<(usize, Arc<Kept>)>,
-    /// The stream position of each batch, where the engine told it.
+    /// The log position of each batch, if the engine returned one.
     pub positions: Vec<Option<Position>>,
-    /// The last event before the last step began.
+    /// The number of events before the last step began.
     pub last_step_at: usize,
-    /// What the living handle did wrong.
+    /// Violations that occurred without a crash.
     pub wrong: Vec<Violation>,
     /// The disk at the end.
     pub image: Image,
 }
 
 impl Run {
-    /// What must be there of earlier damage after so many events; `None` if there was none.
+    /// Returns the records of corruption that must survive after `events` events, if there was any corruption.
     #[must_use]
     pub fn kept_after(&self, events: usize) -> Option<&Arc<Kept>> {
         kept_after(&self.kept, events)
     }
 }
 
-/// The refusal that an error stands for, if it stands for one.
+/// Maps an engine error to the model's corresponding refusal, if there is one.
 #[must_use]
 pub fn refusal(error: &Error) -> Option<Refusal> {
     Some(match error {
@@ -117,38 +115,38 @@ pub fn execute(sequence: &Sequence) -> Run {
     host.finish(sequence, last_step_at)
 }
 
-/// The host of a store: the engine's caller and the model beside it.
+/// The simulated application, which calls the engine and keeps the model in step with it.
 #[derive(Default)]
 pub(super) struct Host {
     pub(super) disk: PlantedVfs,
     segment_bytes: u64,
-    /// How many of the shortest segments the longest is, in a sequence.
+    /// The ratio of the longest segment to the shortest in this sequence.
     stretch: u64,
     unit: u64,
     pub(super) engine: Option<Engine<PlantedVfs>>,
     history: History,
     before: usize,
     kept: Vec<(usize, Arc<Kept>)>,
-    /// Peers have all that is damaged.
+    /// Whether peers can repair all current corruption.
     is_with_peers: bool,
-    /// The cache and the disk before an open that finds damage. After a failed sync they differ, and it may read either.
+    /// The page cache and the disk before recovering a corrupt store. After a failed fsync, recovery may read either.
     before_open: Option<[Image; 2]>,
     recording: bool,
     positions: Vec<Option<Position>>,
     /// Batches whose outcome is not known yet, with their tickets.
     tickets: Vec<(usize, Ticket<PlantedVfs>)>,
-    /// What callbacks said and was not taken notice of, in their order. They have marked the trace.
+    /// Outcomes from callbacks, in order, that are marked in the trace but not yet added to the history.
     called: Arc<Mutex<Vec<(usize, Outcome)>>>,
-    /// How many callbacks are to come.
+    /// The number of outstanding callbacks.
     uncalled: usize,
-    /// The handle said that it is poisoned, or a batch ended Unknown.
+    /// The engine reported that it is poisoned, or a batch's outcome was unknown.
     pub(super) poisoned: bool,
     pub(super) faulty: bool,
     /// The fault that is armed on the disk.
     armed: RefCell<Option<Faults>>,
-    /// Which error the next `fail` gives.
+    /// Selects the error for the next `fail` step.
     pub(super) errno: u8,
-    /// Which error follows that one, and when.
+    /// Selects a second error to follow it, and its delay.
     pub(super) second: Option<u8>,
     serial: u64,
     wrong: Vec<Violation>,
@@ -182,7 +180,7 @@ impl Host {
         host
     }
 
-    /// Begins the recording anew: what is on the disk stays.
+    /// Restarts the recording, treating the current disk contents as durable.
     fn record(&mut self) {
         self.disk.0.record();
         self.recording = true;
@@ -200,7 +198,7 @@ impl Host {
         }
     }
 
-    /// A handle that panicked may hold its locks: it is left where it is, with all that hangs on it.
+    /// Records a panic and leaks the engine and its tickets, because it may still hold its locks.
     fn panicked(&mut self, text: &str) {
         self.wrong.push(p22(text));
         std::mem::forget(self.engine.take());
@@ -229,7 +227,7 @@ impl Host {
         }
     }
 
-    /// Notes what the living handle did wrong.
+    /// Records a violation that occurred without a crash.
     pub(super) fn fault(&mut self, property: &'static str, text: String) {
         self.wrong.push(if property == "P12" { false_alarm(text) } else { silent(property, text) });
     }
@@ -242,7 +240,7 @@ impl Host {
         }
     }
 
-    /// Asks to be called back with a batch's outcome: the mark is then in the trace at the very moment.
+    /// Waits for the last batch by callback, which puts the marker in the trace at the exact moment of acknowledgement.
     fn call_back(&mut self) {
         let (number, ticket) = self.tickets.pop().expect("a batch was taken");
         let (called, mem) = (self.called.clone(), self.disk.0.clone());
@@ -256,7 +254,7 @@ impl Host {
         });
     }
 
-    /// Takes notice of what callbacks said.
+    /// Adds the outcomes that callbacks have reported to the history.
     fn hear(&mut self) {
         let called = std::mem::take(&mut *self.called.lock().expect("no panic under the lock"));
         for (number, outcome) in called {
@@ -267,7 +265,7 @@ impl Host {
         }
     }
 
-    /// The event that an outcome is, if it is one.
+    /// Checks a batch's outcome and converts it to an event. An unknown outcome has none.
     fn settled(&mut self, number: usize, outcome: Outcome) -> Option<Event> {
         match outcome {
             Outcome::Durable => {
@@ -287,7 +285,7 @@ impl Host {
         }
     }
 
-    /// Whether a handle is open that has not failed.
+    /// Returns whether the engine is open and not poisoned.
     pub(super) fn works(&self) -> bool {
         self.engine.is_some() && !self.poisoned
     }
@@ -315,20 +313,20 @@ impl Host {
             kind if kind.is_fault() => self.inject(step),
             _ => self.planned(step),
         }
-        // What is damaged the next open finds.
+        // A corrupt store is compared after its next recovery.
         if self.works() && !self.is_damaged() {
             self.compare();
-            // After an error a file may be left that counts no more.
+            // An error may leave an obsolete file behind.
             if self.stretch > 1 && !self.faulty {
                 self.measure_spares();
             }
         }
     }
 
-    /// Recycles; with an odd salt while a compaction is written and not yet durable.
+    /// Runs maintenance. With an odd salt, it does so while a compaction is written but not yet durable.
     pub(super) fn maintain(&mut self, salt: u8) {
         if self.is_damaged() {
-            // What is found may be truncated in part before it is given back.
+            // Some of the corrupt entries may be truncated before they are repaired.
             if salt & 2 != 0 && !self.scrub().is_empty() {
                 self.planned(Step::new(Kind::Truncate, salt >> 2));
             }
@@ -339,7 +337,7 @@ impl Host {
         let mut flush = None;
         if salt & 1 == 1 {
             for acts in self.plan(salt & !1, |planner| planner.compact_to_commit()) {
-                // With 16 the pointer is not durable either.
+                // With salt bit 16, the snapshot pointer is not durable either.
                 if salt & 16 == 0 {
                     self.settle();
                 }
@@ -358,7 +356,7 @@ impl Host {
         }
     }
 
-    /// A run of entries is durable in part. A batch that would replace the rest is refused, and that is still not durable.
+    /// Checks that a refused overwrite of queued entries does not cause them to be reported as durable.
     fn refuse_behind_queue(&mut self, salt: u8) {
         let acts = self.append_acts(salt);
         let id = acts[0].group;
@@ -393,12 +391,12 @@ impl Host {
         }
     }
 
-    /// What follows from the present state.
+    /// Plans operations from the model's current state.
     fn plan<T>(&mut self, salt: u8, plan: impl FnOnce(&mut Planner<'_>) -> T) -> T {
         plan(&mut Planner::new(self.history.now().live(), &mut self.serial, salt))
     }
 
-    /// Hands a batch over and waits for it. Says whether it is durable.
+    /// Submits a batch, waits for it, and returns whether it is durable.
     pub(super) fn batch(&mut self, acts: Vec<Act>) -> bool {
         if !self.issue(acts) {
             return false;
@@ -408,13 +406,13 @@ impl Host {
         self.history.events.contains(&Event::Ack(number))
     }
 
-    /// Commits what is queued, until every outcome is there or the handle has failed. With an error
-    /// armed the host drives the flushes itself, so that a handle that loses count cannot hang it.
+    /// Flushes until every batch has an outcome or the engine fails. When errors are injected, it drives the flushes
+    /// itself instead of waiting, so that an engine that loses track of a batch cannot hang the test.
     fn settle(&mut self) {
         // A batch with a callback has no ticket to wait for.
         if !self.faulty && (self.uncalled == 0 || !self.tickets.is_empty()) {
             if let Some((_, ticket)) = self.tickets.last() {
-                // `poll` asks every ticket.
+                // `poll` collects the outcome of every ticket.
                 let _ = ticket.wait();
             }
             return self.poll();
@@ -431,7 +429,7 @@ impl Host {
         }
     }
 
-    /// Hands a batch over; says whether it was taken.
+    /// Submits a batch and returns whether the engine accepted it.
     pub(super) fn issue(&mut self, acts: Vec<Act>) -> bool {
         let expected = self.refuses(&acts);
         let batch = write_batch(&acts);
@@ -465,12 +463,12 @@ impl Host {
         }
     }
 
-    /// What the model says of a batch.
+    /// Returns the model's reason to refuse a batch, if it has one.
     fn refuses(&self, acts: &[Act]) -> Option<Refusal> {
         State::clone(self.history.now().live()).apply(acts).err()
     }
 
-    /// What does not fit is refused whatever it holds, and changes no byte.
+    /// Checks that an oversized batch is refused and changes nothing on disk.
     fn expect_too_large(&mut self, batch: WriteBatch) {
         let before = self.disk.0.image();
         let refused = self.engine().write(batch).map(drop);
@@ -501,12 +499,12 @@ impl Host {
         });
     }
 
-    /// An error that no refusal of the model explains: a poisoned handle, a full disk, or a finding.
+    /// Handles an error that the model did not predict. It is a finding unless an injected fault explains it.
     pub(super) fn surprise(&mut self, doing: &str, error: &Error) {
         match error {
             Error::NoSpace { .. } | Error::OutOfDescriptors { .. } if self.faulty => {}
             Error::Poisoned { .. } | Error::NotAcknowledged { .. } if self.faulty => self.poisoned = true,
-            // A failed read or a refused file fails that call only.
+            // A failed read or file creation may fail only that call, without poisoning the engine.
             Error::Io { .. } | Error::Snapshot { fault: SnapshotFault::Unreadable { .. } } if self.faulty => {
                 self.poisoned |= self.engine.as_ref().is_none_or(|e| e.status().poison.is_some());
             }
@@ -514,7 +512,7 @@ impl Host {
         }
     }
 
-    /// Takes notice of every outcome that is there.
+    /// Adds every available outcome to the history.
     pub(super) fn poll(&mut self) {
         self.hear();
         let tickets = std::mem::take(&mut self.tickets);
@@ -532,11 +530,11 @@ impl Host {
 
     /// Publishes or installs a snapshot.
     fn snapshot(&mut self, act: &Act, kind: Kind) {
-        // The writer borrows the handle, which is not dropped in a panic: that may panic again.
+        // The writer borrows the engine. Leak it on panic, because dropping it could panic again.
         let engine = ManuallyDrop::new(self.engine.take().expect("a handle is open"));
         let expected = self.refuses(std::slice::from_ref(act));
         let number = self.history.now().issued;
-        // The batch counts as issued when all bytes are there.
+        // The batch counts as issued once all snapshot bytes are written.
         let store = if kind == Kind::Transfer { receive_snapshot } else { write_snapshot };
         let result = store(&engine, act, || {
             if expected.is_none() {
@@ -576,11 +574,11 @@ impl Host {
         }
     }
 
-    /// Appends until the directory shows that another segment was begun.
+    /// Appends until the set of files changes, which indicates a segment rotation.
     pub(super) fn rotate(&mut self, salt: u8) {
         let names = |host: &Self| host.disk.0.image().files.into_keys().collect::<Vec<_>>();
         let before = names(self);
-        // A large state takes segments beyond their size.
+        // A large state header can make a segment longer than the configured size.
         let newest = self.disk.0.image().files.into_iter().rfind(|(name, _)| name.ends_with(".seg"));
         let len = newest.map_or(0, |(_, file)| file.len);
         let most = (8 * self.stretch).max(len / 1_900 + 1);
@@ -597,17 +595,17 @@ impl Host {
         self.plan(salt, |planner| planner.append())
     }
 
-    /// The term that the second group's host is in.
+    /// Returns the second group's current term.
     pub(super) fn live_term(&self) -> u64 {
         super::step::term_of(&self.history.now().live().groups[&GROUPS[1]])
     }
 
-    /// Whether the history allows what a store shows.
+    /// Returns whether the history allows this state.
     pub(super) fn allows(&self, seen: &State) -> bool {
         self.history.now().allowed.iter().any(|state| state.admits(seen))
     }
 
-    /// Compares all that can be read with the model.
+    /// Compares the whole readable state with the model.
     pub(super) fn compare(&mut self) {
         let wanted = self.history.now().live().clone();
         match observe(self.engine()) {
@@ -621,7 +619,7 @@ impl Host {
     }
 }
 
-/// The engine's batch of a list of operations.
+/// Builds a `WriteBatch` from model operations.
 pub(super) fn write_batch(acts: &[Act]) -> WriteBatch {
     add_to_batch(WriteBatch::new(), acts)
 }
@@ -646,7 +644,6 @@ pub(super) fn add_to_batch(mut batch: WriteBatch, acts: &[Act]) -> WriteBatch {
     batch
 }
 
-/// What must be there of earlier damage after so many events.
 fn kept_after(kept: &[(usize, Arc<Kept>)], events: usize) -> Option<&Arc<Kept>> {
     kept.iter().rfind(|(from, _)| *from <= events).map(|(_, kept)| kept)
 }

@@ -1,7 +1,6 @@
-//! Every single flipped bit and every truncation of a small store.
+//! Tests every single-bit flip and every truncation of three small stores: closed, rewritten and left open.
 //!
-//! I own the enumeration: every bit of every file and every length shorter than the file, of a store that was
-//! closed and of one that was left open. I do not own the judgement (see media).
+//! [`crate::media`] decides whether each outcome is acceptable.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -12,20 +11,19 @@ use rustix::time::{ClockId, clock_gettime};
 use super::media::{Known, Outcome, changed, flip};
 use super::tally::{Piece, Tally};
 
-/// An open of 100 KiB that takes longer hangs.
+/// An open of these 100 KiB stores that uses more CPU time than this counts as hung.
 pub const HANG: Duration = Duration::from_secs(10);
 
-/// What is counted: the cases, the bytes of all files, what became of the cases (see [`Outcome`]), and opens that took
-/// longer than [`HANG`].
+/// The counters: cases, total file bytes, each [`Outcome`], and opens that exceeded [`HANG`].
 const COUNTED: &str = "flips truncations bytes exact repaired reported refused silent unhealed panics hangs";
 
-/// Bytes of a file that are one number of the work.
+/// The number of file bytes in one unit of work.
 const STRETCH: usize = 512;
 
-/// Tries them, and says how far it came. A byte's flips and the length that ends before it come together.
+/// Runs the cases and returns their results and progress.
 ///
 /// # Errors
-/// If a store that nothing was done to is not found exact: the harness is broken.
+/// If an unmodified store does not recover exactly, which means that the harness is broken.
 pub fn run(piece: &Piece, progress: impl FnMut(&Tally) + Send) -> Result<(Tally, Progress), String> {
     let stores = [Known::clean(), Known::merged(), Known::unclean()];
     for known in &stores {
@@ -69,7 +67,7 @@ fn stretch(known: &Known, file: &str, bytes: Range<u64>) -> Tally {
     tally
 }
 
-/// What this thread has used: it may be stopped for as long as it likes.
+/// Returns this thread's CPU time, which excludes any time for which it was suspended.
 fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::try_from(time).expect("it does not go back before 0")

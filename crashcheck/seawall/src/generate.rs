@@ -1,16 +1,15 @@
-//! Which sequences are run, by number.
+//! Maps a seed and a number to a test sequence. The mapping is stable, so a number reproduces its sequence.
 //!
-//! I own the order: every sequence of length 0 and 1 over all kinds, each way to rot and the open after it, then every
-//! sequence up to the wanted length over [`EXHAUSTIVE`], shuffled by the seed within each length, then sampled ones
-//! without end. (N1) A number and a seed name one sequence for ever. (N2) At least 30 % of sampled steps are
-//! truncations, compactions, snapshots or installs before kinds are switched off; each sampled run switches a random
-//! subset of kinds off (swarm testing: Groce et al., ISSTA 2012), so that rare mixes occur. I do not know what a step
-//! does.
+//! The order is: the empty sequence, each single step, each kind of corruption followed by a restart, every sequence
+//! over [`EXHAUSTIVE`] up to the requested length (shuffled within each length), and then random sequences.
+//!
+//! At least 30% of random steps are truncations, compactions, snapshots or installs. Each random sequence disables a
+//! random subset of the kinds, so that rare combinations occur (swarm testing: Groce et al., ISSTA 2012).
 
 use super::execute::damages;
 use super::step::{Kind, Step};
 
-/// The kinds whose sequences are enumerated; a step's place in the sequence is its variant.
+/// The kinds whose sequences are enumerated exhaustively. A step's position determines its variant.
 pub const EXHAUSTIVE: [Kind; 10] = [
     Kind::Append,
     Kind::Batch,
@@ -24,7 +23,7 @@ pub const EXHAUSTIVE: [Kind; 10] = [
     Kind::Overlap,
 ];
 
-/// Splitmix64: the same numbers on every machine.
+/// A `SplitMix64` generator, which gives the same numbers on every machine.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
@@ -58,25 +57,25 @@ impl Random {
         usize::try_from(self.below(end as u64)).expect("below a length")
     }
 
-    /// One of several.
+    /// Picks a random element.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the slice is empty.
     pub fn pick<'a, T>(&mut self, all: &'a [T]) -> &'a T {
         &all[self.index(all.len())]
     }
 
-    /// Any byte.
+    /// A random byte.
     pub fn byte(&mut self) -> u8 {
         self.next().to_le_bytes()[3]
     }
 
-    /// Bytes that nobody wrote.
+    /// Random bytes.
     pub fn bytes(&mut self, len: usize) -> Vec<u8> {
         (0..len).map(|_| self.byte()).collect()
     }
 
-    /// What tells the variants of a step apart.
+    /// A random salt for a step.
     pub fn salt(&mut self) -> u8 {
         self.next().to_le_bytes()[0]
     }
@@ -87,18 +86,18 @@ impl Random {
 pub struct Sequence {
     /// The steps.
     pub steps: Vec<Step>,
-    /// How many groups share the store, 2 to 4; one more comes and goes.
+    /// The number of permanent groups, from 2 to 4. Steps may also create a guest group.
     pub groups: usize,
-    /// Whether creation and prelude are recorded and crashed too.
+    /// Whether creating the store and its initial entries is also recorded and crashed.
     pub from_nothing: bool,
-    /// The alignment unit, 512 or 4096; segments are as small as they can be with it.
+    /// The alignment unit, 512 or 4096. Segments have the minimum size for it.
     pub unit: u32,
-    /// Whether all but the last step is a sequence of its own that is explored as well.
+    /// Whether the sequence without its last step is explored separately, so that its crash points can be skipped.
     pub prefix_known: bool,
 }
 
 impl Sequence {
-    /// A sequence from the prelude, over two groups, in units of 512, with no prefix known.
+    /// Creates a sequence with the defaults: two initialised groups and 512-byte alignment.
     #[must_use]
     pub fn of(steps: Vec<Step>) -> Self {
         Self { steps, groups: 2, from_nothing: false, unit: 512, prefix_known: false }
@@ -109,22 +108,22 @@ impl Sequence {
 #[derive(Clone, Debug)]
 pub struct Plan {
     seed: u64,
-    /// Sequences of each length, counted: `starts[k]` is the number of the first longer than `k - 1`.
+    /// The first number of each section: empty sequences, `short`, each enumerated length, and random sequences.
     starts: Vec<u64>,
-    /// Those that are as long as they are over all kinds.
+    /// Each single step, and each kind of corruption followed by a restart.
     short: Vec<Vec<Step>>,
     length: u32,
     groups: usize,
 }
 
 impl Plan {
-    /// Everything up to `length` over so many groups, then samples.
+    /// Creates a plan that enumerates sequences up to `length` and then samples.
     #[must_use]
     pub fn new(seed: u64, length: u32, groups: usize) -> Self {
         let singles = Kind::ALL.iter().flat_map(|kind| [0, 3].map(|salt| vec![Step::new(*kind, salt)]));
         let rotten = damages().map(|salt| vec![Step::new(Kind::Rot, salt), Step::new(Kind::Reopen, 0)]);
         let short: Vec<_> = singles.chain(rotten).collect();
-        // The empty sequence, once from nothing and once from the prelude; then the short ones.
+        // The empty sequence comes twice, with and without the store's creation.
         let mut starts = vec![0, 2, 2 + short.len() as u64];
         for k in 1..=length {
             let count = (EXHAUSTIVE.len() as u64).pow(k);
@@ -175,7 +174,7 @@ impl Plan {
         let digits = (0..length).map(|place| {
             let kind = EXHAUSTIVE[usize::try_from(n % EXHAUSTIVE.len() as u64).expect("ten kinds")];
             n /= EXHAUSTIVE.len() as u64;
-            // Neighbours work on different groups and in different variants.
+            // Adjacent steps use different groups and variants.
             Step::new(kind, u8::try_from(place * 3 % 256).expect("below 256"))
         });
         digits.collect()
@@ -186,7 +185,7 @@ impl Plan {
         let off = random.next() & random.next();
         let mut all = Kind::ALL.to_vec();
         all.retain(|kind| kind.weight() > 0);
-        // The numbers of a seed know these two behind `Storm`.
+        // Sort these two after `Storm`, so that existing seeds keep their sequences.
         all.sort_by_key(|kind| if matches!(kind, Kind::Stall | Kind::Crowd) { Kind::Storm } else { *kind });
         let on = all.iter().enumerate().filter(|(i, _)| off >> i & 1 == 0);
         let mut on: Vec<Kind> = on.map(|(_, kind)| *kind).collect();
@@ -223,8 +222,7 @@ fn draw(random: &mut Random, kinds: &[Kind]) -> Step {
     unreachable!("below the sum of the weights")
 }
 
-/// A permutation of `0..count`, so that the first are a sample of all: multiplication by a number without a common
-/// factor, and a shift.
+/// Permutes `0..count` with an affine map, so that any prefix is spread over the whole range.
 pub(crate) fn shuffle(n: u64, count: u64, seed: u64) -> u64 {
     let mut random = Random::new(seed);
     let shift = random.below(count);

@@ -1,12 +1,10 @@
-//! The properties of the model, one function each.
+//! The correctness properties of the fault model, one function each. Each returns a description of the violation.
 //!
-//! I own what each property means for one recovered state. A property says what is wrong, or nothing.
-//! (J1) P1 compares the whole readable state byte for byte, so P2 to P5 and P7 follow from it; those
-//! are asked when P1 fails, to name what broke. The cheap ones are asked of every state. (J2) I know
-//! the disk only as "before" and "after". (J3) After a sync that lied (success now, nothing on disk) P13
-//! takes the place of P1, P10, P12, P14, P16 and P20: the state is that after some prefix of what was
-//! issued since, or the report names a loss, or open refuses. Media faults are judged elsewhere (see
-//! media).
+//! P1 compares the whole readable state byte for byte, so it implies P2 to P5 and P7. Those are evaluated only when P1
+//! fails, to identify what broke.
+//!
+//! After a lying fsync (one that reports success without persisting anything), only P8, P9 and P13 apply: recovery must
+//! return some prefix of the batches issued since, report a loss, or fail. [`crate::media`] checks corruption.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,41 +22,41 @@ use super::oracle::{Act, Group, Moment, Snapshot, State, What};
 use crashcheck_core::subject::Violation;
 use crashcheck_core::trace::{Op, Trace};
 
-/// What a completed recovery showed.
+/// What a completed recovery exposed to the application.
 #[derive(Clone, Debug, Hash)]
 pub struct Exposed {
     /// The state.
     pub state: Arc<State>,
     /// Its epoch.
     pub epoch: Epoch,
-    /// What it kept of damage, if there was any.
+    /// The quarantined data and audit events, if there was corruption.
     pub kept: Option<Arc<Kept>>,
 }
 
-/// One recovered state and all that it is judged by.
+/// A recovered state and the context needed to check it.
 #[derive(Clone, Copy, Debug)]
 pub struct Case<'a> {
     /// The run that crashed.
     pub run: &'a Run,
-    /// How many of its events had happened.
+    /// The number of events before the crash.
     pub events: usize,
-    /// What its history allows.
+    /// The states that the history allows.
     pub moment: &'a Moment,
-    /// What was read.
+    /// The recovered state.
     pub state: &'a State,
-    /// What the open reported.
+    /// The recovery report.
     pub report: &'a RecoveryReport,
-    /// What an earlier recovery showed just before this crash.
+    /// The result of an earlier recovery that completed just before this crash.
     pub exposed: Option<&'a Exposed>,
 }
 
 impl Case<'_> {
-    /// Whether something was damaged that no open had made good.
+    /// Returns whether there is injected corruption that no recovery has repaired yet.
     fn is_damaged(&self) -> bool {
         self.moment.damaged && self.exposed.is_none()
     }
 
-    /// What had been handed over.
+    /// Returns the operations that were submitted before the crash.
     fn issued(&self) -> impl Iterator<Item = &Act> {
         self.run.history.batches().take(self.moment.issued).flatten()
     }
@@ -68,10 +66,10 @@ impl Case<'_> {
     }
 }
 
-/// A property's function: what is wrong, if something is.
+/// Checks a property and describes the violation, if there is one.
 pub type Property = fn(&Case<'_>) -> Option<String>;
 
-/// Asked of every state.
+/// The properties that are checked in every state.
 pub const ALWAYS: &[(&str, Property)] = &[
     ("P1", p1),
     ("P6", p6),
@@ -85,13 +83,13 @@ pub const ALWAYS: &[(&str, Property)] = &[
     ("P20", p20),
 ];
 
-/// Asked of every state after a sync that lied.
+/// The properties that are checked after a lying fsync.
 pub const AFTER_A_LIE: &[(&str, Property)] = &[("P13", p13), ("P8", p8), ("P9", p9)];
 
-/// Follow from P1; asked when it fails.
+/// The properties that P1 implies. They are checked only when it fails.
 pub const IMPLIED: &[(&str, Property)] = &[("P2", p2), ("P3", p3), ("P4", p4), ("P5", p5), ("P7", p7)];
 
-/// Judges a state that was opened and read.
+/// Checks a state that was recovered and read.
 #[must_use]
 pub fn judge(case: &Case<'_>) -> Vec<Violation> {
     if case.moment.lied {
@@ -115,7 +113,7 @@ fn ask(case: &Case<'_>, properties: &[(&'static str, Property)]) -> Vec<Violatio
         .collect()
 }
 
-/// Judges an open that refused.
+/// Checks whether recovery was allowed to fail.
 #[must_use]
 pub fn refused(moment: &Moment, error: &Error) -> Option<Violation> {
     let unborn = matches!(error, Error::NotAStore { .. } | Error::CreationIncomplete);
@@ -125,26 +123,26 @@ pub fn refused(moment: &Moment, error: &Error) -> Option<Violation> {
     Some(false_alarm(format!("open refused: {error}")))
 }
 
-/// Judges a state that was opened and could not be read.
+/// Checks whether a recovered store was allowed to be unreadable.
 #[must_use]
 pub fn unreadable(moment: &Moment, what: &str) -> Option<Violation> {
     (!moment.lied).then(|| false_alarm(format!("after the open, {what}")))
 }
 
-/// Something wrong that the user would not have noticed.
+/// Creates a violation that the application would not have noticed.
 #[must_use]
 pub fn silent(property: &'static str, text: String) -> Violation {
     Violation { property, silent: true, false_alarm: false, text }
 }
 
-/// An alarm that nothing explains.
+/// Creates a violation for an error or alarm that no fault explains.
 #[must_use]
 pub fn false_alarm(text: String) -> Violation {
     Violation { property: "P12", silent: false, false_alarm: true, text }
 }
 
-/// P23 Evidence: the chain holds, and when an open calls the tail torn, an event that says so is durable
-/// before a byte of that segment changes. Asked where the open itself was recorded.
+/// P23 (audit log): the hash chain is intact, and the event for a torn tail is durable before that segment is modified.
+/// Checked only when the recovery was recorded.
 #[must_use]
 pub fn p23(trace: &Trace, report: &RecoveryReport, evidence: &Result<Evidence, String>) -> Option<String> {
     let evidence = match evidence {
@@ -177,13 +175,13 @@ pub fn p23(trace: &Trace, report: &RecoveryReport, evidence: &Result<Evidence, S
     (!noted).then(|| format!("{} was changed before the evidence of it was durable", cut.event.text))
 }
 
-/// P1 Durability: for all s in Crash(h), R(s).state is in A(h).
+/// P1 (durability): the recovered state is the acknowledged state plus a prefix of the unacknowledged batches.
 pub fn p1(case: &Case<'_>) -> Option<String> {
     let fits = case.moment.allowed.iter().any(|s| s.admits(case.state));
     (!fits).then(|| difference(&case.moment.allowed, case.state))
 }
 
-/// P2 Prefix: no hole; an atomic batch is all or nothing.
+/// P2 (prefix): the log has no gaps, and a batch is atomic.
 pub fn p2(case: &Case<'_>) -> Option<String> {
     let is_whole = |group: &Group| {
         let indexes = group.entries.keys().map(|index| index.0);
@@ -197,7 +195,7 @@ pub fn p2(case: &Case<'_>) -> Option<String> {
     Some(format!("batch {batch} came back in part"))
 }
 
-/// Whether each group is as before or as after, and not all the same.
+/// Returns whether a batch was applied to some of its groups but not to others.
 fn is_half(before: &State, after: &State, seen: &State) -> bool {
     let mut ids = [before, after, seen].into_iter().flat_map(|state| state.groups.keys());
     let is_as_in = |state: &State, id| match (state.groups.get(id), seen.groups.get(id)) {
@@ -207,7 +205,7 @@ fn is_half(before: &State, after: &State, seen: &State) -> bool {
     ids.all(|id| is_as_in(before, id) || is_as_in(after, id)) && !before.admits(seen) && !after.admits(seen)
 }
 
-/// P3 NoResurrect: an entry whose truncation was acknowledged never returns.
+/// P3 (no resurrection): an entry whose truncation was acknowledged never returns.
 pub fn p3(case: &Case<'_>) -> Option<String> {
     case.state.groups.iter().find_map(|(id, group)| {
         let is_allowed = |entry: &Entry| {
@@ -219,7 +217,7 @@ pub fn p3(case: &Case<'_>) -> Option<String> {
     })
 }
 
-/// P4 NoInvention: every entry returned was issued, byte for byte, with that identity.
+/// P4 (no invention): every recovered entry was submitted with exactly that ID and those bytes.
 pub fn p4(case: &Case<'_>) -> Option<String> {
     case.state.groups.iter().find_map(|(id, group)| {
         let makes = |act: &Act| {
@@ -233,8 +231,8 @@ pub fn p4(case: &Case<'_>) -> Option<String> {
     })
 }
 
-/// P5 Vote: the key never falls, equal keys have equal bytes; its term is at least that of every entry
-/// for hosts that wrote a vote of that term earlier or in the same batch (this one always does).
+/// P5 (vote): the vote never regresses, and equal keys have equal bytes. Its term is at least that of every entry,
+/// provided that the application saved the vote no later than the entry, as this one does.
 pub fn p5(case: &Case<'_>) -> Option<String> {
     each_survivor(case, |id, old, new| match (&old.vote, &new.vote) {
         (Some(old), None) => Some(format!("group {id}: the vote of term {} is gone", old.key.term)),
@@ -249,7 +247,7 @@ pub fn p5(case: &Case<'_>) -> Option<String> {
     .or_else(|| vote_behind(case))
 }
 
-/// An entry that came back without the vote of its term, which was written before it or with it.
+/// Finds an entry that was recovered without the vote of its term, although that vote was written no later.
 fn vote_behind(case: &Case<'_>) -> Option<String> {
     let mut voted: BTreeMap<GroupId, Term> = BTreeMap::new();
     for batch in case.run.history.batches().take(case.moment.issued) {
@@ -274,7 +272,7 @@ fn vote_behind(case: &Case<'_>) -> Option<String> {
     None
 }
 
-/// Asks about each group that is the same in the acknowledged state and in what came back.
+/// Applies `ask` to each group that has the same incarnation in the acknowledged and recovered states.
 fn each_survivor(case: &Case<'_>, ask: impl Fn(u64, &Group, &Group) -> Option<String>) -> Option<String> {
     let acked = &case.moment.allowed[0];
     acked.groups.iter().find_map(|(id, old)| {
@@ -284,7 +282,7 @@ fn each_survivor(case: &Case<'_>, ask: impl Fn(u64, &Group, &Group) -> Option<St
     })
 }
 
-/// P6 Commit: the recovered commit index is monotone over restarts and at most the last index.
+/// P6 (commit): the commit index never regresses across restarts and is at most the last index.
 pub fn p6(case: &Case<'_>) -> Option<String> {
     let beyond = case.state.groups.iter().find(|(_, g)| g.commit > g.last.index);
     if let Some((id, g)) = beyond {
@@ -296,8 +294,8 @@ pub fn p6(case: &Case<'_>) -> Option<String> {
     })
 }
 
-/// P7 SnapshotAtomic: an owned snapshot is the acknowledged one or a later complete one, its digest
-/// equal to what was published and its bytes read back.
+/// P7 (atomic snapshots): an owned snapshot is the acknowledged one or a later complete one, with the digest and bytes
+/// that were published.
 pub fn p7(case: &Case<'_>) -> Option<String> {
     let is_published = |seen: &Snapshot| {
         case.issued().any(|act| match &act.what {
@@ -317,8 +315,8 @@ pub fn p7(case: &Case<'_>) -> Option<String> {
     })
 }
 
-/// P8 Continuity: first index = purge index + 1 with its term known, and the log has no hole to its
-/// last entry. (That the term reads back is checked while observing.)
+/// P8 (continuity): the log runs without gaps from just after the purged index to its last entry. `observe` checks that
+/// the term at the purged index is readable.
 pub fn p8(case: &Case<'_>) -> Option<String> {
     case.state.groups.iter().find_map(|(id, g)| {
         let last = g.entries.values().next_back().map_or(g.purged, |e| e.id);
@@ -329,7 +327,7 @@ pub fn p8(case: &Case<'_>) -> Option<String> {
     })
 }
 
-/// P9 PurgeSafe: an index missing at the front implies a snapshot pointer that covers it.
+/// P9 (safe purge): a snapshot pointer covers every purged index.
 pub fn p9(case: &Case<'_>) -> Option<String> {
     case.state.groups.iter().find_map(|(id, g)| {
         let covered = g.snapshot.as_ref().map_or(Index(0), |s| s.id.index);
@@ -338,40 +336,39 @@ pub fn p9(case: &Case<'_>) -> Option<String> {
     })
 }
 
-/// P10 ExposedIsDurable: what a writable open returned survives an immediate power loss.
+/// P10 (exposed is durable): the state that a writable open returned survives an immediate power loss.
 pub fn p10(case: &Case<'_>) -> Option<String> {
     let exposed = case.exposed?;
     let changed = (*exposed.state != *case.state).then(|| difference(&[&*exposed.state], case.state))?;
     Some(format!("an open had shown its result, and after a power loss {changed}"))
 }
 
-/// P11 Idempotent: opening again without a crash gives the same state, and the space used does not
-/// grow with the number of opens. `states` and `bytes` are those of repeated opens, in order.
+/// P11 (idempotence): repeated opens return the same state and do not keep using more space. `states` and `bytes` are
+/// the results of those opens, in order.
 #[must_use]
 pub fn p11(first: &State, states: &[State], bytes: &[u64]) -> Option<String> {
     if let Some(other) = states.iter().find(|s| *s != first) {
         return Some(format!("another open gives another state: {}", difference(&[first], other)));
     }
-    // The first few opens may settle what a crash left; a spare may be made once.
+    // The first few opens may clean up after the crash or preallocate a segment.
     let (last, before) = bytes.split_last()?;
     let grew = before.iter().all(|b| b < last) && bytes.len() > 2;
     grew.then(|| format!("space used grows with every open: {bytes:?} bytes"))
 }
 
-/// P12 NoFalseAlarm: without a media fault no alarm. (A refusal and a read error are one as well; they
-/// are caught before there is a state to judge.)
+/// P12 (no false alarm): recovery reports corruption only after a media fault. [`refused`] and [`unreadable`] handle
+/// the cases in which there is no state to check.
 pub fn p12(case: &Case<'_>) -> Option<String> {
     let says = case.report.is_alarm() || !case.report.misread.is_empty();
     (says && !case.is_damaged()).then(|| format!("an alarm without a media fault: {}", case.report))
 }
 
-/// P13 DetectOrRepair, after a sync that lied: what came back is the state after some prefix, or the
-/// report says that something is lost.
+/// P13 (detect or repair): after a lying fsync, recovery returns some prefix of the batches or reports a loss.
 pub fn p13(case: &Case<'_>) -> Option<String> {
     if case.report.is_alarm() { None } else { p1(case) }
 }
 
-/// P14 TornSplit, for plain crashes: what is dropped as torn lies above every acknowledged position.
+/// P14 (torn tail): after a plain crash, anything discarded as torn lies above every acknowledged position.
 pub fn p14(case: &Case<'_>) -> Option<String> {
     let acked = last_acked(case)?;
     (case.report.position.0 < acked)
@@ -387,11 +384,12 @@ fn last_acked(case: &Case<'_>) -> Option<u64> {
     acked(case).map(|position| position.0).max()
 }
 
-/// Syncs that the host has in flight at most, each of one batch unless more formed behind it.
+/// The maximum number of concurrent fsyncs. Each covers one batch, unless more queued up behind it.
 const IN_FLIGHT: usize = 3;
 
-/// P15 BoundedAmbiguity: `maybe_acked` is there unless a seal or a clean close preceded, the truth lies inside, and at
-/// most the batches in flight together plus one are above its mark. Damage may hit the marks, and is not judged.
+/// P15 (bounded ambiguity): `maybe_acked` is present unless the log was sealed or closed. It covers the last
+/// acknowledged position, and the acknowledged batches above its watermark exceed those in flight by at most one.
+/// Corrupt stores are exempt, because corruption can destroy watermarks.
 pub fn p15(case: &Case<'_>) -> Option<String> {
     if case.is_damaged() {
         return None;
@@ -416,7 +414,7 @@ pub fn p15(case: &Case<'_>) -> Option<String> {
     Some(format!("position {acked} was acknowledged, and maybe_acked ends at {}", maybe.observed))
 }
 
-/// P16 Unknown: the next open settles each unknown operation once and for good.
+/// P16 (unknown outcomes): the next open decides each unknown outcome permanently.
 pub fn p16(case: &Case<'_>) -> Option<String> {
     let exposed = case.exposed?;
     let which = |state: &State| case.moment.allowed.iter().position(|s| s.admits(state));
@@ -424,7 +422,7 @@ pub fn p16(case: &Case<'_>) -> Option<String> {
     (then != now).then(|| format!("{then} unknown batches were in at one open and {now} at the next"))
 }
 
-/// P19 SingleWriter: the second writer gets Locked before any write.
+/// P19 (single writer): a second writer gets `Locked` before it writes anything.
 #[must_use]
 pub fn p19(second: &Result<(), Error>, changed: bool) -> Option<String> {
     match second {
@@ -435,21 +433,20 @@ pub fn p19(second: &Result<(), Error>, changed: bool) -> Option<String> {
     }
 }
 
-/// P20 Epoch: each writable open gets a higher epoch than any that was shown.
+/// P20 (epoch): each writable open gets a higher epoch than any that was exposed before.
 pub fn p20(case: &Case<'_>) -> Option<String> {
     let shown = case.exposed.map_or(case.moment.epoch, |e| e.epoch.max(case.moment.epoch));
     (case.report.epoch <= shown).then(|| format!("epoch {} after epoch {shown}", case.report.epoch))
 }
 
-/// P22 Total: open ends on any bytes. `panic` is what a panic said.
+/// P22 (totality): recovery terminates without a panic on any input. `panic` is the panic message.
 #[must_use]
 pub fn p22(panic: &str) -> Violation {
     Violation { property: "P22", silent: false, false_alarm: false, text: format!("panic: {panic}") }
 }
 
-/// P25 TimeFree: no clock is in files or decisions: a second recovery of the same bytes, at another
-/// time, gives the same state and leaves the same bytes. (The order of directory listings is outside:
-/// the seam sorts them.)
+/// P25 (time independence): recovering the same bytes later gives the same state and leaves the same bytes. The order
+/// of directory listings is not varied, because the `Vfs` sorts them.
 #[must_use]
 pub fn p25(same_state: bool, same_bytes: bool) -> Option<String> {
     (!same_state || !same_bytes).then(|| {
@@ -457,20 +454,20 @@ pub fn p25(same_state: bool, same_bytes: bool) -> Option<String> {
     })
 }
 
-/// P26 Determinism: same operations, same batch boundaries, same creation seed: same bytes.
+/// P26 (determinism): the same operations, batch boundaries and creation seed produce the same bytes.
 #[must_use]
 pub fn p26(first: &Run, second: &Run) -> Option<String> {
     (first.image != second.image || first.trace != second.trace)
         .then(|| "the same steps left other bytes".into())
 }
 
-/// P12 NoFalseAlarm, of a verification: what a crash leaves is not damage. If something `rotted` before, the bad copy
-/// of a batch or a checkpoint may still stand in a closed segment beside its twin, and is named; nothing else is.
+/// P12 for `verify`: what a crash leaves is not reported as corruption. After injected corruption, a closed segment may
+/// still hold the bad copy of a duplicated frame, and `verify` may report that.
 #[must_use]
 pub fn p12_verify(verified: &Result<VerifyReport, String>, rotted: bool) -> Option<String> {
     match verified {
         Ok(report) => {
-            // Nor does an open read the state or the entry table of an old footer.
+            // Recovery does not read the state or entry table of an old footer either.
             let unmended = [", from its twin", "the state is damaged", "the entry table is damaged"];
             let stays = |damage: &&Damage| rotted && unmended.iter().any(|what| damage.what.ends_with(what));
             let wrong = report.damage.iter().find(|damage| !stays(damage));
@@ -480,7 +477,7 @@ pub fn p12_verify(verified: &Result<VerifyReport, String>, rotted: bool) -> Opti
     }
 }
 
-/// P27 ReadOnly: a read-only open changes no byte and reads what a writable one reads.
+/// P27 (read-only): a read-only open changes nothing and sees the same state as a writable one.
 #[must_use]
 pub fn p27(seen: &Result<State, String>, writable: &State, changed: bool) -> Option<String> {
     match seen {
@@ -493,7 +490,7 @@ pub fn p27(seen: &Result<State, String>, writable: &State, changed: bool) -> Opt
     }
 }
 
-/// Says how a state differs from the nearest of those allowed.
+/// Describes how a state differs from the closest allowed one.
 #[must_use]
 pub fn difference(allowed: &[impl Borrow<State>], seen: &State) -> String {
     let mut best = allowed
@@ -506,7 +503,7 @@ pub fn difference(allowed: &[impl Borrow<State>], seen: &State) -> String {
     if more > 0 {
         best.push(format!("and {more} more"));
     }
-    format!("the state is none of the {} allowed; nearest: {}", allowed.len(), best.join("; "))
+    format!("the state differs from the closest allowed state (of {}); {}", allowed.len(), best.join("; "))
 }
 
 fn differences(wanted: &State, seen: &State) -> Vec<String> {
@@ -525,17 +522,17 @@ fn group_differences(id: &GroupId, wanted: &Group, seen: &Group) -> Vec<String> 
     let entry = |entry: &Entry| {
         let text = String::from_utf8_lossy(&entry.data);
         let serial = text.split(':').next().unwrap_or_default();
-        format!("{} of {} bytes, {serial}", entry.id, entry.data.len())
+        format!("{} ({} bytes, payload {serial})", entry.id, entry.data.len())
     };
     let snapshot = |s: &Snapshot| format!("{} {:?} of {} bytes", s.id, s.owner, s.content.len());
     let facts = |g: &Group| -> Vec<(String, String)> {
         let vote = g.vote.as_ref().map(|vote| (vote.key.term.0, vote.key.rank));
         let incarnation = wanted.incarnation.map(|_| ("incarnation", format!("{:?}", g.incarnation)));
         let rest = [
-            ("first", g.first.to_string()),
+            ("first index", g.first.to_string()),
             ("purged", g.purged.to_string()),
-            ("last", g.last.to_string()),
-            ("commit", g.commit.to_string()),
+            ("last entry", g.last.to_string()),
+            ("commit index", g.commit.to_string()),
             ("vote", format!("{vote:?}")),
             ("snapshot", g.snapshot.as_ref().map_or("none".into(), snapshot)),
         ];
@@ -547,6 +544,6 @@ fn group_differences(id: &GroupId, wanted: &Group, seen: &Group) -> Vec<String> 
     };
     let differing = facts(wanted).into_iter().zip(facts(seen)).filter(|(wanted, seen)| wanted != seen);
     differing
-        .map(|((name, wanted), (_, seen))| format!("group {id}: {name} is {seen}, not {wanted}"))
+        .map(|((name, wanted), (_, seen))| format!("group {id}: {name} is {seen}, expected {wanted}"))
         .collect()
 }

@@ -1,7 +1,7 @@
-//! What a store keeps of damage: copies of the damaged bytes, and events that say what was done.
+//! Tracks the records that a store keeps of corruption: quarantined bytes and audit log events.
 //!
-//! I own what an open or a repair has promised once it returned (P23): a copy is there for good, and an event until
-//! newer ones have taken its place. I do not know what was damaged (see the run's media faults).
+//! Once an open or a repair has returned, a quarantined copy must survive permanently, and an event until newer ones
+//! replace it (P23).
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,17 @@ use seawall_format::evidence::SLOTS;
 use super::number_of;
 use super::planted::PlantedVfs;
 
-/// The copies and the events of a store, as numbers for their content.
+/// Hashes of a store's quarantined files and audit events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Kept {
-    /// By name.
+    /// Keyed by file name.
     copies: BTreeMap<String, u64>,
-    /// By number.
+    /// Keyed by sequence number.
     events: BTreeMap<u64, u64>,
 }
 
 impl Kept {
-    /// What is there now.
+    /// Reads the current records from a disk.
     #[must_use]
     pub fn of(mem: &MemVfs) -> Self {
         let files = mem.image().files.into_iter().filter(|(name, _)| name.starts_with("quarantine/"));
@@ -32,7 +32,7 @@ impl Kept {
         Self { copies, events: evidence.events.iter().map(event).collect() }
     }
 
-    /// P23 Evidence, of damage that was made good before: what was there and is not in `now`.
+    /// Checks P23: describes a record that is in `self` but missing from `now`.
     #[must_use]
     pub fn lost_in(&self, now: &Self) -> Option<String> {
         let copy = self.copies.iter().find(|(name, content)| now.copies.get(*name) != Some(content));
@@ -47,7 +47,7 @@ impl Kept {
     }
 }
 
-/// What is wrong with a copy that an open set aside, by the disk before it.
+/// Describes a quarantined copy that does not match the bytes on the disk before recovery, if there is one.
 #[must_use]
 pub fn false_copy(before: &Image, now: &Image, copies: &[String]) -> Option<String> {
     let is_true = |copy: &String| {

@@ -1,12 +1,11 @@
-//! Kills a real process that writes to a real directory, and looks at what is there afterwards.
+//! Kills a real process that writes to a real directory, and checks what it left.
 //!
-//! I own the two processes. The child opens the store, runs steps that its seed names and prints each
-//! event on its standard output, one write(2) to a line: `opening`, `opened HASH`, `issue N`, `ack N`.
-//! The parent kills it, derives the same steps from the same seed and state, and compares what a fresh
-//! open shows with the model's A(h). (L1) The page cache survives, so this checks what a process death
-//! leaves, not a power loss. (L2) A line is printed only after the engine said so. (L3) One child in five writes on
-//! while its directory is renamed and another store has the name, which must stay as it was; one in five can start no
-//! thread once it has opened the store.
+//! The child runs steps derived from a seed and prints `opening`, `opened HASH`, `issue N` and `ack N` as they happen.
+//! The parent kills it, derives the same steps, and compares the recovered store with the states that the model allows.
+//! The page cache survives, so this tests process crashes and not power loss.
+//!
+//! One child in five keeps writing while its directory is renamed and another store, which must not change, takes its
+//! place. Another one in five cannot start threads after it has opened the store.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -36,55 +35,54 @@ use super::swept::Swept;
 use super::tally::{Tally, seconds};
 use super::{number_of, within};
 
-/// The steps that a child draws the kinds of its own from.
+/// The kinds of step that a child chooses from.
 const KINDS: &str = "append,append,large,large,batch,vote,commit,truncate,overwrite,compact,compact-owned,publish,install,group";
 
-/// How long an open may take before it counts as one that never ends.
+/// An open that takes longer than this counts as hung.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What is asked for.
+/// The options of a kill test.
 #[derive(Args, Clone, Debug)]
 pub struct Settings {
-    /// How many kills
+    /// Number of kills
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     pub cycles: u64,
-    /// Where: a directory without a store; a temporary one unless given
+    /// An empty directory to test in (default: a temporary one)
     #[arg(long)]
     pub dir: Option<PathBuf>,
     /// The size of a segment, in bytes or with a unit such as K or M
     #[arg(long, default_value = "1M", value_name = "SIZE")]
     #[arg(value_parser = crashcheck_console::values::bytes::<u64>)]
     pub segment_bytes: u64,
-    /// Names the operations and the moments of the kills
+    /// Seed for the operations and the timing of the kills
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// What is wrong with the engine of the child.
+    /// The bug to inject into the child's engine.
     #[arg(skip)]
     pub bug: Option<Fault>,
 }
 
-/// What is counted: kills, and those while the child was opening; batches that were acknowledged, those whose outcome a
-/// kill left open, and those of them found done. And what is wrong: something acknowledged was missing, something removed
-/// was back, another store in the place of a renamed one was not as before, an open refused or raised an alarm, a child
-/// failed before it was killed.
+/// The counters. `unknown` counts batches in flight at a kill, and `unknown_done` those that were recovered.
+/// `resurrected` counts removed entries that came back, `strayed` changes to the other store during a rename, and
+/// `failures` children that failed before they were killed.
 const COUNTED: &str = "cycles during_recovery acknowledged unknown unknown_done lost resurrected strayed false_alarms \
                        failures";
 
 fn options() -> Options {
-    // Small enough that a snapshot has some: full ones are written by other threads.
+    // Small enough that snapshots have full chunks, which other threads write.
     Options { chunk_bytes: 512, merge: Some(seawall::MergePolicy::EAGER), ..Options::default() }
 }
 
-/// Where the store is, but for the time that it is moved.
+/// The store's directory, except while it is renamed.
 const STORE: &str = "store";
 const MOVED: &str = "moved";
-/// A store that is nobody's business.
+/// A second store that no child may touch.
 const OTHER: &str = "other";
 
-/// Makes the store, then kills and looks, again and again.
+/// Creates the store, then repeatedly kills a writer and checks the result.
 ///
 /// # Errors
-/// If the harness itself fails: the directory cannot be used, a child does not start or says nonsense.
+/// If the harness fails: the directory is unusable, or a child does not start or prints an invalid line.
 pub fn run(settings: &Settings, mut progress: impl FnMut(&Tally)) -> Result<Tally> {
     let begun = Instant::now();
     let swept = settings.dir.is_none().then(Swept::new).transpose()?;
@@ -127,7 +125,7 @@ pub fn run(settings: &Settings, mut progress: impl FnMut(&Tally)) -> Result<Tall
     Ok(tally)
 }
 
-/// The files and directories of a directory, relative to it, in order.
+/// Lists a directory recursively, as sorted relative paths.
 pub(crate) fn names(dir: &Path) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -142,7 +140,7 @@ pub(crate) fn names(dir: &Path) -> Result<Vec<String>> {
     Ok(all)
 }
 
-/// Names, kinds, times of change and bytes of all that is in a directory.
+/// Describes the name, mode, modification time and contents of everything in a directory.
 pub(crate) fn tree(dir: &Path) -> Result<String> {
     let mut all = String::new();
     for name in names(dir)? {
@@ -170,11 +168,11 @@ fn prelude(dir: &Path) -> Result<State> {
     observe(&engine).map_err(|e| anyhow!("{e}"))
 }
 
-/// What a child said before it died.
+/// What a child reported before it died.
 #[derive(Debug, Default)]
 struct Told {
     opening: bool,
-    /// The number of the state that it saw, once it had opened the store.
+    /// The hash of the state that it recovered, once it had opened the store.
     state: Option<u64>,
     issued: u64,
     acked: u64,
@@ -194,7 +192,7 @@ fn kill_one(settings: &Settings, home: &Path, cycle: u64, random: &mut Random) -
         .context("start the child")?;
     let lines = follow(child.stdout.take().expect("it is piped"));
     let mut told = Told::default();
-    // An early kill waits for the first line only; any other for the open, or for the child's end.
+    // An early kill waits only for the first line. The others wait until the store is open or the child exits.
     let early = cycle % 10 == 9;
     let ready = |told: &Told| told.state.is_some() || (early && told.opening);
     let deadline = Instant::now() + PATIENCE;
@@ -218,7 +216,7 @@ fn kill_one(settings: &Settings, home: &Path, cycle: u64, random: &mut Random) -
     if moves {
         rename(home, [(STORE, OTHER), (MOVED, STORE)])?;
     }
-    // What it had said before it died is still in the pipe.
+    // Its last lines are still in the pipe.
     for line in lines {
         note(&mut told, &line?)?;
     }
@@ -227,7 +225,7 @@ fn kill_one(settings: &Settings, home: &Path, cycle: u64, random: &mut Random) -
     Ok((told, complaint))
 }
 
-/// The lines of a pipe, read by a thread of their own so that nobody waits for them without end.
+/// Reads lines on a separate thread, so that the caller can wait with a timeout.
 fn follow(pipe: ChildStdout) -> Receiver<std::io::Result<String>> {
     let (sender, lines) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
@@ -259,7 +257,7 @@ fn note(told: &mut Told, line: &str) -> Result<()> {
     Ok(())
 }
 
-/// The steps of one cycle: batches and snapshots, derived from the state as it goes.
+/// Generates the batches and snapshots of one cycle from the evolving state.
 struct Script {
     kinds: Vec<Step>,
     random: Random,
@@ -275,7 +273,7 @@ impl Script {
         Self { kinds, random, serial: cycle << 20, planned: VecDeque::new() }
     }
 
-    /// The next batch, for a store in this state, which it is applied to; a snapshot is alone in its own.
+    /// Returns the next batch and applies it to `state`. A snapshot is always alone in its batch.
     fn next(&mut self, state: &mut State) -> Result<Vec<Act>> {
         while self.planned.is_empty() {
             let kind = self.random.pick(&self.kinds).kind;
@@ -284,7 +282,7 @@ impl Script {
         }
         let acts = self.planned.pop_front().expect("not empty");
         state.apply(&acts).map_err(|e| anyhow!("the script is refused by the model: {e:?}"))?;
-        // What only the engine knows is left out of the state that the script goes by.
+        // Clear the values that only the engine knows, so that parent and child derive the same steps.
         for group in state.groups.values_mut() {
             group.incarnation = None;
             if let Some(snapshot) = group.snapshot.as_mut().filter(|s| s.owner == SnapshotOwner::Owned) {
@@ -295,7 +293,7 @@ impl Script {
     }
 }
 
-/// What is allowed after a cycle that began in `state`, by what the child told.
+/// Returns the states that are allowed after a cycle, given its initial state and the child's reports.
 fn moment(seed: u64, cycle: u64, state: &State, told: &Told) -> Result<Moment> {
     let is_known = told.state.is_none_or(|number| number == number_of(state));
     ensure!(is_known, "the child opened another state than the parent had seen");
@@ -311,11 +309,11 @@ fn moment(seed: u64, cycle: u64, state: &State, told: &Told) -> Result<Moment> {
     Ok(moment)
 }
 
-/// Opens and compares; the state that is there, or `None` if there is no going on.
+/// Recovers and checks the store. Returns its state, or `None` if it is unreadable.
 fn look(dir: &Path, moment: &Moment, tally: &mut Tally) -> Option<State> {
     let cycle = tally["cycles"];
     let store = dir.to_owned();
-    // One that never ends is a finding.
+    // A hung open is a finding.
     let opened = within(PATIENCE, move || {
         let (engine, report) = Engine::open(store, options()).map_err(|e| e.to_string())?;
         Ok((observe(&engine).map_err(|e| e.text)?, report))
@@ -346,7 +344,7 @@ fn look(dir: &Path, moment: &Moment, tally: &mut Tally) -> Option<State> {
     Some(seen)
 }
 
-/// The child: writes until it is killed.
+/// Runs the child process, which writes until it is killed.
 ///
 /// # Errors
 /// If the engine refuses what the model allows, or fails.
@@ -354,7 +352,7 @@ pub fn child(dir: &Path, seed: u64, cycle: u64, bug: Option<Fault>) -> Result<()
     with(bug, || write(PlantedVfs(OsVfs::at(dir)), seed, cycle))
 }
 
-/// From now on this process gets no thread, as one that has as many as `ulimit -u` allows.
+/// Makes all further thread creation fail, as if the process had reached `ulimit -u`.
 fn run_out_of_threads() -> Result<()> {
     let refused = SeccompAction::Errno(libc::EAGAIN.cast_unsigned());
     let calls = [libc::SYS_clone, libc::SYS_clone3].map(|call| (call, Vec::new()));
@@ -394,13 +392,13 @@ fn write<V: Vfs>(vfs: V, seed: u64, cycle: u64) -> Result<()> {
 fn called_back<V: Vfs>(ticket: Ticket<V>) -> Result<Outcome> {
     let (sender, outcome) = std::sync::mpsc::channel();
     ticket.on_durable(move |outcome| {
-        // Nobody listens any more if it took too long.
+        // The receiver is gone after a timeout.
         let _ = sender.send(outcome);
     });
     outcome.recv_timeout(PATIENCE).context("a callback that was never called")
 }
 
-/// One line, in one write(2): standard output is not buffered across it.
+/// Prints a line with a single unbuffered write(2).
 fn say(line: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     out.write_all(format!("{line}\n").as_bytes())?;

@@ -1,17 +1,16 @@
-//! The engine as the checker's first subject.
+//! Crash and fault-injection testing of the seawall engine, built on `crashcheck-core`.
 //!
-//! I own nothing but the order of the parts: [`oracle`] says what a store must hold, [`step`] and
-//! [`generate`] which sequences are run, [`execute`] (with [`observe`] and the errors of `faults`) runs
-//! one on the real engine, [`subject`] recovers a crash state of it, [`judge`] asks every property, and
-//! [`campaign`] does that for a budget and signs a [`certificate`]. [`planted`] and [`mutants`] show that
-//! all of it finds bugs; [`replicas`] damages several stores that heal each other, and [`amnesia`] loses some;
-//! [`media`] and [`flip`]
-//! damage what [`truth`] still proves, and [`misread`] damages a read alone; [`kill`] kills a real process on a real directory; [`reader`] asks a
-//! second reader of the format about the same bytes; [`spec`] writes traces for the specification. What goes through
-//! numbered cases does so by [`tally`]. [`mirror`] tries a store in two directories.
-//! [`scenario`] combines features at random, with long-lived handles and cost bounds.
+//! A [`campaign`] is the main loop. It takes sequences of [`step`]s from [`generate`], runs each on the real engine
+//! ([`execute`]), recovers every crash state ([`subject`]), and checks the result ([`observe`], [`judge`]) against an
+//! in-memory model ([`oracle`]). [`certificate`] reports what was covered.
+//!
+//! - Corruption: [`media`], [`flip`], [`misread`] and [`replicas`].
+//! - Individual features: [`mirror`], [`backup`], [`transfer`] and [`amnesia`] (node replacement).
+//! - Random combinations of features: [`scenario`]. Real processes and directories: [`kill`].
+//! - Independent checks: a second [`reader`] of the format, and traces for the TLA+ [`spec`].
+//! - Tests of the checker itself: [`planted`] injects bugs, and [`mutants`] shows that they are caught.
 
-/// Declares an enum from a table: each value with what is known of it.
+/// Declares an enum with a constant value attached to each variant.
 macro_rules! table {
     ($(#[$about:meta])* $vis:vis enum $enum:ident: $known:ty {
         $($(#[$doc:meta])* $name:ident = $value:expr,)*
@@ -23,7 +22,7 @@ macro_rules! table {
         }
 
         impl $enum {
-            /// All of them.
+            /// Every variant, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             pub(crate) fn known(self) -> $known {
@@ -75,22 +74,22 @@ thread_local! {
     static QUIET: Cell<u32> = const { Cell::new(0) };
 }
 
-/// The texts of several things, with a separator between them.
+/// Formats each item and joins the results with a separator.
 pub fn list<T>(all: impl IntoIterator<Item = T>, separator: &str, one: impl Fn(T) -> String) -> String {
     all.into_iter().map(one).collect::<Vec<_>>().join(separator)
 }
 
-/// A number for a value; equal for equal values, in one build.
+/// Hashes a value. The result is stable only within one build.
 pub fn number_of(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
 }
 
-/// The result of `f`, or what its panic said, which is not printed: whoever asks tells of it.
+/// Runs `f` and catches a panic without printing it.
 ///
 /// # Errors
-/// If it panics.
+/// Returns the panic message.
 pub fn quiet_result<T>(f: impl FnOnce() -> T) -> Result<T, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -110,8 +109,7 @@ pub fn quiet_result<T>(f: impl FnOnce() -> T) -> Result<T, String> {
     })
 }
 
-/// The result of `f`, from a thread of its own. One that takes longer is left to itself: it waits for something that will
-/// not come.
+/// Runs `f` on a new thread with a timeout. A thread that times out is assumed to be stuck and is leaked.
 ///
 /// # Errors
 /// If it panics or takes longer than `limit`.
@@ -120,7 +118,7 @@ pub fn within<T: Send + 'static>(
     f: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
     let (sender, result) = mpsc::channel();
-    // Nobody listens any more if it took too long.
+    // The receiver is gone after a timeout.
     std::thread::spawn(move || drop(sender.send(quiet_result(f))));
     match result.recv_timeout(limit) {
         Ok(result) => result.map_err(|panic| format!("a panic: {panic}")),

@@ -1,12 +1,12 @@
-//! Media faults: damage a store that is known, open it, and say whether the damage was told.
+//! Corrupts a store with known contents, recovers it, and checks that no loss is silent (P13).
 //!
-//! I own the kinds of damage and the judgement (P13): what comes back is exact, or repaired, or what is
-//! missing of it is inside `lost` or `maybe_acked`, or a read says so, or open refuses with a typed
-//! error. Anything else is silent. (D1) An excuse covers only what it names: a lost vote excuses a vote.
-//! (D2) Nothing below a mark that still stands is excused by `maybe_acked` (P14). (D3) A store that was
-//! repaired or has a loss is opened again, and must not be silent then. (D4) One sector costs entries,
-//! commit indexes and removals at most, each by name: votes, groups, the state and the identity are healed.
-//! I do not choose how much is tried (see flip and mutants).
+//! Data must be intact or repaired, or its loss must be reported through `lost`, `maybe_acked`, a read error or a
+//! failed open. In addition:
+//!
+//! - A report excuses only what it names, and `maybe_acked` excuses nothing below a surviving watermark (P14).
+//! - A store that raised an alarm must report the same losses when it is opened again.
+//! - One bad sector may cost only identified entries, commit indexes, truncations and compactions, or the snapshot that
+//!   it belongs to. Votes, groups, the state header and the identity must be repaired.
 
 use std::collections::BTreeSet;
 use std::mem::ManuallyDrop;
@@ -31,21 +31,21 @@ use super::truth::{Marks, one_sector};
 /// A store whose contents are known.
 #[derive(Clone, Debug)]
 pub struct Known {
-    /// What it is called.
+    /// Its name in findings.
     pub name: &'static str,
     /// Its bytes.
     pub image: Image,
     /// The state after all batches, then after all but the last, and so on, each with the position of
     /// the first batch that is missing from it.
     states: Vec<(Arc<State>, Option<Position>)>,
-    /// What its bytes prove.
+    /// Its durable watermarks.
     marks: Marks,
     /// Its bytes before the last batch.
     before: Option<Image>,
 }
 
-/// The steps of the stores that are damaged: several groups, votes, an overwritten suffix, owned
-/// snapshots with and without a compaction, a recreated group.
+/// The steps that build the stores: several groups, votes, an overwritten suffix, owned snapshots with and without
+/// compaction, and a recreated group.
 const STEPS: &str = "batch.0,publish.4,overwrite.1,group.1,compact-owned.3,large.1,vote.0,batch.1,group.2,append.2,append.0,append.1";
 
 impl Known {
@@ -54,7 +54,7 @@ impl Known {
         Self::after("left open", STEPS)
     }
 
-    /// One with a merged segment, of whose entries the last was overwritten in a segment of its own.
+    /// A store with a rewritten segment, whose last entry was overwritten in a later segment.
     pub fn merged() -> Self {
         Self::after(
             "merged",
@@ -103,7 +103,7 @@ impl Known {
         Self { name: "closed", marks: Marks::of(&image, Some(last)), image, states, before: Some(before) }
     }
 
-    /// Opens the damaged bytes, reads everything and judges; then once more, if something was lost.
+    /// Recovers a corrupted image and classifies the result. After an alarm it recovers a second time.
     pub fn probe(&self, image: Image) -> Outcome {
         quiet_result(|| self.judge(image)).unwrap_or_else(Outcome::Panic)
     }
@@ -119,7 +119,7 @@ impl Known {
         }
         let Some(lost) = first.alarm.filter(|_| !first.outcome.is_wrong()) else { return first.outcome };
         let second = self.open(&mem, proven, first.above, sector.as_deref());
-        // What the first handle's reads found corrupt is lost for the second open too, and nothing else may be new.
+        // The second open may also report what reads found after the first, but nothing else new.
         let is_same = |again: &[Lost]| {
             let is_known =
                 |found: &Lost| found.group().is_some_and(|group| first.found_by_reads.contains(&group));
@@ -139,7 +139,7 @@ impl Known {
         }
     }
 
-    /// Files that are not the store's.
+    /// Returns the files that do not belong to the store.
     fn strange(&self, image: &Image) -> Vec<(String, Content)> {
         if image.files.len() <= self.image.files.len() {
             return Vec::new();
@@ -148,7 +148,7 @@ impl Known {
         strange.map(|(name, content)| (name.clone(), content.clone())).collect()
     }
 
-    /// Opens once; `above` is what an earlier open said.
+    /// Opens the store once. `above` is the watermark from an earlier open.
     fn open(&self, mem: &MemVfs, proven: Position, above: Option<Position>, sector: Option<&str>) -> Opened {
         let (engine, report) = match open(mem) {
             Ok(opened) => opened,
@@ -160,7 +160,7 @@ impl Known {
                 return Opened { outcome, alarm: None, found_by_reads: Vec::new(), above, unknown: None };
             }
         };
-        // Not dropped in a panic: that may panic again.
+        // Leak the engine on panic, because dropping it could panic again.
         let engine = ManuallyDrop::new(engine);
         let above = above.or(report.maybe_acked.map(|m| m.above.max(proven)));
         let outcome = match self.compare(&engine, &report, above) {
@@ -176,7 +176,7 @@ impl Known {
         Opened { outcome, alarm: report.is_alarm().then_some(report.lost), found_by_reads, above, unknown }
     }
 
-    /// All that it holds.
+    /// The store's complete state.
     pub fn state(&self) -> &State {
         &self.states[0].0
     }
@@ -186,7 +186,7 @@ impl Known {
         self.marks.proven(damaged)
     }
 
-    /// Whether damage is noticed: it is not wrong, and the open or else a verification says something.
+    /// Returns whether the corruption is handled correctly and is reported by the open or by `verify`.
     pub fn is_noticed(&self, image: &Image) -> bool {
         let verify = || {
             let looked = Store::open_read_only_in(PlantedVfs(MemVfs::from_image(image.clone())));
@@ -198,7 +198,7 @@ impl Known {
         }
     }
 
-    /// Compares what can be read with what may be there if all is there up to `above`.
+    /// Compares the readable state with the states that are allowed if everything up to `above` must survive.
     fn compare(
         &self,
         engine: &Engine<PlantedVfs>,
@@ -233,46 +233,46 @@ impl Known {
     }
 }
 
-/// What one open gave.
+/// The result of one open.
 struct Opened {
     outcome: Outcome,
     /// What is lost, if it raised an alarm.
     alarm: Option<Vec<Lost>>,
     /// The groups in which reads found corruption that the open had not reported.
     found_by_reads: Vec<GroupId>,
-    /// Above which position something may be missing.
+    /// The position above which batches may be missing.
     above: Option<Position>,
-    /// The files that an open named as not ours; `None` if it refused.
+    /// The unknown files that the open reported, or `None` if it failed.
     unknown: Option<Vec<String>>,
 }
 
-/// What came of damage.
+/// The outcome of recovering a corrupted store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Everything is there and nothing was said.
+    /// All data is intact, and nothing was reported.
     Exact,
-    /// Everything is there, and the damage was named.
+    /// All data is intact, and the corruption was reported.
     Repaired,
-    /// What is missing was named, or may be missing by `maybe_acked`, or its read says so.
+    /// Data is missing, and `lost`, `maybe_acked` or a read error reports it.
     Reported,
-    /// Open gave a typed error.
+    /// The open failed with a typed error.
     Refused(String),
-    /// Something is wrong and nothing says so.
+    /// Data is missing or wrong, and nothing reports it.
     Silent(String),
-    /// More is lost than this damage may cost.
+    /// More was lost than this corruption is allowed to cost.
     Unhealed(String),
     /// Open or a read panicked.
     Panic(String),
 }
 
 impl Outcome {
-    /// Whether it must not happen.
+    /// Returns whether this outcome is a violation.
     #[must_use]
     pub fn is_wrong(&self) -> bool {
         matches!(self, Outcome::Silent(_) | Outcome::Unhealed(_) | Outcome::Panic(_))
     }
 
-    /// The numbers of one case that came to this, and a finding if it must not happen.
+    /// Counts one case with this outcome, and records a finding if it is a violation.
     #[must_use]
     pub fn tally(self, case: &str) -> Tally {
         let mut tally = Tally::of("cases exact repaired reported refused silent unhealed panics");
@@ -290,7 +290,7 @@ impl Outcome {
     }
 }
 
-/// Whether a loss is one that a single sector of a file may cost (D4).
+/// Returns whether one bad sector in `file` is allowed to cause these losses.
 fn is_minor(lost: &[Lost], file: &str) -> bool {
     lost.iter().all(|lost| match lost {
         Lost::Entries { term, .. } => term.is_some(),
@@ -318,7 +318,7 @@ fn unexcused(wanted: &State, seen: &State, unread: &BTreeSet<GroupId>, lost: &[L
     })
 }
 
-/// Even where anything may be lost, nothing may be made up.
+/// Finds an entry with altered bytes, which no reported loss can excuse.
 fn invented(wanted: &State, seen: &State) -> Option<String> {
     seen.groups.iter().find_map(|(id, group)| {
         let known = wanted.groups.get(id)?;
@@ -363,7 +363,7 @@ fn group_unexcused(id: GroupId, wanted: &Group, seen: &Group, lost: &[Lost]) -> 
     Some(format!("group {id}: {text}"))
 }
 
-/// A store with one of its files changed.
+/// Returns a copy of the image with one file modified.
 #[must_use]
 pub fn changed(image: &Image, file: &str, change: impl FnOnce(&mut Content)) -> Image {
     let mut image = image.clone();
@@ -371,13 +371,13 @@ pub fn changed(image: &Image, file: &str, change: impl FnOnce(&mut Content)) -> 
     image
 }
 
-/// One flipped bit of a file.
+/// Returns a copy of the image with one bit flipped.
 #[must_use]
 pub fn flip(image: &Image, file: &str, bit: u64) -> Image {
     changed(image, file, |content| flip_bit(content, bit))
 }
 
-/// Turns one bit, if the file reaches so far.
+/// Flips one bit, if it is within the file.
 pub fn flip_bit(content: &mut Content, bit: u64) {
     let mut value = [0];
     if content.read(bit / 8, &mut value) == 1 {
@@ -407,7 +407,7 @@ pub fn overwrite(content: &mut Content, sector: usize, bytes: &[u8]) {
     content.write(at, &bytes[..room]);
 }
 
-/// What became of files that are not the store's, if it is not that they were named and left alone.
+/// Checks that foreign files were reported as unknown and left unchanged.
 fn mistaken(strange: &[(String, Content)], opened: &Opened, mem: &MemVfs) -> Option<String> {
     let now = mem.image();
     strange.iter().find_map(|(name, content)| match (now.files.get(name), &opened.unknown) {
@@ -420,16 +420,16 @@ fn mistaken(strange: &[(String, Content)], opened: &Opened, mem: &MemVfs) -> Opt
     })
 }
 
-/// Names that are nearly ours.
+/// File names that resemble the store's own.
 const STRANGE: [&str; 6] =
     ["spare-", "spare-notes", "spare-00000000000000FF", "0000000000000001.seg.old", "1.seg", "identity~"];
 
-/// Damage to whole files.
+/// A fault that affects whole files.
 #[derive(Clone, Debug)]
 pub struct FileDamage {
-    /// What is done.
+    /// Its description.
     pub what: String,
-    /// The files that change, and what they hold then; nothing if they are gone.
+    /// The affected files and their new contents, or `None` for a removed file.
     changes: Vec<(String, Option<Content>)>,
 }
 
@@ -440,14 +440,14 @@ impl FileDamage {
         self.changes.iter().any(|(file, _)| other.changes.iter().any(|(f, _)| f == file))
     }
 
-    /// The store with this damage and another's.
+    /// Combines two faults.
     #[must_use]
     pub fn with(&self, other: &Self) -> Self {
         let what = format!("{}, {}", self.what, other.what);
         Self { what, changes: [self.changes.clone(), other.changes.clone()].concat() }
     }
 
-    /// The store with this damage.
+    /// Applies the fault to a copy of the image.
     #[must_use]
     pub fn on(&self, image: &Image) -> Image {
         let mut image = image.clone();
@@ -461,8 +461,8 @@ impl FileDamage {
     }
 }
 
-/// Every file missing, empty, swapped with each other, rolled back, or another store's; and files that are
-/// not the store's, with nothing in them or what each of its own has.
+/// Returns faults that remove, empty, swap or roll back each file, replace it with another store's, or add a foreign
+/// file.
 pub fn damaged_files(known: &Known) -> Vec<FileDamage> {
     let (image, older, foreign) = (&known.image, known.older(), foreign());
     let empty = Content::default();
@@ -498,8 +498,8 @@ pub fn damaged_files(known: &Known) -> Vec<FileDamage> {
     all
 }
 
-/// Every used sector zeroed, filled with ones, as it was before, or with the bytes of any other place, up to
-/// `longest` sectors of them.
+/// Returns images with each used sector zeroed, filled with ones or stale, and with every misdirected write of up to
+/// `longest` sectors.
 pub fn damaged_sectors(known: &Known, longest: usize) -> Vec<(String, Image)> {
     let (image, older) = (&known.image, known.older());
     let mut all = Vec::new();
@@ -562,8 +562,8 @@ pub fn torn_tail(known: &Known) -> (Image, State) {
     (image, state.clone())
 }
 
-/// Another store of the same cluster and node, with the same groups and other entries, after each of some
-/// opens: its newest segment has every number that the known store's may have.
+/// Returns images of a different store with the same cluster, node and groups. It is reopened repeatedly, so that its
+/// newest segment takes every number that the known store's can have.
 fn foreign() -> Vec<Image> {
     let mem = MemVfs::new();
     let options = CreateOptions { seed: Some(*b"some other store"), ..create_options(512) };

@@ -1,8 +1,8 @@
-//! A store in two directories (P32 to P34).
+//! Test cases for a mirrored store (P32 to P34).
 //!
-//! I own the list of cases. Both directories are on one simulated disk, whose strictest profile keeps no order between them:
-//! so a crash state of it is any crash state of the one with any of the other. What a store must hold is what the same
-//! operations leave in one directory, which the other rows judge.
+//! Both members are on one simulated disk, whose strictest profile does not order writes between them. Its crash states
+//! therefore combine any crash state of one member with any of the other. The expected states come from running the
+//! same operations on an unmirrored store.
 
 use crashcheck_core::subject::{TOTAL, Violation};
 use seawall::{MirrorMode, Side};
@@ -21,10 +21,10 @@ use places::{Mishap, Rot};
 
 const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby];
 
-/// Of the cases of failing calls the gate tries one in so many.
+/// The `gate` size runs one failing-call case in this many.
 pub const STRIDE: usize = 53;
 
-/// One thing that is tried.
+/// One test case.
 #[derive(Clone, Debug)]
 pub struct Case {
     mode: MirrorMode,
@@ -40,8 +40,8 @@ enum What {
     FailsOnce(usize),
 }
 
-/// All cases, the cheap ones first. Of calls that fail and of sectors that rot one in `stride` is tried, another in each
-/// mode and on each side.
+/// Returns the cases, cheapest first. Failing calls and corrupt sectors are sampled by `stride`, with a different
+/// offset for each mode and member.
 #[must_use]
 pub fn cases(stride: usize) -> Vec<Case> {
     let pairs = || MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side))).enumerate();
@@ -72,7 +72,7 @@ pub fn cases(stride: usize) -> Vec<Case> {
     all
 }
 
-/// The cases in which one call fails, each in turn, and at last none.
+/// Returns the cases in which each call fails in turn, and a last one in which none does.
 #[must_use]
 pub fn failing_once() -> Vec<Case> {
     let calls = 0..=once::judge(usize::MAX).unwrap_or(0);
@@ -82,7 +82,7 @@ pub fn failing_once() -> Vec<Case> {
 }
 
 impl Case {
-    /// How many states were judged, and what was wrong. With `hurry` it ends at the first that is.
+    /// Returns the number of states checked and the violations. With `hurry`, it stops at the first violation.
     #[must_use]
     pub fn run(&self, hurry: bool) -> (u64, Vec<Violation>) {
         let Self { mode, side, what } = self;
@@ -103,7 +103,7 @@ impl Case {
     }
 }
 
-/// The number of a row that counts a violation.
+/// Returns the name of the scoreboard counter for a violation.
 #[must_use]
 pub fn counted_as(wrong: &Violation) -> &'static str {
     match wrong {

@@ -1,7 +1,7 @@
-//! A read that is wrong once: at each read of an open, of all entries and snapshots, and of a scrub.
+//! Tests transient read errors: each read of an open, a full scan and a scrub returns wrong bytes once.
 //!
-//! I own what must come of it, which is nothing (P30): the same state as without it, nothing called lost or repaired,
-//! and nothing wrong on the disk after it. I do not know how a read is made wrong (see planted).
+//! This must have no effect (P30): the state is the same, nothing is reported as lost or repaired, and nothing wrong is
+//! written to disk. [`crate::planted`] injects the bad read.
 
 use std::sync::Arc;
 
@@ -18,16 +18,16 @@ use crate::planted::{Harm, Misread, PlantedVfs, Source, with_misread};
 use crate::quiet_result;
 use crate::truth::frames;
 
-/// What is wrong, and the number of a row that counts it.
+/// The name of a scoreboard counter, and a description of the violation.
 pub type Finding = (&'static str, String);
 
 /// A store that is opened, read and scrubbed.
 struct Subject {
     name: &'static str,
     disk: Source,
-    /// What it holds.
+    /// Its expected state.
     state: State,
-    /// How many bytes each read gives.
+    /// The length of each read.
     reads: Vec<usize>,
 }
 
@@ -37,10 +37,10 @@ pub struct Case {
     misread: Misread,
 }
 
-/// Each read with each kind of wrong bytes: all of them, or one sector.
+/// Returns each read with each kind of wrong data, in the whole read or in one sector.
 ///
 /// # Panics
-/// If a store is not found exact without a wrong read.
+/// If a store does not recover exactly without a bad read.
 pub fn cases() -> impl Iterator<Item = Case> + Send {
     subjects().into_iter().flat_map(|subject| {
         let parts = subject.reads.clone().into_iter().enumerate().flat_map(|(read, len)| {
@@ -57,7 +57,7 @@ pub fn cases() -> impl Iterator<Item = Case> + Send {
     })
 }
 
-/// A store that was closed, one that was left open, and one that is torn besides.
+/// Returns three stores: closed, left open, and left open with a torn tail.
 fn subjects() -> Vec<Arc<Subject>> {
     let subject = |name, now: Image, known: &Known| {
         let older = known.older().pop().expect("it has a past");
@@ -79,7 +79,7 @@ fn subjects() -> Vec<Arc<Subject>> {
     ]
 }
 
-/// Opens a store, reads all that it holds and scrubs it. Gives that, and the disk after it.
+/// Opens, reads and scrubs a store, and returns its state and the resulting disk.
 fn use_all(image: &Image) -> Result<(State, MemVfs), Finding> {
     let alarm = |text| ("false_alarms", text);
     let mem = MemVfs::from_image(image.clone());
@@ -96,7 +96,7 @@ fn use_all(image: &Image) -> Result<(State, MemVfs), Finding> {
 }
 
 impl Case {
-    /// What came of it, if anything did.
+    /// Runs the case and returns its violation, if any.
     #[must_use]
     pub fn finding(&self) -> Option<Finding> {
         let name = self.subject.name;
@@ -113,7 +113,7 @@ impl Case {
         if seen != *state {
             return Err(("silent", difference(&[state], &seen)));
         }
-        // What was written meanwhile is as it must be.
+        // The bad read must not have affected anything that was written.
         let (store, report) = Store::open_read_only_in(PlantedVfs(mem))
             .map_err(|e| ("silent", format!("the next look is refused: {e}")))?;
         let damage = store.verify().map_err(|e| ("silent", e.to_string()))?.damage;

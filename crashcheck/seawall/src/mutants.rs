@@ -1,9 +1,8 @@
-//! Shows that the checker finds bugs: each planted one, in a sequence of at most ten operations.
+//! Mutation testing: shows that the checker catches every injected bug.
 //!
-//! I own the search. For each bug, in this order until it is found: short enumerated sequences; the hints;
-//! damaged media; sampled sequences, those that inject errors among them, with nested crashes now and
-//! then. (K1) A kill counts only if the unmodified engine passes exactly what killed the bug. (K2) The
-//! hints say where to look first, never what to find. I do not judge (see judge and media).
+//! Bugs in a specific feature go to that feature's test. For the rest, the search tries targeted and short
+//! sequences, torn writes, crashes during recovery, corruption, and finally random sequences. A bug counts as caught
+//! only if the correct engine passes the same test. Hints decide only where to look first, never what to check.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,8 +23,8 @@ use super::{amnesia, backup, kill, mirror, misread, quiet_result, replicas, step
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
 
-/// Sequences that reach corners which short ones do not, apart by white space: flushes that overlap, full disks, errors
-/// of a certain sync, rot.
+/// Whitespace-separated sequences for cases that short ones miss: overlapping flushes, full disks, fsync errors and
+/// corruption.
 const FAULTS: &str = "
     rotate.0 overlap.0,overlap.2 overlap.4 overlap.32 overlap.36 overlap.12 overlap.34 overlap.140
     no-space.4 no-space.20 no-space.60 no-space.200
@@ -37,7 +36,7 @@ const FAULTS: &str = "
     storm.0 storm.6 stall.0
     rot.0 rot.4 rot.8 rotate.0,rot.4 rotate.0,rot.8
     refused.22 refused.128 compact.0,refused.14";
-/// And these: snapshots and compactions, segments that are used again, restarts.
+/// Sequences with snapshots, compactions, segment recycling and restarts.
 const LIVES: &str = "
     group.1,group.2,group.1
     append.4,overwrite.0,install.4 append.4,install.4 append.4,batch.0,install.4
@@ -51,11 +50,11 @@ const LIVES: &str = "
     rotate.0,rotate.1,commit.2,commit.3,compact.0,compact.1,maintain.0,rotate.0
     rotate.0,rotate.0,commit.2,compact.2,maintain.0,rotate.0,rotate.0,append.0
     close.0,append.0 close.1,vote.0 reopen.0,reopen.0,append.0 rotate.0,reopen.0,append.0";
-/// And merges: plain, beside a truncation, beside a reader, of what rotted, and with a sync that fails.
+/// Segment rewrites: plain, with a concurrent truncation or reader, of corrupt data, and with a failing fsync.
 const MERGES: &str =
     "scatter.6,merge.0 scatter.2,merge.2 scatter.6,merge.4 scatter.2,rot.141,merge.0,reopen.0
     scatter.2,fail-merge.200 scatter.2,fail-merge.192 scatter.2,fail-merge.193";
-/// Sequences in which the reserve or the state grows, and the bugs of that.
+/// Sequences in which the reserve or the state grows.
 const GROWTH: &str = "grow.66 grow.1 grow.3 install.0,install.1,grow.2,vote.1,vote.1,vote.1,maintain.0 \
                       grow.3,grow.3,no-space.4 grow.32";
 const OF_GROWTH: &[Bug] = &[
@@ -68,7 +67,7 @@ const OF_GROWTH: &[Bug] = &[
     Bug::PartsWithoutParity,
     Bug::PartsNotRebuilt,
 ];
-/// Sequences whose writes are torn.
+/// Sequences to explore with torn writes.
 const TORN: &str = "reopen.0 rotate.0";
 
 /// The sequences of a table.
@@ -80,13 +79,13 @@ fn parsed(text: &str) -> Sequence {
     Sequence::of(step::parse(text).expect("hints are well-formed"))
 }
 
-/// The hints: the tables, and every failing sync, read and write of the first few.
+/// Returns the sequences to try first: the tables above, and failures of the first few fsyncs, reads and writes.
 pub fn hints() -> impl Iterator<Item = Sequence> {
     let fails =
         (0..8).flat_map(|inner| (0..6).map(move |nth| format!("fail-sync.{}", inner << 5 | nth << 2)));
     let reads = |before, calls: Range<u8>| calls.map(move |nth| format!("{before},read-error.{nth}"));
     let writes = (0..24).flat_map(|salt| ["interrupt", "short-write"].map(|kind| format!("{kind}.{salt}")));
-    // What is half made when everything fails is used by the open after it.
+    // A persistent error leaves half-created files, which the next open has to handle.
     let sticky = ["rotate.0", "rotate.0,rotate.1"].into_iter().flat_map(|before| {
         (0..64).map(move |nth| format!("{before},errno.{},fail.{}", 16 * (nth / 32) + 8, 8 * (nth % 32) + 2))
     });
@@ -96,14 +95,14 @@ pub fn hints() -> impl Iterator<Item = Sequence> {
     all.map(|text| parsed(&text))
 }
 
-/// Bugs of what is read, by parts of their names: found by damaged media sooner than by crashes.
+/// Name fragments of bugs in the read path, which corruption reveals sooner than crashes do.
 const OF_MEDIA: &str = "Unchecked Padding Foreign OneVoteCopy OneCarriedCopy Unseen RotTakenForTorn RotForgotten \
                         ShortChunk ZerosEndLog Forgiven DamageEndsRead HighWaterNotRaised TwinIgnored";
 
-/// Bugs of repair, found by replicas that heal each other.
+/// Bugs in repair, which the replica test catches.
 const OF_REPLICAS: &[Bug] = &[Bug::RepairUnchecked, Bug::BlockedVotes, Bug::StaleDescription];
 
-/// Bugs of a replacement, found by clusters that lose stores.
+/// Bugs in node replacement, which the cluster test catches.
 const OF_AMNESIA: &[Bug] =
     &[Bug::RecoveringVotes, Bug::RecoveringAppends, Bug::AnyEntryRejoins, Bug::TokenOfNode, Bug::OneToken];
 
@@ -112,17 +111,17 @@ const OF_AMNESIA: &[Bug] =
 pub struct Kill {
     /// The property that it violated.
     pub property: &'static str,
-    /// The sequence, or the damage.
+    /// The sequence or corruption that revealed it.
     pub by: String,
     /// How many operations the sequence has.
     pub operations: usize,
-    /// States, or damaged stores, tried until then.
+    /// The number of crash states or corrupted stores checked until then.
     pub states: u64,
     /// Which weaker methods would have found it with the same sequence.
     pub weaker: Vec<Method>,
 }
 
-/// What became of a bug.
+/// The result for one bug.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     /// Its name.
@@ -135,8 +134,7 @@ pub struct Row {
     pub seconds: f64,
 }
 
-/// Bugs that no store shows, because another layer comes first; the module that holds the switch has
-/// a test of its own for each.
+/// Bugs that another layer masks, so that no store reveals them. Each has a unit test in its own module.
 pub const COVERED: &[(Fault, &str)] = &[
     (Fault::Bug(Bug::StaleChunkReused), "open removes left-over chunks before anybody could reuse one"),
     (
@@ -150,7 +148,7 @@ pub fn hunted() -> impl Iterator<Item = Fault> {
     Fault::planted().filter(|bug| COVERED.iter().all(|(covered, _)| covered != bug))
 }
 
-/// Hunts each bug; `progress` hears of each.
+/// Searches for each bug, calling `progress` with each result.
 pub fn run(
     bugs: &[Fault],
     jobs: usize,
@@ -161,7 +159,7 @@ pub fn run(
     each(jobs, bugs.iter(), |bug| hunt(*bug, seed, patience), progress)
 }
 
-/// Hunts one bug.
+/// Searches for one bug.
 #[must_use]
 pub fn hunt(bug: Fault, seed: u64, patience: Duration) -> Row {
     let begun = Instant::now();
@@ -169,21 +167,21 @@ pub fn hunt(bug: Fault, seed: u64, patience: Duration) -> Row {
     Row { bug: bug.name(), text: bug.text(), killed, seconds: seconds(begun, 100.0) }
 }
 
-/// Hunts a fault in these sequences: as they are, then in some with torn writes, then in all with crashes in the
-/// recoveries. Each of the three has so much time.
+/// Searches for a fault in three phases, each limited to `patience`: these sequences, some fixed ones with torn writes,
+/// and these sequences with crashes during recovery.
 #[must_use]
 pub fn hunt_in(fault: Fault, sequences: &[Sequence], patience: Duration) -> Option<Kill> {
     let all = |nested| Hunter::new(fault, patience).all(sequences.iter().cloned(), nested);
     all(0).or_else(|| Hunter::new(fault, patience).torn()).or_else(|| all(1))
 }
 
-/// Hunts a fault in a mirror of which one call fails.
+/// Searches for a fault in a mirror on which one call fails.
 #[must_use]
 pub fn hunt_in_mirror(fault: Fault, patience: Duration) -> Option<Kill> {
     Hunter::new(fault, patience).mirrored(mirror::failing_once())
 }
 
-/// Hunts a fault in backups.
+/// Searches for a fault in the backup tests.
 #[must_use]
 pub fn hunt_in_backups(fault: Fault, cases: Vec<backup::Case>) -> Option<Kill> {
     let mut hunter = Hunter::new(fault, Duration::ZERO);
@@ -199,14 +197,14 @@ struct Hunter {
     end: Instant,
 }
 
-/// A run takes milliseconds; one that takes longer than this has stopped for good.
+/// A run takes milliseconds, so one that takes this long is hung.
 const HANG: Duration = Duration::from_secs(5);
-/// How long a killing sequence may be made smaller.
+/// The time limit for minimising a sequence.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Cycles of a process whose directory moves in some of them.
+/// The number of kill cycles for the renamed-directory test.
 const MOVES: u64 = 20;
 
-/// How a sequence is explored while hunting.
+/// Returns the exploration bounds for the search.
 fn bounds(nested_depth: u8) -> Bounds {
     Bounds { max_subset_units: 7, omissions: 1, nested_depth, ..Bounds::default() }
 }
@@ -253,14 +251,14 @@ impl Hunter {
             .or_else(|| self.sampled(&plan))
     }
 
-    /// Lets two damaged replicas of the engine with the bug heal each other.
+    /// Searches in the test of two replicas that repair each other.
     fn replicas(&mut self) -> Option<Kill> {
         let fault = self.fault;
         let finding = within(HANG, move || with(Some(fault), || replicas::first_finding(2))).ok()??;
         replicas::first_finding(2).is_none().then(|| self.kill("P13", finding))
     }
 
-    /// Lets clusters lose stores.
+    /// Searches in the node replacement test.
     fn amnesia(&self) -> Option<Kill> {
         (0..).take_while(|_| !self.late()).find_map(|seed| {
             let (_, finding) = with(Some(self.fault), || amnesia::finding(seed))?;
@@ -268,7 +266,7 @@ impl Hunter {
         })
     }
 
-    /// Sends snapshots between two stores.
+    /// Searches in the snapshot transfer test.
     fn transfer(&self) -> Option<Kill> {
         (0..).take_while(|_| !self.late()).find_map(|seed| {
             let wrong = with(Some(self.fault), || crate::transfer::run(seed)).1?;
@@ -276,7 +274,7 @@ impl Hunter {
         })
     }
 
-    /// Lets one read be wrong.
+    /// Searches in the transient read error test.
     fn misread(&self) -> Option<Kill> {
         misread::cases().find_map(|case| {
             let (_, finding) = with(Some(self.fault), || case.finding())?;
@@ -284,7 +282,7 @@ impl Hunter {
         })
     }
 
-    /// Tries a store in two directories.
+    /// Searches in these mirror tests.
     fn mirrored(&mut self, cases: Vec<mirror::Case>) -> Option<Kill> {
         cases.into_iter().find_map(|case| {
             let (states, wrong) = with(Some(self.fault), || case.run(true));
@@ -294,7 +292,7 @@ impl Hunter {
         })
     }
 
-    /// Kills a process with the bug whose directory moves, and one without.
+    /// Searches in the kill test, which renames the directory of a running store.
     fn moved(&mut self) -> Option<Kill> {
         let finding = |bug| {
             let settings = kill::Settings { cycles: MOVES, dir: None, segment_bytes: 64 << 10, seed: 1, bug };
@@ -304,7 +302,7 @@ impl Hunter {
         finding(None)?.is_none().then(|| self.kill("P19", found))
     }
 
-    /// Lets calls hang under the engine with the bug, and under the one without.
+    /// Searches in the hung call test.
     fn stalled(&mut self) -> Option<Kill> {
         let find = || {
             stalls().find_map(|(nth, answer)| {
@@ -333,7 +331,7 @@ impl Hunter {
         TORN.split(' ').find_map(|text| self.sequence(parsed(text), bounds))
     }
 
-    /// Runs a sequence with the bug; if that is noticed, makes it small and runs it without.
+    /// Runs a sequence with the bug. If it fails, minimises it and confirms that the correct engine passes.
     fn sequence(&mut self, sequence: Sequence, bounds: Bounds) -> Option<Kill> {
         if self.late() {
             return None;
@@ -368,11 +366,11 @@ impl Hunter {
         within(PATIENCE, move || with(Some(fault), finds)).unwrap_or_default()
     }
 
-    /// Damages the store that the engine with the bug makes, and lets that engine open it.
+    /// Corrupts stores that the buggy engine wrote, and recovers them with that engine.
     fn media(&mut self) -> Option<Kill> {
         let stores = || [Known::unclean(), Known::clean(), Known::merged()];
         let (faulty, sound) = (with(Some(self.fault), || quiet_result(stores)).ok()?, stores());
-        // Whole files are few. Every 67th bit reaches every part of a frame soon.
+        // Cheapest first. Flipping every 67th bit quickly reaches every part of a frame.
         let searches: [Search; 4] = [
             |me, known, sound| me.coarse(known, sound, whole_files),
             |me, known, sound| me.flips(known, sound, 67),
@@ -386,7 +384,7 @@ impl Hunter {
 
     fn coarse(&mut self, known: &Known, sound: &Known, damage: fn(&Known) -> Damaged) -> Option<Kill> {
         let damages = with(Some(self.fault), || damage(known));
-        // The same damage to the sound store.
+        // Apply the same corruption to the correct engine's store.
         let same: BTreeMap<String, Image> = damage(sound).into_iter().collect();
         for (what, image) in damages {
             if self.late() {
@@ -420,9 +418,9 @@ impl Hunter {
         None
     }
 
-    /// Whether damage shows the bug: it is wrong now and not so in the sound engine, or goes unnoticed, by
-    /// the open and by a verification, and is noticed by the sound one. `sound` is the sound store with the
-    /// same damage, if there is such a place in it.
+    /// Returns whether a corruption reveals the bug: the buggy engine mishandles it or fails to notice it, and the
+    /// correct engine does not. `same` is the correct engine's store with the same corruption, if that location exists
+    /// in it.
     fn shows(&mut self, known: &Known, image: &Image, sound: &Known, same: Option<&Image>) -> bool {
         self.states += 1;
         let found = with(Some(self.fault), || known.probe(image.clone()));
@@ -439,10 +437,10 @@ impl Hunter {
     }
 }
 
-/// Damages the store of the engine with the bug, and the sound one beside it.
+/// A search that corrupts the stores of the buggy and the correct engine in the same way.
 type Search = fn(&mut Hunter, &Known, &Known) -> Option<Kill>;
 
-/// Damaged stores, and what was done to each.
+/// Corrupted images with their descriptions.
 type Damaged = Vec<(String, Image)>;
 
 fn whole_files(known: &Known) -> Damaged {

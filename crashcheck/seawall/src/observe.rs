@@ -1,7 +1,4 @@
-//! Reads everything that a reader of a store can see.
-//!
-//! I own the way from a handle to a [`State`]. I never change a store and judge nothing; a read that
-//! fails is told as text, with what was being read.
+//! Reads the whole visible contents of a store into a model [`State`], without modifying or checking it.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -13,7 +10,7 @@ use seawall::{Entry, GroupId, Index, SnapshotOwner, Term};
 
 use super::oracle::{Group, Snapshot, State};
 
-/// A handle that can be read: a writable one or one that only looks.
+/// A readable handle: an [`Engine`] or a read-only [`Store`].
 pub trait View {
     /// The file system.
     type Disk: Vfs;
@@ -64,9 +61,9 @@ view!(Store);
 /// Why something could not be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unread {
-    /// What was being read, and what came.
+    /// What was being read, and the result.
     pub text: String,
-    /// Whether the engine said so itself; otherwise what it gave makes no sense.
+    /// Whether the engine returned an error, as opposed to inconsistent data.
     pub told: bool,
 }
 
@@ -84,7 +81,7 @@ fn nonsense(text: String) -> Unread {
     Unread { text, told: false }
 }
 
-/// Everything, or the first thing that could not be read.
+/// Reads the whole state, or returns the first failure.
 pub fn observe(view: &impl View) -> Result<State, Unread> {
     let mut state = State::default();
     for (id, group) in observe_each(view) {
@@ -93,7 +90,7 @@ pub fn observe(view: &impl View) -> Result<State, Unread> {
     Ok(state)
 }
 
-/// Each group, or what of it could not be read.
+/// Reads each group separately, with a result for each.
 pub fn observe_each(view: &impl View) -> BTreeMap<GroupId, Result<Group, Unread>> {
     let one = |id| {
         let group = observe_group(view, id);

@@ -1,9 +1,8 @@
-//! What a store must hold: a plain in-memory model, and the states that a history allows.
+//! An in-memory reference model of a store, and the states that a history of calls allows.
 //!
-//! I own the meaning of every operation as the documents give it, and A(h) = { apply(acked ++ p) : p
-//! a prefix of the unknown batches in issue order }. (O1) A batch is applied whole or not at all.
-//! (O2) I import the engine's plain types and nothing else of it, so that I cannot share a bug with
-//! what I judge. I do not know files, crashes or how a state was read.
+//! After a crash, the allowed states are the acknowledged state plus any prefix of the batches whose outcome is
+//! unknown, in submission order. Batches are atomic. The model imports only plain data types from the engine, so that
+//! it cannot share a bug with it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ pub struct Snapshot {
     pub id: LogId,
     /// Who keeps the bytes.
     pub owner: SnapshotOwner,
-    /// What it is known by; `None` in a model whose engine has not told yet.
+    /// Its digest, or `None` if the engine has not returned it yet.
     pub digest: Option<Digest>,
     /// The membership bytes; empty for an external one.
     pub membership: Arc<[u8]>,
@@ -28,7 +27,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// A snapshot that the host keeps.
+    /// A snapshot that the application stores.
     #[must_use]
     pub fn external(id: LogId, digest: Digest) -> Self {
         Self {
@@ -47,7 +46,7 @@ impl Snapshot {
         Self { id, owner: SnapshotOwner::Owned, digest: None, membership, content }
     }
 
-    /// Whether `seen`, read from a store, is this one; what the model was never told is free.
+    /// Returns whether `seen` matches this snapshot. An unknown digest matches any.
     #[must_use]
     pub fn admits(&self, seen: &Self) -> bool {
         self.id == seen.id
@@ -61,11 +60,11 @@ impl Snapshot {
 /// One group of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Group {
-    /// Which group of this id it is; `None` in a model whose engine has not told yet.
+    /// Its incarnation, or `None` if the engine has not returned it yet.
     pub incarnation: Option<Incarnation>,
     /// The first index that is present, or would be.
     pub first: Index,
-    /// The last entry that is gone at the front.
+    /// The last entry that was compacted away.
     pub purged: LogId,
     /// The last entry, or `purged` if there is none.
     pub last: LogId,
@@ -89,7 +88,7 @@ impl Group {
         }
     }
 
-    /// Whether `seen`, read from a store, is this one; what the model was never told is free.
+    /// Returns whether `seen` matches this group. Values that the model does not know yet match anything.
     #[must_use]
     pub fn admits(&self, seen: &Self) -> bool {
         self.incarnation.is_none_or(|i| Some(i) == seen.incarnation)
@@ -190,7 +189,7 @@ impl Group {
         self.snapshot.as_ref().map_or(self.purged.index, |s| s.id.index.max(self.purged.index))
     }
 
-    /// What a snapshot covers, if the group's own is not newer.
+    /// Returns the snapshot's log ID, unless it is stale or out of range.
     fn newer(&self, snapshot: &Snapshot) -> Result<LogId, Refusal> {
         match snapshot.id {
             id if id.index > Index::LAST => Err(Refusal::OutOfRange),
@@ -235,7 +234,7 @@ pub struct State {
 }
 
 impl State {
-    /// Whether `seen`, read from a store, is this state; what the model was never told is free.
+    /// Returns whether `seen` matches this state. Values that the model does not know yet match anything.
     #[must_use]
     pub fn admits(&self, seen: &Self) -> bool {
         self.groups.len() == seen.groups.len()
@@ -246,7 +245,7 @@ impl State {
                 .all(|((id, mine), (other, theirs))| id == other && mine.admits(theirs))
     }
 
-    /// Applies a batch whole, or says why not and changes nothing.
+    /// Applies a batch atomically, or returns why it must be refused.
     pub fn apply(&mut self, batch: &[Act]) -> Result<(), Refusal> {
         let mut next = self.clone();
         for act in batch {
@@ -258,7 +257,7 @@ impl State {
 
     fn act(&mut self, act: &Act) -> Result<(), Refusal> {
         if let What::Create(incarnation) = &act.what {
-            // Of a refused batch nothing stays, so it does no harm that the group there is gone.
+            // Overwriting an existing group is harmless, because a refused batch is discarded.
             let group = Group { incarnation: *incarnation, first: Index(1), ..Group::default() };
             let there = self.groups.insert(act.group, group);
             return if there.is_none() { Ok(()) } else { Err(Refusal::GroupExists) };
@@ -301,7 +300,7 @@ impl Act {
 /// What an operation does to its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// Makes the group; the incarnation as soon as the engine told it.
+    /// Creates the group. The incarnation is filled in once the engine has assigned it.
     Create(Option<Incarnation>),
     /// Removes the group.
     Remove,
@@ -313,16 +312,16 @@ pub enum What {
     Commit(Index),
     /// Removes the entries from this index on.
     Truncate(Index),
-    /// Removes the entries up to and with this index.
+    /// Removes the entries up to and including this index.
     Compact(Index),
-    /// Points at a snapshot of the group's own state machine, kept by us or by the host.
+    /// Records a snapshot of the group's own state machine, stored by the engine or by the application.
     Snapshot(Snapshot),
-    /// Replaces log and snapshot by what a leader sent.
+    /// Installs a leader's snapshot, discarding any log entries that it covers or conflicts with.
     Install(Snapshot),
 }
 
 impl What {
-    /// Whether its bytes are written by themselves, and not in a batch: an owned snapshot, or one that is installed.
+    /// Returns whether this needs a snapshot writer rather than a batch.
     #[must_use]
     pub fn is_written(&self) -> bool {
         match self {
@@ -337,63 +336,60 @@ impl What {
 pub enum Refusal {
     /// There is no such group.
     NoGroup,
-    /// There is one already.
+    /// The group already exists.
     GroupExists,
     /// The index is below the first.
     Compacted,
     /// The index is above last + 1.
     Gap,
-    /// The same index and term with other bytes.
+    /// An entry with this index and term exists with different bytes.
     Conflict,
-    /// Another term at a present index.
+    /// An entry with this index exists with a different term.
     WouldOverwrite,
     /// A term below that of the last entry.
     TermRegression,
-    /// A vote below the present one, or beside it.
+    /// The vote is lower than the current one, or has the same key and different bytes.
     StaleVote,
-    /// The commit index would fall, or point past the last entry.
+    /// The commit index would decrease or pass the last entry.
     CommitOutOfRange,
     /// The index is above the last.
     PastEnd,
-    /// Committed entries would go.
+    /// Committed entries would be removed.
     Committed,
     /// No snapshot pointer covers what would be compacted.
     NotCovered,
-    /// The snapshot is not newer than what is there.
+    /// The snapshot is older than the current snapshot or the compacted prefix.
     Stale,
-    /// No log has this index.
+    /// The index exceeds the maximum.
     OutOfRange,
 }
 
-/// What happened, in the order in which it did.
+/// An event in a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// `create` returned.
     Created,
-    /// A batch was handed over; batches are numbered from 0 in this order.
+    /// A batch was submitted. Batches are numbered from 0 in this order.
     Issue(Vec<Act>),
     /// The batch, and each one before it, is durable.
     Ack(usize),
     /// No byte of the batch was written: it can never appear.
     Never(usize),
-    /// An open returned, and with it settled what was unknown: these batches are in, the other
-    /// unknown ones are out for good.
+    /// An open returned and decided every unknown outcome: the kept batches are durable, and the rest never will be.
     Opened {
-        /// The unknown batches that are in.
+        /// The unknown batches that were recovered.
         kept: Vec<usize>,
         /// The epoch of the open.
         epoch: Epoch,
     },
-    /// A sync is about to lie: it will say success with nothing on disk, and the error comes at the
-    /// next one, if there is one. Nobody can keep a promise that rests on it, so from now on nothing
-    /// counts as acknowledged: what is lost must be told or lie in the order of issue.
+    /// An fsync is about to report success without persisting anything, and only a later one may report the error. From
+    /// here on no batch counts as acknowledged, and any loss must be a suffix or be reported.
     Lied,
-    /// The medium damaged something that an open makes good, alone or with what peers have. Until one has done so
-    /// alarms are right.
+    /// Repairable corruption was injected. Alarms are expected until an open or a peer has repaired it.
     Damaged,
     /// The open that returns next leaves damage in place, because the disk is full.
     RepairPostponed,
-    /// Peers gave back all that was damaged.
+    /// Peers repaired all corruption.
     Healed,
     /// A clean close began.
     Closing,
@@ -401,16 +397,16 @@ pub enum Event {
     Closed,
 }
 
-/// What a history says at one moment.
+/// What a history allows at one point in time.
 #[derive(Clone, Debug, Default)]
 pub struct Moment {
-    /// A(h): the acknowledged state, then one more for each unknown batch. Never empty.
+    /// The acknowledged state, followed by the state after each unknown batch. Never empty.
     pub allowed: Vec<Arc<State>>,
     /// How many batches are acknowledged; [`History::acked`] says which.
     pub acked: usize,
-    /// The batches whose fate is open, in issue order.
+    /// The batches whose outcome is unknown, in submission order.
     pub unknown: Vec<usize>,
-    /// Batches handed over.
+    /// The number of batches submitted.
     pub issued: usize,
     /// Whether `create` has returned.
     pub exists: bool,
@@ -418,22 +414,22 @@ pub struct Moment {
     pub closed: bool,
     /// The highest epoch that an open has shown.
     pub epoch: Epoch,
-    /// Whether a sync has lied.
+    /// Whether an fsync has falsely reported success.
     pub lied: bool,
-    /// Whether something is damaged that no open has made good yet.
+    /// Whether there is corruption that has not been repaired yet.
     pub damaged: bool,
     /// Whether the damage outlasts the open that is under way.
     pub postponed: bool,
 }
 
 impl Moment {
-    /// One at which a state is durable, and no batch was issued yet.
+    /// Creates a moment at which `state` is durable and no batch is in flight.
     #[must_use]
     pub fn starting(state: State) -> Self {
         Self { allowed: vec![Arc::new(state)], exists: true, ..Self::default() }
     }
 
-    /// The state with everything issued in it: what a reader of the live store sees.
+    /// Returns the state with every submitted batch applied, which is what a reader of the open store sees.
     ///
     /// # Panics
     /// Never: some state is always allowed.
@@ -442,10 +438,10 @@ impl Moment {
         self.allowed.last().expect("never empty")
     }
 
-    /// Leaves a batch in doubt.
+    /// Adds a batch with an unknown outcome.
     ///
     /// # Panics
-    /// If it cannot be applied: what the model refuses is never issued.
+    /// If the model refuses the batch.
     pub fn issue(&mut self, number: usize, batch: &[Act]) {
         let mut next = State::clone(self.live());
         if let Err(refusal) = next.apply(batch) {
@@ -455,7 +451,7 @@ impl Moment {
         self.allowed.push(Arc::new(next));
     }
 
-    /// Takes the first few of the unknown batches as acknowledged; which these are.
+    /// Marks the first `count` unknown batches as acknowledged, and returns their numbers.
     pub fn take(&mut self, count: usize) -> Vec<usize> {
         self.acked += count;
         self.allowed.drain(..count);
@@ -463,14 +459,14 @@ impl Moment {
     }
 }
 
-/// A history of calls and returns, and what it allowed all the while.
+/// A history of calls and returns, with the states that were allowed after each.
 #[derive(Clone, Debug)]
 pub struct History {
     /// The events.
     pub events: Vec<Event>,
     /// What each prefix of them allows: element `k` is the moment after `k` events.
     pub moments: Vec<Moment>,
-    /// The batches that are acknowledged, in the order in which they became so.
+    /// The acknowledged batches, in order of acknowledgement.
     acked: Vec<usize>,
 }
 
@@ -482,7 +478,7 @@ impl Default for History {
 }
 
 impl History {
-    /// What is allowed after all of it.
+    /// Returns the latest moment.
     ///
     /// # Panics
     /// Never: there is a moment before the first event.
@@ -497,10 +493,10 @@ impl History {
         &self.acked[..moment.acked]
     }
 
-    /// The next event.
+    /// Appends an event.
     ///
     /// # Panics
-    /// If it issues a batch that cannot be applied: what the model refuses is never issued.
+    /// If it submits a batch that the model refuses.
     pub fn add(&mut self, event: Event) {
         let mut now = self.now().clone();
         match &event {
@@ -539,7 +535,7 @@ impl History {
         self.events.push(event);
     }
 
-    /// Leaves only these batches in doubt; the others never happened.
+    /// Discards every unknown batch except these.
     fn keep(&self, now: &mut Moment, kept: &[usize]) {
         now.unknown.clear();
         now.allowed.truncate(1);
@@ -556,7 +552,7 @@ impl History {
         })
     }
 
-    /// Tells the model what only the engine could know of a batch: an incarnation, a digest.
+    /// Updates a batch with a value that the engine chose, such as an incarnation or a digest, and replays the history.
     ///
     /// # Panics
     /// If there is no such batch.

@@ -1,9 +1,8 @@
-//! A file system under an engine that is wrong in one way.
+//! Bug injection: a file-system wrapper that makes the engine misbehave in one chosen way.
 //!
-//! I own the one place where a fault of the engine can be on: [`PlantedVfs`], for the thread that switched it on. A
-//! [`Fault`] is a bug that is planted in the engine's code, or one call to the file system that it leaves out or whose
-//! error it ignores; the latter need nothing in the engine, for a call says where it comes from. The engine over any
-//! other file system asks a constant. I do not know how faults are found (see mutants).
+//! A [`Fault`] is enabled for one thread and takes effect only on a [`PlantedVfs`]. On any other file system the
+//! engine's failpoints are constant `false`. Faults that skip a call or ignore its error need no failpoint, because
+//! `#[track_caller]` identifies the call site.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -28,25 +27,25 @@ thread_local! {
     static SEEN: RefCell<Option<BTreeSet<(Site, bool)>>> = const { RefCell::new(None) };
 }
 
-/// What is wrong with the engine.
+/// A defect to inject into the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A bug that its code holds.
+    /// Enables a failpoint in the engine's code.
     Bug(Bug),
-    /// It does not make this call.
+    /// Skips the call at this site.
     LeftOut(Site),
-    /// It takes an error of this call for success.
+    /// Treats an error from the call at this site as success.
     Ignored(Site),
-    /// It believes this, whatever the checksum says.
+    /// Accepts this structure even if its checksum is wrong.
     Unchecked(Unchecked),
-    /// It writes frames of this kind once that it must write twice.
+    /// Omits the duplicate of frames of this kind.
     Once(FrameKind),
-    /// It reads again what the page cache holds, and not what the disk does.
+    /// Retries a bad read from the page cache instead of the disk.
     Believed,
 }
 
 impl Fault {
-    /// The planted bugs: those in the engine's code, and those that this file system is enough for.
+    /// Returns every named bug: the engine's failpoints, and those that this wrapper implements.
     pub fn planted() -> impl Iterator<Item = Self> {
         let once = [FrameKind::Batch, FrameKind::Checkpoint].map(Self::Once);
         let of_bytes =
@@ -54,13 +53,13 @@ impl Fault {
         Bug::ALL.iter().copied().map(Self::Bug).chain(of_bytes)
     }
 
-    /// The name of a planted bug.
+    /// The name of the bug.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.texts().0
     }
 
-    /// The bug in one line.
+    /// A one-line description of the bug.
     #[must_use]
     pub fn text(self) -> &'static str {
         self.texts().1
@@ -84,20 +83,20 @@ impl Fault {
 /// A place in the engine's source that calls the file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Site {
-    /// The source file, from the workspace.
+    /// The source file, relative to the workspace root.
     pub file: &'static str,
-    /// The line in it, from 1.
+    /// The line number, starting at 1.
     pub line: u32,
-    /// What is called.
+    /// The name of the called method.
     pub call: &'static str,
 }
 
-/// The calls that can be left out.
+/// The calls that can be skipped.
 pub const SYNCS: [&str; 3] = ["sync_data", "sync_all", "sync_dir"];
 
-/// A file system whose directory can be looked up anew.
+/// A file system whose root path can be resolved again.
 pub trait Anew: Vfs {
-    /// What the directory's path names now.
+    /// Returns the file system at whatever the root path refers to now.
     #[must_use]
     fn anew(&self) -> Self {
         self.clone()
@@ -112,7 +111,7 @@ impl Anew for OsVfs {
     }
 }
 
-/// A file system, and the engine over it with one fault.
+/// Wraps a file system and applies the current thread's [`Fault`].
 #[derive(Clone, Default)]
 pub struct PlantedVfs<V = MemVfs>(pub V);
 
@@ -128,21 +127,21 @@ impl<V: Anew> PlantedVfs<V> {
     }
 }
 
-/// The planted bug of a name.
+/// Looks up a bug by name.
 ///
 /// # Errors
-/// If no bug has it.
+/// If there is no such bug.
 pub fn parse(name: &str) -> Result<Fault, String> {
     Fault::planted().find(|bug| bug.name() == name).ok_or_else(|| format!("no bug is called {name:?}"))
 }
 
-/// The fault that is on in this thread: one that is started for it needs it too.
+/// Returns this thread's fault, so that it can be passed on to a spawned thread.
 #[must_use]
 pub fn current() -> Option<Fault> {
     CURRENT.get()
 }
 
-/// Runs `f` with a fault switched on in this thread; off again afterwards, also after a panic.
+/// Runs `f` with a fault enabled in this thread, and restores the previous one afterwards, even on panic.
 pub fn with<T>(fault: Option<Fault>, f: impl FnOnce() -> T) -> T {
     struct Restore(Option<Fault>);
     impl Drop for Restore {
@@ -154,20 +153,20 @@ pub fn with<T>(fault: Option<Fault>, f: impl FnOnce() -> T) -> T {
     f()
 }
 
-/// The places from which `f` called the file system of a [`PlantedVfs`] in this thread, and whether the call failed;
-/// with both a place is in it twice.
+/// Returns the sites from which `f` called a [`PlantedVfs`] in this thread, each with whether the call failed. A site
+/// that both failed and succeeded appears twice.
 pub fn sites(f: impl FnOnce()) -> BTreeSet<(Site, bool)> {
     SEEN.set(Some(BTreeSet::new()));
     f();
     SEEN.take().unwrap_or_default()
 }
 
-/// What was called until now counts no more: no crash comes so early.
+/// Discards the sites recorded so far, because no crash point precedes this moment.
 pub fn forget_sites() {
     SEEN.with_borrow_mut(|seen| seen.iter_mut().for_each(BTreeSet::clear));
 }
 
-/// Makes a call, unless the fault at hand is that it is not made. `done` is what it gives when all is well.
+/// Makes a call, subject to the current fault. `done` is the value to return when faking success.
 #[track_caller]
 fn call<T>(call: &'static str, done: T, make: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let place = Location::caller();
@@ -237,7 +236,7 @@ impl<V: Anew> Vfs for PlantedVfs<V> {
 }
 
 impl<F: File> PlantedFile<F> {
-    /// Reads as a file whose bytes are believed.
+    /// Reads the file with the checksums of `what` recomputed, so that they always match.
     fn read_believed(&self, what: Unchecked, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut bytes = vec![0; usize::try_from(self.file.len()?).expect("stores under test are small")];
         read_exact_at(&self.file, &mut bytes, 0)?;
@@ -249,7 +248,7 @@ impl<F: File> PlantedFile<F> {
     }
 }
 
-/// Whether these are the first bytes of a frame's twin, and of which kind.
+/// Returns the frame kind if these bytes start a duplicate frame.
 fn twin(bytes: &[u8]) -> Option<FrameKind> {
     let header_at = frame::HEADER_LEN - frame::Header::LEN;
     let raw = bytes.starts_with(&frame::MAGIC).then(|| bytes.get(header_at..))??;

@@ -1,10 +1,8 @@
-//! Two readers of the format, written apart, asked about the same bytes.
+//! Differential testing of the engine's decoders against an independent reader of the format.
 //!
-//! I own the comparison: the engine's own readers here, and the one in `crashcheck/seawall/reader`, which was written
-//! in another language from FORMAT.md, answer each case with a line of text, and the lines must be equal. (R1)
-//! A disagreement is a bug in one of the readers or in the document; none is excused. (R2) A case is known by
-//! the seed and its number, so that it can be shown again. (R3) Bugs planted in the engine's readers must show
-//! as disagreements, or nothing is concluded. I do not judge what an answer means.
+//! The second reader, in `crashcheck/seawall/reader`, is written in Python from the format specification. Both describe
+//! each input as a line of text, and any difference is a bug in a reader or in the specification. A seed and a number
+//! reproduce a case. Large runs first check that bugs injected into the engine's decoders cause a difference.
 
 mod answer;
 mod bases;
@@ -31,25 +29,24 @@ use super::planted::PlantedVfs;
 use super::quiet_result;
 use super::tally::{Piece, Tally, seconds};
 
-/// What is counted: the cases, those on which both agreed and did not, those for which the second reader lacks zstd, and
-/// panics of the engine; and the seed.
+/// The counters. A case is `undecided` if the second reader would need zstd to answer it.
 const COUNTED: &str = "cases agreed disagreed undecided panics seed";
 
-/// What came of it.
+/// The results of a comparison.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Counts {
-    /// The cases, what became of them, and the first few disagreements.
+    /// The counters and the first few disagreements.
     #[serde(flatten)]
     pub tally: Tally,
     /// Cases of each kind.
     pub kinds: BTreeMap<&'static str, u64>,
-    /// What the answers about whole directories amount to.
+    /// The number of whole-store answers in each category.
     pub answers: BTreeMap<String, u64>,
-    /// The planted bugs of the engine's readers that these cases tell apart, each by the first case that does.
+    /// The injected bugs that were detected, each with the first case that revealed it.
     pub controls: BTreeMap<&'static str, u64>,
 }
 
-/// Cases that are sent at once.
+/// The number of cases sent to the second reader at once.
 const BATCH: usize = 256;
 
 /// A case, the engine's answer and the second reader's.
@@ -81,7 +78,7 @@ impl Counts {
     }
 }
 
-/// What a directory's answer amounts to.
+/// Categorises the answer for a whole store.
 fn amount(answer: &str) -> String {
     match answer {
         _ if answer.starts_with("panic") => "panic".into(),
@@ -92,11 +89,10 @@ fn amount(answer: &str) -> String {
     }
 }
 
-/// Asks both readers about a piece of the cases of a seed, `cases` at most. Each thread has a process of the second
-/// reader. `progress` hears what came of the cases that are done.
+/// Compares the readers on up to `cases` cases, with one Python process for each thread.
 ///
 /// # Errors
-/// If the second reader cannot be started, or ends; if a bug planted in the engine's readers goes unseen.
+/// If the second reader does not start or exits, or an injected bug is not detected.
 pub fn run(
     cases: u64,
     seed: u64,
@@ -142,7 +138,7 @@ fn unavailable(e: &io::Error) -> String {
     format!("the second reader (python3 with crashcheck/seawall/reader/serve.py): {e}")
 }
 
-/// Asks both readers about the cases of these numbers, at the same time.
+/// Runs both readers concurrently on the cases with these numbers.
 fn batch(bases: &Bases, reader: &mut Reader, seed: u64, numbers: Range<u64>) -> io::Result<Vec<Answered>> {
     let cases: Vec<Case> = numbers.clone().map(|number| cases::make(bases, seed, number)).collect();
     reader.ask(bases, &cases)?;
@@ -152,7 +148,7 @@ fn batch(bases: &Bases, reader: &mut Reader, seed: u64, numbers: Range<u64>) -> 
     Ok(all.map(|(((number, case), ours), theirs)| (number, case, ours, theirs)).collect())
 }
 
-/// The engine's answer, over a disk that may have a bug planted.
+/// Returns the engine's answer, with this thread's injected bug if there is one.
 fn answer_of(bases: &Bases, case: &Case) -> String {
     let shape = &bases.shapes[case.base];
     let disk = || PlantedVfs(MemVfs::from_image(case.image.clone()));

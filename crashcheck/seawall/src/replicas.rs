@@ -1,11 +1,10 @@
-//! Replicas that heal each other: every combination of damaged copies of the same entries.
+//! Tests repair from peers, for every combination of corrupt copies of the same entries on several replicas.
 //!
-//! I own the cases and their judgement, after the matrix of protocol-aware recovery (Alagappan et al., FAST
-//! 2018): each replica has the same entries, and each copy of each entry is whole or damaged. (H1) Every
-//! damaged copy is named, by the open or by one scrub, and no other. (H2) A replica that lacks something takes no vote.
-//! (H3) Bytes that were not acknowledged are refused as a repair. (H4) An entry with one whole copy is back
-//! everywhere after one exchange; one without is named still, and nothing takes its place. All of it holds
-//! after the next open too. I know real bytes and the engine's interface, not the format.
+//! The matrix follows protocol-aware recovery (Alagappan et al., FAST 2018). It checks that:
+//!
+//! - The open or one scrub reports exactly the corrupt copies.
+//! - A replica with a corrupt entry refuses votes, and refuses a repair with the wrong bytes.
+//! - One exchange restores every entry that has an intact copy. The others stay reported as lost, also after a restart.
 
 use std::collections::BTreeSet;
 
@@ -23,13 +22,12 @@ use super::tally::{Piece, Tally};
 
 /// Entries in each replica's log.
 pub const ENTRIES: u64 = 4;
-/// The bytes of an entry: some sectors hold nothing else.
+/// The size of an entry, large enough that some sectors hold nothing else.
 const ENTRY_BYTES: usize = 1300;
 const GROUP: GroupId = GroupId(7);
 
-/// What is counted: of so many replicas the cases tried, of how many there are, and the one to go on with; those in which
-/// every entry had a whole copy, and those in which one had none and was named everywhere; damaged copies, and those
-/// given back; wrong cases.
+/// The counters. `of` is the total number of cases and `next` the one to resume at. A case is `healed` if every entry
+/// had an intact copy, and otherwise `unavailable`. `damaged` and `repaired` count copies.
 const COUNTED: &str = "replicas cases of next healed unavailable damaged repaired wrong seed";
 
 /// How many cases there are.
@@ -38,7 +36,7 @@ pub fn all_cases(replicas: u32) -> u64 {
     1 << (u64::from(replicas) * ENTRIES)
 }
 
-/// Tries a piece of the cases, `cases` at most. The seed names their order and the places that are damaged.
+/// Runs up to `cases` cases. The seed determines their order and where each copy is corrupted.
 pub fn run(
     replicas: u32,
     cases: u64,
@@ -65,7 +63,7 @@ pub fn run(
     tally
 }
 
-/// The first case that is judged wrong, in order, in this thread.
+/// Runs the cases in order on this thread and returns the first violation.
 #[must_use]
 pub fn first_finding(replicas: u32) -> Option<String> {
     let stores: Vec<Replica> = (0..replicas).map(Replica::new).collect();
@@ -95,7 +93,7 @@ impl Replica {
         for index in 1..=ENTRIES {
             engine.append(GROUP, &[entry(index)]).expect("nothing fails");
         }
-        // Its mark covers the entries.
+        // This write advances the durable watermark past the entries.
         engine.commit(GROUP, Index(ENTRIES)).expect("nothing fails");
         if node.is_multiple_of(2) {
             engine.close().expect("nothing fails");
@@ -108,7 +106,7 @@ impl Replica {
     }
 }
 
-/// Where some bytes stand.
+/// Returns the file and offset that hold these bytes.
 fn find(image: &Image, bytes: &[u8]) -> (String, u64) {
     let found = image.files.iter().find_map(|(name, content)| {
         let all = content.to_bytes();
@@ -126,13 +124,13 @@ struct Case {
 }
 
 impl Case {
-    /// The entries whose copy of a replica is damaged.
+    /// Returns the entries that are corrupt on this replica.
     fn damaged(self, replica: usize) -> BTreeSet<Index> {
         let hits = |index: &u64| self.number >> (replica as u64 * ENTRIES + index - 1) & 1 == 1;
         (1..=ENTRIES).filter(hits).map(Index).collect()
     }
 
-    /// The bytes of a replica with its copies damaged: a flipped bit, or a sector of zeros or of ones.
+    /// Returns the replica's image with each corrupt copy hit by a flipped bit, or a sector of zeros or ones.
     fn image(self, replica: usize, Replica { image, places }: &Replica) -> Image {
         let mut image = image.clone();
         for (index, (file, at)) in (1..).zip(places) {
@@ -173,7 +171,7 @@ impl Case {
                 tally["repaired"] += exchange(engine, &engines, &wanted[replica]).map_err(told)?;
             }
         }
-        // What no replica has a whole copy of.
+        // The entries that are corrupt on every replica.
         let gone = wanted.iter().skip(1).fold(wanted[0].clone(), |all, own| &all & own);
         let left = vec![gone.clone(); replicas.len()];
         check_all(&engines, &left)?;
@@ -192,7 +190,7 @@ impl Case {
     }
 }
 
-/// Opens and scrubs every replica; what each lacks is as `wanted` says.
+/// Opens and scrubs every replica, and checks that each reports the losses in `wanted`.
 fn open_all(disks: &[MemVfs], wanted: &[BTreeSet<Index>]) -> Result<Vec<Engine<PlantedVfs>>, String> {
     let opened: Result<Vec<_>, Error> = disks.iter().map(open).collect();
     let opened = opened.map_err(|e| format!("open refused: {e}"))?;
@@ -221,7 +219,7 @@ fn named(lost: &[Lost]) -> BTreeSet<Index> {
         .collect()
 }
 
-/// Every replica has all entries but those, byte for byte, and says so.
+/// Checks that each replica reports exactly the `lacking` entries as lost, and reads all others correctly.
 fn check_all(engines: &[Engine<PlantedVfs>], lacking: &[BTreeSet<Index>]) -> Result<(), String> {
     for (replica, (engine, lacking)) in engines.iter().zip(lacking).enumerate() {
         let said = named(&engine.lost());
@@ -239,7 +237,7 @@ fn check_all(engines: &[Engine<PlantedVfs>], lacking: &[BTreeSet<Index>]) -> Res
     Ok(())
 }
 
-/// A replica that lacks something takes no vote and no entry.
+/// Checks that a replica with lost entries refuses a vote.
 fn refuses_votes(engine: &Engine<PlantedVfs>) -> Result<(), String> {
     match engine.save_vote(GROUP, Vote::new(8, 0, *b"early")) {
         Err(Error::Blocked { .. }) => Ok(()),
@@ -247,7 +245,7 @@ fn refuses_votes(engine: &Engine<PlantedVfs>) -> Result<(), String> {
     }
 }
 
-/// Gives a replica what its peers have; false bytes first. Says how many entries came back.
+/// Repairs a replica from its peers, after checking that wrong bytes are refused. Returns the number repaired.
 fn exchange(
     engine: &Engine<PlantedVfs>,
     peers: &[Engine<PlantedVfs>],

@@ -1,10 +1,7 @@
-//! The scoreboard: every kind of fault that is tried, row by row, with what came of it.
+//! The scoreboard: one row of test results for each kind of fault.
 //!
-//! I own the rows, their sizes and their order. A row says how many cases it tried, how many of them ended
-//! silent, in a false alarm or in a panic, and names the first few with the command that shows them again.
-//! Its cases are numbered, so that it can be tried piece by piece ([`Piece`]) and go on another day.
-//! I judge nothing myself: crash states are judged by the properties (see judge), damage by what open says
-//! of it (see media).
+//! A row counts its cases, silent failures, false alarms and panics, and lists its first few findings. Cases are
+//! numbered, so that a row can be run in slices ([`Piece`]) and resumed later.
 
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
@@ -31,13 +28,13 @@ mod links;
 mod matrix;
 mod versions;
 
-/// How much is tried.
+/// How much to test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Size {
-    /// Minutes.
+    /// Takes minutes
     Gate,
-    /// Hours.
+    /// Takes hours
     Full,
 }
 
@@ -50,27 +47,26 @@ impl Size {
     }
 }
 
-/// What a row counts: crash states, damaged stores or damaged frames; those that are wrong with nothing said, alarms that
-/// no fault explains, panics and opens that took too long.
+/// A row's counters. A case is a crash state, a corrupted store or a corrupted frame. Hangs count as panics.
 const COUNTED: &str = "cases silent false_alarms panics";
 
 /// One kind of fault.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Row {
-    /// What it is called.
+    /// Its name.
     pub name: Cow<'static, str>,
-    /// What exactly was tried.
+    /// A description of what was tested.
     pub what: String,
-    /// What came of it.
+    /// Its counters and findings.
     #[serde(flatten)]
     pub tally: Tally,
-    /// The first number that was not tried.
+    /// The number of the next case to run.
     pub next: u64,
-    /// Whether everything was tried.
+    /// Whether all cases have run.
     pub finished: bool,
 }
 
-/// What one case came to: nothing wrong, or something that is counted by this name.
+/// Returns the tally of one case. An error names the counter to increment and describes the finding.
 fn case(done: Result<(), (&str, String)>) -> Tally {
     let mut tally = Tally::of(COUNTED);
     tally["cases"] = 1;
@@ -88,21 +84,21 @@ fn crashes(counters: &Counters) -> Tally {
 }
 
 impl Row {
-    /// One of which nothing was tried.
+    /// Creates an empty row.
     #[must_use]
     pub fn new(name: &'static str) -> Self {
         let (name, what, tally) = (name.into(), String::new(), Tally::of(COUNTED));
         Self { name, what, tally, next: 0, finished: false }
     }
 
-    /// Whether something was wrong.
+    /// Returns whether any case failed.
     #[must_use]
     pub fn is_wrong(&self) -> bool {
         let wrong = ["silent", "false_alarms", "panics"].iter().any(|name| self.tally[name] > 0);
         wrong || !self.tally.findings.is_empty()
     }
 
-    /// Tries another piece.
+    /// Runs the next slice of cases.
     pub fn go_on(&mut self, make: Make, size: Size, jobs: usize, limit: Option<Duration>) {
         let (begun, before) = (Instant::now(), self.tally.seconds);
         make(self, size, &Piece { jobs, first: self.next, limit });
@@ -110,7 +106,7 @@ impl Row {
         self.tally.findings.truncate(TOLD);
     }
 
-    /// Tries the next cases of `work`, which begins at 0.
+    /// Runs the piece's cases of `work`, which is numbered from 0.
     fn run<W>(
         &mut self,
         piece: &Piece,
@@ -126,13 +122,13 @@ impl Row {
     }
 }
 
-/// How many findings a row tells.
+/// The maximum number of findings that a row keeps.
 const TOLD: usize = 5;
 
-/// Tries a piece of a row that is so large in all, and says what was tried.
+/// Runs one slice of a row at the given size, and sets the row's description.
 pub type Make = fn(&mut Row, Size, &Piece);
 
-/// The rows, in the order of the model's table.
+/// The rows, in the order of the fault model's table.
 pub const ROWS: &[(&str, Make)] = &[
     ("power loss", power_loss),
     ("tears", tears),
@@ -255,7 +251,7 @@ fn two_directories(row: &mut Row, size: Size, piece: &Piece) {
 
 type Damaged<'a> = Box<dyn Iterator<Item = (String, Image)> + Send + 'a>;
 
-/// Opens every damaged store and judges it.
+/// Recovers and checks every corrupted store.
 fn probe_all(row: &mut Row, piece: &Piece, damages: impl Fn(&Known) -> Damaged<'_> + Sync) {
     let stores = [Known::clean(), Known::merged(), Known::unclean()];
     let all = stores.iter().flat_map(|known| damages(known).map(move |damage| (known, damage)));
@@ -345,7 +341,7 @@ fn growth(row: &mut Row, size: Size, piece: &Piece) {
         .into();
     let after =
         size.pick(&[""][..], &["", ",no-space.0", ",grow.2,close.0", ",compact.6,compact.7,rotate.0"]);
-    // In strides, so that the first few are of every kind.
+    // Use a stride, so that the first few cases cover every kind.
     let salts = || (0..4).chain([32]).chain((0..192).map(|n| 64 + n * 37 % 192));
     sequences(row, piece, after.iter().flat_map(|a| salts().map(move |salt| format!("grow.{salt}{a}"))));
 }
@@ -442,7 +438,7 @@ fn lost_stores(row: &mut Row, size: Size, piece: &Piece) {
     });
 }
 
-/// Cycles of one store; the next store has another seed.
+/// The number of kills for each store. Each store has its own seed.
 const KILLS: u64 = 500;
 
 fn kill(row: &mut Row, size: Size, piece: &Piece) {

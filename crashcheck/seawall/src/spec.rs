@@ -1,10 +1,7 @@
-//! Traces of the engine as data for the specification.
+//! Writes execution traces as TLA+ modules, to be validated against `crashcheck/seawall/tla/SeawallTrace.tla`.
 //!
-//! I own which runs become traces, the modules that hold them, and the ways in which a trace is made wrong.
-//! (S1) A module has at most `BATCH` traces, so that one run of the model checker takes many. (S2) Each
-//! trace has a wrong twin, which no behaviour of the specification leaves. I do not know what the
-//! specification says (see `crashcheck/seawall/tla/SeawallTrace.tla`), nor what an operation stands for (see
-//! `translate`).
+//! Each module holds a batch of traces, so that one run of the model checker validates many. Each trace also has a
+//! mutated copy, which the specification must reject.
 
 mod event;
 mod translate;
@@ -26,17 +23,17 @@ use wrong::spoil;
 
 /// Traces in a module.
 const BATCH: usize = 500;
-/// A longer trace is left to the simulator.
+/// Longer traces are skipped.
 const LONGEST: usize = 160;
 
-/// What is counted: traces that must be accepted, as many as must be refused, and what is in them.
+/// The counters. They cover the valid traces only, each of which has one mutated copy.
 const COUNTED: &str = "traces events frames restarts rotations";
 
-/// Runs sequences without injected errors until there are `count` traces, and writes them into modules
-/// below `dir`: `accept-0`, `refuse-0` and so on.
+/// Generates `count` traces from runs without injected errors, and writes them to `accept-0`, `refuse-0` and so on in
+/// `dir`.
 ///
 /// # Errors
-/// Of writing, and of a run that cannot be told as a trace.
+/// If a write fails, or a run cannot be translated.
 pub fn write(seed: u64, count: u64, dir: &Path) -> io::Result<Tally> {
     let (begun, mut written) = (Instant::now(), Tally::of(COUNTED));
     let mut random = Random::new(seed);
@@ -63,7 +60,8 @@ pub fn write(seed: u64, count: u64, dir: &Path) -> io::Result<Tally> {
     Ok(written)
 }
 
-/// Every sequence of a campaign that injects no error and does not merge, from the creation of the store on; TLC counts to 2^31 only.
+/// Returns a campaign's sequences that the specification models, starting from the store's creation. `End` is excluded
+/// because TLC's integers have 32 bits.
 fn sequences(seed: u64) -> impl Iterator<Item = Sequence> {
     let plan = Plan::new(seed, 2, 2);
     let all = (0..).map(move |number| plan.sequence(number));

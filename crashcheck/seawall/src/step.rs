@@ -1,8 +1,7 @@
-//! The steps that a sequence is made of, and what each one does to the store at hand.
+//! The steps of a test sequence, their text form, and their translation into operations.
 //!
-//! I own the kinds, their text form, and the derivation of concrete operations from a kind, a salt
-//! and the model's present state: (S1) any list of steps is a valid sequence, whatever was cut out of
-//! it, and (S2) the same list always gives the same operations. I do not run anything (see execute).
+//! A step is a kind and a salt, which selects the group and the variant. Its operations are derived deterministically
+//! from the model's current state. Any list of steps is therefore valid, and minimisation can remove steps freely.
 
 use std::fmt;
 use std::str::FromStr;
@@ -37,44 +36,44 @@ table! {
         CompactOwned = ("compact-owned", 7),
         /// An owned snapshot.
         Publish = ("publish", 6),
-        /// A leader's snapshot: beyond the log, matching it, or against it.
+        /// A leader's snapshot that is ahead of the log, matches it, or conflicts with it.
         Install = ("install", 9),
-        /// Appends until a new segment is begun.
+        /// Appends until a new segment starts.
         Rotate = ("rotate", 6),
         /// Drops the handle, perhaps with a batch queued, and opens again.
         Reopen = ("reopen", 6),
         /// Closes with a batch queued, and opens again.
         Close = ("close", 4),
-        /// Closes and opens again eight times, with an entry each.
+        /// Closes and reopens eight times, appending each time.
         Restarts = ("restarts", 1),
         /// Two flushes in flight, the second synced first.
         Overlap = ("overlap", 7),
-        /// A sync stalls, and several batches form one frame behind it.
+        /// An fsync stalls, and the batches queued behind it form one frame.
         Stall = ("stall", 3),
-        /// In a store of their own, two thousand groups vote in one frame behind a sync that stalls.
+        /// In a separate store, 2,000 groups vote in one frame behind a stalled fsync.
         Crowd = ("crowd", 1),
         /// Creates a group, or removes it, or recreates it.
         Group = ("group", 6),
-        /// Takes the log of that group to the last of all indexes, after which nothing can follow.
+        /// Moves the guest group's log to the maximum index, after which nothing can be appended.
         End = ("end", 1),
-        /// Recycles, prepares, drops what is retired.
+        /// Recycles and preallocates segments, and deletes obsolete files.
         Maintain = ("maintain", 5),
         /// Leaves a few live entries in each of several segments.
         Scatter = ("scatter", 2),
-        /// Merges whatever can be merged.
+        /// Rewrites every eligible segment.
         Merge = ("merge", 5),
-        /// Operations that must be refused and change nothing. From 128 on they overwrite entries that are queued.
+        /// Invalid operations, which must change nothing. With a salt of 128 or more they overwrite queued entries.
         Refused = ("refused", 3),
-        /// In a copy of the store, on a full disk, a header rots, and it is opened again and again. From 128 on something
-        /// of the store itself rots beneath the open handle, and the next open makes it good.
+        /// Corrupts a segment header in a copy of the store on a full disk. With a salt of 128 or more, corrupts the
+        /// open store itself, which the next recovery must repair.
         Rot = ("rot", 4),
-        /// Segments grow by entries, or the reserve by the state or a batch. A sequence with it has a store that can.
+        /// Makes segments or the reserve grow. A sequence with this step uses a store that starts with short segments.
         Grow = ("grow", 0),
-        /// As `install`, of a snapshot that comes from a peer chunk by chunk.
+        /// Like `Install`, but the snapshot arrives from a peer in chunks.
         Transfer = ("transfer", 0),
-        /// A backup is held while two steps are made. It is restored, and a later one to where each of them ended.
+        /// Holds a backup during two steps, then restores it and a later backup to each step's position.
         Backup = ("backup", 0),
-        /// A sync fails in one of four ways; then the handle goes on, and the store is opened again.
+        /// An fsync fails in one of four ways. The application keeps writing and then reopens the store.
         FailSync = ("fail-sync", 4),
         /// A write is interrupted.
         Interrupt = ("interrupt", 2),
@@ -84,13 +83,13 @@ table! {
         NoSpace = ("no-space", 2),
         /// A read fails while opening.
         ReadError = ("read-error", 2),
-        /// Says which error the next `fail` gives: eight of them, once or from then on, and how much later.
+        /// Configures the next `Fail`: one of eight errors, whether it persists, and its delay.
         Errno = ("errno", 2),
-        /// Says which error follows that of the next `fail`, and after how many calls.
+        /// Configures a second error for the next `Fail`, and its delay.
         SecondErrno = ("second-errno", 1),
-        /// A call of any kind fails during a flush, a restart, a rotation, a snapshot, an upkeep or a close.
+        /// Any one call fails during a flush, restart, rotation, snapshot, maintenance or close.
         Fail = ("fail", 3),
-        /// A call of any kind fails during a merge; from 192 on a sync does, in one of four ways.
+        /// Any one call fails during a segment rewrite. With a salt of 192 or more, the call is an fsync.
         FailMerge = ("fail-merge", 1),
     }
 }
@@ -102,7 +101,7 @@ impl Kind {
         self.known().0
     }
 
-    /// How often it is drawn, in parts of the sum of all weights. A kind without weight is put in afterwards.
+    /// Its relative weight in random sequences. Kinds with weight 0 are inserted separately.
     #[must_use]
     pub fn weight(self) -> u64 {
         self.known().1
@@ -125,12 +124,12 @@ impl Kind {
     }
 }
 
-/// A kind and what tells its variants apart.
+/// One step of a sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Step {
     /// What is done.
     pub kind: Kind,
-    /// Which variant.
+    /// Selects the group and the variant.
     pub salt: u8,
 }
 
@@ -171,15 +170,15 @@ pub fn parse(text: &str) -> Result<Vec<Step>, String> {
     text.split(',').filter(|s| !s.is_empty()).map(str::parse).collect()
 }
 
-/// The groups that a sequence may have; every one has the first two.
+/// The group IDs that a sequence can use. Every sequence has the first two.
 pub const GROUPS: [GroupId; 4] = [GroupId(7), GroupId(u64::MAX - 1), GroupId(0), GroupId(1 << 40)];
-/// The group that comes and goes.
+/// The group that steps create and remove.
 pub const GUEST: GroupId = GroupId(40);
 
-/// Derives operations from the model's present state.
+/// Derives operations from the model's current state.
 pub struct Planner<'a> {
     state: &'a State,
-    /// Counts the payloads of a run, so that no two are alike.
+    /// Numbers the payloads of a run, so that each is unique.
     serial: &'a mut u64,
     salt: u8,
     /// The group that the salt picks.
@@ -197,10 +196,10 @@ impl<'a> Planner<'a> {
         Self { state, serial, salt, id, group: &state.groups[&id] }
     }
 
-    /// The batches of a step of this kind, one after the other; an owned snapshot is alone in its own.
+    /// Returns the batches for a step, in order. An owned snapshot is always alone in its batch.
     ///
     /// # Panics
-    /// If the kind is no such step: it drives the handle, or injects an error.
+    /// For kinds that control the engine directly or inject an error.
     pub fn plan(&mut self, kind: Kind) -> Vec<Vec<Act>> {
         match kind {
             Kind::Append => vec![self.append()],
@@ -235,7 +234,7 @@ impl<'a> Planner<'a> {
         payload(self.serial(), bytes)
     }
 
-    /// An entry that no other step makes.
+    /// Creates a unique entry.
     fn entry(&mut self, index: u64, term: u64, bytes: usize) -> What {
         let serial = self.serial();
         let mut entry = Entry::command(index, term, payload(serial, bytes));
@@ -250,7 +249,7 @@ impl<'a> Planner<'a> {
         Act::new(self.id, what)
     }
 
-    /// Entries after the last.
+    /// Appends entries of the given sizes.
     fn appends(&mut self, sizes: &[usize]) -> Vec<Act> {
         let term = term_of(self.group);
         let entries = (self.group.last.index.0 + 1..).zip(sizes);
@@ -268,7 +267,7 @@ impl<'a> Planner<'a> {
         self.appends(&[1900])
     }
 
-    /// Append to one group, vote and commit in both.
+    /// Appends to one group and advances its commit index, and votes in another.
     fn batch(&mut self) -> Vec<Act> {
         let vote = self.higher_vote(pick(self.state, self.salt, 1), false);
         let mut acts = self.appends(&[40, 64]);
@@ -287,7 +286,7 @@ impl<'a> Planner<'a> {
         Act::new(id, What::Vote(vote))
     }
 
-    /// Twelve votes or more, of one group or of two in turn.
+    /// At least twelve votes, for one group or alternating between two.
     fn storm(&mut self) -> Vec<Act> {
         let other = pick(self.state, self.salt, 1 + usize::from(self.variant(2)));
         let term = term_of(self.group).max(term_of(&self.state.groups[&other]));
@@ -299,7 +298,7 @@ impl<'a> Planner<'a> {
         (1..=count).map(vote).collect()
     }
 
-    /// The commit index by one, or to the last entry.
+    /// Advances the commit index by one, or to the last entry.
     fn commit(&mut self) -> Vec<Vec<Act>> {
         let (mut plans, mut last) = (Vec::new(), self.group.last.index);
         if last == self.group.commit {
@@ -311,7 +310,7 @@ impl<'a> Planner<'a> {
         plans
     }
 
-    /// The last entry, or the first that is not committed; before that two more, if all are.
+    /// Picks a truncation point: the last entry or the first uncommitted one. Appends two if all are committed.
     fn suffix(&mut self) -> (Vec<Vec<Act>>, Index) {
         let lowest = self.group.commit.max(self.group.purged.index).next();
         let (mut plans, mut last) = (Vec::new(), self.group.last.index);
@@ -345,7 +344,7 @@ impl<'a> Planner<'a> {
         plans
     }
 
-    /// Raises the commit index if no snapshot could be newer; says what is then committed.
+    /// Returns a committed log ID beyond the current snapshot, and the batches needed to create one.
     fn committed(&mut self) -> (Vec<Vec<Act>>, LogId) {
         let group = self.group;
         if group.commit > group.floor() {
@@ -366,7 +365,7 @@ impl<'a> Planner<'a> {
         [What::Snapshot(Snapshot::external(to, digest)), What::Compact(to.index)].map(|what| self.act(what))
     }
 
-    /// An external pointer with the compaction in its batch, or one after the other, or beyond the log.
+    /// An external snapshot and a compaction, in one batch or two. One variant points past the end of the log.
     fn compact_external(&mut self) -> Vec<Vec<Act>> {
         let digest = digest(self.serial());
         let (mut plans, mut to) = self.committed();
@@ -406,7 +405,7 @@ impl<'a> Planner<'a> {
         Snapshot::owned(id, payload(serial, 11), content(serial, bytes))
     }
 
-    /// A leader's snapshot beyond the log, matching it, or against it.
+    /// A leader's snapshot that is ahead of the log, matches it, or conflicts with it.
     fn install(&mut self) -> Act {
         let (group, covered) = (self.group, self.group.floor());
         let at = match self.variant(3) {
@@ -436,7 +435,7 @@ impl<'a> Planner<'a> {
         plans.into_iter().map(of_guest).collect()
     }
 
-    /// A new guest, with a snapshot at the last of all indexes; then an entry after it, which must be refused.
+    /// Recreates the guest with a snapshot at the maximum index, then tries an append that must be refused.
     fn end(&mut self) -> Vec<Vec<Act>> {
         let id = LogId { index: Index::LAST, term: Term(3) };
         let pointer = Snapshot::external(id, digest(self.serial()));
@@ -448,7 +447,7 @@ impl<'a> Planner<'a> {
         vec![of_guest(whats), of_guest(vec![next])]
     }
 
-    /// Truncates, goes to another group, comes back with a new entry, and must be refused for a gap.
+    /// A batch that truncates, votes in another group and appends again, but must be refused because of a gap.
     pub fn refused_overwrite(&mut self, from: Index) -> Vec<Act> {
         let vote = self.higher_vote(pick(self.state, self.salt, 1), false);
         let [good, bad] = [0, 2].map(|after| self.entry(from.0 + after, term_of(self.group), 10));
@@ -487,7 +486,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// The group that a salt names, or the one so many after it.
+/// Returns the group that is `after` places past the one that the salt selects.
 fn pick(state: &State, salt: u8, after: usize) -> GroupId {
     let groups = GROUPS.iter().filter(|id| state.groups.contains_key(id)).count();
     GROUPS[(usize::from(salt) + after) % groups]
@@ -497,13 +496,13 @@ fn of_guest(whats: Vec<What>) -> Vec<Act> {
     whats.into_iter().map(|what| Act::new(GUEST, what)).collect()
 }
 
-/// The term that a group's host is in: that of its vote, or of its last entry.
+/// Returns a group's current term: that of its vote or its last entry, whichever is higher.
 #[must_use]
 pub fn term_of(group: &Group) -> u64 {
     group.vote.as_ref().map_or(1, |v| v.key.term.0).max(group.last.term.0).max(1)
 }
 
-/// Bytes that tell every payload of a run apart, and every page of it too.
+/// Generates a payload that differs from every other in the run, in every page.
 #[must_use]
 pub fn payload(serial: u64, bytes: usize) -> Vec<u8> {
     let mut random = super::generate::Random::new(serial ^ 0x5eed);
@@ -515,7 +514,7 @@ pub fn payload(serial: u64, bytes: usize) -> Vec<u8> {
     out
 }
 
-/// A snapshot's bytes: whole chunks are the same in all, as they are when little changes between two.
+/// Generates snapshot content. Full chunks are identical across snapshots, which exercises chunk sharing.
 #[must_use]
 pub fn content(serial: u64, bytes: usize) -> Vec<u8> {
     let same = bytes / 512 * 512;

@@ -1,8 +1,7 @@
-//! The engine as a subject of the core.
+//! Adapts the engine to the [`Subject`] trait of `crashcheck-core`.
 //!
-//! I own one check: recover an image with the engine, read everything, ask every property. (E1) A check
-//! is a function of its arguments. (E2) The dear properties (P11, P19, P25, P27) are asked at every
-//! [`SAMPLE`]-th cut of a run. I do not explore and do not know what a property says.
+//! A check recovers a disk image, reads everything back and tests the properties. It is a pure function of its
+//! arguments. The expensive properties (P11, P19, P25 and P27) are tested only at every [`SAMPLE`]-th crash point.
 
 use std::mem::ManuallyDrop;
 use std::panic::resume_unwind;
@@ -23,20 +22,20 @@ use crashcheck_core::image::Image;
 use crashcheck_core::subject::{Checked, Subject, Violation};
 use crashcheck_core::trace::{Cut, Op, Trace};
 
-/// One cut in so many is checked for the dear properties too.
+/// The expensive properties are checked at one crash point in this many.
 pub const SAMPLE: usize = 32;
 
-/// The engine over some disk.
+/// The engine as the system under test.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EngineSubject<'a> {
-    /// Raised at the first violation, or at the first of a property.
+    /// A flag to set at the first violation, optionally only of the given property.
     pub until: Option<(&'a AtomicBool, Option<&'a str>)>,
-    /// Every open is recorded, which P23 needs, and not only those that are crashed again.
+    /// Record every recovery, as P23 requires, rather than only those that will be crashed again.
     pub records_all: bool,
 }
 
 impl EngineSubject<'_> {
-    /// For single states, of which all is asked.
+    /// The configuration for replaying a single state.
     pub const REPLAYED: Self = Self { until: None, records_all: true };
 }
 
@@ -61,7 +60,7 @@ impl Subject for EngineSubject<'_> {
             events += usize::from(matches!(step.op, Op::Mark(_)));
             events > run.last_step_at
         });
-        // The mark belongs to the step: the cuts before it are those of the shorter sequence.
+        // The marker belongs to the last step. Earlier crash points were covered by the shorter sequence.
         reached.unwrap_or(run.trace.steps.len())
     }
 
@@ -106,7 +105,7 @@ fn recover(run: &Run, cut: Cut, image: Image, exposed: Option<&Exposed>, record:
         exposed: None,
     };
     let (engine, report) = match open(&mem) {
-        // After a panic it is left where it is: dropping it may panic again.
+        // Leak the engine on panic, because dropping it could panic again.
         Ok((engine, report)) => (ManuallyDrop::new(engine), report),
         Err(e) => return ended(judge::refused(moment, &e)),
     };
@@ -142,7 +141,7 @@ fn recover(run: &Run, cut: Cut, image: Image, exposed: Option<&Exposed>, record:
     Checked { violations, trace, exposed: Some(exposed) }
 }
 
-/// P13 of a crash state whose newest segment is gone besides.
+/// Checks P13: if the newest segment is also missing from this crash state, recovery must report the loss.
 fn p13(before: &Image, moment: &Moment) -> Option<Violation> {
     let mut lacking = before.clone();
     let newest = before.files.keys().rfind(|name| name.ends_with(".seg"))?;
@@ -153,7 +152,7 @@ fn p13(before: &Image, moment: &Moment) -> Option<Violation> {
     (!is_told).then(|| silent("P13", format!("after a crash {newest} is gone, and nothing says so")))
 }
 
-/// P11, P19, P25 and P27 of a state that was opened.
+/// Checks the expensive properties (P11, P19, P25 and P27) of a recovered state.
 fn ask_dear(
     before: Image,
     mem: &MemVfs,

@@ -1,8 +1,7 @@
-//! A temporary directory on a disk that is gone with the tool, whatever ends that.
+//! A temporary directory that is removed even if the program is killed.
 //!
-//! I own the directory and the process that makes it and takes it away: this program again, as a [`sweep`]er, which
-//! does so when a pipe ends that the tool alone holds. So there is no moment at which a directory is left. I do not
-//! know what is put there.
+//! A child process ([`sweep`]) creates the directory, and removes it when a pipe from the parent closes. Because the
+//! child does both, there is no moment at which killing the parent leaks it.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
@@ -14,10 +13,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// The hidden subcommand of a sweeper.
+/// The hidden subcommand that runs the cleanup process.
 pub const SWEEPER: &str = "sweeper";
 
-/// How often it is tried to remove a directory that is still written to, and how long apart.
+/// How often to retry removing a directory that is still being written to.
 const TRIES: u32 = 2000;
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -36,7 +35,7 @@ impl Swept {
     pub fn new() -> Result<Self> {
         let mut command = Command::new(std::env::current_exe().context("the path of this program")?);
         command.arg(SWEEPER).stdin(Stdio::piped()).stdout(Stdio::piped());
-        // What a terminal sends to the tool is not for it: it has yet to sweep.
+        // Use a separate process group, so that Ctrl-C does not kill it before it has cleaned up.
         let mut sweeper = command.process_group(0).spawn().context("the sweeper")?;
         let mut path = Vec::new();
         let out = sweeper.stdout.take().context("its output")?;
@@ -55,15 +54,15 @@ impl Swept {
 impl Drop for Swept {
     fn drop(&mut self) {
         drop(self.sweeper.stdin.take());
-        // It ends when it has swept.
+        // It exits once it has removed the directory.
         let _ = self.sweeper.wait();
     }
 }
 
-/// The sweeper: makes a directory, says where, and removes it when its input ends.
+/// Runs the cleanup process: creates a directory, prints its path, and removes it when standard input closes.
 ///
 /// # Errors
-/// If there is no place for one.
+/// If the directory cannot be created or removed.
 pub fn sweep() -> Result<()> {
     let dir = tempfile::tempdir().context("a temporary directory")?;
     let mut out = io::stdout().lock();
@@ -72,7 +71,7 @@ pub fn sweep() -> Result<()> {
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
     }
     let path = dir.keep();
-    // A child that the tool had may be writing there until it finds that nobody listens.
+    // Another child may still be writing there until it notices that its parent is gone.
     for _ in 0..TRIES {
         match std::fs::remove_dir_all(&path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => std::thread::sleep(PAUSE),

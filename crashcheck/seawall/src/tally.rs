@@ -1,8 +1,6 @@
-//! Numbered cases, tried by many threads within a time, and what they came to.
+//! Runs numbered test cases in parallel ([`Piece`]) and sums their results ([`Tally`]).
 //!
-//! I own how commands and rows go through their cases ([`Piece`]) and add up what they found ([`Tally`]). (T1) Results are
-//! added in the order of their numbers, so that a sum does not depend on the number of threads. I do not know what a
-//! case is.
+//! Results are added in case order, so the totals do not depend on the number of threads.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,17 +10,17 @@ use std::time::{Duration, Instant};
 use crashcheck_core::pool::{Progress, pool};
 use serde::{Deserialize, Serialize};
 
-/// How many findings are told.
+/// The maximum number of findings that a tally keeps.
 const TOLD: usize = 10;
 
-/// Named numbers, and the first few findings.
+/// Named counters and the first few findings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tally {
     #[serde(flatten)]
     numbers: BTreeMap<Cow<'static, str>, u64>,
     /// Seconds taken.
     pub seconds: f64,
-    /// The first few cases that are wrong.
+    /// Descriptions of the first few failed cases.
     pub findings: Vec<String>,
 }
 
@@ -41,32 +39,32 @@ impl IndexMut<&str> for Tally {
 }
 
 impl Tally {
-    /// One that counts what these words name, and nothing else.
+    /// Creates a tally with the given space-separated counter names.
     #[must_use]
     pub fn of(names: &'static str) -> Self {
         Self { numbers: names.split(' ').map(|name| (name.into(), 0)).collect(), ..Self::default() }
     }
 
-    /// Whether nothing is wrong.
+    /// Returns whether there are no findings.
     #[must_use]
     pub fn is_pass(&self) -> bool {
         self.findings.is_empty()
     }
 
-    /// Tells a finding, unless there are enough.
+    /// Records a finding, unless the limit has been reached.
     pub fn tell(&mut self, finding: String) {
         if self.findings.len() < TOLD {
             self.findings.push(finding);
         }
     }
 
-    /// Counts a wrong case, and tells it.
+    /// Increments a counter and records a finding.
     pub fn wrong(&mut self, name: &str, finding: String) {
         self[name] += 1;
         self.tell(finding);
     }
 
-    /// Adds the findings of another, and those of its numbers that are counted here.
+    /// Adds another tally's findings, and those of its counters that this tally also has.
     pub fn add(&mut self, other: Self) {
         for (name, number) in &mut self.numbers {
             *number += other.numbers.get(name).unwrap_or(&0);
@@ -74,7 +72,7 @@ impl Tally {
         other.findings.into_iter().for_each(|finding| self.tell(finding));
     }
 
-    /// A text with the numbers in it for their names in braces.
+    /// Replaces each `{name}` in the template with the value of that counter.
     #[must_use]
     pub fn text(&self, template: &str) -> String {
         let put = |text: String, (name, number): (&Cow<'_, str>, &u64)| {
@@ -84,20 +82,20 @@ impl Tally {
     }
 }
 
-/// The cases that are tried in one go, and how.
+/// A resumable slice of a list of cases.
 #[derive(Clone, Copy, Debug)]
 pub struct Piece {
-    /// Threads.
+    /// The number of threads.
     pub jobs: usize,
-    /// The number of the first case; a piece goes on where an earlier one ended.
+    /// The number of the first case to run.
     pub first: u64,
-    /// When to stop.
+    /// The time limit.
     pub limit: Option<Duration>,
 }
 
 impl Piece {
-    /// Tries the cases of this piece, of `work` that begins at 0, and adds up what each came to; `progress` hears of
-    /// each sum.
+    /// Runs the cases of `work` from number `first` on and adds their results to `tally`, calling `progress` after
+    /// each.
     pub fn run<W>(
         &self,
         tally: &mut Tally,
@@ -118,7 +116,7 @@ impl Piece {
     }
 }
 
-/// Does work on so many threads; the results in the order of the work, of each of which `progress` hears.
+/// Maps `work` on `jobs` threads and returns the results in order, calling `progress` with each.
 pub fn each<W, R: Send>(
     jobs: usize,
     work: impl Iterator<Item = W> + Send,
@@ -135,7 +133,7 @@ pub fn each<W, R: Send>(
     results
 }
 
-/// The seconds since then, in so many parts of each.
+/// Returns the elapsed seconds, rounded to `1 / parts`.
 #[must_use]
 pub fn seconds(begun: Instant, parts: f64) -> f64 {
     (begun.elapsed().as_secs_f64() * parts).round() / parts

@@ -1,8 +1,7 @@
-//! Snapshots between two stores, over a network that loses, doubles, reorders and alters (P39, P40).
+//! Tests snapshot transfer over a network that drops, duplicates, reorders and corrupts messages (P39, P40).
 //!
-//! I own what happens in the run of a seed, and what each answer must be. The sender publishes newer snapshots meanwhile.
-//! A second group of the receiver shares chunks with them, and drops them. Calls fail, and either side restarts. What a power
-//! loss may leave is asked in `node`, of every step of both disks.
+//! Meanwhile the sender publishes newer snapshots, a second group on the receiver shares and releases chunks, calls
+//! fail, and either store restarts. `node` checks the crash states of both disks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,12 +25,12 @@ use node::{CHUNK, GROUP, Node, Version};
 const CLUSTER: u64 = 11;
 const OTHER: GroupId = GroupId(2);
 const STEPS: usize = 40;
-/// So few different chunks that snapshots share some, and name some twice.
+/// The number of distinct chunks. It is small, so that snapshots share and repeat them.
 const KINDS: u64 = 9;
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-/// How many crash states the run of a seed has, and the first thing that is wrong.
+/// Runs one seed, and returns the number of crash states and the first violation.
 #[must_use]
 pub fn run(seed: u64) -> (u64, Option<Violation>) {
     let run = || {
@@ -65,9 +64,9 @@ struct World {
     receiver: Node,
     /// What the sender has published.
     versions: Vec<Arc<Version>>,
-    /// Chunks on their way, each with the hash that was asked for.
+    /// Chunks in flight, each with the hash that was requested.
     network: Vec<(Digest, Vec<u8>)>,
-    /// What the receiver's handle has asked for and not got; `None` while it has no offer.
+    /// The chunks that the receiver has requested but not received, or `None` without an offer.
     missing: Option<BTreeSet<Digest>>,
 }
 
@@ -89,7 +88,7 @@ impl World {
             0..=1 => self.versions.push(self.sender.publish(GROUP, content(&mut self.random))?),
             2 => {
                 self.receiver.publish(OTHER, content(&mut self.random))?;
-                // Less may be missing now.
+                // The receiver may now have more of the offered chunks.
                 let offered = self.receiver.promise.offer.clone().filter(|_| self.missing.is_some());
                 offered.map_or(Ok(()), |version| self.offer(version))?;
             }
@@ -125,7 +124,7 @@ impl World {
         promise.arrived.retain(|hash| version.chunks.contains_key(hash));
         ensure(missing.is_disjoint(&promise.arrived), "P40", || "a chunk is asked for again".into())?;
         promise.offer = Some(version);
-        // The sender has its newest snapshot alone.
+        // The sender keeps only its newest snapshot.
         let (sender, newest) = (must("send", self.sender.engine().snapshot_sender(GROUP))?, self.newest());
         ensure(sender.manifest() == newest.manifest, "P40", || "the sender's manifest has changed".into())?;
         for hash in missing.iter().filter(|hash| newest.chunks.contains_key(hash)) {
@@ -147,7 +146,8 @@ impl World {
             3 => bytes[at] ^= 1 << self.random.below(8),
             4 => bytes.truncate(at),
             5 => bytes.push(0),
-            // Under checksums that hold. Not of a packed one, which might still unpack to the same.
+            // Alter it and recompute its checksums. Skip compressed chunks, which might still decompress to the same
+            // bytes.
             6 if sent.len() > CHUNK => {
                 bytes[CHUNK] ^= 1;
                 mend::chunk(&mut bytes);
@@ -188,7 +188,7 @@ impl World {
         self.receiver.unchanged()
     }
 
-    /// One call on a snapshot's files fails, somewhere in a whole transfer. The process then starts again, with the same cache.
+    /// Fails one call on a snapshot file during a whole transfer, then restarts the receiver without a power loss.
     fn fail(&mut self) -> Judged {
         let (nth, calls, errno) =
             (self.random.below(24), AtomicU64::new(0), *self.random.pick(&[EIO, ENOSPC]));
@@ -211,7 +211,7 @@ impl World {
         })
     }
 
-    /// Receivers of their own: one of another cluster, one with a chunk in the cache alone, one with a rotten chunk to share.
+    /// Tests three special receivers: in another cluster, with an unsynced chunk, and with a corrupt shared chunk.
     fn odd_starts(&mut self) -> Judged {
         let version = self.newest();
         let foreign = version.send_to(Node::create(CLUSTER + 1, 2, &[GROUP], 0)?.engine());
@@ -226,7 +226,7 @@ impl World {
                 let receiver = node.engine().snapshot_receiver(GROUP);
                 must("put", receiver.offer(&version.manifest).and_then(|_| receiver.put(chunk)))?;
             }
-            // As a writer of the same chunk leaves it that is killed before its sync.
+            // Leave the chunk unsynced, as a writer that was killed before its fsync would.
             let mut bytes = must("read", node.disk.read(&path))?;
             bytes[90] ^= u8::from(is_rot);
             must(

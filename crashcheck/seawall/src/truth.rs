@@ -1,23 +1,22 @@
-//! What the bytes of a damaged store still prove, read as the format is written down.
+//! Determines what a corrupted store can still prove, with a minimal parser that shares no code with the engine.
 //!
-//! I own a reader of marks and of one-sector differences that shares no code with the engine. (K3) A mark
-//! counts if the bytes that carry it are as they were; what lies below it was acknowledged, and may be
-//! missing only by name. I do not know what an engine makes of it (see media).
+//! A durable watermark survives if the bytes that hold it are unchanged. Everything below it was acknowledged, so
+//! recovery must report any of it that is missing.
 
 use std::ops::Range;
 
 use seawall::Position;
 use seawall::vfs::mem::{Image, PAGE};
 
-/// The file that says how far a store had come.
+/// The high-water file, which records how far the log had reached.
 const HIGHWATER: &str = "HIGHWATER";
-/// Where a slot of it holds a position, and how long the slot is.
+/// The position field within a slot of that file, and the slot's length.
 const SLOT: (Range<usize>, u64) = (40..48, 52);
 /// Where its slots start.
 const SLOTS: [u64; 2] = [0, 4096];
-/// A frame's first bytes, and the length of its header.
+/// A frame's magic number and header length.
 const FRAME: (&[u8; 4], u64) = (b"SWFR", 104);
-/// Where a frame's header says what it is, how long, how far its twin, what it holds, and its mark.
+/// The offsets of fields in a frame header.
 const COPY: usize = 9;
 const FRAME_LEN: Range<usize> = 16..20;
 const RECORDS: Range<usize> = 32..36;
@@ -27,7 +26,7 @@ const OFFSET: Range<usize> = 44..48;
 const SEGMENT: Range<usize> = 48..56;
 const MARK: Range<usize> = 88..96;
 
-/// A mark and the bytes that carry it.
+/// A durable watermark and the bytes that hold it.
 #[derive(Clone, Debug)]
 struct Mark {
     position: Position,
@@ -36,13 +35,13 @@ struct Mark {
     bytes: Vec<u8>,
 }
 
-/// Every mark of an undamaged store, the highest first.
+/// Every durable watermark of an intact store, highest first.
 #[derive(Clone, Debug)]
 pub struct Marks(Vec<Mark>);
 
 impl Marks {
-    /// Reads them. `closed` is the last position of a store that was closed: its high-water file proves it,
-    /// whatever it says.
+    /// Reads the watermarks. For a closed store, `closed` is its last position, which its high-water file must prove
+    /// regardless of what the engine wrote there.
     #[must_use]
     pub fn of(image: &Image, closed: Option<Position>) -> Self {
         let mut marks = Vec::new();
@@ -91,7 +90,7 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte))
 }
 
-/// The file of the only sector that differs; `None` if more than one does, or a name or a length.
+/// If the images differ in exactly one sector and in no name or length, returns that sector's file.
 #[must_use]
 pub fn one_sector(before: &Image, after: &Image) -> Option<String> {
     let mut found = None;
@@ -109,18 +108,18 @@ pub fn one_sector(before: &Image, after: &Image) -> Option<String> {
     found
 }
 
-/// A frame as it stands in a segment.
+/// The location of a frame in a segment.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame {
     /// Where it starts.
     pub at: u64,
-    /// Bytes with padding, and its twin if it has one.
+    /// Its length, including padding and any duplicate.
     pub len: u64,
     /// The position of its last record.
     pub last: Position,
 }
 
-/// The batches that stand in a segment, in order.
+/// Returns the batch frames of a segment, in order.
 #[must_use]
 pub fn frames(image: &Image, file: &str) -> Vec<Frame> {
     let len = image.files.get(file).map_or(0, |content| content.len);

@@ -1,4 +1,4 @@
-//! The exit codes of the real program, and what it prints.
+//! Tests the exit codes and output of the `seawall-check` program.
 
 use std::io::Read;
 use std::process::{Command, Output, Stdio};
@@ -66,6 +66,14 @@ fn a_small_campaign_passes_with_a_certificate() {
         "resume",
     ] {
         assert!(!value[key].is_null(), "{key}");
+    }
+}
+
+#[test]
+fn the_tour_recovers_every_state_and_catches_the_bug() {
+    let text = String::from_utf8(check(&["tour"], 0).stdout).unwrap();
+    for part in ["all acknowledged writes intact", "group 7: entry 4 is missing", "\nPASS\n"] {
+        assert!(text.contains(part), "{part}: {text}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The engine as a subject: what is generated, that findings repeat, that planted bugs are found.
+//! Tests the explorer: the mix of generated steps, reproducible findings, and the detection of injected bugs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,14 +34,14 @@ fn every_kind_is_produced_and_a_third_is_structural() {
     assert!(structural * 100 >= all * 30);
 }
 
-/// In units of 4,096 the second frame does not fit beside the first, and is written after it.
+/// With 4,096-byte alignment the second frame does not fit in the segment, and is written after the first.
 #[test]
 fn an_overlap_leaves_nothing_queued() {
     let run = execute(&parse_replay("4096:stall.182,overlap.160,reopen.31").unwrap().0);
     assert!(run.wrong.is_empty(), "{:?}", run.wrong);
 }
 
-/// A campaign spends its time on the crashes of few sequences. Without them there is time for rare mixes of steps.
+/// Skips crash exploration, which leaves time for many more sequences and so for rare combinations of steps.
 #[test]
 fn the_living_handle_passes_sampled_sequences() {
     let plan = Plan::new(1, 1, 2);
@@ -126,7 +126,7 @@ fn the_engine_passes_short_sequences() {
     }
 }
 
-/// A recovery's footer, torn by the next crash: the trailer held, and the table that it vouches for not.
+/// Regression: a crash tore the footer that a recovery wrote, leaving a valid trailer over an incomplete table.
 #[test]
 fn a_torn_footer_never_counts() {
     let bounds = Bounds { nested_depth: 1, tears: Tears::One, ..Bounds::default() };
@@ -137,7 +137,7 @@ fn a_torn_footer_never_counts() {
     }
 }
 
-/// Sequences in which the engine once failed, by what it did wrong.
+/// Regression sequences, each with the bug that it exposed.
 #[test]
 fn what_once_failed_passes() {
     let bounds = Bounds { max_subset_units: 5, omissions: 1, ..Bounds::default() };
@@ -166,7 +166,7 @@ fn what_once_failed_passes() {
     }
 }
 
-/// Two media faults at once: the newest segment and the file that says how far the log had come.
+/// Corrupts the high-water file together with each other file.
 #[test]
 fn two_damaged_files_are_never_silent() {
     for known in [Known::clean(), Known::unclean()] {
@@ -185,7 +185,7 @@ fn two_damaged_files_are_never_silent() {
 #[test]
 fn a_finding_is_replayed_by_its_id() {
     is_replayed(Bug::AckWithoutSync, "append.0");
-    // It shows in the calls of an open alone.
+    // This bug shows only in the trace of a recovery.
     is_replayed(Bug::EvidenceAfterAct, "large.28");
 }
 
@@ -222,14 +222,14 @@ fn damage_is_judged() {
     assert_eq!(known.probe(known.image.clone()), Outcome::Exact);
     let bit = |n| known.probe(flip(&known.image, "IDENTITY", n));
     assert!(!bit(100).is_wrong(), "{:?}", bit(100));
-    // A store that lost its last batch without a word is silent: the judge must say so.
+    // A store that lost batches without reporting it must be classified as silent.
     let other = Known::unclean();
     let mut shorter = execute(&Sequence::of(step::parse("batch.0").unwrap())).image;
     shorter.files.retain(|_, c| c.len > 0);
     assert!(matches!(other.probe(shorter), Outcome::Silent(_)));
 }
 
-/// Two replicas in every combination of damaged copies heal what one of them has.
+/// Two replicas must repair every entry of which one has an intact copy.
 #[test]
 fn replicas_heal_each_other() {
     let run = |first| replicas::run(2, 256, 1, &Piece { jobs: 2, first, limit: None }, |_| {});

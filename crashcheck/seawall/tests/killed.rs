@@ -1,7 +1,6 @@
-//! The command is killed at any moment, where it makes stores on a real disk, and nothing of it stays.
+//! Kills the program at varying moments, and checks that it leaves no files or processes behind.
 //!
-//! I own the marks by which what stays is known: a place for temporary files that nobody else has, and that place in
-//! the environment of every process.
+//! The test gives it a private `TMPDIR`, which also identifies its processes by their environment.
 
 use std::fs;
 use std::path::Path;
@@ -11,10 +10,10 @@ use std::time::{Duration, Instant};
 
 /// How often each command is killed.
 const KILLS: u32 = 12;
-/// How long the kernel may take to take it all away.
+/// How long the cleanup may take.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The files and processes that are there of the command.
+/// Returns the command's remaining files and processes.
 fn left(home: &Path) -> Vec<String> {
     let files = fs::read_dir(home).unwrap().map(|entry| entry.unwrap().path().display().to_string());
     let mark = format!("TMPDIR={}", home.display());
@@ -34,7 +33,7 @@ fn nothing_stays_of_what_is_killed() {
             let mut command = Command::new(env!("CARGO_BIN_EXE_seawall-check"));
             command.args(words).env("TMPDIR", home.path()).stdout(Stdio::null()).stderr(Stdio::null());
             let mut child = command.spawn().unwrap();
-            // The first few before anything is there, the others ever later.
+            // The first kills come before anything is created, and the others progressively later.
             sleep(Duration::from_millis(u64::from(round * round * 4)));
             child.kill().unwrap();
             child.wait().unwrap();

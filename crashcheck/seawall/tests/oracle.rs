@@ -1,4 +1,4 @@
-//! The oracle by hand: what each operation means, and which states a history allows.
+//! Tests the reference model: the effect of each operation, and the states that a history allows.
 
 use std::sync::Arc;
 

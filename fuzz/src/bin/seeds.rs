@@ -1,7 +1,7 @@
-//! `seeds CORPUS`: writes the first inputs of each target below a directory.
+//! `seeds CORPUS`: writes the seed corpus of each fuzz target into a directory.
 //!
-//! I own what they are made of: the golden store, and one made here with the identity that `segment_scan`
-//! expects; whole, segment by segment, and frame by frame.
+//! The inputs are whole stores, single segments and single frames. They come from the golden store, and from one
+//! created here with the identity that `segment_scan` expects.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! A backup is written into a directory, while something goes wrong.
+//! Writes backups under crashes, I/O errors, corruption and concurrent writes.
 //!
-//! I own what is asked of that directory: it is whole or says that it is not (P41), and no node starts from it with stale
-//! promises unasked (P42).
+//! The destination must be complete or recognisably incomplete (P41), and a node must not start from it with stale
+//! votes or acknowledgements unless the operator asks for that (P42).
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use crate::observe::observe;
 use crate::oracle::State;
 use crate::planted::PlantedVfs;
 
-/// After so many operations there are sealed segments, a snapshot, and entries that are committed and that are not.
+/// After this many operations the store has sealed segments, a snapshot, and committed and uncommitted entries.
 pub(super) const TAKEN: usize = 21;
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
@@ -26,14 +26,14 @@ fn write(backup: &Backup, disk: &MemVfs, purpose: Purpose) -> seawall::Result<Po
     backup.write_in(&PlantedVfs(disk.clone()), purpose, &|_, _| ())
 }
 
-/// Writes a backup, which must hold this state.
+/// Writes a backup and checks that it holds `state`.
 pub(crate) fn restores(backup: &Backup, state: &State) -> Judged {
     let disk = MemVfs::new();
     must("write", write(backup, &disk, Purpose::Original))?;
     judge(disk.image(), Purpose::Original, state, true)
 }
 
-/// What a replacement keeps of a state.
+/// Returns the part of a state that a replacement node keeps.
 fn committed(state: &State) -> State {
     let mut state = state.clone();
     for group in state.groups.values_mut() {
@@ -78,7 +78,7 @@ fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged
 pub(super) fn written(purpose: Purpose, after: usize) -> Judged<u64> {
     let (mut life, disk) = (Life::after(after)?, MemVfs::new());
     let backup = must("backup", life.engine().backup())?;
-    // A restart ends the pins of a backup.
+    // Skip restarts, which release a backup's pins.
     life.skips = b"dk";
     life.run_to(OPERATIONS)?;
     disk.record();
@@ -116,7 +116,7 @@ pub(super) fn failing(purpose: Purpose) -> Judged<u64> {
     unreachable!("calls are counted")
 }
 
-/// In every other case a file of an earlier attempt cannot be removed.
+/// In every second case, files from an earlier attempt cannot be removed.
 pub(super) fn beside(operations: usize) -> Judged<u64> {
     for case in 0.. {
         let (life, disk, can_remove) = (Life::after(TAKEN)?, MemVfs::new(), case % 2 == 0);

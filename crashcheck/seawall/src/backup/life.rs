@@ -1,6 +1,4 @@
-//! What a host does to a store that is backed up.
-//!
-//! I own the operations, the state after each, and the way through the crash states of a recording. I inject nothing.
+//! The fixed workload of the backup tests, its expected states, and a helper that explores its crash states.
 
 use std::io::Write;
 use std::sync::LazyLock;
@@ -20,7 +18,7 @@ use crate::oracle::State;
 use crate::planted::{PlantedVfs, with};
 
 pub(super) const GROUP: GroupId = GroupId(1);
-/// It never compacts.
+/// A group that never compacts.
 const SLOW: GroupId = GroupId(2);
 
 /// One letter for each operation: see [`Life::operate`].
@@ -39,17 +37,17 @@ pub(super) static PAST: LazyLock<(Vec<Position>, Vec<State>)> = LazyLock::new(||
     })
 });
 
-/// A store on its way through the operations.
+/// A store that is partway through the workload.
 pub(super) struct Life {
     pub disk: MemVfs,
     engine: Option<Engine<PlantedVfs>>,
     pinned: u32,
-    /// The letters of operations that change no state, and are left out.
+    /// The letters of operations to skip. They must not change the state.
     pub skips: &'static [u8],
     done: usize,
 }
 
-/// Opens a store of which nothing is damaged.
+/// Opens a store that must recover without an alarm.
 pub(super) fn open(disk: &MemVfs, unarchived_segments: u32) -> Judged<Engine<PlantedVfs>> {
     let options = Options { unarchived_segments, ..open_options() };
     let (engine, report) = must("open", Engine::open_in(PlantedVfs(disk.clone()), options))?;
@@ -115,7 +113,7 @@ impl Life {
     }
 }
 
-/// Judges each crash state of what a disk recorded, with whether its mark had come. Says how many there were.
+/// Checks each crash state of the recording and returns their number. `judge` is told whether the marker was reached.
 pub(super) fn crashes(disk: &MemVfs, judge: &(dyn Fn(Image, bool) -> Judged + Sync)) -> Judged<u64> {
     let (subject, bounds) =
         (Judge(judge, false.into()), Bounds { max_subset_units: 4, omissions: 1, ..Bounds::default() });
@@ -124,7 +122,7 @@ pub(super) fn crashes(disk: &MemVfs, judge: &(dyn Fn(Image, bool) -> Judged + Sy
     sink.findings.into_iter().next().map_or(Ok(sink.counters.distinct), |(_, wrong)| Err(wrong))
 }
 
-/// A judge, and whether it has found something.
+/// A check function, and a flag that is set at its first violation.
 struct Judge<'a>(&'a (dyn Fn(Image, bool) -> Judged + Sync), AtomicBool);
 
 impl Subject for Judge<'_> {

@@ -1,8 +1,8 @@
-//! A copy that somebody else makes of a store that runs, file by file: cp, rsync, tar.
+//! Tests copies of a running store made file by file, as with `cp`, `rsync` or `tar`.
 //!
-//! I own the mixes. Each name is copied at an instant of its own, at which it may not be there. The copy must open with a
-//! state that the store had meanwhile, or name what it lacks (P41). A copy of one instant lacks nothing. In a mix no file changes
-//! while it is copied; in a splice one does.
+//! In a mix, each file is copied at a different instant, and may be absent at that instant. In a splice, one file
+//! changes while it is read. The copy must recover to a state that the store had during the copying, or report what is
+//! missing (P41). An atomic copy must lose nothing.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,15 +18,15 @@ use crate::judge::{difference, p22};
 use crate::observe::observe;
 use crate::quiet_result;
 
-/// Some operations during which a copy is made.
+/// A range of operations during which a copy is made.
 pub struct Span {
     operations: Range<usize>,
     directories: Image,
-    /// All that stood under each name.
+    /// Every version that each file had in that range.
     versions: Vec<(String, Vec<Option<Content>>)>,
 }
 
-/// The disk before each operation and after the last, and before each call of each.
+/// Returns the disk images between operations, and those before each call within each operation.
 fn instants() -> Judged<(Vec<Image>, Vec<Vec<Image>>)> {
     let (mut life, seen) = (Life::new(0)?, Arc::new(Mutex::new(Vec::new())));
     let (disk, noted) = (life.disk.clone(), seen.clone());
@@ -45,7 +45,8 @@ fn instants() -> Judged<(Vec<Image>, Vec<Vec<Image>>)> {
     Ok((ends, within))
 }
 
-/// Every span with at most so many mixes: with an instant before each call, and longer ones with one after each operation.
+/// Returns the spans with at most `most` mixes: short ones sampled before each call, and longer ones sampled between
+/// operations.
 pub fn spans(most: u64) -> Result<Vec<Span>, Violation> {
     let (ends, within) = instants()?;
     let mut spans = Vec::new();
@@ -56,13 +57,13 @@ pub fn spans(most: u64) -> Result<Vec<Span>, Violation> {
             let calls = within[from..to].iter().flatten().filter(|_| is_fine);
             Span::of(from..to, &ends[from..=to].iter().chain(calls).collect::<Vec<_>>())
         };
-        // The longest holds the mixes of the others.
+        // The longest span includes the mixes of the shorter ones.
         spans.extend((from + 1..=OPERATIONS).map(span).take_while(|span| span.mixes() <= most).last());
     }
     Ok(spans)
 }
 
-/// Copies all files at once, before each call: as a snapshot of a volume does.
+/// Copies all files atomically before each call, as a volume snapshot does.
 pub(super) fn at_once() -> Judged<u64> {
     let ((_, within), mut cases) = (instants()?, 0);
     for (n, image) in within.into_iter().enumerate().flat_map(|(n, all)| all.into_iter().map(move |i| (n, i)))
@@ -78,7 +79,7 @@ pub(super) fn at_once() -> Judged<u64> {
     Ok(cases)
 }
 
-/// One file is read up to a sector, and the rest of it so many operations later. The others are copied before it, or after.
+/// Reads the start of one file, and the rest `operations` later. The other files are copied before or after it.
 pub(super) fn spliced(operations: usize) -> Judged<u64> {
     let ((ends, _), mut cases) = (instants()?, 0);
     for (from, (early, late)) in ends.iter().zip(&ends[operations..]).enumerate() {
@@ -98,7 +99,7 @@ pub(super) fn spliced(operations: usize) -> Judged<u64> {
     Ok(cases)
 }
 
-/// Leaves out each segment after each operation. No span reaches that far back.
+/// Omits each segment in turn after each operation, which covers segments that are older than any span.
 pub(super) fn lacking() -> Judged<u64> {
     let (mut life, mut cases) = (Life::new(0)?, 0);
     for n in 1..=OPERATIONS {
@@ -130,13 +131,13 @@ impl Span {
         Self { operations, directories, versions: names.into_iter().map(versions).collect() }
     }
 
-    /// How many copies there can be.
+    /// Returns the number of possible copies.
     #[must_use]
     pub fn mixes(&self) -> u64 {
         self.versions.iter().fold(1, |mixes, (_, all)| mixes.saturating_mul(all.len() as u64))
     }
 
-    /// Opens one of them.
+    /// Builds and checks the copy with this number.
     pub fn judge(&self, mix: u64) -> Result<(), Violation> {
         let (mut image, mut rest, mut taken) =
             (self.directories.clone(), usize::try_from(mix).expect("64 bits"), Vec::new());

@@ -1,7 +1,7 @@
-//! A store whose segments wait for an archive.
+//! Tests segments that are pinned until they are archived (P42).
 //!
-//! I own what pins promise (P42): no record between two backups is gone, also over crashes, and no write is refused for them.
-//! The archive here is memory; `seawall-archive` has tests of its own.
+//! No record between two backups may be lost, even across crashes, and pins must never cause a write to be refused. The
+//! archive here is in memory. `seawall-archive` has its own tests.
 
 use seawall::backup::{Backup, BackupFile, Bookmark, Continuity};
 use seawall::vfs::mem::{Content, MemVfs};
@@ -12,10 +12,10 @@ use super::copies::restores;
 use super::life::{GROUP, Judged, Life, OPERATIONS, PAST, crashes, ensure, holds, must, open};
 use crate::planted::PlantedVfs;
 
-/// More segments than a life has.
+/// More segments than the workload creates.
 const ALL: u32 = 1_000;
 
-/// Takes a backup into memory, and tells the store.
+/// Copies a backup into memory and reports it to the store as archived.
 fn archive(life: &Life) -> Judged<(Backup, Bookmark)> {
     let backup = must("backup", life.engine().backup())?;
     let keep = |(path, file): (&String, &BackupFile)| {
@@ -82,7 +82,7 @@ pub(super) fn crashed(operation: usize) -> Judged<u64> {
 
 pub(super) fn bounded() -> Judged<u64> {
     let (mut pinned, mut free) = (Life::new(2)?, Life::new(0)?);
-    // They would merge different segments.
+    // Skip rewrites, because the two stores would choose different segments.
     (pinned.skips, free.skips) = (b"m", b"m");
     let (_, bookmark) = archive(&pinned)?;
     for n in 1..=OPERATIONS {
@@ -98,7 +98,7 @@ pub(super) fn bounded() -> Judged<u64> {
     restores(&backup, &PAST.1[OPERATIONS]).map(|()| OPERATIONS as u64)
 }
 
-/// (P17) Votes go on under each kind of pin, and over restarts.
+/// Checks that votes succeed on a full disk under both kinds of pin, and across restarts (P17).
 pub(super) fn full() -> Judged<u64> {
     let mut life = Life::new(ALL)?;
     life.run_to(4)?;

@@ -1,4 +1,4 @@
-//! `seawall-check mutate-calls`: a row for each call that was changed, and how that was found.
+//! `seawall-check mutate-calls`: prints each mutated file-system call and how the mutation was caught.
 
 use crashcheck_console::{Exit, bar, print};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! `seawall-check kill`: where the store is, and what the kills came to.
+//! `seawall-check kill`: validates the directory, runs the kill test and prints its results.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::kill;
 pub(super) struct KillArgs {
     #[command(flatten)]
     settings: kill::Settings,
-    /// End with one line of JSON
+    /// Print the result as JSON on the last line
     #[arg(long)]
     json: bool,
 }

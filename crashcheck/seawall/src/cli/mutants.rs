@@ -1,4 +1,4 @@
-//! `seawall-check mutants`: a row for each planted bug, and which weaker methods find it too.
+//! `seawall-check mutants`: prints how each injected bug was caught, and which weaker crash models also catch it.
 
 use crashcheck_console::{Exit, bar, print};
 use crashcheck_core::method::WEAKER;

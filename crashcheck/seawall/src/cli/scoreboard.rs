@@ -1,4 +1,4 @@
-//! `seawall-check scoreboard`: its rows piece by piece, within a time, noted in a file.
+//! `seawall-check scoreboard`: divides the time limit among the rows, and saves progress so that a run can resume.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,26 +15,26 @@ use crate::scoreboard::{self, Size};
 
 #[derive(Args, Debug)]
 pub(super) struct ScoreboardArgs {
-    /// The size of minutes, or of hours
+    /// How much to test
     #[arg(value_enum, default_value = "gate")]
     size: Size,
-    /// Only the rows whose names hold this
+    /// Run only the rows whose name contains this text
     #[arg(long, value_name = "NAME", default_value = "")]
     row: String,
-    /// Share this time out among the rows, such as 90 or 10m
+    /// Divide this time limit among the rows, such as 90 or 10m
     #[arg(long, value_parser = values::whole_seconds)]
     seconds: Option<u64>,
-    /// Go on where this file says, and note in it every minute how far it came
+    /// Resume from this file, and save progress to it every minute
     #[arg(long, value_name = "FILE")]
     progress: Option<PathBuf>,
     #[command(flatten)]
     common: Common,
 }
 
-/// How often the scoreboard notes how far it came.
+/// How often progress is saved.
 const PIECE: Duration = Duration::from_secs(60);
 
-/// What `--progress` keeps.
+/// The contents of the `--progress` file.
 #[derive(Serialize, Deserialize)]
 struct Scored {
     size: Size,
@@ -42,7 +42,7 @@ struct Scored {
 }
 
 impl Scored {
-    /// Replaces the file in one step: this may be killed at any time.
+    /// Replaces the file atomically, because the process may be killed at any time.
     fn save(&self, file: &Path) -> anyhow::Result<()> {
         let mut beside = file.as_os_str().to_owned();
         beside.push(".new");
@@ -51,7 +51,7 @@ impl Scored {
     }
 }
 
-/// What an earlier call came to.
+/// Loads the progress of an earlier run.
 fn earlier(args: &ScoreboardArgs, size: Size) -> anyhow::Result<Scored> {
     let Some(file) = args.progress.as_ref().filter(|file| file.exists()) else {
         return Ok(Scored { size, rows: Vec::new() });
@@ -87,7 +87,7 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
     for (number, (name, make)) in wanted.iter().enumerate() {
         bar.set_message(*name);
         let rows_left = u32::try_from(wanted.len() - number)?;
-        // A case of one row may take longer than all that was left.
+        // Guarantee each row some time, even if a slow case in an earlier row used it all.
         let least = Duration::from_secs(args.seconds.unwrap_or(0)) / u32::try_from(4 * wanted.len())?;
         let share = end.map(|end| Instant::now() + ((end - Instant::now()) / rows_left).max(least));
         let at = scored.rows.iter().position(|row| row.name == *name).unwrap_or_else(|| {
@@ -104,7 +104,7 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
                 if args.progress.is_some() { Some(left.map_or(length, |l| l.min(length))) } else { left };
             let first = scored.rows[at].next;
             scored.rows[at].go_on(*make, size, args.common.jobs(), limit);
-            // One case alone may take longer.
+            // Double the interval if not even one case finished.
             length *= if scored.rows[at].next == first { 2 } else { 1 };
             if let Some(file) = &args.progress {
                 scored.save(file)?;

@@ -1,7 +1,7 @@
-//! A backup in the middle of a sequence.
+//! The `backup` step, which holds a backup while the store keeps changing.
 //!
-//! I own what the store does while one is held, and what is asked of it then. It restores to the state at its position (P41), and a later
-//! one to each state between them (P42). Crashes of the copy are in the row "backups".
+//! The backup must restore to the state at its position (P41), and a later backup to each state between the two (P42).
+//! The scoreboard's "backups" row covers crashes of the destination.
 
 use seawall::backup::Continuity;
 use seawall::{Error, MergePolicy, Position};
@@ -13,7 +13,7 @@ use crate::observe::observe;
 use crate::oracle::State;
 use crate::step::{Kind, Step};
 
-/// What changes the files that a backup needs.
+/// Steps that modify the files that a backup needs.
 const MEANWHILE: [Kind; 8] = [
     Kind::Batch,
     Kind::Overwrite,
@@ -48,7 +48,7 @@ impl Host {
         restores(&first, &past[0].1)?;
         let second = must("backup", self.engine().backup())?;
         restores(&second, &past[2].1)?;
-        // No archive pins what came after the first.
+        // No archive pins the segments written after the first backup, so there may be a gap.
         if must("since", second.since(&bookmark))? != Continuity::Unbroken || past[1].0 == past[0].0 {
             return Ok(());
         }
@@ -63,7 +63,7 @@ impl Host {
     }
 }
 
-/// Whether the second of three states has a snapshot that neither of the others has.
+/// Returns whether the second of three states has a snapshot that neither of the others has.
 fn has_passing_snapshot(past: &[(Position, State)]) -> bool {
     let snapshot = |n: usize, id| past[n].1.groups.get(id).and_then(|group| group.snapshot.as_ref());
     past[1].1.groups.keys().any(|id| ![None, snapshot(0, id), snapshot(2, id)].contains(&snapshot(1, id)))

@@ -1,7 +1,6 @@
-//! Steps that inject an error and look at how the living handle takes it.
+//! Steps that inject I/O errors and check how the running engine responds.
 //!
-//! I own which call fails, and what must hold right after. What a crash then leaves is explored like
-//! that of any other step. I do not own how a disk fails (see the engine's simulated one).
+//! Their crash states are explored like those of any other step.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,11 +20,11 @@ const EMFILE: i32 = 24;
 /// EIO, ENOSPC, EDQUOT, EINTR, EROFS, EMFILE, ENOMEM; the last stands for short reads and writes.
 const ERRORS: [Option<i32>; 8] =
     [Some(EIO), Some(28), Some(122), Some(EINTR), Some(30), Some(EMFILE), Some(12), None];
-/// Calls that need a descriptor.
+/// Calls that need a file descriptor.
 const OPENING: [CallKind; 3] = [CallKind::Create, CallKind::Open, CallKind::List];
-/// A disk that is full, or was made read-only.
+/// Errors that affect only writes: the disk is full or read-only.
 const OF_WRITING: [Option<i32>; 3] = [Some(28), Some(122), Some(30)];
-/// Calls that ask for nothing to be changed.
+/// Calls that modify nothing.
 const READING: [CallKind; 7] = [
     CallKind::Open,
     CallKind::List,
@@ -35,17 +34,17 @@ const READING: [CallKind; 7] = [
     CallKind::IsNamed,
     CallKind::AvailableSpace,
 ];
-/// More blocks of 512 bytes than any run takes.
+/// More 512-byte blocks than any run uses.
 const MANY_BLOCKS: u64 = 1 << 30;
 
-/// Restarts on a full disk: more than there are segments in the reserve.
+/// The number of restarts on a full disk. It exceeds the number of segments in the reserve.
 pub(super) const LIVES: u8 = 5;
 
-/// The ways in which a sync fails, by the low bits of a step's salt.
+/// The fsync failure modes, indexed by the low bits of the salt.
 const FAILURES: [SyncFailure; 4] =
     [SyncFailure::KeptClean, SyncFailure::Reverted, SyncFailure::Late, SyncFailure::Partial];
 
-/// Fills a disk but for so many blocks of 512 bytes.
+/// Sets the disk's capacity so that only this many 512-byte blocks are free.
 pub(super) fn leave_free(mem: &MemVfs, blocks: u8) {
     mem.set_capacity(Some(MANY_BLOCKS));
     let used = MANY_BLOCKS - mem.available_space().expect("no fault is armed") / 512;
@@ -74,7 +73,7 @@ impl Host {
         }
     }
 
-    /// Lets the `n`-th call of some kinds from now on fail, once.
+    /// Makes the `n`-th subsequent call of the given kinds fail, once.
     pub(super) fn arm(&self, n: u64, kinds: &'static [CallKind], fault: Fault) {
         let seen = AtomicU64::new(0);
         let faults = move |call: &Call| {
@@ -92,7 +91,7 @@ impl Host {
         self.disk.0.set_faults(faults);
     }
 
-    /// Runs a check whose calls neither meet the armed fault nor count towards it. The fault stays armed for the engine.
+    /// Runs a check with the armed fault suspended, so that its calls neither trigger it nor count towards it.
     pub(super) fn disarmed(&mut self, check: impl FnOnce(&mut Self)) {
         let armed = self.armed.take();
         self.disarm();
@@ -100,7 +99,7 @@ impl Host {
         self.set_faults(armed);
     }
 
-    /// What runs while an error is armed.
+    /// Runs the selected operation while an error is armed.
     fn inner(&mut self, choice: u8) {
         let step = |kind| Step::new(kind, choice);
         match choice % 8 {
@@ -115,7 +114,7 @@ impl Host {
         }
     }
 
-    /// One sync fails. The handle may then say nothing durable, and the next open settles.
+    /// Fails one fsync. The engine must acknowledge nothing afterwards, and the next open decides the outcomes.
     fn fail_sync(&mut self, salt: u8, during: impl FnOnce(&mut Self)) {
         let behaviour = FAILURES[usize::from(salt & 3)];
         if behaviour == SyncFailure::Late {
@@ -126,12 +125,12 @@ impl Host {
         during(self);
         self.go_on();
         if behaviour == SyncFailure::Late {
-            // What came back is judged; what a host would do next depends on what it lost.
+            // End the run here, because later steps would depend on what was lost.
             self.engine = None;
         }
     }
 
-    /// Goes on while the error is still armed: a handle that has failed must refuse. Then the store is opened again.
+    /// Checks that a poisoned engine refuses writes while the error is still armed, then reopens the store.
     pub(super) fn go_on(&mut self) {
         if self.engine.is_some() && self.poisoned {
             self.vote();
@@ -143,16 +142,16 @@ impl Host {
         }
     }
 
-    /// Saves a higher vote; says whether it is durable.
+    /// Saves a higher vote and returns whether it is durable.
     fn vote(&mut self) -> bool {
         let term = 1 + self.live_term();
         let vote = Vote::new(term, 0, payload(term, 6));
         self.batch(vec![Act::new(GROUPS[1], What::Vote(vote))])
     }
 
-    /// One write is interrupted or short: nothing may come of it.
+    /// Injects one interrupted or short write, which the engine must retry transparently.
     fn disturb_write(&mut self, salt: u8, fault: Fault) {
-        // An earlier error may have struck after its batch was acknowledged.
+        // An earlier error may have poisoned the engine after its batch was acknowledged.
         if self.engine().status().poison.is_some() {
             return self.reopen(false);
         }
@@ -165,9 +164,9 @@ impl Host {
         }
     }
 
-    /// The disk is full: entries are refused and nothing changes; a vote and a restart still work.
+    /// Fills the disk. Refused entries must change nothing, and votes and restarts must still work.
     fn no_space(&mut self, salt: u8) {
-        // A spare that the medium has cut short is no reserve, and only an open sees that.
+        // Only an open notices that a preallocated segment was truncated and no longer reserves space.
         let mut spares = self.disk.0.image().files.into_iter().filter(|(name, _)| name.starts_with("spare-"));
         if self.is_damaged()
             && spares.any(|(_, content)| content.len < seawall_format::space::MIN_SEGMENT_BYTES)
@@ -180,7 +179,7 @@ impl Host {
         if salt & 0x80 != 0 {
             self.copy_sparsely();
         }
-        // The reserve is filled ahead of need; what is tested is that it lasts.
+        // Fill the reserve first. The test is whether it lasts.
         self.maintain(0);
         let mem = self.disk.0.clone();
         leave_free(&mem, salt);
@@ -194,10 +193,10 @@ impl Host {
         if salt & 4 != 0 && !self.poisoned {
             self.rotate_or_refuse();
         }
-        // Votes go on for ever, also between refused entries and after any number of restarts.
+        // Votes must keep working between refused entries and after any number of restarts.
         for n in 0..LIVES {
             self.votes_on_full_disk();
-            // An entry is taken or refused; taking it must not use up what the votes need.
+            // If an entry is accepted, it must not use the space that votes need.
             if self.works() {
                 self.planned(Step::new(Kind::AppendLarge, n));
             }
@@ -214,7 +213,7 @@ impl Host {
         }
     }
 
-    /// More votes than the active segment takes: the reserve is needed.
+    /// Saves more votes than fit in the active segment, which forces use of the reserve.
     pub(super) fn votes_on_full_disk(&mut self) {
         for _ in 0..4 * self.stretch {
             if self.works() && !self.vote() {
@@ -235,16 +234,14 @@ impl Host {
         }
     }
 
-    /// A read fails during open: refused with that error or unharmed, and the next open is exact. Nothing
-    /// is lost, so nothing may be called lost.
+    /// Fails a read during recovery. The open may fail, but must not report a loss, and the next must be exact.
     fn read_error(&mut self, salt: u8) {
         self.close_quietly();
         self.arm(u64::from(salt & 63), &[CallKind::Read, CallKind::List], Fault::Errno(EIO));
         self.open_twice();
     }
 
-    /// Opens with an error armed; without it if that was refused. Nothing is lost, so nothing may be
-    /// called lost.
+    /// Opens with an error armed, and again without it if that fails. Neither open may report a loss.
     fn open_twice(&mut self) {
         let first = self.try_open();
         self.disarm();
@@ -262,7 +259,7 @@ impl Host {
         }
     }
 
-    /// One call fails, of whatever kind, or that one and all after it. The next open is exact.
+    /// Fails one call of any kind, and optionally all later ones. The next open must be exact.
     fn fail(&mut self, nth: u64, during: impl FnOnce(&mut Self)) {
         let error = ERRORS[usize::from(self.errno & 7)];
         let sticky = self.errno & 8 != 0 && error != Some(EINTR) && error.is_some();
@@ -293,7 +290,7 @@ impl Host {
         self.go_on();
     }
 
-    /// What runs while a call fails.
+    /// Runs the selected operation for a `fail` step.
     fn failing(&mut self, salt: u8) {
         match salt & 7 {
             0 => {
@@ -313,7 +310,7 @@ impl Host {
         }
     }
 
-    /// Someone copies the store and leaves out what is zero, or all that nobody reads: prepared segments are holes.
+    /// Simulates a sparse copy of the store, which turns preallocated segments into holes.
     fn copy_sparsely(&mut self) {
         self.close_quietly();
         let mem = self.disk.0.clone();

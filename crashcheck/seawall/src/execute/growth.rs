@@ -1,7 +1,6 @@
 //! Steps that make segments and the reserve grow.
 //!
-//! I own what a store must bear after each, also after one that failed (P37): a restart and votes, with no block free.
-//! I do not explore crashes (see the core).
+//! After growth, the store must still restart and accept votes on a completely full disk (P37).
 
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
 use seawall::vfs::{Access, File, Vfs};
@@ -16,12 +15,13 @@ use crate::oracle::{Act, What};
 use crate::step::{GROUPS, payload, term_of};
 use crate::truth::frames;
 
-/// The calls by which prepared segments come and go.
+/// The calls that create and remove preallocated segments.
 const CHANGING: &[CallKind] =
     &[CallKind::Create, CallKind::Write, CallKind::SyncAll, CallKind::SyncDir, CallKind::Remove];
 
 impl Host {
-    /// The two low bits say what grows. From 32 to 63 the state does, until it is checkpointed in parts. From 64 on few blocks are free; from 128 on a call fails instead.
+    /// The salt's two low bits select what grows. Salts 32 to 63 grow the state until its header is split into parts.
+    /// Salts 64 to 127 leave few free blocks, and higher ones make a call fail.
     pub(super) fn grow(&mut self, salt: u8) {
         let is_tried = !self.is_damaged();
         if salt >= 128 {
@@ -35,7 +35,7 @@ impl Host {
         match salt & 3 {
             _ if (32..64).contains(&salt) => self.checkpoint_in_parts(),
             0 => self.lengthen(),
-            // The state by two votes and by one; then a frame.
+            // Grow the state with two votes or one, or write a large frame.
             1 => GROUPS[..2].iter().for_each(|id| self.vote_and_append(*id, 4000, None)),
             2 => self.vote_and_append(GROUPS[0], 6500, None),
             _ => self.vote_and_append(GROUPS[0], 8, Some(6000)),
@@ -70,7 +70,7 @@ impl Host {
         }
     }
 
-    /// Two votes of almost the greatest length are such a state. They are given anew until a rotation has written it.
+    /// Saves two very large votes repeatedly, until a rotation writes a state header in several parts.
     fn checkpoint_in_parts(&mut self) {
         let bytes = usize::try_from(self.segment_bytes / 4 - 700).expect("small");
         let newest =
@@ -88,7 +88,7 @@ impl Host {
         }
     }
 
-    /// No page of a segment's start costs anything, at whichever unit it begins (P13).
+    /// Checks that corrupting any one page of the segment's headers loses nothing, at any aligned offset (P13).
     fn lose_each_page(&mut self, file: &str) {
         let image = self.disk.0.image();
         let state = |image| {
@@ -103,7 +103,7 @@ impl Host {
         }
     }
 
-    /// One batch of a vote and perhaps an entry, of so many bytes each.
+    /// Writes one batch with a vote and optionally an entry, of the given sizes.
     fn vote_and_append(&mut self, id: GroupId, vote: usize, entry: Option<usize>) {
         let group = &self.history.now().live().groups[&id];
         let (term, index) = (term_of(group) + 1, group.last.index.0 + 1);
@@ -113,7 +113,7 @@ impl Host {
         self.batch([vote].into_iter().chain(entry).map(|what| Act::new(id, what)).collect());
     }
 
-    /// Each spare has five times what the state weighs.
+    /// Checks that each preallocated segment is at least five times the size of the state.
     pub(super) fn measure_spares(&mut self) {
         let groups = self.history.now().live().groups.values();
         let votes = groups.map(|group| group.vote.as_ref().map_or(0, |vote| vote.data.len() as u64));
@@ -124,7 +124,7 @@ impl Host {
         }
     }
 
-    /// A spare with a hole reserves nothing. A full disk alone may not show that, since entries are refused early.
+    /// Checks that preallocated segments are not sparse. A full disk may not reveal that, as entries are refused early.
     fn check_spares_have_blocks(&mut self) {
         let mem = MemVfs::from_image(self.disk.0.image());
         let has_hole =
@@ -135,7 +135,7 @@ impl Host {
         }
     }
 
-    /// An open makes a segment that is long enough if there is none.
+    /// Checks that recovery creates a long enough segment when none is preallocated.
     fn open_without_spares(&mut self) {
         let mut image = self.disk.0.image();
         image.files.retain(|name, _| !is_spare(name));
@@ -144,7 +144,7 @@ impl Host {
         }
     }
 
-    /// The process dies, and its disk has no block left.
+    /// Checks that a copy of the store restarts and accepts votes on a full disk.
     fn restart_a_full_copy(&mut self) {
         let (mem, term) = (MemVfs::from_image(self.disk.0.image()), self.live_term());
         let lived = (0..3).try_for_each(|life| {

@@ -1,7 +1,6 @@
-//! Steps that leave old segments nearly dead, and merge them.
+//! Steps that leave old segments mostly garbage, and rewrite them.
 //!
-//! I own what happens beside a merge, and the judges of the living handle: readers see no change at any of its calls (P35),
-//! and the files are small when it is done (P36). What a crash leaves is explored like that of any other step.
+//! Readers must see no change at any point during a rewrite (P35), and the files must be small afterwards (P36).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,13 +13,14 @@ use crate::oracle::{Act, What};
 use crate::step::{GROUPS, Kind, Step};
 
 impl Host {
-    /// One to four times: one group appends a little; the other fills the segment, and truncates or compacts that.
+    /// Repeats one to four times: one group appends a little, then the other fills the segment and discards its
+    /// entries.
     pub(super) fn scatter(&mut self, salt: u8) {
         let (slow, fast) = (salt & 1, !salt & 1);
         for _ in 0..=salt >> 1 & 3 {
             let from = self.history.now().live().groups[&GROUPS[usize::from(fast)]].last.index.next();
             self.planned(Step::new(if salt & 8 == 0 { Kind::Append } else { Kind::Overwrite }, slow + 2));
-            // The first change in the directory may be a new spare.
+            // The first change in the directory may be a preallocation rather than a rotation.
             let newest =
                 |host: &Self| host.disk.0.image().files.into_keys().rfind(|name| name.ends_with(".seg"));
             let before = newest(self);
@@ -36,7 +36,7 @@ impl Host {
         }
     }
 
-    /// Merges; with 2 while a truncation is written and not yet durable, with 4 beside a reader.
+    /// Rewrites segments. Salt bit 2 adds a truncation that is not yet durable, and bit 4 a concurrent reader.
     pub(super) fn merge(&mut self, salt: u8) {
         let mut flush = None;
         if salt & 2 != 0 {
@@ -63,7 +63,7 @@ impl Host {
         }
     }
 
-    /// Reads everything before each call of the merge.
+    /// Reads the whole store before each file-system call of the rewrite.
     fn merge_beside_a_reader(&mut self) -> seawall::Result<seawall::MergeStatus> {
         let engine = Arc::new(self.engine.take().expect("a handle is open"));
         let (reader, wanted) = (Arc::downgrade(&engine), self.history.now().live().clone());
@@ -87,15 +87,15 @@ impl Host {
         merged
     }
 
-    /// (P36) By the model's entries and the lengths of the files.
+    /// Checks that the sealed segments are not much larger than the model's live entries (P36).
     fn must_be_small(&mut self, held: Option<String>) {
         self.maintain(0);
         let (image, state) = (self.disk.0.image(), self.history.now().live().clone());
         let sealed = image.files.iter().filter(|(name, _)| name.ends_with(".seg")).rev().skip(1);
-        // Each entry here is a run of its own, and in frames as small as these the padding may double it.
+        // Each entry here has its own index run, and padding can double the size of such small frames.
         let entries = state.groups.values().flat_map(|group| group.entries.values());
         let live: u64 = entries.map(|entry| entry.data.len() as u64 + 211).sum();
-        // One that grew with the state may hold more than a merged one can.
+        // A segment that grew with the state may hold more than a rewritten one can.
         let sealed = sealed.filter(|(_, content)| content.len.min(2 * live) <= self.segment_bytes);
         let (len, files) = sealed.fold((0, 0), |(len, files), (_, content)| (len + content.len, files + 1));
         if len > 2 * live + files * (4_500 + 4 * self.unit) || held.is_some() {

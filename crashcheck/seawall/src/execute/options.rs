@@ -1,6 +1,4 @@
-//! How stores under test are made and opened.
-//!
-//! I own the shape: everything is fixed, and small. I run nothing.
+//! The options for stores under test, chosen to make them small and deterministic.
 
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Driver, Engine, Options, RecoveryReport};
@@ -11,7 +9,7 @@ use crate::generate::Sequence;
 use crate::planted::PlantedVfs;
 use crate::step::Kind;
 
-/// The creation options of a store under test: everything fixed, and the smallest segments that this unit allows.
+/// Returns creation options with a fixed seed and the smallest segments that the alignment unit allows.
 #[must_use]
 pub fn create_options(unit: u32) -> CreateOptions {
     CreateOptions {
@@ -22,7 +20,7 @@ pub fn create_options(unit: u32) -> CreateOptions {
     }
 }
 
-/// Those of a sequence. Where it has a step for that, segments begin at half of their size.
+/// Returns the options for a sequence. If it has a `grow` step, segments start at half their full size.
 pub(super) fn of(sequence: &Sequence) -> CreateOptions {
     let fixed = create_options(sequence.unit);
     if sequence.steps.iter().all(|step| step.kind != Kind::Grow) {
@@ -32,7 +30,7 @@ pub(super) fn of(sequence: &Sequence) -> CreateOptions {
     CreateOptions { first_segment_bytes, segment_bytes: 2 * first_segment_bytes, ..fixed }
 }
 
-/// Bytes in the smallest segment that the engine takes with this unit.
+/// Returns the smallest segment size that the engine accepts with this alignment unit.
 fn smallest_segment(unit: u32) -> u64 {
     let is_taken = |size: &u64| space::fault(*size, unit).is_none() && Space::is_enough(*size, unit);
     (4096..1 << 20).step_by(4096).find(is_taken).expect("no segment is large")
@@ -50,10 +48,10 @@ pub fn open_options() -> Options {
     }
 }
 
-/// Opens a store under test, with the fault that this thread has switched on.
+/// Opens a store with this thread's injected fault.
 ///
 /// # Errors
-/// Those of the engine.
+/// If recovery fails.
 pub fn open(mem: &MemVfs) -> seawall::Result<(Engine<PlantedVfs>, RecoveryReport)> {
     Engine::open_in(PlantedVfs(mem.clone()), open_options())
 }

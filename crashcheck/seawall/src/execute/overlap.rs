@@ -1,7 +1,4 @@
-//! Several flushes in flight, synced and acknowledged in any order.
-//!
-//! I own the order in which a host drives its flushes, as a salt says it. What a crash then leaves is
-//! explored like that of any other step.
+//! Steps with several flushes in flight, which are synced and acknowledged in an order that the salt selects.
 
 use seawall::{CreateOptions, Flush, GroupId, Synced, Vote};
 
@@ -12,7 +9,7 @@ use crate::planted::PlantedVfs;
 use crate::step::{Kind, payload};
 
 impl Host {
-    /// Two flushes at once; which of them is synced and acknowledged first, the salt says.
+    /// Runs two overlapping flushes.
     pub(crate) fn overlap(&mut self, salt: u8) {
         let mut flushes = Vec::new();
         let mut early = Vec::new();
@@ -30,14 +27,14 @@ impl Host {
             }
             self.call_back();
             match self.begin_flush().unwrap_or_default() {
-                // The first is synced before the second is written, and heard of after.
+                // The first is synced before the second is written, but acknowledged afterwards.
                 Some(flush) if n == 0 && salt & 32 != 0 => early.push(flush.sync()),
                 flush => flushes.extend(flush),
             }
             self.poll();
         }
         if salt & 12 == 12 {
-            // Nothing that is under way may be marked as durable.
+            // Maintenance must not advance the durable watermark over a flush in flight.
             self.maintain(0);
         }
         self.acknowledge(early);
@@ -62,7 +59,7 @@ impl Host {
                 if pending > 0 && salt & 128 != 0 {
                     third.extend(self.begin_flush().unwrap_or_default());
                 }
-                // L9: with both written and only the later one synced, nothing is settled.
+                // With both written and only the later one synced, nothing may be acknowledged.
                 if only && !self.poisoned && self.history.events.len() > events {
                     self.fault("P16", "acknowledged before an earlier flush was synced".into());
                 }
@@ -76,7 +73,7 @@ impl Host {
         self.settle();
     }
 
-    /// A sync stalls, and what is submitted meanwhile forms one frame behind it.
+    /// Stalls an fsync, so that the batches submitted meanwhile form one frame.
     pub(crate) fn stall(&mut self, salt: u8) {
         let kinds =
             [Kind::Storm, Kind::Append, Kind::Overwrite, Kind::Vote, Kind::CompactExternal, Kind::Group];
@@ -90,8 +87,8 @@ impl Host {
         });
     }
 
-    /// Two thousand groups vote in one frame. The store is another, of segments that hold the state of so many; the
-    /// power goes, and then its process dies.
+    /// Makes 2,000 groups vote in one frame, in a separate store with larger segments. Then simulates a power loss and
+    /// a process crash.
     pub(crate) fn crowd(&mut self, salt: u8) {
         let options =
             CreateOptions { segment_bytes: 4 << 20, first_segment_bytes: 4 << 20, ..create_options(512) };
@@ -109,7 +106,7 @@ impl Host {
         self.wrong.append(&mut other.wrong);
     }
 
-    /// Writes an entry, and syncs it when all that is submitted meanwhile waits.
+    /// Writes an entry, and delays its fsync until `submit` has queued its batches.
     fn behind_a_sync(&mut self, salt: u8, submit: impl FnOnce(&mut Self)) {
         let acts = self.append_acts(salt);
         if !self.issue(acts) {
@@ -120,12 +117,12 @@ impl Host {
         self.end_flush(flush);
     }
 
-    /// Begins a flush, if something is queued; fails if the handle does, which is noted.
+    /// Begins a flush if anything is queued. An engine error is recorded and returned as `Err(())`.
     pub(super) fn begin_flush(&mut self) -> Result<Option<Flush<PlantedVfs>>, ()> {
         self.engine().begin_flush().map_err(|e| self.surprise("begin_flush", &e))
     }
 
-    /// Syncs and acknowledges what was begun, and what was submitted meanwhile.
+    /// Completes a flush, and then any batches that were submitted during it.
     pub(super) fn end_flush(&mut self, flush: Option<Flush<PlantedVfs>>) {
         let synced: Vec<_> = flush.into_iter().map(|flush| flush.sync()).collect();
         self.poll();

@@ -1,7 +1,4 @@
-//! Restarts of the running engine: a dropped handle, a close, an open.
-//!
-//! I own what a run does between two handles, and what the model says of each. I do not know crashes
-//! (see the core): here the disk keeps everything.
+//! Steps that drop or close the engine and reopen it, checking the recovered state against the model.
 
 use std::io::Write;
 
@@ -17,7 +14,7 @@ use crate::oracle::Event;
 use crate::planted::PlantedVfs;
 use crate::step::{GROUPS, content};
 
-/// How often a loop of restarts closes and opens again.
+/// The number of restarts in a `restarts` step.
 const RESTARTS: usize = 8;
 
 impl Host {
@@ -27,13 +24,13 @@ impl Host {
         self.poll();
     }
 
-    /// A restart, perhaps in the middle of a snapshot.
+    /// Restarts, optionally in the middle of writing a snapshot.
     pub(crate) fn restart(&mut self, salt: u8) {
         if salt & 2 != 0 {
             let id = self.history.now().live().groups[&GROUPS[1]].last;
             let written = self.engine().snapshot_writer(GROUPS[1], id, b"cut short").map(|mut writer| {
                 let written = writer.write_all(&content(0, 1500));
-                // As a killed process leaves it: nothing is cleaned up.
+                // Leak the writer, as a killed process would, so that nothing is cleaned up.
                 std::mem::forget(writer);
                 written
             });
@@ -57,7 +54,7 @@ impl Host {
         self.open();
     }
 
-    /// Loses all that is not synced, and opens again.
+    /// Discards all unsynced writes and reopens.
     pub(super) fn lose_power(&mut self) {
         let image = self.disk.0.durable_image();
         self.close_quietly();
@@ -89,7 +86,7 @@ impl Host {
         self.open();
     }
 
-    /// Closes and opens again and again, with an entry each: what each takes is what it wrote, and no segment.
+    /// Restarts repeatedly with an append each time, and checks that a restart does not cost a whole segment.
     pub(crate) fn restarts(&mut self) {
         let taken = |host: &Self| host.disk.0.image().files.values().map(|file| file.len).sum::<u64>();
         let mut after = Vec::new();
@@ -100,12 +97,12 @@ impl Host {
             self.close(0);
             after.push(taken(self));
         }
-        // The first few take what was prepared beyond the reserve.
+        // The first few restarts use up the segments that were preallocated beyond the reserve.
         let half = RESTARTS / 2;
         let grown = after[RESTARTS - 1].saturating_sub(after[half - 1]);
-        // Header, checkpoint, frame and footer take so many units, which is most of the smallest segments.
+        // The two headers, a frame and the footer need five units, which is most of a minimum-size segment.
         let votes = self.history.now().live().groups.values().filter_map(|group| group.vote.as_ref());
-        // The state stands in the checkpoint, in its twin and in the footer.
+        // The state is stored in the state header, its duplicate and the footer.
         let state = 3 * votes.map(|vote| vote.data.len() as u64).sum::<u64>();
         let most = (self.segment_bytes * 3 / 4).max(5 * self.unit) + state;
         if !self.poisoned && grown > half as u64 * most {
@@ -113,14 +110,14 @@ impl Host {
         }
     }
 
-    /// Opens, and settles what is unknown by what is there.
+    /// Opens the store, and resolves unknown outcomes from what was recovered.
     pub(crate) fn open(&mut self) {
         self.tickets.clear();
         self.called.lock().expect("no panic under the lock").clear();
         self.uncalled = 0;
         match self.try_open() {
             Ok((engine, report)) => self.opened(engine, &report),
-            // After a sync that lied the error may come now, and a refusal is an answer.
+            // After a lying fsync the error may surface now, so the open is allowed to fail.
             Err(_) if self.history.now().lied => {}
             Err(e) => self.fault("P12", format!("open refused: {e}")),
         }
@@ -167,7 +164,7 @@ impl Host {
         if let Some(wrong) = wrong {
             self.fault("P23", wrong);
         }
-        // Only an open that says so may leave damage. Any other would be a false alarm at the next open.
+        // Corruption may remain only if the report says so. Otherwise it is a false alarm at the next open.
         if moment.damaged && self.faulty && report.caveat.is_some() && self.next_open_alarms() {
             self.is_with_peers = false;
             self.event(Event::RepairPostponed);

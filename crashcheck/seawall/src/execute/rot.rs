@@ -1,8 +1,6 @@
-//! Media faults in a run: something rots beneath the open handle, and the next open makes it good.
+//! Steps that corrupt an open store, and the repair from peers that follows.
 //!
-//! I own what rots, and what a host does about it: it gives back what its peers have. Each of it one fault that the
-//! model promises to heal. What a crash leaves of a repair is explored like that of any other step. I do not judge
-//! damage of which something is lost (see media).
+//! Each injects one fault that the fault model promises to repair. [`crate::media`] covers corruption that loses data.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,13 +20,13 @@ use crate::oracle::{Event, State};
 use crate::planted::PlantedVfs;
 use crate::step::{GROUPS, Kind, Step};
 
-/// The salt from which on a `rot` damages the store itself.
+/// Salts from this value up corrupt the store itself rather than a copy.
 const IN_PLACE: u8 = 128;
 
-/// What the medium does.
+/// A kind of corruption.
 #[derive(Clone, Copy, Debug)]
 enum Harm {
-    /// A bit of the byte at this place flips; from the file's end if it is negative.
+    /// Flips a bit in the byte at this offset. A negative offset counts from the end of the file.
     Flips(i64),
     /// A byte of the newest vote.
     Vote,
@@ -36,13 +34,13 @@ enum Harm {
     Entry,
     /// A byte of each of the last two entries.
     Entries,
-    /// The file ends here.
+    /// Truncates the file to this length.
     Cut(u64),
-    /// The file is gone.
+    /// Removes the file.
     Gone,
 }
 
-/// Where it does so: the first or the last file, in the order of their names, whose name ends like this.
+/// Selects the first or last file, in name order, whose name has this suffix.
 #[derive(Clone, Copy, Debug)]
 enum Place {
     First(&'static str),
@@ -52,7 +50,7 @@ enum Place {
 use Harm::{Cut, Flips, Gone};
 use Place::{First, Last};
 
-/// One fault each.
+/// The single faults that a step can inject.
 const HARMS: &[(Place, Harm)] = &[
     (First("IDENTITY"), Flips(40)),
     (First("IDENTITY"), Flips(4096 + 40)),
@@ -75,13 +73,13 @@ const HARMS: &[(Place, Harm)] = &[
     (Last(".seg"), Harm::Entries),
 ];
 
-/// The steps of which each damages a store in another way.
+/// Returns one salt for each kind of in-place corruption.
 pub fn damages() -> impl Iterator<Item = u8> {
     (IN_PLACE..).take(HARMS.len())
 }
 
 impl Place {
-    /// The name of the file that is meant, if there is one.
+    /// Returns the name of the selected file, if it exists.
     fn of(self, image: &Image) -> Option<&String> {
         let mut names = image.files.keys();
         match self {
@@ -92,7 +90,7 @@ impl Place {
 }
 
 impl Harm {
-    /// Damages a file; says whether there was something to damage.
+    /// Corrupts a file, and returns whether the target existed.
     fn strike(self, mem: &MemVfs, name: &str, state: &State) -> io::Result<bool> {
         let file = mem.open(name, Access::ReadWrite)?;
         let len = file.len()?;
@@ -121,17 +119,17 @@ impl Harm {
     }
 }
 
-/// Whether the newest segment has one copy, and no more, of an entry of the group that rots.
+/// Returns whether the newest segment holds an entry of the target group that has no duplicate.
 fn ends_without_twin(image: &Image, state: &State) -> bool {
     let bytes = image.files[Last(".seg").of(image).expect("a store has a segment")].to_bytes();
     let copies = |entry: &Entry| bytes.windows(entry.data.len()).filter(|part| **part == *entry.data).count();
     state.groups[&GROUPS[1]].entries.values().any(|entry| copies(entry) == 1)
 }
 
-/// Gives back what an engine lacks, as a host does whose peers have one of these states.
+/// Repairs an engine's lost entries and chunks from peers that hold these states.
 ///
 /// # Errors
-/// Of a repair.
+/// If a repair fails, or something is still lost afterwards.
 pub fn heal<V: Vfs>(engine: &Engine<V>, peers: &[Arc<State>]) -> Result<(), Error> {
     for group in engine.groups() {
         let status = engine.group(group)?;
@@ -156,7 +154,7 @@ pub fn heal<V: Vfs>(engine: &Engine<V>, peers: &[Arc<State>]) -> Result<(), Erro
     }
 }
 
-/// The entries that an engine lacks.
+/// Returns the entries that the engine reports as lost.
 fn lacking<V: Vfs>(engine: &Engine<V>) -> BTreeSet<(GroupId, Index)> {
     let of = |lost: Lost| match lost {
         Lost::Entries { group, from, to, .. } => (from.0..=to.0).map(|index| (group, Index(index))).collect(),
@@ -166,12 +164,12 @@ fn lacking<V: Vfs>(engine: &Engine<V>) -> BTreeSet<(GroupId, Index)> {
 }
 
 impl Host {
-    /// Whether something is damaged that no open has made good yet.
+    /// Returns whether there is corruption that has not been repaired yet.
     pub(crate) fn is_damaged(&self) -> bool {
         self.history.now().damaged
     }
 
-    /// Something rots: in this store, or below [`IN_PLACE`] in a copy of it on a full disk.
+    /// Corrupts this store or, for salts below [`IN_PLACE`], a copy of it on a full disk.
     pub(super) fn rot(&mut self, salt: u8) {
         match salt.checked_sub(IN_PLACE) {
             None => self.rot_on_full_disk(salt),
@@ -179,14 +177,14 @@ impl Host {
         }
     }
 
-    /// Damages the store beneath the open handle. What is on the disk then stays: the recording begins anew.
+    /// Corrupts the open store, and restarts the recording so that no crash state undoes the corruption.
     fn damage(&mut self, (place, harm): (Place, Harm)) {
         let mem = self.disk.0.clone();
         if matches!(place, First(".chunk")) && place.of(&mem.image()).is_none() {
             self.planned(Step::new(Kind::Publish, 7));
         }
         let state = self.history.now().live().clone();
-        // Above the mark rot passes for a torn tail, unless a twin stands in (L5). Nobody heals that: the matrix has it.
+        // Advance the durable watermark first. Above it, a corrupt frame with no duplicate looks like a torn tail.
         if matches!(harm, Harm::Entry | Harm::Entries)
             && ends_without_twin(&mem.image(), &state)
             && let Err(e) = self.engine().maintain()
@@ -205,7 +203,7 @@ impl Host {
         self.kept.push((self.before, Arc::default()));
     }
 
-    /// Looks for what rotted, before a close; gives what is lacking then.
+    /// Scrubs a corrupt store and returns the entries that are then known to be lost.
     pub(super) fn scrub(&mut self) -> BTreeSet<(GroupId, Index)> {
         if !self.is_damaged() || self.poisoned {
             return BTreeSet::new();
@@ -216,7 +214,7 @@ impl Host {
         lacking(self.engine())
     }
 
-    /// An open of what was closed must name what a scrub had found.
+    /// Checks that the open after a clean close reports everything that the scrub found.
     pub(super) fn must_name(&mut self, found: &BTreeSet<(GroupId, Index)>) {
         let copy = MemVfs::from_image(self.disk.0.image());
         let named = open(&copy).map(|(engine, _)| lacking(&engine));
@@ -225,7 +223,7 @@ impl Host {
         }
     }
 
-    /// Gives back to the living handle what peers have; says whether it took it.
+    /// Repairs the running engine from peers, and returns whether that succeeded.
     pub(super) fn heal(&mut self) -> bool {
         if let Err(e) = heal(self.engine(), &self.history.now().allowed) {
             self.surprise("repair", &e);
@@ -239,7 +237,7 @@ impl Host {
         true
     }
 
-    /// Makes stores while one call after the other fails: what is called made outlives a crash.
+    /// Creates stores with each call failing in turn. If creation reports success, the store must survive a crash.
     pub(super) fn create_with_failures(&mut self, options: &CreateOptions) {
         for call in 0.. {
             let mem = MemVfs::new();
@@ -264,7 +262,7 @@ impl Host {
         }
     }
 
-    /// Notes what is kept of damage, if there was any. An open or a repair has just returned.
+    /// Records the quarantined data and audit events that must survive, just after an open or a repair.
     pub(super) fn note_kept(&mut self) {
         if !self.kept.is_empty() {
             let kept = Kept::of(&self.disk.0);

@@ -1,6 +1,6 @@
-//! How a snapshot comes into a store: through a writer, or from a peer.
+//! Helpers that put a snapshot into a store, through a writer or by transfer from a peer.
 //!
-//! I own those calls. `issue` is called when all bytes are there, before the pointer is submitted. I judge nothing (see execute).
+//! Both call `issue` after all bytes are written and before the snapshot pointer is submitted.
 
 use std::io::Write;
 
@@ -11,7 +11,7 @@ use super::{create_options, open};
 use crate::oracle::{Act, What};
 use crate::planted::PlantedVfs;
 
-/// Publishes or installs the snapshot of an act.
+/// Publishes or installs the operation's snapshot through a writer.
 pub(crate) fn write_snapshot<V: Vfs>(
     engine: &Engine<V>,
     act: &Act,
@@ -21,7 +21,7 @@ pub(crate) fn write_snapshot<V: Vfs>(
         unreachable!("only snapshots are written so");
     };
     let mut writer = engine.snapshot_writer(act.group, snapshot.id, &snapshot.membership)?;
-    // A reader's chunks are synced several at a time.
+    // `read_from` syncs several chunks at a time, so both ways of writing are exercised.
     let (is_install, content) = (matches!(act.what, What::Install(_)), &snapshot.content[..]);
     let written = if is_install { writer.write_all(content) } else { writer.read_from(content).map(drop) };
     written.map_err(|source| Error::Io { doing: "write", path: String::new(), source })?;
@@ -29,7 +29,7 @@ pub(crate) fn write_snapshot<V: Vfs>(
     if is_install { writer.install() } else { writer.publish() }
 }
 
-/// Installs it in a peer, and from there by a transfer.
+/// Installs the snapshot on a peer and transfers it from there.
 pub(super) fn receive_snapshot(
     engine: &Engine<PlantedVfs>,
     act: &Act,

@@ -1,7 +1,4 @@
-//! A call of the disk that does not return.
-//!
-//! I own what a host does then: it waits, it gives the store up, or its process dies. What an open finds afterwards is
-//! judged like that of any restart.
+//! Tests a disk call that hangs. The application waits, abandons the store or is killed, and then reopens it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -17,37 +14,37 @@ use crate::planted::{PlantedVfs, current, with};
 use crate::step::{Kind, Step};
 use crashcheck_core::subject::Violation;
 
-/// What a host does about a call that hangs.
+/// The application's response to a hung call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// It waits, and the call returns.
     Waits,
-    /// It gives the store up; the call returns later.
+    /// It abandons the store, and the call returns later.
     Abandons,
-    /// Its process dies, and the call is never made.
+    /// It is killed, and the call never takes effect.
     Dies,
 }
 
-/// Calls that hang, one at a time.
+/// The kinds of call that can hang.
 const HANGING: [CallKind; 4] = [CallKind::Write, CallKind::SyncData, CallKind::SyncAll, CallKind::SyncDir];
-/// More of them than the sequence makes.
+/// More such calls than the workload makes.
 const CALLS: u64 = 64;
-/// Batches of the sequence: they take several frames and segments.
+/// The number of batches in the workload, enough for several frames and segments.
 const BATCHES: u8 = 7;
 
-/// Every case: which call hangs, and what the host does.
+/// Returns every combination of hung call and response.
 pub fn stalls() -> impl Iterator<Item = (u64, Answer)> {
     (0..CALLS).flat_map(|nth| [Answer::Waits, Answer::Abandons, Answer::Dies].map(|answer| (nth, answer)))
 }
 
-/// Lets a call hang, from 0, until the sender is dropped. `tell` hears of it.
+/// Blocks the `nth` call (from 0) until the returned sender is dropped, and notifies `tell` when it blocks.
 fn hang(disk: &MemVfs, nth: u64, tell: Sender<bool>) -> Sender<()> {
     let (let_go, returns) = channel();
     let (seen, returns): (_, Mutex<Receiver<()>>) = (AtomicU64::new(0), Mutex::new(returns));
     disk.set_faults(Some(Arc::new(move |call: &Call| {
         if HANGING.contains(&call.kind) && seen.fetch_add(1, Ordering::Relaxed) == nth {
             tell.send(true).expect("the host listens");
-            // It ends when there is no sender any more.
+            // Returns when the sender is dropped.
             let _ = returns.lock().expect("one call hangs").recv();
         }
         None
@@ -55,12 +52,12 @@ fn hang(disk: &MemVfs, nth: u64, tell: Sender<bool>) -> Sender<()> {
     let_go
 }
 
-/// Writes a few frames, of which one call hangs. Gives what was wrong then or after the next open; `None` if there are
-/// fewer calls.
+/// Writes a few frames while the `nth` call hangs, and returns the violations during the hang and after reopening.
+/// Returns `None` if the workload makes fewer calls.
 #[must_use]
 pub fn stall(nth: u64, answer: Answer) -> Option<Vec<Violation>> {
     let mut host = Host::create(&Sequence::of(Vec::new()), &create_options(512));
-    // A call that returns late is no fault.
+    // A call that only returns late is not a fault.
     host.faulty = answer != Answer::Waits;
     for salt in 0..BATCHES {
         let acts = host.plan(salt, |planner| planner.filler());
@@ -94,12 +91,12 @@ pub fn stall(nth: u64, answer: Answer) -> Option<Vec<Violation>> {
 }
 
 impl Host {
-    /// Does about the call that hangs what a host may; gives the disk as it is left, if nothing more comes to it.
+    /// Responds to the hung call. If the process dies, returns the disk as it was at that moment.
     fn answer(&mut self, answer: Answer) -> Option<MemVfs> {
         if answer == Answer::Waits {
             return None;
         }
-        // What a process hears before it dies, it may have told others.
+        // A process may have passed on any acknowledgement that it received before it died.
         self.poll();
         let left = MemVfs::from_image(self.disk.0.image());
         self.engine().abandon();
@@ -108,7 +105,7 @@ impl Host {
             self.engine = None;
             return Some(left);
         }
-        // What never was written goes from the end: each batch rests on those before it.
+        // Remove unwritten batches newest first, because each depends on those before it.
         self.tickets.reverse();
         self.poll();
         if !self.tickets.is_empty() {

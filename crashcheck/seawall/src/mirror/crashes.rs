@@ -1,7 +1,7 @@
-//! The life of a mirror, with a side that fails and comes back, and the power lost at every step.
+//! Crashes a mirrored store at every step of a workload, optionally while one member fails and recovers.
 //!
-//! I own the life: a store gets its second side, which is filled beside the first operations; it is closed and opened; it is
-//! dropped and opened. And I own what is asked of each crash state: with both sides, and with either gone.
+//! The workload adds a second member and fills it during the first operations, and includes a clean and an unclean
+//! restart. Each crash state is recovered with both members, and with either one missing.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,20 +25,20 @@ use crate::oracle::State;
 pub(super) const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-/// The operations before which the store is closed and opened, and dropped and opened.
+/// The operations before which the store is restarted cleanly and uncleanly.
 const CLOSED: usize = 12;
 const DROPPED: usize = 20;
-/// A side fails for so many operations.
+/// The number of operations for which a member keeps failing.
 const OUTAGE: usize = 2;
 
-/// What befalls a side.
+/// How a member fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trouble {
     /// Every call fails.
     Dies,
     /// Nothing can be written.
     Fills,
-    /// Syncs of files fail, and the cache goes on to show what was written.
+    /// File fsyncs fail, but the page cache still returns the written data.
     LosesWrites,
 }
 
@@ -57,31 +57,31 @@ impl Trouble {
     }
 }
 
-/// A life, and where in it the power goes.
+/// Selects a workload and its crash points.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Crashes {
-    /// Nothing fails; anywhere.
+    /// No member fails. Crashes occur anywhere.
     Calm,
-    /// A side fails from one of its calls on; in that operation, or anywhere after it.
+    /// A member fails from the given call on. Crashes occur in that operation, or also in all later ones.
     Failing { trouble: Trouble, call: usize, to_the_end: bool },
-    /// Nothing fails; at the end of an operation, and again anywhere in the open after it.
+    /// No member fails. One crash occurs at the end of an operation, and another anywhere in the recovery.
     Nested { operation: usize },
 }
 
-/// A life as it was recorded. A mark follows each operation.
+/// A recorded workload, with a trace marker after each operation.
 struct Life {
     mode: MirrorMode,
     trace: Trace,
-    /// The side that was out at each mark.
+    /// The degraded member at each marker.
     out: Vec<Option<Side>>,
-    /// The calls that could have failed, and the operation in which one did.
+    /// The number of calls that could have failed, and the operation in which one did.
     calls: usize,
     failed: Option<usize>,
     first_cut: usize,
     is_wrong: AtomicBool,
 }
 
-/// How many calls of a side may be the first that fails.
+/// Returns the number of calls at which a member can start to fail.
 pub(super) fn calls(mode: MirrorMode, side: Side) -> usize {
     Life::of(mode, side, Trouble::Dies, usize::MAX).map_or(0, |life| life.calls)
 }
@@ -111,7 +111,7 @@ impl Life {
                 may_fail.store(false, Relaxed);
                 engine = open_calmly(&disk, mode)?;
             }
-            // The errors of a side that is alone are those of one disk, which other rows try.
+            // Do not fail the only working member. Other rows test single-disk errors.
             may_fail.store(
                 side_out(&engine) != Some(side.other()) && failed.is_none_or(|at| n < at + OUTAGE),
                 Relaxed,
@@ -133,7 +133,7 @@ impl Life {
         Ok(Self { mode, trace, out, calls, failed, first_cut: 0, is_wrong: false.into() })
     }
 
-    /// The steps of an operation, its mark too.
+    /// Returns the trace steps of an operation, including its marker.
     fn steps(&self, operation: usize) -> Range<usize> {
         let marks = self.trace.steps.iter().enumerate().filter(|(_, step)| matches!(step.op, Op::Mark(_)));
         let ends: Vec<_> = [0].into_iter().chain(marks.map(|(at, _)| at + 1)).collect();
@@ -144,7 +144,7 @@ impl Life {
         self.mode == MirrorMode::Both || (self.mode, side) == (MirrorMode::Standby, Side::First)
     }
 
-    /// Whether the mode promises that a side has all that was acknowledged, and the status said that it was in.
+    /// Returns whether a member must have every acknowledged write: the mode waits for it and it was not degraded.
     fn relies_on(&self, side: Side, marks: usize) -> bool {
         self.is_awaited(side) && !self.out[marks..].iter().take(2).any(|out| *out == Some(side))
     }
@@ -156,8 +156,8 @@ impl Life {
         Some(&STATES[oldest..STATES.len().min(marks + 2)])
     }
 
-    /// (P33) With one side gone an open is exact, or names it. (P32) The other has all that the mode promises, and
-    /// stays usable while it is resynchronised.
+    /// With one member gone, the open must be exact or identify that member (P33). The other must hold all that the
+    /// mode promises, and stay usable while it is resynchronised (P32).
     fn without(&self, gone: Side, image: &Image, marks: usize, allowed: &[State]) -> Judged {
         let (disk, when) = (replaced(image, gone, &Image::default()), format!("without the {gone} side"));
         match open(&disk, self.mode, None) {
@@ -200,7 +200,7 @@ impl Life {
     }
 }
 
-/// A mirror as a subject of the core.
+/// A mirrored store as the system under test.
 struct Lives;
 
 impl Subject for Lives {
@@ -234,7 +234,7 @@ impl Subject for Lives {
 }
 
 impl Crashes {
-    /// How many states were judged, and the first few that were wrong.
+    /// Returns the number of states checked and the first few violations.
     pub(super) fn judge(self, mode: MirrorMode, side: Side, hurry: bool) -> Judged<(u64, Vec<Violation>)> {
         let mut life = match self {
             Self::Failing { trouble, call, .. } => Life::of(mode, side, trouble, call)?,

@@ -1,6 +1,4 @@
-//! What a host does to a store in two directories, and what it asks of it.
-//!
-//! I own the operations, the state after each, and the ways to take one side of a disk apart. I inject nothing.
+//! The workload of the mirror tests, its expected states, and helpers to inspect or replace one member.
 
 use std::io::Write;
 use std::ops::Range;
@@ -25,7 +23,7 @@ pub(super) type Pair = Engine<Mirrored<PlantedVfs<Within>>>;
 pub(crate) type Judged<T = ()> = Result<T, Violation>;
 
 const GROUP: GroupId = GroupId(1);
-/// They fill several segments, recycle some, and replace a snapshot.
+/// Enough operations to fill several segments, recycle some, and replace a snapshot.
 pub(super) const OPERATIONS: usize = 24;
 
 /// The state before each operation, and after the last.
@@ -60,7 +58,7 @@ fn operate<V: Vfs>(engine: &Engine<V>, n: usize) -> seawall::Result<()> {
     }
 }
 
-/// An error where none may be.
+/// Turns an error from a call that must succeed into a false alarm.
 pub(crate) fn must<T>(doing: &str, done: Result<T, impl std::fmt::Display>) -> Judged<T> {
     done.map_err(|e| false_alarm(format!("{doing}: {e}")))
 }
@@ -73,7 +71,7 @@ pub(super) fn run(engine: &Pair, mut operations: Range<usize>) -> Judged {
     operations.try_for_each(|n| must(&format!("operation {n}"), operate(engine, n)))
 }
 
-/// A new store, and an empty directory beside it.
+/// Creates a store, with an empty directory for its second member.
 pub(super) fn created(options: &CreateOptions) -> MemVfs {
     let first = MemVfs::new();
     Engine::create_in(&PlantedVfs(first.clone()), options).expect("an empty disk");
@@ -92,7 +90,7 @@ pub(super) fn open(
     )
 }
 
-/// Opens a store of which nothing is damaged.
+/// Opens a store that must recover without an alarm.
 pub(super) fn open_calmly(disk: &MemVfs, mode: MirrorMode) -> Judged<Pair> {
     let (engine, report) = must("open", open(disk, mode, None))?;
     must("open", if report.is_alarm() { Err(report) } else { Ok(engine) })
@@ -102,7 +100,7 @@ pub(super) fn side_out(engine: &Pair) -> Option<Side> {
     engine.status().mirror?.out.map(|out| out.side)
 }
 
-/// What one side holds, as a disk of its own.
+/// Extracts one member as a separate disk image.
 pub(super) fn side_of(image: &Image, side: Side) -> Image {
     let prefix = at(side, "") + "/";
     let inner = |path: &String| path.strip_prefix(&prefix).map(str::to_owned);
@@ -119,13 +117,13 @@ pub(super) fn joined(sides: [&Image; 2]) -> MemVfs {
     MemVfs::from_image(image)
 }
 
-/// A disk on which something else stands in the place of a side.
+/// Returns a disk on which one member is replaced by another image.
 pub(super) fn replaced(image: &Image, side: Side, by: &Image) -> MemVfs {
     let kept = side_of(image, side.other());
     joined(Side::BOTH.map(|place| if place == side { by } else { &kept }))
 }
 
-/// What a store holds, which must be one of these.
+/// Reads a store and checks that it is in one of the allowed states.
 pub(crate) fn holds(
     view: &impl View,
     allowed: &[State],
@@ -137,7 +135,7 @@ pub(crate) fn holds(
     Ok(seen)
 }
 
-/// (P34) Resynchronises and closes. Both sides have the same files then, and each by itself holds the state, durably.
+/// Resynchronises and closes, then checks that both members have the same files and each durably holds `state` (P34).
 pub(super) fn ends_alike(engine: Pair, disk: &MemVfs, state: &State) -> Judged {
     disk.track();
     must("resync", engine.resync())?;
@@ -157,7 +155,7 @@ pub(super) fn ends_alike(engine: Pair, disk: &MemVfs, state: &State) -> Judged {
             Store::open_read_only_in(durable).map_err(|e| silent("P34", format!("{when}: {e}")))?;
         holds(&store, std::slice::from_ref(state), "P34", &when)?;
         let mut damage = must(&when, store.verify())?.damage;
-        // The small files hold everything twice, and the next open sees to them.
+        // The small files store everything twice, and the next open repairs them.
         damage.retain(|damage| damage.file.contains('.'));
         ensure(damage.is_empty(), "P34", || format!("{when}: {damage:?}"))?;
     }

@@ -1,7 +1,7 @@
-//! One call of the second side fails while it is bound, filled, brought back or healed.
+//! Fails one call on the second member while it is attached, filled, brought back or repaired.
 //!
-//! I own that each of these is durable when it returns, at the second try if not at the first (P34). Nothing is closed
-//! before the power goes, so no later sync makes up for one that is missing.
+//! Each of these must be durable when it returns, after one retry at most (P34). The store is not closed before the
+//! power loss, so no later fsync can hide a missing one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -17,7 +17,7 @@ use crate::execute::create_options;
 
 const MODE: MirrorMode = MirrorMode::Both;
 
-/// Lets the call of this number fail, of those that change the second side. Says how many there were.
+/// Fails the given call among those that modify the second member, and returns the number of such calls.
 pub(super) fn judge(failing: usize) -> Judged<usize> {
     let mut store = side_of(&paired(&create_options(512), MODE, OPERATIONS)?.0.image(), Side::First);
     store.files.remove(seawall_format::mirror::NAME);
@@ -41,7 +41,7 @@ pub(super) fn judge(failing: usize) -> Judged<usize> {
     )?;
     ends_durable(&engine, &disk, "filled")?;
 
-    // Each recovery recycles a segment of the first side alone, and the second has a file that is too long.
+    // Each recovery recycles a segment on the first member only, and the second gets a file that is too long.
     drop(engine);
     let engine = open_calmly(&disk, MODE)?;
     let chunk = store.files.keys().find(|path| path.ends_with(".chunk")).expect("there is a snapshot");
@@ -56,7 +56,7 @@ pub(super) fn judge(failing: usize) -> Judged<usize> {
     Ok(calls.load(Relaxed))
 }
 
-/// After a resynchronisation a power loss leaves of the second side what the first shows.
+/// Resynchronises, and checks that the second member's durable contents equal the first member's files.
 fn ends_durable(engine: &Pair, disk: &MemVfs, what: &str) -> Judged {
     must("resync", engine.resync().or_else(|_| engine.resync()))?;
     let [first, second] = [side_of(&disk.image(), Side::First), side_of(&disk.durable_image(), Side::Second)];

@@ -1,6 +1,6 @@
-//! A side that is not what it was: gone, swapped, stale, foreign, taken, or rotten.
+//! Tests a mirror member that is missing, swapped, stale, foreign, locked or corrupt.
 //!
-//! I own each mishap and the name that it must get (P33), and that damage of one side costs nothing (P34).
+//! Each condition must be reported as the right error (P33), and corruption of one member must lose nothing (P34).
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::planted::PlantedVfs;
 
 const HALF: usize = OPERATIONS / 2;
 
-/// A mirror with both sides in, after so many operations.
+/// Returns a synchronised mirror after this many operations.
 pub(super) fn paired(options: &CreateOptions, mode: MirrorMode, operations: usize) -> Judged<(MemVfs, Pair)> {
     let disk = created(options);
     disk.track();
@@ -29,7 +29,7 @@ pub(super) fn paired(options: &CreateOptions, mode: MirrorMode, operations: usiz
     Ok((disk, engine))
 }
 
-/// The second half of the operations, while every call of a side fails.
+/// Runs the second half of the operations while every call on one member fails.
 fn outage(disk: &MemVfs, engine: &Pair, side: Side) -> Judged {
     disk.set_faults(Some(Arc::new(move |call: &Call| {
         call.path.starts_with(&at(side, "")).then_some(Fault::Errno(EIO))
@@ -40,7 +40,7 @@ fn outage(disk: &MemVfs, engine: &Pair, side: Side) -> Judged {
     ensure(side_out(engine) == Some(side), "P33", || "the status does not say that it is out".into())
 }
 
-/// An open is refused for this fault, and changes nothing.
+/// Checks that an open fails with this fault and changes nothing.
 fn is_named(disk: &MemVfs, mode: MirrorMode, wanted: Option<Side>, as_what: &SideFault) -> Judged {
     let before = disk.image();
     let said = open(disk, mode, None).map(|(_, report)| report.to_string());
@@ -49,7 +49,7 @@ fn is_named(disk: &MemVfs, mode: MirrorMode, wanted: Option<Side>, as_what: &Sid
     ensure(disk.image() == before, "P33", || "an open that was refused changed something".into())
 }
 
-/// The operator goes on without a side: the report says so, and what stands in its place is left alone.
+/// Opens without one member, and checks that this is reported and that its directory is not modified.
 fn is_left_alone(disk: &MemVfs, mode: MirrorMode, side: Side) -> Judged<Pair> {
     let before = side_of(&disk.image(), side);
     let (engine, report) = must("open", open(disk, mode, Some(side.other())))?;
@@ -59,7 +59,7 @@ fn is_left_alone(disk: &MemVfs, mode: MirrorMode, side: Side) -> Judged<Pair> {
     Ok(engine)
 }
 
-/// What happens to a side as a whole.
+/// A fault that affects a whole member.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Mishap {
     SecondWriter,
@@ -69,11 +69,11 @@ pub(super) enum Mishap {
     Stale,
     Foreign,
     Diverged,
-    /// It was out for a while, and comes back.
+    /// It is degraded for a while and then returns.
     Outage,
-    /// It was out, and is gone at the next open.
+    /// It is degraded, and is missing at the next open.
     Dead,
-    /// It is out, and the other rots where it does not.
+    /// It is degraded, and the other member has corrupt data of which it has a good copy.
     RotBeside,
 }
 
@@ -167,7 +167,7 @@ impl Mishap {
     }
 }
 
-/// Another process has a copy of the other side, and this one as it is.
+/// Checks that a second writer is refused even if it shares only this member.
 fn second_writer(disk: &MemVfs, mode: MirrorMode, side: Side) -> Judged {
     let disks =
         Side::BOTH.map(|place| if place == side { disk.clone() } else { MemVfs::from_image(disk.image()) });
@@ -177,7 +177,7 @@ fn second_writer(disk: &MemVfs, mode: MirrorMode, side: Side) -> Judged {
     ensure(matches!(said, Err(Error::Locked)), "P19", || format!("a second open says {said:?}"))
 }
 
-/// Turns every bit of a sector, or removes the file.
+/// Inverts a sector, or removes the file if `sector` is `None`.
 pub(super) fn harm(disk: &crashcheck_core::disk::Disk, path: &str, sector: Option<usize>) {
     let harmed = sector.map_or_else(
         || disk.remove(path),
@@ -191,7 +191,7 @@ pub(super) fn harm(disk: &crashcheck_core::disk::Disk, path: &str, sector: Optio
     harmed.expect("the file is there");
 }
 
-/// When damage comes.
+/// The state of the store when it is corrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum When {
     Open,
@@ -199,7 +199,7 @@ enum When {
     Dropped,
 }
 
-/// A sector of one side that rots, or a file that it loses.
+/// A corrupt sector or a missing file on one member.
 #[derive(Clone, Debug)]
 pub(super) struct Rot {
     path: String,
@@ -208,7 +208,7 @@ pub(super) struct Rot {
 }
 
 impl Rot {
-    /// Each file, and each sector that holds anything. A side without its badge is foreign, which is a mishap.
+    /// Returns each file and each used sector. A missing `MIRROR` file makes a member foreign, which [`Mishap`] covers.
     pub(super) fn all() -> impl Iterator<Item = Self> {
         let image = paired(&create_options(512), MirrorMode::Both, OPERATIONS).map(|(disk, _)| disk.image());
         let mut places = Vec::new();
@@ -236,7 +236,7 @@ impl Rot {
                 drop(engine)
             }
             harm();
-            // With a file gone nothing says how far a side came, and the other may have trailed it.
+            // With a file missing, this member's progress is unknown, and the other may have lagged behind it.
             let trails = mode == MirrorMode::Either || (mode, side) == (MirrorMode::Standby, Side::First);
             let go_on_with =
                 (trails && self.when == When::Dropped && self.sector.is_none()).then_some(side.other());

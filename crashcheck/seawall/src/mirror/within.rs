@@ -1,6 +1,4 @@
-//! A directory of a simulated disk as a file system of its own.
-//!
-//! I own the prefix of each path, and nothing else.
+//! Presents one directory of a simulated disk as a separate file system, by prefixing every path.
 
 use std::io;
 

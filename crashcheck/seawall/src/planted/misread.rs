@@ -1,7 +1,6 @@
-//! A read that gives wrong bytes while the disk holds the right ones, and the page cache that keeps the wrong ones.
+//! Injects a read that returns wrong bytes although the disk is intact.
 //!
-//! I own which read of a thread is wrong. What it gave is given again until it is dropped from the cache or written
-//! over. I do not know who reads, nor what must come of it (see the checker's `misread`).
+//! Like a page cache, it keeps returning those bytes until they are evicted or overwritten.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,33 +19,33 @@ pub struct Misread {
     pub read: usize,
     /// Which of its bytes are wrong.
     pub bytes: Range<usize>,
-    /// What they are.
+    /// What replaces them.
     pub harm: Harm,
 }
 
-/// What a read gives in place of what is there.
+/// What a bad read returns instead of the real data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
     /// Zeros.
     Zeros,
-    /// What stood there before.
+    /// The previous contents of the same location.
     Older,
-    /// What stands in the next sector.
+    /// The contents of the next sector.
     Elsewhere,
-    /// The same with one flipped bit.
+    /// The real data with one bit flipped.
     Bit,
 }
 
-/// The disk that wrong bytes are from: as it is, and as it was.
+/// The disk images that wrong bytes are taken from.
 #[derive(Clone, Debug)]
 pub struct Source {
-    /// As it is.
+    /// The current image.
     pub now: Image,
-    /// As it was.
+    /// An earlier image.
     pub older: Image,
 }
 
-/// What was read, and what of it the cache holds wrong, by its place in the file.
+/// The reads so far, and the wrong bytes in the simulated cache by file offset.
 #[derive(Default)]
 struct Reads {
     lengths: Vec<usize>,
@@ -55,14 +54,14 @@ struct Reads {
     wrong: BTreeMap<u64, u8>,
 }
 
-/// Runs `f` with a wrong read in this thread, or none. Says how many bytes each read gave.
+/// Runs `f` with an optional bad read in this thread, and also returns the length of each read.
 pub fn with_misread<T>(misread: Option<(Misread, Source)>, f: impl FnOnce() -> T) -> (T, Vec<usize>) {
     READS.set(Some(Reads { misread, ..Reads::default() }));
     let result = f();
     (result, READS.take().unwrap_or_default().lengths)
 }
 
-/// A read gave these bytes.
+/// Records a read, and applies any wrong bytes to its result.
 pub(super) fn give(file: &str, offset: u64, bytes: &mut [u8]) {
     READS.with_borrow_mut(|reads| {
         let Some(reads) = reads else { return };
@@ -82,7 +81,7 @@ pub(super) fn give(file: &str, offset: u64, bytes: &mut [u8]) {
     });
 }
 
-/// What a wrong read gives for these bytes.
+/// Returns the corrupted version of a read's bytes.
 fn harmed(misread: &Misread, source: &Source, file: &str, offset: u64, bytes: &[u8]) -> Vec<u8> {
     let mut harmed = bytes.to_vec();
     let Some(part) = harmed.get_mut(misread.bytes.clone()) else { return harmed };
@@ -101,7 +100,7 @@ fn harmed(misread: &Misread, source: &Source, file: &str, offset: u64, bytes: &[
     harmed
 }
 
-/// These bytes are in the cache no more, or are others now.
+/// Clears the wrong bytes in a range that was evicted or overwritten.
 pub(super) fn forget(file: &str, offset: u64, len: u64) {
     READS.with_borrow_mut(|reads| {
         if let Some(reads) = reads.as_mut().filter(|reads| reads.file == file) {

@@ -1,20 +1,20 @@
-//! What an engine reads that does not check: bytes whose checksums agree with whatever they say.
+//! Simulates an engine that skips a checksum, with one variant for each checksum in the format.
 //!
-//! I own one row for each checksum of the format that its decoders look at. To believe damaged bytes, and to read
-//! bytes that were made to be believed, is the same; so the decoders need no switch. I do not know who reads.
+//! The wrapper recomputes the checksum over whatever bytes it reads, so that it always matches. That is equivalent to
+//! not verifying it, and needs no failpoint in the decoders.
 
 use seawall_format::mend::{self, frames};
 use seawall_format::segment::{is_spare, parse_name};
 use seawall_format::{evidence, highwater, identity};
 
 table! {
-    /// What is believed, whatever its checksum says; with its name among the planted bugs, and the bug in one line.
+    /// A structure whose checksum is ignored, with the bug's name and description.
     pub enum Unchecked: (&'static str, &'static str) {
         /// The identity file.
         Identity = ("IdentityUnchecked", "the identity has no checksum"),
         /// The high-water file.
         HighWater = ("HighWaterUnchecked", "the high-water file has no checksum"),
-        /// The evidence file.
+        /// The audit log.
         Evidence = ("EvidenceUnchecked", "the evidence file has no checksum"),
         /// The header of a segment.
         SegmentHeader = ("HeaderUnchecked", "a segment's header has no checksum"),
@@ -22,11 +22,11 @@ table! {
         Footer = ("FooterUnchecked", "a footer's tables, state and trailer have no checksum"),
         /// The header of a frame.
         FrameHeader = ("FrameHeaderUnchecked", "a frame's header has no checksum"),
-        /// The names in a frame.
+        /// The record index of a frame.
         Directory = ("DirectoryUnchecked", "a frame's names have no checksum"),
         /// The payloads of a frame.
         Payload = ("PayloadUnchecked", "payloads have no checksum"),
-        /// Every frame, wherever it was written: no salt, no place, no position and no chain tell an old one from a new one.
+        /// Everything that distinguishes a stale frame from a current one: salt, location, position and hash chain.
         StaleFrame = (
             "StaleFramePasses",
             "no salt, no place, no position and no chain tell an old frame from a new one",
@@ -35,7 +35,7 @@ table! {
 }
 
 impl Unchecked {
-    /// Whether it is in the file of this name.
+    /// Returns whether the named file contains this structure.
     pub(super) fn is_in(self, file: &str) -> bool {
         match self {
             Self::Identity => file == identity::NAME,
@@ -45,7 +45,7 @@ impl Unchecked {
         }
     }
 
-    /// Makes the file's bytes be believed.
+    /// Recomputes this structure's checksums in a file's bytes.
     pub(super) fn mend(self, bytes: &mut [u8]) {
         match self {
             Self::Identity => return mend::identity(bytes),
@@ -54,7 +54,7 @@ impl Unchecked {
             Self::SegmentHeader => return mend::segment_header(bytes),
             _ => {}
         }
-        // Without a header nothing says where frames stand.
+        // Frames cannot be located without a valid segment header.
         let Some(place) = mend::claimed_place(bytes).filter(|_| mend::segment_header_holds(bytes)) else {
             return;
         };

@@ -1,7 +1,6 @@
-//! What the engine says of given bytes, as the line of text that the second reader writes too.
+//! Formats what the engine's decoders make of an input as one line of text. A panic is also an answer.
 //!
-//! I own the words and their order, which are those of `crashcheck/seawall/reader/answer.py`, and nothing of what
-//! they mean: every fact comes from the engine's own readers. A panic is an answer.
+//! The wording and order must match `crashcheck/seawall/reader/answer.py` exactly.
 
 use std::fmt::Write as _;
 use std::io::Read as _;
@@ -25,7 +24,7 @@ use seawall_format::{checksum, identity};
 use crate::list;
 use crate::planted::PlantedVfs;
 
-/// Of a group, this many entries are read at most.
+/// The maximum number of entries to read from each group.
 const MOST_ENTRIES: u64 = 512;
 
 fn hex(bytes: &[u8]) -> String {
@@ -35,7 +34,7 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Bytes as a directory or an echo.
+/// Decodes a frame's record index, or its repeated copy of earlier record headers (`is_echo`).
 pub(super) fn directory(bytes: &[u8], is_echo: bool) -> String {
     record::take_items(bytes, is_echo).map_or_else(|| "none".into(), |found| items(&found))
 }
@@ -54,7 +53,7 @@ fn name(n: &Name) -> String {
     format!("{kind}.{}.{}.{}.{}.{leader}", n.group, n.incarnation, n.id.index, n.id.term)
 }
 
-/// Bytes as a state.
+/// Decodes the serialised state of all groups.
 pub(super) fn coded_state(bytes: &[u8]) -> String {
     groups(state::decode(bytes).as_ref())
 }
@@ -80,7 +79,7 @@ fn pointer_text(pointer: &SnapshotPointer) -> String {
     format!("{}.{}.{owner}.{}", pointer.id.index, pointer.id.term, pointer.digest)
 }
 
-/// Bytes as a frame that stands at `at`.
+/// Decodes a frame at offset `at`.
 pub(super) fn frame(bytes: &[u8], place: &Place, at: u32) -> String {
     let Probe::Frame(h) = frame::probe(bytes, place, at) else { return "none".into() };
     let salt = place.salt();
@@ -153,7 +152,7 @@ pub(super) fn high_water(vfs: &PlantedVfs, store: &[u8; 16]) -> String {
     }
 }
 
-/// The evidence file.
+/// The audit log.
 pub(super) fn events(vfs: &PlantedVfs, store: &[u8; 16]) -> String {
     let found = match read_evidence(vfs, store) {
         Ok(found) if found.missing => return "missing".into(),
@@ -240,7 +239,7 @@ fn walk(scan: &Scan) -> String {
     )
 }
 
-/// One owned snapshot: its manifest, and what is wrong with which chunk.
+/// Describes an owned snapshot's manifest and any faults in its chunks.
 pub(super) fn snapshot(vfs: &PlantedVfs, shape: &Shape, digest: Digest) -> String {
     match SnapshotReader::open(vfs, &shape.identity, digest) {
         Ok(reader) => {
@@ -267,7 +266,7 @@ fn fault_text(fault: &SnapshotFault) -> &'static str {
     }
 }
 
-/// A whole directory, looked at.
+/// Describes a whole store, opened read-only.
 pub(super) fn store(vfs: PlantedVfs) -> String {
     match Store::open_read_only_in(vfs) {
         Ok((store, report)) => {

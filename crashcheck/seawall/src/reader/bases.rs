@@ -1,8 +1,7 @@
-//! The stores that the cases damage.
+//! Builds the stores that the differential cases corrupt.
 //!
-//! I own which they are: the two of the media faults, one with a torn tail, the golden one, some after random
-//! sequences of operations, and what is left where an open, a rotation or a close is cut short at each of its
-//! calls. I damage none.
+//! They are the stores of the corruption tests, one with a torn tail, the golden store, the results of random
+//! sequences, and what remains when an open, a rotation or a close stops at each of its calls.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +27,7 @@ const SEQUENCES: u64 = 24;
 /// The golden store.
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../engine/tests/golden");
 
-/// A frame that stands in a store.
+/// The location of a frame in a base store.
 #[derive(Clone, Debug)]
 pub(super) struct Standing {
     pub(super) base: usize,
@@ -37,13 +36,13 @@ pub(super) struct Standing {
     pub(super) place: Place,
 }
 
-/// The stores, and what of them is drawn from again and again.
+/// The base stores, with indexes for picking from them.
 pub(super) struct Bases {
     pub(super) images: Vec<Image>,
     pub(super) shapes: Vec<Shape>,
     /// Every frame of every store.
     pub(super) frames: Vec<Standing>,
-    /// Whole-file damage to the first two.
+    /// The first two stores with each whole-file fault applied.
     pub(super) coarse: Vec<(usize, Image)>,
 }
 
@@ -51,7 +50,7 @@ pub(super) struct Bases {
 pub(super) const PLAIN: usize = 4;
 
 impl Bases {
-    /// Makes them all; the same on every call.
+    /// Builds the stores deterministically from a seed.
     pub(super) fn make(seed: u64) -> Result<Self, String> {
         let known = [Known::unclean(), Known::clean()];
         let mut images: Vec<Image> = known.iter().map(|k| k.image.clone()).collect();
@@ -66,7 +65,7 @@ impl Bases {
         let grown =
             [0, 2, 0].map(|salt| Step::new(Kind::Grow, salt)).into_iter().chain([Step::new(Kind::Reopen, 0)]);
         images.push(execute(&Sequence::of(grown.collect())).image);
-        // Checkpoints in parts. They come several times, for a case draws one store of all.
+        // Stores with a multi-part state header. There are several, so that cases pick one more often.
         for salt in 32..36 {
             let steps =
                 [Step::new(Kind::Grow, salt), Step::new(Kind::Append, salt), Step::new(Kind::Vote, salt)];
@@ -131,7 +130,7 @@ fn after_random_steps(random: &mut Random) -> Image {
     execute(&Sequence::of((0..count).map(step).collect())).image
 }
 
-/// What stands on the disk if an open, appends that rotate, and a close stop at each of their calls in turn.
+/// Adds the images left when an open, a few rotations and a close fail from each call onwards.
 fn interrupted(image: &Image, images: &mut Vec<Image>) {
     for failing in 0.. {
         let mem = MemVfs::from_image(image.clone());

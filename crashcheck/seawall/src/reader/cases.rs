@@ -1,8 +1,7 @@
-//! The inputs that both readers are asked about, each from its number alone.
+//! Generates the inputs for both readers. A case depends only on the seed and its number.
 //!
-//! I own the mix: whole directories, segments, frames, the small files, snapshots, and bare codings; damaged
-//! as a disk does it, changed under checksums that are made to hold again, or never written by anybody. (C1)
-//! A case depends on the seed and its number alone. (C2) Every kind of case comes in every sixteen.
+//! Inputs are whole stores, segments, frames, metadata files, snapshots and bare encodings. They are corrupted as a
+//! disk might corrupt them, modified with their checksums recomputed, or random. The kinds repeat every sixteen cases.
 
 use seawall::vfs::mem::{Content, Image};
 use seawall::{Digest, SegmentId};
@@ -16,7 +15,7 @@ use super::damage::{damage, poke};
 use crate::generate::Random;
 use crate::media::flip_bit;
 
-/// What is asked.
+/// What the readers must decode.
 #[derive(Clone, Debug)]
 pub(super) enum Ask {
     /// The whole directory.
@@ -27,15 +26,15 @@ pub(super) enum Ask {
     Identity,
     /// The high-water file.
     HighWater,
-    /// The evidence file.
+    /// The audit log.
     Evidence,
     /// One owned snapshot.
     Snapshot(Digest),
     /// Bytes as a frame.
     Frame { place: Place, at: u32, bytes: Vec<u8> },
-    /// Bytes as a state.
+    /// The serialised state of all groups.
     State(Vec<u8>),
-    /// Bytes as a directory of a frame, or as an echo.
+    /// A frame's record index, or its repeated record headers.
     Items { bytes: Vec<u8>, is_echo: bool },
 }
 
@@ -46,13 +45,13 @@ pub(super) struct Case {
     pub(super) kind: &'static str,
     /// The store that it came from.
     pub(super) base: usize,
-    /// The store's bytes as they are asked about.
+    /// The modified store.
     pub(super) image: Image,
-    /// What is asked.
+    /// What to decode.
     pub(super) ask: Ask,
 }
 
-/// A step through all bits of a store that meets each once: no multiple of any length here.
+/// A prime stride, so that stepping through a store's bits visits each once.
 const STRIDE: u64 = 1_000_003;
 
 /// The case of a number.
@@ -121,7 +120,7 @@ fn damage_any(bases: &Bases, r: &mut Random, image: &mut Image) {
     damage(r, &file, image.files.get_mut(&file).expect("it is there"), &others);
 }
 
-/// Two or three things at once: damage, names that are gone, come or change places.
+/// Applies two or three faults: corruption, or files that are removed, added or swapped.
 fn several(bases: &Bases, r: &mut Random) -> Case {
     let (base, mut image) = any_store(bases, r);
     for _ in 0..2 + r.below(2) {
@@ -154,7 +153,7 @@ fn several(bases: &Bases, r: &mut Random) -> Case {
     Case { kind: "directory, several faults", base, image, ask: Ask::Directory }
 }
 
-/// A store one of whose files says something else, under checksums that hold.
+/// Modifies one file of a store and recomputes its checksums.
 fn changed_store(bases: &Bases, r: &mut Random) -> Case {
     let (base, mut image) = any_store(bases, r);
     match r.below(8) {
@@ -174,8 +173,7 @@ fn changed_store(bases: &Bases, r: &mut Random) -> Case {
     Case { kind: "directory, checksums made to hold", base, image, ask: Ask::Directory }
 }
 
-/// A file that has everything twice: what its cases are called, its name, what is asked, how long an item is, and what
-/// makes its checksums hold again.
+/// A metadata file that stores everything twice: its case label, name, question, slot length and checksum function.
 type SmallFile = (&'static str, &'static str, Ask, usize, fn(&mut [u8]));
 
 static SMALL: [SmallFile; 3] = [
@@ -193,7 +191,7 @@ fn change_file(r: &mut Random, image: &mut Image, (_, file, _, len, mend): &Smal
     let Some(content) = image.files.get_mut(*file) else { return };
     let mut bytes = content.to_bytes();
     let distance = usize::try_from(second_copy(file, content.len)).expect("small");
-    // Of the evidence, any of the first events.
+    // In the audit log, pick any of the first four events.
     let first = if *file == evidence::NAME { r.index(4) * len } else { 0 };
     for copy in 0..=r.index(2) {
         let at = first + copy * distance;
@@ -203,7 +201,7 @@ fn change_file(r: &mut Random, image: &mut Image, (_, file, _, len, mend): &Smal
     *content = Content::from_bytes(&bytes);
 }
 
-/// Changes the segment in which a frame stands: that frame and its neighbours, the header or the footer.
+/// Modifies a frame's segment: some of its frames, its header or its footer.
 fn change_segment(bases: &Bases, r: &mut Random, image: &mut Image, standing: &Standing) {
     let content = image.files.get_mut(&standing.file).expect("the frame stands in it");
     let mut bytes = content.to_bytes();
@@ -275,7 +273,7 @@ fn mended_segment(bases: &Bases, r: &mut Random) -> Case {
     Case { kind: "segment, checksums made to hold", base: standing.base, image, ask }
 }
 
-/// A segment put together from units of others and from noise, some with checksums that hold.
+/// Assembles a segment from blocks of other files and random bytes, some with valid checksums.
 fn hostile_segment(bases: &Bases, r: &mut Random) -> Case {
     segment_of(bases, r, "segment, hostile", |r, content, _, others| {
         let mut bytes = content.to_bytes();
@@ -350,7 +348,7 @@ fn small_file(bases: &Bases, r: &mut Random) -> Case {
     Case { kind, base, image, ask }
 }
 
-/// A manifest or a chunk that is damaged, or says something else under another name.
+/// Corrupts a manifest or a chunk, or modifies it and recomputes its hash.
 fn snapshot(bases: &Bases, r: &mut Random) -> Case {
     let of = |image: &Image, end: &str| -> Vec<String> {
         let names = image.files.keys().filter(|name| name.starts_with("snapshots/") && name.ends_with(end));
@@ -392,7 +390,7 @@ fn digest_of(path: &str) -> Digest {
     hex.and_then(Digest::parse).expect("snapshots' files are named by hashes")
 }
 
-/// The coded state of a segment's checkpoint, or another, changed; or noise.
+/// Generates a serialised state: taken from a segment or synthesised, and then mutated.
 fn coded_state(bases: &Bases, r: &mut Random) -> Case {
     let standing = r.pick(&bases.frames);
     let (base, image) = (standing.base, bases.images[standing.base].clone());
@@ -403,7 +401,7 @@ fn coded_state(bases: &Bases, r: &mut Random) -> Case {
     while bytes.last() == Some(&0) && r.below(64) > 0 {
         bytes.pop();
     }
-    // A state whose groups are known to parse more often than bytes at random.
+    // A synthesised state parses more often than arbitrary bytes do.
     if r.below(2) == 0 {
         let mut groups = state::Groups::new();
         for _ in 0..r.below(4) {
@@ -414,7 +412,7 @@ fn coded_state(bases: &Bases, r: &mut Random) -> Case {
     Case { kind: "state", base, image, ask: Ask::State(spoiled(r, bytes)) }
 }
 
-/// Bytes with a few changes, or any in their place.
+/// Makes a few changes to the bytes, or occasionally replaces them with random ones.
 fn spoiled(r: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
     for _ in 0..r.below(3) {
         let range = 0..bytes.len();
@@ -427,7 +425,7 @@ fn spoiled(r: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// A number of any size, with so many bits less at least.
+/// Returns a random number of random magnitude, with at most `64 - fewer` bits.
 fn any_number(r: &mut Random, fewer: u64) -> u64 {
     let bits = fewer + r.below(64 - fewer);
     r.next() >> bits
@@ -456,7 +454,7 @@ fn one_group(r: &mut Random) -> Vec<u8> {
     bytes
 }
 
-/// The directory of a frame, changed; or one made up; or noise.
+/// Generates a record index: taken from a frame or synthesised, and then mutated.
 fn coded_items(bases: &Bases, r: &mut Random) -> Case {
     let standing = r.pick(&bases.frames);
     let (base, image) = (standing.base, bases.images[standing.base].clone());

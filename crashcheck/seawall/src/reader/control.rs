@@ -1,7 +1,6 @@
-//! Shows that a bug in a reader would be seen: each planted one makes the answers differ.
+//! The control experiment: each bug injected into the engine's decoders must make the two readers disagree.
 //!
-//! I own the list of the planted bugs that sit in what only reads. A bug of the list that no case tells apart
-//! means that the cases do not reach it.
+//! A bug that causes no disagreement means that the cases do not reach that code.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +12,12 @@ use super::pipe::Reader;
 use super::{BATCH, answer_of, unavailable};
 use crate::planted::{Fault, Unchecked, with};
 
-/// Runs of fewer cases than this go without.
+/// Runs with fewer cases skip the control.
 pub(super) const LEAST: u64 = 10_000;
-/// A bug that so many cases do not tell apart goes unseen.
+/// A bug counts as missed if this many cases do not reveal it.
 const PATIENCE: u64 = 16_384;
 
-/// Planted bugs of scanning, deciding and reading, besides what is unchecked.
+/// The injected bugs in scanning, recovery and reading, in addition to the skipped checksums.
 const BUGS: [Bug; 16] = [
     Bug::PaddingAsserted,
     Bug::ReadUnchecked,
@@ -38,7 +37,7 @@ const BUGS: [Bug; 16] = [
     Bug::HollowAboveMark,
 ];
 
-/// The first case of a seed that tells each bug apart.
+/// Returns the first case that reveals each bug.
 pub(super) fn run(seed: u64, bases: &Bases) -> Result<BTreeMap<&'static str, u64>, String> {
     let mut reader = Reader::start(bases).map_err(|e| unavailable(&e))?;
     let mut seen = BTreeMap::new();

@@ -1,8 +1,5 @@
-//! Damage to one file, as a disk or an enemy would do it.
-//!
-//! I own the kinds: bits, bytes, sectors of zeros, of ones, stale or from another place, other lengths, and
-//! numbers that decoders fear. Which kind is drawn from the numbers that the caller brings. I do not know
-//! what the bytes mean.
+//! Random corruption of one file: flipped bits, zeroed, stale or misdirected sectors, changed lengths and boundary
+//! values.
 
 use std::ops::Range;
 
@@ -11,7 +8,7 @@ use seawall::vfs::mem::{Content, Image, PAGE};
 use crate::generate::Random;
 use crate::media::{extend, flip_bit, overwrite, sectors};
 
-/// Numbers at the edges of lengths, counts and positions.
+/// Boundary values for lengths, counts and positions.
 const EDGES: [u64; 15] =
     [0, 1, 2, 127, 128, 511, 512, 4096, 1 << 31, !0 >> 32, 1 << 62, !0 >> 1, 1 << 63, !0 - 1, !0];
 
@@ -41,7 +38,7 @@ fn used_sector(random: &mut Random, content: &Content) -> usize {
     if used.is_empty() { random.index(all.max(1)) } else { *random.pick(&used) }
 }
 
-/// Damages one file once; `others` are the stores whose bytes may turn up in it.
+/// Applies one random fault to a file. Stale and misdirected sectors come from `others`.
 pub(super) fn damage(random: &mut Random, file: &str, content: &mut Content, others: &[&Image]) {
     let sector = used_sector(random, content);
     match random.below(9) {

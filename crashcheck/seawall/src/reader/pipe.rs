@@ -1,7 +1,7 @@
-//! The second reader as a process that answers cases over a pipe.
+//! Runs the Python reader as a child process and exchanges cases with it over pipes.
 //!
-//! I own the process and the coding of cases, which is that of `crashcheck/seawall/reader/serve.py`: a store is sent
-//! once, and then what differs from it. I do not know what an answer means.
+//! The protocol must match `crashcheck/seawall/reader/serve.py`. Each base store is sent once, and a case is sent as
+//! its difference from the base.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
@@ -19,7 +19,7 @@ const REMOVED: u32 = 0;
 const REPLACED: u32 = 1;
 const PATCHED: u32 = 2;
 
-/// The running process; ended when dropped.
+/// The running process, which is killed on drop.
 pub(super) struct Reader {
     child: Child,
     asks: ChildStdin,
@@ -28,7 +28,7 @@ pub(super) struct Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        // It may have ended by itself; there is nobody to tell otherwise.
+        // It may already have exited, and errors cannot be reported from here.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -66,7 +66,7 @@ impl Reader {
         self.asks.flush()
     }
 
-    /// The answers to a batch of so many.
+    /// Reads `count` answers.
     pub(super) fn answers(&mut self, count: usize) -> io::Result<Vec<String>> {
         let one = |_| {
             let mut len = [0; 4];
@@ -103,7 +103,7 @@ fn base(number: usize, image: &Image) -> Vec<u8> {
     out
 }
 
-/// The bytes of a case.
+/// Encodes a case.
 fn encode(case: &Case, base: &Image) -> Vec<u8> {
     let mut out = Vec::new();
     let about = |out: &mut Vec<u8>, what: u8| {

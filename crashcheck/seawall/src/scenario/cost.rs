@@ -11,7 +11,7 @@ use super::{Checked, ensure};
 
 /// Frame headers, padding, and the footer and state header of a rotation.
 const OVERHEAD: u64 = 24 << 10;
-/// The audit log and the other files whose size is fixed.
+/// The audit log and the other fixed-size files.
 const SMALL_FILES: u64 = 96 << 10;
 /// No operation preallocates more than the reserve and one more segment.
 const MAX_ZERO_FILLED: u64 = 5 * SEGMENT_BYTES;

@@ -39,7 +39,7 @@ impl Damage {
         !self.snapshots.is_empty()
     }
 
-    /// The part of it that a later state still needs.
+    /// Returns the corruption that still affects a later state.
     pub(super) fn left_in(&self, state: &State) -> Self {
         let mut left = self.clone();
         left.entries.retain(|id, entries| {

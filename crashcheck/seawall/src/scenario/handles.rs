@@ -23,7 +23,7 @@ use crate::oracle::{Act, State, What};
 const STALE: &str = "stale handle";
 const HELD: &str = "held handle";
 
-/// A handle, and what was current when it was opened.
+/// A handle, and the group incarnation and restart count when it was opened.
 pub(super) struct Held<H> {
     handle: H,
     origin: Origin,

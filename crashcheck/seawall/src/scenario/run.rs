@@ -20,7 +20,7 @@ use crate::oracle::{Act, State, What};
 /// The groups that steps act on.
 pub(super) const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
 
-/// What lasts across the restarts of a scenario.
+/// The state that persists across the restarts of a scenario.
 pub(super) struct World<V: Vfs> {
     pub disks: Disks,
     /// What the store must hold.

@@ -1,6 +1,4 @@
-//! Copies of a store: its own, and those of others.
-//!
-//! I own the sizes of the two rows. I judge nothing (see backup).
+//! The scoreboard rows for backups and live copies. The cases are in [`crate::backup`].
 
 use crashcheck_core::subject::Violation;
 

@@ -1,7 +1,7 @@
-//! Readers of every kind beside a writer that does everything, on a real file system.
+//! The scoreboard row that runs every kind of read-only inspection concurrently with a busy writer, on a real disk.
 //!
-//! I own the writer, the readers and what is an alarm: nothing is ever damaged here. (B1) What was compacted, cut off or
-//! replaced since a store was opened is no alarm. (B2) A case is one look of one kind; the row's numbers are seconds.
+//! Nothing is corrupted, so any alarm is false, even if data was compacted, truncated or replaced after the reader
+//! opened the store. A case is one inspection, and the row's progress is counted in seconds.
 
 use std::io::{Read as _, Write as _};
 use std::path::Path;
@@ -19,9 +19,9 @@ use crate::swept::Swept;
 use crate::tally::{Piece, Tally};
 
 const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
-/// A group whose entries live long enough to be merged.
+/// A group whose entries live long enough to be rewritten.
 const SLOW: GroupId = GroupId(4);
-/// Bytes of an entry: three groups turn a segment over in a few rounds.
+/// The entry size, chosen so that three groups fill a segment in a few rounds.
 const BYTES: usize = 900;
 
 pub(super) fn beside(row: &mut Row, size: Size, piece: &Piece) {
@@ -69,19 +69,19 @@ fn watch(length: Duration, jobs: usize, all: &mut Tally) -> Result<()> {
     Ok(engine.close()?)
 }
 
-/// Goes on, group after group, until it is told to stop.
+/// Writes to each group in turn until `stop` is set.
 fn write(engine: &Engine, stop: &AtomicBool) -> Result<()> {
     let turns = (1..).flat_map(|round| GROUPS.map(|group| (round, group)));
     let mut turns = turns.take_while(|_| !stop.load(Ordering::Relaxed));
     turns.try_for_each(|(round, group)| turn(engine, group, round))
 }
 
-/// The bytes of an entry of a term.
+/// Returns the payload of every entry in a term.
 fn bytes(term: u64) -> Vec<u8> {
     vec![term.to_le_bytes()[0]; BYTES]
 }
 
-/// Rotates, compacts, truncates, publishes the same few snapshots again and again, installs, removes and makes a group.
+/// One round for a group: appends, truncates, writes a snapshot and compacts, and occasionally recreates the group.
 fn turn(engine: &Engine, group: GroupId, round: u64) -> Result<()> {
     let now = engine.group(group)?;
     let (next, term) = (now.last.index.0 + 1, round);
@@ -105,7 +105,7 @@ fn turn(engine: &Engine, group: GroupId, round: u64) -> Result<()> {
         beyond.write_all(b"from a leader")?;
         beyond.install()?;
     } else {
-        // The content comes again, so that the same chunks are dropped and written again.
+        // The content alternates, so that the same chunks are deleted and written again.
         let mut writer = engine.snapshot_writer(group, id, b"membership")?;
         writer.write_all(&vec![(round % 2).to_le_bytes()[0]; 9_000])?;
         writer.publish()?;
@@ -167,7 +167,7 @@ fn read(store: &Store, group: GroupId) -> Result<()> {
     }
 }
 
-/// A chunk that does not hold may be one that was replaced; damage is what two readers in a row say.
+/// Reads a snapshot. It may be replaced meanwhile, so an error counts only if it occurs twice in a row.
 fn snapshot(store: &Store, group: GroupId) -> Result<()> {
     let mut before = String::new();
     loop {

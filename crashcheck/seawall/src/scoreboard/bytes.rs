@@ -1,4 +1,4 @@
-//! Rows below the store: damaged frames, any bytes at all, and a disk that stays full.
+//! Scoreboard rows for double bit flips, arbitrary input bytes, and a permanently full disk.
 
 use seawall::internals::hostile;
 use seawall::vfs::mem::MemVfs;
@@ -15,9 +15,9 @@ use crate::tally::{Piece, Tally};
 use crate::truth::frames;
 
 const PLACE: Place = Place { store: [3; 16], segment: SegmentId(9), epoch: Epoch(4), unit: 512 };
-/// The bytes at a frame's start of which every pair of bits is flipped.
+/// Every pair of bits is flipped in this many bytes at the start of a frame.
 const BYTES: usize = 256;
-/// The bytes of a segment of which every pair of bits is flipped, through open.
+/// Every pair of bits is flipped in this many bytes of a segment, each followed by a full recovery.
 const OPENED: usize = 2048;
 
 /// A frame of one record of a kind, with data that fills it up to [`BYTES`].
@@ -50,8 +50,7 @@ fn holds(bytes: &[u8]) -> bool {
     frame::open(bytes, &header, PLACE.salt()).is_ok()
 }
 
-/// Every pair of bits in the first 256 bytes of a frame of each kind of record, in the decoder; at full size
-/// also of 2 KiB of a store, through open.
+/// Decodes a frame of each record kind with every pair of bits flipped. The full size also recovers whole stores.
 pub(super) fn two_bits(row: &mut Row, size: Size, piece: &Piece) {
     let through_open = size.pick("", "; every pair in 2 KiB of a segment, through open");
     row.what = format!("every pair in the first 256 bytes of a frame of each of 10 kinds{through_open}");
@@ -69,7 +68,7 @@ pub(super) fn two_bits(row: &mut Row, size: Size, piece: &Piece) {
     });
 }
 
-/// A bit of a frame with each later one.
+/// Flips one bit of a frame together with each later one.
 fn decode_pairs(kind: Kind, bytes: &[u8], first: usize) -> Tally {
     let mut tally = Tally::of(COUNTED);
     let mut bytes = bytes.to_vec();
@@ -85,7 +84,7 @@ fn decode_pairs(kind: Kind, bytes: &[u8], first: usize) -> Tally {
     tally
 }
 
-/// A bit of the newest segment's frames with each later one.
+/// Flips one bit of the newest segment's frames together with each later one.
 fn open_pairs(known: &Known, first: u64) -> Tally {
     let mut tally = Tally::of(COUNTED);
     let file = matrix::newest(&known.image);
@@ -93,7 +92,7 @@ fn open_pairs(known: &Known, first: u64) -> Tally {
     let once = flip(&known.image, &file, start + first);
     for second in first + 1..OPENED as u64 * 8 {
         let outcome = match known.probe(flip(&once, &file, start + second)) {
-            // Two sectors may cost what one may not.
+            // The flips may hit two sectors, so the single-sector guarantee does not apply.
             Outcome::Unhealed(_) => Outcome::Reported,
             outcome => outcome,
         };
@@ -102,7 +101,7 @@ fn open_pairs(known: &Known, first: u64) -> Tally {
     tally
 }
 
-/// Bytes that nobody wrote, and stores with many changes at once: no panic.
+/// Checks that random bytes and heavily corrupted stores cause no panic.
 pub(super) fn hostile(row: &mut Row, size: Size, piece: &Piece) {
     row.what = "random frames and segments, and stores with up to 64 changed bytes, seed 1".into();
     let files = Known::unclean().image.files;
@@ -139,7 +138,7 @@ fn attack(number: u64, files: &[(String, Vec<u8>)]) {
     }
 }
 
-/// Votes for ever inside the reserve, then a restart that shows the last.
+/// Saves many votes on a full disk, and checks that a restart recovers the last.
 pub(super) fn votes_on_a_full_disk(votes: u64) -> Tally {
     let group = GroupId(1);
     let mem = MemVfs::new();

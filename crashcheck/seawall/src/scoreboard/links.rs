@@ -1,8 +1,7 @@
-//! Links and other things in place of each file of a store, on a real file system: the simulated disk has none.
+//! The scoreboard row that replaces each file of a store with a link or a special file, on a real file system.
 //!
-//! I own what is put there, and the judgement. (U1) An open, or the read that needs the file, says so by its name.
-//! (U2) Nothing outside of the store changes, comes or goes. (U3) Nothing waits for what never comes. (U4) When
-//! the file is back, nothing is lost. Other directories are left as they were found: each case has its own.
+//! The open, or the first read that needs the file, must fail with the file's name and must not block. Nothing outside
+//! the store may change. Once the file is put back, nothing may be lost.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -29,11 +28,11 @@ use crate::within;
 enum Instead {
     /// A symbolic link to the file itself, which was moved out of the store.
     LinkOutside,
-    /// A symbolic link to another file beside it.
+    /// A symbolic link to another file in the same directory.
     LinkBeside,
-    /// A symbolic link to nothing.
+    /// A dangling symbolic link.
     LinkNowhere,
-    /// The file itself, with a second name outside of the store.
+    /// The file itself, with a hard link outside the store.
     SecondName,
     /// A directory for a file, a file for a directory.
     Other,
@@ -53,7 +52,7 @@ const ALL: [Instead; 7] = [
 
 const G: GroupId = GroupId(1);
 const ENTRIES: u64 = 50;
-/// What an open that waits is given.
+/// A case that takes longer than this counts as hung.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(super) fn links(row: &mut Row, _: Size, piece: &Piece) {
@@ -95,7 +94,7 @@ fn snapshot() -> Vec<u8> {
     (0..1500_u32).flat_map(u32::to_le_bytes).collect()
 }
 
-/// A store with several segments, a snapshot and a place for damaged bytes, left open.
+/// Creates a store with several segments, a snapshot and a quarantine directory, and does not close it.
 fn make(dir: &Path) -> Result<()> {
     Engine::create(dir, &CreateOptions { segment_bytes: 64 << 10, unit: 512, ..CreateOptions::new(1, 1) })?;
     let (engine, _) = Engine::open(dir, options())?;
@@ -119,7 +118,7 @@ fn judge(place: &Path, sound: &Path, name: &str, instead: Instead) -> Result<()>
         fs::copy(sound.join(file), store.join(file))?;
     }
     if name == QUARANTINE {
-        // Now it is needed.
+        // Corrupt a file, so that recovery needs the quarantine directory.
         fs::write(store.join(highwater::NAME), [0; 8192])?;
     }
     let (path, original) = (store.join(name), outside.join("original"));
@@ -152,7 +151,7 @@ fn put(path: &Path, original: &Path, instead: Instead) -> Result<()> {
         Instead::Other => fs::create_dir(path)?,
         Instead::Pipe => mkfifo(path, Mode::S_IRWXU)?,
         Instead::Socket => {
-            // The path of a socket is short.
+            // Socket paths have a length limit, so bind a short one and rename it.
             let made = original.with_file_name("socket");
             UnixListener::bind(&made)?;
             fs::rename(&made, path)?;
@@ -161,7 +160,7 @@ fn put(path: &Path, original: &Path, instead: Instead) -> Result<()> {
     Ok(())
 }
 
-/// Whether an error names the file. What it says first is kept: later ones are of the poisoned handle.
+/// Checks that an error names the file. Pass the first error, because later ones only report the poisoned handle.
 fn said(name: &str, error: &impl ToString) -> Result<()> {
     let last = name.rsplit('/').next().unwrap_or(name);
     let error = error.to_string();
@@ -169,14 +168,14 @@ fn said(name: &str, error: &impl ToString) -> Result<()> {
     Ok(())
 }
 
-/// Whether an open that refuses says that this file is no file of the store's.
+/// Checks that an open failed because of this file's type.
 fn refused(name: &str, error: &Error) -> Result<()> {
     let is_of_a_file = matches!(error, Error::Unusual { .. } | Error::Snapshot { .. });
     ensure!(is_of_a_file, "refused, and not for what stands there: {error}");
     said(name, error)
 }
 
-/// An open for writing, and whatever needs each file of the store.
+/// Opens the store for writing and uses every file. Some call must fail with the file's name.
 fn written(store: &Path, name: &str) -> Result<()> {
     let engine = match Engine::open(store, options()) {
         Err(e) => return refused(name, &e),
@@ -205,7 +204,7 @@ fn looked_at(store: &Path, name: &str) -> Result<()> {
     }
 }
 
-/// All that was acknowledged.
+/// Checks that everything acknowledged is intact.
 fn whole(store: &Path) -> Result<()> {
     let (engine, report) = Engine::open(store, options()).map_err(|e| anyhow!("put back, and: {e}"))?;
     ensure!(report.lost.is_empty(), "put back, and: {report}");

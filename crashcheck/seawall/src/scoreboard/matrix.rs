@@ -1,7 +1,8 @@
-//! Torn, rotten, or perhaps acknowledged: what open calls damage, beside what it is.
+//! The scoreboard row that compares how recovery classifies a bad frame with what really happened to it.
 //!
-//! I own the three truths. A frame that was being written when the power went is torn. One below a mark that
-//! still stands is rotten. One above every mark was acknowledged, and nothing on the disk says so (L5).
+//! A frame is torn if it was being written at the power loss, and corrupt if it lies below a surviving durable
+//! watermark. An acknowledged frame above every watermark is ambiguous: recovery cannot distinguish its corruption from
+//! a torn write.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -18,7 +19,7 @@ use crate::oracle::State;
 use crate::tally::Piece;
 use crate::truth::{Frame, frames};
 
-/// What is true of a damaged frame.
+/// What really happened to a bad frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Truth {
     Torn,
@@ -26,16 +27,16 @@ enum Truth {
     Maybe,
 }
 
-/// What open says of it.
+/// How recovery classifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
-    /// Nothing is missing: a twin stood in, or a byte without meaning was hit.
+    /// Nothing is missing: a duplicate frame was used, or only padding was hit.
     Whole,
-    /// Dropped, above everything that a mark proves.
+    /// Discarded as lying above the durable watermark.
     AboveMark,
-    /// Named as lost.
+    /// Reported as lost.
     Lost,
-    /// Missing, and nothing says so.
+    /// Missing without any report.
     Silent,
 }
 
@@ -120,7 +121,7 @@ pub(super) fn newest(image: &Image) -> String {
     image.files.keys().rfind(|name| name.ends_with(".seg")).expect("a store has a segment").clone()
 }
 
-/// What open says, and how many positions are inside `maybe_acked`.
+/// Returns recovery's verdict and the number of positions in `maybe_acked`.
 fn judge(trial: &Trial) -> (Verdict, u64) {
     match open(&MemVfs::from_image(trial.image.clone())) {
         Err(Error::Corrupt { .. }) => (Verdict::Lost, 0),

@@ -1,7 +1,7 @@
-//! Stores that a newer program made: refused with no byte changed, or read as far as their bits allow.
+//! The scoreboard row for stores from a newer version, which must be refused unchanged or used as their flags allow.
 //!
-//! I own what a newer program may have written into the identity: a version, or a feature bit of each class.
-//! There is one version so far, so a newer writer is this one with the identity changed.
+//! Only one format version exists, so a newer store is simulated by changing the version or a feature bit in the
+//! identity file.
 
 use seawall::vfs::mem::{Content, Image, MemVfs};
 use seawall::{Error, Store};
@@ -36,7 +36,7 @@ pub(super) fn versions(row: &mut Row, size: Size, piece: &Piece) {
     row.what = format!("the identity of a newer program in {stores} stores, four kinds of it");
     let plan = Plan::new(1, 3, 2);
     row.run(piece, 0..stores, |_, number| {
-        // Of a store that is sound: damage has its own rows.
+        // Start from an intact store. Corruption has its own rows.
         let mut sequence = plan.sequence(number);
         sequence.steps.retain(|step| ![Kind::Rot, Kind::FailSync, Kind::FailMerge].contains(&step.kind));
         let image = execute(&sequence).image;
@@ -54,7 +54,7 @@ pub(super) fn versions(row: &mut Row, size: Size, piece: &Piece) {
     });
 }
 
-/// The store with both copies of its identity changed and their checksums right again.
+/// Returns the store with both copies of its identity changed and their checksums recomputed.
 fn made_by(image: &Image, newer: Newer, bit: u32) -> Image {
     let (field, value) = match newer {
         Newer::Ignorable => ("ignorable", bit),

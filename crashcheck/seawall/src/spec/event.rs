@@ -1,28 +1,27 @@
-//! One event of a trace, and its text in a module.
+//! The events of a trace, and their TLA+ syntax as `crashcheck/seawall/tla/SeawallTrace.tla` expects it.
 //!
-//! I own the vocabulary, which is that of `crashcheck/seawall/tla/SeawallTrace.tla`. Files are numbered from 1, frames
-//! from 0; a position is a number of frames. I do not know where an event comes from.
+//! Files are numbered from 1 and frames from 0. A position is a number of frames.
 
 use std::fmt;
 
-/// What was done to the disk, or what the host was told.
+/// An operation on the disk, or a result returned to the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Event {
     /// A file became a segment.
     Name { file: usize, segment: u64 },
-    /// A segment became a spare.
+    /// A segment was recycled.
     Spare(usize),
     /// A file was removed.
     Gone(usize),
-    /// A spare was made.
+    /// A segment was preallocated.
     Made(usize),
     /// The directory was synced.
     Dir,
     /// A file was synced.
     Sync(usize),
-    /// Header and checkpoint were written, with the predecessor's cut and what a recovery wrote again here.
+    /// The segment and state headers were written, with where the previous segment ends and how far recovery rewrote.
     Head { file: usize, segment: u64, cut: usize, recovered_to: usize },
-    /// A frame was written, with the mark that it carries; `again` by a recovery.
+    /// A frame was written with this durable watermark. `again` means that recovery rewrote it.
     Frame { file: usize, segment: u64, position: usize, mark: usize, frame: usize, again: bool },
     /// A footer's tables were written.
     Tables(usize),
@@ -32,11 +31,11 @@ pub(super) enum Event {
     High { segment: u64, position: usize },
     /// The high-water file was synced.
     HighSync,
-    /// The host was told that everything up to a position is durable.
+    /// Everything up to this position was acknowledged.
     Ack(usize),
-    /// A handle ended.
+    /// The engine was closed or dropped.
     Die,
-    /// An open returned with so many frames.
+    /// An open recovered this many frames.
     Opened(usize),
 }
 

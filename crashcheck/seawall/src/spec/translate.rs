@@ -1,9 +1,8 @@
-//! From what was done to the simulated disk to the events of the specification.
+//! Translates a recording of the simulated disk into the events of the specification.
 //!
-//! I own what an operation stands for: bytes are decoded with the engine's own formats and become names,
-//! heads, frames, footers. (L1) A position becomes a number of frames, and one that is not the end of a
-//! frame is an error. (L2) What the specification does not know (lengths, twins, snapshots, other files)
-//! leaves no event. I judge nothing.
+//! Writes are decoded with the engine's format code. Log positions become frame counts, and one that is not at a frame
+//! boundary is an error. What the specification does not model (lengths, duplicate frames, snapshots and other files)
+//! produces no event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,9 +23,9 @@ use crashcheck_core::trace::{Ino, Op};
 pub(super) struct Recording {
     /// Its events.
     pub(super) events: Vec<Event>,
-    /// For each frame, those after which none of its entries is needed.
+    /// For each frame, the frames that make all of its entries obsolete.
     pub(super) kills: Vec<BTreeSet<usize>>,
-    /// Files in it.
+    /// The number of files.
     pub(super) files: usize,
 }
 
@@ -45,10 +44,10 @@ enum Change {
     Drop(GroupId, u64, u64),
 }
 
-/// Tells a run, from the moment at which its store was created.
+/// Translates a run that was recorded from the store's creation.
 ///
 /// # Errors
-/// If an operation failed, or a mark or a cut lies within a frame.
+/// If an operation failed, or a recorded position lies inside a frame.
 pub(super) fn translate(run: &Run) -> Result<Recording, String> {
     let mut telling = Telling { epoch: 1, ..Telling::default() };
     let mut told = run.history.events.iter();
@@ -61,14 +60,14 @@ pub(super) fn translate(run: &Run) -> Result<Recording, String> {
             _ => telling.done(&step.op)?,
         }
     }
-    // The first open finds what `create` left.
+    // No engine was running before the first open.
     if telling.events.first() == Some(&Event::Die) {
         telling.events.remove(0);
     }
     Ok(Recording { events: telling.events, kills: telling.kills, files: telling.files.len() })
 }
 
-/// A segment's header, whatever its store.
+/// Decodes a segment header without checking which store it belongs to.
 fn decode(data: &[u8], id: SegmentId) -> Option<Header> {
     let nobody = Identity { cluster: 0, node: 0, store: [0; 16] };
     let identity = match Header::decode(data, id, &nobody) {
@@ -89,11 +88,11 @@ struct Telling {
     files: BTreeMap<Ino, usize>,
     headers: BTreeMap<Ino, Header>,
     stream: Vec<Written>,
-    /// Of frames that take several writes, what there is: where it begins, and the bytes.
+    /// The offset and bytes so far of each frame that spans several writes.
     unfinished: BTreeMap<Ino, (u64, Vec<u8>)>,
-    /// The highest that a header had.
+    /// The highest epoch in any segment header.
     epoch: u64,
-    /// Whether the store's name is durable.
+    /// Whether the store's creation is durable.
     begun: bool,
     identified: bool,
 }
@@ -147,7 +146,7 @@ impl Telling {
         Ok(())
     }
 
-    /// The store is there: its first segment is file 1, its spares follow.
+    /// Starts the trace once the store exists. Its first segment is file 1, and the preallocated ones follow.
     fn begin(&mut self) {
         self.begun = true;
         self.files.clear();
@@ -161,7 +160,7 @@ impl Telling {
         }
     }
 
-    /// The file that has a name.
+    /// Returns the inode at a path.
     fn named(&self, path: &str) -> Result<Ino, String> {
         let found = self.paths.iter().find(|(_, own)| *own == path);
         found.map(|(ino, _)| *ino).ok_or_else(|| format!("{path} was never made"))
@@ -204,7 +203,7 @@ impl Telling {
             let header = decode(data, id).ok_or("a segment begins without a header")?;
             if header.epoch.0 > self.epoch {
                 self.epoch = header.epoch.0;
-                // An open began when it gave the segment its name.
+                // The open began when it renamed this segment.
                 let named = |event: &Event| *event == Event::Name { file, segment: id.0 };
                 if let Some(at) = self.events.iter().rposition(named) {
                     self.events.insert(at, Event::Die);
@@ -281,14 +280,14 @@ impl Telling {
         Ok(())
     }
 
-    /// How many frames end at a position.
+    /// Returns the number of frames up to a position.
     fn frames(&self, position: Position) -> Result<usize, String> {
         let frames = self.stream.iter().filter(|f| f.last <= position).count();
         let end = frames.checked_sub(1).map_or(Position(0), |n| self.stream[n].last);
         if end == position { Ok(frames) } else { Err(format!("position {} is within a frame", position.0)) }
     }
 
-    /// Says of which frames the last one left nothing.
+    /// Records which frames the newest one has left without live entries.
     fn bury(&mut self) {
         let newest = self.stream.len() - 1;
         let mut entries: BTreeMap<(GroupId, u64), usize> = BTreeMap::new();
@@ -323,7 +322,7 @@ impl Telling {
     }
 }
 
-/// Whether a file is a segment or a spare.
+/// Returns whether a file is a segment, in use or preallocated.
 fn is_of_log(path: &str) -> bool {
     is_spare(path) || parse_name(path).is_some()
 }

@@ -1,16 +1,16 @@
-//! Ways to make a trace wrong.
+//! Mutations that make a trace invalid.
 //!
-//! I own mutations after which no behaviour of the specification leaves the trace. Each breaks one rule of
-//! the log, and each is sure: it is tried only where nothing else in the trace makes it good.
+//! Each breaks one rule of the log, and is applied only where nothing else in the trace compensates for it, so the
+//! specification must always reject the result.
 
 use super::event::Event;
 use super::translate::Recording;
 use crate::generate::Random;
 
-/// What is done to a trace; `None` where there is nothing to do it to.
+/// Mutates a trace, or returns `None` if the mutation does not apply.
 type Change = fn(&mut Vec<Event>) -> Option<()>;
 
-/// All of them, by what is then wrong.
+/// The mutations, each with its description.
 pub(super) const WRONG: [(&str, Change); 7] = [
     ("an acknowledgement comes before the sync of its frame", |events| {
         let (frame, ack) = acknowledged(events)?;
@@ -72,10 +72,10 @@ fn acknowledged(events: &[Event]) -> Option<(usize, usize)> {
     })
 }
 
-/// The trace made wrong in a way that the numbers pick among those that it allows, and what is then wrong.
+/// Applies a random applicable mutation, and returns its description and the result.
 ///
 /// # Panics
-/// If it allows none: every trace has two frames and an open.
+/// If none applies, which cannot happen because every trace has two frames and an open.
 pub(super) fn spoil(recording: &Recording, random: &mut Random) -> (&'static str, Recording) {
     let first = random.index(WRONG.len());
     let spoiled = WRONG.iter().cycle().skip(first).take(WRONG.len()).find_map(|(what, change)| {

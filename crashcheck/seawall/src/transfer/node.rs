@@ -1,7 +1,7 @@
-//! One store of a transfer, and what it has promised after each step.
+//! One store in a transfer test, and the checks on its crash states.
 //!
-//! I own what is asked of each crash state. It holds the state before the step or after it (P39). It asks for no chunk that had
-//! arrived, the transfer can be completed, and then no file is left that nobody needs (P40). I choose no step.
+//! After a crash, the store must hold the state before or after the current step (P39). It must not request a chunk
+//! again that had arrived, the transfer must be able to finish, and no unreferenced file may remain (P40).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -26,7 +26,7 @@ use crate::planted::PlantedVfs;
 pub(super) const GROUP: GroupId = GroupId(1);
 pub(super) const CHUNK: usize = 512;
 
-/// A snapshot, and what its sender gives.
+/// A snapshot, with the manifest and chunks that its sender produces.
 pub(super) struct Version {
     pub(super) id: LogId,
     pub(super) content: Vec<u8>,
@@ -39,7 +39,7 @@ fn membership(id: LogId) -> Vec<u8> {
 }
 
 impl Version {
-    /// A whole transfer over a sound network. Says what was asked for.
+    /// Runs a whole transfer over a reliable network, and returns the chunks that were requested.
     pub(super) fn send_to(&self, engine: &Engine<PlantedVfs>) -> seawall::Result<BTreeSet<Digest>> {
         let receiver = engine.snapshot_receiver(GROUP);
         let missing: BTreeSet<_> = receiver.offer(&self.manifest)?.iter().map(|part| part.hash).collect();
@@ -47,7 +47,7 @@ impl Version {
         receiver.install(receiver.finish(&self.manifest)?).map(|_| missing)
     }
 
-    /// Bytes, membership and log are those of this snapshot.
+    /// Checks that the engine's snapshot content, membership and log boundary are those of this snapshot.
     pub(super) fn is_in(&self, engine: &Engine<PlantedVfs>) -> Judged {
         let (mut reader, mut content) = (must("read", engine.snapshot_reader(GROUP))?, Vec::new());
         let read = reader.read_to_end(&mut content);
@@ -57,7 +57,7 @@ impl Version {
     }
 }
 
-/// What a power loss must leave.
+/// What must survive a power loss.
 #[derive(Clone, Default)]
 pub(super) struct Promise {
     pub(super) state: State,
@@ -69,14 +69,14 @@ pub(super) struct Node {
     pub(super) disk: MemVfs,
     engine: Option<Engine<PlantedVfs>>,
     pub(super) promise: Promise,
-    /// At the start of the recording, and at each mark.
+    /// The promise at the start of the recording and at each marker.
     promises: Vec<Promise>,
     /// Crash states of earlier recordings.
     states: u64,
 }
 
 impl Node {
-    /// A new store with so many entries in each group. It records.
+    /// Creates a store with this many entries in each group, and starts recording.
     pub(super) fn create(cluster: u64, node: u8, groups: &[GroupId], entries: u64) -> Judged<Self> {
         let (disk, seed) = (MemVfs::new(), Some([node; 16]));
         let options = CreateOptions { cluster, node: node.into(), seed, ..create_options(512) };
@@ -159,11 +159,11 @@ impl Node {
         self.keeps_no_more(&[])
     }
 
-    /// A step that ends the transfer, and judges the state itself.
+    /// Runs a step that ends the transfer and does its own checking.
     pub(super) fn change(&mut self, step: impl FnOnce(&mut Self) -> Judged) -> Judged {
         step(self)?;
         self.observe()?;
-        // What had arrived stays promised if it is installed now.
+        // The chunks that had arrived must still survive if their snapshot is now installed.
         let installed = must("look", self.engine().snapshot(GROUP))?.map(|pointer| pointer.id);
         if self.promise.offer.take_if(|offer| Some(offer.id) != installed).is_some() {
             self.promise.arrived.clear();
@@ -203,7 +203,7 @@ impl Node {
         Ok(all)
     }
 
-    /// Each file is of a group's snapshot, or of the one among these that is on its way in.
+    /// Checks that every snapshot file belongs to a group's snapshot, or to the incoming one among `versions`.
     pub(super) fn keeps_no_more(&self, versions: &[Arc<Version>]) -> Judged {
         let (incoming, live) = (self.engine().incoming_snapshots(), self.live_chunks()?);
         let offer = versions.iter().find(|version| incoming.iter().any(|spec| spec.id == version.id));
@@ -222,7 +222,7 @@ impl Node {
         ensure(needless.is_none(), "P40", || format!("nobody needs {needless:?}"))
     }
 
-    /// Ends the recording, and loses the power at each of its steps. Says how many states there were in all.
+    /// Ends the recording and checks its crash states. Returns the total number of states so far.
     pub(super) fn explore(&mut self) -> Judged<u64> {
         let life =
             Life { trace: self.disk.take_trace(), promises: self.promises.clone(), is_wrong: false.into() };
