@@ -67,8 +67,8 @@ impl From<Exit> for ExitCode {
 }
 
 /// The exit codes, as `--help` shows them.
-pub const EXIT_CODES: &str = "Exit codes: 0 all that was checked holds; 1 a finding; 2 usage; 3 the harness is broken; \
-4 nothing was measured.";
+pub const EXIT_CODES: &str = "Exit codes: 0 all checks passed; 1 a check failed; 2 invalid arguments; \
+3 the harness is broken; 4 nothing was measured.";
 
 /// Parses the command line. Help starts with the `examples` (see [`manual`]), and a leading `~` is expanded in every
 /// path argument (see [`values`]).
@@ -123,8 +123,8 @@ fn next_step(e: &anyhow::Error) -> &'static str {
         Some(io::ErrorKind::IsADirectory) => "; name a file",
         Some(io::ErrorKind::AlreadyExists) => "; choose another name",
         Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => "; free some space",
-        Some(io::ErrorKind::ReadOnlyFilesystem) => "; choose a place that can be written to",
-        Some(io::ErrorKind::PermissionDenied) => "; run it as a user who may",
+        Some(io::ErrorKind::ReadOnlyFilesystem) => "; choose a writable location",
+        Some(io::ErrorKind::PermissionDenied) => "; check the permissions",
         _ => "",
     }
 }

@@ -14,7 +14,7 @@ use clap_mangen::roff::{Roff, roman};
 
 /// The arguments of the subcommand `generate`.
 #[derive(Args, Debug)]
-#[command(about = "Man pages, or completions for a shell")]
+#[command(about = "Generate man pages or shell completions")]
 pub struct Generate {
     #[command(subcommand)]
     what: What,
@@ -22,14 +22,14 @@ pub struct Generate {
 
 #[derive(Subcommand, Debug)]
 enum What {
-    /// A man page for the command and for each subcommand
+    /// Write a man page for the command and for each subcommand
     Man {
-        /// Where they go; it is made if it is missing
+        /// The output directory, which is created if necessary
         dir: PathBuf,
     },
-    /// Completions, on standard output
+    /// Print a shell completion script
     Completions {
-        /// Whose
+        /// The shell to generate it for
         shell: Shell,
     },
 }

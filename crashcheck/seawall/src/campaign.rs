@@ -27,11 +27,11 @@ use crashcheck_core::replay::replay;
 use crashcheck_core::subject::{Subject, Violation};
 
 /// The capacity of the set that counts distinct states across runs.
-const MOST_SEEN: usize = 40_000_000;
+const MAX_SEEN: usize = 40_000_000;
 /// A campaign stops once it has this many findings.
-const ENOUGH_FINDINGS: usize = 12;
+const MAX_FINDINGS: usize = 12;
 /// One run in this many is repeated to check determinism (P26).
-const TWICE: u64 = 8;
+const REPEAT_EVERY: u64 = 8;
 
 /// The scope and budget of a campaign.
 #[derive(Clone, Debug)]
@@ -131,14 +131,14 @@ pub fn campaign(options: &Options, mut progress: impl FnMut(&Summary) + Send) ->
     if summary.broken.is_some() {
         return summary;
     }
-    let seen = Seen::new(MOST_SEEN);
+    let seen = Seen::new(MAX_SEEN);
     let last = if options.complete { plan.enumerated() } else { u64::MAX };
     let each = |number, (), stop: &AtomicBool| one(options, &plan, number, stop, &seen);
     let take = |_, one| {
         summary.add(one);
         progress(&summary);
         let enough = options.states.is_some_and(|most| summary.counters.distinct >= most);
-        if enough || summary.found.len() >= ENOUGH_FINDINGS {
+        if enough || summary.found.len() >= MAX_FINDINGS {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
@@ -170,7 +170,7 @@ impl Summary {
 
 fn one(options: &Options, plan: &Plan, number: u64, stop: &AtomicBool, seen: &Seen) -> Option<Summary> {
     let mut run = execute(&plan.sequence(number));
-    if number.is_multiple_of(TWICE) {
+    if number.is_multiple_of(REPEAT_EVERY) {
         let again = p26(&run, &execute(&run.sequence));
         run.wrong.extend(again.map(|text| silent("P26", text)));
     }
@@ -216,7 +216,7 @@ fn controls() -> Option<String> {
     let found = with(Some(Fault::Bug(Bug::AckWithoutSync)), || {
         first_failure(&execute(&append), &Bounds::default()).is_some()
     });
-    (!found).then(|| "an engine that never syncs passes: the checker is blind".into())
+    (!found).then(|| "the checker did not catch an engine that never fsyncs".into())
 }
 
 /// Returns the first violation, in the run itself or in a crash state, and the number of states checked.

@@ -30,12 +30,12 @@ pub fn parse_replay(text: &str) -> Result<(Sequence, Option<Id>), String> {
         None => (2, steps),
         Some((groups @ ("3" | "4"), steps)) => (groups.parse().expect("a digit"), steps),
         Some((other, _)) => {
-            return Err(format!("{other:?} is no number of groups: 3 or 4, or nothing for 2"));
+            return Err(format!("{other:?} is not a valid group count: give 3 or 4, or omit it for 2"));
         }
     };
     let (from_nothing, steps) = steps.strip_prefix('!').map_or((false, steps), |rest| (true, rest));
     let sequence = Sequence { groups, from_nothing, unit, ..Sequence::of(step::parse(steps)?) };
-    let id = state.map(|s| Id::parse(s).ok_or_else(|| format!("{s:?} names no state")));
+    let id = state.map(|s| Id::parse(s).ok_or_else(|| format!("{s:?} is not a valid crash state ID")));
     Ok((sequence, id.transpose()?))
 }
 
@@ -68,7 +68,7 @@ fn finding(found: &Found, options: &Options) -> String {
     };
     let text: String = violation.text.lines().map(|line| format!("  {line}\n")).collect();
     let (operations, again) = (sequence_text(&found.sequence), replay_command(found, options));
-    format!("{class} {}\n  operations: {operations}\n  again with: {again}\n{text}\n", violation.property)
+    format!("{class} {}\n  operations: {operations}\n  reproduce with: {again}\n{text}\n", violation.property)
 }
 
 fn body(summary: &Summary, options: &Options) -> String {
@@ -79,12 +79,14 @@ fn body(summary: &Summary, options: &Options) -> String {
     let Bounds { max_subset_units, omissions, nested_depth, .. } = &options.bounds;
     let is_torn = options.bounds.tears == Tears::One;
     let tears = if is_torn {
-        format!("one unit torn inside; {torn_partly} states with some of the others only")
+        format!(
+            "one sector per state; {torn_partly} torn states were combined only with all or none of the rest"
+        )
     } else {
-        "none; each unit of 512 bytes is old or new".into()
+        "none; each 512-byte sector is written atomically".into()
     };
     let torn_in_recoveries = if is_torn && *nested_depth > 0 {
-        "\n                   there a unit is torn at up to five places, in the run or in its recovery"
+        "\n                   in those runs a sector is torn at up to five offsets, in the run or in its recovery"
     } else {
         ""
     };
@@ -92,22 +94,22 @@ fn body(summary: &Summary, options: &Options) -> String {
         "\
 {verdict}
 sequences run      {sequences} (seed {seed}, next {resume})
-states judged      {distinct} of {generated} generated
-different states   {at_least}{different}
-nested             {nested} states of crashes inside recovery, in {nested_runs} of the runs
-silent             {silent}
+states checked     {distinct} of {generated} generated
+distinct states    {at_least}{different} across all runs
+nested             {nested} states from crashes during recovery, in {nested_runs} of the runs
+silent failures    {silent}
 false alarms       {false_alarms}
 panics             {panics}
-states a second    {rate:.0}
-complete           every sequence of at most {complete_length} of {exhaustive} operations (plus every single one of \
-         {kinds}), every crash point
-                   with every set of up to {max_subset_units} unsynced units under {profile}; {wide_cuts} of {cuts} \
-         crash points had more (at most {most_free}):
-                   there all with at most {omissions} omitted, at most {omissions} kept, and every prefix
-tears              {tears}
-nested depth       {nested_depth}, in one run of {nested_every}{torn_in_recoveries}
-sampled            P11, P19, P25, P27 at one crash point of {SAMPLE}; P26 in one run of 8; sequences of 3 to 10 after \
-         the complete ones
+states per second  {rate:.0}
+exhaustive         sequences up to length {complete_length} over {exhaustive} kinds of operation (and each of \
+         {kinds} kinds alone), at every crash point,
+                   with every subset of up to {max_subset_units} unsynced units under {profile}; {wide_cuts} of {cuts} \
+         crash points had more (at most {most_free}),
+                   and there every prefix and every way to lose or keep at most {omissions} was checked
+torn writes        {tears}
+nested depth       {nested_depth}, in one run out of {nested_every}{torn_in_recoveries}
+sampled            P11, P19, P25, P27 at one crash point in {SAMPLE}; P26 in one run in 8; random sequences of 3 to 10 \
+         operations after the exhaustive ones
 mix                {structural} % of the steps truncate, compact, publish or install
 ",
         verdict = if summary.is_pass() { "PASS" } else { "FAIL" },

@@ -33,7 +33,7 @@ mod tour;
 const EXAMPLES: &str = include_str!("cli/examples.txt");
 
 #[derive(Parser, Debug)]
-#[command(version, about = "Shows that no crash leaves a seawall store silently partial", after_help = EXIT_CODES)]
+#[command(version, about = "Crash and fault-injection tests for the seawall storage engine", after_help = EXIT_CODES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -55,10 +55,10 @@ enum Command {
     Scoreboard(scoreboard::ScoreboardArgs),
     /// Check that every injected bug is caught
     #[command(after_help = EXIT_CODES)]
-    Mutants(HuntArgs),
+    Mutants(MutantArgs),
     /// Skip each fsync and ignore each write error in turn, and check that the change is caught
     #[command(after_help = EXIT_CODES)]
-    MutateCalls(HuntArgs),
+    MutateCalls(MutantArgs),
     /// Flip every bit of a small store and truncate each of its files at every length
     #[command(after_help = EXIT_CODES)]
     FlipBits(Common),
@@ -117,7 +117,7 @@ impl Common {
 
 /// Options of the mutation-testing subcommands.
 #[derive(Args, Debug)]
-struct HuntArgs {
+struct MutantArgs {
     /// Test only the mutants whose name contains this text
     #[arg(long, value_name = "NAME", default_value = "")]
     row: String,
@@ -128,9 +128,9 @@ struct HuntArgs {
     common: Common,
 }
 
-impl HuntArgs {
-    fn patience(&self, unless_given: u64) -> Duration {
-        Duration::from_secs(self.seconds.unwrap_or(unless_given))
+impl MutantArgs {
+    fn timeout(&self, default: u64) -> Duration {
+        Duration::from_secs(self.seconds.unwrap_or(default))
     }
 
     /// Prints the JSON result if requested, and returns the exit code.
@@ -138,7 +138,7 @@ impl HuntArgs {
         print_json(self.common.json, value)?;
         Ok(match total {
             0 => {
-                complain("no name holds what --row says: leave it out, and all are tried and named")?;
+                complain("no name contains the text given to --row; omit --row to test and list them all")?;
                 Exit::NotMeasured
             }
             _ if survivors.is_empty() => Exit::Pass,
@@ -288,7 +288,7 @@ pub fn main() -> ExitCode {
         Command::Mutants(args) => mutants::run(&args),
         Command::MutateCalls(args) => calls::run(&args),
         Command::FlipBits(args) => flip_bits(&args),
-        Command::Replicas(args) => heal(&args),
+        Command::Replicas(args) => run_replicas(&args),
         Command::SecondReader(args) => compare_readers(&args),
         Command::SpecTraces(args) => write_traces(&args),
         Command::Kill(args) => killed::run(&args),
@@ -304,7 +304,7 @@ pub fn main() -> ExitCode {
 }
 
 /// Prints the findings, the verdict and the counts, and returns the exit code.
-fn tell(
+fn report(
     passed: bool,
     findings: &[String],
     text: &str,
@@ -380,17 +380,20 @@ fn replay_one(args: &ReplayArgs) -> anyhow::Result<Exit> {
     };
     let run = execute(&sequence);
     for wrong in &run.wrong {
-        print(&format!("{}: the living handle: {}\n", wrong.property, wrong.text))?;
+        print(&format!("{}: without a crash: {}\n", wrong.property, wrong.text))?;
     }
     let Some(state) = state else {
-        let busy = console::busy("trying crash states");
+        let busy = console::busy("checking crash states");
         let found = crash_failure(&run, &args.states.bounds(), None);
         drop(busy);
         if let Some((id, wrong, _)) = &found {
             print(&format!("{}@{id}\n{}: {}\n", args.id, wrong.property, wrong.text))?;
         }
         let wrong = run.wrong.len() + usize::from(found.is_some());
-        print(&format!("{} operations and their crash states, {wrong} wrong\n", sequence.steps.len()))?;
+        print(&format!(
+            "checked {} operations and their crash states: {wrong} failed\n",
+            sequence.steps.len()
+        ))?;
         return end(wrong);
     };
     match replay(&EngineSubject::REPLAYED, &run, &args.states.bounds(), &state) {
@@ -399,7 +402,7 @@ fn replay_one(args: &ReplayArgs) -> anyhow::Result<Exit> {
             end(replayed.violations.len())
         }
         Err(e) => {
-            complain(&format!("{e}\nuse the profile under which the finding was made"))?;
+            complain(&format!("{e}\nuse the same --profile as the run that reported the finding"))?;
             Ok(Exit::Usage)
         }
     }
@@ -418,10 +421,10 @@ fn flip_bits(args: &Common) -> anyhow::Result<Exit> {
         Err(e) => return broken(&e),
     };
     let text = tally.text(
-        "flips {flips} and truncations {truncations} of {bytes} bytes: exact {exact}, repaired {repaired}, reported \
+        "{flips} bit flips and {truncations} truncations of {bytes} bytes: exact {exact}, repaired {repaired}, reported \
          {reported}, refused {refused}, silent {silent}, panics {panics}, hangs {hangs}",
     );
-    tell(tally.is_pass(), &tally.findings, &text, args.json, &tally)
+    report(tally.is_pass(), &tally.findings, &text, args.json, &tally)
 }
 
 fn broken(why: &impl std::fmt::Display) -> anyhow::Result<Exit> {
@@ -429,7 +432,7 @@ fn broken(why: &impl std::fmt::Display) -> anyhow::Result<Exit> {
     Ok(Exit::HarnessBroken)
 }
 
-fn heal(args: &ReplicasArgs) -> anyhow::Result<Exit> {
+fn run_replicas(args: &ReplicasArgs) -> anyhow::Result<Exit> {
     let bar = bar(args.cases.min(replicas::all_cases(args.replicas)));
     let piece = args.common.piece(args.resume, args.seconds);
     let tally = replicas::run(args.replicas, args.cases, args.common.seed, &piece, |tally| {
@@ -437,14 +440,14 @@ fn heal(args: &ReplicasArgs) -> anyhow::Result<Exit> {
     });
     bar.finish_and_clear();
     let mut text = tally.text(
-        "{cases} of {of} cases of {replicas} replicas, seed {seed}: {healed} healed, {unavailable} safely unavailable, \
-         wrong {wrong}; {damaged} damaged copies, {repaired} given back",
+        "{cases} of {of} cases on {replicas} replicas, seed {seed}: {healed} repaired, {unavailable} safely unavailable, \
+         {wrong} failed; {repaired} of {damaged} corrupt copies repaired",
     );
     if tally["next"] < tally["of"] {
-        text += &tally.text("\ngo on with --resume {next}");
+        text += &tally.text("\ncontinue with --resume {next}");
     }
     let is_pass = tally["cases"] > 0 && tally.is_pass();
-    let exit = tell(is_pass, &tally.findings, &text, args.common.json, &tally)?;
+    let exit = report(is_pass, &tally.findings, &text, args.common.json, &tally)?;
     Ok(if tally["cases"] == 0 { Exit::NotMeasured } else { exit })
 }
 
@@ -463,16 +466,16 @@ fn compare_readers(args: &ReaderArgs) -> anyhow::Result<Exit> {
     if let Some(latest) = counts.controls.values().max() {
         let planted = counts.controls.len();
         lines.push(format!(
-            "{planted} planted bugs of the engine's readers told apart, the last by case {latest}"
+            "control: detected {planted} bugs injected into the engine's decoders by case {latest}"
         ));
     }
     let tally = &counts.tally;
     let text = tally.text(&format!(
-        "{{cases}} inputs from {} of seed {{seed}}: agreed {{agreed}}, disagreed {{disagreed}}, undecided {{undecided}}, \
-         panics {{panics}}; {:.1} s",
+        "{{cases}} inputs from number {}, seed {{seed}}: agreed {{agreed}}, disagreed {{disagreed}}, \
+         undecided {{undecided}}, panics {{panics}}; {:.1} s",
         args.resume, tally.seconds
     ));
-    let exit = tell(tally.is_pass(), &lines, &text, args.common.json, &counts)?;
+    let exit = report(tally.is_pass(), &lines, &text, args.common.json, &counts)?;
     Ok(if tally["cases"] == 0 { Exit::NotMeasured } else { exit })
 }
 
@@ -482,8 +485,8 @@ fn write_traces(args: &TracesArgs) -> anyhow::Result<Exit> {
         .with_context(|| args.out.display().to_string())?;
     drop(busy);
     let text = written.text(
-        "{traces} traces of {events} events, {frames} frames, {restarts} restarts and {rotations} rotations, and as many \
-         wrong ones",
+        "{traces} traces with {events} events, {frames} frames, {restarts} restarts and {rotations} rotations, and an \
+         invalid copy of each",
     );
     print(&format!("seed {}: {text}\n", args.common.seed))?;
     print_json(args.common.json, &serde_json::to_value(written)?)?;

@@ -168,7 +168,7 @@ impl Host {
         }
         match Engine::create_in(&host.disk, options) {
             Ok(_) => host.event(Event::Created),
-            Err(e) => host.fault("P1", format!("create failed without a reason: {e}")),
+            Err(e) => host.fault("P1", format!("create failed unexpectedly: {e}")),
         }
         host.open();
         if host.engine.is_some() {
@@ -270,7 +270,7 @@ impl Host {
         match outcome {
             Outcome::Durable => {
                 if self.poisoned {
-                    self.fault("P16", format!("batch {number} was called durable by a poisoned handle"));
+                    self.fault("P16", format!("batch {number} was acknowledged by a poisoned handle"));
                 }
                 Some(Event::Ack(number))
             }
@@ -375,7 +375,7 @@ impl Host {
         self.poll();
         let said = self.engine().group(id).map_or(durable, |group| group.durable_last);
         if !self.tickets.is_empty() && said != durable {
-            self.fault("P1", format!("after a refusal {said} is called durable, and {durable} is"));
+            self.fault("P1", format!("after a refusal the durable index is {said}, not {durable}"));
         }
         self.settle();
     }
@@ -480,10 +480,10 @@ impl Host {
     fn expect_refusal(&mut self, expected: Refusal, batch: WriteBatch) {
         let result = self.engine().write(batch);
         match result {
-            Ok(_) => self.fault("P4", format!("a batch was taken that must be refused as {expected:?}")),
+            Ok(_) => self.fault("P4", format!("a batch was accepted that must be refused as {expected:?}")),
             Err(e) if refusal(&e) == Some(expected) || self.poisoned => {}
             Err(e) => {
-                self.fault("P4", format!("a batch must be refused as {expected:?} and was refused so: {e}"))
+                self.fault("P4", format!("a batch must be refused as {expected:?} but failed with: {e}"))
             }
         }
     }
@@ -508,7 +508,7 @@ impl Host {
             Error::Io { .. } | Error::Snapshot { fault: SnapshotFault::Unreadable { .. } } if self.faulty => {
                 self.poisoned |= self.engine.as_ref().is_none_or(|e| e.status().poison.is_some());
             }
-            e => self.fault("P12", format!("{doing} failed without a reason: {e}")),
+            e => self.fault("P12", format!("{doing} failed unexpectedly: {e}")),
         }
     }
 
@@ -557,7 +557,7 @@ impl Host {
                 self.event(Event::Ack(number));
             }
             (Ok(_), Some(expected)) => {
-                self.fault("P7", format!("a snapshot was taken that must be refused as {expected:?}"))
+                self.fault("P7", format!("a snapshot was accepted that must be refused as {expected:?}"))
             }
             (Err(e), Some(expected)) if refusal(&e) == Some(expected) || self.faulty => {}
             (Err(e), Some(expected)) => {
@@ -612,9 +612,9 @@ impl Host {
             Ok(seen) if wanted.admits(&seen) => {}
             Ok(seen) => {
                 let text = difference(&[wanted], &seen);
-                self.fault("P1", format!("the living handle: {text}"));
+                self.fault("P1", format!("the open store: {text}"));
             }
-            Err(e) => self.fault("P12", format!("the living handle: {e}")),
+            Err(e) => self.fault("P12", format!("the open store: {e}")),
         }
     }
 }

@@ -116,8 +116,8 @@ fn ask(case: &Case<'_>, properties: &[(&'static str, Property)]) -> Vec<Violatio
 /// Checks whether recovery was allowed to fail.
 #[must_use]
 pub fn refused(moment: &Moment, error: &Error) -> Option<Violation> {
-    let unborn = matches!(error, Error::NotAStore { .. } | Error::CreationIncomplete);
-    if !moment.exists && unborn || moment.lied {
+    let uncreated = matches!(error, Error::NotAStore { .. } | Error::CreationIncomplete);
+    if !moment.exists && uncreated || moment.lied {
         return None;
     }
     Some(false_alarm(format!("open refused: {error}")))
@@ -147,17 +147,17 @@ pub fn false_alarm(text: String) -> Violation {
 pub fn p23(trace: &Trace, report: &RecoveryReport, evidence: &Result<Evidence, String>) -> Option<String> {
     let evidence = match evidence {
         Ok(evidence) => evidence,
-        Err(e) => return Some(format!("the evidence cannot be read: {e}")),
+        Err(e) => return Some(format!("the audit log cannot be read: {e}")),
     };
     if let Some(fault) = evidence.fault(0) {
-        return Some(format!("the evidence was made good without a media fault: {fault}"));
+        return Some(format!("the audit log was repaired without a media fault: {fault}"));
     }
     if report.tail != Tail::Torn {
         return None;
     }
     let is_cut = |noted: &&Noted| noted.epoch == report.epoch && noted.event.act == Done::Cut;
     let Some(cut) = evidence.events.iter().find(is_cut) else {
-        return Some("a torn tail was cut, and no evidence says so".into());
+        return Some("a torn tail was discarded without an audit event".into());
     };
     let made_anew = trace.steps.iter().find_map(|step| match &step.op {
         Op::Create { path, ino } if path == evidence::NAME => Some(ino),
@@ -172,7 +172,7 @@ pub fn p23(trace: &Trace, report: &RecoveryReport, evidence: &Result<Evidence, S
     let changed = trace.steps.iter().position(|step| changes(&step.op))?;
     let syncs = |op: &Op| matches!(op, Op::SyncData { ino } | Op::SyncAll { ino } if Some(ino) == written);
     let noted = trace.steps[..changed].iter().any(|step| !step.failed && syncs(&step.op));
-    (!noted).then(|| format!("{} was changed before the evidence of it was durable", cut.event.text))
+    (!noted).then(|| format!("{} was changed before its audit event was durable", cut.event.text))
 }
 
 /// P1 (durability): the recovered state is the acknowledged state plus a prefix of the unacknowledged batches.
@@ -192,7 +192,7 @@ pub fn p2(case: &Case<'_>) -> Option<String> {
     }
     let mut steps = case.moment.allowed.windows(2).zip(&case.moment.unknown);
     let (_, batch) = steps.find(|(pair, _)| is_half(&pair[0], &pair[1], case.state))?;
-    Some(format!("batch {batch} came back in part"))
+    Some(format!("batch {batch} was only partly recovered"))
 }
 
 /// Returns whether a batch was applied to some of its groups but not to others.
@@ -234,10 +234,10 @@ pub fn p4(case: &Case<'_>) -> Option<String> {
 /// P5 (vote): the vote never regresses, and equal keys have equal bytes. Its term is at least that of every entry,
 /// provided that the application saved the vote no later than the entry, as this one does.
 pub fn p5(case: &Case<'_>) -> Option<String> {
-    each_survivor(case, |id, old, new| match (&old.vote, &new.vote) {
+    each_kept_group(case, |id, old, new| match (&old.vote, &new.vote) {
         (Some(old), None) => Some(format!("group {id}: the vote of term {} is gone", old.key.term)),
         (Some(old), Some(new)) if new.key < old.key => {
-            Some(format!("group {id}: the vote fell from {:?} to {:?}", old.key, new.key))
+            Some(format!("group {id}: the vote regressed from {:?} to {:?}", old.key, new.key))
         }
         (Some(old), Some(new)) if new.key == old.key && new != old => {
             Some(format!("group {id}: the vote {:?} has other bytes", old.key))
@@ -265,7 +265,7 @@ fn vote_behind(case: &Case<'_>) -> Option<String> {
             let term = group.vote.as_ref().map_or(Term(0), |v| v.key.term);
             if there && term < entry.id.term && voted.get(&act.group).is_some_and(|v| *v >= entry.id.term) {
                 let (id, entry) = (act.group, entry.id);
-                return Some(format!("group {id}: entry {entry} is there, its vote is of term {term}"));
+                return Some(format!("group {id}: entry {entry} exists, but the vote has term {term}"));
             }
         }
     }
@@ -273,7 +273,7 @@ fn vote_behind(case: &Case<'_>) -> Option<String> {
 }
 
 /// Applies `ask` to each group that has the same incarnation in the acknowledged and recovered states.
-fn each_survivor(case: &Case<'_>, ask: impl Fn(u64, &Group, &Group) -> Option<String>) -> Option<String> {
+fn each_kept_group(case: &Case<'_>, ask: impl Fn(u64, &Group, &Group) -> Option<String>) -> Option<String> {
     let acked = &case.moment.allowed[0];
     acked.groups.iter().find_map(|(id, old)| {
         let new = case.state.groups.get(id)?;
@@ -288,9 +288,9 @@ pub fn p6(case: &Case<'_>) -> Option<String> {
     if let Some((id, g)) = beyond {
         return Some(format!("group {id}: commit index {} is past the last, {}", g.commit, g.last.index));
     }
-    each_survivor(case, |id, old, new| {
+    each_kept_group(case, |id, old, new| {
         (new.commit < old.commit)
-            .then(|| format!("group {id}: commit index fell from {} to {}", old.commit, new.commit))
+            .then(|| format!("group {id}: commit index regressed from {} to {}", old.commit, new.commit))
     })
 }
 
@@ -306,9 +306,9 @@ pub fn p7(case: &Case<'_>) -> Option<String> {
     let owned = case.state.groups.iter().filter_map(|(id, group)| Some((id, group.snapshot.as_ref()?)));
     let mut owned = owned.filter(|(_, snapshot)| snapshot.owner == SnapshotOwner::Owned);
     if let Some((id, snapshot)) = owned.find(|(_, snapshot)| !is_published(snapshot)) {
-        return Some(format!("group {id}: snapshot {} was never published as it is", snapshot.id));
+        return Some(format!("group {id}: snapshot {} differs from every published one", snapshot.id));
     }
-    each_survivor(case, |id, old, new| {
+    each_kept_group(case, |id, old, new| {
         let index = |g: &Group| g.snapshot.as_ref().map_or(Index(0), |s| s.id.index);
         (index(new) < index(old))
             .then(|| format!("group {id}: snapshot {} is back, {} was acknowledged", index(new), index(old)))
@@ -340,7 +340,7 @@ pub fn p9(case: &Case<'_>) -> Option<String> {
 pub fn p10(case: &Case<'_>) -> Option<String> {
     let exposed = case.exposed?;
     let changed = (*exposed.state != *case.state).then(|| difference(&[&*exposed.state], case.state))?;
-    Some(format!("an open had shown its result, and after a power loss {changed}"))
+    Some(format!("an open had returned, but after a power loss {changed}"))
 }
 
 /// P11 (idempotence): repeated opens return the same state and do not keep using more space. `states` and `bytes` are
@@ -396,19 +396,19 @@ pub fn p15(case: &Case<'_>) -> Option<String> {
     }
     let sealed = matches!(case.report.tail, Tail::Sealed | Tail::Ended);
     let Some(maybe) = case.report.maybe_acked else {
-        return (!sealed).then(|| "no seal preceded and maybe_acked is missing".into());
+        return (!sealed).then(|| "maybe_acked is missing although the log was not sealed".into());
     };
     if sealed {
-        return Some("a seal preceded and maybe_acked is there".into());
+        return Some("maybe_acked is set although the log was sealed".into());
     }
     if case.moment.closed && case.exposed.is_none() && case.report.epoch.0 == case.moment.epoch.0 + 1 {
-        return Some("a clean close preceded and maybe_acked is there".into());
+        return Some("maybe_acked is set after a clean close".into());
     }
     let open = acked(case).filter(|p| *p > maybe.above).count();
     let together =
         || case.run.history.moments[..=case.events].iter().map(|moment| moment.unknown.len()).max();
     if open > IN_FLIGHT + 1 && Some(open) > together().map(|batches| batches + 1) {
-        return Some(format!("{open} acknowledged batches are above the mark {}", maybe.above));
+        return Some(format!("{open} acknowledged batches are above the watermark {}", maybe.above));
     }
     let acked = last_acked(case).filter(|acked| *acked > maybe.observed.0)?;
     Some(format!("position {acked} was acknowledged, and maybe_acked ends at {}", maybe.observed))
@@ -419,7 +419,7 @@ pub fn p16(case: &Case<'_>) -> Option<String> {
     let exposed = case.exposed?;
     let which = |state: &State| case.moment.allowed.iter().position(|s| s.admits(state));
     let (then, now) = (which(&exposed.state)?, which(case.state)?);
-    (then != now).then(|| format!("{then} unknown batches were in at one open and {now} at the next"))
+    (then != now).then(|| format!("{then} unknown batches survived one open and {now} at the next"))
 }
 
 /// P19 (single writer): a second writer gets `Locked` before it writes anything.
@@ -429,7 +429,7 @@ pub fn p19(second: &Result<(), Error>, changed: bool) -> Option<String> {
         Err(Error::Locked) if !changed => None,
         Err(Error::Locked) => Some("a second writer was refused after it had written".into()),
         Err(e) => Some(format!("a second writer got another error than Locked: {e}")),
-        Ok(()) => Some("a second writer was let in".into()),
+        Ok(()) => Some("a second writer was not refused".into()),
     }
 }
 
@@ -458,22 +458,23 @@ pub fn p25(same_state: bool, same_bytes: bool) -> Option<String> {
 #[must_use]
 pub fn p26(first: &Run, second: &Run) -> Option<String> {
     (first.image != second.image || first.trace != second.trace)
-        .then(|| "the same steps left other bytes".into())
+        .then(|| "the same steps wrote different bytes".into())
 }
 
 /// P12 for `verify`: what a crash leaves is not reported as corruption. After injected corruption, a closed segment may
 /// still hold the bad copy of a duplicated frame, and `verify` may report that.
 #[must_use]
-pub fn p12_verify(verified: &Result<VerifyReport, String>, rotted: bool) -> Option<String> {
+pub fn p12_verify(verified: &Result<VerifyReport, String>, corrupted: bool) -> Option<String> {
     match verified {
         Ok(report) => {
             // Recovery does not read the state or entry table of an old footer either.
-            let unmended = [", from its twin", "the state is damaged", "the entry table is damaged"];
-            let stays = |damage: &&Damage| rotted && unmended.iter().any(|what| damage.what.ends_with(what));
+            let unrepaired = [", from its twin", "the state is damaged", "the entry table is damaged"];
+            let stays =
+                |damage: &&Damage| corrupted && unrepaired.iter().any(|what| damage.what.ends_with(what));
             let wrong = report.damage.iter().find(|damage| !stays(damage));
-            wrong.map(|damage| format!("a verification finds {damage:?}"))
+            wrong.map(|damage| format!("verify reported {damage:?}"))
         }
-        Err(e) => Some(format!("a verification ends in: {e}")),
+        Err(e) => Some(format!("verify failed: {e}")),
     }
 }
 
@@ -511,7 +512,7 @@ fn differences(wanted: &State, seen: &State) -> Vec<String> {
     let one = |id| match (wanted.groups.get(id), seen.groups.get(id)) {
         (Some(wanted), Some(seen)) => group_differences(id, wanted, seen),
         (wanted, _) => {
-            vec![format!("group {id} is {}", if wanted.is_some() { "missing" } else { "there" })]
+            vec![format!("group {id} is {}", if wanted.is_some() { "missing" } else { "unexpected" })]
         }
     };
     ids.into_iter().flat_map(one).collect()

@@ -39,7 +39,7 @@ use super::{number_of, within};
 const KINDS: &str = "append,append,large,large,batch,vote,commit,truncate,overwrite,compact,compact-owned,publish,install,group";
 
 /// An open that takes longer than this counts as hung.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The options of a kill test.
 #[derive(Args, Clone, Debug)]
@@ -101,20 +101,20 @@ pub fn run(settings: &Settings, mut progress: impl FnMut(&Tally)) -> Result<Tall
     let mut tally = Tally::of(COUNTED);
     let mut random = Random::new(settings.seed);
     for cycle in 0..settings.cycles {
-        let (told, complaint) = kill_one(settings, home, cycle, &mut random)?;
+        let (reported, complaint) = kill_one(settings, home, cycle, &mut random)?;
         if !complaint.is_empty() {
             let complaint = complaint.trim();
             tally.wrong("failures", format!("cycle {cycle}: the child failed by itself: {complaint}"));
             break;
         }
         tally["cycles"] += 1;
-        tally["during_recovery"] += u64::from(told.state.is_none());
+        tally["during_recovery"] += u64::from(reported.state.is_none());
         if tree(&other)? != untouched {
             let finding = format!("cycle {cycle}: a store was renamed, and the one in its place changed");
             tally.wrong("strayed", finding);
             break;
         }
-        let moment = moment(settings.seed, cycle, &state, &told)?;
+        let moment = moment(settings.seed, cycle, &state, &reported)?;
         match look(&store, &moment, &mut tally) {
             Some(seen) => state = seen,
             None => break,
@@ -170,7 +170,7 @@ fn prelude(dir: &Path) -> Result<State> {
 
 /// What a child reported before it died.
 #[derive(Debug, Default)]
-struct Told {
+struct Reported {
     opening: bool,
     /// The hash of the state that it recovered, once it had opened the store.
     state: Option<u64>,
@@ -178,7 +178,7 @@ struct Told {
     acked: u64,
 }
 
-fn kill_one(settings: &Settings, home: &Path, cycle: u64, random: &mut Random) -> Result<(Told, String)> {
+fn kill_one(settings: &Settings, home: &Path, cycle: u64, random: &mut Random) -> Result<(Reported, String)> {
     let mut child = Command::new(std::env::current_exe()?)
         .args(["kill-child", "--seed", &settings.seed.to_string(), "--cycle", &cycle.to_string()])
         .args(settings.bug.iter().flat_map(|bug| ["--bug", bug.name()]))
@@ -191,22 +191,22 @@ fn kill_one(settings: &Settings, home: &Path, cycle: u64, random: &mut Random) -
         .spawn()
         .context("start the child")?;
     let lines = follow(child.stdout.take().expect("it is piped"));
-    let mut told = Told::default();
+    let mut reported = Reported::default();
     // An early kill waits only for the first line. The others wait until the store is open or the child exits.
     let early = cycle % 10 == 9;
-    let ready = |told: &Told| told.state.is_some() || (early && told.opening);
-    let deadline = Instant::now() + PATIENCE;
-    while !ready(&told) {
+    let ready = |reported: &Reported| reported.state.is_some() || (early && reported.opening);
+    let deadline = Instant::now() + TIMEOUT;
+    while !ready(&reported) {
         match lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-            Ok(line) => note(&mut told, &line?)?,
+            Ok(line) => note(&mut reported, &line?)?,
             Err(RecvTimeoutError::Disconnected) => break,
             Err(RecvTimeoutError::Timeout) => {
                 reap(&mut child)?;
-                return Ok((told, format!("it had not opened the store after {} s", PATIENCE.as_secs())));
+                return Ok((reported, format!("it had not opened the store after {} s", TIMEOUT.as_secs())));
             }
         }
     }
-    let moves = cycle % 5 == 1 && told.state.is_some();
+    let moves = cycle % 5 == 1 && reported.state.is_some();
     if moves {
         rename(home, [(STORE, MOVED), (OTHER, STORE)])?;
     }
@@ -218,11 +218,11 @@ fn kill_one(settings: &Settings, home: &Path, cycle: u64, random: &mut Random) -
     }
     // Its last lines are still in the pipe.
     for line in lines {
-        note(&mut told, &line?)?;
+        note(&mut reported, &line?)?;
     }
     let mut complaint = String::new();
     child.stderr.take().expect("it is piped").read_to_string(&mut complaint)?;
-    Ok((told, complaint))
+    Ok((reported, complaint))
 }
 
 /// Reads lines on a separate thread, so that the caller can wait with a timeout.
@@ -244,14 +244,14 @@ fn reap(child: &mut Child) -> Result<()> {
     Ok(())
 }
 
-fn note(told: &mut Told, line: &str) -> Result<()> {
+fn note(reported: &mut Reported, line: &str) -> Result<()> {
     let (word, number) = line.split_once(' ').unwrap_or((line, "0"));
     let number: u64 = number.parse().with_context(|| format!("the child said {line:?}"))?;
     match word {
-        "opening" => told.opening = true,
-        "opened" => told.state = Some(number),
-        "issue" => told.issued = number,
-        "ack" => told.acked = number,
+        "opening" => reported.opening = true,
+        "opened" => reported.state = Some(number),
+        "issue" => reported.issued = number,
+        "ack" => reported.acked = number,
         _ => bail!("the child said {line:?}"),
     }
     Ok(())
@@ -294,15 +294,15 @@ impl Script {
 }
 
 /// Returns the states that are allowed after a cycle, given its initial state and the child's reports.
-fn moment(seed: u64, cycle: u64, state: &State, told: &Told) -> Result<Moment> {
-    let is_known = told.state.is_none_or(|number| number == number_of(state));
+fn moment(seed: u64, cycle: u64, state: &State, reported: &Reported) -> Result<Moment> {
+    let is_known = reported.state.is_none_or(|number| number == number_of(state));
     ensure!(is_known, "the child opened another state than the parent had seen");
     let mut script = Script::new(seed, cycle);
     let mut moment = Moment::starting(state.clone());
     let mut live = state.clone();
-    for number in 0..told.issued {
+    for number in 0..reported.issued {
         moment.issue(usize::try_from(number)?, &script.next(&mut live)?);
-        if number < told.acked {
+        if number < reported.acked {
             moment.take(1);
         }
     }
@@ -314,7 +314,7 @@ fn look(dir: &Path, moment: &Moment, tally: &mut Tally) -> Option<State> {
     let cycle = tally["cycles"];
     let store = dir.to_owned();
     // A hung open is a finding.
-    let opened = within(PATIENCE, move || {
+    let opened = within(TIMEOUT, move || {
         let (engine, report) = Engine::open(store, options()).map_err(|e| e.to_string())?;
         Ok((observe(&engine).map_err(|e| e.text)?, report))
     });
@@ -395,7 +395,7 @@ fn called_back<V: Vfs>(ticket: Ticket<V>) -> Result<Outcome> {
         // The receiver is gone after a timeout.
         let _ = sender.send(outcome);
     });
-    outcome.recv_timeout(PATIENCE).context("a callback that was never called")
+    outcome.recv_timeout(TIMEOUT).context("a callback that was never called")
 }
 
 /// Prints a line with a single unbuffered write(2).

@@ -122,6 +122,6 @@ pub fn within<T: Send + 'static>(
     std::thread::spawn(move || drop(sender.send(quiet_result(f))));
     match result.recv_timeout(limit) {
         Ok(result) => result.map_err(|panic| format!("a panic: {panic}")),
-        Err(_) => Err(format!("no answer within {limit:?}")),
+        Err(_) => Err(format!("timed out after {limit:?}")),
     }
 }

@@ -312,7 +312,7 @@ fn unexcused(wanted: &State, seen: &State, unread: &BTreeSet<GroupId>, lost: &[L
             _ if event => None,
             (Some(wanted), Some(seen)) => group_unexcused(id, wanted, seen, lost),
             (wanted, _) => {
-                Some(format!("group {id} is {}", if wanted.is_some() { "missing" } else { "there" }))
+                Some(format!("group {id} is {}", if wanted.is_some() { "missing" } else { "unexpected" }))
             }
         }
     })
@@ -411,10 +411,10 @@ pub fn overwrite(content: &mut Content, sector: usize, bytes: &[u8]) {
 fn mistaken(strange: &[(String, Content)], opened: &Opened, mem: &MemVfs) -> Option<String> {
     let now = mem.image();
     strange.iter().find_map(|(name, content)| match (now.files.get(name), &opened.unknown) {
-        (None, _) => Some(format!("{name}, which is not ours, was removed")),
-        (Some(now), _) if now != content => Some(format!("{name}, which is not ours, was changed")),
+        (None, _) => Some(format!("{name}, a foreign file, was removed")),
+        (Some(now), _) if now != content => Some(format!("{name}, a foreign file, was changed")),
         (_, Some(unknown)) if !unknown.contains(name) => {
-            Some(format!("{name}, which is not ours, is not named"))
+            Some(format!("{name}, a foreign file, was not reported"))
         }
         _ => None,
     })

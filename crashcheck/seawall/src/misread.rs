@@ -115,14 +115,14 @@ impl Case {
         }
         // The bad read must not have affected anything that was written.
         let (store, report) = Store::open_read_only_in(PlantedVfs(mem))
-            .map_err(|e| ("silent", format!("the next look is refused: {e}")))?;
+            .map_err(|e| ("silent", format!("the next open failed: {e}")))?;
         let damage = store.verify().map_err(|e| ("silent", e.to_string()))?.damage;
         if report.is_alarm() || !damage.is_empty() {
-            return Err(("silent", format!("the next look says {report}, and finds {damage:?}")));
+            return Err(("silent", format!("the next open reports {report}, and finds {damage:?}")));
         }
         let again = observe(&store).map_err(|e| ("silent", e.to_string()))?;
         if again != *state {
-            return Err(("silent", format!("the next look: {}", difference(&[state], &again))));
+            return Err(("silent", format!("the next open: {}", difference(&[state], &again))));
         }
         Ok(())
     }

@@ -136,10 +136,10 @@ pub struct Row {
 
 /// Bugs that another layer masks, so that no store reveals them. Each has a unit test in its own module.
 pub const COVERED: &[(Fault, &str)] = &[
-    (Fault::Bug(Bug::StaleChunkReused), "open removes left-over chunks before anybody could reuse one"),
+    (Fault::Bug(Bug::StaleChunkReused), "recovery removes leftover chunks before one can be reused"),
     (
         Fault::Unchecked(Unchecked::Evidence),
-        "an event holds the hash of the one before it, and the newest may be as a crash left it",
+        "the hash chain protects every event but the newest, which a crash may tear anyway",
     ),
 ];
 
@@ -153,32 +153,32 @@ pub fn run(
     bugs: &[Fault],
     jobs: usize,
     seed: u64,
-    patience: Duration,
+    limit: Duration,
     progress: impl FnMut(&Row) + Send,
 ) -> Vec<Row> {
-    each(jobs, bugs.iter(), |bug| hunt(*bug, seed, patience), progress)
+    each(jobs, bugs.iter(), |bug| hunt(*bug, seed, limit), progress)
 }
 
 /// Searches for one bug.
 #[must_use]
-pub fn hunt(bug: Fault, seed: u64, patience: Duration) -> Row {
+pub fn hunt(bug: Fault, seed: u64, limit: Duration) -> Row {
     let begun = Instant::now();
-    let killed = Hunter::new(bug, patience).search(seed);
+    let killed = Hunter::new(bug, limit).search(seed);
     Row { bug: bug.name(), text: bug.text(), killed, seconds: seconds(begun, 100.0) }
 }
 
-/// Searches for a fault in three phases, each limited to `patience`: these sequences, some fixed ones with torn writes,
+/// Searches for a fault in three phases, each with this time limit: these sequences, some fixed ones with torn writes,
 /// and these sequences with crashes during recovery.
 #[must_use]
-pub fn hunt_in(fault: Fault, sequences: &[Sequence], patience: Duration) -> Option<Kill> {
-    let all = |nested| Hunter::new(fault, patience).all(sequences.iter().cloned(), nested);
-    all(0).or_else(|| Hunter::new(fault, patience).torn()).or_else(|| all(1))
+pub fn hunt_in(fault: Fault, sequences: &[Sequence], limit: Duration) -> Option<Kill> {
+    let all = |nested| Hunter::new(fault, limit).all(sequences.iter().cloned(), nested);
+    all(0).or_else(|| Hunter::new(fault, limit).torn()).or_else(|| all(1))
 }
 
 /// Searches for a fault in a mirror on which one call fails.
 #[must_use]
-pub fn hunt_in_mirror(fault: Fault, patience: Duration) -> Option<Kill> {
-    Hunter::new(fault, patience).mirrored(mirror::failing_once())
+pub fn hunt_in_mirror(fault: Fault, limit: Duration) -> Option<Kill> {
+    Hunter::new(fault, limit).mirrored(mirror::failing_once())
 }
 
 /// Searches for a fault in the backup tests.
@@ -200,7 +200,7 @@ struct Hunter {
 /// A run takes milliseconds, so one that takes this long is hung.
 const HANG: Duration = Duration::from_secs(5);
 /// The time limit for minimising a sequence.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of kill cycles for the renamed-directory test.
 const MOVES: u64 = 20;
 
@@ -210,8 +210,8 @@ fn bounds(nested_depth: u8) -> Bounds {
 }
 
 impl Hunter {
-    fn new(fault: Fault, patience: Duration) -> Self {
-        Self { fault, states: 0, end: Instant::now() + patience }
+    fn new(fault: Fault, limit: Duration) -> Self {
+        Self { fault, states: 0, end: Instant::now() + limit }
     }
 
     fn late(&self) -> bool {
@@ -339,14 +339,14 @@ impl Hunter {
         let whole = Sequence { prefix_known: false, ..sequence };
         let (fault, steps) = (self.fault, whole.clone());
         let Ok(run) = within(HANG, move || with(Some(fault), || execute(&steps))) else {
-            let text = format!("{}, which never ends", sequence_text(&whole));
+            let text = format!("{}, which hangs", sequence_text(&whole));
             return passes(&whole, &bounds)
                 .then(|| Kill { operations: whole.steps.len(), ..self.kill("P22", text) });
         };
         let (found, states) = with(Some(fault), || first_failure(&run, &bounds))?;
         self.states += states;
         let property = found.violation.property;
-        let small = within(PATIENCE, move || with(Some(fault), || minimise(found, &bounds)).sequence);
+        let small = within(TIMEOUT, move || with(Some(fault), || minimise(found, &bounds)).sequence);
         let small = small.unwrap_or(whole);
         passes(&small, &bounds).then(|| {
             let weaker = self.weaker(&small, bounds);
@@ -363,7 +363,7 @@ impl Hunter {
                 |method: &Method| first_failure(&run, &Bounds { method: *method, ..bounds }).is_some();
             WEAKER.into_iter().filter(found).collect()
         };
-        within(PATIENCE, move || with(Some(fault), finds)).unwrap_or_default()
+        within(TIMEOUT, move || with(Some(fault), finds)).unwrap_or_default()
     }
 
     /// Corrupts stores that the buggy engine wrote, and recovers them with that engine.

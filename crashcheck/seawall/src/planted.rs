@@ -68,14 +68,12 @@ impl Fault {
     fn texts(self) -> (&'static str, &'static str) {
         match self {
             Self::Bug(bug) => (bug.name(), bug.text()),
-            Self::LeftOut(site) => (site.call, "this call is not made"),
-            Self::Ignored(site) => (site.call, "an error of this call is taken for success"),
+            Self::LeftOut(site) => (site.call, "this call is skipped"),
+            Self::Ignored(site) => (site.call, "an error from this call is ignored"),
             Self::Unchecked(what) => what.known(),
-            Self::Once(FrameKind::Checkpoint) => {
-                ("OneCarriedCopy", "the state carried forward is written once")
-            }
-            Self::Once(_) => ("OneVoteCopy", "a vote is written once in its batch"),
-            Self::Believed => ("MisreadBelieved", "what was misread is read again from the page cache alone"),
+            Self::Once(FrameKind::Checkpoint) => ("OneCarriedCopy", "the state header is not duplicated"),
+            Self::Once(_) => ("OneVoteCopy", "a frame with a vote is not duplicated"),
+            Self::Believed => ("MisreadBelieved", "a bad read is retried from the page cache, not the disk"),
         }
     }
 }
@@ -132,7 +130,7 @@ impl<V: Anew> PlantedVfs<V> {
 /// # Errors
 /// If there is no such bug.
 pub fn parse(name: &str) -> Result<Fault, String> {
-    Fault::planted().find(|bug| bug.name() == name).ok_or_else(|| format!("no bug is called {name:?}"))
+    Fault::planted().find(|bug| bug.name() == name).ok_or_else(|| format!("unknown bug {name:?}"))
 }
 
 /// Returns this thread's fault, so that it can be passed on to a spawned thread.

@@ -241,7 +241,7 @@ fn check_all(engines: &[Engine<PlantedVfs>], lacking: &[BTreeSet<Index>]) -> Res
 fn refuses_votes(engine: &Engine<PlantedVfs>) -> Result<(), String> {
     match engine.save_vote(GROUP, Vote::new(8, 0, *b"early")) {
         Err(Error::Blocked { .. }) => Ok(()),
-        other => Err(format!("a vote above damage gave {other:?}")),
+        other => Err(format!("a vote despite lost entries returned {other:?}")),
     }
 }
 
@@ -257,7 +257,7 @@ fn exchange(
         data[0] ^= 1;
         match engine.repair(GROUP, &Entry::command(index.0, 2, data)) {
             Err(Error::RepairMismatch { .. }) => {}
-            other => return Err(format!("false bytes for entry {index} gave {other:?}")),
+            other => return Err(format!("a wrong repair of entry {index} returned {other:?}")),
         }
         let whole = peers.iter().find_map(|peer| peer.read(GROUP, *index..index.next(), u64::MAX).ok());
         let Some(whole) = whole else { continue };

@@ -103,7 +103,7 @@ impl Row {
         let (begun, before) = (Instant::now(), self.tally.seconds);
         make(self, size, &Piece { jobs, first: self.next, limit });
         self.tally.seconds = before + seconds(begun, 10.0);
-        self.tally.findings.truncate(TOLD);
+        self.tally.findings.truncate(MAX_FINDINGS);
     }
 
     /// Runs the piece's cases of `work`, which is numbered from 0.
@@ -123,7 +123,7 @@ impl Row {
 }
 
 /// The maximum number of findings that a row keeps.
-const TOLD: usize = 5;
+const MAX_FINDINGS: usize = 5;
 
 /// Runs one slice of a row at the given size, and sets the row's description.
 pub type Make = fn(&mut Row, Size, &Piece);
@@ -184,11 +184,11 @@ fn campaign_row(row: &mut Row, piece: &Piece, options: Options) {
     }
     row.next = summary.resume;
     let length = Plan::new(options.seed, options.length, options.groups).complete_length(summary.resume);
-    row.what.push_str(&format!("; {} sequences, every one of up to {length} operations", summary.resume));
+    row.what.push_str(&format!("; {} sequences, exhaustive up to length {length}", summary.resume));
 }
 
 fn power_loss(row: &mut Row, size: Size, piece: &Piece) {
-    row.what = "every set of up to 10 unsynced units, recoveries of one run in 16 cut".into();
+    row.what = "every subset of up to 10 unsynced units; recovery crashed in one run in 16".into();
     let bounds = Bounds { nested_depth: 1, ..Bounds::default() };
     let states = Some(size.pick(1_000_000, 1_000_000_000));
     let length = size.pick(3, 4);
@@ -205,15 +205,16 @@ fn tears(row: &mut Row, size: Size, piece: &Piece) {
 fn nested(row: &mut Row, size: Size, piece: &Piece) {
     let depth = size.pick(2, 3);
     let units = size.pick(6, 3);
-    row.what =
-        format!("{depth} recoveries in a row cut at every step, every set of up to {units} unsynced units");
+    row.what = format!(
+        "{depth} successive recoveries crashed at every step; subsets of up to {units} unsynced units"
+    );
     let bounds = Bounds { nested_depth: depth, max_subset_units: units, omissions: 1, ..Bounds::default() };
     let states = Some(size.pick(500_000, 100_000_000));
     campaign_row(row, piece, Options { states, length: 1, nested_every: 1, bounds, ..Options::default() });
 }
 
 fn bits(row: &mut Row, _: Size, piece: &Piece) {
-    row.what = "of every file of a store closed, merged and left open".into();
+    row.what = "in every file of three stores: closed, rewritten and left open".into();
     match flip::run(piece, |_| {}) {
         Ok((mut flips, reached)) => {
             row.tally["cases"] += flips["flips"] + flips["truncations"];
@@ -227,8 +228,8 @@ fn bits(row: &mut Row, _: Size, piece: &Piece) {
 
 fn misreads(row: &mut Row, _: Size, piece: &Piece) {
     row.what =
-        "each read of an open, of entries, snapshots and a scrub: zeros, older bytes, the next sector's, a \
-                flipped bit; of all that it reads, or of one sector"
+        "each read of an open, a full scan and a scrub returns zeros, stale data, the next sector or a \
+         flipped bit, in the whole read or in one sector"
             .into();
     row.run(piece, misread::cases(), |_, wrong| case(wrong.finding().map_or(Ok(()), Err)));
 }
@@ -236,8 +237,8 @@ fn misreads(row: &mut Row, _: Size, piece: &Piece) {
 fn two_directories(row: &mut Row, size: Size, piece: &Piece) {
     let stride = size.pick(mirror::STRIDE, 1);
     row.what = format!(
-        "3 modes: power loss at every step, opened with both sides and without either; a side dies, fills or loses writes \
-         (1 case in {stride}), rots, is missing, swapped, stale or foreign"
+        "3 modes: power loss at every step, recovered with both members and with each alone; a member fails, \
+         fills up or loses writes (1 case in {stride}), or is corrupt, missing, swapped, stale or foreign"
     );
     row.run(piece, mirror::cases(stride).into_iter(), |_, tried| {
         let (mut tally, (states, wrong)) = (Tally::of(COUNTED), tried.run(false));
@@ -262,7 +263,7 @@ fn probe_all(row: &mut Row, piece: &Piece, damages: impl Fn(&Known) -> Damaged<'
 
 fn extension(row: &mut Row, size: Size, piece: &Piece) {
     let most = size.pick(600, 20_000);
-    row.what = format!("every file longer by 1 to {most} bytes, of zeros and of others");
+    row.what = format!("every file extended by 1 to {most} zero or non-zero bytes");
     probe_all(row, piece, |known| {
         let names = known.image.files.keys();
         let longer = names.flat_map(move |name| (1..=most).map(move |more| (name, more)));
@@ -276,13 +277,12 @@ fn extension(row: &mut Row, size: Size, piece: &Piece) {
 
 fn sectors(row: &mut Row, size: Size, piece: &Piece) {
     let longest = size.pick(16, 64);
-    row.what = format!("zeroed, filled with ones, as before, or from any other place, 1 to {longest} long");
+    row.what = format!("zeroed, filled with ones, stale, or misdirected in runs of 1 to {longest}");
     probe_all(row, piece, |known| Box::new(media::damaged_sectors(known, longest).into_iter()));
 }
 
 fn files(row: &mut Row, _: Size, piece: &Piece) {
-    row.what =
-        "missing, empty, swapped, rolled back, of another store, not ours: one and two at a time".into();
+    row.what = "missing, empty, swapped, rolled back, foreign or unknown, singly and in pairs".into();
     probe_all(row, piece, |known| {
         let single = media::damaged_files(known);
         let pairs = single.iter().enumerate().flat_map(|(n, one)| {
@@ -318,8 +318,8 @@ fn sequences(row: &mut Row, piece: &Piece, texts: impl Iterator<Item = String> +
 fn merges(row: &mut Row, size: Size, piece: &Piece) {
     let runs = size.pick(300, 100_000);
     row.what = format!(
-        "{runs} runs with power loss at every step of merges: beside truncations and readers, after rot, of merged \
-         segments, while a call or a sync fails"
+        "{runs} runs with power loss at every step of a segment rewrite: with concurrent truncations and readers, \
+         after corruption, repeated, and with a failing call or fsync"
     );
     let mut random = Random::new(1);
     let run = |n: u32| {
@@ -336,8 +336,8 @@ fn merges(row: &mut Row, size: Size, piece: &Piece) {
 }
 
 fn growth(row: &mut Row, size: Size, piece: &Piece) {
-    row.what = "segments grow by entries, the reserve by the state or a batch: with room, with 0 to 240 free blocks, with \
-                each of 32 calls failing; a checkpoint in parts, and each of its pages damaged; power loss at every step"
+    row.what = "segments and the reserve grow with ample space, with 0 to 240 free blocks, and with each of 32 calls \
+         failing; each page of a multi-part state header corrupted; power loss at every step"
         .into();
     let after =
         size.pick(&[""][..], &["", ",no-space.0", ",grow.2,close.0", ",compact.6,compact.7,rotate.0"]);
@@ -348,7 +348,7 @@ fn growth(row: &mut Row, size: Size, piece: &Piece) {
 
 fn sync_failure(row: &mut Row, size: Size, piece: &Piece) {
     row.what =
-        "4 behaviours at each of 8 syncs of 8 operations, then go on, restart, and power loss at every step"
+        "4 failure modes at each of 8 fsyncs in 8 operations, then a restart; power loss at every step"
             .into();
     let before = size.pick(&[""][..], &["", "rotate.0,", "publish.0,", "reopen.1,"]);
     let texts = before.iter().flat_map(|b| (0..=255).map(move |salt| format!("{b}fail-sync.{salt}")));
@@ -358,8 +358,8 @@ fn sync_failure(row: &mut Row, size: Size, piece: &Piece) {
 fn errors(row: &mut Row, size: Size, piece: &Piece) {
     let calls = size.pick(96, 512);
     row.what = format!(
-        "seven error numbers and short counts, once and from then on, then a restart and power loss: the first {calls} \
-         calls of 8 operations"
+        "7 error codes and short I/O, transient and persistent, at the first {calls} calls of 8 operations, then a \
+         restart and power loss"
     );
     let one_call = |call| {
         (0..16).flat_map(move |error| {
@@ -385,7 +385,8 @@ fn two_errors(row: &mut Row, size: Size, piece: &Piece) {
 }
 
 fn stalled(row: &mut Row, _: Size, piece: &Piece) {
-    row.what = "each write and sync of a few frames and rotations hangs; the host waits, gives the store up, or dies".into();
+    row.what =
+        "each write and fsync hangs in turn; the application waits, abandons the store or is killed".into();
     row.run(piece, stalls(), |_, (nth, answer)| match stall(nth, answer) {
         None => Tally::of(COUNTED),
         Some(wrong) => case(wrong.first().map_or(Ok(()), |wrong| {
@@ -412,12 +413,14 @@ fn heal(row: &mut Row, size: Size, piece: &Piece) {
     }
     row.finished = row.next == three + five;
     let tried = row.next.saturating_sub(three);
-    row.what = format!("every damage of the copies of 4 entries in 3 replicas; {tried} of {of} in 5");
+    row.what = format!("every corruption pattern of 4 entries on 3 replicas; {tried} of {of} on 5");
 }
 
 fn transfers(row: &mut Row, size: Size, piece: &Piece) {
-    row.what = "snapshots between two stores: chunks lost, doubled, reordered and altered, shared and dropped; calls that \
-                fail; power loss of either side at every step".into();
+    row.what =
+        "snapshots between two stores: chunks dropped, duplicated, reordered, corrupted and shared; failing \
+         calls; power loss on either store at every step"
+            .into();
     row.run(piece, 0..size.pick(100, 20_000), |_, seed| {
         let (mut tally, (states, wrong)) = (Tally::of(COUNTED), crate::transfer::run(seed));
         tally["cases"] = states;
@@ -431,7 +434,7 @@ fn transfers(row: &mut Row, size: Size, piece: &Piece) {
 
 fn lost_stores(row: &mut Row, size: Size, piece: &Piece) {
     row.what =
-        "Raft on 3 and 5 stores, which are emptied, rolled back or swapped, and catch up as replacements"
+        "Raft clusters of 3 and 5 nodes whose disks are emptied, rolled back or swapped, then replaced"
             .into();
     row.run(piece, 0..size.pick(4_000, 1_000_000), |_, seed| {
         case(amnesia::finding(seed).map_or(Ok(()), Err))
@@ -445,8 +448,7 @@ fn kill(row: &mut Row, size: Size, piece: &Piece) {
     let begun = Instant::now();
     let stores = size.pick(1, 200);
     row.what =
-        "a real process on a real directory that is moved now and then, a tenth of the kills during recovery"
-            .into();
+        "a real process whose directory is sometimes renamed; a tenth of the kills aim at recovery".into();
     while row.next < stores {
         row.next += 1;
         let (cycles, segment_bytes, seed) = (KILLS, 1 << 20, row.next);

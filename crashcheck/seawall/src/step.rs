@@ -153,7 +153,7 @@ impl FromStr for Step {
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, salt) = text.split_once('.').unwrap_or((text, "0"));
         let kind = Kind::ALL.iter().copied().find(|k| k.name() == name);
-        let kind = kind.ok_or_else(|| format!("no step is called {name:?}"))?;
+        let kind = kind.ok_or_else(|| format!("unknown step {name:?}"))?;
         let salt = salt.parse().map_err(|e| format!("{text:?}: {e}"))?;
         Ok(Self { kind, salt })
     }

@@ -93,8 +93,8 @@ fn recover(run: &Run, cut: Cut, image: Image, exposed: Option<&Exposed>, record:
     let events = run.before + cut.marks;
     let moment = &run.history.moments[events];
     let damaged = moment.damaged && exposed.is_none();
-    let dear = exposed.is_none() && !moment.lied && !damaged && cut.steps % SAMPLE == SAMPLE / 2;
-    let kept = dear.then(|| image.clone());
+    let sampled = exposed.is_none() && !moment.lied && !damaged && cut.steps % SAMPLE == SAMPLE / 2;
+    let kept = sampled.then(|| image.clone());
     let mem = MemVfs::from_image(image);
     if record {
         mem.record();
@@ -110,7 +110,7 @@ fn recover(run: &Run, cut: Cut, image: Image, exposed: Option<&Exposed>, record:
         Err(e) => return ended(judge::refused(moment, &e)),
     };
     let healed = if damaged { heal(&engine, &moment.allowed) } else { Ok(()) };
-    let healed = healed.map_err(|e| format!("what peers have could not be given back: {e}"));
+    let healed = healed.map_err(|e| format!("repair from peers failed: {e}"));
     let state = match healed.and_then(|()| observe(&*engine).map_err(|e| e.text)) {
         Ok(state) => state,
         Err(text) => {
@@ -134,8 +134,8 @@ fn recover(run: &Run, cut: Cut, image: Image, exposed: Option<&Exposed>, record:
     let engine = ManuallyDrop::into_inner(engine);
     if let Some(before) = kept {
         violations.extend(p13(&before, moment));
-        let rotted = run.kept_after(events).is_some();
-        violations.extend(ask_dear(before, &mem, engine, &state, rotted));
+        let corrupted = run.kept_after(events).is_some();
+        violations.extend(check_sampled(before, &mem, engine, &state, corrupted));
     }
     let exposed = Exposed { state: Arc::new(state), epoch: report.epoch, kept: promised };
     Checked { violations, trace, exposed: Some(exposed) }
@@ -149,16 +149,16 @@ fn p13(before: &Image, moment: &Moment) -> Option<Violation> {
     let (engine, report) = open(&MemVfs::from_image(lacking)).ok()?;
     let is_told = report.is_alarm()
         || observe(&engine).is_ok_and(|seen| moment.allowed.iter().any(|s| s.admits(&seen)));
-    (!is_told).then(|| silent("P13", format!("after a crash {newest} is gone, and nothing says so")))
+    (!is_told).then(|| silent("P13", format!("after a crash {newest} is missing, unreported")))
 }
 
 /// Checks the expensive properties (P11, P19, P25 and P27) of a recovered state.
-fn ask_dear(
+fn check_sampled(
     before: Image,
     mem: &MemVfs,
     engine: Engine<PlantedVfs>,
     state: &State,
-    rotted: bool,
+    corrupted: bool,
 ) -> Vec<Violation> {
     let after = mem.image();
     let second = open(mem).map(drop);
@@ -184,7 +184,7 @@ fn ask_dear(
     let verified = seen.as_ref().ok().map(|(store, _)| store.verify().map_err(|e| e.to_string()));
     let seen = seen.map_err(|e| e.to_string()).and_then(|(store, _)| observe(&store).map_err(|e| e.text));
     let p27 = judge::p27(&seen, state, looked.image() != before);
-    let p12 = verified.and_then(|verified| judge::p12_verify(&verified, rotted));
+    let p12 = verified.and_then(|verified| judge::p12_verify(&verified, corrupted));
 
     let asked = [("P11", p11), ("P19", p19), ("P25", p25), ("P27", p27)];
     asked

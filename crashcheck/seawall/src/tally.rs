@@ -11,7 +11,7 @@ use crashcheck_core::pool::{Progress, pool};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of findings that a tally keeps.
-const TOLD: usize = 10;
+const MAX_FINDINGS: usize = 10;
 
 /// Named counters and the first few findings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ impl Tally {
 
     /// Records a finding, unless the limit has been reached.
     pub fn tell(&mut self, finding: String) {
-        if self.findings.len() < TOLD {
+        if self.findings.len() < MAX_FINDINGS {
             self.findings.push(finding);
         }
     }

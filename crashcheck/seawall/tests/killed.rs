@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// How often each command is killed.
 const KILLS: u32 = 12;
 /// How long the cleanup may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the command's remaining files and processes.
 fn left(home: &Path) -> Vec<String> {
@@ -39,7 +39,7 @@ fn nothing_stays_of_what_is_killed() {
             child.wait().unwrap();
             let since = Instant::now();
             while !left(home.path()).is_empty() {
-                assert!(since.elapsed() < PATIENCE, "{words:?}, kill {round}: {:#?}", left(home.path()));
+                assert!(since.elapsed() < TIMEOUT, "{words:?}, kill {round}: {:#?}", left(home.path()));
                 sleep(Duration::from_millis(2));
             }
         }

@@ -10,7 +10,7 @@ use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
 use seawall::{Error, Position, Store};
 
-use super::life::{Judged, Life, OPERATIONS, PAST, crashes, ensure, holds, must, open};
+use super::life::{Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
 use crate::execute::{self, create_options};
 use crate::judge::difference;
 use crate::observe::observe;
@@ -52,9 +52,9 @@ fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged
     let (store, report) = match Store::open_read_only_in(PlantedVfs(disk.clone())) {
         Err(Error::CreationIncomplete) if !is_done => return Ok(()),
         Err(Error::NotAStore { .. }) if !is_done && is_empty => return Ok(()),
-        looked => must("a look", looked)?,
+        looked => must("open read-only", looked)?,
     };
-    ensure(!report.is_alarm(), "P41", || format!("a look says {report}"))?;
+    ensure(!report.is_alarm(), "P41", || format!("a read-only open reports {report}"))?;
     let exact = std::slice::from_ref(state);
     match purpose {
         Purpose::Checkpoint => {
@@ -76,7 +76,7 @@ fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged
 }
 
 pub(super) fn written(purpose: Purpose, after: usize) -> Judged<u64> {
-    let (mut life, disk) = (Life::after(after)?, MemVfs::new());
+    let (mut life, disk) = (Workload::after(after)?, MemVfs::new());
     let backup = must("backup", life.engine().backup())?;
     // Skip restarts, which release a backup's pins.
     life.skips = b"dk";
@@ -89,7 +89,7 @@ pub(super) fn written(purpose: Purpose, after: usize) -> Judged<u64> {
 }
 
 pub(super) fn failing(purpose: Purpose) -> Judged<u64> {
-    let life = Life::after(TAKEN)?;
+    let life = Workload::after(TAKEN)?;
     let backup = must("backup", life.engine().backup())?;
     for failing in 0.. {
         let (disk, calls) = (MemVfs::new(), Arc::new(AtomicU64::new(0)));
@@ -119,7 +119,7 @@ pub(super) fn failing(purpose: Purpose) -> Judged<u64> {
 /// In every second case, files from an earlier attempt cannot be removed.
 pub(super) fn beside(operations: usize) -> Judged<u64> {
     for case in 0.. {
-        let (life, disk, can_remove) = (Life::after(TAKEN)?, MemVfs::new(), case % 2 == 0);
+        let (life, disk, can_remove) = (Workload::after(TAKEN)?, MemVfs::new(), case % 2 == 0);
         let (source, writer) = (life.disk.clone(), Arc::new(Mutex::new(Some(life))));
         let waiting = writer.clone();
         source.set_faults(Some(Arc::new(move |call: &Call| {
@@ -146,7 +146,7 @@ pub(super) fn beside(operations: usize) -> Judged<u64> {
 }
 
 pub(super) fn rotting(purpose: Purpose) -> Judged<u64> {
-    let life = Life::after(TAKEN)?;
+    let life = Workload::after(TAKEN)?;
     let (backup, mut cases) = (must("backup", life.engine().backup())?, 0);
     for (path, file) in backup.files().iter().filter(|(path, _)| path.contains('.')) {
         let (bytes, raw) = (must("read", life.disk.read(path))?, must("open", life.disk.open(path))?);

@@ -21,14 +21,14 @@ pub(super) const GROUP: GroupId = GroupId(1);
 /// A group that never compacts.
 const SLOW: GroupId = GroupId(2);
 
-/// One letter for each operation: see [`Life::operate`].
+/// One letter for each operation: see [`Workload::operate`].
 const SCRIPT: &[u8] = b"gGvbaastvasasacpaxaabdaacpxmatvadaacpxabmkaa";
 pub(super) const OPERATIONS: usize = SCRIPT.len();
 
 /// The position and the state before each operation, and after the last.
 pub(super) static PAST: LazyLock<(Vec<Position>, Vec<State>)> = LazyLock::new(|| {
     with(None, || {
-        let mut life = Life::new(0).expect("an empty disk");
+        let mut life = Workload::new(0).expect("an empty disk");
         let after = |n| {
             life.run_to(n).expect("nothing fails");
             (life.engine().status().durable, observe(life.engine()).expect("nothing is damaged"))
@@ -38,7 +38,7 @@ pub(super) static PAST: LazyLock<(Vec<Position>, Vec<State>)> = LazyLock::new(||
 });
 
 /// A store that is partway through the workload.
-pub(super) struct Life {
+pub(super) struct Workload {
     pub disk: MemVfs,
     engine: Option<Engine<PlantedVfs>>,
     pinned: u32,
@@ -54,7 +54,7 @@ pub(super) fn open(disk: &MemVfs, unarchived_segments: u32) -> Judged<Engine<Pla
     must("open", if report.is_alarm() { Err(report) } else { Ok(engine) })
 }
 
-impl Life {
+impl Workload {
     pub(super) fn new(pinned: u32) -> Judged<Self> {
         let disk = MemVfs::new();
         must("create", Engine::create_in(&PlantedVfs(disk.clone()), &create_options(512)))?;

@@ -12,7 +12,7 @@ use crashcheck_core::subject::Violation;
 use seawall::Error;
 use seawall::vfs::mem::{Call, Content, Image, MemVfs};
 
-use super::life::{self, Judged, Life, OPERATIONS, PAST, ensure, holds, must};
+use super::life::{self, Judged, OPERATIONS, PAST, Workload, ensure, holds, must};
 use crate::execute::open;
 use crate::judge::{difference, p22};
 use crate::observe::observe;
@@ -28,7 +28,7 @@ pub struct Span {
 
 /// Returns the disk images between operations, and those before each call within each operation.
 fn instants() -> Judged<(Vec<Image>, Vec<Vec<Image>>)> {
-    let (mut life, seen) = (Life::new(0)?, Arc::new(Mutex::new(Vec::new())));
+    let (mut life, seen) = (Workload::new(0)?, Arc::new(Mutex::new(Vec::new())));
     let (disk, noted) = (life.disk.clone(), seen.clone());
     life.disk.set_faults(Some(Arc::new(move |_: &Call| {
         noted.lock().expect("no panic").push(disk.image());
@@ -101,7 +101,7 @@ pub(super) fn spliced(operations: usize) -> Judged<u64> {
 
 /// Omits each segment in turn after each operation, which covers segments that are older than any span.
 pub(super) fn lacking() -> Judged<u64> {
-    let (mut life, mut cases) = (Life::new(0)?, 0);
+    let (mut life, mut cases) = (Workload::new(0)?, 0);
     for n in 1..=OPERATIONS {
         life.run_to(n)?;
         let whole = life.disk.image();

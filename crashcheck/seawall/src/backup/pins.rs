@@ -9,14 +9,14 @@ use seawall::vfs::read_exact_at;
 use seawall::{Error, Vote};
 
 use super::copies::restores;
-use super::life::{GROUP, Judged, Life, OPERATIONS, PAST, crashes, ensure, holds, must, open};
+use super::life::{GROUP, Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
 use crate::planted::PlantedVfs;
 
 /// More segments than the workload creates.
 const ALL: u32 = 1_000;
 
 /// Copies a backup into memory and reports it to the store as archived.
-fn archive(life: &Life) -> Judged<(Backup, Bookmark)> {
+fn archive(life: &Workload) -> Judged<(Backup, Bookmark)> {
     let backup = must("backup", life.engine().backup())?;
     let keep = |(path, file): (&String, &BackupFile)| {
         let mut bytes = vec![0; usize::try_from(file.bytes()).expect("small")];
@@ -36,7 +36,7 @@ fn stands(backup: &Backup, earlier: &Bookmark, expected: Continuity) -> Judged {
 }
 
 pub(super) fn rewound(every: usize) -> Judged<u64> {
-    let (mut life, (positions, states)) = (Life::new(ALL)?, &*PAST);
+    let (mut life, (positions, states)) = (Workload::new(ALL)?, &*PAST);
     let snapshot = |n: usize| states[n].groups.get(&GROUP).and_then(|group| group.snapshot.clone());
     let (mut earlier, mut bookmark) = archive(&life)?;
     for from in (0..OPERATIONS).step_by(every) {
@@ -58,7 +58,7 @@ pub(super) fn rewound(every: usize) -> Judged<u64> {
 }
 
 pub(super) fn crashed(operation: usize) -> Judged<u64> {
-    let mut life = Life::new(ALL)?;
+    let mut life = Workload::new(ALL)?;
     life.run_to(operation - operation % 6)?;
     let (_, bookmark) = archive(&life)?;
     life.run_to(operation)?;
@@ -81,12 +81,12 @@ pub(super) fn crashed(operation: usize) -> Judged<u64> {
 }
 
 pub(super) fn bounded() -> Judged<u64> {
-    let (mut pinned, mut free) = (Life::new(2)?, Life::new(0)?);
+    let (mut pinned, mut free) = (Workload::new(2)?, Workload::new(0)?);
     // Skip rewrites, because the two stores would choose different segments.
     (pinned.skips, free.skips) = (b"m", b"m");
     let (_, bookmark) = archive(&pinned)?;
     for n in 1..=OPERATIONS {
-        let segments = |life: &mut Life| {
+        let segments = |life: &mut Workload| {
             life.run_to(n)?;
             must("maintain", life.engine().maintain()).map(|()| life.engine().status().segments)
         };
@@ -100,7 +100,7 @@ pub(super) fn bounded() -> Judged<u64> {
 
 /// Checks that votes succeed on a full disk under both kinds of pin, and across restarts (P17).
 pub(super) fn full() -> Judged<u64> {
-    let mut life = Life::new(ALL)?;
+    let mut life = Workload::new(ALL)?;
     life.run_to(4)?;
     let _held = must("backup", life.engine().backup())?;
     life.disk.set_capacity(Some(0));

@@ -3,13 +3,13 @@
 use crashcheck_console::{Exit, bar, print};
 use serde_json::json;
 
-use super::HuntArgs;
+use super::MutantArgs;
 use crate::calls::{self, Change, Row};
 
-pub(super) fn run(args: &HuntArgs) -> anyhow::Result<Exit> {
+pub(super) fn run(args: &MutantArgs) -> anyhow::Result<Exit> {
     let bar = bar(0);
-    let patience = args.patience(20);
-    let rows = calls::run(&args.row, args.common.jobs(), args.common.seed, patience, |count, row| {
+    let timeout = args.timeout(20);
+    let rows = calls::run(&args.row, args.common.jobs(), args.common.seed, timeout, |count, row| {
         bar.set_length(count as u64);
         bar.inc(1);
         bar.set_message(row.place.clone());
@@ -20,7 +20,7 @@ pub(super) fn run(args: &HuntArgs) -> anyhow::Result<Exit> {
         rows.iter().filter(|row| !row.is_answered()).map(|row| row.place.as_str()).collect();
     let killed = rows.iter().filter(|row| row.killed.is_some()).count();
     print(&format!(
-        "{killed} of {} changes found, {} explained, {} neither\n",
+        "{killed} of {} mutations caught, {} known to be harmless, {} survived\n",
         rows.len(),
         rows.len() - killed - survivors.len(),
         survivors.len()
@@ -36,7 +36,7 @@ fn line(row: &Row) -> String {
         (None, None) => "SURVIVED".to_owned(),
     };
     let change = match row.change {
-        Change::LeftOut => "left out",
+        Change::LeftOut => "skipped",
         Change::ErrorIgnored => "error ignored",
     };
     format!("{:56} {change:13} {:6.2} s  {end}\n", row.place, row.seconds)

@@ -4,15 +4,15 @@ use crashcheck_console::{Exit, bar, print};
 use crashcheck_core::method::WEAKER;
 use serde_json::json;
 
-use super::HuntArgs;
+use super::MutantArgs;
 use crate::mutants;
 
-pub(super) fn run(args: &HuntArgs) -> anyhow::Result<Exit> {
+pub(super) fn run(args: &MutantArgs) -> anyhow::Result<Exit> {
     let bugs: Vec<_> = mutants::hunted().filter(|bug| bug.name().contains(&args.row)).collect();
     let total = bugs.len();
     let bar = bar(total as u64);
-    let patience = args.patience(120);
-    let rows = mutants::run(&bugs, args.common.jobs(), args.common.seed, patience, |row| {
+    let timeout = args.timeout(120);
+    let rows = mutants::run(&bugs, args.common.jobs(), args.common.seed, timeout, |row| {
         bar.inc(1);
         bar.set_message(row.bug);
     });
@@ -29,8 +29,8 @@ pub(super) fn run(args: &HuntArgs) -> anyhow::Result<Exit> {
     let by = |method| rows.iter().flat_map(|r| &r.killed).filter(|k| k.weaker.contains(&method)).count();
     let weaker = WEAKER.map(by);
     text.push_str(&format!(
-        "columns x or -: found with the same sequence by killing the process alone ({} bugs), by cutting each \
-         file to a prefix ({}), by losing data and no name ({})\n",
+        "an x means that a weaker crash model also catches the bug with this sequence: killing the process \
+         ({} bugs), truncating files ({}), losing file data but no directory entries ({})\n",
         weaker[0], weaker[1], weaker[2]
     ));
     let survivors: Vec<&str> = rows.iter().filter(|r| r.killed.is_none()).map(|r| r.bug).collect();
@@ -38,7 +38,7 @@ pub(super) fn run(args: &HuntArgs) -> anyhow::Result<Exit> {
     for (bug, why) in mutants::COVERED {
         text.push_str(&format!("not counted: {}, because {why}\n", bug.name()));
     }
-    text.push_str(&format!("{killed} of {total} planted bugs killed\n"));
+    text.push_str(&format!("{killed} of {total} injected bugs caught\n"));
     print(&text)?;
     let value = json!({ "total": total, "killed": killed, "survivors": survivors, "bugs": rows,
         "found_by_kill": weaker[0], "found_by_file_prefix": weaker[1], "found_by_data_loss": weaker[2] });

@@ -58,8 +58,8 @@ fn earlier(args: &ScoreboardArgs, size: Size) -> anyhow::Result<Scored> {
     };
     let scored =
         std::fs::read(file).map_err(anyhow::Error::from).and_then(|b| Ok(serde_json::from_slice(&b)?));
-    let scored: Scored = scored.with_context(|| format!("cannot go on with {}", file.display()))?;
-    ensure!(scored.size == size, "{} is of a scoreboard of another size", file.display());
+    let scored: Scored = scored.with_context(|| format!("cannot resume from {}", file.display()))?;
+    ensure!(scored.size == size, "{} was written by a scoreboard of a different size", file.display());
     Ok(scored)
 }
 
@@ -75,7 +75,7 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
     let wanted: Vec<_> = scoreboard::ROWS.iter().filter(|(name, _)| name.contains(&args.row)).collect();
     if wanted.is_empty() {
         let names: Vec<&str> = scoreboard::ROWS.iter().map(|(name, _)| *name).collect();
-        complain(&format!("give --row a part of one of these: {}", names.join("; ")))?;
+        complain(&format!("--row must match part of one of these names: {}", names.join("; ")))?;
     }
     let end = args.seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     print(&format!(
@@ -113,7 +113,7 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
         bar.inc(1);
         let row = &scored.rows[at];
         let tally = &row.tally;
-        let rest = if row.finished { String::new() } else { format!("; goes on at {}", row.next) };
+        let rest = if row.finished { String::new() } else { format!("; resumes at case {}", row.next) };
         let line = format!(
             "{:34} {:9} {:7} {:12} {:7} {:8.1}  {}{rest}\n",
             row.name,

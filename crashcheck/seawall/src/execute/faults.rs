@@ -38,7 +38,7 @@ const READING: [CallKind; 7] = [
 const MANY_BLOCKS: u64 = 1 << 30;
 
 /// The number of restarts on a full disk. It exceeds the number of segments in the reserve.
-pub(super) const LIVES: u8 = 5;
+pub(super) const FULL_DISK_RESTARTS: u8 = 5;
 
 /// The fsync failure modes, indexed by the low bits of the salt.
 const FAILURES: [SyncFailure; 4] =
@@ -159,7 +159,7 @@ impl Host {
         self.inner(2 + (salt >> 2) % 6);
         self.disarm();
         if !self.works() {
-            self.fault("P12", format!("{fault:?} on a write is no failure, and the handle failed"));
+            self.fault("P12", format!("{fault:?} on a write must be retried, but the engine failed"));
             self.reopen(false);
         }
     }
@@ -194,7 +194,7 @@ impl Host {
             self.rotate_or_refuse();
         }
         // Votes must keep working between refused entries and after any number of restarts.
-        for n in 0..LIVES {
+        for n in 0..FULL_DISK_RESTARTS {
             self.votes_on_full_disk();
             // If an entry is accepted, it must not use the space that votes need.
             if self.works() {
@@ -285,7 +285,7 @@ impl Host {
         self.set_faults(Some(Arc::new(faults)));
         during(self);
         if self.engine.is_some() && self.poisoned && no_descriptor {
-            self.fault("P17", "a call found no descriptor free, and the handle failed".into());
+            self.fault("P17", "running out of file descriptors poisoned the engine".into());
         }
         self.go_on();
     }

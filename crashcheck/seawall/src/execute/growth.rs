@@ -140,7 +140,7 @@ impl Host {
         let mut image = self.disk.0.image();
         image.files.retain(|name, _| !is_spare(name));
         if let Err(e) = open(&MemVfs::from_image(image)) {
-            self.fault("P37", format!("a store that has grown does not open without its spares: {e}"));
+            self.fault("P37", format!("a store that has grown does not open without spare segments: {e}"));
         }
     }
 
@@ -153,7 +153,7 @@ impl Host {
             (1..=30).try_for_each(|n| engine.save_vote(GROUPS[1], Vote::new(term + 30 * life + n, 0, [7; 6])))
         });
         if let Err(e) = lived {
-            self.fault("P37", format!("a store that has grown does not go on when its disk is full: {e}"));
+            self.fault("P37", format!("a store that has grown fails on a full disk: {e}"));
         }
     }
 }

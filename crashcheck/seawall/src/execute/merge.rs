@@ -82,7 +82,7 @@ impl Host {
         self.disarm();
         self.engine = Arc::into_inner(engine);
         if let Some(text) = wrong.lock().expect("no panic under the lock").take() {
-            self.fault("P35", format!("a reader beside a merge, before {text}"));
+            self.fault("P35", format!("a reader during a rewrite, before {text}"));
         }
         merged
     }

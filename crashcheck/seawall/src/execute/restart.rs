@@ -142,7 +142,7 @@ impl Host {
         if moment.damaged
             && let Err(e) = heal(&engine, &moment.allowed)
         {
-            return self.fault("P13", format!("what peers have could not be given back: {e}"));
+            return self.fault("P13", format!("repair from peers failed: {e}"));
         }
         let seen = match observe(&engine) {
             Ok(seen) => seen,

@@ -11,7 +11,7 @@ use seawall::vfs::mem::{Call, Fault, Image, MemVfs};
 use seawall::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Lost, SnapshotOwner, Vote};
 
-use super::faults::{EIO, LIVES, leave_free};
+use super::faults::{EIO, FULL_DISK_RESTARTS, leave_free};
 use super::{CHUNK, Host, open};
 use crate::kept::Kept;
 use crate::media::flip;
@@ -25,7 +25,7 @@ const IN_PLACE: u8 = 128;
 
 /// A kind of corruption.
 #[derive(Clone, Copy, Debug)]
-enum Harm {
+enum Corruption {
     /// Flips a bit in the byte at this offset. A negative offset counts from the end of the file.
     Flips(i64),
     /// A byte of the newest vote.
@@ -47,11 +47,11 @@ enum Place {
     Last(&'static str),
 }
 
-use Harm::{Cut, Flips, Gone};
+use Corruption::{Cut, Flips, Gone};
 use Place::{First, Last};
 
 /// The single faults that a step can inject.
-const HARMS: &[(Place, Harm)] = &[
+const CORRUPTIONS: &[(Place, Corruption)] = &[
     (First("IDENTITY"), Flips(40)),
     (First("IDENTITY"), Flips(4096 + 40)),
     (First("IDENTITY"), Cut(4096)),
@@ -64,18 +64,18 @@ const HARMS: &[(Place, Harm)] = &[
     (Last(".seg"), Flips(40)),
     (First(".seg"), Flips(-20)),
     (First(".seg"), Flips(-200)),
-    (Last(".seg"), Harm::Vote),
-    (First(".seg"), Harm::Entry),
-    (Last(".seg"), Harm::Entry),
+    (Last(".seg"), Corruption::Vote),
+    (First(".seg"), Corruption::Entry),
+    (Last(".seg"), Corruption::Entry),
     (First(".chunk"), Flips(-1)),
     (First(".chunk"), Gone),
     (First("spare-0000000000000001"), Cut(4096)),
-    (Last(".seg"), Harm::Entries),
+    (Last(".seg"), Corruption::Entries),
 ];
 
 /// Returns one salt for each kind of in-place corruption.
 pub fn damages() -> impl Iterator<Item = u8> {
-    (IN_PLACE..).take(HARMS.len())
+    (IN_PLACE..).take(CORRUPTIONS.len())
 }
 
 impl Place {
@@ -89,7 +89,7 @@ impl Place {
     }
 }
 
-impl Harm {
+impl Corruption {
     /// Corrupts a file, and returns whether the target existed.
     fn strike(self, mem: &MemVfs, name: &str, state: &State) -> io::Result<bool> {
         let file = mem.open(name, Access::ReadWrite)?;
@@ -103,9 +103,11 @@ impl Harm {
             Gone => return mem.remove(name).map(|()| true),
             Cut(to) => return file.set_len(to).map(|()| to < len),
             Flips(at) => u64::try_from(at).ok().or_else(|| len.checked_add_signed(at)).into_iter().collect(),
-            Harm::Vote => group.vote.iter().filter_map(|vote| place(&vote.data)).collect(),
-            Harm::Entry => group.entries.values().take(1).filter_map(|entry| place(&entry.data)).collect(),
-            Harm::Entries => {
+            Corruption::Vote => group.vote.iter().filter_map(|vote| place(&vote.data)).collect(),
+            Corruption::Entry => {
+                group.entries.values().take(1).filter_map(|entry| place(&entry.data)).collect()
+            }
+            Corruption::Entries => {
                 group.entries.values().rev().take(2).filter_map(|entry| place(&entry.data)).collect()
             }
         };
@@ -173,19 +175,19 @@ impl Host {
     pub(super) fn rot(&mut self, salt: u8) {
         match salt.checked_sub(IN_PLACE) {
             None => self.rot_on_full_disk(salt),
-            Some(which) => self.damage(HARMS[usize::from(which) % HARMS.len()]),
+            Some(which) => self.damage(CORRUPTIONS[usize::from(which) % CORRUPTIONS.len()]),
         }
     }
 
     /// Corrupts the open store, and restarts the recording so that no crash state undoes the corruption.
-    fn damage(&mut self, (place, harm): (Place, Harm)) {
+    fn damage(&mut self, (place, harm): (Place, Corruption)) {
         let mem = self.disk.0.clone();
         if matches!(place, First(".chunk")) && place.of(&mem.image()).is_none() {
             self.planned(Step::new(Kind::Publish, 7));
         }
         let state = self.history.now().live().clone();
         // Advance the durable watermark first. Above it, a corrupt frame with no duplicate looks like a torn tail.
-        if matches!(harm, Harm::Entry | Harm::Entries)
+        if matches!(harm, Corruption::Entry | Corruption::Entries)
             && ends_without_twin(&mem.image(), &state)
             && let Err(e) = self.engine().maintain()
         {
@@ -195,7 +197,8 @@ impl Host {
         if self.poisoned || !struck.is_some_and(|struck| struck.expect("no fault is armed")) {
             return;
         }
-        let is_with_peers = matches!(harm, Harm::Entry | Harm::Entries) || matches!(place, First(".chunk"));
+        let is_with_peers =
+            matches!(harm, Corruption::Entry | Corruption::Entries) || matches!(place, First(".chunk"));
         self.is_with_peers = is_with_peers && (self.is_with_peers || !self.is_damaged());
         self.hear();
         self.history.add(Event::Damaged);
@@ -282,7 +285,7 @@ impl Host {
         let name = segments[usize::from(salt >> 2) % segments.len()];
         let disk = MemVfs::from_image(flip(&image, name, 8 * 40));
         leave_free(&disk, salt & 3);
-        for life in 0..u64::from(LIVES) {
+        for life in 0..u64::from(FULL_DISK_RESTARTS) {
             let voted = open(&disk).and_then(|(engine, _)| {
                 let is_whole = life > 0 || observe(&engine).is_ok_and(|seen| self.allows(&seen));
                 engine.save_vote(GROUPS[1], Vote::new(1 + life + self.live_term(), 0, *b"still"))?;

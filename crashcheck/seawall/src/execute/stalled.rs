@@ -109,7 +109,7 @@ impl Host {
         self.tickets.reverse();
         self.poll();
         if !self.tickets.is_empty() {
-            self.fault("P29", "the store was given up, and a batch has no answer".into());
+            self.fault("P29", "the store was abandoned, but a batch has no outcome".into());
         }
         self.engine = None;
         if !matches!(open(&self.disk.0), Err(Error::Locked)) {

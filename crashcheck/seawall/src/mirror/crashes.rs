@@ -69,7 +69,7 @@ pub(super) enum Crashes {
 }
 
 /// A recorded workload, with a trace marker after each operation.
-struct Life {
+struct Recording {
     mode: MirrorMode,
     trace: Trace,
     /// The degraded member at each marker.
@@ -83,10 +83,10 @@ struct Life {
 
 /// Returns the number of calls at which a member can start to fail.
 pub(super) fn calls(mode: MirrorMode, side: Side) -> usize {
-    Life::of(mode, side, Trouble::Dies, usize::MAX).map_or(0, |life| life.calls)
+    Recording::of(mode, side, Trouble::Dies, usize::MAX).map_or(0, |life| life.calls)
 }
 
-impl Life {
+impl Recording {
     fn of(mode: MirrorMode, side: Side, trouble: Trouble, first: usize) -> Judged<Self> {
         let disk = created(&create_options(512));
         let (may_fail, calls) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
@@ -201,23 +201,23 @@ impl Life {
 }
 
 /// A mirrored store as the system under test.
-struct Lives;
+struct MirrorSubject;
 
-impl Subject for Lives {
-    type Run = Life;
+impl Subject for MirrorSubject {
+    type Run = Recording;
     type Exposed = State;
 
-    fn trace<'a>(&self, life: &'a Life) -> &'a Trace {
+    fn trace<'a>(&self, life: &'a Recording) -> &'a Trace {
         &life.trace
     }
 
-    fn first_cut(&self, life: &Life) -> usize {
+    fn first_cut(&self, life: &Recording) -> usize {
         life.first_cut
     }
 
     fn check(
         &self,
-        life: &Life,
+        life: &Recording,
         cut: Cut,
         image: Image,
         exposed: Option<&State>,
@@ -237,8 +237,8 @@ impl Crashes {
     /// Returns the number of states checked and the first few violations.
     pub(super) fn judge(self, mode: MirrorMode, side: Side, hurry: bool) -> Judged<(u64, Vec<Violation>)> {
         let mut life = match self {
-            Self::Failing { trouble, call, .. } => Life::of(mode, side, trouble, call)?,
-            _ => Life::of(mode, side, Trouble::Dies, usize::MAX)?,
+            Self::Failing { trouble, call, .. } => Recording::of(mode, side, trouble, call)?,
+            _ => Recording::of(mode, side, Trouble::Dies, usize::MAX)?,
         };
         let end = life.trace.steps.len();
         let steps = match self {
@@ -254,7 +254,7 @@ impl Crashes {
         let nested_depth = matches!(self, Self::Nested { .. }).into();
         let bounds = Bounds { max_subset_units: 4, omissions: 1, nested_depth, ..Bounds::default() };
         let mut sink = Sink { stop: hurry.then_some(&life.is_wrong), ..Sink::new(0, 0) };
-        explore(&Lives, &life, &bounds, &mut sink);
+        explore(&MirrorSubject, &life, &bounds, &mut sink);
         Ok((sink.counters.distinct, sink.findings.into_iter().map(|(_, wrong)| wrong).collect()))
     }
 }

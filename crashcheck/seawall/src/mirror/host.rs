@@ -147,7 +147,7 @@ pub(super) fn ends_alike(engine: Pair, disk: &MemVfs, state: &State) -> Judged {
     let alone = Side::BOTH
         .into_iter()
         .find_map(|side| names[side].iter().find(|name| !names[side.other()].contains(name)));
-    ensure(alone.is_none(), "P34", || format!("one side alone has {alone:?}"))?;
+    ensure(alone.is_none(), "P34", || format!("only one member has {alone:?}"))?;
     for side in Side::BOTH {
         let when = format!("the {side} side by itself");
         let durable = PlantedVfs(MemVfs::from_image(side_of(&disk.durable_image(), side)));

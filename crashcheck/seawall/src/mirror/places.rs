@@ -37,7 +37,7 @@ fn outage(disk: &MemVfs, engine: &Pair, side: Side) -> Judged {
     run(engine, HALF..OPERATIONS)?;
     must("maintain", engine.maintain())?;
     disk.set_faults(None);
-    ensure(side_out(engine) == Some(side), "P33", || "the status does not say that it is out".into())
+    ensure(side_out(engine) == Some(side), "P33", || "the status does not show it as degraded".into())
 }
 
 /// Checks that an open fails with this fault and changes nothing.
@@ -242,7 +242,7 @@ impl Rot {
                 (trails && self.when == When::Dropped && self.sector.is_none()).then_some(side.other());
             engine = must("open", open(&disk, mode, go_on_with))?.0;
         }
-        ensure(engine.lost().is_empty(), "P34", || format!("{:?} is called lost", engine.lost()))?;
+        ensure(engine.lost().is_empty(), "P34", || format!("{:?} is reported as lost", engine.lost()))?;
         let state = holds(&engine, &STATES[OPERATIONS..], "P34", "with one side damaged")?;
         ends_alike(engine, &disk, &state)
     }

@@ -15,7 +15,7 @@ table! {
         /// The high-water file.
         HighWater = ("HighWaterUnchecked", "the high-water file has no checksum"),
         /// The audit log.
-        Evidence = ("EvidenceUnchecked", "the evidence file has no checksum"),
+        Evidence = ("EvidenceUnchecked", "the audit log has no checksum"),
         /// The header of a segment.
         SegmentHeader = ("HeaderUnchecked", "a segment's header has no checksum"),
         /// The tables, the state and the trailer of a footer.
@@ -23,13 +23,13 @@ table! {
         /// The header of a frame.
         FrameHeader = ("FrameHeaderUnchecked", "a frame's header has no checksum"),
         /// The record index of a frame.
-        Directory = ("DirectoryUnchecked", "a frame's names have no checksum"),
+        Directory = ("DirectoryUnchecked", "a frame's record index has no checksum"),
         /// The payloads of a frame.
         Payload = ("PayloadUnchecked", "payloads have no checksum"),
         /// Everything that distinguishes a stale frame from a current one: salt, location, position and hash chain.
         StaleFrame = (
             "StaleFramePasses",
-            "no salt, no place, no position and no chain tell an old frame from a new one",
+            "a stale frame passes the checks of its salt, location, position and chain",
         ),
     }
 }

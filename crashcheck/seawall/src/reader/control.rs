@@ -15,7 +15,7 @@ use crate::planted::{Fault, Unchecked, with};
 /// Runs with fewer cases skip the control.
 pub(super) const LEAST: u64 = 10_000;
 /// A bug counts as missed if this many cases do not reveal it.
-const PATIENCE: u64 = 16_384;
+const MAX_CASES: u64 = 16_384;
 
 /// The injected bugs in scanning, recovery and reading, in addition to the skipped checksums.
 const BUGS: [Bug; 16] = [
@@ -43,7 +43,7 @@ pub(super) fn run(seed: u64, bases: &Bases) -> Result<BTreeMap<&'static str, u64
     let mut seen = BTreeMap::new();
     let bugs = BUGS.map(Fault::Bug).into_iter().chain(Unchecked::ALL.iter().copied().map(Fault::Unchecked));
     let mut unseen: Vec<Fault> = bugs.collect();
-    for from in (0..PATIENCE).step_by(BATCH) {
+    for from in (0..MAX_CASES).step_by(BATCH) {
         let cases: Vec<Case> = (from..from + BATCH as u64).map(|n| cases::make(bases, seed, n)).collect();
         let answered = reader.ask(bases, &cases).and_then(|()| reader.answers(cases.len()));
         let theirs = answered.map_err(|e| unavailable(&e))?;
@@ -60,5 +60,5 @@ pub(super) fn run(seed: u64, bases: &Bases) -> Result<BTreeMap<&'static str, u64
         }
     }
     let names: Vec<_> = unseen.iter().map(|bug| bug.name()).collect();
-    Err(format!("{PATIENCE} cases of seed {seed} do not show the planted bugs {names:?}"))
+    Err(format!("{MAX_CASES} cases of seed {seed} do not reveal the injected bugs {names:?}"))
 }

@@ -15,14 +15,16 @@ fn tally(judged: Result<u64, Violation>) -> Tally {
 }
 
 pub(super) fn backups(row: &mut Row, size: Size, piece: &Piece) {
-    row.what = "checkpoints and restores: power loss at every step of either side, failing calls, rot, a writer beside them, \
-                pins, every position".into();
+    row.what =
+        "checkpoints and restores: power loss at every step on either disk, failing calls, corruption, \
+         concurrent writes, pinned segments, restores to every position"
+            .into();
     row.run(piece, backup::cases(size.pick(backup::STRIDE, 1)).into_iter(), |_, tried| tally(tried.run()));
 }
 
 pub(super) fn live_copy(row: &mut Row, size: Size, piece: &Piece) {
     let most = size.pick(3_000, 1_000_000);
-    row.what = format!("every mix of the files' instants, in each span of operations that has up to {most}");
+    row.what = format!("files copied at different times: every combination, in spans with up to {most}");
     match live::spans(most) {
         Err(wrong) => row.harness_is_broken(wrong.text),
         Ok(spans) => {

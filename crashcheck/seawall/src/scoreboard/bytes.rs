@@ -57,7 +57,7 @@ pub(super) fn two_bits(row: &mut Row, size: Size, piece: &Piece) {
     let sound = Kind::ALL.iter().map(|kind| (*kind, frame_of(*kind))).collect::<Vec<_>>();
     for (kind, bytes) in sound.iter().filter(|(_, bytes)| !holds(bytes)) {
         let (kind, len) = (kind.name(), bytes.len());
-        row.tally.tell(format!("a frame of {kind} with {len} bytes does not hold unharmed"));
+        row.tally.tell(format!("a frame of {kind} with {len} bytes fails to decode unmodified"));
     }
     let known = Known::unclean();
     let decoded = sound.iter().flat_map(|frame| (0..BYTES * 8).map(move |bit| (Some(frame), bit)));

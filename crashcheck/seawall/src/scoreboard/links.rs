@@ -53,11 +53,11 @@ const ALL: [Instead; 7] = [
 const G: GroupId = GroupId(1);
 const ENTRIES: u64 = 50;
 /// A case that takes longer than this counts as hung.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn links(row: &mut Row, _: Size, piece: &Piece) {
     row.what =
-        "each file of a store on a real disk replaced by links, a second name, a directory, a pipe, a socket"
+        "each file of a store on a real disk replaced by a symlink, hard link, directory, pipe or socket"
             .into();
     if let Err(e) = replace_each(row, piece) {
         row.harness_is_broken(e);
@@ -74,7 +74,7 @@ fn replace_each(row: &mut Row, piece: &Piece) -> Result<()> {
     row.run(piece, all, |number, (name, instead)| {
         let (place, sound) = (home.path().join(number.to_string()), sound.clone());
         let what = format!("{name}, {instead:?}");
-        case(match within(PATIENCE, move || judge(&place, &sound, &name, instead)) {
+        case(match within(TIMEOUT, move || judge(&place, &sound, &name, instead)) {
             Ok(judged) => judged.map_err(|e| ("silent", format!("{what}: {e}"))),
             Err(e) => Err(("panics", format!("{what}: {e}"))),
         })
@@ -164,14 +164,14 @@ fn put(path: &Path, original: &Path, instead: Instead) -> Result<()> {
 fn said(name: &str, error: &impl ToString) -> Result<()> {
     let last = name.rsplit('/').next().unwrap_or(name);
     let error = error.to_string();
-    ensure!(error.contains(last), "what it says does not name the file: {error}");
+    ensure!(error.contains(last), "the error does not name the file: {error}");
     Ok(())
 }
 
 /// Checks that an open failed because of this file's type.
 fn refused(name: &str, error: &Error) -> Result<()> {
     let is_of_a_file = matches!(error, Error::Unusual { .. } | Error::Snapshot { .. });
-    ensure!(is_of_a_file, "refused, and not for what stands there: {error}");
+    ensure!(is_of_a_file, "the open failed for an unrelated reason: {error}");
     said(name, error)
 }
 
@@ -188,7 +188,7 @@ fn written(store: &Path, name: &str) -> Result<()> {
     match (entries, read, appended, closed) {
         (Err(e), ..) | (_, Err(e), ..) | (_, _, Some(e), _) | (.., Err(e)) => said(name, &e),
         (_, Ok(Err(e)), ..) => said(name, &e),
-        _ => bail!("silent: all was read and written as if nothing were"),
+        _ => bail!("silent: all reads and writes succeeded"),
     }
 }
 
@@ -199,21 +199,22 @@ fn looked_at(store: &Path, name: &str) -> Result<()> {
     };
     match store.verify() {
         Err(e) => said(name, &e),
-        Ok(verified) if verified.damage.is_empty() => bail!("silent to who looks: {report}"),
+        Ok(verified) if verified.damage.is_empty() => bail!("silent in a read-only open: {report}"),
         Ok(verified) => said(name, &format!("{:?}", verified.damage)),
     }
 }
 
 /// Checks that everything acknowledged is intact.
 fn whole(store: &Path) -> Result<()> {
-    let (engine, report) = Engine::open(store, options()).map_err(|e| anyhow!("put back, and: {e}"))?;
-    ensure!(report.lost.is_empty(), "put back, and: {report}");
+    let (engine, report) =
+        Engine::open(store, options()).map_err(|e| anyhow!("after restoring the file: {e}"))?;
+    ensure!(report.lost.is_empty(), "after restoring the file: {report}");
     let entries = engine.read(G, Index(1)..Index(ENTRIES + 1), u64::MAX)?;
-    ensure!(entries.into_iter().eq((1..=ENTRIES).map(entry)), "put back, and entries differ");
+    ensure!(entries.into_iter().eq((1..=ENTRIES).map(entry)), "after restoring it, entries differ");
     let vote = engine.group(G)?.vote;
-    ensure!(vote == Some(Vote::new(1, 1, *b"vote")), "put back, and the vote is {vote:?}");
+    ensure!(vote == Some(Vote::new(1, 1, *b"vote")), "after restoring it, the vote is {vote:?}");
     let mut bytes = Vec::new();
     engine.snapshot_reader(G)?.read_to_end(&mut bytes)?;
-    ensure!(bytes == snapshot(), "put back, and the snapshot differs");
+    ensure!(bytes == snapshot(), "after restoring it, the snapshot differs");
     Ok(engine.close()?)
 }

@@ -23,7 +23,7 @@ use crate::truth::{Frame, frames};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Truth {
     Torn,
-    Rotten,
+    Corrupt,
     Maybe,
 }
 
@@ -33,7 +33,7 @@ enum Verdict {
     /// Nothing is missing: a duplicate frame was used, or only padding was hit.
     Whole,
     /// Discarded as lying above the durable watermark.
-    AboveMark,
+    AboveWatermark,
     /// Reported as lost.
     Lost,
     /// Missing without any report.
@@ -58,34 +58,36 @@ pub(super) fn matrix(row: &mut Row, _: Size, piece: &Piece) {
     let known = Known::unclean();
     let called: Mutex<BTreeMap<(Truth, Verdict), u64>> = Mutex::default();
     let widest = AtomicU64::new(0);
-    row.run(piece, rotten(&known).chain(torn(&known)), |_, trial| {
+    row.run(piece, corrupted(&known).chain(torn(&known)), |_, trial| {
         let (verdict, width) = judge(&trial);
         let Trial { what, truth, .. } = trial;
         widest.fetch_max(width, Ordering::Relaxed);
         *called.lock().expect("no panic under the lock").entry((truth, verdict)).or_default() += 1;
         case(match (truth, verdict) {
-            (_, Verdict::Silent) | (Truth::Rotten, Verdict::AboveMark) => {
-                Err(("silent", format!("{what}: {truth:?} and called {verdict:?}")))
+            (_, Verdict::Silent) | (Truth::Corrupt, Verdict::AboveWatermark) => {
+                Err(("silent", format!("{what}: {truth:?} but classified as {verdict:?}")))
             }
-            (Truth::Torn, Verdict::Lost) => Err(("false_alarms", format!("{what}: torn and called lost"))),
+            (Truth::Torn, Verdict::Lost) => {
+                Err(("false_alarms", format!("{what}: torn but reported as lost")))
+            }
             _ => Ok(()),
         })
     });
     let called = called.into_inner().expect("no panic under the lock");
-    let cells = called.iter().map(|((truth, verdict), n)| format!("{truth:?} called {verdict:?} {n}"));
+    let cells = called.iter().map(|((truth, verdict), n)| format!("{truth:?} as {verdict:?}: {n}"));
     let (cells, widest) = (cells.collect::<Vec<_>>().join(", "), widest.into_inner());
     row.what = format!("{cells}; maybe_acked up to {widest} positions");
 }
 
 /// Each frame of the newest segment with a bit flipped, a sector of zeros, or a sector of ones.
-fn rotten(known: &Known) -> impl Iterator<Item = Trial> + Send {
+fn corrupted(known: &Known) -> impl Iterator<Item = Trial> + Send {
     let file = newest(&known.image);
     let whole = known.state().clone();
     frames(&known.image, &file).into_iter().flat_map(move |frame| {
         let damaged = damages(&known.image, &file, frame);
         let (file, whole) = (file.clone(), whole.clone());
         damaged.map(move |(what, image)| {
-            let truth = if frame.last <= known.proven(&image) { Truth::Rotten } else { Truth::Maybe };
+            let truth = if frame.last <= known.proven(&image) { Truth::Corrupt } else { Truth::Maybe };
             Trial { what: format!("{file}: {what}"), truth, image, wanted: whole.clone() }
         })
     })
@@ -130,7 +132,7 @@ fn judge(trial: &Trial) -> (Verdict, u64) {
         Ok((engine, report)) => {
             let verdict = match observe(&engine).is_ok_and(|seen| trial.wanted.admits(&seen)) {
                 true => Verdict::Whole,
-                false if report.maybe_acked.is_some() => Verdict::AboveMark,
+                false if report.maybe_acked.is_some() => Verdict::AboveWatermark,
                 false => Verdict::Silent,
             };
             (verdict, report.maybe_acked.map_or(0, |m| m.observed.0.saturating_sub(m.above.0)))

@@ -33,7 +33,7 @@ const ALL: [Newer; 4] = [Newer::Ignorable, Newer::ReadOnly, Newer::Refuse, Newer
 
 pub(super) fn versions(row: &mut Row, size: Size, piece: &Piece) {
     let stores: u64 = size.pick(1_000, 100_000);
-    row.what = format!("the identity of a newer program in {stores} stores, four kinds of it");
+    row.what = format!("{stores} stores, each with a newer version and three classes of feature bit");
     let plan = Plan::new(1, 3, 2);
     row.run(piece, 0..stores, |_, number| {
         // Start from an intact store. Corruption has its own rows.
@@ -88,15 +88,15 @@ fn judge(image: &Image, newer: Newer, bit: u32) -> Result<(), String> {
                 return Err(format!("a feature that may be ignored changed what is there: {report}"));
             }
             let kept = mem.image().read(identity::NAME) == changed.read(identity::NAME);
-            return if kept { Ok(()) } else { Err("its bits are gone".into()) };
+            return if kept { Ok(()) } else { Err("the unknown feature bit was cleared".into()) };
         }
         (Newer::ReadOnly, Err(Error::UnsupportedFeature { .. })) if looked.as_ref() == Ok(&known) => {}
         (Newer::Refuse, Err(Error::UnsupportedFeature { .. })) if looked.is_err() => {}
         (Newer::Version, Err(Error::UnsupportedVersion { .. })) if looked.is_err() => {}
         (_, opened) => {
             let opened = opened.map(|(_, report)| report.to_string());
-            return Err(format!("a writable open gave {opened:?}, a look {:?}", looked.map(drop)));
+            return Err(format!("a writable open gave {opened:?}, a read-only open {:?}", looked.map(drop)));
         }
     }
-    if mem.image() == changed { Ok(()) } else { Err("refused, and a byte was changed".into()) }
+    if mem.image() == changed { Ok(()) } else { Err("a refused open modified the store".into()) }
 }

@@ -30,7 +30,7 @@ pub(super) struct Recording {
 }
 
 /// A frame of the stream.
-struct Written {
+struct LoggedFrame {
     first: Position,
     last: Position,
     changes: Vec<Change>,
@@ -49,22 +49,22 @@ enum Change {
 /// # Errors
 /// If an operation failed, or a recorded position lies inside a frame.
 pub(super) fn translate(run: &Run) -> Result<Recording, String> {
-    let mut telling = Telling { epoch: 1, ..Telling::default() };
+    let mut translator = Translator { epoch: 1, ..Translator::default() };
     let mut told = run.history.events.iter();
     for (at, step) in run.trace.steps.iter().enumerate() {
         if step.failed {
             return Err(format!("operation {at} failed: {:?}", step.op));
         }
         match step.op {
-            Op::Mark(_) => telling.tell(told.next().ok_or("a mark without an event")?, run),
-            _ => telling.done(&step.op)?,
+            Op::Mark(_) => translator.tell(told.next().ok_or("a mark without an event")?, run),
+            _ => translator.done(&step.op)?,
         }
     }
     // No engine was running before the first open.
-    if telling.events.first() == Some(&Event::Die) {
-        telling.events.remove(0);
+    if translator.events.first() == Some(&Event::Die) {
+        translator.events.remove(0);
     }
-    Ok(Recording { events: telling.events, kills: telling.kills, files: telling.files.len() })
+    Ok(Recording { events: translator.events, kills: translator.kills, files: translator.files.len() })
 }
 
 /// Decodes a segment header without checking which store it belongs to.
@@ -81,13 +81,13 @@ fn decode(data: &[u8], id: SegmentId) -> Option<Header> {
 }
 
 #[derive(Default)]
-struct Telling {
+struct Translator {
     events: Vec<Event>,
     kills: Vec<BTreeSet<usize>>,
     paths: BTreeMap<Ino, String>,
     files: BTreeMap<Ino, usize>,
     headers: BTreeMap<Ino, Header>,
-    stream: Vec<Written>,
+    stream: Vec<LoggedFrame>,
     /// The offset and bytes so far of each frame that spans several writes.
     unfinished: BTreeMap<Ino, (u64, Vec<u8>)>,
     /// The highest epoch in any segment header.
@@ -97,7 +97,7 @@ struct Telling {
     identified: bool,
 }
 
-impl Telling {
+impl Translator {
     fn done(&mut self, op: &Op) -> Result<(), String> {
         match op {
             Op::Create { path, ino } => {
@@ -270,9 +270,9 @@ impl Telling {
             let opened = opened.map_err(|bad| format!("a bad frame was written: {}", bad.what))?;
             let payload = (opened.payload_offset - header.offset) as usize;
             let changes = changes(&opened.items, &data[payload..]);
-            self.stream.push(Written { first: header.first, last: header.last(), changes });
+            self.stream.push(LoggedFrame { first: header.first, last: header.last(), changes });
             self.kills.push(BTreeSet::new());
-            self.bury();
+            self.mark_obsolete();
             self.stream.len() - 1
         };
         let (segment, position) = (header.segment.0, frame + 1);
@@ -288,7 +288,7 @@ impl Telling {
     }
 
     /// Records which frames the newest one has left without live entries.
-    fn bury(&mut self) {
+    fn mark_obsolete(&mut self) {
         let newest = self.stream.len() - 1;
         let mut entries: BTreeMap<(GroupId, u64), usize> = BTreeMap::new();
         for (n, frame) in self.stream.iter().enumerate() {

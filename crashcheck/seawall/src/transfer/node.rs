@@ -219,7 +219,7 @@ impl Node {
                 Some(FileName::Offer(_)) => unseen.take().is_none(),
                 None => true,
             });
-        ensure(needless.is_none(), "P40", || format!("nobody needs {needless:?}"))
+        ensure(needless.is_none(), "P40", || format!("{needless:?} is unreferenced"))
     }
 
     /// Ends the recording and checks its crash states. Returns the total number of states so far.
