@@ -142,7 +142,7 @@ impl Draw {
     }
 }
 
-/// Gives a record of a frame another index, term, incarnation or kind, if the frame has room for it.
+/// Changes a record's index, term, incarnation or kind, if the new encoding fits in the frame.
 fn rename(frame: &mut [u8], draw: &mut Draw) {
     let length = |field| u32::take(&mut &frame[HeaderBytes::at(field)]).expect("four bytes") as usize;
     let lengths = ["directory_len", "echo_len", "payload_len", "frame_len"].map(length);

@@ -5,10 +5,10 @@
 
 use std::ops::Range;
 
-/// The files as one byte string. A name has at most 255 bytes.
+/// Packs files into one byte string.
 ///
 /// # Panics
-/// If a name or a file is longer than its length field can say.
+/// If a name exceeds 255 bytes, or a file's length does not fit in 32 bits.
 #[must_use]
 pub fn pack(files: &[(String, Vec<u8>)]) -> Vec<u8> {
     let mut bytes = Vec::new();

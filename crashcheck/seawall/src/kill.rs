@@ -154,7 +154,6 @@ pub(crate) fn tree(dir: &Path) -> Result<String> {
     Ok(all)
 }
 
-/// Renames directories one after another.
 fn rename(home: &Path, names: [(&str, &str); 2]) -> std::io::Result<()> {
     names.into_iter().try_for_each(|(from, to)| std::fs::rename(home.join(from), home.join(to)))
 }

@@ -70,7 +70,6 @@ const OF_GROWTH: &[Bug] = &[
 /// Sequences to explore with torn writes.
 const TORN: &str = "reopen.0 rotate.0";
 
-/// The sequences of a table.
 fn table(text: &'static str) -> impl Iterator<Item = String> {
     text.split_whitespace().map(str::to_owned)
 }

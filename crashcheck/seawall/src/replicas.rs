@@ -116,7 +116,6 @@ fn find(image: &Image, bytes: &[u8]) -> (String, u64) {
     found.expect("an entry's bytes stand somewhere")
 }
 
-/// One combination.
 #[derive(Clone, Copy)]
 struct Case {
     number: u64,

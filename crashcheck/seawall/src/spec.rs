@@ -89,7 +89,6 @@ fn save(dir: &Path, batch: &[Recording]) -> io::Result<()> {
     fs::write(dir.join("TraceData.tla"), module(batch))
 }
 
-/// The module of some traces.
 fn module(batch: &[Recording]) -> String {
     let trace = |recording: &Recording| format!("<<{}>>", list(&recording.events, ", ", Event::to_string));
     let kills = |recording: &Recording| {

@@ -478,7 +478,7 @@ impl<'a> Planner<'a> {
                 let snapshot = self.snapshot(never);
                 return vec![self.act(What::Install(snapshot))];
             }
-            // More than a segment has room for.
+            // Too large for a segment.
             14 => return self.appends(&[1900; 4]),
             _ => What::Create(None),
         };

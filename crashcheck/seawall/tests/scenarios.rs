@@ -1,4 +1,5 @@
-//! Random scenarios that combine features, hold handles and bound costs. The README describes the variables.
+//! Runs random scenarios that combine features. `SEAWALL_SEED` and `SEAWALL_SCENARIOS` set the seed and the count, and
+//! `SEAWALL_SCENARIO` replays one.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

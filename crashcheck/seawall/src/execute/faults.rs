@@ -17,7 +17,7 @@ use crate::step::{GROUPS, Kind, Step, payload};
 const EINTR: i32 = 4;
 pub(super) const EIO: i32 = 5;
 const EMFILE: i32 = 24;
-/// EIO, ENOSPC, EDQUOT, EINTR, EROFS, EMFILE, ENOMEM; the last stands for short reads and writes.
+/// EIO, ENOSPC, EDQUOT, EINTR, EROFS, EMFILE and ENOMEM. `None` means short reads and writes.
 const ERRORS: [Option<i32>; 8] =
     [Some(EIO), Some(28), Some(122), Some(EINTR), Some(30), Some(EMFILE), Some(12), None];
 /// Calls that need a file descriptor.

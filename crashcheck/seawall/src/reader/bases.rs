@@ -20,11 +20,9 @@ use crate::generate::{Random, Sequence};
 use crate::media::{Known, damaged_files, torn_tail};
 use crate::step::{GROUPS, Kind, Step, payload};
 
-/// An input/output error.
 const EIO: i32 = 5;
 /// Stores after random operations.
 const SEQUENCES: u64 = 24;
-/// The golden store.
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../engine/tests/golden");
 
 /// The location of a frame in a base store.

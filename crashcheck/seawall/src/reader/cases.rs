@@ -20,22 +20,26 @@ use crate::media::flip_bit;
 pub(super) enum Ask {
     /// The whole directory.
     Directory,
-    /// One segment file.
     Segment(String),
-    /// The identity file.
     Identity,
-    /// The high-water file.
     HighWater,
     /// The audit log.
     Evidence,
     /// One owned snapshot.
     Snapshot(Digest),
     /// Bytes as a frame.
-    Frame { place: Place, at: u32, bytes: Vec<u8> },
+    Frame {
+        place: Place,
+        at: u32,
+        bytes: Vec<u8>,
+    },
     /// The serialised state of all groups.
     State(Vec<u8>),
     /// A frame's record index, or its repeated record headers.
-    Items { bytes: Vec<u8>, is_echo: bool },
+    Items {
+        bytes: Vec<u8>,
+        is_echo: bool,
+    },
 }
 
 /// One input.
@@ -54,7 +58,6 @@ pub(super) struct Case {
 /// A prime stride, so that stepping through a store's bits visits each once.
 const STRIDE: u64 = 1_000_003;
 
-/// The case of a number.
 pub(super) fn make(bases: &Bases, seed: u64, number: u64) -> Case {
     let mut random = Random::new(seed.rotate_left(32) ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let r = &mut random;
@@ -97,7 +100,6 @@ fn bit_of_a_store(bases: &Bases, round: u64) -> Case {
     Case { kind: "directory, one bit", base, image, ask: Ask::Directory }
 }
 
-/// Any of the stores.
 fn any_store(bases: &Bases, r: &mut Random) -> (usize, Image) {
     let base = r.index(bases.images.len());
     (base, bases.images[base].clone())

@@ -31,7 +31,7 @@ pub(super) fn poke(random: &mut Random, bytes: &mut [u8], range: Range<usize>) {
     }
 }
 
-/// A sector of the file that holds something, or any if none does.
+/// Picks a used sector of the file, or any sector if none is used.
 fn used_sector(random: &mut Random, content: &Content) -> usize {
     let used: Vec<usize> = content.pages.from(0).map(|(n, _)| n).collect();
     let all = usize::try_from(content.len).expect("a small file").div_ceil(PAGE);

@@ -40,7 +40,6 @@ enum Verdict {
     Silent,
 }
 
-/// What is done to a frame.
 enum Harm {
     Bit(u64),
     Sector(u64, u8),
@@ -107,7 +106,7 @@ fn damages(image: &Image, file: &str, frame: Frame) -> impl Iterator<Item = (Str
     })
 }
 
-/// A batch in flight, cut at every byte.
+/// Tears an in-flight batch at every byte.
 fn torn(known: &Known) -> impl Iterator<Item = Trial> + Send {
     let (image, wanted) = torn_tail(known);
     let file = newest(&image);

@@ -16,7 +16,6 @@ use crate::quiet_result;
 use crate::step::Kind;
 use crate::tally::{Piece, Tally};
 
-/// What a newer program wrote.
 #[derive(Clone, Copy, Debug)]
 enum Newer {
     /// A feature that a program may ignore.

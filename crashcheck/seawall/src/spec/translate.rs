@@ -21,7 +21,6 @@ use crashcheck_core::trace::{Ino, Op};
 /// A trace for the specification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Recording {
-    /// Its events.
     pub(super) events: Vec<Event>,
     /// For each frame, the frames that make all of its entries obsolete.
     pub(super) kills: Vec<BTreeSet<usize>>,
