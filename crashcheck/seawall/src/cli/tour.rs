@@ -64,8 +64,9 @@ fn catch_bug() -> anyhow::Result<bool> {
         print("   the checker missed the bug\n")?;
         return Ok(false);
     };
-    print(&format!("   caught after {states} crash states: an acknowledged write is lost\n"))?;
-    for line in violation.text.split("; ") {
+    print(&format!("   caught after {states} crash states: an acknowledged entry (index@term) is lost\n"))?;
+    // The first part of the text only introduces the differences.
+    for line in violation.text.split("; ").skip(1) {
         print(&format!("   {line}\n"))?;
     }
     Ok(true)

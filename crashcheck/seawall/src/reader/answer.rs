@@ -114,7 +114,6 @@ pub(super) fn frame(bytes: &[u8], place: &Place, at: u32) -> String {
     text
 }
 
-/// The identity file.
 pub(super) fn identity(vfs: &PlantedVfs) -> String {
     let file = vfs.open(identity::NAME, Access::Read).expect("the case has the file");
     match read_identity::<PlantedVfs>(&file) {
@@ -141,7 +140,6 @@ fn refusal(error: &Error) -> String {
     word.into()
 }
 
-/// The high-water file.
 pub(super) fn high_water(vfs: &PlantedVfs, store: &[u8; 16]) -> String {
     match read_high_water(vfs, store) {
         Ok(Some(high)) => {
@@ -168,7 +166,6 @@ pub(super) fn events(vfs: &PlantedVfs, store: &[u8; 16]) -> String {
     format!("[{noted}] gone {:?} half {:?}", found.gone, found.half)
 }
 
-/// One segment file.
 pub(super) fn segment(vfs: &PlantedVfs, name: &str, shape: &Shape) -> String {
     let id = segment::parse_name(name).expect("the case names a segment");
     let file = vfs.open(name, Access::Read).expect("the case has the segment");

@@ -18,14 +18,12 @@ use crate::media::flip_bit;
 /// What the readers must decode.
 #[derive(Clone, Debug)]
 pub(super) enum Ask {
-    /// The whole directory.
     Directory,
     Segment(String),
     Identity,
     HighWater,
     /// The audit log.
     Evidence,
-    /// One owned snapshot.
     Snapshot(Digest),
     /// Bytes as a frame.
     Frame {

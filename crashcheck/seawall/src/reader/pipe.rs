@@ -13,7 +13,6 @@ use super::bases::Bases;
 use super::cases::{Ask, Case};
 use crate::media::sectors;
 
-/// The reader's program.
 const SERVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/reader/serve.py");
 const REMOVED: u32 = 0;
 const REPLACED: u32 = 1;

@@ -35,7 +35,6 @@ struct LoggedFrame {
     changes: Vec<Change>,
 }
 
-/// What a record does to entries.
 #[derive(Clone, Copy)]
 enum Change {
     Put(GroupId, u64),
@@ -326,7 +325,6 @@ fn is_of_log(path: &str) -> bool {
     is_spare(path) || parse_name(path).is_some()
 }
 
-/// What the records of a frame do to entries.
 fn changes(items: &[Item], mut payload: &[u8]) -> Vec<Change> {
     let mut changes = Vec::new();
     for item in items {
