@@ -79,8 +79,7 @@ pub(crate) fn whole(command: Command, examples: &str) -> Command {
     begin(command, &program).mut_subcommands(|sub| {
         let name = format!("{program} {}", sub.get_name());
         let has_own = sub.has_subcommands() || sub.get_arguments().any(|arg| arg.get_id() == "quiet");
-        let quiet =
-            Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help("No progress on a terminal");
+        let quiet = Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help("Do not show progress");
         // A nested subcommand without examples inherits those of its parent.
         let sub = sub.mut_subcommands(|below| {
             let own = format!("{name} {}", below.get_name());
