@@ -1,10 +1,7 @@
-//! The scoreboard: every kind of fault that is tried, row by row, with what came of it.
+//! The scoreboard: one row of test results for each kind of fault.
 //!
-//! I own the rows, their sizes and their order. A row says how many cases it tried, how many of them ended
-//! silent, in a false alarm or in a panic, and names the first few with the command that shows them again.
-//! Its cases are numbered, so that it can be tried piece by piece ([`Piece`]) and go on another day.
-//! I judge nothing myself: crash states are judged by the properties (see judge), damage by what open says
-//! of it (see media).
+//! A row counts its cases, silent failures, false alarms and panics, and lists its first few findings. Cases are
+//! numbered, so that a row can be run in slices ([`Piece`]) and resumed later.
 
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
@@ -31,13 +28,13 @@ mod links;
 mod matrix;
 mod versions;
 
-/// How much is tried.
+/// How much to test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Size {
-    /// Minutes.
+    /// Takes minutes
     Gate,
-    /// Hours.
+    /// Takes hours
     Full,
 }
 
@@ -50,27 +47,26 @@ impl Size {
     }
 }
 
-/// What a row counts: crash states, damaged stores or damaged frames; those that are wrong with nothing said, alarms that
-/// no fault explains, panics and opens that took too long.
+/// A row's counters. A case is a crash state, a corrupted store or a corrupted frame. Hangs count as panics.
 const COUNTED: &str = "cases silent false_alarms panics";
 
 /// One kind of fault.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Row {
-    /// What it is called.
+    /// Its name.
     pub name: Cow<'static, str>,
-    /// What exactly was tried.
+    /// A description of what was tested.
     pub what: String,
-    /// What came of it.
+    /// Its counters and findings.
     #[serde(flatten)]
     pub tally: Tally,
-    /// The first number that was not tried.
+    /// The number of the next case to run.
     pub next: u64,
-    /// Whether everything was tried.
+    /// Whether all cases have run.
     pub finished: bool,
 }
 
-/// What one case came to: nothing wrong, or something that is counted by this name.
+/// Returns the tally of one case. An error names the counter to increment and describes the finding.
 fn case(done: Result<(), (&str, String)>) -> Tally {
     let mut tally = Tally::of(COUNTED);
     tally["cases"] = 1;
@@ -88,29 +84,29 @@ fn crashes(counters: &Counters) -> Tally {
 }
 
 impl Row {
-    /// One of which nothing was tried.
+    /// Creates an empty row.
     #[must_use]
     pub fn new(name: &'static str) -> Self {
         let (name, what, tally) = (name.into(), String::new(), Tally::of(COUNTED));
         Self { name, what, tally, next: 0, finished: false }
     }
 
-    /// Whether something was wrong.
+    /// Returns whether any case failed.
     #[must_use]
     pub fn is_wrong(&self) -> bool {
         let wrong = ["silent", "false_alarms", "panics"].iter().any(|name| self.tally[name] > 0);
         wrong || !self.tally.findings.is_empty()
     }
 
-    /// Tries another piece.
+    /// Runs the next slice of cases.
     pub fn go_on(&mut self, make: Make, size: Size, jobs: usize, limit: Option<Duration>) {
         let (begun, before) = (Instant::now(), self.tally.seconds);
         make(self, size, &Piece { jobs, first: self.next, limit });
         self.tally.seconds = before + seconds(begun, 10.0);
-        self.tally.findings.truncate(TOLD);
+        self.tally.findings.truncate(MAX_FINDINGS);
     }
 
-    /// Tries the next cases of `work`, which begins at 0.
+    /// Runs the piece's cases of `work`, which is numbered from 0.
     fn run<W>(
         &mut self,
         piece: &Piece,
@@ -126,13 +122,13 @@ impl Row {
     }
 }
 
-/// How many findings a row tells.
-const TOLD: usize = 5;
+/// The maximum number of findings that a row keeps.
+const MAX_FINDINGS: usize = 5;
 
-/// Tries a piece of a row that is so large in all, and says what was tried.
+/// Runs one slice of a row at the given size, and sets the row's description.
 pub type Make = fn(&mut Row, Size, &Piece);
 
-/// The rows, in the order of the model's table.
+/// The rows, in the order of the fault model's table.
 pub const ROWS: &[(&str, Make)] = &[
     ("power loss", power_loss),
     ("tears", tears),
@@ -188,11 +184,11 @@ fn campaign_row(row: &mut Row, piece: &Piece, options: Options) {
     }
     row.next = summary.resume;
     let length = Plan::new(options.seed, options.length, options.groups).complete_length(summary.resume);
-    row.what.push_str(&format!("; {} sequences, every one of up to {length} operations", summary.resume));
+    row.what.push_str(&format!("; {} sequences, exhaustive up to length {length}", summary.resume));
 }
 
 fn power_loss(row: &mut Row, size: Size, piece: &Piece) {
-    row.what = "every set of up to 10 unsynced units, recoveries of one run in 16 cut".into();
+    row.what = "every subset of up to 10 unsynced units; recovery crashed in one run in 16".into();
     let bounds = Bounds { nested_depth: 1, ..Bounds::default() };
     let states = Some(size.pick(1_000_000, 1_000_000_000));
     let length = size.pick(3, 4);
@@ -209,15 +205,16 @@ fn tears(row: &mut Row, size: Size, piece: &Piece) {
 fn nested(row: &mut Row, size: Size, piece: &Piece) {
     let depth = size.pick(2, 3);
     let units = size.pick(6, 3);
-    row.what =
-        format!("{depth} recoveries in a row cut at every step, every set of up to {units} unsynced units");
+    row.what = format!(
+        "{depth} successive recoveries crashed at every step; subsets of up to {units} unsynced units"
+    );
     let bounds = Bounds { nested_depth: depth, max_subset_units: units, omissions: 1, ..Bounds::default() };
     let states = Some(size.pick(500_000, 100_000_000));
     campaign_row(row, piece, Options { states, length: 1, nested_every: 1, bounds, ..Options::default() });
 }
 
 fn bits(row: &mut Row, _: Size, piece: &Piece) {
-    row.what = "of every file of a store closed, merged and left open".into();
+    row.what = "in every file of three stores: closed, rewritten and left open".into();
     match flip::run(piece, |_| {}) {
         Ok((mut flips, reached)) => {
             row.tally["cases"] += flips["flips"] + flips["truncations"];
@@ -231,8 +228,8 @@ fn bits(row: &mut Row, _: Size, piece: &Piece) {
 
 fn misreads(row: &mut Row, _: Size, piece: &Piece) {
     row.what =
-        "each read of an open, of entries, snapshots and a scrub: zeros, older bytes, the next sector's, a \
-                flipped bit; of all that it reads, or of one sector"
+        "each read of an open, a full scan and a scrub returns zeros, stale data, the next sector or a \
+         flipped bit, in the whole read or in one sector"
             .into();
     row.run(piece, misread::cases(), |_, wrong| case(wrong.finding().map_or(Ok(()), Err)));
 }
@@ -240,8 +237,8 @@ fn misreads(row: &mut Row, _: Size, piece: &Piece) {
 fn two_directories(row: &mut Row, size: Size, piece: &Piece) {
     let stride = size.pick(mirror::STRIDE, 1);
     row.what = format!(
-        "3 modes: power loss at every step, opened with both sides and without either; a side dies, fills or loses writes \
-         (1 case in {stride}), rots, is missing, swapped, stale or foreign"
+        "3 modes: power loss at every step, recovered with both members and with each alone; a member fails, \
+         fills up or loses writes (1 case in {stride}), or is corrupt, missing, swapped, stale or foreign"
     );
     row.run(piece, mirror::cases(stride).into_iter(), |_, tried| {
         let (mut tally, (states, wrong)) = (Tally::of(COUNTED), tried.run(false));
@@ -255,7 +252,7 @@ fn two_directories(row: &mut Row, size: Size, piece: &Piece) {
 
 type Damaged<'a> = Box<dyn Iterator<Item = (String, Image)> + Send + 'a>;
 
-/// Opens every damaged store and judges it.
+/// Recovers and checks every corrupted store.
 fn probe_all(row: &mut Row, piece: &Piece, damages: impl Fn(&Known) -> Damaged<'_> + Sync) {
     let stores = [Known::clean(), Known::merged(), Known::unclean()];
     let all = stores.iter().flat_map(|known| damages(known).map(move |damage| (known, damage)));
@@ -266,7 +263,7 @@ fn probe_all(row: &mut Row, piece: &Piece, damages: impl Fn(&Known) -> Damaged<'
 
 fn extension(row: &mut Row, size: Size, piece: &Piece) {
     let most = size.pick(600, 20_000);
-    row.what = format!("every file longer by 1 to {most} bytes, of zeros and of others");
+    row.what = format!("every file extended by 1 to {most} zero or non-zero bytes");
     probe_all(row, piece, |known| {
         let names = known.image.files.keys();
         let longer = names.flat_map(move |name| (1..=most).map(move |more| (name, more)));
@@ -280,13 +277,12 @@ fn extension(row: &mut Row, size: Size, piece: &Piece) {
 
 fn sectors(row: &mut Row, size: Size, piece: &Piece) {
     let longest = size.pick(16, 64);
-    row.what = format!("zeroed, filled with ones, as before, or from any other place, 1 to {longest} long");
+    row.what = format!("zeroed, filled with ones, stale, or misdirected in runs of 1 to {longest}");
     probe_all(row, piece, |known| Box::new(media::damaged_sectors(known, longest).into_iter()));
 }
 
 fn files(row: &mut Row, _: Size, piece: &Piece) {
-    row.what =
-        "missing, empty, swapped, rolled back, of another store, not ours: one and two at a time".into();
+    row.what = "missing, empty, swapped, rolled back, foreign or unknown, singly and in pairs".into();
     probe_all(row, piece, |known| {
         let single = media::damaged_files(known);
         let pairs = single.iter().enumerate().flat_map(|(n, one)| {
@@ -322,8 +318,8 @@ fn sequences(row: &mut Row, piece: &Piece, texts: impl Iterator<Item = String> +
 fn merges(row: &mut Row, size: Size, piece: &Piece) {
     let runs = size.pick(300, 100_000);
     row.what = format!(
-        "{runs} runs with power loss at every step of merges: beside truncations and readers, after rot, of merged \
-         segments, while a call or a sync fails"
+        "{runs} runs with power loss at every step of a segment rewrite: with concurrent truncations and readers, \
+         after corruption, repeated, and with a failing call or fsync"
     );
     let mut random = Random::new(1);
     let run = |n: u32| {
@@ -340,19 +336,19 @@ fn merges(row: &mut Row, size: Size, piece: &Piece) {
 }
 
 fn growth(row: &mut Row, size: Size, piece: &Piece) {
-    row.what = "segments grow by entries, the reserve by the state or a batch: with room, with 0 to 240 free blocks, with \
-                each of 32 calls failing; a checkpoint in parts, and each of its pages damaged; power loss at every step"
+    row.what = "segments and the reserve grow with ample space, with 0 to 240 free blocks, and with each of 32 calls \
+         failing; each page of a multi-part state header corrupted; power loss at every step"
         .into();
     let after =
         size.pick(&[""][..], &["", ",no-space.0", ",grow.2,close.0", ",compact.6,compact.7,rotate.0"]);
-    // In strides, so that the first few are of every kind.
+    // Use a stride, so that the first few cases cover every kind.
     let salts = || (0..4).chain([32]).chain((0..192).map(|n| 64 + n * 37 % 192));
     sequences(row, piece, after.iter().flat_map(|a| salts().map(move |salt| format!("grow.{salt}{a}"))));
 }
 
 fn sync_failure(row: &mut Row, size: Size, piece: &Piece) {
     row.what =
-        "4 behaviours at each of 8 syncs of 8 operations, then go on, restart, and power loss at every step"
+        "4 failure modes at each of 8 fsyncs in 8 operations, then a restart; power loss at every step"
             .into();
     let before = size.pick(&[""][..], &["", "rotate.0,", "publish.0,", "reopen.1,"]);
     let texts = before.iter().flat_map(|b| (0..=255).map(move |salt| format!("{b}fail-sync.{salt}")));
@@ -362,8 +358,8 @@ fn sync_failure(row: &mut Row, size: Size, piece: &Piece) {
 fn errors(row: &mut Row, size: Size, piece: &Piece) {
     let calls = size.pick(96, 512);
     row.what = format!(
-        "seven error numbers and short counts, once and from then on, then a restart and power loss: the first {calls} \
-         calls of 8 operations"
+        "7 error codes and short I/O, transient and persistent, at the first {calls} calls of 8 operations, then a \
+         restart and power loss"
     );
     let one_call = |call| {
         (0..16).flat_map(move |error| {
@@ -389,7 +385,8 @@ fn two_errors(row: &mut Row, size: Size, piece: &Piece) {
 }
 
 fn stalled(row: &mut Row, _: Size, piece: &Piece) {
-    row.what = "each write and sync of a few frames and rotations hangs; the host waits, gives the store up, or dies".into();
+    row.what =
+        "each write and fsync hangs in turn; the application waits, abandons the store or is killed".into();
     row.run(piece, stalls(), |_, (nth, answer)| match stall(nth, answer) {
         None => Tally::of(COUNTED),
         Some(wrong) => case(wrong.first().map_or(Ok(()), |wrong| {
@@ -416,12 +413,14 @@ fn heal(row: &mut Row, size: Size, piece: &Piece) {
     }
     row.finished = row.next == three + five;
     let tried = row.next.saturating_sub(three);
-    row.what = format!("every damage of the copies of 4 entries in 3 replicas; {tried} of {of} in 5");
+    row.what = format!("every corruption pattern of 4 entries on 3 replicas; {tried} of {of} on 5");
 }
 
 fn transfers(row: &mut Row, size: Size, piece: &Piece) {
-    row.what = "snapshots between two stores: chunks lost, doubled, reordered and altered, shared and dropped; calls that \
-                fail; power loss of either side at every step".into();
+    row.what =
+        "snapshots between two stores: chunks dropped, duplicated, reordered, corrupted and shared; failing \
+         calls; power loss on either store at every step"
+            .into();
     row.run(piece, 0..size.pick(100, 20_000), |_, seed| {
         let (mut tally, (states, wrong)) = (Tally::of(COUNTED), crate::transfer::run(seed));
         tally["cases"] = states;
@@ -435,22 +434,21 @@ fn transfers(row: &mut Row, size: Size, piece: &Piece) {
 
 fn lost_stores(row: &mut Row, size: Size, piece: &Piece) {
     row.what =
-        "Raft on 3 and 5 stores, which are emptied, rolled back or swapped, and catch up as replacements"
+        "Raft clusters of 3 and 5 nodes whose disks are emptied, rolled back or swapped, then replaced"
             .into();
     row.run(piece, 0..size.pick(4_000, 1_000_000), |_, seed| {
         case(amnesia::finding(seed).map_or(Ok(()), Err))
     });
 }
 
-/// Cycles of one store; the next store has another seed.
+/// The number of kills for each store. Each store has its own seed.
 const KILLS: u64 = 500;
 
 fn kill(row: &mut Row, size: Size, piece: &Piece) {
     let begun = Instant::now();
     let stores = size.pick(1, 200);
     row.what =
-        "a real process on a real directory that is moved now and then, a tenth of the kills during recovery"
-            .into();
+        "a real process whose directory is sometimes renamed; a tenth of the kills aim at recovery".into();
     while row.next < stores {
         row.next += 1;
         let (cycles, segment_bytes, seed) = (KILLS, 1 << 20, row.next);

@@ -1,7 +1,7 @@
-//! A backup is written into a directory, while something goes wrong.
+//! Writes backups under crashes, I/O errors, corruption and concurrent writes.
 //!
-//! I own what is asked of that directory: it is whole or says that it is not (P41), and no node starts from it with stale
-//! promises unasked (P42).
+//! The destination must be complete or recognisably incomplete (P41), and a node must not start from it with stale
+//! votes or acknowledgements unless the operator asks for that (P42).
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -10,14 +10,14 @@ use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
 use seawall::{Error, Position, Store};
 
-use super::life::{Judged, Life, OPERATIONS, PAST, crashes, ensure, holds, must, open};
+use super::life::{Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
 use crate::execute::{self, create_options};
 use crate::judge::difference;
 use crate::observe::observe;
 use crate::oracle::State;
 use crate::planted::PlantedVfs;
 
-/// After so many operations there are sealed segments, a snapshot, and entries that are committed and that are not.
+/// After this many operations the store has sealed segments, a snapshot, and committed and uncommitted entries.
 pub(super) const TAKEN: usize = 21;
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
@@ -26,14 +26,14 @@ fn write(backup: &Backup, disk: &MemVfs, purpose: Purpose) -> seawall::Result<Po
     backup.write_in(&PlantedVfs(disk.clone()), purpose, &|_, _| ())
 }
 
-/// Writes a backup, which must hold this state.
+/// Writes a backup and checks that it holds `state`.
 pub(crate) fn restores(backup: &Backup, state: &State) -> Judged {
     let disk = MemVfs::new();
     must("write", write(backup, &disk, Purpose::Original))?;
     judge(disk.image(), Purpose::Original, state, true)
 }
 
-/// What a replacement keeps of a state.
+/// Returns the part of a state that a replacement node keeps.
 fn committed(state: &State) -> State {
     let mut state = state.clone();
     for group in state.groups.values_mut() {
@@ -52,9 +52,9 @@ fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged
     let (store, report) = match Store::open_read_only_in(PlantedVfs(disk.clone())) {
         Err(Error::CreationIncomplete) if !is_done => return Ok(()),
         Err(Error::NotAStore { .. }) if !is_done && is_empty => return Ok(()),
-        looked => must("a look", looked)?,
+        looked => must("open read-only", looked)?,
     };
-    ensure(!report.is_alarm(), "P41", || format!("a look says {report}"))?;
+    ensure(!report.is_alarm(), "P41", || format!("a read-only open reports {report}"))?;
     let exact = std::slice::from_ref(state);
     match purpose {
         Purpose::Checkpoint => {
@@ -76,9 +76,9 @@ fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged
 }
 
 pub(super) fn written(purpose: Purpose, after: usize) -> Judged<u64> {
-    let (mut life, disk) = (Life::after(after)?, MemVfs::new());
+    let (mut life, disk) = (Workload::after(after)?, MemVfs::new());
     let backup = must("backup", life.engine().backup())?;
-    // A restart ends the pins of a backup.
+    // Skip restarts, which release a backup's pins.
     life.skips = b"dk";
     life.run_to(OPERATIONS)?;
     disk.record();
@@ -89,7 +89,7 @@ pub(super) fn written(purpose: Purpose, after: usize) -> Judged<u64> {
 }
 
 pub(super) fn failing(purpose: Purpose) -> Judged<u64> {
-    let life = Life::after(TAKEN)?;
+    let life = Workload::after(TAKEN)?;
     let backup = must("backup", life.engine().backup())?;
     for failing in 0.. {
         let (disk, calls) = (MemVfs::new(), Arc::new(AtomicU64::new(0)));
@@ -116,10 +116,10 @@ pub(super) fn failing(purpose: Purpose) -> Judged<u64> {
     unreachable!("calls are counted")
 }
 
-/// In every other case a file of an earlier attempt cannot be removed.
+/// In every second case, files from an earlier attempt cannot be removed.
 pub(super) fn beside(operations: usize) -> Judged<u64> {
     for case in 0.. {
-        let (life, disk, can_remove) = (Life::after(TAKEN)?, MemVfs::new(), case % 2 == 0);
+        let (life, disk, can_remove) = (Workload::after(TAKEN)?, MemVfs::new(), case % 2 == 0);
         let (source, writer) = (life.disk.clone(), Arc::new(Mutex::new(Some(life))));
         let waiting = writer.clone();
         source.set_faults(Some(Arc::new(move |call: &Call| {
@@ -146,7 +146,7 @@ pub(super) fn beside(operations: usize) -> Judged<u64> {
 }
 
 pub(super) fn rotting(purpose: Purpose) -> Judged<u64> {
-    let life = Life::after(TAKEN)?;
+    let life = Workload::after(TAKEN)?;
     let (backup, mut cases) = (must("backup", life.engine().backup())?, 0);
     for (path, file) in backup.files().iter().filter(|(path, _)| path.contains('.')) {
         let (bytes, raw) = (must("read", life.disk.read(path))?, must("open", life.disk.open(path))?);

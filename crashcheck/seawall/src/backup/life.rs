@@ -1,6 +1,4 @@
-//! What a host does to a store that is backed up.
-//!
-//! I own the operations, the state after each, and the way through the crash states of a recording. I inject nothing.
+//! The fixed workload of the backup tests, its expected states, and a helper that explores its crash states.
 
 use std::io::Write;
 use std::sync::LazyLock;
@@ -20,17 +18,17 @@ use crate::oracle::State;
 use crate::planted::{PlantedVfs, with};
 
 pub(super) const GROUP: GroupId = GroupId(1);
-/// It never compacts.
+/// A group that never compacts.
 const SLOW: GroupId = GroupId(2);
 
-/// One letter for each operation: see [`Life::operate`].
+/// One letter for each operation: see [`Workload::operate`].
 const SCRIPT: &[u8] = b"gGvbaastvasasacpaxaabdaacpxmatvadaacpxabmkaa";
 pub(super) const OPERATIONS: usize = SCRIPT.len();
 
 /// The position and the state before each operation, and after the last.
 pub(super) static PAST: LazyLock<(Vec<Position>, Vec<State>)> = LazyLock::new(|| {
     with(None, || {
-        let mut life = Life::new(0).expect("an empty disk");
+        let mut life = Workload::new(0).expect("an empty disk");
         let after = |n| {
             life.run_to(n).expect("nothing fails");
             (life.engine().status().durable, observe(life.engine()).expect("nothing is damaged"))
@@ -39,24 +37,24 @@ pub(super) static PAST: LazyLock<(Vec<Position>, Vec<State>)> = LazyLock::new(||
     })
 });
 
-/// A store on its way through the operations.
-pub(super) struct Life {
+/// A store that is partway through the workload.
+pub(super) struct Workload {
     pub disk: MemVfs,
     engine: Option<Engine<PlantedVfs>>,
     pinned: u32,
-    /// The letters of operations that change no state, and are left out.
+    /// The letters of operations to skip. They must not change the state.
     pub skips: &'static [u8],
     done: usize,
 }
 
-/// Opens a store of which nothing is damaged.
+/// Opens a store that must recover without an alarm.
 pub(super) fn open(disk: &MemVfs, unarchived_segments: u32) -> Judged<Engine<PlantedVfs>> {
     let options = Options { unarchived_segments, ..open_options() };
     let (engine, report) = must("open", Engine::open_in(PlantedVfs(disk.clone()), options))?;
     must("open", if report.is_alarm() { Err(report) } else { Ok(engine) })
 }
 
-impl Life {
+impl Workload {
     pub(super) fn new(pinned: u32) -> Judged<Self> {
         let disk = MemVfs::new();
         must("create", Engine::create_in(&PlantedVfs(disk.clone()), &create_options(512)))?;
@@ -115,7 +113,7 @@ impl Life {
     }
 }
 
-/// Judges each crash state of what a disk recorded, with whether its mark had come. Says how many there were.
+/// Checks each crash state of the recording and returns their number. `judge` is told whether the marker was reached.
 pub(super) fn crashes(disk: &MemVfs, judge: &(dyn Fn(Image, bool) -> Judged + Sync)) -> Judged<u64> {
     let (subject, bounds) =
         (Judge(judge, false.into()), Bounds { max_subset_units: 4, omissions: 1, ..Bounds::default() });
@@ -124,7 +122,7 @@ pub(super) fn crashes(disk: &MemVfs, judge: &(dyn Fn(Image, bool) -> Judged + Sy
     sink.findings.into_iter().next().map_or(Ok(sink.counters.distinct), |(_, wrong)| Err(wrong))
 }
 
-/// A judge, and whether it has found something.
+/// A check function, and a flag that is set at its first violation.
 struct Judge<'a>(&'a (dyn Fn(Image, bool) -> Judged + Sync), AtomicBool);
 
 impl Subject for Judge<'_> {

@@ -1,7 +1,8 @@
-//! Torn, rotten, or perhaps acknowledged: what open calls damage, beside what it is.
+//! The scoreboard row that compares how recovery classifies a bad frame with what really happened to it.
 //!
-//! I own the three truths. A frame that was being written when the power went is torn. One below a mark that
-//! still stands is rotten. One above every mark was acknowledged, and nothing on the disk says so (L5).
+//! A frame is torn if it was being written at the power loss, and corrupt if it lies below a surviving durable
+//! watermark. An acknowledged frame above every watermark is ambiguous: recovery cannot distinguish its corruption from
+//! a torn write.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -18,28 +19,27 @@ use crate::oracle::State;
 use crate::tally::Piece;
 use crate::truth::{Frame, frames};
 
-/// What is true of a damaged frame.
+/// What really happened to a bad frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Truth {
     Torn,
-    Rotten,
+    Corrupt,
     Maybe,
 }
 
-/// What open says of it.
+/// How recovery classifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
-    /// Nothing is missing: a twin stood in, or a byte without meaning was hit.
+    /// Nothing is missing: a duplicate frame was used, or only padding was hit.
     Whole,
-    /// Dropped, above everything that a mark proves.
-    AboveMark,
-    /// Named as lost.
+    /// Discarded as lying above the durable watermark.
+    AboveWatermark,
+    /// Reported as lost.
     Lost,
-    /// Missing, and nothing says so.
+    /// Missing without any report.
     Silent,
 }
 
-/// What is done to a frame.
 enum Harm {
     Bit(u64),
     Sector(u64, u8),
@@ -57,34 +57,36 @@ pub(super) fn matrix(row: &mut Row, _: Size, piece: &Piece) {
     let known = Known::unclean();
     let called: Mutex<BTreeMap<(Truth, Verdict), u64>> = Mutex::default();
     let widest = AtomicU64::new(0);
-    row.run(piece, rotten(&known).chain(torn(&known)), |_, trial| {
+    row.run(piece, corrupted(&known).chain(torn(&known)), |_, trial| {
         let (verdict, width) = judge(&trial);
         let Trial { what, truth, .. } = trial;
         widest.fetch_max(width, Ordering::Relaxed);
         *called.lock().expect("no panic under the lock").entry((truth, verdict)).or_default() += 1;
         case(match (truth, verdict) {
-            (_, Verdict::Silent) | (Truth::Rotten, Verdict::AboveMark) => {
-                Err(("silent", format!("{what}: {truth:?} and called {verdict:?}")))
+            (_, Verdict::Silent) | (Truth::Corrupt, Verdict::AboveWatermark) => {
+                Err(("silent", format!("{what}: {truth:?} but classified as {verdict:?}")))
             }
-            (Truth::Torn, Verdict::Lost) => Err(("false_alarms", format!("{what}: torn and called lost"))),
+            (Truth::Torn, Verdict::Lost) => {
+                Err(("false_alarms", format!("{what}: torn but reported as lost")))
+            }
             _ => Ok(()),
         })
     });
     let called = called.into_inner().expect("no panic under the lock");
-    let cells = called.iter().map(|((truth, verdict), n)| format!("{truth:?} called {verdict:?} {n}"));
+    let cells = called.iter().map(|((truth, verdict), n)| format!("{truth:?} as {verdict:?}: {n}"));
     let (cells, widest) = (cells.collect::<Vec<_>>().join(", "), widest.into_inner());
     row.what = format!("{cells}; maybe_acked up to {widest} positions");
 }
 
 /// Each frame of the newest segment with a bit flipped, a sector of zeros, or a sector of ones.
-fn rotten(known: &Known) -> impl Iterator<Item = Trial> + Send {
+fn corrupted(known: &Known) -> impl Iterator<Item = Trial> + Send {
     let file = newest(&known.image);
     let whole = known.state().clone();
     frames(&known.image, &file).into_iter().flat_map(move |frame| {
         let damaged = damages(&known.image, &file, frame);
         let (file, whole) = (file.clone(), whole.clone());
         damaged.map(move |(what, image)| {
-            let truth = if frame.last <= known.proven(&image) { Truth::Rotten } else { Truth::Maybe };
+            let truth = if frame.last <= known.proven(&image) { Truth::Corrupt } else { Truth::Maybe };
             Trial { what: format!("{file}: {what}"), truth, image, wanted: whole.clone() }
         })
     })
@@ -104,7 +106,7 @@ fn damages(image: &Image, file: &str, frame: Frame) -> impl Iterator<Item = (Str
     })
 }
 
-/// A batch in flight, cut at every byte.
+/// Tears an in-flight batch at every byte.
 fn torn(known: &Known) -> impl Iterator<Item = Trial> + Send {
     let (image, wanted) = torn_tail(known);
     let file = newest(&image);
@@ -120,7 +122,7 @@ pub(super) fn newest(image: &Image) -> String {
     image.files.keys().rfind(|name| name.ends_with(".seg")).expect("a store has a segment").clone()
 }
 
-/// What open says, and how many positions are inside `maybe_acked`.
+/// Returns recovery's verdict and the number of positions in `maybe_acked`.
 fn judge(trial: &Trial) -> (Verdict, u64) {
     match open(&MemVfs::from_image(trial.image.clone())) {
         Err(Error::Corrupt { .. }) => (Verdict::Lost, 0),
@@ -129,7 +131,7 @@ fn judge(trial: &Trial) -> (Verdict, u64) {
         Ok((engine, report)) => {
             let verdict = match observe(&engine).is_ok_and(|seen| trial.wanted.admits(&seen)) {
                 true => Verdict::Whole,
-                false if report.maybe_acked.is_some() => Verdict::AboveMark,
+                false if report.maybe_acked.is_some() => Verdict::AboveWatermark,
                 false => Verdict::Silent,
             };
             (verdict, report.maybe_acked.map_or(0, |m| m.observed.0.saturating_sub(m.above.0)))

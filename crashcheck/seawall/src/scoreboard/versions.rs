@@ -1,7 +1,7 @@
-//! Stores that a newer program made: refused with no byte changed, or read as far as their bits allow.
+//! The scoreboard row for stores from a newer version, which must be refused unchanged or used as their flags allow.
 //!
-//! I own what a newer program may have written into the identity: a version, or a feature bit of each class.
-//! There is one version so far, so a newer writer is this one with the identity changed.
+//! Only one format version exists, so a newer store is simulated by changing the version or a feature bit in the
+//! identity file.
 
 use seawall::vfs::mem::{Content, Image, MemVfs};
 use seawall::{Error, Store};
@@ -16,7 +16,6 @@ use crate::quiet_result;
 use crate::step::Kind;
 use crate::tally::{Piece, Tally};
 
-/// What a newer program wrote.
 #[derive(Clone, Copy, Debug)]
 enum Newer {
     /// A feature that a program may ignore.
@@ -33,10 +32,10 @@ const ALL: [Newer; 4] = [Newer::Ignorable, Newer::ReadOnly, Newer::Refuse, Newer
 
 pub(super) fn versions(row: &mut Row, size: Size, piece: &Piece) {
     let stores: u64 = size.pick(1_000, 100_000);
-    row.what = format!("the identity of a newer program in {stores} stores, four kinds of it");
+    row.what = format!("{stores} stores, each with a newer version and three classes of feature bit");
     let plan = Plan::new(1, 3, 2);
     row.run(piece, 0..stores, |_, number| {
-        // Of a store that is sound: damage has its own rows.
+        // Start from an intact store. Corruption has its own rows.
         let mut sequence = plan.sequence(number);
         sequence.steps.retain(|step| ![Kind::Rot, Kind::FailSync, Kind::FailMerge].contains(&step.kind));
         let image = execute(&sequence).image;
@@ -54,7 +53,7 @@ pub(super) fn versions(row: &mut Row, size: Size, piece: &Piece) {
     });
 }
 
-/// The store with both copies of its identity changed and their checksums right again.
+/// Returns the store with both copies of its identity changed and their checksums recomputed.
 fn made_by(image: &Image, newer: Newer, bit: u32) -> Image {
     let (field, value) = match newer {
         Newer::Ignorable => ("ignorable", bit),
@@ -88,15 +87,15 @@ fn judge(image: &Image, newer: Newer, bit: u32) -> Result<(), String> {
                 return Err(format!("a feature that may be ignored changed what is there: {report}"));
             }
             let kept = mem.image().read(identity::NAME) == changed.read(identity::NAME);
-            return if kept { Ok(()) } else { Err("its bits are gone".into()) };
+            return if kept { Ok(()) } else { Err("the unknown feature bit was cleared".into()) };
         }
         (Newer::ReadOnly, Err(Error::UnsupportedFeature { .. })) if looked.as_ref() == Ok(&known) => {}
         (Newer::Refuse, Err(Error::UnsupportedFeature { .. })) if looked.is_err() => {}
         (Newer::Version, Err(Error::UnsupportedVersion { .. })) if looked.is_err() => {}
         (_, opened) => {
             let opened = opened.map(|(_, report)| report.to_string());
-            return Err(format!("a writable open gave {opened:?}, a look {:?}", looked.map(drop)));
+            return Err(format!("a writable open gave {opened:?}, a read-only open {:?}", looked.map(drop)));
         }
     }
-    if mem.image() == changed { Ok(()) } else { Err("refused, and a byte was changed".into()) }
+    if mem.image() == changed { Ok(()) } else { Err("a refused open modified the store".into()) }
 }

@@ -1,9 +1,8 @@
-//! From what was done to the simulated disk to the events of the specification.
+//! Translates a recording of the simulated disk into the events of the specification.
 //!
-//! I own what an operation stands for: bytes are decoded with the engine's own formats and become names,
-//! heads, frames, footers. (L1) A position becomes a number of frames, and one that is not the end of a
-//! frame is an error. (L2) What the specification does not know (lengths, twins, snapshots, other files)
-//! leaves no event. I judge nothing.
+//! Writes are decoded with the engine's format code. Log positions become frame counts, and one that is not at a frame
+//! boundary is an error. What the specification does not model (lengths, duplicate frames, snapshots and other files)
+//! produces no event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,22 +21,20 @@ use crashcheck_core::trace::{Ino, Op};
 /// A trace for the specification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Recording {
-    /// Its events.
     pub(super) events: Vec<Event>,
-    /// For each frame, those after which none of its entries is needed.
+    /// For each frame, the frames that make all of its entries obsolete.
     pub(super) kills: Vec<BTreeSet<usize>>,
-    /// Files in it.
+    /// The number of files.
     pub(super) files: usize,
 }
 
 /// A frame of the stream.
-struct Written {
+struct LoggedFrame {
     first: Position,
     last: Position,
     changes: Vec<Change>,
 }
 
-/// What a record does to entries.
 #[derive(Clone, Copy)]
 enum Change {
     Put(GroupId, u64),
@@ -45,30 +42,30 @@ enum Change {
     Drop(GroupId, u64, u64),
 }
 
-/// Tells a run, from the moment at which its store was created.
+/// Translates a run that was recorded from the store's creation.
 ///
 /// # Errors
-/// If an operation failed, or a mark or a cut lies within a frame.
+/// If an operation failed, or a recorded position lies inside a frame.
 pub(super) fn translate(run: &Run) -> Result<Recording, String> {
-    let mut telling = Telling { epoch: 1, ..Telling::default() };
+    let mut translator = Translator { epoch: 1, ..Translator::default() };
     let mut told = run.history.events.iter();
     for (at, step) in run.trace.steps.iter().enumerate() {
         if step.failed {
             return Err(format!("operation {at} failed: {:?}", step.op));
         }
         match step.op {
-            Op::Mark(_) => telling.tell(told.next().ok_or("a mark without an event")?, run),
-            _ => telling.done(&step.op)?,
+            Op::Mark(_) => translator.tell(told.next().ok_or("a mark without an event")?, run),
+            _ => translator.done(&step.op)?,
         }
     }
-    // The first open finds what `create` left.
-    if telling.events.first() == Some(&Event::Die) {
-        telling.events.remove(0);
+    // No engine was running before the first open.
+    if translator.events.first() == Some(&Event::Die) {
+        translator.events.remove(0);
     }
-    Ok(Recording { events: telling.events, kills: telling.kills, files: telling.files.len() })
+    Ok(Recording { events: translator.events, kills: translator.kills, files: translator.files.len() })
 }
 
-/// A segment's header, whatever its store.
+/// Decodes a segment header without checking which store it belongs to.
 fn decode(data: &[u8], id: SegmentId) -> Option<Header> {
     let nobody = Identity { cluster: 0, node: 0, store: [0; 16] };
     let identity = match Header::decode(data, id, &nobody) {
@@ -82,23 +79,23 @@ fn decode(data: &[u8], id: SegmentId) -> Option<Header> {
 }
 
 #[derive(Default)]
-struct Telling {
+struct Translator {
     events: Vec<Event>,
     kills: Vec<BTreeSet<usize>>,
     paths: BTreeMap<Ino, String>,
     files: BTreeMap<Ino, usize>,
     headers: BTreeMap<Ino, Header>,
-    stream: Vec<Written>,
-    /// Of frames that take several writes, what there is: where it begins, and the bytes.
+    stream: Vec<LoggedFrame>,
+    /// The offset and bytes so far of each frame that spans several writes.
     unfinished: BTreeMap<Ino, (u64, Vec<u8>)>,
-    /// The highest that a header had.
+    /// The highest epoch in any segment header.
     epoch: u64,
-    /// Whether the store's name is durable.
+    /// Whether the store's creation is durable.
     begun: bool,
     identified: bool,
 }
 
-impl Telling {
+impl Translator {
     fn done(&mut self, op: &Op) -> Result<(), String> {
         match op {
             Op::Create { path, ino } => {
@@ -147,7 +144,7 @@ impl Telling {
         Ok(())
     }
 
-    /// The store is there: its first segment is file 1, its spares follow.
+    /// Starts the trace once the store exists. Its first segment is file 1, and the preallocated ones follow.
     fn begin(&mut self) {
         self.begun = true;
         self.files.clear();
@@ -161,7 +158,7 @@ impl Telling {
         }
     }
 
-    /// The file that has a name.
+    /// Returns the inode at a path.
     fn named(&self, path: &str) -> Result<Ino, String> {
         let found = self.paths.iter().find(|(_, own)| *own == path);
         found.map(|(ino, _)| *ino).ok_or_else(|| format!("{path} was never made"))
@@ -204,7 +201,7 @@ impl Telling {
             let header = decode(data, id).ok_or("a segment begins without a header")?;
             if header.epoch.0 > self.epoch {
                 self.epoch = header.epoch.0;
-                // An open began when it gave the segment its name.
+                // The open began when it renamed this segment.
                 let named = |event: &Event| *event == Event::Name { file, segment: id.0 };
                 if let Some(at) = self.events.iter().rposition(named) {
                     self.events.insert(at, Event::Die);
@@ -271,9 +268,9 @@ impl Telling {
             let opened = opened.map_err(|bad| format!("a bad frame was written: {}", bad.what))?;
             let payload = (opened.payload_offset - header.offset) as usize;
             let changes = changes(&opened.items, &data[payload..]);
-            self.stream.push(Written { first: header.first, last: header.last(), changes });
+            self.stream.push(LoggedFrame { first: header.first, last: header.last(), changes });
             self.kills.push(BTreeSet::new());
-            self.bury();
+            self.mark_obsolete();
             self.stream.len() - 1
         };
         let (segment, position) = (header.segment.0, frame + 1);
@@ -281,15 +278,15 @@ impl Telling {
         Ok(())
     }
 
-    /// How many frames end at a position.
+    /// Returns the number of frames up to a position.
     fn frames(&self, position: Position) -> Result<usize, String> {
         let frames = self.stream.iter().filter(|f| f.last <= position).count();
         let end = frames.checked_sub(1).map_or(Position(0), |n| self.stream[n].last);
         if end == position { Ok(frames) } else { Err(format!("position {} is within a frame", position.0)) }
     }
 
-    /// Says of which frames the last one left nothing.
-    fn bury(&mut self) {
+    /// Records which frames the newest one has left without live entries.
+    fn mark_obsolete(&mut self) {
         let newest = self.stream.len() - 1;
         let mut entries: BTreeMap<(GroupId, u64), usize> = BTreeMap::new();
         for (n, frame) in self.stream.iter().enumerate() {
@@ -323,12 +320,11 @@ impl Telling {
     }
 }
 
-/// Whether a file is a segment or a spare.
+/// Returns whether a file is a segment, in use or preallocated.
 fn is_of_log(path: &str) -> bool {
     is_spare(path) || parse_name(path).is_some()
 }
 
-/// What the records of a frame do to entries.
 fn changes(items: &[Item], mut payload: &[u8]) -> Vec<Change> {
     let mut changes = Vec::new();
     for item in items {
