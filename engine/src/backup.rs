@@ -1,8 +1,8 @@
-//! Backups: the files of a store as of one position, wherever their bytes are stored.
+//! Backups: a consistent view of a store's files as of one log position.
 //!
-//! A backup consists of the sealed segments, the frames of the newest segment, and the snapshots that pointers refer to. It
-//! is judged by the same code as an open. This module never writes to the store and pins nothing:
-//! [`Engine::backup`](crate::Engine::backup) does that.
+//! A backup consists of the sealed segments, the frames of the newest segment, and the snapshots that
+//! pointers refer to. It is validated by the same code as an open. This module never writes to the store, and
+//! only a backup from [`Engine::backup`](crate::Engine::backup) pins the files that it needs.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -40,20 +40,22 @@ use files::{Files, Source};
 pub use past::{Bookmark, Continuity};
 pub use target::refuse_inside_store;
 
-/// How often a writer in another process may change files under a backup before it fails.
+/// The most attempts at a backup while a writer in another process changes the files.
 const ATTEMPTS: usize = 32;
 
-/// What a directory that is written from a backup is for. A node that starts from an old state has forgotten votes and
-/// entries, and consensus is not safe with it.
+/// The intended use of a directory that is written from a backup. A node that starts from an old state has
+/// forgotten votes and entries, which can break Raft's safety.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// To be kept and looked at. It holds the exact state, and a writable open refuses it ([`Error::IsBackup`]).
+    /// For storage and inspection. It holds the exact state, and a writable open fails with
+    /// [`Error::IsBackup`].
     Checkpoint,
-    /// To take a node's place in a cluster that goes on: a new [replacement](crate::CreateOptions::replacement) with the
-    /// snapshots and the committed entries after them. It has no votes, and catches up as any replacement does.
+    /// To replace a node in a running cluster: a new [replacement](crate::CreateOptions::replacement) with
+    /// the snapshots and the committed entries after them. It has no votes, and catches up like any
+    /// replacement.
     Replacement,
-    /// To be started as it is, votes and all. Safe only if the node has promised nothing since, or if nobody is left who
-    /// relies on that.
+    /// To be started unchanged, including its votes. This is safe only if the node has not voted or
+    /// acknowledged anything since the backup, or if no remaining node depends on that.
     Original,
 }
 
@@ -64,7 +66,7 @@ pub(crate) enum Origin {
     Engine,
     /// A directory that may be a node's store.
     Directory,
-    /// A checkpoint or an archive, which nobody writes to.
+    /// A checkpoint or an archive, which never changes.
     Backup,
 }
 
@@ -80,11 +82,11 @@ pub struct Backup {
     /// The last position that was certainly durable in the store.
     durable: Position,
     chunks: BTreeMap<Digest, ChunkRef>,
-    /// What keeps the files as they are.
+    /// Guards that keep the store's files from changing.
     pub(crate) pins: Vec<Arc<dyn Any + Send + Sync>>,
-    /// Looks at the store again, where nothing does.
+    /// Takes a newer backup of the same directory, whose files are not pinned.
     again: Option<Box<dyn Fn() -> Result<Self> + Send + Sync>>,
-    /// Of an open mirror: the same backup as each member has it, for when the member that is read is corrupt.
+    /// For an open mirror, the same backup from each member, in case the first is corrupt.
     pub(crate) members: Option<Box<dyn Fn() -> Vec<Self> + Send + Sync>>,
 }
 
@@ -92,7 +94,7 @@ pub struct Backup {
 #[derive(Clone, Copy)]
 pub(crate) struct End {
     pub segment: SegmentId,
-    /// Bytes of it that count.
+    /// The length of the segment's valid prefix.
     pub len: u64,
     pub position: Position,
 }
@@ -101,14 +103,14 @@ pub(crate) struct End {
 pub(crate) struct Found {
     facts: Facts,
     view: View,
-    /// Whether more is lost than the payloads of entries, so that a writable open would be refused.
+    /// Whether more than entry payloads is lost, so that a writable open would fail.
     is_broken: bool,
 }
 
 impl Backup {
-    /// A backup of the store or the checkpoint in a directory, with all that was acknowledged before the call. Another
-    /// process may write there: see [`Backup::with_retries`]. A member of a mirror is refused, because it may be behind:
-    /// see [`Backup::of_member`].
+    /// Takes a backup of the store or checkpoint in `dir`. It includes every write acknowledged before the
+    /// call. If another process has the store open, read it through [`Backup::with_retries`]. A mirror member
+    /// is refused, because it may be behind; see [`Backup::of_member`].
     ///
     /// Corruption that only blocks single groups is not an error here, so that the other groups can be
     /// [restored](Backup::write_to).
@@ -116,7 +118,7 @@ impl Backup {
         Self::of_vfs(OsVfs::at(dir))
     }
 
-    /// As [`Backup::of`], on any file system.
+    /// Like [`Backup::of`], on any file system.
     pub fn of_vfs<V: Vfs>(vfs: V) -> Result<Self> {
         Self::of_directory(vfs, false)
     }
@@ -134,7 +136,7 @@ impl Backup {
                 // A writer may just have replaced that snapshot. A loss counts when two attempts in a row agree on it.
                 Ok(found) if attempts.next().is_some() => lost = found.view.report.lost,
                 Ok(found) => return Err(lacks(&found.view.report)),
-                // The name of a spare may come and go twice.
+                // A spare's name can disappear twice in a row, so always retry an I/O error.
                 Err(Error::Io { .. }) if attempts.next().is_some() => {}
                 Err(e) if e.to_string() != before && attempts.next().is_some() => before = e.to_string(),
                 Err(e) => return Err(e),
@@ -154,13 +156,14 @@ impl Backup {
         if facts.is_side && !accepts_member {
             return Err(Error::OneSide);
         }
-        // Frames that are written while the log is walked look like damage before them. But then it has grown since.
+        // Frames that are appended during the scan make earlier ones look corrupt. In that case the log has
+        // grown.
         if *is_broken && look(vfs, shape, checksums)?.view.report.position <= report.position {
             return Err(lacks(report));
         }
         let fact = &facts.segments[*newest];
         let len = match (&fact.footer, &fact.scan) {
-            // Its footer would name a successor.
+            // Omit the footer, which names a successor.
             (Some(footer), _) if footer.trailer.seal != Seal::Closed => footer.trailer.cut.into(),
             (None, Some(scan)) => scan.offset.into(),
             _ => fact.len,
@@ -177,14 +180,14 @@ impl Backup {
         Ok(Self { durable, ..Self::assemble(&Source::of(vfs), segments.into_iter(), end, origin, known)? })
     }
 
-    /// The backup that had these [files](Backup::files). Reads what an open would.
+    /// Reconstructs a backup from its [files](Backup::files), and validates them as an open would.
     pub fn from_files(files: BTreeMap<String, BackupFile>) -> Result<Self> {
         let files = Files::from(files);
         Self::look_from_outside(&files, &identify(&files)?, Origin::Backup, false)
     }
 
-    /// Takes the segments up to an end, and what else a store needs with them. `known` is what an open would find in
-    /// exactly these files, if the caller has it.
+    /// Builds a backup from the segments up to `end` and the other files that a store needs. `known` is the
+    /// result of scanning exactly these files, if the caller has it.
     pub(crate) fn assemble(
         source: &Source,
         segments: impl Iterator<Item = SegmentId>,
@@ -207,11 +210,12 @@ impl Backup {
         let Found { facts, mut view, .. } = known
             .map_or_else(|| look(&files, &shape, identified.checksums()), Ok)?
             .ending_at(end.position)?;
-        // Of the last frames a crash may have left the twin alone. Under a mark that would be called damage.
+        // A crash may have left only the duplicate of a late frame. Below the watermark, that would count as
+        // corruption.
         if let Some(scan) = &facts.segments[view.newest].scan {
             let twins = scan.frames.iter().filter(|f| f.header.is_twin);
             high.position = twins.fold(high.position, |low, f| low.min(f.header.mark));
-            // So would the checkpoint that it tore in a recovery, once the segment is sealed.
+            // The same goes for a state header that was torn during a recovery, once the segment is sealed.
             if !scan.was_live() && (scan.from_twin.contains(&shape.unit) || !scan.rebuilt.is_empty()) {
                 high.position = scan.header.cut;
             }
@@ -238,26 +242,27 @@ impl Backup {
         })
     }
 
-    /// Whose store it is of.
+    /// The identity of the store that was backed up.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.shape.identity
     }
 
-    /// The last position that it holds.
+    /// The last log position in the backup.
     #[must_use]
     pub fn position(&self) -> Position {
         self.view.report.position
     }
 
-    /// The files by their paths in a store. Their bytes are not checked as they are read: [`Backup::check`] the copy.
+    /// The files, keyed by their path in a store. Reads are not verified, so [check](Backup::check) each
+    /// copy.
     #[must_use]
     pub fn files(&self) -> &BTreeMap<String, BackupFile> {
         &self.files
     }
 
-    /// Calls with this backup. If that fails and a writer in another process has changed the store since, calls with a
-    /// newer one, up to 32 times. If it is of an open mirror, calls with the files of each member in turn.
+    /// Runs `call` on this backup. If it fails and another process has changed the store, retries with a
+    /// newer backup, for up to 32 attempts. For an open mirror, retries with each member's files in turn.
     pub fn with_retries<T, E>(
         &self,
         mut call: impl FnMut(&Self) -> std::result::Result<T, E>,
@@ -286,9 +291,9 @@ impl Backup {
         segments.binary_search_by_key(&id, |fact| fact.id).ok().map(|at| &segments[at])
     }
 
-    /// Whether the state needs this file. Other segments hold the past alone.
+    /// Whether the current state needs this file. Other segments hold only history.
     fn needs(&self, path: &str) -> bool {
-        // Where one without a footer ends, its successor says.
+        // A segment without a footer needs its successor's header, which records where it ends.
         let follows_unsealed = |id| self.view.tables.range(..id).next().is_some();
         parse_name(path)
             .is_none_or(|id| id == self.newest().id || self.view.index.is_live(id) || follows_unsealed(id))

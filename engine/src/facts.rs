@@ -1,8 +1,9 @@
-//! What is on the disk, before anyone decides what it means.
+//! The first step of recovery: reads a store's directory into [`Facts`], without interpreting them.
 //!
-//! I own the look at every file of the directory, and all reading that an open decides by. (A1) Looking never changes. (A2) A read error is an
-//! error, never the end of a file. (A3) What is read is bounded by headers, trailers, run tables and
-//! the segments without a good footer, and the newest. I do not know what a fact means (see recovery).
+//! Nothing here writes, and a read error is never treated as the end of a file. Of most sealed segments only
+//! the header, trailer and run table are read. Frames are scanned if a segment has no valid footer or if the
+//! final state must be replayed from them. Payloads are verified in segments that are known to hold corrupt
+//! entries.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -31,44 +32,44 @@ use crate::state::{self, Groups};
 use crate::types::{Epoch, Position, SegmentId, Shape};
 use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at};
 
-/// A footer that holds as far as it was read.
+/// A footer whose trailer and run table are valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FooterFact {
     /// The trailer.
     pub trailer: Trailer,
-    /// The runs.
+    /// The run table.
     pub runs: Vec<Run>,
 }
 
 /// What was found in a segment's file.
 pub struct SegmentFact {
-    /// What its name says.
+    /// The number in its file name.
     pub id: SegmentId,
-    /// Its length.
+    /// The file's length.
     pub len: u64,
-    /// A position in it that the high-water file or its successor calls durable; 0 for none.
+    /// A position that the high-water file, the successor or the trailer proves durable; 0 if none.
     pub floor: Position,
-    /// What its first bytes are.
+    /// The result of decoding its header.
     pub header: HeaderFact,
-    /// Its footer, if it is sealed and the run table holds.
+    /// Its footer, if it is sealed and the run table is valid.
     pub footer: Option<FooterFact>,
     /// The trailer of a damaged footer.
     pub bad_footer: Option<Trailer>,
-    /// The state at its end, of a sealed one in which the log may end.
+    /// The state at its end. Read only for a sealed segment that may be the newest.
     pub state: Option<Groups>,
-    /// Damaged entries, of a sealed segment that is known to have some.
+    /// The corrupt entries of a sealed segment that is known to have some.
     pub rotten: Vec<Name>,
-    /// Its frames, if it has no good footer.
+    /// Its frames, if it has no valid footer.
     pub scan: Option<Scan>,
-    /// Places besides the frames whose bytes were wrong when they were first read.
+    /// Offsets outside the frames at which a first read returned wrong bytes.
     pub misread: Vec<u64>,
     /// The payload checksums that it may contain.
     pub checksums: Checksums,
 }
 
 impl SegmentFact {
-    /// The header, its own or put together from the checkpoint. Without either nothing is known of the
-    /// segment's place in the log, whatever frames stand in it.
+    /// The header, as stored or as rebuilt from the state header. Without one, the segment's place in the log
+    /// is unknown.
     #[must_use]
     pub fn known_header(&self) -> Option<&Header> {
         match (&self.header, &self.scan) {
@@ -78,7 +79,7 @@ impl SegmentFact {
         }
     }
 
-    /// The most bytes that its file may have.
+    /// The file's maximum valid length.
     #[must_use]
     pub(crate) fn most(&self, shape: &Shape) -> u64 {
         if let HeaderFact::Ours(header) = &self.header {
@@ -88,26 +89,26 @@ impl SegmentFact {
         }
     }
 
-    /// Whether its file is longer than it ever is. An open sets the length of an unfinished one anew, by way of one
-    /// byte more.
+    /// Whether the file is too long. One extra byte is allowed, which an open adds while it resets the
+    /// length.
     #[must_use]
     pub(crate) fn is_overlong(&self, shape: &Shape) -> bool {
         self.len > self.most(shape) + 1
     }
 
-    /// Whether it is whole with so many bytes.
+    /// Whether `len` is the full length of this segment.
     #[must_use]
     pub(crate) fn is_whole_at(&self, len: u64, shape: &Shape) -> bool {
         if let HeaderFact::Ours(header) = &self.header { header.size == len } else { shape.has_length(len) }
     }
 
-    /// The trailer, whether the tables before it hold or not.
+    /// The trailer, even if the tables before it are corrupt.
     #[must_use]
     pub fn trailer(&self) -> Option<&Trailer> {
         self.footer.as_ref().map(|footer| &footer.trailer).or(self.bad_footer.as_ref())
     }
 
-    /// Reads the state that a close left in the footer.
+    /// Reads the state that a clean close wrote to the footer.
     pub fn sealed_state<F: File>(&self, file: &F) -> Result<Option<Groups>> {
         let (Some(footer), HeaderFact::Ours(header)) = (&self.footer, &self.header) else { return Ok(None) };
         let [_, _, part] = footer.trailer.parts();
@@ -116,7 +117,7 @@ impl SegmentFact {
         Ok(holds.then(|| state::decode(&raw)).flatten())
     }
 
-    /// What is damaged in a footer besides the trailer and the runs.
+    /// Verifies the footer's entry table and state, and describes the first that is corrupt.
     pub fn footer_fault<F: File>(&self, file: &F) -> Result<Option<&'static str>> {
         let (Some(footer), HeaderFact::Ours(header)) = (&self.footer, &self.header) else { return Ok(None) };
         let table = footer::read_table(file, &footer.trailer, &header.place());
@@ -127,7 +128,7 @@ impl SegmentFact {
             .then_some("the state is damaged"))
     }
 
-    /// Walks the segment, whatever its footer says.
+    /// Scans the segment's frames, ignoring its footer.
     pub fn walk<V: Vfs>(&self, file: &V::File, shape: &Shape) -> Result<Option<Scan>> {
         let size = shape.at_least(self.len.saturating_sub(1));
         let template = Header { segment: self.id, size, ..Header::first(shape) };
@@ -143,40 +144,40 @@ impl SegmentFact {
 pub(crate) struct Facts {
     /// The segments, ascending.
     pub segments: Vec<SegmentFact>,
-    /// Names of prepared segments of a right length, with that.
+    /// The name and length of each usable preallocated segment.
     pub spares: Vec<(String, u64)>,
-    /// Names of prepared segments of another length, and of a repaired or merged one: their making was cut short.
+    /// Files to remove: unusable spares, and the temporary file of an interrupted repair or segment rewrite.
     pub stunted: Vec<String>,
-    /// The same of those that have holes: sparse copies, which are no reserve.
+    /// The name and length of each spare with holes. A sparse file reserves no space.
     pub sparse: Vec<(String, u64)>,
-    /// The highest segment whose header stands in a spare, or in the file of a lower one; 0 for none.
+    /// The highest segment whose header was found in a spare or in a lower segment's file; 0 if none.
     pub stray: SegmentId,
-    /// Names that are not ours.
+    /// File names that are not part of a store.
     pub unknown: Vec<String>,
-    /// Whether the snapshots' directory is there.
+    /// Whether the snapshot directory exists.
     pub has_snapshots: bool,
-    /// Whether the directory is a side of a mirror.
+    /// Whether the directory is a mirror member.
     pub is_side: bool,
-    /// Whether it is a checkpoint.
+    /// Whether the directory is a backup (a checkpoint).
     pub is_backup: bool,
     /// The newest epoch in any header.
     pub epoch: Epoch,
-    /// What the high-water file says; `None` if it does not say.
+    /// The contents of the high-water file; `None` if it is missing or corrupt.
     pub high: Option<HighWater>,
-    /// What the evidence file says.
+    /// The audit log.
     pub evidence: Evidence,
-    /// Bytes of the high-water and the evidence file that were wrong when they were first read.
+    /// Transient misreads of the high-water file and the audit log.
     pub misread: Vec<Misread>,
 }
 
 impl Facts {
-    /// The number of the newest event of the evidence file that the high-water file names.
+    /// The newest audit event that the high-water file records.
     #[must_use]
     pub(crate) fn evidence_reached(&self) -> u64 {
         self.high.map_or(0, |high| high.evidence)
     }
 
-    /// All bytes that were wrong when they were first read.
+    /// Every place where a first read returned wrong bytes.
     pub(crate) fn misread(&self) -> impl Iterator<Item = Misread> {
         let of_segments = self.segments.iter().flat_map(|fact| {
             let places = fact.misread.iter().chain(fact.scan.iter().flat_map(|scan| &scan.misread));
@@ -186,23 +187,22 @@ impl Facts {
     }
 }
 
-/// A look at a store: what was found, and the files in which more can be read.
+/// The facts of a store, and its segment files for further reads.
 pub(crate) struct Look<V: Vfs> {
-    /// The segments that are open.
     pub cache: Arc<FileCache<V>>,
-    /// The file of each segment, in the order of the facts.
+    /// The file of each segment, in the order of `facts.segments`.
     pub files: Vec<Arc<CachedFile<V>>>,
-    /// What was found.
     pub facts: Facts,
 }
 
 impl<V: Vfs> Look<V> {
-    /// A description of a segment's file, by its place among the facts.
+    /// Opens the segment at index `at` of the facts.
     pub(crate) fn file(&self, at: usize) -> Result<Arc<V::File>> {
         self.files[at].open().map_err(Error::io("open", self.files[at].path()))
     }
 
-    /// A successor's cut is a mark too. It may be the only one over the last frame, once the high-water file has gone on.
+    /// Rescans a segment whose scan stopped before its successor's cut. The cut is a durable watermark too,
+    /// and may be the only one that covers the last frame once the high-water file has moved on.
     fn walk_to_cuts(&mut self, shape: &Shape) -> Result<()> {
         for at in 1..self.files.len() {
             let (fact, next) = (&self.facts.segments[at - 1], self.facts.segments[at].header);
@@ -220,8 +220,8 @@ impl<V: Vfs> Look<V> {
         Ok(())
     }
 
-    /// Finds the states of sealed segments, from the newest down to the first in which the log can end: in the footer, or by
-    /// the frames. One without a state counts as unsealed, though trailer and runs hold.
+    /// Reads the final state of sealed segments, from the footer or by replay, from the newest down to the
+    /// first in which the log can end. A segment whose state cannot be read is treated as unsealed.
     fn read_states(&mut self, shape: &Shape) -> Result<()> {
         for at in (0..self.files.len()).rev() {
             let trailer = self.facts.segments[at].footer.as_ref().map(|footer| footer.trailer);
@@ -256,7 +256,7 @@ impl<V: Vfs> Look<V> {
     }
 }
 
-/// Names that are neither segments nor spares.
+/// The store's other file names.
 const OTHERS: [&str; 6] = [
     identity::NAME,
     identity::NEW_NAME,
@@ -266,13 +266,13 @@ const OTHERS: [&str; 6] = [
     crate::vfs::os::SHARED,
 ];
 
-/// The file that says of a directory that it is a checkpoint.
+/// The marker file of a backup.
 pub(crate) const BACKUP: &str = "BACKUP";
 
-/// A directory that a fresh volume has, and that is nobody's.
+/// Present at the root of a fresh volume, and ignored.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
-/// Looks at every file of the directory.
+/// Reads the facts of every file in the directory.
 pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<Look<V>> {
     let (cache, mut files) = (FileCache::accepting(vfs, checksums), Vec::new());
     let (mut in_high, mut in_evidence) = <(Vec<u64>, Vec<u64>)>::default();
@@ -287,19 +287,19 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
         is_side: false,
         is_backup: false,
         epoch: Epoch(0),
-        // Before the segments, and the evidence after: a writer beside us may raise it meanwhile.
+        // Read these before the segments: a concurrent writer may advance the high-water file.
         high: highwater::look(vfs, &shape.identity.store, &mut in_high)?,
         evidence: evidence::look(vfs, &shape.identity.store, &mut in_evidence)?,
         misread: Vec::new(),
     };
     facts.misread.extend(Misread::all(highwater::NAME, &in_high));
     facts.misread.extend(Misread::all(evidence::NAME, &in_evidence));
-    // Segments with an entry that a scrub found not to hold, and that no peer gave back since.
+    // Segments in which a scrub found a corrupt entry that has not been repaired.
     let found = facts.evidence.unanswered().filter_map(|noted| parse_name(&noted.event.text));
     let suspects: BTreeSet<_> = found.filter(|_| !V::planted(Bug::FindingForgotten)).collect();
     let names = vfs.list("").map_err(Error::io("list", "."))?;
     let ids: Vec<_> = names.iter().filter_map(|name| parse_name(name)).collect();
-    // Some at once, so that the disk works on all of them; so few that they stay open.
+    // Prefetch in batches: enough to overlap the reads, and few enough to stay in the file cache.
     for ids in ids.chunks(V::OPEN_FILES.div_ceil(4)) {
         let some = ids.iter().map(|id| begin_look(&cache, *id, shape)).collect::<Result<Vec<_>>>()?;
         for (&id, cached) in ids.iter().zip(some) {
@@ -308,7 +308,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
             let file = cached.open().map_err(Error::io("open", cached.path()))?;
             let fact = look_with::<V>(&file, id, shape, floor, suspects.contains(&id), checksums)?;
             facts.epoch = fact.known_header().map_or(facts.epoch, |h| h.epoch.max(facts.epoch));
-            // An unfinished file may get a higher number, never a lower one.
+            // An unfinished file may be renamed to a higher number, but never to a lower one.
             if let HeaderFact::Recycled(from) = fact.header
                 && from > id
             {
@@ -339,7 +339,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     Ok(look)
 }
 
-/// Opens a segment, and asks the disk for its two ends.
+/// Opens a segment, and prefetches its header and trailer.
 fn begin_look<V: Vfs>(cache: &Arc<FileCache<V>>, id: SegmentId, shape: &Shape) -> Result<Arc<CachedFile<V>>> {
     let (name, unit) = (file_name(id), u64::from(shape.unit));
     let cached = cache.find(name.clone()).map_err(Error::io("open", &name))?;
@@ -349,10 +349,10 @@ fn begin_look<V: Vfs>(cache: &Arc<FileCache<V>>, id: SegmentId, shape: &Shape) -
     Ok(cached)
 }
 
-/// Looks at a prepared segment.
+/// Classifies a preallocated segment as usable, sparse or unusable.
 fn look_at_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts) -> Result<()> {
     let file = match vfs.open(&name, Access::Read) {
-        // Another user made it, who ran a command on the store: it is of no use, and is made anew.
+        // Another user created it by running a command on the store. It cannot be used.
         Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
             facts.stunted.push(name);
             return Ok(());
@@ -372,8 +372,8 @@ fn look_at_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts
     Ok(())
 }
 
-/// Looks at one segment file; `floor` is a position in it that is known to be durable, and a `suspect` has an entry
-/// that a scrub found not to hold.
+/// Reads the facts of one segment file. `floor` is a position in it that is known to be durable. If `suspect`
+/// is set, every entry of a sealed segment is verified.
 pub fn look<V: Vfs>(
     file: &V::File,
     id: SegmentId,
@@ -441,14 +441,14 @@ fn read_header<F: File>(file: &F, name: &str, len: u64, id: SegmentId, shape: &S
     let mut raw = vec![0; usize::try_from(len.min(u64::from(shape.unit))).expect("a unit is small")];
     read_exact_at(file, &mut raw, 0).map_err(Error::io("read", name))?;
     Ok(match Header::decode(&raw, id, &shape.identity) {
-        // The identity says how the store is cut; a header that says otherwise was not written by it.
+        // The identity file fixes the store's geometry, so a header that disagrees with it is invalid.
         HeaderFact::Ours(h) if h.unit != shape.unit || !shape.has_length(h.size) => HeaderFact::Damaged,
         fact => fact,
     })
 }
 
-/// Reads trailer and runs. Of a segment that has damaged entries every entry is looked at, by way of the
-/// table.
+/// Reads the trailer and the run table. If the segment is known to have corrupt entries, verifies every
+/// entry.
 fn read_footer<F: File>(fact: &mut SegmentFact, file: &F, header: &Header, suspect: bool) -> io::Result<()> {
     let (place, misread) = (header.place(), &mut fact.misread);
     let end = fact.len.saturating_sub(TrailerBytes::LEN as u64)..fact.len;
@@ -482,7 +482,7 @@ fn read_footer<F: File>(fact: &mut SegmentFact, file: &F, header: &Header, suspe
 
 /// Reads a part of a footer.
 fn read_part<F: File>(file: &F, id: SegmentId, part: std::ops::Range<u64>) -> Result<Vec<u8>> {
-    // The trailer was believed and its parts lie within the file, which is not longer than a segment.
+    // The trailer is valid, so its parts lie within the file, and the file is no longer than a segment.
     let mut raw = vec![0; usize::try_from(part.end - part.start).expect("within a segment")];
     read_exact_at(file, &mut raw, part.start).map_err(Error::io("read", file_name(id)))?;
     Ok(raw)

@@ -1,11 +1,11 @@
-//! The written log: which segments there are, what stands in them, and every byte that changes.
+//! The write side of the log: appends frames to the active segment, then rotates and seals it.
 //!
-//! I own the active segment and the state as of the last record written; what others than the writer ask for is
-//! in [`Segments`]. (G1) Frames are written in stream order, one after another. (G2) A segment is sealed only
-//! after its data is synced and its successor's name is durable. (G3) No byte goes to a segment
-//! before the directory sync that gave it its name returned. (G4) A segment is recycled only when
-//! the record that emptied it is durable and a later segment's checkpoint is. I do not know what is
-//! acknowledged (see engine), nor how a log is found after a crash (see recovery).
+//! [`Log`] belongs to the current writer. State that readers and background work share is in [`Segments`].
+//!
+//! - Frames are written one at a time, in position order.
+//! - A segment is sealed only after its data is synced and its successor's name is durable.
+//! - Nothing is written to a segment until the directory sync that follows its rename has returned.
+//! - A segment is recycled only once the record that emptied it, and a later state header, are durable.
 
 use std::io;
 use std::sync::Arc;
@@ -43,29 +43,28 @@ pub(crate) use start::start_segment;
 use file_cache::FileCache;
 use spares::{Opened, description};
 
-/// The segment that is written.
+/// The segment that is being appended to.
 pub(crate) struct Active<V: Vfs> {
-    /// Its header.
     pub header: Header,
     /// Where the next frame starts.
     pub offset: u32,
     /// The chain value there.
     pub chain: u64,
-    /// The directory of the last frame, as the next repeats it.
+    /// The last frame's record index, which the next frame repeats.
     pub echo: Vec<u8>,
-    /// The description that rotation and sealing use.
+    /// The file handle for rotation and sealing.
     pub file: Arc<V::File>,
-    /// Reads it, through the same.
+    /// Reads the segment through the same handle.
     pub reader: Arc<Readable<V>>,
     space: Space,
-    /// What its footer holds at most, with all that was dropped since.
+    /// An upper bound on the footer's contents, including entries that have since been dropped.
     footer: FooterBound,
-    /// What no state up to the end of the next frame is larger than: admission sees to it.
+    /// An upper bound on the encoded state up to the end of the next frame, which admission enforces.
     pub largest_state: u64,
 }
 
 impl<V: Vfs> Active<V> {
-    /// Bytes of the footer that it needs at most with so much more in it.
+    /// An upper bound on the footer's length after adding `more`.
     fn footer_bound(&self, more: &FooterBound) -> u64 {
         self.space.footer(&self.footer.and(more), self.largest_state)
     }
@@ -76,52 +75,50 @@ impl<V: Vfs> Active<V> {
     }
 }
 
-/// What the next frames find in the log.
+/// The state of the log's tail, as the next frame will find it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogTail {
     /// The active segment.
     pub segment: SegmentId,
-    /// Bytes taken of it, as [`Log::tail_bound`] says.
+    /// Its used bytes; see [`Log::tail_bound`].
     pub taken: u64,
     /// Its length.
     pub size: u64,
-    /// Prepared segments.
+    /// The number of preallocated segments.
     pub spares: usize,
 }
 
 impl LogTail {
-    /// How far the log has come, in quarters of a segment.
+    /// The log's progress, in quarters of a segment.
     pub(crate) fn quarter(&self) -> u64 {
         self.segment.0.wrapping_mul(4).wrapping_add(self.taken * 4 / (self.size + 1))
     }
 }
 
-/// The written log.
+/// The writer's state.
 pub(crate) struct Log<V: Vfs> {
-    /// What others than the writer ask for.
+    /// The state shared with readers and background work.
     pub segments: Arc<Segments<V>>,
-    /// What never changes.
+    /// The store's fixed geometry and identity.
     pub shape: Shape,
     /// The state as of the last record written.
     pub(crate) groups: ByGroup<Group>,
     /// The last position written.
     pub position: Position,
-    /// The segment that is written.
     pub active: Active<V>,
-    /// The high-water file.
     pub high: Arc<HighWaterFile<V>>,
-    /// Where an act on stored bytes is written down before it is done.
+    /// The audit log, in which a change to stored bytes is recorded before it is made.
     pub journal: Arc<Journal<V>>,
     /// The highest segment number ever used.
     pub newest: SegmentId,
-    /// A rotation began and did not end: the next open says what stands in the files.
+    /// A rotation started and did not finish. Only the next open can determine the state of the files.
     pub in_doubt: bool,
-    /// Where the next frame is made.
+    /// Buffers that are reused from frame to frame.
     pub room: Room,
 }
 
 impl<V: Vfs> Log<V> {
-    /// A log of nothing but its active segment, and without a group.
+    /// Creates a log with one segment and no groups.
     pub(crate) fn new(
         shape: Shape,
         cache: Arc<FileCache<V>>,
@@ -146,7 +143,7 @@ impl<V: Vfs> Log<V> {
         })
     }
 
-    /// Makes the bytes of the next frame of the active segment.
+    /// Encodes the next frame of the active segment.
     #[must_use]
     pub(crate) fn encode(&mut self, records: &[Record], kind: FrameKind, mark: Position) -> Encoded {
         let draft = Draft {
@@ -177,11 +174,10 @@ impl<V: Vfs> Log<V> {
         u64::from(self.active.offset) + u64::from(encoded.header.span()) + footer <= self.active.header.size
     }
 
-    /// Writes a frame through `file` and takes its records into state and index. Not durable until
-    /// `file` is synced.
+    /// Writes a frame through `file`, and applies its records to the state and the index. The frame is not
+    /// durable until `file` is synced.
     pub(crate) fn put(&mut self, mut encoded: Encoded, records: &[Record], file: &V::File) -> io::Result<()> {
         let header = encoded.header;
-        // (G1)
         assert_eq!(header.first, self.position.next(), "a frame has the next positions");
         assert_eq!(header.offset, self.active.offset, "a frame starts where the last one ended");
         assert_eq!(header.chain, self.active.chain, "a frame is chained to the last one");
@@ -210,7 +206,7 @@ impl<V: Vfs> Log<V> {
             let last = run.last().expect("an item names a record");
             position.0 += run.len() as u64;
             if last.name.kind.is_entry() {
-                // Of a run of entries the last alone is seen in the state.
+                // Only the last entry of a run affects the state.
                 transition::apply(groups, *position, last);
                 catalog.index.push(&run[0].name, EntryRef::following(own, &mut offset));
             } else {
@@ -220,9 +216,9 @@ impl<V: Vfs> Log<V> {
             }
             catalog.note_emptied(*position);
         }
-        // Most items went on with a run.
+        // Use the exact count: most items extend an existing run.
         self.active.footer.runs = catalog.index.begun;
-        // As admission counts it.
+        // Count as admission does.
         let taken = end + self.active.largest_state;
         catalog.traffic.note_frame(header.payload_len as usize, taken, self.active.header.size);
         drop(catalog);
@@ -233,7 +229,8 @@ impl<V: Vfs> Log<V> {
         Ok(())
     }
 
-    /// An open description for a flush, opened before the writes that it will cover.
+    /// A file handle for one flush. It is opened before the writes that it will sync, so that it sees their
+    /// errors.
     pub(crate) fn description(&self) -> Result<Arc<V::File>> {
         let free = {
             let free = &mut self.segments.catalog().free;
@@ -242,19 +239,18 @@ impl<V: Vfs> Log<V> {
         free.map_or_else(|| self.fresh_description(), Ok)
     }
 
-    /// One more description of the active segment.
+    /// Opens another handle to the active segment.
     pub(crate) fn fresh_description(&self) -> Result<Arc<V::File>> {
         description(&self.segments.cache, &self.active.reader.path)
     }
 
-    /// How many prepared segments a batch leaves alone: entries all of the reserve, control records the
-    /// last.
+    /// How many spares a batch must leave: the whole reserve for entries, and one for control records.
     pub(crate) fn reserve(control: bool) -> usize {
         if control || V::planted(Bug::ReserveSpent) { 1 } else { RESERVED_SEGMENTS }
     }
 
-    /// Takes a prepared segment that is open: entries leave the reserve alone, control records all but the last.
-    /// Admission has seen to it that there is one; who comes without it makes one here.
+    /// Takes an open spare without going below [`Log::reserve`]. Admission normally ensures that there is
+    /// one; otherwise it is preallocated here.
     fn take_spare(&self, control: bool) -> Result<(String, u64, Opened<V>)> {
         let keep = Self::reserve(control);
         let segments = &self.segments;
@@ -266,12 +262,12 @@ impl<V: Vfs> Log<V> {
         Ok(segments.catalog().take_spare().expect("the writer alone takes one"))
     }
 
-    /// Goes on in a fresh segment. `NoSpace` and a want of descriptors change nothing; any other error leaves the
-    /// files in doubt.
+    /// Seals the active segment and continues in a new one. Running out of space or file descriptors changes
+    /// nothing. Any other error leaves the files in doubt.
     pub(crate) fn rotate(&mut self, control: bool) -> Result<()> {
         let _span = tracing::debug_span!("rotate", from = self.active.header.segment.0).entered();
         let (spare, size, Opened { file, free }) = self.take_spare(control)?;
-        // Not for one that is left early.
+        // Segments grow only after one was more than half filled.
         if !control && self.tail_bound() > self.active.header.size / 2 {
             self.segments.catalog().lengths.ask_for(size + 1);
         }
@@ -282,7 +278,7 @@ impl<V: Vfs> Log<V> {
             self.write_high_water(self.high_water(epoch, old.next()))?;
         }
         let next = if V::planted(Bug::SegmentIdReused) { SegmentId(old.0 ^ 1) } else { self.newest.next() };
-        // The name first: a durable seal then proves that the successor must be there.
+        // Rename first, so that a durable footer proves that the successor exists.
         self.place_segment(&spare, next)?;
         self.seal(Seal::Rotated, next)?;
         let header = Header {
@@ -310,13 +306,13 @@ impl<V: Vfs> Log<V> {
             std::mem::replace(&mut catalog.free, free)
         };
         self.in_doubt = false;
-        // Closed under no lock.
+        // Close the old handles outside the lock.
         drop(before);
         metrics::counter!("seawall_rotations").increment(1);
         Ok(())
     }
 
-    /// Writes down how far the log has come, all of which is durable.
+    /// Records the current position in the high-water file. Everything written must already be durable.
     pub(crate) fn raise_high_water(&self) -> Result<()> {
         let Header { epoch, segment, .. } = self.active.header;
         if V::planted(Bug::HighWaterNotRaised) {
@@ -325,7 +321,7 @@ impl<V: Vfs> Log<V> {
         self.write_high_water(self.high_water(epoch, segment))
     }
 
-    /// How far the log has come when all that was written is durable.
+    /// The high-water record for the current position.
     #[must_use]
     pub(crate) fn high_water(&self, epoch: Epoch, segment: SegmentId) -> HighWater {
         assert!(self.active.header.cut <= self.position, "a log does not end before its last segment");
@@ -336,7 +332,7 @@ impl<V: Vfs> Log<V> {
         self.high.raise(&high).map_err(Error::io("write", highwater::NAME))
     }
 
-    /// Gives a prepared segment its name, durably.
+    /// Renames a spare to segment `id`, and syncs the directory.
     fn place_segment(&mut self, spare: &str, id: SegmentId) -> Result<()> {
         assert!(id > self.newest || V::planted(Bug::SegmentIdReused), "a number is given once");
         let path = segment::file_name(id);
@@ -350,7 +346,7 @@ impl<V: Vfs> Log<V> {
         Ok(())
     }
 
-    /// The state of every group.
+    /// Encodes the state of every group.
     fn coded_state(&self) -> Vec<u8> {
         let coded = state::encode_each(self.groups.ascending());
         assert!(
@@ -360,12 +356,14 @@ impl<V: Vfs> Log<V> {
         coded
     }
 
-    /// Writes the footer's tables and syncs them with the data; then the trailer, which makes them count,
-    /// and syncs that. The footer of a segment that is left for good ends it: a close shortens the file, so that a
-    /// restart costs no more space than what was written. One that no live entry needs keeps its length: the next
-    /// open uses it again, and restarts on a full disk do not eat the reserve. So does one that a rotation ends, for
-    /// a sync of the length would cost more, and it will be used again. Only a close writes the state: else the
-    /// successor's checkpoint has it.
+    /// Writes the footer's tables and syncs them with the data, then writes and syncs the trailer that
+    /// commits them.
+    ///
+    /// A clean close adds the state to the footer and truncates the file, so that a restart uses no more
+    /// space than was written. A closed segment without live entries keeps its length: the next open reuses
+    /// it, so restarts on a full disk do not use up the reserve. A rotation keeps the length too, because the
+    /// file will be recycled and syncing a new length costs more. It leaves the state to the successor's
+    /// state header.
     pub(crate) fn seal(&mut self, seal: Seal, next: SegmentId) -> Result<()> {
         assert_eq!(seal == Seal::Closed, next == SegmentId(0), "a close alone names no successor");
         let (file, reader) = (self.active.file.clone(), self.active.reader.clone());
@@ -418,14 +416,13 @@ impl<V: Vfs> Log<V> {
         Ok(())
     }
 
-    /// Bytes of the active segment that are taken, with the footer that it needs as it stands.
+    /// An upper bound on the active segment's used bytes, including the footer that it needs so far.
     #[must_use]
     pub(crate) fn tail_bound(&self) -> u64 {
         let footer = self.active.footer_bound(&FooterBound::default());
         u64::from(self.active.offset) + self.active.echo.len() as u64 + footer
     }
 
-    /// What the next frames find.
     #[must_use]
     pub(crate) fn tail(&self) -> LogTail {
         let (segment, size) = (self.active.header.segment, self.active.header.size);
@@ -433,7 +430,7 @@ impl<V: Vfs> Log<V> {
     }
 }
 
-/// Takes a control record into the catalog, and then into the state.
+/// Applies a control record to the catalog, then to the state.
 fn take_control<V: Vfs>(
     catalog: &mut Catalog<V>,
     groups: &mut ByGroup<Group>,
@@ -465,7 +462,7 @@ fn take_control<V: Vfs>(
     transition::apply(groups, position, record);
 }
 
-/// An owned snapshot that this record makes needless.
+/// The owned snapshot that this record replaces or removes, if any.
 fn retired(groups: &ByGroup<Group>, record: &Record) -> Option<Digest> {
     if !matches!(record.name.kind, Kind::Snapshot | Kind::Install | Kind::RemoveGroup) {
         return None;

@@ -1,11 +1,16 @@
-//! From what is on the disk to a log: look, decide, accept, apply.
+//! Recovery: from the files on disk to an open log, in four steps.
 //!
-//! I own what an open lets through, and with `apply` the only code that cuts or removes files at open. (V1) What an
-//! open returns is durable before it returns it: records above the largest mark are written again into fresh space
-//! (L3). (V2) Below the mark nothing is rewritten; what is damaged there is named in `lost`, and a writable open
-//! refuses. (V3) A crash at any step leaves facts from which the next recovery reaches the same state. (V4) Nothing
-//! is removed before the segment that makes it needless is durable. I do not know how a frame is coded (see frame),
-//! nor what becomes of the log later (see engine).
+//! `facts` reads the files, `decide` derives the state and the losses, `accept` says whether the open may
+//! continue, and `apply` writes the result. Invariants:
+//!
+//! - Everything that an open returns is durable. Records above the durable watermark may exist only in the
+//!   page cache, so they are rewritten into a new segment and synced.
+//! - Corruption at or below the watermark is never taken for a torn tail. It is repaired if a redundant copy
+//!   exists, and otherwise reported in `lost`. Corrupt entry payloads and snapshots only block their group
+//!   until a peer supplies them. Any other loss, or any loss under `RecoveryPolicy::Refuse`, fails a writable
+//!   open.
+//! - After a crash at any step, the next recovery reaches the same state.
+//! - No segment is sealed or recycled before the segment that replaces it is durable.
 
 use std::collections::BTreeMap;
 
@@ -31,16 +36,16 @@ use crate::segment::EntryRef;
 use crate::state::Groups;
 use crate::types::{FULL, Index as EntryNumber, SegmentId};
 
-/// A verdict that an open goes on with. [`accept`] alone makes one.
+/// A verdict that is safe to apply. Only [`accept`] creates one.
 pub(crate) struct Plan {
     verdict: Verdict,
-    /// What is lost of single groups, which it blocks until a peer gives it back.
+    /// Losses that block a single group until a peer supplies the data.
     blocking: Vec<Lost>,
 }
 
-/// Whether an open may go on: nothing is lost, or only what blocks single groups until a peer gives it back;
-/// numbers are left for all that a handle may do; and the host has seen no more than there is. `snapshots` is what
-/// is lost of those that the state names.
+/// Decides whether a writable open may continue. It fails on a loss that a peer cannot repair (on any loss
+/// under `RecoveryPolicy::Refuse`), on an exhausted counter, and on a rollback. `snapshots` lists the lost
+/// snapshots.
 pub(crate) fn accept(
     mut verdict: Verdict,
     facts: &Facts,
@@ -64,7 +69,7 @@ pub(crate) fn accept(
     Ok(Plan { verdict, blocking })
 }
 
-/// Refuses to write where no number is left for all that a handle may do.
+/// Fails if a counter is so close to overflow that the new handle could exhaust it.
 fn check_numbers(facts: &Facts, verdict: &Verdict) -> Result<()> {
     let newest = facts.segments.last().expect("there is a newest").id;
     let event = facts.evidence.newest().max(facts.evidence_reached());
@@ -80,8 +85,8 @@ fn check_numbers(facts: &Facts, verdict: &Verdict) -> Result<()> {
     }
 }
 
-/// Recovers once more if a record vanished between the look and its copy. The second look finds what a crash at that step
-/// would have left.
+/// Retries recovery once if a record vanished from the page cache between the scan and the rewrite. The retry
+/// sees what a crash at that step would have left.
 pub(crate) fn again_if_vanished<T>(recover: impl Fn() -> Result<T>) -> Result<T> {
     match recover() {
         Err(Error::Io { source, .. }) if source.get_ref().is_some_and(|e| e.is::<Vanished>()) => recover(),
@@ -89,7 +94,8 @@ pub(crate) fn again_if_vanished<T>(recover: impl Fn() -> Result<T>) -> Result<T>
     }
 }
 
-/// Refuses a directory that shows less than the host has seen of it.
+/// The rollback guard: fails if the store is older than an epoch or commit index that the application has
+/// seen.
 fn check_witness(facts: &Facts, verdict: &Verdict, witness: &Witness) -> Result<()> {
     if facts.epoch < witness.epoch {
         let (witnessed, found) = (witness.epoch.0, facts.epoch.0);
@@ -105,21 +111,20 @@ fn check_witness(facts: &Facts, verdict: &Verdict, witness: &Witness) -> Result<
     Ok(())
 }
 
-/// What a read-only open sees: the state with everything that was written, marked by the reader.
+/// The result of a read-only open. It includes the records above the durable watermark.
 pub(crate) struct View {
-    /// The state after the last whole frame.
+    /// The state after the last complete frame.
     pub groups: Groups,
-    /// Where entries are; those above the mark are "active".
+    /// The location of each entry. Entries above the watermark are `Location::Active`.
     pub index: Index,
-    /// The newest segment's place among the facts.
+    /// The newest segment, as an index into `Facts::segments`.
     pub newest: usize,
     /// The entry tables of segments that have none on disk.
     pub tables: BTreeMap<SegmentId, Vec<EntryRef>>,
-    /// The report.
     pub report: RecoveryReport,
 }
 
-/// Builds the view of a verdict without touching anything.
+/// Builds the read-only view of a verdict. Does no I/O.
 pub(crate) fn view(facts: &Facts, verdict: Verdict) -> View {
     let Verdict { after: groups, mut index, newest, above, unsealed, rotten, mut report, .. } = verdict;
     report.lost.extend(lost::repairable(&rotten));

@@ -1,11 +1,11 @@
-//! Reads a segment's frames in order, and what stands beyond the first that is not there.
+//! Scans a segment's frames in order, then searches the rest of the file for frame headers. Writes nothing.
 //!
-//! I own the walk. (W1) A frame counts if it is valid and its position and chain follow the one
-//! before. (W2) I say where and why the walk stopped and which headers I saw further on; end and
-//! damage are told apart by whoever asks (see recovery). (W3) Memory is bounded by one window and
-//! the names of one segment. (W4) A frame of which only entries' payloads are damaged counts with its
-//! names if a later mark covers it: it was acknowledged, and a peer can give those payloads back. (W6) That a frame is
-//! not there, or damaged, is believed when a second read past the page cache says the same. I never write.
+//! - A frame is accepted if it is valid and its position and chain value follow the previous frame's.
+//! - A frame with corrupt entry payloads is also accepted if a durable watermark covers it: it was
+//!   acknowledged, and a peer can supply the payloads.
+//! - A frame counts as missing or corrupt only after a second read, past the page cache, agrees.
+//! - The scan reports where it stopped and what lies beyond. `recovery` decides whether that is a torn tail.
+//! - Memory is bounded by one read buffer plus the record names and control records of one segment.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,11 +27,11 @@ use crate::vfs::{File, Vfs, forget_around};
 /// Bytes read at once.
 const WINDOW: usize = 1 << 20;
 
-/// So often other bytes at one place are no accident. One wrong read makes two reads differ twice at most.
+/// This many differing re-reads at one offset are an error. A single bad read causes at most two.
 const LOOKS: usize = 3;
 
-/// A record that was whole is no longer there. After a failed sync the cache alone may hold a frame, and may drop it at any
-/// time (M4). Carried by an [`io::Error`].
+/// A record that was valid can no longer be read, as the payload of an [`io::Error`]. After a failed fsync, a
+/// frame may exist only in the page cache, which can drop it at any time.
 #[derive(Debug, thiserror::Error)]
 #[error("a record that was whole is damaged")]
 pub(crate) struct Vanished;
@@ -43,7 +43,7 @@ pub struct Window<'a, F> {
     start: u64,
     bytes: Vec<u8>,
     checksums: Checksums,
-    /// Places of which another read gave other bytes.
+    /// Offsets at which a re-read returned different bytes.
     pub(crate) misread: Vec<u64>,
 }
 
@@ -53,18 +53,18 @@ impl<'a, F: File> Window<'a, F> {
         Self::up_to(file, u64::MAX)
     }
 
-    /// A view of the file, but of no more than its first bytes.
+    /// A view of at most the first `most` bytes of the file.
     pub fn up_to(file: &'a F, most: u64) -> io::Result<Self> {
         let (len, checksums) = (file.len()?.min(most), Checksums::Current);
         Ok(Self { file, len, start: 0, bytes: Vec::new(), checksums, misread: Vec::new() })
     }
 
-    /// The same view of a segment that may contain these payload checksums.
+    /// Sets the payload checksums that the segment may contain.
     pub(crate) fn accepting(self, checksums: Checksums) -> Self {
         Self { checksums, ..self }
     }
 
-    /// The length of what is viewed.
+    /// The length of the view.
     #[must_use]
     pub fn file_len(&self) -> u64 {
         self.len
@@ -87,11 +87,11 @@ impl<'a, F: File> Window<'a, F> {
         Ok(&self.bytes[from..from + len])
     }
 
-    /// Whether the disk gives other bytes than were read; then what was read is dropped. A disk, or the page cache, may
-    /// give wrong ones once, so whoever finds damage asks this first, and looks again after a yes.
+    /// Re-reads a range past the page cache, and returns whether the bytes differ. If they do, the buffer is
+    /// dropped. A disk can return wrong bytes once, so callers check this before they report corruption.
     ///
     /// # Errors
-    /// If the disk gives other bytes each time.
+    /// If the reads keep differing.
     pub(crate) fn was_misread(&mut self, offset: u64, len: usize) -> io::Result<bool> {
         let before = self.get(offset, len)?.to_vec();
         self.file.forget(offset, len as u64);
@@ -100,7 +100,7 @@ impl<'a, F: File> Window<'a, F> {
         if now == before {
             return Ok(false);
         }
-        // What was read ahead with it may be as wrong.
+        // The rest of the read-ahead buffer may be wrong too.
         self.file.forget(offset, self.bytes.len() as u64);
         self.bytes.clear();
         self.misread.push(offset);
@@ -111,65 +111,65 @@ impl<'a, F: File> Window<'a, F> {
     }
 }
 
-/// A header that was seen beyond the walk's end, and what it still names.
+/// A valid frame header found beyond the end of the scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Later {
     /// The header.
     pub header: frame::Header,
-    /// Whether its contents hold too.
+    /// Whether the rest of the frame is valid too.
     pub whole: bool,
-    /// The records that it names.
+    /// Its record index.
     pub items: Vec<Item>,
-    /// The records of the frame before it.
+    /// Its copy of the previous frame's record index.
     pub echo: Vec<Item>,
 }
 
-/// A frame that counts although payloads of it are damaged, or its padding.
+/// A frame that is accepted although its entry payloads or its padding are corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hollow {
-    /// Its place among the frames.
+    /// Its index in `Scan::frames`.
     pub frame: usize,
-    /// The damaged entries, and where they are; none if it is the padding.
+    /// The corrupt entries and their locations. Empty if only the padding is corrupt.
     pub rotten: Vec<(Name, EntryRef)>,
 }
 
-/// What a walk through a segment found.
+/// The result of scanning a segment.
 #[derive(Clone, Debug)]
 pub struct Scan {
-    /// The header, from its own bytes or put together from the checkpoint.
+    /// The header, as stored or as rebuilt from the state header.
     pub header: Header,
-    /// Whether the header's own bytes were good.
+    /// Whether the stored header was valid.
     pub header_good: bool,
-    /// A position of this segment that the high-water file calls durable; 0 for none.
+    /// A position of this segment that is known to be durable; 0 if none.
     pub floor: Position,
-    /// The checkpoint.
+    /// The state header.
     pub checkpoint: Option<Checkpoint>,
     /// The batches in order.
     pub frames: Vec<Frame>,
-    /// Where the walk ended.
+    /// The offset at which the scan stopped.
     pub offset: u32,
-    /// The last position of the walk.
+    /// The last position of the accepted frames.
     pub position: Position,
     /// The chain value there.
     pub chain: u64,
-    /// The names of a frame whose header is good and follows, but whose contents are bad.
+    /// The frame that stopped the scan, if its header is valid and in sequence but its contents are not.
     pub broken: Option<BadFrame>,
-    /// The bytes of the frames' control records, one after another: all of them hold.
+    /// The verified payloads of the frames' control records, concatenated.
     pub controls: Vec<u8>,
-    /// The frames that count though a part of them is damaged.
+    /// The accepted frames that are partly corrupt.
     pub hollow: Vec<Hollow>,
-    /// Offsets of frames for which their twin stood in.
+    /// Offsets of the frames that were read from their duplicate.
     pub from_twin: Vec<u32>,
-    /// Parts of the checkpoint that were made of the others.
+    /// Parts of the state header that were rebuilt from the other parts.
     pub rebuilt: Vec<Range<u64>>,
     /// Headers beyond the end.
     pub later: Vec<Later>,
-    /// Places whose bytes were wrong when they were first read.
+    /// Offsets at which a first read returned wrong bytes.
     pub misread: Vec<u64>,
 }
 
 impl Scan {
-    /// The largest mark: in any believed header of the segment, or in the high-water file.
+    /// The durable watermark: the highest that any valid header, or `floor`, records.
     #[must_use]
     pub fn mark(&self) -> Position {
         let walked = self.frames.iter().map(|f| f.header.mark);
@@ -177,19 +177,19 @@ impl Scan {
         walked.chain(later).fold(self.header.cut.max(self.floor), Position::max)
     }
 
-    /// The highest position in any believed header.
+    /// The highest position in any valid header.
     #[must_use]
     pub fn observed(&self) -> Position {
         self.later.iter().map(|l| l.header.last()).fold(self.position, Position::max)
     }
 
-    /// Whether everything is there that was written before this segment was first exposed.
+    /// Whether the segment has everything that was written to it before it entered service.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.checkpoint.is_some() && self.position >= self.header.recovered_to
     }
 
-    /// The state after the frame that ends at a position, if all is there and sound up to it.
+    /// The state after the frame that ends at `position`, if all records up to it are present and consistent.
     #[must_use]
     pub fn state_at(&self, position: Position) -> Option<Groups> {
         let frames = &self.frames[..self.frames.partition_point(|frame| frame.header.first <= position)];
@@ -199,7 +199,7 @@ impl Scan {
         (self.is_complete() && end == position && is_sound).then_some(groups)
     }
 
-    /// Whether a batch was submitted to this segment, so that it had been complete.
+    /// Whether a batch was submitted to this segment, which proves that it was once complete.
     #[must_use]
     pub fn was_live(&self) -> bool {
         let walked = self.frames.iter().any(|f| f.header.kind == FrameKind::Batch);
@@ -207,8 +207,8 @@ impl Scan {
     }
 }
 
-/// Walks a segment. `fact` is what its first bytes are; without a header, the frames' own identity
-/// is used. `None` if no byte of this segment was found.
+/// Scans a segment. `fact` is its decoded header; if that is invalid, the epoch is taken from the frames.
+/// Returns `None` if there is neither a header nor a frame of this segment.
 pub fn scan<V: Vfs>(
     window: &mut Window<'_, V::File>,
     fact: &HeaderFact,
@@ -253,7 +253,7 @@ pub fn scan<V: Vfs>(
     walk.finish().map(Some)
 }
 
-/// The epoch of the first frame that says it belongs here and whose checksum agrees.
+/// The epoch of the first valid frame header that belongs to this segment.
 fn find_epoch(window: &mut Window<'_, impl File>, template: &Header) -> io::Result<Option<Epoch>> {
     let mut at = template.unit;
     while u64::from(at) < window.file_len() {
@@ -270,13 +270,13 @@ fn find_epoch(window: &mut Window<'_, impl File>, template: &Header) -> io::Resu
     Ok(None)
 }
 
-/// What stands beyond the end of a walk, and the two questions that the walk asks of it for each frame.
+/// The frame headers beyond a failed frame, indexed to look up duplicates and watermarks.
 struct Survey {
     /// In the order of their offsets.
     found: Vec<Later>,
-    /// The largest mark of each header and those after it.
+    /// For each header, the highest watermark in it or any later one.
     marks: Vec<Position>,
-    /// The first twin of each frame, by where the frame is.
+    /// The first duplicate of each frame, keyed by the original's offset.
     twins: BTreeMap<u32, frame::Header>,
 }
 
@@ -295,7 +295,7 @@ impl Survey {
         self.twins.get(&at).copied()
     }
 
-    /// The largest mark in a header at or after an offset; 0 for none.
+    /// The highest watermark in a header at or after an offset; 0 if none.
     fn mark_from(&self, at: u32) -> Position {
         let from = self.found.partition_point(|l| l.header.offset < at);
         self.marks.get(from).copied().unwrap_or(Position(0))
@@ -306,7 +306,7 @@ struct Walk<'a, 'b, V: Vfs> {
     window: &'a mut Window<'b, V::File>,
     place: Place,
     salt: u64,
-    /// Whether position and chain are known; without a header the first checkpoint gives them.
+    /// Whether position and chain value are known. Without a segment header, the state header supplies them.
     anchored: bool,
     survey: Option<Survey>,
     scan: Scan,
@@ -314,7 +314,7 @@ struct Walk<'a, 'b, V: Vfs> {
 }
 
 impl<V: Vfs> Walk<'_, '_, V> {
-    /// Takes the next frame, or its twin; `false` at the end of the walk.
+    /// Accepts the next frame or its duplicate. Returns `false` at the end of the scan.
     fn step(&mut self) -> io::Result<bool> {
         let at = self.scan.offset;
         self.reason = None;
@@ -326,7 +326,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
             }
             len = header.frame_len;
         }
-        // (W6)
+        // Rule out a transient misread first.
         if self.window.was_misread(u64::from(at), len as usize)? {
             return Ok(true);
         }
@@ -382,7 +382,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         Ok(opened)
     }
 
-    /// Takes a frame; `false` for a checkpoint of whose parts too many are missing.
+    /// Adds a frame to the scan. Returns `false` for a state header with too many missing parts.
     fn accept(&mut self, frame: Frame, at: u32) -> io::Result<bool> {
         let header = frame.header;
         let mut end = at + header.span();
@@ -405,12 +405,12 @@ impl<V: Vfs> Walk<'_, '_, V> {
             self.scan.checkpoint = Some(checkpoint);
             self.scan.position = self.scan.header.cut;
         } else {
-            // (W1)
             assert_eq!(header.first, self.scan.position.next(), "positions follow one another");
             assert_eq!(header.chain, self.scan.chain, "a frame is chained to the one before");
             for (item, begin) in items(&frame) {
                 if let Some(len) = control_len(item) {
-                    // Those of a hollow frame may have left the window since they were checked.
+                    // Verify again: in a partly corrupt frame, the buffer may have been refilled since the
+                    // first check.
                     let at =
                         EntryRef::following(&item.sizes, begin).next().expect("a control record has a size");
                     if !holds(self.window, &item.name, at, self.salt)? {
@@ -429,7 +429,8 @@ impl<V: Vfs> Walk<'_, '_, V> {
         Ok(true)
     }
 
-    /// The coded state whose parts begin at `at`, which is moved behind them; `None` if too many are missing.
+    /// Reassembles the encoded state from the parts at `at`, and advances `at`. `None` if too many are
+    /// missing.
     fn join(&mut self, parts: Parts, at: &mut u32) -> io::Result<Option<Vec<u8>>> {
         let stride = parts.stride(self.place.unit);
         if u64::from(*at) + parts.span(self.place.unit) > self.window.file_len() {
@@ -437,7 +438,6 @@ impl<V: Vfs> Walk<'_, '_, V> {
         }
         let (mut bytes, mut missing, mut rebuilt) = (vec![0; parts.count() * parts.each()], vec![], vec![]);
         for (place, part) in bytes.chunks_mut(parts.each()).enumerate() {
-            // (W6)
             while !self.read_part(*at, part)? {
                 if !self.window.was_misread(u64::from(*at), stride as usize)? {
                     missing.extend((!V::planted(Bug::PartsNotRebuilt)).then_some(place));
@@ -450,7 +450,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         Ok(parts.join(bytes, &missing).inspect(|_| self.scan.rebuilt = rebuilt))
     }
 
-    /// Reads a part of the checkpoint; `false` if no valid frame with so many bytes stands there.
+    /// Reads one part of the state header. Returns `false` if no valid frame of that length is at `at`.
     fn read_part(&mut self, at: u32, part: &mut [u8]) -> io::Result<bool> {
         let is_part =
             |h: &frame::Header| h.kind == FrameKind::Checkpoint && h.payload_len as usize == part.len();
@@ -460,9 +460,9 @@ impl<V: Vfs> Walk<'_, '_, V> {
         Ok(true)
     }
 
-    /// Every believed header from here to the end of the file, but for those within a whole frame: its payload
-    /// may hold anything. (W5) No byte is checked more than twice, whatever headers claim: no writer lets frames
-    /// overlap, so the damaged ones have together no more bytes than the file.
+    /// Finds every valid header from here to the end of the file, skipping the inside of valid frames, whose
+    /// payload may look like a header. Real frames never overlap, so corrupt frames share a budget of one
+    /// file length. That way no header can make the search verify more than twice the file's bytes.
     fn survey(&mut self) -> io::Result<&Survey> {
         if self.survey.is_none() {
             let mut found = Vec::new();
@@ -505,8 +505,8 @@ impl<V: Vfs> Walk<'_, '_, V> {
     }
 }
 
-/// Reads the records of a frame that was whole, to write them again. They get new checksums then, under which nothing
-/// would tell of a misread: so they must pass their own.
+/// Reads and verifies a frame's records in order to rewrite them. The rewrite computes new checksums, which
+/// would hide a misread.
 pub(crate) fn whole_records<F: File>(
     window: &mut Window<'_, F>,
     frame: &Frame,
@@ -521,7 +521,7 @@ pub(crate) fn whole_records<F: File>(
     places(frame).map(read).collect()
 }
 
-/// Whether the bytes of a record pass its checksum, on a second look if not at once. They are in the window then.
+/// Whether a record passes its checksum, re-reading it if necessary. On success its bytes are in the buffer.
 fn holds<F: File>(window: &mut Window<'_, F>, name: &Name, at: EntryRef, salt: u64) -> io::Result<bool> {
     let (offset, len, checksums) = (u64::from(at.offset), at.len as usize, window.checksums);
     loop {
@@ -536,7 +536,7 @@ fn holds<F: File>(window: &mut Window<'_, F>, name: &Name, at: EntryRef, salt: u
     }
 }
 
-/// Reads the records of a frame.
+/// Reads the records of a frame without verifying them.
 pub(crate) fn records<F: File>(window: &mut Window<'_, F>, frame: &Frame) -> io::Result<Vec<Record>> {
     let read = |(name, at): (Name, EntryRef)| {
         Ok(Record { name, data: window.get(u64::from(at.offset), at.len as usize)?.into() })
@@ -546,9 +546,9 @@ pub(crate) fn records<F: File>(window: &mut Window<'_, F>, frame: &Frame) -> io:
     Ok(records)
 }
 
-/// Applies the records of frames to the state, which sees of a run of entries the last name and no bytes; gives
-/// the first record that does not follow from the state before it. `controls` begins with the bytes of the first
-/// frame's control records.
+/// Applies the frames' records to the state. Returns the first record that is not valid in the state before
+/// it. `controls` starts at the first frame's control payloads. Of a run of entries, only the last name is
+/// applied.
 pub(crate) fn replay(
     frames: &[Frame],
     controls: &mut &[u8],
@@ -579,12 +579,12 @@ pub(crate) fn replay(
     unsound
 }
 
-/// How many bytes a control record has; `None` for entries.
+/// The payload length of a control record; `None` for entries.
 fn control_len(item: &Item) -> Option<u32> {
     (!item.name.kind.is_entry()).then(|| item.sizes.iter().map(|(len, _)| len).sum())
 }
 
-/// Those of some entries that are damaged.
+/// Returns the entries that fail their checksum.
 pub(crate) fn rotten<F: File>(
     window: &mut Window<'_, F>,
     entries: impl Iterator<Item = (Name, EntryRef)>,
@@ -599,7 +599,7 @@ pub(crate) fn rotten<F: File>(
     Ok(rotten)
 }
 
-/// The items of a frame, and where the bytes of each begin.
+/// The items of a frame, each with the offset of its payload.
 pub(crate) fn items(frame: &Frame) -> impl Iterator<Item = (&Item, u32)> {
     frame.items.iter().scan(frame.payload_offset, |next, item| {
         let begin = *next;
@@ -608,7 +608,7 @@ pub(crate) fn items(frame: &Frame) -> impl Iterator<Item = (&Item, u32)> {
     })
 }
 
-/// Each record of a frame, and where its bytes are.
+/// The records of a frame, each with the location of its payload.
 pub(crate) fn places(frame: &Frame) -> impl Iterator<Item = (Name, EntryRef)> {
     items(frame).flat_map(|(item, begin)| {
         let names = (0..item.count).map(|n| item.name.at(n));

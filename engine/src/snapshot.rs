@@ -1,15 +1,14 @@
-//! The files of owned snapshots: content-addressed chunks and one manifest for each snapshot.
+//! The `snapshots/` directory: content-addressed chunks, and one manifest for each snapshot.
 //!
-//! I own the directory `snapshots/`, and the faults that a reader of it may meet. Writing is in [`builder`], reading in [`reader`], who still
-//! needs which file in [`usage`], and removal in [`collect`]. What a peer sends is checked in [`wire`] and kept by [`incoming`].
+//! [`builder`] writes snapshots and [`reader`] reads them. [`usage`] counts references and [`collect`]
+//! removes unused files. [`wire`] validates what a peer sends and [`incoming`] stores it. The engine reports
+//! durable pointer records to [`usage::ChunkUse`]; this module never sees the log.
 //!
-//! (N1) A pointer record may be written only after [`builder::SnapshotBuilder::finish`] returned:
-//! then every chunk, the manifest and their names are durable. (N2) A file is trusted only if a
-//! durable pointer covers it or a builder of this process synced it; anything else with the same
-//! name is a left-over and is written anew. (N3) A file that a pointer names or may name is never
-//! removed, and is only replaced by a rename of a synced file of the same content.
-//!
-//! I do not know the log, nor whether a pointer became durable: the engine tells [`usage::ChunkUse`].
+//! - A pointer record may be written only after [`builder::SnapshotBuilder::finish`] has returned. By then
+//!   every chunk, the manifest and their names are durable.
+//! - A file is trusted only if a durable pointer covers it or this process synced it. Any other is rewritten.
+//! - A file that a pointer may refer to is never removed, and is replaced only by renaming a synced copy over
+//!   it.
 
 mod ahead;
 pub(crate) mod builder;
@@ -29,24 +28,24 @@ use serde::Serialize;
 
 use crate::vfs::{OutOfDescriptors, is_full};
 
-/// What is wrong with one file of a snapshot. The file's name is relative to the store.
+/// A problem with one file of a snapshot. File names are relative to the store's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[serde(tag = "fault", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum SnapshotFault {
-    /// There is no such file.
+    /// The file does not exist.
     #[error("{file} is missing")]
     Missing {
         /// The file.
         file: String,
     },
-    /// The magic is not one of ours.
+    /// The file does not start with a seawall magic number.
     #[error("{file} is not a snapshot file of this engine: unknown magic")]
     NotOurs {
         /// The file.
         file: String,
     },
-    /// A newer program wrote it.
+    /// The file has a newer format version than this program reads.
     #[error("{file} has format version {version}, and this program reads up to {supported}")]
     Unsupported {
         /// The file.
@@ -56,7 +55,7 @@ pub enum SnapshotFault {
         /// The newest version that this program reads.
         supported: u32,
     },
-    /// The bytes are sound, but of another store or of another place.
+    /// The file is intact, but belongs to another store, snapshot or name.
     #[error("{file} does not belong here: {reason}")]
     Foreign {
         /// The file.
@@ -64,7 +63,7 @@ pub enum SnapshotFault {
         /// What differs.
         reason: &'static str,
     },
-    /// The bytes are not those that were written.
+    /// The file's contents are corrupt.
     #[error("{file} is corrupt: {reason}")]
     Corrupt {
         /// The file.
@@ -72,7 +71,7 @@ pub enum SnapshotFault {
         /// The first check that failed.
         reason: &'static str,
     },
-    /// The file system would not give the bytes.
+    /// Reading the file failed. Its contents may be intact.
     #[error("{file} cannot be read: {reason}")]
     Unreadable {
         /// The file.
@@ -82,7 +81,7 @@ pub enum SnapshotFault {
         kind: io::ErrorKind,
         /// The error's text.
         reason: String,
-        /// The limit that was reached, if no descriptor was free. That says nothing of the file.
+        /// The limit that was reached, if the cause was a lack of file descriptors.
         #[serde(skip)]
         descriptors: Option<OutOfDescriptors>,
     },
@@ -102,13 +101,13 @@ impl SnapshotFault {
         }
     }
 
-    /// The file, if it is corrupt or missing. A failed read and an unknown format are no corruption.
+    /// The file, if it is corrupt or missing. A failed read and an unknown format do not count.
     pub(crate) fn corrupt_file(&self) -> Option<FileName> {
         let is_corrupt = !matches!(self, Self::Unreadable { .. } | Self::Unsupported { .. });
         parse_path(self.file()).filter(|_| is_corrupt)
     }
 
-    /// What to do about it.
+    /// The next step to suggest to the operator.
     pub(crate) fn advice(&self) -> &'static str {
         match self {
             Self::Unreadable { .. } => "mend that, then try again",
@@ -116,7 +115,7 @@ impl SnapshotFault {
         }
     }
 
-    /// The fault of a file that decodes to none of ours.
+    /// Converts a decoding error.
     fn of(flaw: Flaw, file: &str) -> Self {
         let file = file.to_owned();
         match flaw {
@@ -127,7 +126,7 @@ impl SnapshotFault {
         }
     }
 
-    /// The fault of a read that failed with `error`.
+    /// Converts a read error.
     fn unreadable(file: &str, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::NotFound => Self::Missing { file: file.to_owned() },
@@ -164,14 +163,13 @@ fn kind_name<S: serde::Serializer>(kind: &io::ErrorKind, s: S) -> Result<S::Ok, 
     s.collect_str(kind)
 }
 
-/// An error of writing, syncing or removing, with the file's name; the `io::Error` around it has the
-/// kind of the first, so that a full disk is still `StorageFull`.
+/// A failed write, sync or removal, with the file's name. The enclosing `io::Error` keeps the source's kind,
+/// so a full disk is still `StorageFull`.
 #[derive(Debug, thiserror::Error)]
 #[error("{file}: {source}")]
 pub(crate) struct SnapshotIo {
     /// The file, relative to the store.
     pub file: String,
-    /// What the file system said.
     pub source: io::Error,
 }
 
@@ -180,15 +178,15 @@ impl SnapshotIo {
         io::Error::new(not_retried(source.kind()), Self { file: file.to_owned(), source })
     }
 
-    /// Whether the file system failed to write or sync a file. A full disk is no such failure, nor a want of descriptors, nor what
-    /// a builder itself refuses: that a snapshot is too long, or that it failed before.
+    /// Whether the file system failed to write or sync a file. This excludes a full disk, a lack of file
+    /// descriptors, and the builder's own refusals.
     pub(crate) fn is_failure(error: &io::Error) -> bool {
         let of_disk = error.get_ref().is_some_and(|inner| inner.is::<Self>());
         of_disk && !is_full(error) && OutOfDescriptors::carried(error).is_none()
     }
 }
 
-/// What was `read` of a file, or its fault. A want of descriptors says nothing of the file, and is the error.
+/// Separates a lack of file descriptors, which says nothing about the file, from a fault of the file.
 pub(crate) fn judged<T>(read: Result<T, SnapshotFault>) -> io::Result<Result<T, SnapshotFault>> {
     match read {
         Err(SnapshotFault::Unreadable { file, descriptors: Some(out), .. }) => {
@@ -198,12 +196,13 @@ pub(crate) fn judged<T>(read: Result<T, SnapshotFault>) -> io::Result<Result<T, 
     }
 }
 
-/// The one to tell of the errors of two threads: the first, unless it would hide a failure.
+/// Picks the error to report from two threads: the first, unless only the second is an I/O failure.
 fn graver(first: io::Error, second: io::Error) -> io::Error {
     if SnapshotIo::is_failure(&second) && !SnapshotIo::is_failure(&first) { second } else { first }
 }
 
-/// `Interrupted` invites `write_all` and `read_to_end` to call again; a failed sync must not be.
+/// Maps `Interrupted` to `Other`: `write_all` and `read_to_end` retry it, and a failed sync must not be
+/// retried.
 fn not_retried(kind: io::ErrorKind) -> io::ErrorKind {
     if kind == io::ErrorKind::Interrupted { io::ErrorKind::Other } else { kind }
 }

@@ -1,11 +1,11 @@
-//! Checksums, salts and the chain: how bytes prove that they belong where they stand.
+//! Checksums, salts and the hash chain.
 //!
-//! I own functions of bytes and numbers. A CRC detects damage; the seed ties it to an identity; the chain ties a
-//! frame to all frames before it. I know no layout, but that most end with the CRC of all before.
+//! A CRC detects corruption. Its seed ties the bytes to one store, segment and epoch, and the chain ties a
+//! frame to all the frames before it. Most on-disk structures end with the CRC of their preceding bytes.
 
 use std::sync::LazyLock;
 
-/// CRC-32 (IEEE) of `bytes`, begun at `seed`.
+/// The CRC-32 (IEEE) of `bytes`, with `seed` as the initial value.
 #[must_use]
 #[inline]
 pub fn crc(seed: u32, bytes: &[u8]) -> u32 {
@@ -14,7 +14,7 @@ pub fn crc(seed: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// `crc(0, bytes)`, for many short ones: the processor's features are looked up once.
+/// `crc(0, bytes)`, but faster for short inputs because it detects CPU features only once.
 #[inline]
 pub(crate) fn plain_crc(bytes: &[u8]) -> u32 {
     static FRESH: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
@@ -37,8 +37,8 @@ pub fn mix(value: u64, number: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The salt of a segment: other stores, segments and epochs have others, so that bytes which an
-/// earlier life of the file left behind never pass. A segment's number is never used twice.
+/// The salt of a segment. It depends on the store, segment number and epoch, so that stale bytes in a
+/// recycled file fail their checksums. Segment numbers are never reused.
 #[must_use]
 pub fn salt(store: [u8; 16], segment: u64, epoch: u64) -> u64 {
     let store = u128::from_le_bytes(store);
@@ -55,16 +55,16 @@ pub fn seed(value: u64) -> u32 {
 
 const CRC_LEN: usize = 4;
 
-/// Sets the last four bytes to the CRC of all before.
+/// Sets the last four bytes to the CRC of the preceding bytes.
 ///
 /// # Panics
-/// If there are no four bytes.
+/// If `raw` is shorter than four bytes.
 pub fn seal(raw: &mut [u8], seed: u32) {
     let (checked, sum) = raw.split_at_mut(raw.len() - CRC_LEN);
     sum.copy_from_slice(&crc(seed, checked).to_le_bytes());
 }
 
-/// Whether the last four bytes are the CRC of all before.
+/// Whether the last four bytes are the CRC of the preceding bytes.
 #[must_use]
 pub fn holds(raw: &[u8], seed: u32) -> bool {
     raw.split_last_chunk().is_some_and(|(checked, sum)| crc(seed, checked).to_le_bytes() == *sum)

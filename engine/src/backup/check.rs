@@ -1,7 +1,8 @@
-//! Checks a copy of a backup's file, and decides what its corruption means.
+//! Verifies copies of a backup's files, and decides whether corruption is an error.
 //!
-//! A backup of a node's store fails on corruption, because the store can still be repaired from a peer. A restore has no
-//! better source, so it carries the corruption over, and the restored store blocks the affected groups.
+//! A backup of a node's store fails on corruption, because the store can still be repaired from a peer. A
+//! restore has no better source, so it carries the corruption over, and the restored store blocks the
+//! affected groups.
 
 use std::collections::BTreeMap;
 
@@ -22,10 +23,11 @@ use crate::vfs::{File, read_exact_at};
 const PIECE: u64 = 1 << 20;
 
 impl Backup {
-    /// Reads a copy of one of the files, and checks that it holds all that the store needs of it.
+    /// Verifies that `copy` holds everything that the store needs from the file at `path`.
     ///
     /// # Errors
-    /// `Damaged` or `Snapshot` if it does not: the store's own file is damaged, or was recycled while it was copied.
+    /// [`Error::Damaged`] or [`Error::Snapshot`] if it does not. The copy may be bad, or the store's file may
+    /// be corrupt or have been recycled during the copy.
     pub fn check(&self, path: &str, copy: &BackupFile) -> Result<()> {
         let damaged = |what| Error::Damaged { file: path.to_owned(), offset: 0, what };
         let own = self.files.get(path).filter(|own| own.bytes() == copy.bytes());
@@ -106,7 +108,7 @@ impl Backup {
         Ok(self.look_at(file, known, false)?.header == known.header)
     }
 
-    /// Whether a copy of a segment says the same, and each of its live entries holds.
+    /// Whether a copy of a segment has the same metadata, and all its live entries are intact.
     fn is_same(&self, known: &SegmentFact, copy: &SegmentFact) -> bool {
         let walk = |fact: &SegmentFact| {
             fact.scan

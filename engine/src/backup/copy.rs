@@ -25,7 +25,7 @@ use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 
 const DOING: &str = "writing a backup";
 
-/// For whoever finds the directory.
+/// The contents of a checkpoint's marker file.
 const NOTE: &str = "This is a backup of a seawall store. Its node may have voted since: start none from it.\n\
                     `seawall restore` makes a store of it.\n";
 
@@ -36,14 +36,14 @@ const PIECE: u64 = 1 << 20;
 pub(crate) struct Target<'a, V: Vfs> {
     pub vfs: &'a V,
     pub purpose: Purpose,
-    /// Gives a file of the store a second name here, if it can.
+    /// Hard-links a file of the store into the target. Returns `false` if it must be copied instead.
     pub link: &'a dyn Fn(&str) -> Result<bool>,
-    /// Hears how many bytes are done, and of how many.
+    /// Called with the bytes done and the total.
     pub progress: &'a dyn Fn(u64, u64),
 }
 
 impl<V: Vfs> Target<'_, V> {
-    /// Makes the directory a copy; durable on return.
+    /// Writes the backup. It is durable on return.
     pub(crate) fn write(&self, backup: &Backup) -> Result<Position> {
         backup.check_for(self.purpose)?;
         let lock = self.claim()?;
@@ -66,7 +66,7 @@ impl<V: Vfs> Target<'_, V> {
         finish(self.vfs).map(|()| position)
     }
 
-    /// Takes a directory that is missing or empty.
+    /// Locks the target directory, which must be missing or empty.
     fn claim(&self) -> Result<V::File> {
         self.vfs.create_root().map_err(Error::io("create", "the directory"))?;
         let names = self.vfs.list("").map_err(Error::io("list", "the directory"))?;
@@ -104,7 +104,7 @@ impl<V: Vfs> Target<'_, V> {
             if !there.contains_key(path) {
                 there.insert(path.clone(), None);
                 if backup.is_sealed(path) && (self.link)(path)? {
-                    // The count of its names is an attribute.
+                    // Sync the new link count.
                     sync(&self.vfs.open(path, Access::Read).map_err(Error::io("open", path))?, path)?;
                 } else {
                     create(self.vfs, path, file, &|at| (self.progress)(done + at, total))?;
@@ -222,10 +222,10 @@ pub(crate) fn finish<V: Vfs>(vfs: &V) -> Result<()> {
     sync_names(vfs, "")
 }
 
-/// Gives the space of an unfinished directory back. It goes on to say that it is unfinished.
+/// Frees the space of an unfinished directory, but keeps the file that marks it as unfinished.
 pub(crate) fn clear<V: Vfs>(vfs: &V) {
     let Ok(names) = vfs.list("") else { return };
-    // Somebody else has finished a store here between our look and our claim.
+    // Another process finished a store here between our check and our lock.
     if names.iter().any(|name| name == NAME) {
         return;
     }

@@ -1,6 +1,5 @@
-//! The files of a backup, as a directory that can only be read.
-//!
-//! I own where their bytes come from, so that the readers of a store can judge a backup wherever it lies. I check nothing.
+//! Presents a backup's files as a read-only file system, so that recovery's readers can validate a backup
+//! wherever it is stored.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,31 +16,33 @@ use crate::vfs::{Access, File, Vfs, read_exact_at};
 
 type Read = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync;
 
-/// One file of a backup. It is read as any [`File`], and cannot be written.
+/// One file of a backup: a read-only [`File`].
 #[derive(Clone)]
 pub struct BackupFile {
     len: u64,
     read: Arc<Read>,
-    /// The file of a store that it is of, which may have been misread.
+    /// The store file behind it, whose page cache is dropped before a re-read.
     cached: Option<(Source, String)>,
-    /// What an earlier life of the file left, and is read as zeros.
+    /// Stale bytes from the file's previous use, which read as zeros.
     blank: Range<u64>,
     tag: Option<Digest>,
 }
 
 impl BackupFile {
-    /// A file of so many bytes. `read` fills a buffer from an offset, and is never asked for more than there is.
+    /// Creates a file of length `bytes`. `read` must fill the buffer from the offset, and is never called
+    /// past the end.
     pub fn new(bytes: u64, read: impl Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync + 'static) -> Self {
         Self { len: bytes, read: Arc::new(read), cached: None, blank: 0..0, tag: None }
     }
 
-    /// Its length.
+    /// The file's length in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.len
     }
 
-    /// Of a file that is finished. In two backups of one store, files of the same path and tag stand for one another.
+    /// Identifies the contents of a sealed segment or snapshot file; `None` for files that may still change.
+    /// In two backups of one store, files with the same path and tag are interchangeable.
     #[must_use]
     pub fn tag(&self) -> Option<Digest> {
         self.tag
@@ -72,7 +73,7 @@ pub(super) fn small(n: u64) -> usize {
     usize::try_from(n).expect("64-bit")
 }
 
-/// Calls that would change something, and are refused.
+/// Defines methods that fail with `ReadOnlyFilesystem`.
 macro_rules! refused {
     ($($name:ident($($type:ty),*) -> $result:ty;)*) => {$(
         fn $name(&self, $(_: $type),*) -> io::Result<$result> {
@@ -114,7 +115,7 @@ impl File for BackupFile {
 
 type Open = dyn Fn(&str) -> io::Result<Arc<dyn File>> + Send + Sync;
 
-/// A directory that files are taken from. One of them is open at a time.
+/// The directory that a backup reads from. It keeps one file open at a time.
 #[derive(Clone)]
 pub(crate) struct Source(Arc<Open>);
 
@@ -131,7 +132,7 @@ impl Source {
         }))
     }
 
-    /// A file as long as it is now.
+    /// A view of a file at its current length.
     pub(super) fn file(&self, path: &str) -> Result<BackupFile> {
         let len = (self.0)(path).and_then(|file| file.len()).map_err(Error::io("open", path))?;
         let (open, name) = (self.0.clone(), path.to_owned());
@@ -139,7 +140,7 @@ impl Source {
         Ok(BackupFile { cached: Some((self.clone(), path.to_owned())), ..file })
     }
 
-    /// The first bytes of a file as they are now.
+    /// An in-memory copy of the first `most` bytes of a file.
     pub(super) fn copy(&self, path: &str, most: u64) -> Result<BackupFile> {
         self.file(path)?.cut_at(most).to_vec().map(BackupFile::holding).map_err(Error::io("read", path))
     }
@@ -168,7 +169,7 @@ impl Files {
         Arc::make_mut(&mut self.0).insert(path.to_owned(), file);
     }
 
-    /// Leaves out of a segment what is not its own, and tags a sealed one.
+    /// Hides the bytes of a segment's file that are not part of the segment, and tags it if it is sealed.
     pub(super) fn settle(&mut self, fact: &SegmentFact, shape: &Shape) {
         let file = Arc::make_mut(&mut self.0).get_mut(&file_name(fact.id)).expect("it was looked at");
         file.len = file.len.min(fact.most(shape) + 1);

@@ -1,7 +1,7 @@
-//! What lies between two backups of one store.
+//! Continuity between two backups of one store, and point-in-time restore.
 //!
-//! I own whether the later one holds every frame since the earlier one, and the store as it was after any of them (P42).
-//! Chain values say so, not names: a segment's name may hold other bytes later. I do not know where backups are kept.
+//! Continuity is decided by hash chain values rather than file names, because a rewrite can put other bytes
+//! under a segment's name.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::facts::SegmentFact;
 use crate::segment::{file_name, parse_name};
 use crate::types::{Position, SegmentId};
 
-/// Where a backup ended, for who takes the next.
+/// The end of a backup, to pass to [`Backup::since`] on a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bookmark {
     pub(crate) segment: u64,
@@ -26,14 +26,14 @@ pub struct Bookmark {
     chain: u64,
 }
 
-/// How a backup stands to an earlier one.
+/// How a backup relates to an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Continuity {
-    /// It holds every record since.
+    /// It holds every record since the earlier backup.
     Unbroken,
-    /// Segments were recycled or written anew meanwhile. It is whole all the same.
+    /// Segments were recycled or rewritten in between. The backup is complete, but lacks some history.
     Gap,
-    /// It lacks records that the earlier one had, or has others in their place.
+    /// It lacks records that the earlier backup had, or has different ones in their place.
     Diverged,
 }
 
@@ -41,7 +41,7 @@ pub enum Continuity {
 type Boundary = (End, u64);
 
 impl Backup {
-    /// Where it ends.
+    /// Returns the bookmark of this backup's last durable position.
     pub fn bookmark(&self) -> Result<Bookmark> {
         let fact = self.newest();
         let start = fact.known_header().expect("a log ends behind a header").chain;
@@ -50,7 +50,7 @@ impl Backup {
         Ok(Bookmark { segment: fact.id.0, start, position: end.position.0, chain })
     }
 
-    /// How it stands to an earlier backup of the same store. Reads the segments since then.
+    /// Compares this backup with an earlier one of the same store. Reads the segments written since then.
     pub fn since(&self, earlier: &Bookmark) -> Result<Continuity> {
         if self.position().0 < earlier.position || self.newest().id.0 < earlier.segment {
             return Ok(Continuity::Diverged);
@@ -68,7 +68,7 @@ impl Backup {
             if next.is_some_and(|next| next.previous != fact.id || chain_at(next.cut) != Some(next.chain)) {
                 return Ok(Continuity::Gap);
             }
-            // A recovery may have taken the last frames into the next segment, under other chain values.
+            // A recovery may have rewritten the last frames into the next segment, with other chain values.
             let was_cut =
                 next.is_some_and(|next| (next.cut.0 + 1..=next.recovered_to.0).contains(&earlier.position));
             let is_same = fact.known_header().is_some_and(|header| header.chain == earlier.start)
@@ -80,12 +80,13 @@ impl Backup {
         Ok(Continuity::Unbroken)
     }
 
-    /// The store as it was after the last frame that ends at `position` or before: batches that were synced together come
-    /// back together, as do those that a recovery wrote again.
-    /// `earlier` is a backup from before that, [since](Backup::since) which this one is unbroken.
+    /// Returns the store as it was after the last frame that ends at or before `position`. Batches that
+    /// shared a frame are restored together. `earlier` and `earlier_files` describe a backup from before that
+    /// position, [since](Backup::since) which this one must be unbroken.
     ///
     /// # Errors
-    /// [`Error::NotInBackup`] if that is not so, or a snapshot of that time is in neither.
+    /// [`Error::NotInBackup`] if the backups do not cover the position, or if neither has a snapshot from
+    /// that time.
     pub fn rewind(
         &self,
         position: Position,
@@ -96,7 +97,7 @@ impl Backup {
         if position > self.position() || self.since(earlier)? != Continuity::Unbroken {
             return Err(absent("the log up to it is not there"));
         }
-        // A log ends in a segment only with all that a recovery wrote again there.
+        // The log can end in a segment only after all the records that recovery rewrote into it.
         let mut limit = position;
         let fact = self.segments_since(earlier).rfind(|fact| {
             let header = fact.known_header().expect("the others were left out");
@@ -113,7 +114,7 @@ impl Backup {
         }
         let last = boundaries.into_iter().rfind(|(end, _)| end.position <= limit);
         let (end, _) = last.ok_or_else(|| no_frames(fact))?;
-        // Older segments as they were then: they may hold less by now.
+        // Take older segments from the earlier backup, because rewrites may have dropped entries since.
         let older =
             earlier_files.iter().filter(|(path, _)| parse_name(path).is_none_or(|id| id.0 < earlier.segment));
         let newer =
@@ -133,7 +134,7 @@ impl Backup {
         self.facts.segments.iter().filter(move |fact| fact.id >= first && fact.known_header().is_some())
     }
 
-    /// The places of a segment at which a log can end, ascending.
+    /// The frame boundaries at which the log can end in this segment, in ascending order.
     fn boundaries(&self, fact: &SegmentFact) -> Result<Vec<Boundary>> {
         let walked = match fact.scan {
             Some(_) => None,

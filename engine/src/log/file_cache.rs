@@ -1,12 +1,10 @@
-//! Segments that are written no more, and the few of them that are open.
+//! A bounded cache of open file handles for sealed segments.
 //!
-//! I own when a file that is only read is open. (H1) So many descriptions are open at once as [`Vfs::OPEN_FILES`] says,
-//! and those through which somebody reads at this moment, or begins to: one that was read again since it was
-//! opened is passed over once. (H2) A
-//! segment is opened by its name, which is given once: what stands under it is that segment, or a copy with an
-//! entry repaired, or a merged one, or nothing, once it was recycled. (H3) Who reads keeps the description that it got: it reads the
-//! same file, whatever becomes of the name, until that is used again or emptied. (H4) No lock is held over a call of the file system. I do
-//! not know what the files hold.
+//! At most [`Vfs::OPEN_FILES`] handles are cached, with second-chance eviction. No lock is held during I/O.
+//!
+//! Segment names are never reused, so reopening by name finds the same segment, a repaired or rewritten
+//! version of it, or nothing. A reader keeps its handle, and reads the same file until that file is reused or
+//! truncated.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,17 +16,16 @@ use seawall_format::legacy::Checksums;
 use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, OutOfDescriptors, Vfs};
 
-/// The descriptions that are open, of all segments of a store.
+/// The open handles of a store's segments.
 pub(crate) struct FileCache<V: Vfs> {
-    /// The file system.
     pub vfs: V,
     /// The payload checksums that the segments may contain.
     checksums: Checksums,
-    /// In the order in which they were opened, or passed over because they were used since.
+    /// The eviction queue, oldest first.
     open: Mutex<VecDeque<Weak<CachedFile<V>>>>,
 }
 
-/// A file that is opened when it is read.
+/// A file that is opened on demand.
 pub(crate) struct CachedFile<V: Vfs> {
     cache: Arc<FileCache<V>>,
     path: String,
@@ -37,7 +34,6 @@ pub(crate) struct CachedFile<V: Vfs> {
 }
 
 impl<V: Vfs> FileCache<V> {
-    /// With nothing open.
     #[must_use]
     pub(crate) fn new(vfs: &V) -> Arc<Self> {
         Self::accepting(vfs, Checksums::Current)
@@ -48,13 +44,13 @@ impl<V: Vfs> FileCache<V> {
         Arc::new(Self { vfs: vfs.clone(), checksums, open: Mutex::default() })
     }
 
-    /// A file of this name that was written here.
+    /// Registers a file without opening it.
     #[must_use]
     pub(crate) fn hold(self: &Arc<Self>, path: String) -> Arc<CachedFile<V>> {
         self.with(path, None)
     }
 
-    /// A file of this name that is there: open now, and opened again when it must be.
+    /// Opens an existing file now. It is reopened on demand after eviction.
     pub(crate) fn find(self: &Arc<Self>, path: String) -> io::Result<Arc<CachedFile<V>>> {
         let file = Arc::new(self.make_way(|| self.vfs.open(&path, Access::Read))?);
         let cached = self.with(path, Some(file));
@@ -62,7 +58,7 @@ impl<V: Vfs> FileCache<V> {
         Ok(cached)
     }
 
-    /// A file that stays open.
+    /// Wraps a handle that is never evicted.
     #[must_use]
     pub(crate) fn pin(self: &Arc<Self>, path: String, file: Arc<V::File>) -> Arc<CachedFile<V>> {
         self.with(path, Some(file))
@@ -77,14 +73,14 @@ impl<V: Vfs> FileCache<V> {
         })
     }
 
-    /// Takes a file in that was opened, and closes another for it if need be.
+    /// Adds a newly opened file to the queue, and evicts another if the cache is full.
     fn keep(&self, cached: &Arc<CachedFile<V>>) {
         const { assert!(V::OPEN_FILES > 0, "a file is read while it is open") };
         self.close_down_to(V::OPEN_FILES - 1);
         lock(&self.open).push_back(Arc::downgrade(cached));
     }
 
-    /// Calls; if no descriptor is free, closes what is open here, and if there is anything, calls again.
+    /// Runs `call`. If the process is out of file descriptors, closes the cached ones and retries once.
     pub(crate) fn make_way<T>(&self, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match call() {
             Err(e) if OutOfDescriptors::carried(&e).is_some() && self.close_down_to(0) > 0 => call(),
@@ -92,7 +88,7 @@ impl<V: Vfs> FileCache<V> {
         }
     }
 
-    /// Closes what was not used for longest, until no more than `most` are open. Says how many were closed.
+    /// Evicts handles until at most `most` are open. Returns how many it closed.
     fn close_down_to(&self, most: usize) -> usize {
         let mut closed = Vec::new();
         let mut open = lock(&self.open);
@@ -110,7 +106,6 @@ impl<V: Vfs> FileCache<V> {
 }
 
 impl<V: Vfs> CachedFile<V> {
-    /// Its name.
     #[must_use]
     pub(crate) fn path(&self) -> &str {
         &self.path
@@ -121,7 +116,7 @@ impl<V: Vfs> CachedFile<V> {
         self.cache.checksums
     }
 
-    /// As [`Vfs::copies`].
+    /// The same file on each mirror member; see [`Vfs::copies`].
     pub(crate) fn copies(&self) -> impl Iterator<Item = Arc<Self>> {
         self.cache
             .vfs
@@ -130,7 +125,7 @@ impl<V: Vfs> CachedFile<V> {
             .map(|vfs| FileCache::accepting(&vfs, self.checksums()).hold(self.path.clone()))
     }
 
-    /// A description of the file, which the caller may use for as long as it likes.
+    /// Returns a handle to the file, which stays valid after eviction.
     pub(crate) fn open(self: &Arc<Self>) -> io::Result<Arc<V::File>> {
         if let Some(file) = &*lock(&self.file) {
             self.used.store(true, Ordering::Relaxed);
@@ -138,7 +133,7 @@ impl<V: Vfs> CachedFile<V> {
         }
         let cache = &self.cache;
         let file = Arc::new(cache.make_way(|| cache.vfs.open(&self.path, Access::Again))?);
-        // Somebody else may have opened it meanwhile.
+        // Another thread may have opened it in the meantime.
         let first = lock(&self.file).get_or_insert_with(|| file.clone()).clone();
         if Arc::ptr_eq(&file, &first) {
             cache.keep(self);
@@ -155,7 +150,7 @@ mod tests {
     use crate::vfs::mem::{Call, CallKind, Fault, MemVfs};
     use crate::vfs::{File, write_all_at};
 
-    /// Opens that were asked for.
+    /// Counts the calls to open.
     fn counted(vfs: &MemVfs, fault: Option<Fault>) -> Arc<AtomicUsize> {
         let opens = Arc::new(AtomicUsize::new(0));
         let seen = opens.clone();

@@ -1,8 +1,8 @@
-//! Moves the live entries of old segments forward, so that one slow group does not keep the disk full.
+//! Segment rewrite (garbage collection): copies the live entries of sparse segments into one new segment, so
+//! that a slow group cannot keep the disk full.
 //!
-//! I own what the live entries of each sealed segment weigh. (J4) A segment is weighed again only when an eighth of that
-//! may have died: groups that do nothing cost nothing. (J5) A segment that cannot be read stays as it is, and the status
-//! says so. I do not know which segments are chosen (see choose), how they become one (see write), nor when (see commit).
+//! A step lists the sealed segments (`sources`), measures their live bytes (`weigh`), picks some (`choose`)
+//! and rewrites them (`write`). A segment that cannot be read is left alone, and the status reports it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -30,26 +30,28 @@ mod write;
 
 use choose::{Candidate, Choice, choose};
 
-/// A segment that could not be read is tried again after so many rounds, if it does not change before.
+/// An unreadable segment is retried after this many rounds, or sooner if it changes.
 const RETRY: u32 = 60;
-/// Entries die fast if at their pace all are gone when so many more quarters of a segment are written.
+/// A segment is dying if, at the current rate, its entries will be gone within this many quarter segments.
 const SOON: u64 = 32;
-/// Groups that compacted within so many segments are expected to do so again, and a segment waits as long for that.
+/// A group that compacted within this many segments is expected to compact again, and the rewrite waits for
+/// it.
 const LATELY: u64 = 4;
-/// Nobody waits for entries to die that fill only this part of a segment, if a slow group keeps the segment anyway.
+/// Once live entries fill less than `1 / LAST_FEW` of a dying segment, it may be rewritten for its slow
+/// groups.
 const LAST_FEW: u64 = 8;
-/// Runs that are looked up under one hold of the catalog.
+/// Runs looked up per acquisition of the catalog lock.
 const RUNS_AT_ONCE: usize = 256;
 
-/// What a merge asks of who runs it. An error ends the merge.
+/// The caller's clock and throttle for a rewrite. An error aborts the rewrite.
 pub(crate) trait Pace {
     /// How long ago the newest segment was sealed.
     fn since_rotation(&self) -> Duration;
     /// As [`LogTail::quarter`](super::LogTail::quarter).
     fn quarter(&self) -> u64;
-    /// So many bytes were read or written.
+    /// Accounts for bytes read or written.
     fn spent(&mut self, bytes: u64) -> Result<()>;
-    /// Whether the stream is durable up to a position that was written.
+    /// Whether the log is durable up to `position`, which has been written.
     fn is_durable(&mut self, position: Position) -> Result<bool>;
 }
 
@@ -59,17 +61,17 @@ struct Source<V: Vfs> {
     trailer: Trailer,
     entries: u64,
     is_pinned: bool,
-    /// Its entries die fast, or may: to move them would be in vain.
+    /// Its entries are likely to be compacted soon, so copying them would be wasted work.
     is_dying: bool,
 }
 
-/// How fast its entries die.
+/// Tracks how fast a segment's entries are dropped.
 struct Decay {
-    /// How many were live at a quarter.
+    /// The log's progress at the last sample, and the live entries then.
     quarter: u64,
     entries: u64,
     is_fast: bool,
-    /// Whether each group that has some has compacted lately, once that was asked.
+    /// Whether every group with entries here has compacted recently; `None` until computed.
     is_awaited: Option<bool>,
 }
 
@@ -84,11 +86,11 @@ impl Decay {
     }
 }
 
-/// What they weigh.
+/// The measured size of a segment's live entries.
 struct Weighed<V: Vfs> {
-    /// A repair and a merge bring another.
+    /// Identifies the file that was measured. A repair or rewrite replaces the reader.
     reader: Weak<Readable<V>>,
-    /// How many entries were live then, what they weighed, and the heaviest.
+    /// The number of live entries at that time, their total size, and the largest.
     entries: u64,
     weight: u64,
     heaviest: u64,
@@ -97,7 +99,7 @@ struct Weighed<V: Vfs> {
 }
 
 impl<V: Vfs> Weighed<V> {
-    /// What the entries that are left weigh at least.
+    /// A lower bound on the size of the entries that are still live.
     fn least(&self, now: &Source<V>) -> u64 {
         self.weight.saturating_sub((self.entries - now.entries) * self.heaviest)
     }
@@ -111,7 +113,7 @@ impl<V: Vfs> Weighed<V> {
     }
 }
 
-/// Why a merge ended early.
+/// Why a rewrite ended early.
 enum Stop {
     /// A source cannot be read.
     Unreadable(SegmentId, Error),
@@ -126,7 +128,7 @@ impl From<Error> for Stop {
     }
 }
 
-/// Merges the segments of a store.
+/// Rewrites the sparse segments of a store.
 pub(crate) struct Merger<V: Vfs> {
     segments: Arc<Segments<V>>,
     shape: Shape,
@@ -154,7 +156,8 @@ impl<V: Vfs> Merger<V> {
         Merged { size: self.shape.size, unit: self.shape.unit.into() }
     }
 
-    /// Merges once, if that is due. Says whether more may be. After `Io` the files are in doubt; nothing else changes any.
+    /// Does one rewrite if one is due, and returns whether more may be. Only `Error::Io` leaves the files in
+    /// doubt.
     pub(crate) fn step(&self, policy: &MergePolicy, pace: &mut dyn Pace) -> Result<bool> {
         let _alone = alone(&self.segments.merging)?;
         let all = self.sources(policy, pace);
@@ -185,12 +188,12 @@ impl<V: Vfs> Merger<V> {
         }
     }
 
-    /// The live sealed segments; none if they are too few bytes to look at.
+    /// The sealed segments with live entries. Empty if their total size is within `policy.dead_bytes`.
     fn sources(&self, policy: &MergePolicy, pace: &dyn Pace) -> Vec<Source<V>> {
         let (is_busy, quarter) = (pace.since_rotation() < policy.age, pace.quarter());
         let (catalog, mut decays) = (self.segments.catalog(), lock(&self.decays));
         decays.retain(|id, _| catalog.index.is_live(*id));
-        // Sources must be neighbours, and a live segment whose footer an open had no space for cannot be one.
+        // Sources must be adjacent, so skip everything up to a live segment whose footer is still postponed.
         let mut newest_first = catalog.sealed.range(..catalog.active).rev();
         let unsealed =
             newest_first.find(|(id, reader)| reader.trailer.is_none() && catalog.index.is_live(**id));
@@ -214,11 +217,11 @@ impl<V: Vfs> Merger<V> {
         if all.iter().map(|source| self.len(&source.trailer)).sum::<u64>() <= policy.dead_bytes {
             return Vec::new();
         }
-        // Where entries are refused the log comes no further, and no segment would ever be seen to stay.
+        // On a full disk the log stops advancing, so a dying segment would never be reclassified.
         if is_busy && self.is_full() {
             return all.into_iter().map(|source| Source { is_dying: false, ..source }).collect();
         }
-        // Between two compactions nothing dies.
+        // No entries are dropped between compactions, so also wait for groups that have compacted recently.
         for source in all.iter_mut().filter(|s| is_busy && !s.is_dying && s.trailer.segment > lately) {
             let compacts =
                 |run: &Run| self.segments.catalog().index.has_compacted_after(run.name.group, lately);
@@ -270,7 +273,7 @@ impl<V: Vfs> Merger<V> {
         }
         let among = |free| choose(&candidates, policy, self.merged(), free);
         let choice = match among(u64::MAX) {
-            // Where nobody says how much is free, the write does.
+            // If the free space is unknown, try the write.
             Choice::Merge(_) => among(self.segments.vfs.available_space().unwrap_or(u64::MAX)),
             other => other,
         };
@@ -279,7 +282,7 @@ impl<V: Vfs> Merger<V> {
             Choice::NoRoom(needed) => {
                 Some(format!("the disk is full: free {needed} bytes, and more come back"))
             }
-            // (G21)
+            // Pins must not block writes, so a full disk releases them.
             Choice::Held(at) if all[at].is_pinned && self.is_full() => {
                 let catalog = &mut *self.segments.catalog();
                 catalog.pins.give_up(catalog.active);
@@ -302,8 +305,8 @@ impl<V: Vfs> Merger<V> {
         Ok(true)
     }
 
-    /// How many entries of a dying segment will stay, once few are left; until then 0. A compaction takes the oldest
-    /// entries first, so those stay whose group has older ones that do.
+    /// How many entries of a dying segment will stay live, or 0 while many are left. Compaction drops the
+    /// oldest entries first, so an entry stays if its group has older entries in a segment that is not dying.
     fn left_to_slow_groups(&self, source: &Source<V>, all: &[Source<V>]) -> u64 {
         let each = self.len(&source.trailer) / u64::from(source.trailer.entries.max(1));
         if each * source.entries > self.shape.size / LAST_FEW {
@@ -319,14 +322,14 @@ impl<V: Vfs> Merger<V> {
             let oldest = self.segments.catalog().index.oldest_segment(run.name.group);
             oldest.is_some_and(|id| staying.binary_search(&id).is_ok())
         };
-        // Who weighs it later says that it cannot be read.
+        // A read error is reported later, when the segment is measured.
         self.live_runs(source).into_iter().flatten().filter(is_slow).map(|run| u64::from(run.count)).sum()
     }
 
-    /// Tells operators how many bytes the sealed segments with live entries have for each live one. Of a segment that was not
-    /// weighed, the share of its entries that are live counts.
+    /// Updates the space amplification gauge. An unmeasured segment is estimated from its share of live
+    /// entries.
     pub(crate) fn measure(&self) {
-        // Else a merge is under way, and this is asked when it ends.
+        // A rewrite is running, and the gauge is updated when it ends.
         let Ok(weighed) = self.weighed.try_lock() else { return };
         let (catalog, mut all, mut live) = (self.segments.catalog(), 0, 0);
         for trailer in catalog.sealed.values().filter_map(|sealed| sealed.trailer) {
@@ -347,13 +350,13 @@ impl<V: Vfs> Merger<V> {
         }
     }
 
-    /// Reads the rows of a segment's live entries.
+    /// Measures a segment's live entries from its entry table.
     fn weigh(&self, source: &Source<V>, pace: &mut dyn Pace) -> Attempt<Weighed<V>> {
         let (mut weight, mut heaviest, mut ahead) = (0, 0, Ahead::default());
         for run in self.live_runs(source)? {
             for n in 0..run.count {
                 let at = source.reader.table_ahead(run.start + n, &mut ahead).map_err(source.unreadable())?;
-                // A row that rotted is found when its entry is read.
+                // A corrupt row is detected later, when its entry is read.
                 let len = if at.end() <= source.trailer.cut.into() { u64::from(at.len) } else { 0 };
                 let own = len + ENTRY_WEIGHT + if n == 0 { RUN_WEIGHT } else { 0 };
                 (weight, heaviest) = (weight + own, own.max(heaviest));
@@ -369,8 +372,8 @@ impl<V: Vfs> Merger<V> {
         })
     }
 
-    /// What is live of a segment's runs, and perhaps what dies meanwhile. By its own table: the index would be
-    /// locked while all groups are gone through.
+    /// The live parts of a segment's runs; some may be dropped concurrently. Reads the segment's run table,
+    /// because searching the index would hold its lock across all groups.
     fn live_runs(&self, source: &Source<V>) -> Attempt<Vec<Run>> {
         let Source { reader, trailer, .. } = source;
         let Trailer { store, segment, epoch, .. } = *trailer;

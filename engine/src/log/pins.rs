@@ -1,8 +1,8 @@
-//! Which segments must stay as they are, though the log could do without them.
+//! Pins that keep segments for the archive and for running backups. Does no I/O.
 //!
-//! I own the pins of an archive and of backups that are being read. (G20) A pinned segment is neither recycled nor
-//! written anew. (G21) No pin costs a write: an archive's end at a bound, and all end on a full disk. Each segment that goes
-//! before the archive has said that it has it is said aloud. I call no file system.
+//! A pinned segment is neither recycled nor rewritten. Pins never block a write: the archive's pins are
+//! bounded, and a full disk releases all pins. A segment that goes before the archive confirms it causes a
+//! warning.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -12,22 +12,22 @@ use crate::types::SegmentId;
 /// The pins of a store.
 #[derive(Default)]
 pub(crate) struct Pins {
-    /// So many segments before the active one may wait for the archive.
+    /// How many segments before the active one the archive may pin.
     most: u64,
-    /// No segment below waits for it.
+    /// The archive pins no segment below this one.
     floor: SegmentId,
-    /// It has said, since the open, that it has those below.
+    /// Since the open, the archive has confirmed the segments below this one.
     archived: SegmentId,
-    /// Those that were missed when they were merged.
+    /// Rewritten segments that have already been reported as missed.
     merged: BTreeSet<SegmentId>,
     /// The last segment of each backup that is being read.
     backups: Vec<Weak<SegmentId>>,
-    /// Shared with each backup that has yet to take hold of its snapshots.
+    /// Cloned by each backup that has not yet pinned its own snapshots.
     beginning: Arc<()>,
 }
 
 impl Pins {
-    /// The pins of an open that goes on in `active`.
+    /// The initial pins of a log whose active segment is `active`.
     pub(crate) fn new(most: u32, active: SegmentId) -> Self {
         let most = u64::from(most);
         Self { most, floor: SegmentId(active.0.saturating_sub(most)), ..Self::default() }
@@ -43,12 +43,12 @@ impl Pins {
         Arc::strong_count(&self.beginning) > 1
     }
 
-    /// Pins all snapshots until the answer is dropped.
+    /// Pins all snapshots until the guard is dropped.
     pub(crate) fn hold_snapshots(&self) -> Arc<()> {
         self.beginning.clone()
     }
 
-    /// Pins the segments up to `last` until the answer is dropped.
+    /// Pins the segments up to `last` until the guard is dropped.
     pub(crate) fn hold(&mut self, last: SegmentId) -> Arc<SegmentId> {
         let pin = Arc::new(last);
         self.backups.retain(|pin| pin.strong_count() > 0);
@@ -56,18 +56,18 @@ impl Pins {
         pin
     }
 
-    /// The archive needs no segment below this one.
+    /// Records that the archive has every segment below `below`.
     pub(crate) fn archived(&mut self, below: SegmentId) {
         self.floor = self.floor.max(below);
         self.archived = self.archived.max(below);
     }
 
-    /// The log goes on in `active`.
+    /// Moves the archive's bound after a rotation.
     pub(super) fn rotated(&mut self, active: SegmentId) {
         self.floor = self.floor.max(SegmentId(active.0.saturating_sub(self.most)));
     }
 
-    /// Ends all pins, for want of space.
+    /// Releases all segment pins because the disk is full.
     pub(crate) fn give_up(&mut self, active: SegmentId) {
         self.floor = self.floor.max(active);
         if self.backups.drain(..).any(|pin| pin.strong_count() > 0) {
@@ -75,7 +75,7 @@ impl Pins {
         }
     }
 
-    /// A segment is recycled, or a merged one takes its name. Says whether that is news: the archive may lack it.
+    /// Records that a segment was recycled or rewritten. Returns `true`, once, if the archive may lack it.
     pub(super) fn is_missed(&mut self, id: SegmentId, is_merged: bool) -> bool {
         let is_lacked = self.most > 0 && id >= self.archived;
         let is_told = if is_merged && is_lacked { !self.merged.insert(id) } else { self.merged.remove(&id) };
@@ -83,7 +83,7 @@ impl Pins {
     }
 }
 
-/// Says aloud that a segment is missed. To be called under no lock.
+/// Warns that the archive missed a segment. Call it without holding a lock.
 pub(super) fn tell_missed(id: SegmentId) {
     metrics::counter!("seawall_pins_given_up").increment(1);
     tracing::warn!(

@@ -1,10 +1,8 @@
-//! A segment that can be read: its file, and the tables that say where its entries are.
+//! Reads entries from one segment, and verifies each against its checksum.
 //!
-//! I own how bytes of a segment come into memory, and that each entry is checked after it was read. (R1)
-//! Bytes are read, never mapped: where a disk errs or a file became shorter, a read is an error and an access
-//! through a mapping is the end of the process. (R2) Where there is no file of its name any more it was recycled since
-//! it was looked up, like one whose bytes were overwritten: whoever reads looks again. I do not know which
-//! segments there are (see log), nor which are open (see file_cache).
+//! Segments are read with system calls and never mapped: on a disk error or a truncated file, a mapped access
+//! would kill the process. A missing file or overwritten bytes may mean that the segment was recycled after
+//! the lookup, so the caller repeats the lookup before it reports corruption.
 
 use std::io;
 use std::sync::Arc;
@@ -18,18 +16,16 @@ use crate::segment::{self, EntryRef, Trailer};
 use crate::types::{Entry, EntryKind};
 use crate::vfs::{File, Vfs, forget_around, read_exact_at, tell_misread};
 
-/// So many bytes are read without a look at the file's length before.
+/// Reads up to this size allocate their buffer without checking the file's length first.
 const UNASKED: usize = 64 << 10;
 const CUT: &str = "the file is shorter";
 const GONE: &str = "there is no such file";
 
-/// A segment that can be read.
+/// A reader for one segment.
 pub(crate) struct Readable<V: Vfs> {
-    /// Its file's name.
     pub path: String,
-    /// Its salt.
+    /// The seed of the segment's checksums.
     pub salt: u64,
-    /// Its file.
     pub cached: Arc<CachedFile<V>>,
     /// The trailer, if it is sealed.
     pub trailer: Option<Trailer>,
@@ -38,13 +34,12 @@ pub(crate) struct Readable<V: Vfs> {
 }
 
 impl<V: Vfs> Readable<V> {
-    /// A segment to read from.
     #[must_use]
     pub(crate) fn new(cached: Arc<CachedFile<V>>, salt: u64, trailer: Option<Trailer>) -> Self {
         Self { path: cached.path().to_owned(), salt, cached, trailer, entries: Vec::new() }
     }
 
-    /// A description of its file.
+    /// Opens the file. A missing file is reported as damage.
     pub(crate) fn file(&self) -> Result<Arc<V::File>> {
         self.cached.open().map_err(|e| match e.kind() {
             io::ErrorKind::NotFound => self.damaged(0, GONE),
@@ -52,13 +47,13 @@ impl<V: Vfs> Readable<V> {
         })
     }
 
-    /// Reads bytes of the file in place of what `out` held.
+    /// Replaces the contents of `out` with `len` bytes from `offset`.
     fn bytes_into(&self, offset: u64, len: usize, out: &mut Vec<u8>) -> Result<()> {
         self.bytes_of(&*self.file()?, offset, len, out)
     }
 
     fn bytes_of(&self, file: &V::File, offset: u64, len: usize, out: &mut Vec<u8>) -> Result<()> {
-        // Before much memory is taken for them.
+        // A corrupt length must not cause a large allocation.
         if len > UNASKED && offset + len as u64 > file.len().map_err(Error::io("stat", &self.path))? {
             return Err(self.damaged(offset, CUT));
         }
@@ -103,7 +98,8 @@ impl<V: Vfs> Readable<V> {
         }
     }
 
-    /// Reads the entry at a location in this segment; one that does not hold once more, past the page cache.
+    /// Reads the entry at a location in this segment. If it fails its checksum, re-reads it past the page
+    /// cache.
     pub(crate) fn read(&self, location: &Location) -> Result<Entry> {
         match self.place(location).and_then(|(name, at)| self.entry(name, at)) {
             Err(Error::Damaged { .. }) => self.read_anywhere(location),
@@ -111,7 +107,7 @@ impl<V: Vfs> Readable<V> {
         }
     }
 
-    /// What does not hold then either may do so on the other side of a mirror.
+    /// Re-reads the entry, and then tries each mirror member.
     #[cold]
     fn read_anywhere(&self, location: &Location) -> Result<Entry> {
         let in_copy = |cached| {
@@ -133,7 +129,7 @@ impl<V: Vfs> Readable<V> {
         Ok(entry)
     }
 
-    /// As [`Readable::read`], of the bytes alone, for who reads entries one after the other.
+    /// Like [`Readable::read`], for sequential readers: borrows the payload from a buffer, and never retries.
     #[inline]
     pub(crate) fn read_ahead<'a>(
         &self,
@@ -148,7 +144,7 @@ impl<V: Vfs> Readable<V> {
         Ok((self.check(name, at, data)?, data))
     }
 
-    /// As [`Readable::table`], for who reads rows one after the other.
+    /// Like [`Readable::table`], for sequential readers.
     #[inline]
     pub(super) fn table_ahead(&self, n: u32, ahead: &mut Ahead) -> Result<EntryRef> {
         if self.trailer.is_none() {
@@ -165,7 +161,7 @@ impl<V: Vfs> Readable<V> {
         trailer.parts()[0].start + u64::from(n) * segment::ENTRY_LEN as u64
     }
 
-    /// The place of an entry from the entry table.
+    /// Reads row `n` of the entry table.
     pub(crate) fn table(&self, n: u32) -> Result<EntryRef> {
         if self.trailer.is_none() {
             return Ok(self.entries[n as usize]);
@@ -175,13 +171,13 @@ impl<V: Vfs> Readable<V> {
         Ok(EntryRef::decode(&raw))
     }
 
-    /// Reads into the start of `out` as many bytes as are asked for, or as come at once, and at least those that are
-    /// needed. Says how many. Memory that `out` has is not cleared again.
+    /// Reads between `needed` and `asked` bytes into the start of `out`, and returns how many. Does not clear
+    /// `out`.
     fn read_up_to(&self, offset: u64, needed: usize, asked: usize, out: &mut Vec<u8>) -> Result<usize> {
         let file = self.file()?;
         if needed < asked {
             out.resize(out.len().max(asked), 0);
-            // An error of what is not needed is that of who needs it.
+            // Ignore an error here, because it may concern only the read-ahead bytes.
             if let Some(len) = file.read_at(&mut out[..asked], offset).ok().filter(|len| *len >= needed) {
                 return Ok(len);
             }
@@ -190,27 +186,27 @@ impl<V: Vfs> Readable<V> {
     }
 }
 
-/// What was read of segments ahead of need. Bytes that were overwritten since do not pass the check of their entry.
+/// Read-ahead buffers. They need no invalidation, because every entry is verified against its checksum.
 #[derive(Default)]
 pub(crate) struct Ahead {
     table: Block,
     data: Block,
 }
 
-/// Bytes read at once, of who reads one after the other.
+/// The read-ahead size.
 const BLOCK: usize = 64 << 10;
-/// So many bytes between two entries are a frame's own.
+/// A read counts as sequential if it skips less than this, which allows for frame headers and padding.
 const GAP: u64 = 8 << 10;
 
-/// Bytes of one segment.
+/// Buffered bytes of one segment.
 #[derive(Default)]
 struct Block {
     salt: u64,
     offset: u64,
-    /// The first `len` are those at the offset.
+    /// The first `len` bytes are valid, and start at `offset`.
     bytes: Vec<u8>,
     len: usize,
-    /// Where what was asked for last ended.
+    /// The end of the previous request.
     end: u64,
 }
 
@@ -245,8 +241,7 @@ mod tests {
     use crate::vfs::mem::{CallKind, MemVfs};
     use crate::vfs::write_all_at;
 
-    /// Whoever goes on where he was, or a little after it, has a block read. Nobody gets bytes of another place or
-    /// file.
+    /// A sequential read triggers read-ahead, and no read returns bytes of another offset or file.
     #[test]
     fn a_block_is_read_ahead_of_who_goes_on() {
         const AHEAD: u64 = BLOCK as u64;
@@ -267,7 +262,7 @@ mod tests {
             }
             None
         })));
-        // File, offset and length; where the bytes end that are read for it, or 0.
+        // File, offset, length, and the end of the read that this causes (0 for none).
         let steps = [
             (0, 1_000, 100, 1_100),
             (0, 1_000, 100, 0),

@@ -1,9 +1,9 @@
 //! Replaces a sealed segment with a copy in which corrupt entries are repaired.
 //!
-//! Bytes are accepted only if they have the length and checksum of the acknowledged entry, and only at a place that an
-//! intact entry table gives (G5). The corrupt bytes are in quarantine, and the repair is in the audit log, before the file
-//! changes (G6). The copy is complete and synced before it takes the segment's name, so a crash leaves the old file or
-//! the new one (G7). Copying holds no lock that an append takes.
+//! Bytes are accepted only if they have the length and checksum of the acknowledged entry, and only at an
+//! offset from an intact entry table. The corrupt bytes are quarantined, and the repair is in the audit log,
+//! before the file changes. The copy is complete and synced before it takes the segment's name, so a crash
+//! leaves the old file or the new one. Copying holds no lock that an append takes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::sync::Taken;
 use crate::types::{Entry, GroupId, SegmentId};
 use crate::vfs::{File, Vfs, read_checked, tell_misread, write_all_at};
 
-/// The name of a repaired segment until it is whole.
+/// The temporary name of the repaired copy.
 pub(crate) const NEW_NAME: &str = "repair.new";
 /// Bytes copied at once.
 const PIECE: usize = 1 << 20;
@@ -166,7 +166,7 @@ impl<V: Vfs> Segments<V> {
         written?;
         vfs.rename(NEW_NAME, &path).map_err(Error::io("rename to", &path))?;
         vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
-        // Not through the description of the damaged file.
+        // Open a new handle: the cached one refers to the corrupt file.
         let stale = V::planted(Bug::StaleDescription);
         let cached = if stale { reader.cached.clone() } else { self.cache.hold(path) };
         let before =
@@ -201,8 +201,8 @@ fn write_copy<V: Vfs>(
     patch().map_err(Error::space(DOING, NEW_NAME))
 }
 
-/// Copies a file that may be damaged elsewhere too. So checksums do not say whether it was read right: two reads in a
-/// row must agree, or a misread would be there for good.
+/// Copies a file that may be corrupt elsewhere too, so checksums cannot verify the copy. Instead, two
+/// consecutive reads must agree, or a transient misread would become permanent.
 fn copy<V: Vfs>(path: &str, from: &V::File, to: &V::File) -> std::io::Result<()> {
     let mut window = Window::new(from)?;
     let mut at = 0;
@@ -211,7 +211,7 @@ fn copy<V: Vfs>(path: &str, from: &V::File, to: &V::File) -> std::io::Result<()>
         let piece = window.get(at, PIECE)?;
         write_all_at::<V>(to, piece, at)?;
         at += piece.len() as u64;
-        // An append that is synced meanwhile waits for one piece at most.
+        // Sync each piece, so that a concurrent append's fsync waits for at most one.
         if at < window.file_len() {
             to.sync_data()?;
         }

@@ -1,9 +1,9 @@
-//! What a store knows of its segments in memory, and the segments that are dead or prepared.
+//! The in-memory catalog of segments, and the recycling of dead segments (those without live entries) into
+//! spares.
 //!
-//! I own where each written entry is, which segments can be read, and which are prepared: what the writer, the
-//! readers and who fills the reserve share. (G8) The catalog is locked for look-ups and changes in memory, never
-//! over a call of the file system: whoever looks waits for no sync. (G9) One thread at a time prepares or recycles
-//! segments, and nobody else waits for it but who needs what it makes. I do not write frames (see log).
+//! The writer, readers and background work share this state. The catalog lock is never held during I/O, so a
+//! lookup never waits for an fsync. One thread at a time preallocates or recycles segments, and only a thread
+//! that needs the result waits for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,41 +32,39 @@ use reserve::Lengths;
 pub(crate) use zeros::Pace;
 use zeros::Traffic;
 
-/// Segments that no live entry needs, and the positions that made it so.
+/// Dead segments, each with the position of the record that emptied it.
 type Dead<V> = Vec<(SegmentId, Position, Arc<Readable<V>>)>;
 
-/// What is known in memory.
+/// The segments of a store and the locations of their entries.
 pub(crate) struct Catalog<V: Vfs> {
-    /// Where entries are, as of the last record written.
+    /// Entry locations, as of the last record written.
     pub index: Index,
-    /// The segment that is written. Behind a rotation until its start is durable.
+    /// The active segment. During a rotation it changes only once the new segment's start is durable.
     pub active: SegmentId,
-    /// Reads it.
+    /// The active segment's reader.
     pub reader: Arc<Readable<V>>,
-    /// Descriptions of it that no sync holds, each opened before what it will cover (L9).
+    /// Idle handles to the active segment. Each is opened before the writes that it will sync, to see their
+    /// errors.
     pub free: Vec<Arc<V::File>>,
     /// Sealed segments, and one that is being sealed.
     pub sealed: BTreeMap<SegmentId, Arc<Readable<V>>>,
-    /// Prepared segments, the shortest first.
+    /// Preallocated segments, shortest first.
     spares: Vec<Spare<V>>,
-    /// How long they are.
     pub lengths: Lengths,
-    /// What the appends do meanwhile.
     pub traffic: Traffic,
-    /// Names of prepared segments that come or go.
+    /// Spare names that are reserved while a file is being created or renamed.
     moving: Vec<String>,
-    /// Segments without a live entry, and the position that made it so.
+    /// Segments without live entries, each with the position of the record that emptied it.
     pub dead: BTreeMap<SegmentId, Position>,
     /// The last record that may have dropped entries.
     pub dropped: Position,
-    /// Owned snapshots that no pointer names any more, and the position that made it so.
+    /// Owned snapshots that were replaced or removed, each with the position of that record.
     pub retired: Vec<(Position, Digest)>,
-    /// What an archive and backups still need.
     pub pins: Pins,
 }
 
 impl<V: Vfs> Catalog<V> {
-    /// Goes on from what a recovery found: the entries of other segments, and prepared segments.
+    /// Takes over the index and the spares that recovery found.
     pub(crate) fn begin(&mut self, index: Index, spares: Vec<(String, u64)>, floor: u64) {
         assert!(self.spares.is_empty(), "a recovery is taken over once");
         assert!(self.dead.is_empty(), "nothing is recycled before a recovery is taken over");
@@ -77,7 +75,7 @@ impl<V: Vfs> Catalog<V> {
         self.lengths.ask_for(self.spares.last().map_or(0, |spare| spare.len));
     }
 
-    /// How many segments are prepared, and how many of them are open.
+    /// The number of spares, and how many of them are open.
     #[must_use]
     pub(crate) fn prepared(&self) -> (usize, usize) {
         (self.spares.len(), self.spares.iter().filter(|spare| spare.opened.is_some()).count())
@@ -94,14 +92,14 @@ impl<V: Vfs> Catalog<V> {
         Some((reader, location))
     }
 
-    /// Whether a segment must stay as it is, for an archive or a backup. A "no" holds for as long as who asks has the right
-    /// to recycle.
+    /// Whether the archive or a backup pins a segment. An unpinned one stays so while the caller holds
+    /// `keeping`.
     #[must_use]
     pub(crate) fn is_pinned(&self, id: SegmentId) -> bool {
         self.pins.holds(id)
     }
 
-    /// Ends all pins if they keep a dead segment; says whether they did.
+    /// Releases all pins if they keep a dead segment, and returns whether they did.
     fn unpin_dead(&mut self) -> bool {
         let is_kept = |id: &SegmentId| *id < self.active && self.is_pinned(*id);
         let any = self.dead.keys().any(is_kept) && !V::planted(Bug::BackupPinsOnFullDisk);
@@ -111,20 +109,20 @@ impl<V: Vfs> Catalog<V> {
         any
     }
 
-    /// Whether a segment can be recycled.
+    /// Whether any segment can be recycled.
     #[must_use]
     pub(crate) fn has_dead(&self, durable: Position) -> bool {
         let mut free = self.dead.iter().filter(|(id, _)| !self.is_pinned(**id));
         free.any(|(id, at)| *id != self.active && *at <= durable && self.sealed.contains_key(id))
     }
 
-    /// Whether there are files of a snapshot that no pointer names any more.
+    /// Whether any retired snapshot can be removed.
     #[must_use]
     pub(crate) fn has_retired(&self, durable: Position) -> bool {
         self.retired.first().is_some_and(|(at, _)| *at <= durable)
     }
 
-    /// Notes which segments were left without a live entry by the record at this position.
+    /// Marks as dead the segments that the record at `position` emptied.
     #[inline]
     pub(crate) fn note_emptied(&mut self, position: Position) {
         if self.index.has_emptied() {
@@ -132,7 +130,7 @@ impl<V: Vfs> Catalog<V> {
         }
     }
 
-    /// The last of `sources` is now a merged segment with these runs, durably, and the others are needless.
+    /// Records a durable rewrite: the last of `sources` now has these runs, and the others are dead.
     pub(super) fn merged(&mut self, sources: &[SegmentId], runs: &[segment::Run], reader: Arc<Readable<V>>) {
         let (id, others) = sources.split_last().expect("a merge has a source");
         self.index.merged(sources, runs);
@@ -144,14 +142,14 @@ impl<V: Vfs> Catalog<V> {
             .extend(others.iter().filter(|id| self.sealed.contains_key(id)).map(|id| (*id, Position(0))));
     }
 
-    /// Takes out the first segments that are dead by what is durable. The active one stays, and with it all that a
-    /// rotation that is under way needs.
+    /// Removes and returns the oldest dead segments whose emptying record is durable. The active segment is
+    /// never taken, which also protects a rotation in progress.
     fn take_dead(&mut self, durable: Position) -> Dead<V> {
         let any = V::planted(Bug::RecycledBeforeDurable);
         let is_due = |id: &SegmentId, at: &Position| *id != self.active && (*at <= durable || any);
         let due = self.dead.iter().filter(|(id, at)| is_due(id, at) && !self.index.is_live(**id));
         let due = due.filter(|(id, _)| !self.is_pinned(**id) && self.sealed.contains_key(id));
-        // All that may be kept, one that is removed, and one to see that there are more.
+        // As many as may be kept, one to remove, and one to detect that there are more.
         let due: Vec<_> = due.take(SEGMENTS_KEPT + 2).map(|(id, at)| (*id, *at)).collect();
         let mut taken = Vec::new();
         for (id, at) in due {
@@ -162,7 +160,7 @@ impl<V: Vfs> Catalog<V> {
         taken
     }
 
-    /// A name for a prepared segment, which no other gets until it is given back.
+    /// Reserves a name for a spare, until [`Catalog::give_back`].
     pub(crate) fn name_spare(&mut self) -> String {
         let is_spare = |name: &String| self.spares.iter().any(|spare| spare.name == *name);
         let path = free_name(|name| is_spare(name) || self.moving.contains(name));
@@ -170,7 +168,7 @@ impl<V: Vfs> Catalog<V> {
         path
     }
 
-    /// Takes the longest prepared segment that is open; nobody else gets its name until it is given back.
+    /// Takes the longest open spare. Its name stays reserved until [`Catalog::give_back`].
     pub(crate) fn take_spare(&mut self) -> Option<(String, u64, Opened<V>)> {
         let at = self.spares.iter().rposition(|spare| spare.opened.is_some())?;
         let Spare { name, len, settled, opened } = self.spares.remove(at);
@@ -180,14 +178,14 @@ impl<V: Vfs> Catalog<V> {
         Some((name, len, opened?))
     }
 
-    /// Takes a prepared segment in, whose name is durable now.
+    /// Adds a spare whose name is durable.
     pub(crate) fn add(&mut self, spare: Spare<V>) {
         self.give_back(&spare.name);
         assert!(self.spares.iter().all(|other| other.name != spare.name), "a name is one segment's");
         self.spares.insert(self.spares.partition_point(|other| other.len <= spare.len), spare);
     }
 
-    /// A name of a prepared segment is free again.
+    /// Releases a reserved spare name.
     pub(crate) fn give_back(&mut self, path: &str) {
         let before = self.moving.len();
         self.moving.retain(|name| name != path);
@@ -195,40 +193,37 @@ impl<V: Vfs> Catalog<V> {
     }
 }
 
-/// Why a handle that was given up takes nothing.
+/// The poison cause of a handle that the application has abandoned.
 pub(crate) const GIVEN_UP: &str = "the host gave the store up";
 
 pub(super) fn alone(right: &Right) -> Result<Taken<'_>> {
     right.take().ok_or_else(|| Error::Poisoned { cause: GIVEN_UP.into() })
 }
 
-/// The segments of a store, for who writes, reads, prepares and recycles.
+/// The segment state that the writer, readers and background work share.
 pub(crate) struct Segments<V: Vfs> {
-    /// The file system.
     pub vfs: V,
-    /// The segments that are open to be read.
     pub cache: Arc<FileCache<V>>,
-    /// What never changes.
+    /// The store's fixed geometry and identity.
     pub shape: Shape,
     /// The space that is left free for the next snapshot.
     pub headroom: Headroom,
-    /// Descriptions to have ready in each segment.
+    /// The number of flush handles to open for each segment.
     descriptions: u32,
     catalog: Mutex<Catalog<V>>,
-    /// Of who prepares or recycles.
+    /// Held while segments are preallocated or recycled.
     pub(super) keeping: Right,
-    /// Of who merges.
+    /// Held during a segment rewrite.
     pub(super) merging: Right,
-    /// Of who puts another file under the name of a sealed segment; taken before `keeping`.
+    /// Held while a sealed segment's file is replaced. Taken before `keeping`.
     pub(super) exchanging: Right,
-    /// Of who opens prepared ones.
+    /// Held while spares are opened.
     opening: Right,
-    /// When a step of either was done last.
+    /// When preallocation, recycling or opening last made progress.
     moved: Mutex<Instant>,
 }
 
 impl<V: Vfs> Segments<V> {
-    /// Nothing but an active segment.
     pub(crate) fn new(
         cache: Arc<FileCache<V>>,
         shape: Shape,
@@ -270,22 +265,23 @@ impl<V: Vfs> Segments<V> {
         })
     }
 
-    /// What is known in memory. Locked for no call of the file system.
+    /// Locks the catalog. Never hold the guard during I/O.
     pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog<V>> {
         lock(&self.catalog)
     }
 
-    /// Calls while nobody recycles a segment or writes one anew.
+    /// Runs `call` while no segment can be recycled or replaced.
     pub(crate) fn undisturbed<T>(&self, call: impl FnOnce() -> T) -> Result<T> {
         alone(&self.keeping).map(|_alone| call())
     }
 
-    /// Whether somebody prepares or recycles segments.
+    /// Whether a thread is preallocating or recycling segments.
     pub(crate) fn is_tended(&self) -> bool {
         self.keeping.is_taken()
     }
 
-    /// Sends away who waits for somebody that prepares, recycles or opens segments: his call may never return.
+    /// Fails all threads that wait for one of the four locks, because its holder may be stuck in a system
+    /// call.
     pub(crate) fn give_up(&self) {
         self.keeping.withdraw();
         self.merging.withdraw();
@@ -293,7 +289,7 @@ impl<V: Vfs> Segments<V> {
         self.opening.withdraw();
     }
 
-    /// When who prepares, recycles or opens segments got on last: a disk that is only busy does not stall.
+    /// The time of the last progress, with which stall detection tells a busy disk from a hung one.
     pub(crate) fn moved(&self) -> Instant {
         *lock(&self.moved)
     }
@@ -302,7 +298,8 @@ impl<V: Vfs> Segments<V> {
         *lock(&self.moved) = Instant::now();
     }
 
-    /// Prepares one more segment, unless there are as many, and makes its name durable. Says whether there are.
+    /// Preallocates one spare, durably, unless there are `most` already. Returns whether there are that many
+    /// now.
     pub(crate) fn add_spare(&self, most: usize, pace: Pace, priority: Priority) -> Result<bool> {
         let _alone = alone(&self.keeping)?;
         let (len, floor) = {
@@ -321,7 +318,7 @@ impl<V: Vfs> Segments<V> {
         Ok(catalog.spares.len() >= most)
     }
 
-    /// Sees to it that so many prepared segments are open, if there are as many. Waits for nobody who prepares one.
+    /// Opens spares until `most` are open or none is left. Never waits for preallocation.
     pub(crate) fn open_spares(&self, most: usize) -> Result<()> {
         let _alone = alone(&self.opening)?;
         loop {
@@ -339,20 +336,20 @@ impl<V: Vfs> Segments<V> {
             }
             self.note_move();
             let mut catalog = self.catalog();
-            // Whoever takes one takes one that is open.
+            // Only open spares can be taken, so this one is still there.
             let spare = catalog.spares.iter_mut().find(|spare| spare.name == path).expect("it was not open");
             assert!(spare.opened.is_none(), "one thread opens prepared segments");
             (spare.settled, spare.opened) = (true, Some(opened));
         }
     }
 
-    /// As [`Segments::open_spares`], before a batch is taken that may go there.
+    /// [`Segments::open_spares`], called before admitting a batch that may need a spare.
     pub(crate) fn open_ahead(&self, most: usize) -> Result<()> {
         if V::planted(Bug::OpenedWhenWritten) { Ok(()) } else { self.open_spares(most) }
     }
 
-    /// Sees to it that so many segments are prepared, of those that are dead and then new ones, and so many of them
-    /// open.
+    /// Ensures that there are `most` spares, `open` of them open. Recycles dead segments before it creates
+    /// new ones.
     pub(crate) fn provide(
         &self,
         most: usize,
@@ -361,7 +358,7 @@ impl<V: Vfs> Segments<V> {
         priority: Priority,
     ) -> Result<()> {
         loop {
-            // Waits for nobody who makes one if there are enough.
+            // If there are enough, don't wait for a preallocation in progress.
             if self.catalog().prepared().0 >= most {
                 return self.open_ahead(open);
             }
@@ -375,15 +372,15 @@ impl<V: Vfs> Segments<V> {
         }
     }
 
-    /// Turns segments without a live entry into prepared ones, oldest first, if what emptied them is
-    /// durable. Removes them when there are enough.
+    /// Turns dead segments into spares, oldest first, or removes them once there are enough spares. A segment
+    /// qualifies when the record that emptied it is at or below `durable`.
     pub(crate) fn recycle(&self, durable: Position) -> Result<()> {
         while self.recycle_some(&alone(&self.keeping)?, durable)? {}
         Ok(())
     }
 
-    /// As [`Segments::recycle`], up to the first file that is removed: that may take long, and who needs room is not to wait
-    /// for all. Says whether more are dead.
+    /// Like [`Segments::recycle`], but stops after the first removal, which can be slow, so that a waiting
+    /// writer can proceed. Returns whether more segments are dead.
     pub(super) fn recycle_some(&self, _keeping: &Taken<'_>, durable: Position) -> Result<bool> {
         let dead = self.catalog().take_dead(durable);
         let mut renamed = Vec::new();
@@ -410,7 +407,7 @@ impl<V: Vfs> Segments<V> {
                 break;
             }
         }
-        // Those before one that could not be opened are prepared all the same.
+        // Segments that were renamed before an error still become spares.
         let synced = if renamed.is_empty() && removed.is_none() { Ok(()) } else { self.vfs.sync_dir("") };
         let (mut catalog, has_more) = (self.catalog(), dead.len() > 0);
         for (id, at, sealed) in dead {
@@ -424,7 +421,7 @@ impl<V: Vfs> Segments<V> {
         result.map(|()| has_more)
     }
 
-    /// A segment was recycled, or a merged one has its name.
+    /// Warns if the archive has missed a segment that was recycled or rewritten.
     pub(super) fn note_gone(&self, id: SegmentId, is_merged: bool) {
         let is_missed = self.catalog().pins.is_missed(id, is_merged);
         if is_missed {
@@ -432,7 +429,7 @@ impl<V: Vfs> Segments<V> {
         }
     }
 
-    /// Gives a dead segment the name of a prepared one, or removes it. The name is not durable yet.
+    /// Renames a dead segment to a spare, or removes it. The caller syncs the directory.
     fn retire(
         &self,
         id: SegmentId,
@@ -444,7 +441,7 @@ impl<V: Vfs> Segments<V> {
         let path = segment::file_name(id);
         let len = file.len().map_err(Error::io("stat", &path))?;
         let keep = self.catalog().wants(len, coming);
-        // Others see through a second name what is written into a file.
+        // Never reuse a hard-linked file: new writes would show through the other link.
         let whole = file.is_shared().and_then(|shared| Ok(!shared && !file.has_hole()?));
         if !whole.map_err(Error::io("stat", &path))? || !keep || self.vfs.unshare_blocks(&path).is_err() {
             self.vfs.remove(&path).map_err(Error::io("remove", &path))?;
@@ -452,7 +449,7 @@ impl<V: Vfs> Segments<V> {
         }
         let spare = self.catalog().name_spare();
         self.vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;
-        // A close or a recovery may have shortened it to this length, in the cache alone.
+        // A close or recovery may have truncated the file without that length being durable.
         let settled = len == self.shape.longest() || sealed.trailer.is_some_and(|t| t.seal == Seal::Rotated);
         Ok(Some(Spare { name: spare, len, settled, opened: None }))
     }

@@ -1,9 +1,9 @@
-//! Prepared segments: their names, their zeros, and how they are made.
+//! Creates and opens preallocated segments (spares).
 //!
-//! I own what a segment is before it has a number. (G8) A prepared segment is zeros, written or allocated, or a dead
-//! segment, whole, without a hole, and synced, and its name is durable. (G10) It is open, with the descriptions that
-//! its first flushes need, before a batch is taken that may go there: a rotation opens nothing, and where no
-//! descriptor is free the batch is refused. I do not know when one is needed.
+//! A spare is a zero-filled, allocated or recycled file. It has its full length and no holes, and its
+//! contents and name are durable. It is opened, with the handles for its first flushes, before a batch that
+//! may need it is admitted. A rotation therefore opens nothing, and a lack of file descriptors only refuses
+//! the batch.
 
 use std::io;
 use std::sync::Arc;
@@ -15,35 +15,33 @@ use crate::segment::spare_name;
 use crate::vfs::{Access, File, OutOfDescriptors, Vfs, write_all_at};
 use crate::{evidence, highwater};
 
-/// A prepared segment whose name is durable.
+/// A preallocated segment whose name is durable.
 pub(crate) struct Spare<V: Vfs> {
-    /// Its name.
     pub name: String,
-    /// Its length.
     pub len: u64,
-    /// Whether its length is durable: of one that was there at open it may be in the cache only.
+    /// Whether its length is known to be durable. That of a spare found at open may be only in the cache.
     pub settled: bool,
-    /// What it is written through, if it is open.
+    /// Its handles, if it is open.
     pub opened: Option<Opened<V>>,
 }
 
 impl<V: Vfs> Spare<V> {
-    /// One that an open found.
+    /// A spare that recovery found.
     pub(crate) fn found(name: String, len: u64) -> Self {
         Self { name, len, settled: false, opened: None }
     }
 }
 
-/// A segment that is open before it is written.
+/// The handles of a segment, opened before it is written.
 pub(crate) struct Opened<V: Vfs> {
     /// For rotation and sealing.
     pub file: Arc<V::File>,
-    /// For the first flushes, each opened before what it will cover (L9).
+    /// For the first flushes. Each must be opened before the writes that it syncs, to see their errors.
     pub free: Vec<Arc<V::File>>,
 }
 
 impl<V: Vfs> Opened<V> {
-    /// Opens a file, and as many descriptions besides.
+    /// Opens the main handle and the flush handles.
     pub(crate) fn of(cache: &FileCache<V>, path: &str, descriptions: u32) -> Result<Self> {
         let open = || description(cache, path);
         let free = (0..descriptions).map(|_| open()).collect::<Result<_>>()?;
@@ -51,36 +49,36 @@ impl<V: Vfs> Opened<V> {
     }
 }
 
-/// One more description of a segment that is written.
+/// Opens a read-write handle to a segment.
 pub(crate) fn description<V: Vfs>(cache: &FileCache<V>, path: &str) -> Result<Arc<V::File>> {
     let file = cache.make_way(|| cache.vfs.open(path, Access::ReadWrite));
     Ok(Arc::new(file.map_err(Error::io("open", path))?))
 }
 
-/// The first name of a prepared segment that is not taken.
+/// The first spare name that is not taken.
 #[must_use]
 pub(crate) fn free_name(is_taken: impl Fn(&String) -> bool) -> String {
     (1..).map(spare_name).find(|name| !is_taken(name)).expect("few spares")
 }
 
-/// How a file gets its zeros.
+/// How a piece of a spare is filled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Zeros {
-    /// That takes as long as to write entries. A sync there then commits no metadata, which halves a small one.
+    /// Write zeros. This costs as much as writing entries, but later fsyncs have no metadata to commit.
     Written,
-    /// The same in smaller pieces. That takes longer still, and a batch that is synced meanwhile waits for less.
+    /// Write zeros in smaller pieces. This is slower, but delays a concurrent fsync less.
     Spread,
-    /// That takes no time, where the file system can do it.
+    /// Allocate the rest without writing it, if the file system can.
     Allocated,
 }
 
-/// Asked before each piece of a file, with the bytes that it has by then.
+/// Called before each piece, with the bytes filled so far.
 type How<'a> = &'a dyn Fn(u64) -> Zeros;
 
-/// Bytes of a piece; a quarter of it where zeros are spread.
+/// The length of a piece. `Zeros::Spread` uses a quarter of it.
 const PIECE: u64 = 1 << 20;
 
-/// Creates a file of written zeros, synced. Its name is not durable yet.
+/// Creates and syncs a zero-filled file. Its name is not durable yet.
 pub(crate) fn zero_fill<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
     create_zeros(vfs, path, size, &|_| Zeros::Written)
 }
@@ -93,7 +91,7 @@ fn create_zeros<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> Result<
     })
 }
 
-/// Writes zeros over a prepared segment with holes, synced. What finds no room leaves it as little of a reserve as it was.
+/// Zero-fills and syncs a sparse spare. If the disk is full, the file stays sparse.
 pub(crate) fn fill_holes<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
     let file = vfs.open(path, Access::ReadWrite).map_err(Error::io("open", path))?;
     write_zeros::<V>(&file, size, &|_| Zeros::Written).map_err(Error::space(PREPARING, path))
@@ -113,7 +111,7 @@ fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()
         let n = usize::try_from(piece.min(size - at)).expect("small");
         write_all_at::<V>(file, &zeros[..n], at)?;
         at += n as u64;
-        // A batch that is synced meanwhile waits for no more than this.
+        // Sync each piece, so that a concurrent batch waits for at most one.
         if at < size {
             file.sync_data()?;
         }
@@ -128,7 +126,7 @@ fn allocate<V: Vfs>(file: &V::File, size: u64) -> io::Result<bool> {
     file.allocate(size)
 }
 
-/// Prepares a segment under this name and makes the name durable.
+/// Creates a spare at `path`, and syncs the directory.
 pub(crate) fn prepare<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> Result<()> {
     match vfs.remove(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", path)(e)),
@@ -142,8 +140,8 @@ pub(crate) fn prepare<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> R
 pub(crate) const SHARED_BLOCKS: &str = "the reserve shares blocks with a copy of the store (a reflink), and they could not be \
                                         replaced: on a full disk votes may fail too. Free some space, or remove the copy";
 
-/// Gives these segments, and the small files that are overwritten in place, blocks of their own. Returns whether all of
-/// them have that now. A file that is gone needs none.
+/// Unshares the blocks of these segments and of the small files that are overwritten in place. Returns
+/// `false` if that fails for another reason than a missing file or a lack of file descriptors.
 pub(crate) fn unshare<V: Vfs>(vfs: &V, segments: impl IntoIterator<Item = String>) -> bool {
     let names = [highwater::NAME, evidence::NAME].map(String::from).into_iter().chain(segments);
     let failures = names.filter_map(|name| vfs.unshare_blocks(&name).err());
@@ -151,8 +149,8 @@ pub(crate) fn unshare<V: Vfs>(vfs: &V, segments: impl IntoIterator<Item = String
         == 0
 }
 
-/// Makes the length of a prepared file durable, whatever became of the process or the sync that prepared
-/// it: a length that is set anew is written anew (L3). No block is given back or asked for.
+/// Makes a spare's length durable, even if an earlier fsync of it failed: changing the length and changing it
+/// back forces the file system to write it again. Neither frees nor allocates blocks.
 pub(crate) fn settle<V: Vfs>(file: &V::File, path: &str, size: u64) -> Result<()> {
     if V::planted(Bug::SpareNotSettled) {
         return Ok(());
@@ -168,7 +166,7 @@ mod tests {
     use super::*;
     use crate::vfs::mem::{CallKind, MemVfs};
 
-    /// A batch that is synced meanwhile waits for one piece.
+    /// A concurrent fsync waits for at most one piece.
     #[test]
     fn zeros_are_synced_piece_by_piece() {
         let vfs = MemVfs::new();

@@ -1,7 +1,7 @@
-//! The start of a segment: its header and its checkpoint.
+//! Writes the start of a segment: the header and the state header (`Checkpoint` in the format).
 //!
-//! I own their writes. (G15) A checkpoint survives one damaged page: a small one by its twin, a large one by the parity
-//! of its parts. I sync nothing, and do not know why a segment begins (see log and recovery).
+//! The state header survives one corrupt page: a small one is stored twice, and a large one is split into
+//! parts with parity. The caller syncs.
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use crate::space::{self, FooterBound, Space};
 use crate::state::{self, Checkpoint};
 use crate::vfs::{Vfs, write_all_at};
 
-/// Writes header and checkpoint of a segment whose name is durable, through a description that stays. Not synced.
-/// `state` is the coded state of so many groups.
+/// Writes the header and state header of a segment whose name is durable, without syncing. `state` is the
+/// encoded state, and `groups` the number of groups in it.
 pub(crate) fn start_segment<V: Vfs>(
     cache: &Arc<FileCache<V>>,
     file: Arc<V::File>,
@@ -44,7 +44,7 @@ pub(crate) fn start_segment<V: Vfs>(
     write_all_at::<V>(&file, &start, 0).map_err(fail)?;
     first.make_twin(place.salt());
     let mut offset = header.unit + first.header.twin;
-    // Gives the offset behind the frame.
+    // Returns the offset after the frame.
     let write = |frame: &Encoded, offset: u32| {
         let end = offset + frame.header.frame_len;
         assert!(u64::from(end) <= header.size, "a checkpoint fits a segment");
@@ -73,7 +73,7 @@ pub(crate) fn start_segment<V: Vfs>(
     })
 }
 
-/// The frame of a checkpoint, or of a part.
+/// Encodes the frame of a state header, or of one of its parts.
 fn checkpoint_frame(header: &Header, payload: &[u8], offset: u32, twin: bool) -> Encoded {
     let draft = Draft {
         kind: FrameKind::Checkpoint,
@@ -92,7 +92,7 @@ fn checkpoint_frame(header: &Header, payload: &[u8], offset: u32, twin: bool) ->
     encoded
 }
 
-/// The state that a checkpoint carries: all of it.
+/// Returns the state unchanged, unless an injected bug drops a part of it.
 fn carried<V: Vfs>(coded: Vec<u8>) -> Vec<u8> {
     let forgets = [
         V::planted(Bug::CarryForgetsVote),

@@ -1,11 +1,12 @@
-//! Makes a plan true on disk.
+//! Writes an accepted recovery plan to disk. The order of the steps makes a crash at any point safe:
 //!
-//! I own the order of the writes of an open: copies of what will be written over, fresh space and its name, the
-//! carried state and the records above the mark, their sync, and only then whatever the new segment makes needless.
-//! I decide nothing.
+//! 1. Quarantine the corrupt bytes that will be overwritten, and record the repairs in the audit log.
+//! 2. Give a preallocated file the new segment's name, and sync the directory.
+//! 3. Write the state header and the records above the durable watermark, and sync them.
+//! 4. Seal or recycle the old segments.
 //!
-//! Damage must not keep a store from opening on a full disk. A copy for the quarantine that finds no space is skipped.
-//! A repair that needs new blocks is postponed to a later open. The report's caveat says when either happened.
+//! Corruption must not prevent an open on a full disk. A quarantine copy that does not fit is skipped, and a
+//! repair that needs new blocks is postponed to a later open. The report's caveat says when either happened.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,7 +43,7 @@ use crate::state::{self, STATE_OVERHEAD};
 use crate::types::{Digest, Epoch, Position, SegmentId, Shape};
 use crate::vfs::{Access, File, Vfs, tell_misread, write_all_at};
 
-/// What is said of an open that found prepared segments with holes, and removed them.
+/// The caveat of an open that found and removed sparse preallocated segments.
 const SPARSE: &str = "prepared segments had holes, as after a copy that leaves out zeros: until the reserve is made \
                       anew, a full disk may refuse votes too";
 
@@ -53,17 +54,17 @@ const DISK_FULL: &str = "the disk is full: damaged bytes were not copied to quar
 /// Replaces the description of a repair that needs new blocks.
 const POSTPONED: &str = "nothing yet: the repair is postponed because the disk is full";
 
-/// What an open goes on with.
+/// The result of a writable open.
 pub(crate) struct Recovered<V: Vfs> {
     pub log: Log<V>,
     pub report: RecoveryReport,
-    /// What is lost of single groups.
+    /// Losses that block a single group.
     pub blocking: Vec<Lost>,
-    /// The files of the snapshots that are left.
+    /// The reference counts of the remaining snapshot files.
     pub usage: ChunkUse,
 }
 
-/// Makes the plan true on disk. Nothing it returns can be lost by a crash. `lock` is the identity's file.
+/// Applies the plan. Everything that it returns is durable. `lock` is the locked identity file.
 pub(crate) fn apply<V: Vfs>(
     vfs: &V,
     (lock, identified): (&V::File, &Identified),
@@ -107,7 +108,7 @@ pub(crate) fn apply<V: Vfs>(
     })
     .map_err(Error::io("sweep", SNAPSHOTS))?;
     if let Some(Misread { file, offset }) = report.misread.first() {
-        // One event for all: they must not take the place of what scrubs found.
+        // One event covers all misreads, so that they do not push scrub findings out of the audit log.
         let text = format!("{file}: misread once; {} such places", report.misread.len());
         log.journal.note(Event::new(Act::Misread, text, *offset..*offset))?;
         report.misread.iter().for_each(|Misread { file, offset }| tell_misread(file, &[*offset]));
@@ -118,12 +119,12 @@ pub(crate) fn apply<V: Vfs>(
     if log.high.is_incomplete() {
         postpone(highwater::NAME, &mut report);
     }
-    // The sweep took what the records above the mark made needless.
+    // The sweep has already removed the snapshots that the rewritten records replaced.
     log.segments.catalog().retired.clear();
     Ok(Recovered { log, report, blocking, usage })
 }
 
-/// `None` if a step that the open can do without found no space.
+/// Maps `NoSpace` to `None`, for a step that the open can skip.
 fn if_room<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(Error::NoSpace { doing }) => {
@@ -134,7 +135,7 @@ fn if_room<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// Reports that a file could not be written as it should be.
+/// Reports that the repair of `file` is postponed.
 fn postpone(file: &str, report: &mut RecoveryReport) {
     report
         .repaired
@@ -160,7 +161,7 @@ fn keep_copy<V: Vfs>(
     Ok(())
 }
 
-/// Goes on in a new segment, and gives back what it makes needless.
+/// Continues the log in a new segment, then seals or recycles the old ones.
 fn carry<V: Vfs>(
     vfs: &V,
     look: &Look<V>,
@@ -176,7 +177,7 @@ fn carry<V: Vfs>(
     }
     let epoch = Epoch(facts.epoch.0 + u64::from(!V::planted(Bug::EpochNotRaised)));
     assert!(epoch > facts.epoch || V::planted(Bug::EpochNotRaised), "no two opens have one epoch");
-    // A crash cut its making short, or it was copied without its zeros: it is absent until it is written again.
+    // These files are incomplete or unusable, and hold nothing that the log needs.
     for name in &facts.stunted {
         vfs.remove(name).map_err(Error::io("remove", name))?;
     }
@@ -218,8 +219,8 @@ fn carry<V: Vfs>(
     Ok((log, verdict.report))
 }
 
-/// Makes the new segment durable, and only then ends or gives back what it replaces (V4). `reused` is the unfinished
-/// segment that it was made of.
+/// Syncs the new segment, and only then seals or recycles the segments that it replaces. `reused` is the
+/// unfinished segment whose file it took over, if any.
 fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: Option<usize>) -> Result<()> {
     let Verdict { newest, mark, unsealed, unfinished, report, .. } = verdict;
     let (facts, vfs, id) = (&look.facts, &log.segments.vfs, log.active.header.segment);
@@ -239,7 +240,7 @@ fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: 
         log.active.sync()?;
     }
     log.raise_high_water()?;
-    // From here on the new segment alone carries the state; what it replaces may go.
+    // The new segment now holds the state durably, so the old ones may change.
     let floor = log.segments.catalog().lengths.floor;
     remove_sparse(vfs, facts, floor)?;
     log.segments.catalog().note_emptied(*mark);
@@ -259,7 +260,7 @@ fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: 
     Ok(())
 }
 
-/// What stays for the archive. Restarts on a full disk must not eat the reserve (P17): there nothing does.
+/// The initial archive pins. On a full disk nothing is pinned, or repeated restarts would use up the reserve.
 fn pins<V: Vfs>(vfs: &V, most: u32, active: &Header) -> Pins {
     let mut pins = Pins::new(most, active.segment);
     let is_full = most > 0 && !vfs.available_space().is_ok_and(|free| free >= active.size);
@@ -269,8 +270,9 @@ fn pins<V: Vfs>(vfs: &V, most: u32, active: &Header) -> Pins {
     pins
 }
 
-/// Where sources of a merged segment are still there, its name may be in the cache only: it is given again before they
-/// go (L3). If there is no room for that, they stay until an open has some.
+/// Completes interrupted segment rewrites. If the sources still exist, the rename of the output may be only
+/// in the page cache, so it is repeated before they are recycled. Without space for that, they stay until a
+/// later open.
 fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
     for header in facts.segments.iter().filter_map(SegmentFact::known_header) {
         let sources = header.previous..header.segment;
@@ -299,7 +301,7 @@ fn open_journal<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -> 
     let journal = Journal::open(vfs, store, epoch, &facts.evidence, facts.evidence_reached());
     let journal = journal.map_err(Error::space("opening", evidence::NAME))?;
     assert!(facts.evidence_reached() <= journal.newest(), "no event gets a number that was given");
-    // What a scrub found is written down again before newer events take its place.
+    // Repeat unresolved scrub findings before the ring overwrites them.
     let fades = |noted: &&Noted| noted.sequence + evidence::SLOTS / 2 <= facts.evidence.newest();
     let is_there = |noted: &&Noted| facts.segments.iter().any(|s| file_name(s.id) == noted.event.text);
     for noted in facts.evidence.unanswered().filter(fades).filter(is_there) {
@@ -308,13 +310,13 @@ fn open_journal<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -> 
     Ok(journal)
 }
 
-/// All bytes of the identity.
+/// The byte range of the identity file.
 const IDENTITY: Range<u64> = 0..identity::FILE_LEN as u64;
 
-/// The files that an open makes anew where they are damaged, and what there is to keep of them.
+/// The files that an open recreates if they are corrupt.
 const SMALL: [&str; 2] = [highwater::NAME, evidence::NAME];
 
-/// Keeps what is there of the small files that this open makes anew.
+/// Quarantines the [`SMALL`] files that this open will recreate.
 fn keep_small_files<V: Vfs>(vfs: &V, report: &mut RecoveryReport) -> Result<()> {
     for name in SMALL {
         if report.repaired.iter().all(|repair| repair.file != name) {
@@ -330,7 +332,7 @@ fn keep_small_files<V: Vfs>(vfs: &V, report: &mut RecoveryReport) -> Result<()> 
     Ok(())
 }
 
-/// Keeps what this open will write over: the torn tail by its name, damaged bytes as they are.
+/// Records the torn tail and each repair in the audit log, and quarantines the corrupt bytes of segments.
 fn set_aside<V: Vfs>(
     vfs: &V,
     journal: &Journal<V>,
@@ -361,7 +363,7 @@ fn set_aside<V: Vfs>(
     Ok(())
 }
 
-/// The damaged bytes of a segment that its new footer, or its new header, replaces.
+/// The byte range to quarantine before a segment's footer or header is rewritten.
 fn damaged_part(fact: &SegmentFact, old: &Unsealed, footer: bool) -> Range<u64> {
     match (&fact.header, footer || fact.bad_footer.is_some()) {
         (HeaderFact::Ours(_), true) => u64::from(old.ending.cut)..fact.len,
@@ -370,8 +372,9 @@ fn damaged_part(fact: &SegmentFact, old: &Unsealed, footer: bool) -> Range<u64> 
     }
 }
 
-/// Gives a file without meaning the new segment's name, durably: what an interrupted start left, or
-/// the shortest spare, or a new file, of `least` bytes or more. Says which unfinished one it took, and the length.
+/// Durably gives the new segment's name to a file of at least `least` bytes: an unfinished segment, else the
+/// shortest spare, else a newly zero-filled file. Returns the unfinished segment it took, if any, and the
+/// length.
 fn place_fresh<V: Vfs>(
     vfs: &V,
     look: &Look<V>,
@@ -410,7 +413,7 @@ fn place_fresh<V: Vfs>(
     };
     let open = || vfs.open(&from, Access::ReadWrite).map_err(Error::io("open", &from));
     match open().and_then(|file| settle::<V>(&file, &from, size)) {
-        // Another user made it, who ran a command on the store: it holds nothing, and is made anew.
+        // Another user created this file by running a command on the store. It holds no data, so recreate it.
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
             prepare(vfs, &from, size, &|_| Zeros::Written)?;
         }
@@ -418,12 +421,12 @@ fn place_fresh<V: Vfs>(
     }
     let path = file_name(id);
     vfs.rename(&from, &path).map_err(Error::io("rename to", &path))?;
-    // L11: no byte goes to the file before its name is durable.
+    // The name must be durable before any data is written to the file.
     vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
     Ok((whole, size))
 }
 
-/// Writes the frames above the mark again, with their positions.
+/// Rewrites the frames above the durable watermark into the new segment. Records keep their positions.
 fn rewrite<V: Vfs>(log: &mut Log<V>, look: &Look<V>, verdict: &mut Verdict) -> Result<()> {
     let Verdict { newest, above, mark, report, .. } = verdict;
     let fact = &look.facts.segments[*newest];
@@ -446,20 +449,20 @@ fn rewrite<V: Vfs>(log: &mut Log<V>, look: &Look<V>, verdict: &mut Verdict) -> R
     Ok(())
 }
 
-/// What became of a segment without a footer.
+/// The outcome of [`reseal`].
 enum NewFooter {
-    /// It has no live entry, and needs none.
+    /// The segment has no live entries, so it needs no footer.
     Unneeded,
     Written(Trailer),
-    /// The file was cut short and the disk is full. This entry table stays in memory.
+    /// The file is truncated and the disk is full. This entry table stays in memory.
     Postponed(Vec<EntryRef>),
 }
 
-/// By the segment's place among the facts.
+/// Keyed by index into `Facts::segments`.
 type Resealed = BTreeMap<usize, NewFooter>;
 
-/// Writes the footer that a segment lacks, as of its cut, and shortens the file to it. The tables are durable
-/// before the trailer that vouches for them: a crash never leaves it with torn ones.
+/// Writes the missing footer of a segment, covering its frames up to the cut, and truncates the file after
+/// it. The tables are synced before the trailer is written, so a valid trailer never describes torn tables.
 fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: SegmentId) -> Result<NewFooter> {
     {
         let mut catalog = log.segments.catalog();
@@ -475,7 +478,7 @@ fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: Segmen
     let footer = Footer { entries: old.entries.clone(), runs: old.runs.clone(), state: Vec::new() };
     assert!(footer.adds_up(), "a reader takes what is written");
     let ending = Ending { next, ..old.ending };
-    // Behind the frames above the cut: who copies the store meanwhile may have missed the segment that has them now.
+    // Keep the frames above the cut if there is space: a concurrent backup may have missed their new segment.
     let end = fact.scan.as_ref().map_or(ending.cut, |scan| scan.offset);
     let (mut bytes, mut trailer) = footer.encode(&header.place(), &ending, end);
     if u64::from(end) + bytes.len() as u64 > header.size {
@@ -507,14 +510,14 @@ fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: Segmen
     }
 }
 
-/// Whether an unfinished segment can become a prepared one.
+/// Whether an unfinished segment can become a spare: it has a valid length and no holes.
 fn is_whole<V: Vfs>(look: &Look<V>, at: usize, shape: &Shape) -> Result<bool> {
     let SegmentFact { id, len, .. } = look.facts.segments[at];
     let has_hole = || look.file(at)?.has_hole().map_err(Error::io("stat", file_name(id)));
     Ok(shape.has_length(len) && !has_hole()?)
 }
 
-/// Takes the segments that hold live entries as sealed ones; the others are dead.
+/// Adds the old segments to the catalog as sealed, and marks those without live entries as dead.
 fn adopt<V: Vfs>(
     log: &Log<V>,
     look: &Look<V>,
@@ -528,7 +531,7 @@ fn adopt<V: Vfs>(
         let sealed = fact.footer.as_ref().map(|footer| footer.trailer);
         let mut readable = Readable::new(look.files[at].clone(), header.place().salt(), sealed);
         match resealed.get(&at) {
-            // Not read from the file: a misread would take the table from its entries.
+            // Use the trailer that was just written: a misread of it would leave the entries without a table.
             Some(NewFooter::Written(trailer)) => readable.trailer = Some(*trailer),
             Some(NewFooter::Postponed(entries)) => readable.entries.clone_from(entries),
             Some(NewFooter::Unneeded) | None => {}
@@ -542,12 +545,12 @@ fn adopt<V: Vfs>(
     }
 }
 
-/// Removes prepared segments with holes, now that the open holds: one that is refused says again that there are any.
-/// Those below the floor go too.
+/// Removes spares that are sparse or shorter than `floor`. This runs late, so that sparse spares are reported
+/// again if the open fails.
 fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts, floor: u64) -> Result<()> {
     for (name, _) in facts.sparse.iter().chain(facts.spares.iter().filter(|(_, len)| *len < floor)) {
         match vfs.remove(name) {
-            // It was filled, and is the new segment.
+            // Its holes were filled, and it is now the new segment.
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             removed => removed.map_err(Error::io("remove", name))?,
         }
@@ -555,7 +558,7 @@ fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts, floor: u64) -> Result<()> {
     Ok(())
 }
 
-/// What interrupted starts left becomes spare, or goes.
+/// Turns unfinished segments into spares, or removes them.
 fn clear_unfinished<V: Vfs>(
     log: &Log<V>,
     look: &Look<V>,

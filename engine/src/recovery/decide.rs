@@ -1,7 +1,6 @@
-//! What the facts mean: the state that an open returns, and what is lost.
+//! Derives the recovered state, and the list of losses, from the facts.
 //!
-//! I own the decision. (V6) It is a function of the facts and of nothing else: no file can be read here. I do not
-//! know what an open lets through (see recovery), nor what it writes (see apply).
+//! The decision is a pure function of [`Facts`]: this module reads and writes no file.
 
 use std::collections::BTreeMap;
 
@@ -22,37 +21,37 @@ use crate::state::{Group, Groups};
 use crate::types::{GroupId, Index as EntryNumber, Position, SegmentId, Shape};
 use crate::vfs::Vfs;
 
-/// What is known of a segment that may be the newest.
+/// What is known about a segment that may be the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
-    /// A good footer closes it.
+    /// It has a valid footer, and its final state is known.
     pub sealed: bool,
-    /// Its checkpoint is there, and all that a recovery wrote again before exposing it.
+    /// It has its state header and all the records that recovery rewrote into it.
     pub complete: bool,
-    /// Something proves that it was exposed: a batch was submitted to it, or its predecessor was
-    /// sealed by the recovery that made it.
+    /// There is proof that it was put into service, such as a submitted batch or a predecessor that recovery
+    /// sealed.
     pub exposed: bool,
 }
 
-/// What a candidate is.
+/// The classification of a [`Candidate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
     /// The log ends in it.
     Newest,
-    /// A rotation or a recovery was cut short before it was exposed; nothing in it counts.
+    /// A rotation or recovery was interrupted before the segment entered service. Its contents are ignored.
     Unfinished,
-    /// It was exposed and is no longer whole.
+    /// It was in service and is now corrupt.
     Damaged,
 }
 
-/// The decision table of the newest segment, tried from the highest number down.
+/// Classifies a segment. Recovery tries segments from the highest number down until one is `Newest`.
 ///
-/// * sealed: a rotation, a close or a recovery ended it and synced it. Its state is in the footer, or follows from its frames.
-/// * complete: the plain case after a crash, exposed or not. If it was not exposed, its predecessor
-///   holds the same records, and either answer gives the same state; this one needs no removal.
-/// * exposed but not complete: its start was synced before anything made it exposed (L11), so a
-///   crash cannot have torn it. Damage.
-/// * neither: the crash came while the segment was being started.
+/// - Sealed: a rotation, close or recovery synced it. Its state is in the footer or follows from its frames.
+/// - Complete: the normal case after a crash. If it was never in service, its predecessor holds the same
+///   records, so either choice gives the same state. Choosing this one avoids a removal.
+/// - Exposed but not complete: corruption. Its start was synced before it entered service, so it cannot be
+///   torn.
+/// - Neither: the crash happened while the segment was being started.
 #[must_use]
 pub(crate) fn standing(candidate: Candidate) -> Standing {
     match candidate {
@@ -62,7 +61,7 @@ pub(crate) fn standing(candidate: Candidate) -> Standing {
     }
 }
 
-/// The standing, but for a planted bug.
+/// [`standing`], with the failpoints of injected bugs.
 fn standing_of<V: Vfs>(candidate: Candidate) -> Standing {
     match standing(candidate) {
         Standing::Unfinished if V::planted(Bug::InterruptedStartIsDamage) => Standing::Damaged,
@@ -71,49 +70,47 @@ fn standing_of<V: Vfs>(candidate: Candidate) -> Standing {
     }
 }
 
-/// A segment without a good footer, read up to its cut.
+/// A segment without a valid footer, read up to its cut (the last position that is kept in it).
 pub(super) struct Unsealed {
-    /// Its place among the facts.
+    /// Its index in `Facts::segments`.
     pub(super) at: usize,
-    /// Its live entries at the cut, for the footer that it lacks.
+    /// Its live entries at the cut, for the new footer.
     pub(super) entries: Vec<EntryRef>,
     pub(super) runs: Vec<Run>,
     pub(super) ending: Ending,
 }
 
-/// What the facts mean. Nothing is done about it before it is accepted.
+/// The recovered state and the losses. Nothing is written until the verdict is accepted.
 pub(crate) struct Verdict {
-    /// The state at the mark.
+    /// The state at the durable watermark.
     pub(super) groups: Groups,
-    /// The state after the last whole frame: what open returns.
+    /// The state after the last complete frame, which the open returns.
     pub after: Groups,
-    /// Where entries up to the mark are.
+    /// The locations of the entries up to the watermark.
     pub(super) index: Index,
-    /// The newest segment's place among the facts. What comes after it a crash left unfinished.
+    /// The newest segment, as an index into `Facts::segments`. Any later segments are unfinished.
     pub newest: usize,
-    /// The position up to which nothing is rewritten.
+    /// The durable watermark. Records above it are rewritten.
     pub(super) mark: Position,
-    /// The chain value there.
+    /// The hash chain's value at the watermark.
     pub(super) chain: u64,
-    /// Frames of the newest segment above the mark.
+    /// The newest segment's frames above the watermark.
     pub(super) above: Vec<Frame>,
     pub(super) unsealed: Vec<Unsealed>,
-    /// Acknowledged entries whose bytes are damaged.
+    /// Acknowledged entries with corrupt payloads.
     pub(super) rotten: Vec<Rotten>,
-    /// Files that a crash left unfinished, by their place among the facts.
+    /// Segments that a crash left unfinished, as indexes into `Facts::segments`.
     pub(super) unfinished: Vec<usize>,
-    /// What will be reported.
     pub report: RecoveryReport,
 }
 
 impl Verdict {
-    /// Whether bytes of acknowledged entries are damaged.
+    /// Whether any acknowledged entry has a corrupt payload.
     pub(crate) fn has_rot(&self) -> bool {
         !self.rotten.is_empty()
     }
 
-    /// What the state of all groups weighs: at the mark, where the next segment's checkpoint holds it, or after the
-    /// last frame, if that is more.
+    /// The size bound of all groups' state: at the watermark or after the last frame, whichever is larger.
     #[must_use]
     pub(crate) fn state_weight(&self) -> u64 {
         let weight = |groups: &Groups| groups.values().map(Group::weight).sum::<u64>();
@@ -121,10 +118,10 @@ impl Verdict {
     }
 }
 
-/// Decides.
+/// Derives the verdict from the facts.
 ///
 /// # Errors
-/// [`Error::Corrupt`] if no segment is left in which the log may end.
+/// [`Error::Corrupt`] if the newest segment's state is lost, or if no usable segment exists.
 pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     let mut report = RecoveryReport {
         caveat: facts
@@ -184,7 +181,7 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
         verdict.report.repaired.push(Repair { file: evidence::NAME.into(), what });
     }
     if !V::planted(Bug::HolesUnseen) {
-        // Judged by the state that open returns: what its last records freed is recycled already.
+        // Look for gaps in the final state: segments that its last records freed may already be recycled.
         verdict.report.lost.extend(verdict.index.holes(&verdict.after, &entries_above(&verdict.above)));
     }
     if !V::planted(Bug::BackupResurrects) {
@@ -197,7 +194,7 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     Ok(verdict)
 }
 
-/// From which index on each group's entries stand above the mark.
+/// The lowest entry index above the watermark, for each group and incarnation.
 pub(super) fn entries_above(above: &[Frame]) -> BTreeMap<(GroupId, u64), EntryNumber> {
     let mut lowest = BTreeMap::new();
     let items = above.iter().flat_map(|f| &f.items).filter(|i| i.name.kind.is_entry());
@@ -208,24 +205,22 @@ pub(super) fn entries_above(above: &[Frame]) -> BTreeMap<(GroupId, u64), EntryNu
     lowest
 }
 
-/// Ends without a verdict.
 fn refuse(report: RecoveryReport) -> Result<Verdict> {
     Err(Error::Corrupt { report: Box::new(report) })
 }
 
-/// What is known of a segment.
 fn candidate<V: Vfs>(facts: &Facts, at: usize, shape: &Shape) -> Candidate {
     let fact = &facts.segments[at];
     let named = at
         .checked_sub(1)
         .and_then(|p| facts.segments[p].trailer())
         .is_some_and(|trailer| trailer.seal == Seal::Recovered && trailer.next == fact.id);
-    // A segment's file is whole, durably, before it gets its name. An open sets the length of an unfinished one
-    // anew, by way of one byte more.
+    // A file has its full length, durably, before it gets a segment's name. It can be one byte longer while
+    // an open resets its length.
     let whole = [fact.len, fact.len.saturating_sub(1)].into_iter().any(|len| fact.is_whole_at(len, shape));
-    // A number is given once, and never to a file of a higher one.
+    // Segment numbers are never reused, and a file is never renamed to a lower number.
     let misplaced = matches!(fact.header, HeaderFact::Recycled(from) if from > fact.id);
-    // The high-water file is raised to a segment before anything is exposed in it.
+    // The high-water file names a segment before the segment enters service.
     let marked = facts.high.is_some_and(|high| high.segment >= fact.id);
     let scan = fact.scan.as_ref();
     let live = fact.bad_footer.is_some() || scan.is_some_and(Scan::was_live);
@@ -238,8 +233,8 @@ fn candidate<V: Vfs>(facts: &Facts, at: usize, shape: &Shape) -> Candidate {
     }
 }
 
-/// Takes the runs of all segments before the newest; those without a footer are read to the cut
-/// that their successor names.
+/// Indexes all segments before the newest. One without a footer is read up to the cut in its successor's
+/// header.
 fn older_segments<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     for at in 0..verdict.newest {
         let fact = &facts.segments[at];
@@ -249,7 +244,7 @@ fn older_segments<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
             continue;
         }
         let Some(scan) = fact.scan.as_ref().filter(|_| fact.known_header().is_some()) else {
-            // Whatever it was to be, its start is not there. What it owned, if anything, is a hole.
+            // It has neither a header nor a state header. Any live entries that it held show up as a gap.
             verdict.unfinished.push(at);
             continue;
         };
@@ -260,7 +255,7 @@ fn older_segments<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
         let (entries, runs) = verdict.index.tables();
         verdict.index.seal(fact.id, &runs);
         let lost = lost::of_frames::<V>(fact.id, scan, taken, verdict);
-        // Where the segments between are gone, the cut is of records that never stood here.
+        // If the segments in between are gone, the cut may lie beyond this segment's records.
         let follows = successor.is_some_and(|h| h.previous == fact.id && !h.is_merged());
         let position = if follows { cut } else { cut.min(scan.position) };
         let ending = Ending { seal: Seal::Recovered, next, position, chain, cut: offset, lost };
@@ -268,7 +263,7 @@ fn older_segments<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     }
 }
 
-/// Puts the entries of the frames up to `cut` into the index; says where they end.
+/// Indexes the frames up to `cut`. Returns the offset and chain value after them, and their number.
 fn take_frames(scan: &Scan, cut: Position, index: &mut Index) -> (u32, u64, usize) {
     let mut taken = 0;
     let (mut offset, mut chain) = (scan.offset, scan.chain);
@@ -285,7 +280,7 @@ fn take_frames(scan: &Scan, cut: Position, index: &mut Index) -> (u32, u64, usiz
     (offset, chain, taken)
 }
 
-/// Puts the entries of a frame into the index.
+/// Adds a frame's entries to the index, and applies its truncations.
 pub(super) fn take_entries(frame: &Frame, index: &mut Index) {
     for (Item { name, sizes, .. }, begin) in items(frame) {
         match name.kind {
@@ -296,7 +291,7 @@ pub(super) fn take_entries(frame: &Frame, index: &mut Index) {
     }
 }
 
-/// The state at the mark, and what lies above it.
+/// Finds the durable watermark in the newest segment, the state there, and the frames above it.
 fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let fact = &facts.segments[verdict.newest];
     if let Some(footer) = &fact.footer {
@@ -324,7 +319,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let (offset, chain, taken) = take_frames(scan, verdict.mark, &mut verdict.index);
     verdict.chain = chain;
     let (below, above) = scan.frames.split_at(taken);
-    // A frame is taken whole, wherever in it the mark is.
+    // A watermark inside a frame covers the whole frame.
     verdict.mark = below.last().map_or(verdict.mark, |frame| frame.header.last());
     assert!(scan.header.cut <= verdict.mark, "a segment's mark is not below its cut");
     assert!(verdict.mark <= scan.position, "no more is taken than was found");
@@ -336,7 +331,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     assert!(controls.is_empty(), "each control record is replayed once");
     verdict.report.lost.extend(unsound.map(|(position, group)| Lost::Unsound { position, group }));
     verdict.above = above.to_vec();
-    // Installs and removals dropped entries that the index has just taken.
+    // Drop the indexed entries that snapshot installs and group removals have since discarded.
     verdict.index.settle(&verdict.groups);
     let (entries, runs) = verdict.index.tables();
     verdict.index.seal(fact.id, &runs);
@@ -355,7 +350,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     }
 }
 
-/// A rotated or recovered segment was sealed after its successor's name was durable.
+/// Reports a missing successor. A footer names its successor only after that file's name is durable.
 fn successor_must_exist<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let Some(footer) = &facts.segments[verdict.newest].footer else { return };
     let next = footer.trailer.next;
@@ -365,11 +360,11 @@ fn successor_must_exist<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     }
 }
 
-/// What the high-water file names was durable: a log that ends before it has lost its end.
+/// Reports a log that ends before the segment or position that the high-water file records as durable.
 fn reach_high_water<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let report = &mut verdict.report;
     let Some(high) = facts.high else {
-        // Nothing says any more that this is the end.
+        // Without the high-water file, nothing proves that this is the end of the log.
         report.repaired.push(Repair { file: highwater::NAME.into(), what: "both slots, from the log" });
         let ends = MaybeAcked { above: report.position, observed: report.position };
         report.maybe_acked.get_or_insert(ends);
@@ -382,7 +377,7 @@ fn reach_high_water<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     if facts.segments[verdict.newest].id < high.segment && !report.lost.contains(&gone) {
         report.lost.push(gone);
     }
-    // A segment becomes a spare only when a later one has taken its place.
+    // A segment becomes a spare only after a later one has replaced it.
     let stray = Lost::File { name: file_name(facts.stray) };
     if facts.segments[verdict.newest].id < facts.stray && !report.lost.contains(&stray) {
         report.lost.push(stray);

@@ -1,8 +1,8 @@
-//! What was acknowledged and is damaged, by name.
+//! Turns corrupt acknowledged records into the report's `Lost` items.
 //!
-//! I own what the report calls it. (V5) A segment that had damaged entries when it was sealed says
-//! how many in its trailer, so that a later open looks again, as it does where a scrub found one. Others are not
-//! read. I do not know how they are given back (see the log's repair).
+//! A segment that is sealed with corrupt entries counts them in its trailer. A later open verifies the
+//! payloads of a sealed segment only if that count is nonzero or a scrub has reported it. `log::repair`
+//! repairs the entries.
 
 use std::collections::BTreeMap;
 
@@ -17,18 +17,19 @@ use crate::segment::file_name;
 use crate::types::{Position, SegmentId};
 use crate::vfs::Vfs;
 
-/// An entry whose name is known and whose bytes are damaged.
+/// An entry with a known name and a corrupt payload.
 pub(super) struct Rotten {
     segment: SegmentId,
     name: Name,
 }
 
-/// Those of a sealed segment.
+/// The corrupt entries of a sealed segment.
 pub(super) fn of_table(fact: &SegmentFact) -> impl Iterator<Item = Rotten> {
     fact.rotten.iter().map(|name| Rotten { segment: fact.id, name: *name })
 }
 
-/// Notes those of the taken frames that the segment still owns; how many they are.
+/// Adds to the verdict the corrupt entries of the first `taken` frames that are still indexed. Returns how
+/// many.
 pub(super) fn of_frames<V: Vfs>(segment: SegmentId, scan: &Scan, taken: usize, verdict: &mut Verdict) -> u32 {
     let before = verdict.rotten.len();
     for hollow in scan.hollow.iter().filter(|hollow| hollow.frame < taken) {
@@ -49,8 +50,7 @@ pub(super) fn of_frames<V: Vfs>(segment: SegmentId, scan: &Scan, taken: usize, v
     u32::try_from(verdict.rotten.len() - before).expect("fits a segment")
 }
 
-/// Of the damaged entries, those that what open returns still has: they are lost until
-/// a peer gives them back.
+/// Keeps only the corrupt entries that are live in the final state.
 pub(super) fn keep_live(verdict: &mut Verdict) {
     let above = entries_above(&verdict.above);
     let (index, after) = (&verdict.index, &verdict.after);
@@ -66,7 +66,7 @@ pub(super) fn keep_live(verdict: &mut Verdict) {
     });
 }
 
-/// The entries that are lost until a peer gives them back, by group.
+/// Coalesces corrupt entries into ranges of one group and term, which a peer can repair.
 pub(super) fn repairable(rotten: &[Rotten]) -> Vec<Lost> {
     let mut lost: Vec<Lost> = Vec::new();
     for name in rotten.iter().map(|r| &r.name) {
@@ -87,7 +87,8 @@ pub(super) fn repairable(rotten: &[Rotten]) -> Vec<Lost> {
     lost
 }
 
-/// What was acknowledged between the end of the walk and the mark.
+/// Lists the acknowledged records between the end of the scan and the watermark. Their names come from any
+/// record index that survives, including the copy that the following frame repeats.
 pub(super) fn between(scan: &Scan, mark: Position) -> Vec<Lost> {
     assert!(scan.position < mark, "the walk ended below the mark");
     let mut named: BTreeMap<Position, Vec<Item>> = BTreeMap::new();

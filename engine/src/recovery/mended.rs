@@ -1,6 +1,6 @@
-//! Damage that redundancy makes good: what is wrong where no crash can have been, and what stands in for it.
+//! Identifies segment corruption that a redundant copy can repair. `apply` does the repairs.
 //!
-//! I own which bytes of a segment a crash may have torn. I mend nothing (see apply).
+//! Bad bytes count as corruption only where a crash cannot have torn them.
 
 use std::ops::Range;
 
@@ -11,24 +11,23 @@ use crate::scan::Scan;
 use crate::segment::{Header, HeaderFact, file_name};
 use crate::types::Position;
 
-/// What the open makes good of the segments up to the newest.
+/// The repairs that the open will make to the segments up to `newest`.
 pub(super) fn repairs(facts: &Facts, newest: usize) -> Vec<Repair> {
     let mut repairs = Vec::new();
     for (at, fact) in facts.segments.iter().enumerate().take(newest + 1) {
         let Some(scan) = &fact.scan else { continue };
         let mut mended = mended(facts, at, newest, scan);
-        // One name for all batches.
+        // Report all repaired batches of a segment as one item.
         mended.dedup_by_key(|(_, what)| *what);
         repairs.extend(mended.into_iter().map(|(_, what)| Repair { file: file_name(fact.id), what }));
     }
     repairs
 }
 
-/// What stands in for a footer, or for its trailer alone.
+/// The report's text for a rebuilt footer or trailer.
 pub(super) const FOOTER_MENDED: &str = "the footer, from the segment's frames";
 
-/// Damage of a segment up to the newest that redundancy makes good: bytes that are wrong where a crash
-/// cannot have been, and what stands in for them. `scan` is the segment's.
+/// The repairable byte ranges of segment `at`, each with the report's text. `scan` is that segment's scan.
 pub(crate) fn mended(
     facts: &Facts,
     at: usize,
@@ -40,8 +39,8 @@ pub(crate) fn mended(
     let unit = scan.header.unit;
     let mut mended = Vec::new();
     let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(SegmentFact::known_header);
-    // Of a segment without a header the footer was not looked for. A dead one on its way to be a spare again may
-    // have got another length, and its old name back by a crash.
+    // A segment without a header had no footer read. A dead segment that was being recycled may have been
+    // resized, and then have got its old name back in a crash.
     let looked =
         matches!(&fact.header, HeaderFact::Ours(header) if header.size == fact.len || header.is_merged());
     if looked && fact.footer.is_none() && was_rotated(fact, next) {
@@ -64,15 +63,16 @@ pub(crate) fn mended(
     mended
 }
 
-/// Whether a segment was ended by a rotation, which syncs the footer before the successor, of the same epoch,
-/// gets its first byte, or by a merge, which syncs it before the name. Any other footer a crash may have torn.
+/// Whether a segment's footer must have been durable. A rotation syncs it before writing to the successor,
+/// which has the same epoch, and a segment rewrite syncs it before the rename. A crash may tear any other
+/// footer.
 pub(crate) fn was_rotated(fact: &SegmentFact, next: Option<&Header>) -> bool {
     next.zip(fact.known_header())
         .is_some_and(|(next, header)| next.epoch == header.epoch || header.is_merged())
 }
 
-/// The last position of a segment that a crash cannot have torn. Above the successor's cut a recovery may
-/// have written a footer over it.
+/// The last position of a segment that a crash cannot have torn. Above the successor's cut, recovery may have
+/// overwritten frames with a footer.
 pub(crate) fn proven(fact: &SegmentFact, scan: &Scan, next: Option<&Header>) -> Position {
     let mark = fact.footer.as_ref().map_or(scan.mark(), |footer| footer.trailer.position);
     next.map_or(mark, |next| next.cut.min(mark))

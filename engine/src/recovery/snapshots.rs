@@ -1,7 +1,7 @@
-//! Checks the owned snapshots that groups point to. Reads only.
+//! Verifies the snapshots that the store owns and that groups point to. Writes nothing.
 //!
-//! An open verifies each manifest and that its chunks exist. It reads a chunk only if the audit log says that an earlier
-//! read found it corrupt.
+//! An open verifies each manifest and that its chunks exist. It reads a chunk only if the audit log says that
+//! an earlier read found it corrupt.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,7 +100,7 @@ pub(crate) fn check_chunks<V: Vfs>(
     Ok((lost, verified))
 }
 
-/// What was read, or `None` if the file is corrupt or missing. A failed read and an unknown format are errors.
+/// Maps a corrupt or missing file to `None`. A failed read and an unknown format are errors.
 fn intact<T>(read: std::result::Result<T, SnapshotFault>) -> Result<Option<T>> {
     match read {
         Err(fault @ SnapshotFault::Unreadable { .. }) => Err(fault.into()),
@@ -115,7 +115,7 @@ pub(crate) fn unknown_format(fault: &SnapshotFault) -> Option<Error> {
     Some(Error::UnsupportedVersion { file: file.clone(), found: *version, supported: *supported })
 }
 
-/// The owned snapshots that pointers name.
+/// The owned snapshots that the groups point to.
 pub(crate) fn owned<'a>(
     groups: impl Iterator<Item = (GroupId, &'a Group)>,
 ) -> impl Iterator<Item = (GroupId, Digest, Index)> {

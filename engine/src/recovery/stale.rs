@@ -1,8 +1,8 @@
-//! Entries that were truncated, and show again because the segment with their successors is gone.
+//! Detects truncated entries that reappear because the segment that overwrote them is missing.
 //!
-//! I own the log matching check between segments. A missing segment leaves no hole where an older one lists the same
-//! indexes. (V7) But later ones say after which term they went on, and entries of equal index and term have equal logs
-//! before them (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", section 5.3). I read no file.
+//! A missing segment leaves no gap if an older one lists the same indexes. Later segments record the term
+//! that they continue from, so a mismatch reveals the loss. This relies on Raft's Log Matching property
+//! (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", section 5.3). Reads no file.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::record::{Kind, Name};
 use crate::report::Lost;
 use crate::types::{GroupId, Incarnation, Index, LogId, Term};
 
-/// The entries of each group up to the last that a later segment knows under another term.
+/// For each group, the entries up to the last index at which a later segment records a different term.
 pub(super) fn stale(facts: &Facts, verdict: &Verdict) -> Vec<Lost> {
     let (above, mut stale) = (entries_above(&verdict.above), BTreeMap::new());
     for fact in &facts.segments[..=verdict.newest] {
@@ -34,7 +34,7 @@ pub(super) fn stale(facts: &Facts, verdict: &Verdict) -> Vec<Lost> {
     stale.into_iter().map(|(group, (from, to))| Lost::Entries { group, from, to, term: None }).collect()
 }
 
-/// Entries that were in the log while a segment was written.
+/// Entry IDs that were in the log while this segment was being written.
 fn known(fact: &SegmentFact) -> impl Iterator<Item = (GroupId, Incarnation, LogId)> {
     let before = |name: &Name, term: Term| {
         Some((name.group, name.incarnation, LogId { index: Index(name.id.index.0.checked_sub(1)?), term }))

@@ -1,9 +1,7 @@
-//! Chunks of a snapshot, loaded and verified on other threads before they are asked for.
+//! Read-ahead for snapshots: worker threads load and verify chunks before the reader asks for them.
 //!
-//! I own their order: with `n` threads, each loads every `n`-th chunk, and they are asked in turn. (A1) A
-//! thread holds at most two chunks that nobody has asked for. (A2) A thread ends with its first error, which
-//! is given in place of the chunk. (A3) All are gone when an [`Ahead`] is. I do not know what a sound chunk
-//! is (see reader).
+//! With `n` threads, each loads every `n`-th chunk and holds at most two. A thread stops at its first error,
+//! which is returned in place of the chunk. Dropping the [`Ahead`] joins all threads.
 
 use seawall_format::snapshot::ChunkRef;
 
@@ -19,7 +17,7 @@ pub(super) struct Ahead {
     next: usize,
 }
 
-/// One thread.
+/// One thread and its channels.
 struct Lane {
     full: Option<Receiver<Loaded>>,
     empty: Sender<Vec<u8>>,
@@ -27,8 +25,8 @@ struct Lane {
 }
 
 impl Ahead {
-    /// Starts so many threads for these chunks; `None` if they cannot be started.
-    /// Each has a way of its own to load a chunk's bytes into memory that it is given.
+    /// Starts the threads, or returns `None` if that fails. `load` makes each thread's function, which loads
+    /// a chunk into the buffer that it is given.
     pub(super) fn start<L>(threads: usize, chunks: &[ChunkRef], load: impl Fn() -> L) -> Option<Self>
     where
         L: FnMut(&ChunkRef, Vec<u8>) -> Loaded + Send + 'static,
@@ -38,14 +36,14 @@ impl Ahead {
         Some(Self { lanes, next: 0 })
     }
 
-    /// Waits for the next chunk, in place of the one before; `None` if its thread is gone.
+    /// Waits for the next chunk and swaps it into `raw`. `None` if its thread is gone.
     pub(super) fn next(&mut self, raw: &mut Vec<u8>) -> Option<Result<(), SnapshotFault>> {
         let lane = &self.lanes[self.next];
         self.next = (self.next + 1) % self.lanes.len();
         lane.thread.as_ref().filter(|thread| thread.is_here())?;
         let loaded = lane.full.as_ref()?.recv().ok()?;
         Some(loaded.map(|loaded| {
-            // A thread that has ended needs no memory.
+            // Return the old buffer for reuse. The thread may have finished already.
             let _ = lane.empty.send(std::mem::replace(raw, loaded));
         }))
     }
@@ -66,7 +64,7 @@ impl Lane {
 
 impl Drop for Lane {
     fn drop(&mut self) {
-        // The thread finds nobody to give its chunk to.
+        // Closing the channel stops the thread.
         self.full = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();

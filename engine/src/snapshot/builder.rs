@@ -1,11 +1,11 @@
-//! Writing a snapshot: bytes in, synced chunks and a synced manifest out.
+//! Writes a snapshot: cuts a byte stream into chunks, then publishes a manifest.
 //!
-//! I own the order of a publication up to its pointer: each chunk is written when it is full, and synced
-//! with its window, on this thread or on another; [`SnapshotBuilder::finish`] waits for all of them, writes and syncs
-//! the manifest, then syncs the directory. (B1) After any error the builder is spent: its files are removed
-//! and no call on it succeeds; what went wrong with a chunk may be said by a later call. I do not know how a
-//! single file comes to be there (see writer), nor whether a pointer will be written: see
-//! [`ChunkUse::point`] and [`discard`](super::collect::discard).
+//! Chunks are written as they fill, on the caller's thread or on workers. [`SnapshotBuilder::finish`] waits
+//! until they are synced, writes and syncs the manifest, and then syncs the directory. The caller follows
+//! with [`ChunkUse::point`] or [`discard`](super::collect::discard).
+//!
+//! After an error, the builder's files are removed and every call fails. A later call may report a chunk's
+//! error.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,22 +27,22 @@ use crate::vfs::Vfs;
 
 mod pull;
 
-/// What a file takes of a disk at least. To cut chunks shorter saves nothing.
+/// The least disk space that a file takes. Shorter chunks would save nothing.
 pub(crate) const BLOCK: usize = 4096;
 
-/// A snapshot whose files and names are durable, but that no pointer names yet. Its files stay until
-/// the engine says [`ChunkUse::point`] or [`discard`](super::collect::discard), or the next open
-/// sweeps them; so it may be forgotten when a pointer's fate is unknown.
+/// A durable snapshot that no pointer record refers to yet. Its files stay until [`ChunkUse::point`],
+/// [`discard`](super::collect::discard) or the next open, so it is safe to drop if the pointer's outcome is
+/// unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "no pointer names it yet"]
 pub(crate) struct SealedSnapshot {
-    /// The hash of the manifest: what the pointer names.
+    /// The manifest's hash, by which a pointer refers to the snapshot.
     pub digest: Digest,
     /// The number of chunks.
     pub chunks: u32,
     /// The number of raw bytes.
     pub bytes: u64,
-    /// Files that a pointer needs and that were found damaged: they now hold sound bytes again.
+    /// Live files that were found corrupt and have been rewritten.
     pub repaired: Vec<String>,
 }
 
@@ -53,13 +53,13 @@ pub(crate) struct SnapshotBuilder<V: Vfs> {
     known: Arc<Mutex<ChunkUse>>,
     writer: Arc<Writer<V>>,
     packer: Packer,
-    /// Threads to write chunks on, once there are any.
+    /// The number of worker threads, which start with the first full chunk.
     threads: usize,
     others: Option<Writers>,
-    /// Room for a chunk's header, then raw bytes: less than a chunk between two calls.
+    /// Space for a chunk header, followed by raw bytes. Between calls it holds less than one chunk.
     buffer: Vec<u8>,
     chunks: Vec<ChunkRef>,
-    /// The chunks that are written, or will be.
+    /// The chunks that have been written or queued.
     given: BTreeSet<Digest>,
     total: u64,
     spent: bool,
@@ -101,7 +101,8 @@ impl<V: Vfs> SnapshotBuilder<V> {
         }
     }
 
-    /// A builder that has all chunks of a manifest. They must be synced, and held by somebody until this returns.
+    /// Creates a builder that already has a manifest's chunks. They must be synced, and held during this
+    /// call.
     pub(crate) fn of_synced(vfs: V, manifest: &Manifest, known: Arc<Mutex<ChunkUse>>) -> io::Result<Self> {
         let mut builder = Self::new(vfs, manifest.spec.clone(), None, manifest.chunk_bytes, known)?;
         manifest.chunks.iter().for_each(|part| builder.writer.share(FileName::Chunk(part.hash)));
@@ -109,26 +110,26 @@ impl<V: Vfs> SnapshotBuilder<V> {
         Ok(builder)
     }
 
-    /// Packs, writes and syncs full chunks on so many threads of its own, each with memory for two chunks, or
-    /// for a turn at a reader; as many wait for them as there are threads. Without any, the caller's thread does it.
+    /// Compresses, writes and syncs full chunks on this many worker threads, with a queue of the same length.
+    /// With 0, the caller's thread does the work.
     #[must_use]
     pub(crate) fn on_threads(mut self, threads: usize) -> Self {
         self.threads = threads;
         self
     }
 
-    /// Makes the snapshot durable, all but the pointer to it.
+    /// Makes the snapshot's files durable. The caller writes the pointer record.
     ///
     /// # Errors
-    /// Of writing, syncing or naming a file, with the file's name. The files are removed then.
+    /// If a write, sync or rename fails. The error names the file, and the builder's files are removed.
     pub(crate) fn finish(mut self) -> io::Result<SealedSnapshot> {
         self.seal().map_err(|error| self.fail(error))
     }
 
-    /// Writes one chunk that a live snapshot names, if it is damaged, and makes it durable.
+    /// Durably rewrites one chunk of a live snapshot, if it is corrupt.
     ///
     /// # Errors
-    /// Of writing, syncing or naming the file.
+    /// If a write, sync or rename fails.
     pub(crate) fn restore(mut self, raw: &[u8]) -> io::Result<()> {
         self.buffer.extend_from_slice(raw);
         self.cut(self.buffered())?;
@@ -164,7 +165,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
         })
     }
 
-    /// The raw bytes that it was given.
+    /// The number of raw bytes written so far.
     pub(crate) fn len(&self) -> u64 {
         self.total + self.buffered() as u64
     }
@@ -182,14 +183,15 @@ impl<V: Vfs> SnapshotBuilder<V> {
         if self.spent { Err(io::Error::other("the snapshot writer failed earlier")) } else { Ok(()) }
     }
 
-    /// Where the first chunk of `chunk_bytes` or more ends. The content says it, so that an insertion moves no later boundary.
+    /// The length of the first chunk in `raw`, which has at least `chunk_bytes` bytes. Boundaries are
+    /// content-defined, so that chunks after an insertion can still be shared.
     fn boundary(&self, raw: &[u8]) -> usize {
         let least = (self.chunk_bytes / 4).max(BLOCK).min(self.chunk_bytes);
         let mut chunks = SliceChunker::new(raw, least, self.chunk_bytes, MinCdcHash4::new());
         chunks.next().expect("there are bytes").len()
     }
 
-    /// Adds a chunk to those that the manifest will name.
+    /// Adds a chunk to the manifest's list.
     fn list(&mut self, hash: Digest, len: usize) -> io::Result<ChunkRef> {
         if self.chunks.len() >= usize::try_from(MAX_CHUNKS).expect("at least 32-bit") {
             return Err(io::Error::new(
@@ -204,7 +206,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
         Ok(part)
     }
 
-    /// Makes a chunk of the first bytes that are buffered.
+    /// Turns the first `len` buffered bytes into a chunk.
     fn cut(&mut self, len: usize) -> io::Result<()> {
         let part = self.list(Digest::of(&self.buffer[ChunkBytes::LEN..][..len]), len)?;
         if self.given.insert(part.hash) {
@@ -221,7 +223,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
         Ok(())
     }
 
-    /// Gives all holds back and removes the files that nobody else needs. Says what a thread met that nobody was told.
+    /// Releases all holds and removes the unused files. Returns a worker's error if it has not been reported.
     fn abandon(&mut self) -> Option<io::Error> {
         self.spent = true;
         let untold = self.others.take().and_then(|others| others.finish().err());
@@ -229,7 +231,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
         untold
     }
 
-    /// Abandons after an error, and gives the one to tell.
+    /// Abandons the snapshot after an error, and returns the error to report.
     fn fail(&mut self, error: io::Error) -> io::Error {
         self.abandon().into_iter().fold(error, graver)
     }
@@ -246,7 +248,7 @@ impl<V: Vfs> io::Write for SnapshotBuilder<V> {
         Ok(taken)
     }
 
-    /// Does nothing: where a chunk ends is given by the bytes alone.
+    /// Does nothing, because chunk boundaries depend only on the content.
     fn flush(&mut self) -> io::Result<()> {
         self.check_unspent()
     }

@@ -1,8 +1,8 @@
-//! Removal of snapshot files that nobody needs.
+//! Removes snapshot files that are no longer referenced.
 //!
-//! I own the order: a manifest goes before its chunks, and everything goes under the table's lock, so
-//! that no builder can take a file for present while it is being removed. A removal that a crash
-//! undoes leaves a left-over, which [`sweep`] removes at the next open, so none is synced. I never read a chunk.
+//! A manifest is removed before its chunks, under the lock of the reference counts, so that no builder reuses
+//! a file that is being removed. Removals are not synced: if a crash undoes one, [`sweep`] repeats it at the
+//! next open.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,23 +17,23 @@ use crate::sync::{Mutex, lock};
 use crate::types::{Digest, Identity};
 use crate::vfs::{OutOfDescriptors, Vfs, tell_misread};
 
-/// What [`sweep`] did and saw.
+/// The result of [`sweep`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Swept {
-    /// How many left-overs were removed.
+    /// The number of files removed.
     pub removed: u64,
-    /// Names that are not ours; they were left alone.
+    /// Unrecognised names, which were left alone.
     pub unknown: Vec<String>,
-    /// Files that a live manifest needs and that are not there.
+    /// Files that a live manifest needs but that are missing.
     pub missing: Vec<SnapshotFault>,
 }
 
-/// Builds the reference counts from the manifests that durable pointers name, each as often as it is
-/// named. What cannot be read is in [`ChunkUse::faults`].
+/// Builds the reference counts. `live` has one digest for each durable pointer. Unreadable manifests are
+/// listed in [`ChunkUse::faults`].
 pub(crate) fn load<V: Vfs>(vfs: &V, identity: &Identity, live: &[Digest]) -> ChunkUse {
     let mut table = ChunkUse::default();
     for &digest in live {
-        // Not read twice because it is named twice.
+        // Read each manifest only once.
         if table.add_again(digest) {
             continue;
         }
@@ -48,11 +48,11 @@ pub(crate) fn load<V: Vfs>(vfs: &V, identity: &Identity, live: &[Digest]) -> Chu
     table
 }
 
-/// Removes what no live manifest names, at open, before any builder exists. If a live manifest could
-/// not be read, chunks stay, for they may be its own. So does what `hold` holds, which sees the names first.
+/// Removes unreferenced files at open, before any builder exists. `hold` sees the listing first and may keep
+/// files. If a live manifest is unreadable, all chunks are kept, because any of them may belong to it.
 ///
 /// # Errors
-/// Of `hold`; of listing or removing, with the name.
+/// If `hold` fails, or if listing or removing fails.
 pub(crate) fn sweep<V: Vfs>(
     vfs: &V,
     table: &mut ChunkUse,
@@ -86,24 +86,21 @@ pub(crate) fn sweep<V: Vfs>(
     Ok(swept)
 }
 
-/// A pointer to the snapshot is durably gone: removes what nobody needs any more.
+/// Drops one pointer's reference, once its removal is durable, and removes the files that become unused. If
+/// [`ChunkUse::point`] has not been called for the snapshot yet, its files stay until the next open.
 ///
 /// # Errors
-/// The first of removing. The counts are right all the same, and what could not be removed
-/// is swept at the next open.
-///
-/// A snapshot that is sealed and whose [`ChunkUse::point`] is still to come may be retired, too: then
-/// its files stay until the next open.
+/// The first failed removal. The counts stay correct, and the next open removes the file.
 ///
 /// # Panics
-/// If the table does not know the snapshot.
+/// If the snapshot is unknown.
 pub(crate) fn retire<V: Vfs>(vfs: &V, known: &Mutex<ChunkUse>, digest: Digest) -> io::Result<()> {
     let mut table = lock(known);
     let unneeded = table.unpoint(digest);
     left_over(remove_all(vfs, &unneeded).and_then(|()| resume(vfs, &mut table)))
 }
 
-/// Gives up a sealed snapshot whose pointer record was certainly not written.
+/// Discards a sealed snapshot whose pointer record was definitely not written.
 ///
 /// # Errors
 /// As [`retire`].
@@ -116,7 +113,7 @@ pub(crate) fn discard<V: Vfs>(vfs: &V, known: &Mutex<ChunkUse>, digest: Digest) 
     left_over(release_all(vfs, &mut table, &names).and_then(|()| resume(vfs, &mut table)))
 }
 
-/// Reads the manifests again that the open could not read, and counts those that are intact by now.
+/// Retries the manifests that the open could not read, and counts those that are now intact.
 pub(crate) fn reload<V: Vfs>(vfs: &V, identity: &Identity, known: &Mutex<ChunkUse>) -> io::Result<()> {
     let unreadable = lock(known).unreadable();
     for digest in unreadable {
@@ -127,7 +124,7 @@ pub(crate) fn reload<V: Vfs>(vfs: &V, identity: &Identity, known: &Mutex<ChunkUs
     left_over(resume(vfs, &mut lock(known)))
 }
 
-/// Once the last unreadable manifest is replaced or gone, removes the chunks that were left because they might be its own.
+/// Once no live manifest is unreadable, removes the chunks that were kept because they might belong to one.
 fn resume<V: Vfs>(vfs: &V, table: &mut ChunkUse) -> io::Result<()> {
     if !table.is_sweep_due() {
         return Ok(());
@@ -139,7 +136,7 @@ fn resume<V: Vfs>(vfs: &V, table: &mut ChunkUse) -> io::Result<()> {
     remove_all(vfs, &unneeded).map(|()| table.swept())
 }
 
-/// What no descriptor was free for is left to the next open, which sweeps it: nobody waits for it.
+/// Ignores a lack of file descriptors. The next open removes the files.
 fn left_over(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(e) if OutOfDescriptors::carried(&e).is_some() => Ok(()),
@@ -147,7 +144,7 @@ fn left_over(removed: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Gives holds back and removes what nobody needs any more.
+/// Releases holds, and removes the files that become unused.
 pub(super) fn release_all<V: Vfs>(vfs: &V, table: &mut ChunkUse, names: &[FileName]) -> io::Result<()> {
     let unneeded: Vec<_> = names.iter().copied().filter(|name| table.release(*name, false)).collect();
     remove_all(vfs, &unneeded)
@@ -162,7 +159,7 @@ fn remove_all<V: Vfs>(vfs: &V, names: &[FileName]) -> io::Result<()> {
     result
 }
 
-/// Removes a file if it is there.
+/// Removes a file if it exists.
 fn remove<V: Vfs>(vfs: &V, path: &str) -> io::Result<()> {
     match vfs.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(SnapshotIo::named(path, error)),

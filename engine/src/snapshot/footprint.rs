@@ -17,7 +17,7 @@ use crate::vfs::{Access, File, Vfs};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Footprint {
     pub bytes: u64,
-    /// If not, `bytes` is an upper bound.
+    /// If `false`, `bytes` is an upper bound.
     pub is_measured: bool,
 }
 
@@ -30,8 +30,9 @@ fn blocks(len: u64) -> u64 {
     len.next_multiple_of(BLOCK as u64)
 }
 
-/// Measures snapshots, the largest first, for as long as `matters` says so of their upper bound. Returns the new size of
-/// the largest, or `None` if nothing was measured. Never waits for the table, which may be locked over slow removals.
+/// Measures snapshots, largest first, while `matters` accepts their upper bound. Returns the new largest
+/// size, or `None` if nothing was measured. Never waits for the table's lock, which may be held during slow
+/// removals.
 pub(crate) fn measure_largest<V: Vfs>(
     vfs: &V,
     known: &Mutex<ChunkUse>,

@@ -1,9 +1,9 @@
-//! The files of a snapshot that a peer sends: its offer, and the chunks that have arrived.
+//! Stores a snapshot that a peer is sending: its manifest (the offer) and the chunks received so far.
 //!
-//! I own what is known of each chunk. (I1) An offer holds all of its chunks in the table, arrived or not, from its
-//! beginning to [`Incoming::end`]; its file tells the next open to do the same. (I2) No chunk counts before this handle
-//! has checked its bytes. (I3) A chunk that an earlier handle left is not asked for again, but it is written again: that
-//! it can be read does not make it durable. I know neither the log nor which offers are worth taking (see engine).
+//! An offer holds a reference to all its chunks until [`Incoming::end`], and its file lets the next open
+//! resume the transfer. A chunk counts only after this handle has verified it. A chunk that an earlier handle
+//! left is not requested again, but it is rewritten, because being readable does not prove that it is
+//! durable.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,28 +24,28 @@ use crate::vfs::Vfs;
 /// What is known of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Arrival {
-    /// Nobody has looked.
+    /// Not checked yet.
     Unknown,
     Missing,
-    /// Its file reads right, and may be in the cache alone.
+    /// Its file is valid, but may exist only in the page cache.
     Left,
     Synced,
 }
 
-/// One snapshot on its way in.
+/// One snapshot transfer in progress.
 pub(crate) struct Incoming<V: Vfs> {
     vfs: V,
     known: Arc<Mutex<ChunkUse>>,
-    /// As this store will keep it.
+    /// The manifest as this store will keep it.
     pub(crate) manifest: Manifest,
     pub(crate) digest: Digest,
-    /// Each chunk once, by hash, and what is known of each.
+    /// The distinct chunks, sorted by hash. `arrivals` has the same order.
     parts: Vec<ChunkRef>,
     arrivals: Mutex<Vec<Arrival>>,
 }
 
-/// At an open, before the sweep: holds the files of the newest offer of each group that `is_wanted`. One that cannot be read
-/// is a left-over, unless descriptors lack.
+/// Holds the files of each group's newest wanted offer, so that the open's sweep keeps them. An unreadable
+/// offer is ignored, unless the cause is a lack of file descriptors.
 pub(crate) fn resume<V: Vfs>(
     vfs: &V,
     identity: &Identity,
@@ -71,7 +71,7 @@ pub(crate) fn resume<V: Vfs>(
     Ok(())
 }
 
-/// The offer first: it is removed first.
+/// An offer's files in removal order, the offer first.
 fn names(digest: Digest, parts: &[ChunkRef]) -> impl Iterator<Item = FileName> {
     std::iter::once(FileName::Offer(digest)).chain(parts.iter().map(|part| FileName::Chunk(part.hash)))
 }
@@ -84,7 +84,7 @@ impl<V: Vfs> Incoming<V> {
         incoming
     }
 
-    /// Those that the open found.
+    /// The transfers that the open found.
     pub(crate) fn resumed(vfs: &V, known: &Arc<Mutex<ChunkUse>>) -> impl Iterator<Item = Self> {
         let found = std::mem::take(&mut lock(known).resumed);
         found.into_iter().map(|(digest, manifest)| Self::held(vfs, known, digest, manifest))
@@ -107,7 +107,7 @@ impl<V: Vfs> Incoming<V> {
     pub(crate) fn missing(&self) -> io::Result<Vec<ChunkRef>> {
         let mut scratch = Scratch::default();
         let is_synced = |part: &ChunkRef| lock(&self.known).is_synced(FileName::Chunk(part.hash));
-        // Another snapshot may have brought some since the last look.
+        // Another snapshot may have supplied some since the last call.
         let brought = self.that_are(Arrival::Missing).into_iter().filter(is_synced);
         for part in brought.chain(self.that_are(Arrival::Unknown)) {
             let is_synced = is_synced(&part);
@@ -121,7 +121,7 @@ impl<V: Vfs> Incoming<V> {
             };
             self.set(&part, arrival);
         }
-        // Not before the end, so that it is done once however often the node restarts.
+        // Rewrite these only at the end, so that it happens once however often the node restarts.
         if self.that_are(Arrival::Missing).is_empty() {
             for part in self.that_are(Arrival::Left) {
                 let is_sound = judged(load_chunk(&self.vfs, self.store(), &part, &mut scratch))?.is_ok();
@@ -139,12 +139,12 @@ impl<V: Vfs> Incoming<V> {
         lock(&self.arrivals).iter().filter(|arrival| **arrival != Arrival::Synced).count()
     }
 
-    /// The chunk that the offer names by this hash.
+    /// The offer's chunk with this hash.
     pub(crate) fn part(&self, hash: Digest) -> Option<ChunkRef> {
         self.at(hash).map(|at| self.parts[at])
     }
 
-    /// Takes the checked stored bytes of one of the chunks, durably; `false` if it was there.
+    /// Durably stores a verified chunk. Returns `false` if it was already present.
     pub(crate) fn put(&self, part: &ChunkRef, stored: &[u8]) -> io::Result<bool> {
         if lock(&self.arrivals)[self.at(part.hash).expect("one of the offer")] >= Arrival::Left {
             return Ok(false);
@@ -156,7 +156,7 @@ impl<V: Vfs> Incoming<V> {
         Ok(self.set(part, Arrival::Synced))
     }
 
-    /// Gives the holds back, and removes what nobody else needs. To be called once.
+    /// Releases the holds and removes the unused files. Call it once.
     pub(crate) fn end(&self) -> io::Result<()> {
         let names: Vec<_> = names(self.digest, &self.parts).collect();
         release_all(&self.vfs, &mut lock(&self.known), &names)
@@ -172,7 +172,8 @@ impl<V: Vfs> Incoming<V> {
         })
     }
 
-    /// The file stays by the offer's hold. If the offer has ended meanwhile, it goes at once.
+    /// Writes a file, which the offer's hold keeps. If the offer has ended meanwhile, the file is removed at
+    /// once.
     fn place(
         &self,
         name: FileName,

@@ -1,8 +1,7 @@
-//! Reading a snapshot: nothing is given to the caller before it is verified.
+//! Reads snapshots. Every byte is verified before the caller sees it.
 //!
-//! I own the checks that a manifest's digest and each chunk's header, length and hash go through. I
-//! never write. A chunk is read first and what was read is verified, so that what was checked is what is
-//! given. I do not know pointers: who opens a snapshot brings its digest.
+//! A manifest is checked against its digest, and a chunk against its header, length and hash. The checks run
+//! on the bytes in memory, so the caller receives exactly what was verified.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
@@ -27,31 +26,31 @@ use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, tell_misread};
 /// Records a fault that a reader found.
 pub(crate) type FaultObserver = Box<dyn Fn(&SnapshotFault) + Send + Sync>;
 
-/// Streams one snapshot through [`io::Read`], or without a copy through [`io::BufRead`]. An error of a read wraps a [`SnapshotFault`]; the
-/// reader stays where it was.
+/// Streams a snapshot through [`io::Read`], or without a copy through [`io::BufRead`]. Each chunk is verified
+/// before it is returned. A read error wraps a [`SnapshotFault`] and does not advance the reader.
 pub struct SnapshotReader<V: Vfs> {
     vfs: V,
     pub(crate) manifest: Manifest,
-    /// Threads to load chunks ahead on, once there are any.
+    /// The number of read-ahead threads to start at the first read.
     threads: usize,
     /// Behind a lock so that threads can share a sender.
     ahead: Option<Mutex<Ahead>>,
     scratch: Scratch,
-    /// The next chunk to load, and how much of the loaded one is given.
+    /// The next chunk to load, and the bytes consumed of the current one.
     next: usize,
     given: usize,
-    /// Where the manifest was wrong when it was first read.
+    /// Offsets at which a first read of the manifest returned wrong bytes.
     pub(crate) misread: Vec<u64>,
     observer: Option<AssertUnwindSafe<FaultObserver>>,
-    /// Gives the hold on the files back.
+    /// Keeps the snapshot's files until the reader is dropped.
     _pin: Option<Pin<V>>,
 }
 
 impl<V: Vfs> SnapshotReader<V> {
-    /// Opens the snapshot that `digest` names and verifies its manifest.
+    /// Opens the snapshot with this digest, and verifies its manifest.
     ///
     /// # Errors
-    /// What is wrong with the manifest.
+    /// If the manifest is missing, unreadable, corrupt, too new or from another store.
     pub fn open(vfs: &V, identity: &Identity, digest: Digest) -> Result<Self, SnapshotFault> {
         let (manifest, misread) = read_manifest(vfs, identity, digest)?;
         Ok(Self {
@@ -68,18 +67,17 @@ impl<V: Vfs> SnapshotReader<V> {
         })
     }
 
-    /// While it is streamed, loads and verifies the chunks that come next on so many threads of its own, each
-    /// with memory for three of them.
+    /// Loads and verifies chunks ahead of the reader on this many threads. Each uses memory for three chunks.
     #[must_use]
     pub fn on_threads(self, threads: usize) -> Self {
         Self { threads, ..self }
     }
 
-    /// As [`open`](Self::open), and keeps the files until the reader is dropped, even if the snapshot
-    /// is retired meanwhile.
+    /// Like [`open`](Self::open), but keeps the files until the reader is dropped, even if the snapshot is
+    /// replaced.
     ///
     /// # Errors
-    /// What is wrong with the manifest; `Missing` if no pointer names it any more.
+    /// Those of [`open`](Self::open), and `Missing` if the snapshot is no longer referenced.
     pub fn open_pinned(
         vfs: &V,
         identity: &Identity,
@@ -113,13 +111,13 @@ impl<V: Vfs> SnapshotReader<V> {
         self.manifest.spec.id
     }
 
-    /// The group.
+    /// The group that the snapshot belongs to.
     #[must_use]
     pub fn group(&self) -> GroupId {
         self.manifest.spec.group
     }
 
-    /// Which group of that id.
+    /// The group's incarnation, which distinguishes it from removed groups with the same ID.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.manifest.spec.incarnation
@@ -140,19 +138,19 @@ impl<V: Vfs> SnapshotReader<V> {
         Err(SnapshotFault::of(Flaw::Foreign("a snapshot of a group that was removed"), &path))
     }
 
-    /// The number of raw bytes.
+    /// The snapshot's uncompressed length in bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.manifest.total
     }
 
-    /// Whether the snapshot has no byte.
+    /// Whether the snapshot's length is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.manifest.total == 0
     }
 
-    /// What the snapshot is of.
+    /// The snapshot's metadata.
     #[must_use]
     pub fn spec(&self) -> &SnapshotSpec {
         &self.manifest.spec
@@ -166,10 +164,10 @@ impl<V: Vfs> SnapshotReader<V> {
 }
 
 impl<V: Vfs> SnapshotReader<V> {
-    /// The raw bytes of one of the chunks, as a peer may need them.
+    /// Reads and verifies one chunk, and returns its uncompressed bytes.
     ///
     /// # Errors
-    /// What is wrong with the chunk's file.
+    /// If the chunk's file is missing, unreadable or invalid.
     pub fn read_chunk(&self, part: &ChunkRef) -> Result<Vec<u8>, SnapshotFault> {
         let mut scratch = Scratch::default();
         load_chunk(&self.vfs, &self.manifest.spec.identity.store, part, &mut scratch)
@@ -192,7 +190,7 @@ impl<V: Vfs> SnapshotReader<V> {
         damaged
     }
 
-    /// As [`damaged_chunks`](Self::damaged_chunks), but reads no chunk of which it is known whether it holds.
+    /// Like [`damaged_chunks`](Self::damaged_chunks), but reuses and extends the results in `known`.
     fn damaged_of(&self, known: &mut Known) -> Vec<(ChunkRef, SnapshotFault)> {
         let mut scratch = Scratch::default();
         let parts = self.manifest.distinct();
@@ -224,7 +222,7 @@ impl<V: Vfs> SnapshotReader<V> {
         }
         if let Some(loaded) = self.ahead.as_ref().and_then(|ahead| lock(ahead).next(&mut self.scratch.raw)) {
             return loaded.inspect_err(|_| {
-                // Who tries again reads again.
+                // Discard the read-ahead, so that a retry reads the file again.
                 self.ahead = None;
                 self.scratch.raw.clear();
             });
@@ -247,7 +245,7 @@ impl<V: Vfs> io::Read for SnapshotReader<V> {
     }
 }
 
-/// What is left of a chunk, without a copy.
+/// Returns the rest of the current chunk without copying it.
 impl<V: Vfs> io::BufRead for SnapshotReader<V> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.given == self.scratch.raw.len() && self.next < self.manifest.chunks.len() {
@@ -269,15 +267,15 @@ impl<V: Vfs> std::fmt::Debug for SnapshotReader<V> {
     }
 }
 
-/// Chunks that were read, and what is wrong with each.
+/// The result of verifying each chunk.
 type Known = BTreeMap<(Digest, u32), Option<SnapshotFault>>;
 
-/// What a verification of several snapshots has read: a chunk that many name is read once.
+/// Verifies several snapshots, reading a shared chunk only once.
 #[derive(Default)]
 pub(crate) struct Seen(Known);
 
 impl Seen {
-    /// Names every damaged file of a snapshot. Damage of the manifest hides the chunks.
+    /// Lists a snapshot's damaged files. If the manifest is damaged, the chunks cannot be checked.
     pub(crate) fn verify<V: Vfs>(
         &mut self,
         vfs: &V,
@@ -300,12 +298,12 @@ pub(crate) fn verify_chunk<V: Vfs>(
     load_chunk(vfs, &identity.store, part, &mut Scratch::default())
 }
 
-/// Names every damaged file of one snapshot.
+/// Lists the damaged files of one snapshot.
 pub fn verify<V: Vfs>(vfs: &V, identity: &Identity, digest: Digest) -> Vec<SnapshotFault> {
     Seen::default().verify(vfs, identity, digest)
 }
 
-/// Reads and verifies a manifest. Says where bytes were wrong when they were first read.
+/// Reads and verifies a manifest. Also returns the offsets of transient misreads.
 pub(super) fn read_manifest<V: Vfs>(
     vfs: &V,
     identity: &Identity,
@@ -314,7 +312,7 @@ pub(super) fn read_manifest<V: Vfs>(
     read_manifest_as(vfs, identity, FileName::Manifest(digest))
 }
 
-/// As [`read_manifest`], of a manifest or an offer.
+/// Like [`read_manifest`], for a manifest or an offer.
 pub(super) fn read_manifest_as<V: Vfs>(
     vfs: &V,
     identity: &Identity,
@@ -323,7 +321,7 @@ pub(super) fn read_manifest_as<V: Vfs>(
     in_any_copy(vfs, name, |vfs| read_manifest_in(vfs, identity, name))
 }
 
-/// Reads a file; one that does not hold, on each side of a mirror.
+/// Reads a file. If that fails, tries each mirror member.
 fn in_any_copy<V: Vfs, T>(
     vfs: &V,
     name: FileName,
@@ -358,7 +356,7 @@ fn read_manifest_in<V: Vfs>(
     Ok((manifest, misread))
 }
 
-/// Buffers that are used again for each chunk.
+/// Buffers that are reused from chunk to chunk.
 #[derive(Default)]
 pub(super) struct Scratch {
     pub(super) stored: Vec<u8>,
@@ -378,7 +376,7 @@ pub(super) fn load_chunk<V: Vfs>(
         load_unchecked_on_error(vfs, store, part, scratch)
     });
     if loaded.is_err() {
-        // Nothing unverified may be given.
+        // Never expose unverified bytes.
         scratch.raw.clear();
     }
     loaded
@@ -415,7 +413,7 @@ pub(super) fn load_unchecked_on_error<V: Vfs>(
     loaded.map_err(flawed)
 }
 
-/// Decodes a chunk's header and checks that the file is the one that the manifest names, and whole.
+/// Decodes a chunk header, and checks the store, hash and lengths against the manifest and the file.
 fn examine<V: Vfs>(bytes: &[u8], len: u64, store: &[u8; 16], part: &ChunkRef) -> Result<ChunkHeader, Flaw> {
     let mut header = ChunkHeader::decode(bytes)?;
     if !V::planted(Bug::ForeignChunkAccepted) {
@@ -436,7 +434,7 @@ fn examine<V: Vfs>(bytes: &[u8], len: u64, store: &[u8; 16], part: &ChunkRef) ->
     Ok(header)
 }
 
-/// Unpacks and verifies the stored bytes. No allocation is larger than the manifest's chunk length.
+/// Decompresses and verifies the stored bytes. Allocates no more than the chunk length in the manifest.
 pub(super) fn unpack<V: Vfs>(
     header: &ChunkHeader,
     stored: &[u8],
@@ -496,7 +494,7 @@ impl<V: Vfs> Drop for Pin<V> {
     fn drop(&mut self) {
         let mut table = lock(&self.known);
         if !table.closed.load(Ordering::Acquire) {
-            // Best effort: what stays is swept by the next open.
+            // Best effort: the next open removes what is left.
             let _ = release_all(&self.vfs, &mut table, &self.names);
         }
     }

@@ -1,5 +1,4 @@
-//! Tests of the snapshot files: here what is written and read back; damage, errors and planted bugs
-//! in the modules below.
+//! Round-trip tests of snapshot files. The submodules test corruption, I/O errors and injected bugs.
 
 mod bugs;
 mod damage;
@@ -27,7 +26,7 @@ const CHUNK: u32 = 64;
 
 type Known = Arc<Mutex<ChunkUse>>;
 
-/// A disk with an empty, durable `snapshots/`; what is durable is kept apart.
+/// A disk with an empty, durable `snapshots/` that tracks what has been synced.
 fn disk() -> MemVfs {
     let vfs = MemVfs::new();
     vfs.create_dir(DIR).unwrap();
@@ -89,7 +88,7 @@ fn read<V: Vfs>(vfs: &V, digest: Digest) -> io::Result<Vec<u8>> {
     Ok(out)
 }
 
-/// One call from now on fails, the one with this number; says which it was, once there was one.
+/// Makes call number `at` fail, and records its kind.
 fn fail_once(vfs: &MemVfs, at: u64, errno: i32) -> Arc<Mutex<Option<CallKind>>> {
     let hit = Arc::new(Mutex::new(None));
     let note = Arc::clone(&hit);
@@ -102,7 +101,7 @@ fn fail_once(vfs: &MemVfs, at: u64, errno: i32) -> Arc<Mutex<Option<CallKind>>> 
     hit
 }
 
-/// What was wrong, out of the error of a read.
+/// The fault inside a read error.
 fn fault(error: &io::Error) -> SnapshotFault {
     error.get_ref().and_then(|e| e.downcast_ref::<SnapshotFault>()).expect("a snapshot fault").clone()
 }

@@ -1,12 +1,11 @@
-//! Who still needs which file of `snapshots/`.
+//! Reference counts for the files in `snapshots/`. Does no I/O: callers remove files while they hold the
+//! lock.
 //!
-//! I own the counts. (U1) `live` of a manifest is the number of durable pointers that name it;
-//! `live` of a chunk the number of live manifests that name the chunk. (U2) `held` is the number of
-//! builders, offers, sealed but not yet pointed snapshots and readers that need the file; a name is held
-//! before the file is created. (U3) A name with neither is not in the table, and its file is nobody's.
-//! (U4) At most one builder writes a file at a time; the others wait for it.
-//!
-//! I touch no file: who removes one asks me and does so before the lock is given back.
+//! - `live` counts the durable pointers to a manifest, or the live manifests that list a chunk.
+//! - `held` counts the builders, offers, readers and sealed snapshots without a pointer that need a file. A
+//!   name is held before its file is created.
+//! - A file with neither count is not in the table, and may be removed.
+//! - At most one builder writes a given file at a time. The others wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,9 +25,9 @@ use crate::vfs::OutOfDescriptors;
 enum Content {
     /// Durable: a pointer covers it, or a builder of this process synced it.
     Synced,
-    /// A builder is about to write it, or does.
+    /// A builder has claimed it for writing.
     Writing,
-    /// Needed, but found missing or bad, or yet to arrive.
+    /// Needed, but missing, corrupt or not received yet.
     Damaged,
 }
 
@@ -46,7 +45,7 @@ struct ChunkList {
     chunks: Vec<Digest>,
     /// Whether the chunks' `live` includes this manifest.
     counted: bool,
-    /// Pointers that were retired before whoever made them durable said so.
+    /// Pointers that were retired before [`ChunkUse::point`] was called for them.
     overtaken: u32,
     footprint: Footprint,
 }
@@ -56,26 +55,26 @@ struct ChunkList {
 pub struct ChunkUse {
     files: BTreeMap<FileName, Usage>,
     manifests: BTreeMap<Digest, ChunkList>,
-    /// Of live manifests that could not be read: their chunks are not known.
+    /// The faults of unreadable live manifests, whose chunks are unknown.
     faults: Vec<SnapshotFault>,
-    /// A manifest was unreadable, so chunks that nobody needs may have been left on disk.
+    /// A manifest was unreadable, so unused chunks may have been left on disk.
     needs_sweep: bool,
     /// The manifests by their footprint.
     by_size: BTreeSet<(u64, Digest)>,
     names_in_doubt: bool,
     changed: Arc<Condvar>,
-    /// The offers whose files the open holds, until the handle takes them over.
+    /// The offers that the open found, until the engine takes them over.
     pub(super) resumed: Vec<(Digest, Manifest)>,
-    /// The handle is gone, and these counts say nothing about the files any more.
+    /// The engine is closed, so these counts no longer describe the files.
     pub(crate) closed: Arc<AtomicBool>,
 }
 
-/// What the builder that claims a name has to do.
+/// What a builder must do after it claims a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// The file is durable; look whether it is sound.
+    /// The file is durable. Verify it and reuse it.
     Trust,
-    /// Write it; by a rename if `replace`. It is a repair if somebody needs the file already.
+    /// Write the file, through a rename if `replace`. `repair` means that it is already referenced.
     Write { replace: bool, repair: bool },
 }
 
@@ -87,20 +86,20 @@ impl ChunkUse {
         &self.faults
     }
 
-    /// How many durable pointers name the manifest.
+    /// The number of durable pointers to the manifest.
     #[must_use]
     pub fn pointers(&self, digest: Digest) -> u32 {
         self.files.get(&FileName::Manifest(digest)).map_or(0, |usage| usage.live)
     }
 
-    /// How many live manifests name the chunk.
+    /// The number of live manifests that list the chunk.
     #[must_use]
     pub fn chunk_count(&self, hash: Digest) -> u32 {
         self.files.get(&FileName::Chunk(hash)).map_or(0, |usage| usage.live)
     }
 
-    /// The pointer record of a sealed snapshot is durable. Each pointer counts once, and
-    /// [`retire`](super::collect::retire) is to be called once for each.
+    /// Records that a pointer to a sealed snapshot is durable. Each call must be matched by one call of
+    /// [`retire`](super::collect::retire).
     ///
     /// # Panics
     /// If no builder of this process sealed the snapshot.
@@ -121,7 +120,7 @@ impl ChunkUse {
         }
     }
 
-    /// Counts one more durable pointer found at open, if there was one to the same manifest before.
+    /// Counts another pointer to a known manifest at open. Returns `false` if the manifest is not known yet.
     pub(super) fn add_again(&mut self, digest: Digest) -> bool {
         let known = self.files.get_mut(&FileName::Manifest(digest));
         known.map(|usage| usage.live += 1).is_some()
@@ -173,7 +172,7 @@ impl ChunkUse {
         }
     }
 
-    /// Whether chunks were left for an unreadable manifest, and all manifests are known again.
+    /// Whether chunks were kept for an unreadable manifest, and no such manifest remains.
     pub(super) fn is_sweep_due(&self) -> bool {
         self.needs_sweep && !self.is_incomplete()
     }
@@ -204,13 +203,13 @@ impl ChunkUse {
         }
     }
 
-    /// A pointer is gone. Returns what nobody needs any more, the manifest first.
+    /// Drops a pointer's reference. Returns the files that become unused, the manifest first.
     pub(super) fn unpoint(&mut self, digest: Digest) -> Vec<FileName> {
         let name = FileName::Manifest(digest);
         let mut unneeded = Vec::new();
         let usage = self.usage(name);
         if usage.live == 0 {
-            // Another thread made the pointer durable, and has yet to say so.
+            // Another thread has made the pointer durable, but has not called `point` yet.
             let list = self.manifests.get_mut(&digest).expect("a sealed snapshot has its chunks listed");
             list.overtaken += 1;
             return unneeded;
@@ -253,7 +252,7 @@ impl ChunkUse {
         Some(claim)
     }
 
-    /// Holds a name, whether or not there is a file.
+    /// Holds a name, whether or not its file exists.
     pub(super) fn want(&mut self, name: FileName) {
         self.files.entry(name).or_insert(Usage { live: 0, held: 0, content: Content::Damaged }).held += 1;
     }
@@ -263,7 +262,7 @@ impl ChunkUse {
         self.files.get(&name).is_some_and(|usage| usage.content == Content::Synced)
     }
 
-    /// The claimed file is written and synced.
+    /// Records that the claimed file is written and synced.
     pub(super) fn written(&mut self, name: FileName) {
         let usage = self.usage(name);
         assert_eq!(usage.content, Content::Writing, "only the claimant writes");
@@ -271,19 +270,18 @@ impl ChunkUse {
         self.changed.notify_all();
     }
 
-    /// A claimed and trusted file is not sound: the hold is given back, and who claims it next
-    /// replaces it.
+    /// Releases a trusted file that failed verification, so that the next claim rewrites it.
     pub(super) fn distrust(&mut self, name: FileName) {
         self.unhold(name);
         let usage = self.usage(name);
         if usage.content == Content::Synced {
             usage.content = Content::Damaged;
         }
-        // Not forgotten even if nobody else needs it: the claim that follows finds it damaged.
+        // Keep the entry even if it is unused: the next claim must find it damaged.
     }
 
-    /// Gives a hold back; returns whether nobody needs the file any more. `unwritten` is said by the
-    /// builder that claimed the file and did not finish writing it.
+    /// Releases a hold, and returns whether the file can be removed. `unwritten` means that the caller
+    /// claimed the file and did not finish writing it.
     pub(super) fn release(&mut self, name: FileName, unwritten: bool) -> bool {
         self.unhold(name);
         let usage = self.usage(name);
@@ -295,12 +293,12 @@ impl ChunkUse {
         self.forget_unused(name).is_some()
     }
 
-    /// A builder has sealed a snapshot; its holds are now the sealed snapshot's.
+    /// Records a sealed snapshot, which takes over its builder's holds.
     pub(super) fn sealed(&mut self, digest: Digest, manifest: &Manifest) {
         if self.manifests.contains_key(&digest) {
             return;
         }
-        // A pointer names it already if the open could not read it. Now its chunks are known.
+        // It already has a pointer if the open could not read it. Its chunks are now known.
         let (chunks, counted) = (distinct(manifest), self.pointers(digest) > 0);
         chunks.iter().for_each(|hash| self.usage(FileName::Chunk(*hash)).live += u32::from(counted));
         self.list(digest, manifest, chunks, counted);
@@ -315,7 +313,7 @@ impl ChunkUse {
             .collect()
     }
 
-    /// Holds a live snapshot for a reader; `false` if it is not (wholly) known.
+    /// Holds a snapshot's files for a reader. Returns `false` if any of them is unknown.
     pub(crate) fn hold(&mut self, digest: Digest) -> bool {
         let names = self.names_of(digest);
         let known = self.manifests.contains_key(&digest) && names.iter().all(|name| self.needs(*name));
@@ -340,8 +338,8 @@ impl ChunkUse {
         !self.faults.is_empty()
     }
 
-    /// A sync of the directory failed: which names are durable is not known, and a later success
-    /// would say nothing about those that this one covered; unless it did not even begin.
+    /// Records a failed directory sync. A later successful one would not prove that the earlier names are
+    /// durable. A lack of file descriptors is harmless, because the sync never started.
     pub(super) fn doubt_names(&mut self, error: &io::Error) {
         self.names_in_doubt |= OutOfDescriptors::carried(error).is_none();
     }
@@ -362,7 +360,7 @@ impl ChunkUse {
         usage.held -= 1;
     }
 
-    /// Drops the name if nobody needs it, and returns it if its file may go.
+    /// Drops the entry if it is unused, and returns the name if its file may be removed.
     fn forget_unused(&mut self, name: FileName) -> Option<FileName> {
         let usage = self.usage(name);
         if usage.live > 0 || usage.held > 0 {

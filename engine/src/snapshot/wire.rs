@@ -1,7 +1,7 @@
-//! What a peer sends, before it is believed: a manifest, a chunk.
+//! Validates the manifests and chunks that a peer sends. Does no I/O.
 //!
-//! I own the checks and the words for what fails them. Both are sent as the sender's files hold them. No memory is taken for
-//! what a chunk claims, only for what its manifest does. I touch no file.
+//! Both arrive in their on-disk format. Allocations are bounded by the manifest, never by a chunk's own
+//! header.
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, ChunkRef, Flaw, Manifest};
@@ -11,55 +11,55 @@ use crate::snapshot::reader::unpack;
 use crate::types::{Digest, GroupId};
 use crate::vfs::Vfs;
 
-/// Why a step of a transfer was refused. What had arrived before stays.
+/// Why a step of a snapshot transfer was refused. Chunks that were already received are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The bytes are no manifest, or one that contradicts itself.
+    /// The bytes are not a manifest, or the manifest is inconsistent.
     #[error("the manifest is malformed ({0}); have it sent again")]
     Malformed(&'static str),
-    /// A newer program wrote the manifest, in this version.
+    /// The manifest has this format version, which is newer than this program reads.
     #[error("the manifest has format version {0}; use a newer program")]
     Newer(u32),
-    /// The snapshot is of this cluster.
+    /// The snapshot belongs to another cluster, with this ID.
     #[error("the snapshot is of cluster {0}; check which peer this is")]
     OtherCluster(u64),
-    /// The snapshot is of this group.
+    /// The snapshot belongs to another group, with this ID.
     #[error("the snapshot is of group {0}; give it to that group")]
     OtherGroup(GroupId),
-    /// This store took the snapshot, or its offer, before the group was removed and created again.
+    /// The snapshot or its offer dates from before the group was removed and created again.
     #[error("the snapshot is of an earlier group with this number; ask a peer for one of the present group")]
     OtherIncarnation,
-    /// The snapshot is over [`Options::max_incoming_bytes`](crate::Options::max_incoming_bytes).
+    /// The snapshot exceeds [`Options::max_incoming_bytes`](crate::Options::max_incoming_bytes).
     #[error("the snapshot may take {size} bytes, over the limit of {limit}; raise `max_incoming_bytes`")]
     TooLarge {
-        /// What its files take at most.
+        /// An upper bound on the size of its files, in bytes.
         size: u64,
         /// The limit.
         limit: u64,
     },
-    /// This handle has no such offer: none came since the open, another took its place, or it was given up.
+    /// The handle has no such offer: none was made since the open, or it was replaced or abandoned.
     #[error("no such transfer is under way; offer the manifest again")]
     NotOffered,
-    /// So many chunks have not arrived.
+    /// This many chunks have not arrived.
     #[error("{0} chunks are missing; offer the manifest again, and send what it names")]
     Incomplete(usize),
-    /// The manifest names no chunk of this hash.
+    /// The manifest does not list a chunk with this hash.
     #[error("the chunk is not of this snapshot; offer the manifest again")]
     ForeignChunk,
-    /// The chunk has fewer bytes than it, or the manifest, says.
+    /// The chunk is shorter than its header or the manifest says.
     #[error("the chunk is too short; send it again")]
     ShortChunk,
-    /// The chunk has more bytes than it, or the manifest, says.
+    /// The chunk is longer than its header or the manifest says.
     #[error("the chunk is too long; send it again")]
     OversizedChunk,
-    /// The chunk fails a checksum, or does not unpack to its length and hash.
+    /// The chunk fails a checksum, or does not decompress to the expected length and hash.
     #[error("the chunk was altered; send it again")]
     AlteredChunk,
 }
 
 impl Refusal {
-    /// The label that it is counted under.
+    /// The metric label for this refusal.
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::Malformed(_) | Self::Newer(_) => "malformed",
@@ -75,7 +75,8 @@ impl Refusal {
     }
 }
 
-/// Whether bytes are what [`SnapshotSender::manifest`](crate::SnapshotSender::manifest) gives, or were before they were damaged.
+/// Whether `bytes` start like a manifest from [`SnapshotSender::manifest`](crate::SnapshotSender::manifest).
+/// This checks only the magic number.
 #[must_use]
 pub fn is_manifest(bytes: &[u8]) -> bool {
     bytes.starts_with(&seawall_format::snapshot::MANIFEST_MAGIC)
@@ -93,7 +94,7 @@ pub(crate) fn manifest(bytes: &[u8]) -> Result<Manifest, Refusal> {
     Ok(manifest)
 }
 
-/// Which chunk this is of those that are `named`, and its stored bytes.
+/// Verifies a chunk against the manifest entry that `named` returns. Returns that entry and the stored bytes.
 pub(crate) fn chunk<V: Vfs>(
     bytes: &[u8],
     named: impl FnOnce(Digest) -> Option<ChunkRef>,

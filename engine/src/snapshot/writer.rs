@@ -1,11 +1,12 @@
-//! A snapshot's files, one by one: packed, claimed, written and synced, on one thread or on several.
+//! Compresses, writes and syncs the individual files of a snapshot, on one thread or several.
 //!
-//! I own how a file comes to be there. (W1) A name is held in the table before its file is created. (W2) A
-//! file that is there already is used only if the table says that it is durable and its bytes are sound;
-//! else it is written anew. (W3) After an error or a panic a thread gives its unsynced files up at once. After an error no
-//! thread begins another one. (W4) Threads are gone when who started them goes on after [`Writers::finish`]. (W5) A thread syncs
-//! what it has written before it waits for anything but the disk, for other builders may wait for those files. I do not know which
-//! files make a snapshot (see builder).
+//! - A name is held in the reference counts before its file is created.
+//! - An existing file is reused only if it is known to be durable and passes verification.
+//! - After an error or panic, a thread releases its unsynced files at once. An error stops all further
+//!   writes.
+//! - A thread syncs its files before it waits for anything but the disk, as other builders may be waiting for
+//!   them.
+//! - [`Writers::finish`] joins all threads.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -33,11 +34,11 @@ pub(super) struct Writer<V: Vfs> {
     placed: Mutex<Placed>,
 }
 
-/// What is held in the table.
+/// The names that a writer holds.
 #[derive(Default)]
 struct Placed {
     held: BTreeSet<FileName>,
-    /// Of those, claimed and not yet synced.
+    /// The subset that is claimed and not yet synced.
     writing: BTreeSet<FileName>,
     repaired: Vec<String>,
 }
@@ -47,7 +48,7 @@ impl<V: Vfs> Writer<V> {
         Self { vfs, store, known, placed: Mutex::default() }
     }
 
-    /// Calls with a window, and syncs what is left in it. After an error its files are given up.
+    /// Runs `call` with a new [`Window`], then syncs its remaining files. An error releases them.
     pub(super) fn in_window<T>(
         &self,
         call: impl FnOnce(&mut Window<'_, V>) -> io::Result<T>,
@@ -56,14 +57,14 @@ impl<V: Vfs> Writer<V> {
         call(&mut window).and_then(|done| window.sync().map(|()| done))
     }
 
-    /// Creates and writes a file, and sends it on its way to the disk. `None` if there is nothing to sync.
+    /// Creates and writes a file, and starts its writeback. `None` if there is nothing to sync.
     fn write_file(&self, name: FileName, path: &str, bytes: &[u8]) -> io::Result<Option<V::File>> {
         let file = match self.vfs.create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 if V::planted(Bug::StaleChunkReused) && path == name.path() {
                     return Ok(None);
                 }
-                // Nobody synced it, or the sync failed: its bytes may be in the cache and not on disk.
+                // A leftover file may exist only in the page cache, so replace it.
                 self.vfs.remove(path)?;
                 self.vfs.create(path)?
             }
@@ -94,8 +95,8 @@ impl<V: Vfs> Writer<V> {
         Ok(())
     }
 
-    /// Makes all names durable. A failed sync of the directory, by whomever, leaves names in doubt
-    /// for good, so no snapshot is sealed after it until the store is opened again.
+    /// Syncs the directory. After any builder's directory sync has failed, the names stay in doubt, so this
+    /// fails until the store is reopened.
     pub(super) fn sync_names(&self) -> io::Result<()> {
         if !V::planted(Bug::SnapshotDirNotSynced)
             && let Err(error) = self.vfs.sync_dir(DIR)
@@ -110,19 +111,19 @@ impl<V: Vfs> Writer<V> {
         Ok(())
     }
 
-    /// Holds a file that somebody else has synced.
+    /// Holds a file that another writer has synced.
     pub(super) fn share(&self, name: FileName) {
         if lock(&self.placed).held.insert(name) {
             lock(&self.known).want(name);
         }
     }
 
-    /// The holds are now the sealed snapshot's. Names the files that were repaired.
+    /// Hands the holds over to the sealed snapshot. Returns the files that were repaired.
     pub(super) fn keep(&self) -> Vec<String> {
         std::mem::take(&mut *lock(&self.placed)).repaired
     }
 
-    /// A file could not be written: whoever waits for it may try. At once, for its builder may wait for us.
+    /// Releases a file that could not be written. This must happen at once, or two builders could deadlock.
     fn give_up(&self, name: FileName) {
         let mut placed = lock(&self.placed);
         placed.held.remove(&name);
@@ -131,14 +132,13 @@ impl<V: Vfs> Writer<V> {
         self.release(name, true);
     }
 
-    /// Gives all holds back and removes the files that nobody else needs.
+    /// Releases all holds, and removes the unused files.
     pub(super) fn abandon(&self) {
         let Placed { held, writing, .. } = std::mem::take(&mut *lock(&self.placed));
         held.into_iter().for_each(|name| self.release(name, writing.contains(&name)));
     }
 
-    /// Gives a hold back and removes the file if nobody else needs it. Best effort: what stays is a left-over,
-    /// which nobody trusts and the next open sweeps.
+    /// Releases a hold, and removes the file if it is unused. Best effort: the next open removes a leftover.
     fn release(&self, name: FileName, unwritten: bool) {
         let mut table = lock(&self.known);
         // Before the release: a waiting builder may write the same replacement next.
@@ -151,8 +151,8 @@ impl<V: Vfs> Writer<V> {
     }
 }
 
-/// The files that one thread has written and not yet synced. The disk takes them while the next are packed, and their syncs
-/// then share the blocks of directory and inodes.
+/// The files that one thread has written but not synced. Their writeback overlaps the compression of the next
+/// ones, and their syncs share the writes of directory and inode blocks.
 pub(super) struct Window<'a, V: Vfs> {
     writer: &'a Writer<V>,
     files: VecDeque<Written<V>>,
@@ -160,7 +160,7 @@ pub(super) struct Window<'a, V: Vfs> {
     begun: Option<FileName>,
 }
 
-/// (W3)
+/// Releases the unsynced files after an error or panic.
 impl<V: Vfs> Drop for Window<'_, V> {
     fn drop(&mut self) {
         let names = self.files.drain(..).map(|written| written.name).chain(self.begun);
@@ -170,14 +170,14 @@ impl<V: Vfs> Drop for Window<'_, V> {
 
 struct Written<V: Vfs> {
     name: FileName,
-    /// Where it stands until it is synced.
+    /// Its path until it is synced.
     path: String,
     file: Option<V::File>,
     repair: bool,
 }
 
 impl<V: Vfs> Window<'_, V> {
-    /// As [`Window::place`] for a chunk. `buffer` has room for the header, then the raw bytes; more may follow.
+    /// [`Window::place`] for a chunk. `buffer` starts with space for the header, followed by the raw bytes.
     pub(super) fn place_chunk(
         &mut self,
         part: &ChunkRef,
@@ -192,7 +192,8 @@ impl<V: Vfs> Window<'_, V> {
         )
     }
 
-    /// Sees to it that the file is there and held, and synced when the window ends. Its bytes are made only if it is not there.
+    /// Ensures that the file exists and is held. It is synced when the window ends. `bytes` runs only if it
+    /// is needed.
     pub(super) fn place<'a>(
         &mut self,
         name: FileName,
@@ -224,7 +225,7 @@ impl<V: Vfs> Window<'_, V> {
         if self.files.len() < WINDOW { Ok(()) } else { self.sync() }
     }
 
-    /// (W5)
+    /// Claims a name. Syncs this thread's files before it waits for another builder.
     fn claim(&mut self, name: FileName) -> io::Result<Claim> {
         let free = lock(&self.writer.known).claim(name);
         free.map_or_else(|| self.sync().map(|()| usage::claim(&self.writer.known, name)), Ok)
@@ -242,14 +243,14 @@ impl<V: Vfs> Window<'_, V> {
     }
 }
 
-/// Makes the bytes of chunk files, one after the other.
+/// Encodes chunk files.
 pub(super) struct Packer {
     zstd: Option<(i32, zstd::bulk::Compressor<'static>)>,
     packed: Vec<u8>,
 }
 
 impl Packer {
-    /// For a level of zstd, or for none.
+    /// `level` is the zstd level, or `None` for no compression.
     pub(super) fn new(level: Option<i32>) -> io::Result<Self> {
         let zstd = level.map(|level| Ok::<_, io::Error>((level, zstd::bulk::Compressor::new(level)?)));
         Ok(Self { zstd: zstd.transpose()?, packed: Vec::new() })
@@ -259,7 +260,7 @@ impl Packer {
         self.zstd.as_ref().map(|(level, _)| *level)
     }
 
-    /// The chunk file's bytes: packed if that makes them fewer, else in `buffer`.
+    /// Returns the chunk file's bytes: compressed if that is shorter, otherwise in `buffer`.
     fn pack<'a>(
         &'a mut self,
         store: [u8; 16],
@@ -280,7 +281,7 @@ impl Packer {
     }
 }
 
-/// Threads that place chunks, and end when nothing more comes.
+/// Worker threads that write chunks until their queue closes.
 pub(super) struct Writers {
     jobs: SyncSender<Job>,
     common: Arc<Mutex<Common>>,
@@ -293,17 +294,17 @@ struct Job {
     buffer: Vec<u8>,
 }
 
-/// What the threads have in common.
+/// The state that the workers share.
 #[derive(Default)]
 struct Common {
     free: Vec<Vec<u8>>,
-    /// The gravest error, until somebody was told.
+    /// The most serious error that has not been reported yet.
     failed: Option<io::Error>,
     stopped: bool,
 }
 
 impl Writers {
-    /// Starts up to so many threads; `None` if there can be none.
+    /// Starts up to `most` threads. `None` if none could be started.
     pub(super) fn start<V: Vfs>(most: usize, writer: &Arc<Writer<V>>, level: Option<i32>) -> Option<Self> {
         let (jobs, receiver) = sync_channel(most);
         let (common, receiver) = (Arc::<Mutex<Common>>::default(), Arc::new(Mutex::new(receiver)));
@@ -316,11 +317,11 @@ impl Writers {
         (!threads.is_empty()).then_some(Self { jobs, common, threads })
     }
 
-    /// Takes the chunk at the start of `buffer`, which then holds what followed it; waits while as many wait as
-    /// there are threads.
+    /// Queues the chunk at the start of `buffer`, and leaves the remaining bytes there. Blocks if the queue
+    /// is full.
     ///
     /// # Errors
-    /// Of an earlier chunk.
+    /// If an earlier chunk failed.
     pub(super) fn give(&self, part: ChunkRef, buffer: &mut Vec<u8>) -> io::Result<()> {
         if !self.threads.iter().all(Worker::is_here) {
             return Err(panicked());
@@ -338,10 +339,10 @@ impl Writers {
         self.jobs.send(job).map_err(|_| panicked())
     }
 
-    /// Waits until all that was given is placed.
+    /// Waits until all queued chunks are synced.
     ///
     /// # Errors
-    /// The gravest of which nobody was told.
+    /// The most serious error that has not been reported yet.
     pub(super) fn finish(self) -> io::Result<()> {
         let Self { jobs, common, threads } = self;
         drop(jobs);
@@ -356,7 +357,7 @@ fn panicked() -> io::Error {
 }
 
 fn work<V: Vfs>(writer: &Writer<V>, jobs: &Mutex<Receiver<Job>>, common: &Mutex<Common>, mut packer: Packer) {
-    // (W5) Who holds the lock may wait for a job.
+    // Never block with unsynced files: the lock's holder may be waiting for a job.
     let ready = || jobs.try_lock().ok()?.try_recv().ok();
     loop {
         let Ok(first) = lock(jobs).recv() else { return };

@@ -1,8 +1,9 @@
-//! Which segments are merged next. Pure.
+//! The policy that picks the segments to rewrite next. Does no I/O.
 //!
-//! I own the rule. (J1) The sources are neighbours: a higher segment drops what lower ones list from its first index
-//! on, so none that is live may stay between them. (J2) What is live in them fits one segment. (J3) A merged
-//! segment is not sparse until entries in it die, so merging ends. I read no file.
+//! - The sources are adjacent. A segment overrides what lower ones list from its first index on, so no live
+//!   segment may remain between them.
+//! - Their live entries fit in one segment.
+//! - The output is not sparse until more of its entries are dropped, so rewriting terminates.
 
 use std::ops::Range;
 
@@ -10,47 +11,46 @@ use seawall_format::merged::Merged;
 
 use crate::options::MergePolicy;
 
-/// So many files are read side by side at most.
+/// Bounds the neighbours that join one rewrite: half of this on each side.
 const SOURCES: usize = 64;
 
 /// A sealed segment with live entries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate {
-    /// Bytes of its file.
+    /// The file's length.
     pub len: u64,
-    /// What its live entries weigh at least, and at most.
+    /// Lower and upper bounds on the size of its live entries.
     pub least: u64,
     pub most: u64,
-    /// About what those weigh that do not die soon.
+    /// The estimated size of the entries that will not be dropped soon.
     pub lasting: u64,
-    /// Whether it can be read, and nobody needs it as it is.
+    /// Whether it is readable and not pinned.
     pub movable: bool,
 }
 
-/// What is to be done.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Choice {
     Nothing,
-    /// These candidates become one.
+    /// Rewrite these candidates into one segment.
     Merge(Range<usize>),
-    /// The smallest merge that would help needs so many bytes.
+    /// The smallest useful rewrite needs this many free bytes.
     NoRoom(u64),
-    /// This one is sparse, and cannot be moved.
+    /// This candidate is sparse, but cannot be rewritten.
     Held(usize),
 }
 
-/// Chooses among all live segments from the oldest on, with so many bytes free on the disk.
+/// Chooses among all live segments, given oldest first. `free` is the free disk space in bytes.
 pub(super) fn choose(all: &[Candidate], policy: &MergePolicy, merged: Merged, free: u64) -> Choice {
     let allowed = |live: u64| (live as f64 * policy.amplification) as u64;
     let (len, live) = all.iter().fold((0, 0), |(len, live), c| (len + c.len, live + c.least));
     if len <= allowed(live).max(live.saturating_add(policy.dead_bytes)) {
         return Choice::Nothing;
     }
-    // (J3)
+    // A segment is sparse only if a rewrite would shrink it, so the output of a rewrite is not.
     let is_sparse =
         |c: &Candidate| c.len > allowed(c.least).saturating_add(merged.bound(0)).max(merged.bound(c.most));
     let fits = |live: u64| merged.bound(live) <= free.min(merged.size - 1);
-    // One that grew with the state may hold more than a merged one.
+    // A segment that grew with the state may hold more than the output can.
     let sparse =
         || all.iter().enumerate().filter(|(_, c)| is_sparse(c) && merged.bound(c.most) < merged.size);
     let movable = || sparse().filter(|(_, c)| c.movable);
@@ -61,8 +61,8 @@ pub(super) fn choose(all: &[Candidate], policy: &MergePolicy, merged: Merged, fr
         return needed.map_or(held, Choice::NoRoom);
     };
     let (mut live, mut lasting) = (emptiest.most, emptiest.lasting);
-    // A neighbour comes along if it is nearly as empty. A dense one does so only if what lasts is half as large again, so
-    // that an entry is not written once for each merge. And only while the merge stays short: its sparse sources wait for it.
+    // Include a neighbour that is nearly as sparse. Include a dense one only if the output stays small and
+    // its long-lived data grows by half, so that an entry is not copied again by every rewrite.
     let mut takes = |c: &&Candidate| {
         let is_small = live + c.len < merged.size / 4 && c.lasting <= 2 * lasting.max(merged.bound(0));
         let is_as_empty = is_sparse(c) && c.most <= emptiest.most + merged.size / 8;
@@ -89,7 +89,7 @@ mod tests {
         Candidate { len, least: live, most: live, lasting: live, movable: true }
     }
 
-    /// Merges until nothing is due; says how many bytes moved.
+    /// Rewrites until nothing is due, and returns the bytes moved.
     fn settle(all: &mut Vec<Candidate>) -> u64 {
         let mut moved = 0;
         while let Choice::Merge(sources) = choose(all, &MergePolicy::default(), MERGED, u64::MAX) {

@@ -1,9 +1,10 @@
-//! Makes one segment of the live entries of several.
+//! Writes the live entries of several segments into one file, and swaps it in. Appends nothing to the log.
 //!
-//! I own the order. (J6) An entry is left out only if the record that dropped it is durable. (J7) It is written only
-//! after it passed its checksum. (J8) The new file is whole and synced before it takes the name of the highest source, and
-//! that name is durable before another source goes: a crash leaves every live entry once or twice. (J9) Who looks an
-//! entry up gets a file that holds it, at each step. I write nothing into the stream, and acknowledge nothing.
+//! - An entry is omitted only if the record that dropped it is durable, and copied only if its checksum is
+//!   valid.
+//! - The output is synced before it takes the highest source's name, and that name is durable before any
+//!   other source is recycled. After a crash, every live entry exists once or twice.
+//! - At every step, a lookup returns a file that holds the entry.
 
 use std::sync::Arc;
 
@@ -25,12 +26,12 @@ use crate::vfs::{File, Vfs, write_all_at};
 
 const DOING: &str = "merging segments";
 
-/// Runs stand by group, so that those of several sources become one.
+/// Sorts runs by group and index, so that adjacent runs from different sources coalesce.
 fn order(run: &Run) -> (GroupId, u64) {
     (run.name.group, run.name.id.index.0)
 }
 
-/// A merged segment that is being written.
+/// The output segment while it is being written.
 struct Output<V: Vfs> {
     segment: Active<V>,
     position: Position,
@@ -38,7 +39,8 @@ struct Output<V: Vfs> {
 }
 
 impl<V: Vfs> Output<V> {
-    /// Writes a frame and syncs it: an append that is synced meanwhile waits for no more than that. Says its bytes.
+    /// Writes and syncs one frame, so that a concurrent append's fsync waits for at most one. Returns its
+    /// length.
     fn put(&mut self, records: &[Record]) -> Result<u64> {
         let Active { header, offset, chain, echo, file, .. } = &mut self.segment;
         let draft = Draft {
@@ -66,7 +68,8 @@ impl<V: Vfs> Output<V> {
 }
 
 impl<V: Vfs> Merger<V> {
-    /// Merges neighbours, and says how many bytes of frames it wrote; `None` if that must wait or is needless by now.
+    /// Rewrites adjacent segments. Returns the bytes written, or `None` if that must wait or is no longer
+    /// needed.
     pub(super) fn merge(&self, sources: &[&Source<V>], pace: &mut dyn Pace) -> Attempt<Option<u64>> {
         let last = sources.last().expect("a merge has a source");
         let _span =
@@ -76,7 +79,7 @@ impl<V: Vfs> Merger<V> {
             runs.extend(self.live_runs(source)?.into_iter().map(|run| (*source, run)));
         }
         runs.sort_unstable_by_key(|(_, run)| order(run));
-        // (J6)
+        // The records that dropped the omitted entries must be durable first.
         let dropped = self.segments.catalog().dropped;
         if runs.is_empty() || !(V::planted(Bug::MergedBeforeDurable) || pace.is_durable(dropped)?) {
             return Ok(None);
@@ -95,7 +98,7 @@ impl<V: Vfs> Merger<V> {
         merged
     }
 
-    /// Writes the whole file, durably, as a segment with the number of the last source that ends where that one does.
+    /// Writes and syncs the output, which takes the number and end position of the last source.
     fn write(
         &self,
         file: V::File,
@@ -161,14 +164,15 @@ impl<V: Vfs> Merger<V> {
         Ok((trailer, footer.runs))
     }
 
-    /// Puts the new file in the place of its sources; `false` if the highest was recycled or pinned meanwhile.
+    /// Replaces the sources with the output. Returns `false` if the highest source has been recycled or
+    /// pinned.
     fn publish(&self, sources: &[&Source<V>], trailer: Trailer, runs: &[Run]) -> Attempt<bool> {
         let (segments, id) = (&*self.segments, trailer.segment);
         let no_repair = alone(&segments.exchanging)?;
         let keeping = alone(&segments.keeping)?;
         let old = segments.catalog().sealed.get(&id).cloned();
         let Some(old) = old.as_ref().filter(|_| !segments.catalog().is_pinned(id)) else { return Ok(false) };
-        // (J9) From here on the old file is not opened by its name.
+        // Pin the old file's handle, because its name is about to refer to the output.
         let file = old.file().map_err(|e| Stop::Unreadable(id, e))?;
         let open = segments.cache.pin(old.path.clone(), file.clone());
         if !V::planted(Bug::MergedUnderReader) {
@@ -187,11 +191,11 @@ impl<V: Vfs> Merger<V> {
             match segments.recycle_some(&keeping, Position(0)) {
                 Ok(true) => {}
                 Err(e @ Error::Io { .. }) => return Err(e.into()),
-                // What is left is dead, and goes with the next that are.
+                // Any remaining sources are dead, and a later pass recycles them.
                 _ => break,
             }
         }
-        // That takes long, and nobody is to wait for it.
+        // Freeing the old file is slow, so release the locks first.
         drop((keeping, no_repair));
         file.release();
         Ok(true)
@@ -199,7 +203,7 @@ impl<V: Vfs> Merger<V> {
 }
 
 impl<V: Vfs> Source<V> {
-    /// Reads an entry of a run, and checks it (J7).
+    /// Reads and verifies entry `n` of a run.
     fn record(&self, run: &Run, n: u32, ahead: &mut Ahead) -> Result<Record> {
         let name = run.name.at(n);
         let location = Location::Sealed(name, self.trailer.segment, run.start + n);

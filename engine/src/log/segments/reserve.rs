@@ -1,10 +1,9 @@
-//! How long prepared segments are, and how many.
+//! The policy for the number and length of preallocated segments (spares).
 //!
-//! I own the floor. (G11) No prepared segment is shorter than the floor, and admission lets through only what fits a
-//! segment of that length: so any of them serves a rotation or a recovery. (G12) The floor rises when the whole
-//! reserve is as long. A prepared segment gives way to a longer one when that is there, and open if it was: a batch
-//! that was taken keeps its room. (G13) A rotation takes the longest. I do not know what is queued (see commit), nor
-//! how a segment gets its zeros (see zeros).
+//! No spare is shorter than the floor, and admission accepts only what fits a segment of that length, so any
+//! spare can serve a rotation or a recovery. The floor rises only once the whole reserve is that long. A
+//! spare is replaced only after its longer replacement exists, and is open if the old one was, so an admitted
+//! batch never loses its space. A rotation takes the longest spare.
 
 use super::zeros::Pace;
 use super::{Catalog, Priority, Segments, alone};
@@ -15,20 +14,20 @@ use crate::planted::Bug;
 use crate::types::{SegmentId, Shape};
 use crate::vfs::Vfs;
 
-/// The part of a segment for entries that each of the reserve has at least. It bounds what is in flight, for a recovery
-/// writes that again.
+/// A reserve segment is at least `1 / RESERVE_SHARE` of an entry segment. Its length limits the bytes in
+/// flight, because recovery must be able to rewrite them.
 const RESERVE_SHARE: u64 = 8;
 
-/// The lengths that prepared segments have and get.
+/// The current and target lengths of spares.
 pub(crate) struct Lengths {
     shape: Shape,
-    /// None is shorter.
+    /// The minimum length of a spare.
     pub floor: u64,
-    /// What the entries ask for.
+    /// The target length of the next segments for entries.
     ahead: u64,
-    /// The segment that the last rotation left, and the length of the one that it took.
+    /// The segment that the last rotation sealed, and the length of the spare that it took.
     pub taken: Option<(SegmentId, u64)>,
-    /// Segments fill fast: dead ones of full size will soon be used again.
+    /// Segments are filling quickly, so full-size dead ones are worth keeping for reuse.
     pub is_busy: bool,
 }
 
@@ -38,12 +37,12 @@ impl Lengths {
         Self { shape, floor, ahead: floor, taken: None, is_busy: false }
     }
 
-    /// The next segments for entries are to have so many bytes, or their full size.
+    /// Raises the target length to at least `bytes`, up to the full segment size.
     pub(crate) fn ask_for(&mut self, bytes: u64) {
         self.ahead = self.ahead.max(self.shape.at_least(bytes.min(self.shape.size)));
     }
 
-    /// What the floor is to be.
+    /// The target for the floor.
     #[must_use]
     pub(crate) fn reserve(&self) -> u64 {
         self.floor.max(self.shape.at_least(self.ahead / RESERVE_SHARE))
@@ -56,14 +55,14 @@ impl<V: Vfs> Catalog<V> {
         self.spares.iter().rev().map(|spare| spare.len)
     }
 
-    /// How many of the longest prepared segments are open.
+    /// How many of the longest spares, which rotations take first, are open.
     #[must_use]
     pub(crate) fn open_in_turn(&self) -> usize {
         let closed = self.spares.iter().rfind(|spare| spare.opened.is_none()).map_or(0, |spare| spare.len);
         self.spares.iter().filter(|spare| spare.opened.is_some() && spare.len >= closed).count()
     }
 
-    /// The length of the next prepared segment, after those that are `coming`: the reserve first, then one for entries.
+    /// The length of the next spare, counting those in `coming`: the reserve first, then one for entries.
     pub(super) fn next_length(&self, coming: &[Spare<V>]) -> u64 {
         let reserve = self.lengths.reserve();
         let has_longer = self.spares.iter().chain(coming).any(|spare| spare.len > reserve);
@@ -71,12 +70,12 @@ impl<V: Vfs> Catalog<V> {
         if is_reserve { reserve } else { reserve.max(self.lengths.ahead) }
     }
 
-    /// Whether more are prepared than a quiet store keeps.
+    /// Whether there are more spares than an idle store keeps.
     fn has_surplus(&self) -> bool {
         self.lengths.shape.grows() && self.spares.len() > RESERVED_SEGMENTS + 1
     }
 
-    /// Whether a file of this length that nobody needs is to become a prepared segment, after those that are `coming`.
+    /// Whether an unused file of this length should become a spare, counting those in `coming`.
     #[must_use]
     pub(crate) fn wants(&self, len: u64, coming: &[Spare<V>]) -> bool {
         let (Lengths { shape, floor, is_busy, .. }, count) =
@@ -89,7 +88,8 @@ impl<V: Vfs> Catalog<V> {
 }
 
 impl<V: Vfs> Segments<V> {
-    /// Prepares a segment, whose name is taken until it is added. For who has the right to.
+    /// Preallocates a spare. Its name is reserved until it is added to the catalog. The caller holds
+    /// `keeping`.
     pub(super) fn make_spare(&self, len: u64, pace: Pace, priority: Priority) -> Result<Spare<V>> {
         self.check_headroom(len, priority)?;
         let name = self.catalog().name_spare();
@@ -99,7 +99,7 @@ impl<V: Vfs> Segments<V> {
         Ok(Spare { name, len, settled: true, opened: None })
     }
 
-    /// Makes the reserve as long as the entries ask for, if there is room.
+    /// Grows the reserve to match the segments for entries, if there is space.
     pub(crate) fn follow_entries(&self) -> Result<()> {
         let reserve = self.catalog().lengths.reserve();
         match self.raise_floor(reserve, Priority::Normal) {
@@ -108,7 +108,8 @@ impl<V: Vfs> Segments<V> {
         }
     }
 
-    /// Makes every prepared segment so long at least. After an error the floor is as it was, and no segment is missing.
+    /// Replaces every spare that is shorter than `floor`. An error leaves the old floor and a complete
+    /// reserve.
     pub(crate) fn raise_floor(&self, floor: u64, priority: Priority) -> Result<()> {
         if self.catalog().lengths.floor >= floor {
             return Ok(());
@@ -122,7 +123,7 @@ impl<V: Vfs> Segments<V> {
                 catalog.spares.first()
             };
             let has_short = shortest.is_some_and(|spare| spare.len < floor);
-            // The active segment may be too short to be used again.
+            // The reserve must be complete too, because the active segment may be too short to be reused.
             let is_whole = !has_short && catalog.spares.len() >= RESERVED_SEGMENTS;
             if is_whole || catalog.lengths.floor >= floor {
                 catalog.lengths.floor = catalog.lengths.floor.max(floor);
@@ -136,11 +137,11 @@ impl<V: Vfs> Segments<V> {
         }
     }
 
-    /// Takes a prepared segment in place of the shortest, if that is shorter and the reserve is whole.
+    /// Adds a spare, and deletes the shortest one if that is shorter and the reserve is complete.
     fn exchange(&self, mut longer: Spare<V>) -> Result<()> {
         let opening = alone(&self.opening)?;
         let len = longer.len;
-        // Meanwhile a rotation may take one, but nobody opens any.
+        // A rotation may take a spare meanwhile, but no other thread opens one.
         let is_open = self.catalog().spares.first().is_some_and(|spare| spare.opened.is_some());
         let opened = is_open.then(|| Opened::of(&self.cache, &longer.name, self.descriptions)).transpose();
         let opened = opened.map(|opened| longer.opened = opened);
@@ -156,7 +157,7 @@ impl<V: Vfs> Segments<V> {
             catalog.give_back(&longer.name);
             longer
         };
-        // Nobody else takes a name: the caller alone prepares and recycles.
+        // The name cannot be reused before the deletion, because the caller holds `keeping`.
         drop((catalog, opening));
         self.delete(&gone)?;
         opened
@@ -179,8 +180,8 @@ impl<V: Vfs> Segments<V> {
         has_surplus && self.free_for_log().is_ok_and(|free| free < SEGMENTS_KEPT as u64 * self.shape.size)
     }
 
-    /// Gives back the segments that were kept while the store was busy. `idle` gives what keeps batches from being taken, if
-    /// none waits for a segment.
+    /// Deletes the spares that were kept while the store was busy. `idle` returns a guard that blocks
+    /// admission, or `None` if a batch is waiting for a segment.
     pub(crate) fn trim<G>(&self, idle: impl Fn() -> Option<G>) -> Result<()> {
         self.catalog().lengths.is_busy = false;
         while self.catalog().has_surplus() {

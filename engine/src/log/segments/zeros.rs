@@ -1,8 +1,9 @@
-//! Whether a spare gets written zeros, and when.
+//! The policy for zero-filling preallocated segments. Does no I/O.
 //!
-//! I own the rule (G14). Zeros halve a small sync later, and hold up the syncs that are made meanwhile. So they are spread
-//! over the time until the segment is needed, and what has none by then is allocated: no batch waits for them. Only
-//! speed hangs on this, for a spare is whole either way. I make no call of the file system.
+//! A small fsync is faster on written zeros than on blocks that are only allocated, but writing the zeros
+//! delays concurrent fsyncs. So the zero-fill is spread over the time until the segment is needed, and
+//! whatever is left by then is allocated instead. The choice affects only speed: the spare is usable either
+//! way.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -14,44 +15,44 @@ use crate::sync::thread;
 use crate::types::SegmentId;
 use crate::vfs::Vfs;
 
-/// Small pieces do not keep up with frames of this payload.
+/// Above this average frame payload, zero-filling in small pieces cannot keep up.
 const LARGE: usize = 64 << 10;
-/// A store that merged within so many segments will do so again.
+/// A store that rewrote segments within this many rotations is expected to do so again.
 const LATELY: u64 = 3;
-/// So often and so long appends go first, at most, before a piece is written.
+/// The zero-fill yields to appends at most `RESTS` times, for `REST` each, before it writes a piece.
 const RESTS: u32 = 8;
 const REST: Duration = Duration::from_millis(1);
-/// How full the active segment is when the zeros of its successor are begun, when they are to be there, and when the
-/// rest is allocated.
+/// How full the active segment is when its successor's zero-fill starts, when it should be complete, and when
+/// the rest is allocated instead.
 const BEGUN: f64 = 0.5;
 const DUE: f64 = 0.8;
 const LATE: f64 = 0.875;
 
-/// Who asks for a spare.
+/// How urgently a spare is needed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// Somebody may wait for it.
+    /// A thread may be waiting for it.
     AtOnce,
     /// It is made in the background.
     Spread,
 }
 
-/// What the appends do.
+/// Statistics of recent appends.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Traffic {
     frames: u64,
     /// The payload of a frame, as a moving average.
     payload: usize,
-    /// Bytes of the active segment that are taken, and that it has.
+    /// The active segment's used and total bytes.
     filled: (u64, u64),
-    /// The segment that was active when the last merge ended.
+    /// The segment that was active when the last rewrite ended.
     pub merged_in: Option<SegmentId>,
-    /// Batches that wait for another thread to make room.
+    /// Batches that wait for another thread to provide space.
     pub waiting: usize,
 }
 
 impl Traffic {
-    /// A frame with so much payload was written, and so much of its segment is taken.
+    /// Records a frame's payload size, and how much of the segment is now used.
     #[inline]
     pub(crate) fn note_frame(&mut self, payload: usize, taken: u64, size: u64) {
         self.frames += 1;
@@ -59,12 +60,13 @@ impl Traffic {
         self.filled = (taken, size);
     }
 
-    /// The next piece of the segment that the next rotation takes, of which such a part is written; `None` if that can wait.
+    /// How to fill the next piece of a spare, of which the fraction `written` is done. `None` if that can
+    /// wait.
     fn urge(&self, written: f64, active: SegmentId) -> Option<Zeros> {
         let filled = self.filled.0 as f64 / self.filled.1.max(1) as f64;
         let piece = match self.merged_in {
             _ if self.payload < LARGE => Some(Zeros::Spread),
-            // So many zeros would hold up the merges, which give space back.
+            // Large zero writes would delay the rewrites that free space.
             Some(segment) if active.0 <= segment.0 + LATELY => None,
             _ => Some(Zeros::Written),
         };
@@ -74,9 +76,10 @@ impl Traffic {
 }
 
 impl<V: Vfs> Segments<V> {
-    /// What says of each piece of a spare of `len` bytes how it is made, and returns when it is time for that.
+    /// Returns a callback that waits until the next piece of a `len`-byte spare is due, and says how to fill
+    /// it.
     pub(super) fn zeros(&self, len: u64, pace: Pace) -> impl Fn(u64) -> Zeros {
-        // The number of frames after which none came.
+        // The frame count at the last pause. If it has not changed since, the log is idle.
         let idle_at = Cell::new(None);
         move |written| {
             self.note_move();
@@ -97,7 +100,7 @@ impl<V: Vfs> Segments<V> {
                 {
                     Some(zeros) => return zeros,
                     None if !self.keeping.is_wanted() => thread::sleep(REST),
-                    // A compaction or a merge is not to wait for rests.
+                    // A compaction or rewrite is waiting for the lock, so don't pause.
                     None if traffic.payload < LARGE => return Zeros::Written,
                     None => return Zeros::Allocated,
                 }

@@ -1,4 +1,4 @@
-//! The decision over every combination of what three segments and the high-water file may say.
+//! Tests the decision on every combination of three segments and the high-water file.
 
 use std::collections::BTreeMap;
 
@@ -18,18 +18,18 @@ const SHAPE: Shape = Shape {
     halvings: 0,
 };
 
-/// How a segment may be found.
+/// The condition in which a segment is found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
-    /// A rotation ended it; its successor has its name.
+    /// Sealed by a rotation, so its successor's name is durable.
     Rotated,
-    /// A recovery ended it; its successor is durable.
+    /// Sealed by a recovery, so its successor is durable.
     Recovered,
-    /// Its start is whole, and it has no footer.
+    /// Its start is complete, and it has no footer.
     Open,
-    /// Its start is not whole, and nothing in it says that it ever was.
+    /// Its start is incomplete, with no sign that it was ever complete.
     Begun,
-    /// The same, but its trailer is there: it was ended once.
+    /// Its start is incomplete, but a trailer shows that it was once sealed.
     Damaged,
 }
 
@@ -120,7 +120,7 @@ fn facts(found: [Found; 3], reached: Option<u64>) -> Facts {
     }
 }
 
-/// The number of the segment in which the log ends, or what is lost, in the words of the model's table.
+/// The segment in which the log should end, or the loss that should be reported.
 fn expected(found: [Found; 3], reached: Option<u64>) -> std::result::Result<u64, Lost> {
     let file = |id| Lost::File { name: file_name(SegmentId(id)) };
     for id in (1..=3_u64).rev() {
@@ -130,7 +130,7 @@ fn expected(found: [Found; 3], reached: Option<u64>) -> std::result::Result<u64,
             Found::Rotated | Found::Recovered if id == 3 => return Err(file(4)),
             Found::Rotated | Found::Recovered | Found::Open => {
                 return match reached {
-                    // The store had come farther.
+                    // The high-water file names a later segment.
                     Some(high) if high > id => Err(file(high)),
                     _ => Ok(id),
                 };
@@ -180,7 +180,7 @@ fn the_decision_table_is_total() {
     assert_eq!(counts, [6, 1, 1]);
 }
 
-/// What says that a segment whose start is not whole had been exposed: each sign is enough.
+/// Any one sign that an incomplete segment was in service makes it corrupt rather than unfinished.
 #[test]
 fn one_sign_of_exposure_is_enough() {
     type Change = fn(&mut SegmentFact);

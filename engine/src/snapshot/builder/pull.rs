@@ -1,8 +1,8 @@
-//! A snapshot from a reader.
+//! Builds a snapshot from an `io::Read`, on several threads.
 //!
-//! I own the turns at the reader. Each thread reads, cuts, hashes and packs chunks in memory of its own, so that few bytes
-//! go from one processor's cache to another's. (B2) The chunks are those that `write` makes of the same bytes. I do not
-//! know how a file comes to be there (see writer).
+//! The threads take turns at the reader. Each then hashes and compresses its chunks in its own buffer, so
+//! that little data moves between CPU caches. The chunks are the same as `write` produces from the same
+//! bytes.
 
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,19 +17,20 @@ use crate::sync::{Mutex, lock, unwound};
 use crate::types::Digest;
 use crate::vfs::Vfs;
 
-/// What a turn reads beyond one chunk, at most. What follows its last cut is copied twice, so a longer turn copies less.
+/// The most that a turn reads beyond one chunk. Bytes after its last cut are copied twice, so long turns copy
+/// less.
 const MOST_BEYOND: u64 = 3 << 20;
 
-/// What one thread has at a time.
+/// The state that one thread holds at a time.
 struct Turn<'a, V: Vfs, R> {
     builder: &'a mut SnapshotBuilder<V>,
     reader: R,
-    /// Why nobody reads on.
+    /// Set once the reader has ended or failed.
     end: Option<io::Result<()>>,
 }
 
 impl<V: Vfs, R: Read> Turn<'_, V, R> {
-    /// Reads until the builder's buffer has so many bytes, or the reader no more.
+    /// Reads until the builder's buffer holds `bytes` bytes or the reader ends.
     fn fill(&mut self, bytes: usize) {
         let (room, buffer) = (bytes - self.builder.buffered(), &mut self.builder.buffer);
         if self.end.is_none() {
@@ -39,7 +40,8 @@ impl<V: Vfs, R: Read> Turn<'_, V, R> {
         }
     }
 
-    /// Reads the next chunks into `own`, behind room for a header, and lists them without a hash. Says their numbers and lengths.
+    /// Reads the next chunks into `own`, after space for a header, and lists them without hashes. Returns
+    /// their numbers and lengths.
     fn next(&mut self, own: &mut Vec<u8>) -> io::Result<Vec<(usize, u32)>> {
         own.clone_from(&self.builder.buffer);
         std::mem::swap(own, &mut self.builder.buffer);
@@ -61,7 +63,7 @@ impl<V: Vfs, R: Read> Turn<'_, V, R> {
 }
 
 impl<V: Vfs> SnapshotBuilder<V> {
-    /// Takes all that a reader gives; says how much. An error of the reader does not spend the builder.
+    /// Reads `reader` to its end and returns the byte count. The builder stays usable if the reader fails.
     pub(crate) fn read_from(&mut self, reader: impl Read + Send) -> io::Result<u64> {
         self.check_unspent()?;
         let (before, writer, level) = (self.len(), self.writer.clone(), self.packer.level());
@@ -80,15 +82,18 @@ impl<V: Vfs> SnapshotBuilder<V> {
                 if chunks.is_empty() {
                     break;
                 }
-                // All at once: some processors slow down for a while after each use of their widest vectors.
+                // Hash all chunks together: some CPUs slow down for a while after each use of their widest
+                // vectors.
                 let (first, mut rest) = (hashed.len(), &own[ChunkBytes::LEN..]);
                 for (number, raw_len) in chunks {
                     let raw = rest.split_off(..raw_len as usize).expect("it was cut from these");
                     hashed.push((number, ChunkRef { hash: Digest::of(raw), raw_len }));
                 }
-                // One for each turn: the reader may keep us waiting. (W5)
+                // Sync after each turn, because the reader may block while another builder waits for these
+                // files.
                 writer.in_window(|window| {
-                    // A chunk's header takes the place of bytes that were placed before it.
+                    // Each chunk's header overwrites the end of the previous chunk, which has been written
+                    // already.
                     let mut rest = &mut own[..];
                     for (_, part) in &hashed[first..] {
                         if goes_on() && lock(&given).insert(part.hash) {
@@ -101,7 +106,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
             }
             Ok(hashed)
         };
-        // Who fails stops the others.
+        // An error on one thread stops the others.
         let work = || unwound(work).flatten().inspect_err(|_| failed.store(true, Ordering::Relaxed));
         let hashed = std::thread::scope(|scope| {
             let thread = || std::thread::Builder::new().name("seawall-snapshot".into());

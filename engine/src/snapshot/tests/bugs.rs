@@ -1,5 +1,4 @@
-//! Each planted bug makes the difference that its line in the table says; the sound program, put
-//! through the same, shows none.
+//! Each injected bug has its documented effect, and the same scenario passes without the bug.
 
 use super::*;
 use crate::planted::Bug;

@@ -1,4 +1,4 @@
-//! Every damage of a snapshot's files is named by `verify` and met by a reader.
+//! `verify` and the readers detect every corruption of a snapshot's files.
 
 use seawall_format::mend;
 use seawall_format::snapshot::MAX_MANIFEST_BYTES;
@@ -17,8 +17,7 @@ fn small() -> (Image, Digest, Vec<u8>) {
     (vfs.image(), digest, bytes)
 }
 
-/// The small snapshot with one file changed must be refused, and the file named, by both readers
-/// and by `verify`; nothing wrong is given before.
+/// Checks that both readers and `verify` report the changed file, and that no wrong byte is returned first.
 fn refused(image: &Image, digest: Digest, file: &str, changed: &[u8], good: &[u8]) -> SnapshotFault {
     let mut image = image.clone();
     image.files.insert(file.to_owned(), Content::from_bytes(changed));
@@ -123,7 +122,7 @@ fn hostile_bytes_are_refused() {
         for seed in 0..200 {
             let len = usize::from(noise(1, seed)[0]) * 3;
             refused(image, digest, file, &noise(len, seed + 1000), good);
-            // With a good start, so that the noise is looked into.
+            // Keep a valid prefix, so that decoding reaches the noise.
             let mut changed = bytes.to_vec();
             let from = usize::try_from(seed).unwrap() % bytes.len();
             changed.truncate(from);
@@ -154,7 +153,7 @@ fn unknown_magic_newer_version_and_rot_are_three_answers() {
     });
 }
 
-/// A manifest whose header was changed by somebody who knows the checksums.
+/// A manifest with a changed header and matching checksums.
 fn forged(change: impl FnOnce(&mut [u8])) -> Result<SnapshotReader<MemVfs>, SnapshotFault> {
     let (vfs, known) = (disk(), Known::default());
     let digest = publish(&vfs, &known, 1, &noise(100, 1));

@@ -1,4 +1,4 @@
-//! Errors of the file system: the builder fails with the file's name, and nothing else changes.
+//! On an I/O error the builder fails with the file's name, and nothing else changes.
 
 use super::*;
 use crate::snapshot::SnapshotIo;

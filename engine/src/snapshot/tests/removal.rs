@@ -1,4 +1,4 @@
-//! What is removed, and what stays.
+//! Tests which snapshot files are removed and which are kept.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

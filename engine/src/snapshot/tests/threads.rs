@@ -1,4 +1,4 @@
-//! Written and read on threads: the same files in the same order as far as a crash can tell, the same errors.
+//! Worker threads give the same files, crash behaviour and errors as a single thread.
 
 use super::*;
 use std::sync::{Barrier, Condvar};
@@ -104,7 +104,7 @@ fn a_thread_writes_eight_chunks_before_it_syncs_one_and_no_more() {
     assert_eq!(unsynced.max(), Some(8));
 }
 
-/// (W5) Each has written the file that the other one needs next.
+/// Each thread has written the file that the other needs next.
 #[test]
 fn a_thread_syncs_its_files_before_it_waits_for_those_of_another() {
     let (vfs, known, both) = (disk(), Known::default(), Arc::new(Barrier::new(2)));
@@ -126,7 +126,7 @@ fn a_thread_syncs_its_files_before_it_waits_for_those_of_another() {
     }
 }
 
-/// (W5) The host may go on with another snapshot that has the same chunks.
+/// The application may start another snapshot with the same chunks.
 #[test]
 fn threads_without_work_keep_no_file_unsynced() {
     let (vfs, known, bytes) = (disk(), Known::default(), noise(64 * 5, 1));
@@ -137,7 +137,7 @@ fn threads_without_work_keep_no_file_unsynced() {
     assert_eq!(end.recv_timeout(Duration::from_secs(60)).expect("it waits for the first").unwrap().chunks, 5);
 }
 
-/// (W3) Whichever call it is in.
+/// The panic is injected at every call.
 #[test]
 fn a_thread_that_panics_gives_its_files_up() {
     let names = [1, 2].map(|n| FileName::Chunk(Digest([n; 32])));
@@ -155,7 +155,7 @@ fn a_thread_that_panics_gives_its_files_up() {
     }
 }
 
-/// One thread syncs while another finds the disk full. The host must hear of the sync, for that poisons.
+/// One thread's sync fails while another finds the disk full. The sync error must win, because it poisons.
 #[test]
 fn a_failed_sync_is_told_before_a_full_disk() {
     let pull_all = |vfs: &MemVfs, known: &Known, threads, bytes: &[u8]| {
@@ -245,7 +245,7 @@ fn a_damaged_chunk_is_met_where_it_stands() {
     }
 }
 
-/// Each waits for chunks that the other one writes; what fails is given up before anybody is waited for.
+/// Each builder waits for the other's chunks, so it must release a failed file before it waits.
 #[test]
 fn builders_that_fail_together_do_not_wait_for_each_other() {
     // Fewer calls than a snapshot takes.
@@ -266,7 +266,7 @@ fn builders_that_fail_together_do_not_wait_for_each_other() {
     }
 }
 
-/// Lets no call of a kind go on before there is a second one; `false` if one waited in vain.
+/// Blocks each call of this kind until a second one arrives. The flag is `false` after a timeout.
 fn meet(vfs: &MemVfs, kind: CallKind) -> Arc<(Mutex<(u32, bool)>, Condvar)> {
     let met = Arc::new((Mutex::new((0, true)), Condvar::new()));
     let shared = Arc::clone(&met);
@@ -319,7 +319,6 @@ fn who_has_threads_touches_no_whole_chunk() {
     assert_eq!(*touched.lock().unwrap(), []);
 }
 
-/// (A2)
 #[test]
 fn a_thread_that_fails_reads_nothing_more() {
     let loads = Arc::new(Mutex::new(0));
@@ -337,7 +336,6 @@ fn a_thread_that_fails_reads_nothing_more() {
     assert_eq!(*loads.lock().unwrap(), 1);
 }
 
-/// (A3)
 #[test]
 fn threads_are_gone_with_who_read_ahead() {
     let alive = Arc::new(());
