@@ -1,26 +1,24 @@
-//! What each group has, found in one step.
+//! A map keyed by group ID, for the hot path.
 //!
-//! I own the engine's only hash table: records name groups in any order, and a tree of thousands costs
-//! more for each record than the record. (Y1) Its order is never seen: who walks over groups goes by
-//! their numbers. The table holds places alone, and the groups stand side by side: an empty bucket costs nine bytes, and a
-//! host that goes round its groups reads memory in order. I do not know what is kept.
+//! This is the engine's only hash table: with thousands of groups, a tree lookup would cost more than the
+//! rest of a record's processing. Its order must never affect behaviour, so ordered walks sort by ID. Values
+//! are stored contiguously, so an application that visits its groups in turn reads memory sequentially.
 
 use indexmap::IndexMap;
 use rustc_hash::FxBuildHasher;
 
 use crate::types::GroupId;
 
-/// One `T` a group.
+/// One `T` for each group.
 #[derive(Clone, Debug)]
 pub(crate) struct ByGroup<T> {
     all: IndexMap<GroupId, T, FxBuildHasher>,
-    /// The place of the group that was changed last; a guess, which is checked.
+    /// The slot of the last group changed: a hint for the next lookup.
     recent: usize,
 }
 
 impl<T> ByGroup<T> {
-    /// Where a group is; behind all, if there is none. Most ask for the same group again, or for the next one: those need no
-    /// look at the table.
+    /// The slot of a group, or `len()` if it is absent. Tries the last slot and the next before it hashes.
     #[inline]
     fn place(&self, group: GroupId) -> usize {
         let has = |place| self.all.get_index(place).is_some_and(|(of, _)| *of == group);
@@ -55,7 +53,7 @@ impl<T> ByGroup<T> {
         self.all.swap_remove(&group)
     }
 
-    /// What the group has, or a new one.
+    /// The group's value, inserting the default if it is absent.
     #[inline]
     pub(crate) fn get_or_default(&mut self, group: GroupId) -> &mut T
     where
@@ -71,12 +69,12 @@ impl<T> ByGroup<T> {
         self.all.len()
     }
 
-    /// Everything, in no order that may be seen.
+    /// All values, in an order that must not affect behaviour.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&GroupId, &T)> {
         self.all.iter()
     }
 
-    /// Everything, by the groups' numbers.
+    /// All values, in ascending order of group ID.
     pub(crate) fn ascending(&self) -> impl ExactSizeIterator<Item = (GroupId, &T)> {
         sorted(self.all.iter().map(|(group, t)| (*group, t)))
     }

@@ -1,8 +1,7 @@
-//! Makes an empty store.
+//! Creates an empty store.
 //!
-//! I own the order in which its files come to be. (Z1) The identity's name comes last: a directory
-//! without it was never a store. (Z2) Nothing that is there already is touched. I do not know how a
-//! store is opened (see recovery).
+//! The identity file gets its final name last, so a directory without it was never a store. Existing files
+//! are never touched.
 
 use std::path::Path;
 
@@ -23,7 +22,7 @@ use crate::types::{Identity, SegmentId};
 use crate::vfs::os::{FileSystemKind, file_system_kind};
 use crate::vfs::{File, Vfs, write_all_at};
 
-/// Creates an empty store; its steps are in the model's table.
+/// Creates an empty store. It is durable on return.
 pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions, feature_bits: u32) -> Result<Identity> {
     let (_lock, identity) = unnamed(vfs, options, feature_bits)?;
     vfs.rename(identity::NEW_NAME, identity::NAME).map_err(Error::io("rename", identity::NAME))?;
@@ -37,7 +36,7 @@ fn sync_names(vfs: &impl Vfs) -> Result<()> {
     vfs.sync_dir("").map_err(Error::io("sync", "the directory"))
 }
 
-/// All of an empty store but the name of its identity, whose file is returned locked.
+/// Creates everything except the identity file's final name. Returns that file, locked.
 pub(crate) fn unnamed<V: Vfs>(
     vfs: &V,
     options: &CreateOptions,
@@ -60,11 +59,11 @@ pub(crate) fn unnamed<V: Vfs>(
     let (identity, first) = (shape.identity, Header::first(&shape));
     let doing = "creating a store";
     let file = match vfs.create(identity::NEW_NAME) {
-        // Somebody else began meanwhile.
+        // Another process started creating a store here.
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => return Err(Error::Locked),
         file => file.map_err(Error::space(doing, identity::NEW_NAME))?,
     };
-    // Held until the store is made, so that others do not take it for one that was cut short.
+    // Hold the lock throughout, so that others do not mistake this for an interrupted creation.
     identity::lock_new::<V>(&file)?;
     let bytes = identity::encode(&shape, if options.replacement { identity::REPLACEMENT } else { 0 });
     let bytes = seawall_format::identity::with_features(&bytes, feature_bits);

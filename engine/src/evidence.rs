@@ -1,18 +1,14 @@
-//! The evidence file: what was done to stored bytes other than appending, written down before it was done.
+//! Reads and appends to the audit log, `EVIDENCE`, which records what is done to stored bytes other than
+//! appending.
 //!
-//! I own the file `EVIDENCE`, two rings of the same slots. (D1) An event is durable before the act that it
-//! names: whoever cannot write it does not act. (D2) Each event stands in both rings, 32 KiB apart, in a
-//! sector of its own, and holds the hash of the one before it: one fault takes no event, and one that is
-//! gone or changed is noticed. After a loss the chain begins anew, and the first event says so. (D3) The rings are written zeros from the start: an event asks for no block,
-//! and the number of crashes does not grow the file; the oldest event gives way. (D4) What a handle found
-//! there it writes again with its first event, for it may be in the cache only (L3). I do not know which
-//! acts need an event (see recovery, log and engine).
+//! An event is durable before the action that it describes. The file is a zero-filled ring, so an event needs
+//! no new block and overwrites the oldest one. A handle rewrites the existing events before it adds its
+//! first, because they may exist only in the page cache. Truncations, compactions and installs are not
+//! recorded: the log has them.
 //!
-//! A file that was lost, or that has holes, needs new blocks. On a full disk an event that cannot be written is logged
-//! and dropped, so that the store still opens and still blocks a corrupt group. Only a repair that the application
-//! asked for is refused then. Each later event tries to write the file again.
-//!
-//! What consensus asked for (a truncation, a compaction, an install) is its own evidence in the log.
+//! A file that was lost, or that has holes, needs new blocks. On a full disk an event that cannot be written
+//! is logged and dropped, so that the store still opens and still blocks a corrupt group. Only a repair that
+//! the application asked for is refused then. Each later event tries to write the file again.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,12 +24,12 @@ use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_exact_at, write_
 
 const DOING: &str = "writing evidence";
 
-/// Reads the file. What is damaged is in the answer, not an error.
+/// Reads the audit log. Corruption is described in the result, and is not an error.
 pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Evidence> {
     look(vfs, store, &mut Vec::new())
 }
 
-/// As [`read`], and notes where bytes were wrong when they were first read.
+/// Like [`read`], and adds the offsets of transient misreads to `misread`.
 pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) -> Result<Evidence> {
     let file = match vfs.open(NAME, Access::Read) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(missing()),
@@ -42,7 +38,7 @@ pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) ->
     let is_whole = |found: &Evidence| found.fault(0).is_none();
     read_checked(&file, 0..FILE_LEN, misread, is_whole, || {
         let mut raw = vec![0; usize::try_from(FILE_LEN).expect("small")];
-        // One after the other: a read that gives older bytes, which hold, takes no event from both.
+        // Read the rings separately, so that one stale read cannot hide an event in both.
         let (first, second) = raw.split_at_mut(usize::try_from(SECOND_RING).expect("small"));
         match read_exact_at(&file, first, 0).and_then(|()| read_exact_at(&file, second, SECOND_RING)) {
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(missing()),
@@ -56,7 +52,7 @@ fn missing() -> Evidence {
     Evidence { missing: true, ..Evidence::default() }
 }
 
-/// The open file, ready to take the next event from whoever has one.
+/// The audit log, open for appending from any thread.
 pub(crate) struct Journal<V: Vfs> {
     vfs: V,
     store: [u8; 16],
@@ -67,18 +63,19 @@ pub(crate) struct Journal<V: Vfs> {
     end: Mutex<(Option<V::File>, End)>,
 }
 
-/// What the next event goes on from.
+/// The state that the next event continues from.
 #[derive(Default)]
 struct End {
     head: [u8; 32],
-    /// Events that were there at open, by number.
+    /// The events found at open, which must be rewritten before the next one.
     unsettled: Vec<(u64, Slot)>,
-    /// What an open that went no further noted: this one does the same again.
+    /// Events of an interrupted open in this epoch. This open repeats those actions without recording them
+    /// twice.
     tried: Vec<Event>,
 }
 
 impl<V: Vfs> Journal<V> {
-    /// Makes the file. Its first event makes it durable, but for its name.
+    /// Creates the file. Its first event syncs it, and the caller syncs the directory.
     pub(crate) fn create(vfs: &V, store: &[u8; 16], epoch: Epoch) -> io::Result<Self> {
         Ok(Self::after(vfs, Some(Self::zero_fill(vfs)?), store, epoch, 0, End::default()))
     }
@@ -102,8 +99,8 @@ impl<V: Vfs> Journal<V> {
         }
     }
 
-    /// Opens the file to go on after `found`; makes it again, durably, if it is missing. `reached` is the
-    /// highest number that was ever given.
+    /// Opens the file to append after `found`, or recreates it durably if it is missing. `reached` is the
+    /// highest sequence number ever used.
     pub(crate) fn open(
         vfs: &V,
         store: &[u8; 16],
@@ -143,8 +140,8 @@ impl<V: Vfs> Journal<V> {
         self.newest.load(Ordering::Acquire)
     }
 
-    /// Writes an event down, unless an open that was cut short did. Durable on return; only then may the act be done.
-    /// An event that finds no space is dropped, unless its act can be refused.
+    /// Durably records an event, unless an interrupted open already did. Call this before the action. On a
+    /// full disk the event is dropped, unless its action can be refused.
     pub(crate) fn note(&self, event: Event) -> Result<()> {
         if self.append(&event).map_err(Error::space(DOING, NAME))? {
             return Ok(());
@@ -164,7 +161,7 @@ impl<V: Vfs> Journal<V> {
             *file = Self::recreate(&self.vfs)?;
         }
         let Some(file) = file else { return Ok(false) };
-        // What was there is whole in both rings before anything follows it.
+        // Make the existing events durable in both rings before appending.
         if !Self::write(file, &end.unsettled)? {
             return Ok(false);
         }
@@ -263,7 +260,7 @@ mod tests {
         let found = damaged(&vfs, SECOND_RING + two);
         assert_eq!((found.gone.clone(), found.newest()), (vec![3], 5));
         assert!(found.fault(5).is_some_and(|what| what.contains("gone")));
-        // An older copy of the whole file is noticed by who knows how far it had come.
+        // The high-water file's event number reveals an older copy of the whole file.
         let (older, _) = journal(4);
         let found = read(&older, &STORE).unwrap();
         assert!(found.fault(4).is_none() && found.fault(5).is_some());

@@ -1,7 +1,7 @@
-//! Reads what a footer claims, part by part.
+//! Reads and validates the trailer and tables of a segment's footer.
 //!
-//! I own the way from a trailer to the tables that it names. (S5) What a footer claims is checked as it is read, against
-//! the file and row against row. I do not know what a segment without a good footer is (see facts).
+//! Rows are checked against the file and against each other as they are read, so a corrupt count cannot cause
+//! a large allocation.
 
 use std::ops::Range;
 
@@ -37,8 +37,8 @@ pub fn read_trailer(file: &impl File, place: &Place) -> std::io::Result<Option<T
 /// How many rows of a footer's table are read at once.
 const ROWS: u64 = 1024;
 
-/// Reads a table of a footer some rows at a time, until one of them is refused; what its checksum is, or
-/// `None` after a refusal. Memory is taken only for rows that were taken: a claim alone costs none.
+/// Passes a table's rows to `take`, reading them in batches. Returns the table's CRC, or `None` as soon as
+/// `take` rejects a row.
 fn read_rows<const LEN: usize>(
     file: &impl File,
     part: Range<u64>,
@@ -61,7 +61,7 @@ fn read_rows<const LEN: usize>(
     Ok(Some(sum))
 }
 
-/// Reads a run table; `None` if it fails its checksum, no writer gives such a run, or two runs share entries.
+/// Reads a run table. `None` if it fails its checksum, a run is invalid, or two runs share entries.
 pub fn read_runs(file: &impl File, trailer: &Trailer, place: &Place) -> std::io::Result<Option<Vec<Run>>> {
     let [_, part, _] = trailer.parts();
     let (mut runs, mut end) = (Vec::new(), 0);
@@ -75,8 +75,7 @@ pub fn read_runs(file: &impl File, trailer: &Trailer, place: &Place) -> std::io:
     Ok((sum == Some(trailer.runs_crc)).then_some(runs))
 }
 
-/// Reads an entry table; `None` if it fails its checksum, or if entries lie outside of the frames or
-/// share bytes.
+/// Reads an entry table. `None` if it fails its checksum, or if entries overlap or lie outside the frames.
 pub fn read_table(
     file: &impl File,
     trailer: &Trailer,

@@ -1,13 +1,11 @@
-//! The high-water file: how far the store had come when it last opened, rotated or closed.
+//! Reads and updates `HIGHWATER`, which records how far the log had durably come.
 //!
-//! I own the file `HIGHWATER`. (H1) What it names was durable before it was written, so a store that
-//! shows less has lost something, even if all that it shows is whole: a file was rolled back, or the
-//! newest one is gone. (H2) It has two slots 4 KiB apart, written and synced one after the other; the
-//! higher that holds counts, so neither a crash nor one fault takes both. I do not know what a segment
-//! holds, nor what to make of a gap (see recovery). (H3) Its position is a mark like those in frames.
+//! Only durable positions are recorded, so the file is a durable watermark like those in frames. A log that
+//! ends before it has lost data, even if it looks intact: a file was rolled back, or the newest one is
+//! missing. The two slots are written and synced in turn, so neither a crash nor one fault destroys both.
 //!
-//! A file that was lost or cut short needs new blocks. On a full disk it stays behind, which is safe: it may always
-//! show less than the log. Each later raise tries again.
+//! A file that was lost or truncated needs new blocks. On a full disk it stays behind the log, which is safe,
+//! and each later update tries again.
 
 use std::io;
 
@@ -19,12 +17,12 @@ use crate::error::{Error, Result};
 use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_exact_at, write_all_at};
 
-/// Reads the file; `None` if it is missing or neither slot holds.
+/// Reads the file; `None` if it is missing or neither slot is valid.
 pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Option<HighWater>> {
     look(vfs, store, &mut Vec::new())
 }
 
-/// As [`read`], and notes where bytes were wrong when they were first read.
+/// Like [`read`], and adds the offsets of transient misreads to `misread`.
 pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) -> Result<Option<HighWater>> {
     let file = match vfs.open(NAME, Access::Read) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -43,7 +41,7 @@ pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) ->
     Ok(slot(0)?.max(slot(SECOND_SLOT)?))
 }
 
-/// The open file. Raised by whoever knows of more, in any order; it never goes back.
+/// The open file. Any thread may raise it, in any order, and it never moves back.
 pub(crate) struct HighWaterFile<V: Vfs> {
     /// `None` if there was no space to create it.
     file: Option<V::File>,
@@ -52,7 +50,7 @@ pub(crate) struct HighWaterFile<V: Vfs> {
 }
 
 impl<V: Vfs> HighWaterFile<V> {
-    /// Makes the file with both slots; durable on return but for its name.
+    /// Creates and syncs the file. The caller syncs the directory.
     pub(crate) fn create(vfs: &V, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
         let file = vfs.create(NAME)?;
         file.set_len(FILE_LEN)?;
@@ -61,8 +59,7 @@ impl<V: Vfs> HighWaterFile<V> {
         if file.is_incomplete() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(file) }
     }
 
-    /// Opens the file for writing; makes it again, durably, if it is missing. The next raise writes it
-    /// whatever it holds.
+    /// Opens the file for writing, or recreates it durably if it is missing. The next raise always writes.
     pub(crate) fn open_or_create(vfs: &V, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
         let open = || match vfs.open(NAME, Access::ReadWrite) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -85,9 +82,8 @@ impl<V: Vfs> HighWaterFile<V> {
         *lock(&self.reached) == HighWater::default()
     }
 
-    /// Writes one slot and syncs it, then the other, unless as much is written there already. What `high`
-    /// names must be durable. The log and its evidence are raised apart: who knows of more of the one may
-    /// know of less of the other.
+    /// Writes and syncs each slot in turn, unless the file is already that far. `high` must be durable. The
+    /// log position and the audit log's event number advance independently.
     pub(crate) fn raise(&self, high: &HighWater) -> io::Result<()> {
         let mut reached = lock(&self.reached);
         let evidence = high.evidence.max(reached.evidence);
@@ -101,7 +97,7 @@ impl<V: Vfs> HighWaterFile<V> {
         let Some(file) = &self.file else { return Ok(()) };
         for at in [0, SECOND_SLOT] {
             match write_all_at::<V>(file, &raw, at) {
-                // Once both slots were written they have their blocks.
+                // A full disk is tolerated only until both slots have their blocks.
                 Err(e) if is_full(&e) && *reached == HighWater::default() => return Ok(()),
                 written => written?,
             }

@@ -1,8 +1,9 @@
-//! The identity file: whose store this is, kept twice, and the inode that the lock is on.
+//! Reads, locks and updates `IDENTITY`, which holds the store's owner and is also its lock file.
 //!
-//! `create` gives the file its name as its last step, so a store without it was never finished, or is corrupt (D1). The
-//! file holds two copies 4 KiB apart, and either is enough (D2). Enabling a feature replaces the whole file by a rename.
-//! The upgrade of a store of release 948f855 overwrites one copy after the other instead, so that it needs no free space.
+//! `create` gives the file its name as its last step, so a store without it is unfinished or corrupt. The
+//! file holds two copies 4 KiB apart, and either is enough. Enabling a feature replaces the whole file by a
+//! rename. Upgrading a store of release 948f855 overwrites one copy after the other instead, so that it needs
+//! no free space.
 
 use seawall_format::FORMAT_VERSION;
 use seawall_format::identity::{
@@ -18,7 +19,7 @@ use crate::segment::parse_name;
 use crate::types::Shape;
 use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, write_all_at};
 
-/// How often others get a turn before a lock counts as held, or a file as left.
+/// How often to yield to a racing process before concluding that a lock is held or a file is abandoned.
 const TURNS: usize = 200;
 
 /// An optional part of the storage format. A release that does not know a feature refuses a store that has it.
@@ -89,12 +90,12 @@ impl Feature {
     }
 }
 
-/// The identity as it was read.
+/// The decoded identity file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identified {
-    /// What the store is.
+    /// The store's identity and geometry.
     pub shape: Shape,
-    /// The bytes of both copies as they must be, if the file is not so.
+    /// The correct contents of the file, if it needs repair.
     pub mend: Option<Vec<u8>>,
     /// Whether the store replaces a lost one.
     pub is_replacement: bool,
@@ -102,7 +103,7 @@ pub struct Identified {
     pub features: u32,
     /// Feature bits that a writer must know, and this program does not.
     pub unknown_to_write: u32,
-    /// Where bytes were wrong when they were first read.
+    /// Offsets at which a first read returned wrong bytes.
     pub misread: Vec<u64>,
     /// Whether a copy is still as release 948f855 wrote it, in whole or in part.
     pub needs_upgrade: bool,
@@ -147,7 +148,7 @@ fn is_unfinished(found: &[u8], old: &[u8], new: &[u8]) -> bool {
     found != new && (is_spliced(old, new) || is_spliced(new, old))
 }
 
-/// What the first `len` bytes of a file say, with zeros behind them.
+/// Decodes a file of `len` bytes, given padded with zeros.
 fn identify(raw: &[u8], len: usize) -> Result<Identified> {
     let copies = HALVES.map(|at| decode(half(raw, at)));
     for copy in &copies {
@@ -192,7 +193,7 @@ fn identify(raw: &[u8], len: usize) -> Result<Identified> {
     })
 }
 
-/// Opens and locks the identity file, then reads it: nothing is believed before the lock is held.
+/// Opens and locks the identity file, and only then reads it.
 pub(crate) fn lock<V: Vfs>(vfs: &V) -> Result<(V::File, Identified)> {
     let file = match vfs.open(NAME, Access::ReadWrite) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(missing(vfs)),
@@ -212,7 +213,7 @@ pub(crate) fn lock<V: Vfs>(vfs: &V) -> Result<(V::File, Identified)> {
     Ok((file, identified))
 }
 
-/// An identity that says nothing is damaged, and not another program's, where segments are.
+/// Reports an unrecognised identity file as corruption if the directory has segments.
 pub(crate) fn beside_segments<V: Vfs>(vfs: &V, error: Error) -> Error {
     let has_segments = || vfs.list("").is_ok_and(|names| names.iter().any(|n| parse_name(n).is_some()));
     match error {
@@ -241,17 +242,17 @@ pub(crate) fn missing<V: Vfs>(vfs: &V) -> Error {
     Error::NotAStore { why: "the directory holds no identity file".into() }
 }
 
-/// What a directory is whose identity has not got its name: left by a creation that was cut short, or being
-/// created by somebody who holds its lock.
+/// The error for a directory with only `IDENTITY.new`: `Locked` if creation is in progress, else
+/// `CreationIncomplete`.
 pub(crate) fn unfinished<V: Vfs>(vfs: &V) -> Error {
     for _ in 0..TURNS {
         let seen = vfs.open(NEW_NAME, Access::Read).and_then(|file| Ok((file.try_lock()?, file.is_empty()?)));
         match seen {
-            // Whoever made it may be about to lock it; or it was never written.
+            // The file is empty, so its creator may be about to lock it.
             Ok((true, true)) => std::thread::yield_now(),
             Ok((true, false)) => break,
             Ok((false, _)) => return Error::Locked,
-            // It has got its name since.
+            // It has been renamed in the meantime.
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Error::Locked,
             Err(e) => return Error::io("lock", NEW_NAME)(e),
         }
@@ -259,8 +260,7 @@ pub(crate) fn unfinished<V: Vfs>(vfs: &V) -> Error {
     Error::CreationIncomplete
 }
 
-/// Locks the identity of a store that is being created, for as long as the file is open. Others look whether it is
-/// locked, and let it go at once.
+/// Locks a new identity file until it is closed. Retries, because [`unfinished`] takes the lock briefly.
 pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
     for _ in 0..TURNS {
         if file.try_lock().map_err(Error::io("lock", NEW_NAME))? {
@@ -271,7 +271,7 @@ pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
     Err(Error::Locked)
 }
 
-/// Writes both copies as they must be.
+/// Rewrites and syncs both copies.
 pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
     write_all_at::<V>(file, whole, 0).map_err(Error::space("mending the identity", NAME))?;
     file.sync_all().map_err(Error::io("sync", NAME))

@@ -1,10 +1,8 @@
-//! Where each live entry is. Pure.
+//! The in-memory index from a group and entry index to the entry's location. Does no I/O.
 //!
-//! I own, for each group, runs of consecutive entries in sealed segments and in the active one. (I1)
-//! Runs of a group do not overlap and ascend. (I2) An entry written at an index drops what was there
-//! and above: the newest write wins. (I3) A sealed run costs one [`SealedRun`], whatever its entries:
-//! their places stay on disk; of the active segment each entry costs its place. I do not know what a record means besides (see
-//! state), and read no file.
+//! Each group has ascending, non-overlapping runs of consecutive entries. Writing an entry drops any entries
+//! at or above its index. A run in a sealed segment takes constant memory, because its offsets stay in the
+//! on-disk entry table. Only the active segment needs memory for each entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,14 +18,12 @@ use crate::types::{GroupId, Index as EntryIndex, SegmentId};
 /// A run in a sealed segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SealedRun {
-    /// The segment.
     pub segment: SegmentId,
-    /// The run.
     pub run: Run,
 }
 
 impl SealedRun {
-    /// So many of its entries, for who counts them.
+    /// The same run with another count, for live-entry accounting.
     fn part(&self, count: u32) -> Self {
         Self { run: Run { count, ..self.run }, ..*self }
     }
@@ -40,10 +36,10 @@ fn entries(runs: &[Run]) -> u64 {
 #[derive(Clone, Debug, Default)]
 struct GroupIndex {
     sealed: Vec<SealedRun>,
-    /// Runs in the active segment; they start within `places`. Each entry looks at the last, and most groups have one.
+    /// Runs in the active segment, which index into `places`. Stored inline, because most groups have one.
     active: SmallVec<[Run; 1]>,
     places: Vec<EntryRef>,
-    /// The segment that was written when it compacted last, under this handle.
+    /// The active segment at the group's last compaction since the open.
     compacted_in: SegmentId,
 }
 
@@ -58,19 +54,19 @@ impl GroupIndex {
         self.active.last().map(Run::last).or(self.sealed.last().map(|sealed| sealed.run.last()))
     }
 
-    /// What is true after each change.
+    /// Asserts the invariants.
     #[inline]
     fn check(&self) {
         let end = self.active.last().map_or(0, |run| run.start + run.count);
         assert_eq!(end as usize, self.places.len(), "the last run has the last places");
         let Some(first) = self.active.first() else { return };
         assert_eq!(first.start, 0, "the first run has the first places");
-        // (I1)
         let sealed = self.sealed.last().map(|sealed| sealed.run.last());
         assert!(sealed < Some(first.name.id.index), "the active segment goes on after the sealed ones");
     }
 
-    /// Drops what gives way to an entry of this name: its index and above, and other incarnations.
+    /// Drops the entries that a new one replaces: those at or above its index, and those of other
+    /// incarnations.
     #[inline(never)]
     fn make_way(&mut self, name: &Name, mut dropped: impl FnMut(&SealedRun)) {
         self.truncate(name.id.index, &mut dropped);
@@ -81,7 +77,7 @@ impl GroupIndex {
         }
     }
 
-    /// Takes the next run of a sealed segment (I1).
+    /// Appends a run of a sealed segment.
     fn take(&mut self, segment: SegmentId, run: Run) {
         let incarnation = self.first().map_or(run.name.incarnation, |first| first.incarnation);
         assert_eq!(run.name.incarnation, incarnation, "entries of another incarnation gave way");
@@ -110,7 +106,6 @@ impl GroupIndex {
             }
             self.sealed.pop();
         }
-        // (I2)
         assert!(self.last().is_none_or(|last| last < from), "nothing is left at the index or above");
         self.check();
     }
@@ -134,7 +129,8 @@ impl GroupIndex {
         self.check();
     }
 
-    /// Takes entries of the active segment, which drop what was there and above. Says whether they begin a run.
+    /// Adds entries of the active segment, replacing any at or above their index. Returns whether they start
+    /// a new run.
     #[inline]
     fn push(
         &mut self,
@@ -169,7 +165,7 @@ fn count(n: usize) -> u32 {
 pub(crate) enum Location {
     /// In the active segment.
     Active(Name, EntryRef),
-    /// In a sealed segment, at this place of its entry table.
+    /// In a sealed segment, at this row of its entry table.
     Sealed(Name, SegmentId, u32),
 }
 
@@ -198,7 +194,7 @@ pub(crate) struct Index {
     /// Live entries in each sealed segment.
     live: BTreeMap<SegmentId, u64>,
     emptied: BTreeSet<SegmentId>,
-    /// Runs that were begun in the active segment, live or not.
+    /// The number of runs started in the active segment, including dropped ones.
     pub(crate) begun: usize,
 }
 
@@ -208,7 +204,7 @@ impl Index {
         std::mem::take(&mut self.emptied)
     }
 
-    /// Whether there are any.
+    /// Whether [`Index::take_emptied`] would return any.
     #[must_use]
     pub(crate) fn has_emptied(&self) -> bool {
         !self.emptied.is_empty()
@@ -220,7 +216,7 @@ impl Index {
         self.groups.get(group).map_or(0, |of| of.sealed.chunk_by(|a, b| a.segment == b.segment).count())
     }
 
-    /// The oldest of them.
+    /// The oldest sealed segment that holds a live entry of a group.
     #[must_use]
     pub(crate) fn oldest_segment(&self, group: GroupId) -> Option<SegmentId> {
         Some(self.groups.get(group)?.sealed.first()?.segment)
@@ -238,7 +234,7 @@ impl Index {
         self.live.get(&segment).copied()
     }
 
-    /// What is live of a run in a sealed segment's table.
+    /// The live part of a run from a sealed segment's run table.
     #[must_use]
     pub(crate) fn live_part(&self, segment: SegmentId, run: &Run) -> Option<Run> {
         let sealed = &self.groups.get(run.name.group)?.sealed;
@@ -247,7 +243,8 @@ impl Index {
             .then_some(found.run)
     }
 
-    /// The live entries of these neighbours now stand in the last of them, among these runs, which ascend.
+    /// Records a rewrite: the live entries of the adjacent `sources` are now in the last of them, in these
+    /// sorted runs.
     pub(crate) fn merged(&mut self, sources: &[SegmentId], runs: &[Run]) {
         let (first, segment) = (sources[0], sources[sources.len() - 1]);
         let before: u64 = sources.iter().filter_map(|id| self.live.remove(id)).sum();
@@ -259,7 +256,7 @@ impl Index {
             if old.is_empty() {
                 continue;
             }
-            // Entries die at the ends alone.
+            // Entries are only ever dropped at either end.
             let (from, to) = (sealed[old.start].run.name.id.index, sealed[old.end - 1].run.last());
             let live = runs.iter().filter(|run| run.last() >= from && run.name.id.index <= to).map(|run| {
                 let mut run = Run { count: run.below(to.next()), ..*run };
@@ -277,7 +274,7 @@ impl Index {
         }
     }
 
-    /// Entries with consecutive indexes were written to the active segment; `name` is the first's.
+    /// Adds consecutive entries of the active segment. `name` is that of the first.
     #[inline]
     pub(crate) fn push(&mut self, name: &Name, places: impl IntoIterator<Item = EntryRef>) {
         let Self { groups, live, emptied, begun } = self;
@@ -285,7 +282,7 @@ impl Index {
         *begun += usize::from(group.push(name, places, |run| Self::drop_run(live, emptied, run)));
     }
 
-    /// A sealed segment's runs were read, in ascending order of segments.
+    /// Adds a sealed segment's runs. Segments must be added in ascending order.
     pub(crate) fn add_sealed(&mut self, segment: SegmentId, runs: &[Run]) {
         let Self { groups, live, emptied, .. } = self;
         assert!(
@@ -329,14 +326,14 @@ impl Index {
         }
     }
 
-    /// A group compacts while this segment is written.
+    /// Records that a group compacted while `active` was the active segment.
     pub(crate) fn note_compaction(&mut self, group: GroupId, active: SegmentId) {
         if let Some(g) = self.groups.get_mut(group) {
             g.compacted_in = active;
         }
     }
 
-    /// Whether it did so in a later segment than this.
+    /// Whether the group has compacted since `segment` was sealed.
     #[must_use]
     pub(crate) fn has_compacted_after(&self, group: GroupId, segment: SegmentId) -> bool {
         self.groups.get(group).is_some_and(|g| g.compacted_in > segment)
@@ -351,7 +348,7 @@ impl Index {
         }
     }
 
-    /// The active segment's live entries, as its footer holds them: their places, and the runs over these.
+    /// The entry table and run table for the active segment's footer.
     #[must_use]
     pub(crate) fn tables(&self) -> (Vec<EntryRef>, Vec<Run>) {
         let written = self.groups.iter().filter(|(_, g)| !g.active.is_empty());
@@ -373,8 +370,7 @@ impl Index {
         (entries, runs)
     }
 
-    /// The active segment's live entries are those of the sealed segment `segment`, whose runs [`Index::tables`]
-    /// gave.
+    /// Turns the active segment's entries into sealed runs. `runs` comes from [`Index::tables`].
     pub(crate) fn seal(&mut self, segment: SegmentId, runs: &[Run]) {
         self.begun = 0;
         for run in runs {
@@ -413,7 +409,7 @@ impl Index {
         found.run.number(index).map(|_| found.run.last())
     }
 
-    /// Drops what no group owns any more.
+    /// Drops the entries that are not live in `groups`.
     pub(crate) fn settle(&mut self, groups: &Groups) {
         let ids = self.groups.iter().map(|(id, _)| *id);
         let gone: Vec<GroupId> = ids.filter(|id| !groups.contains_key(id)).collect();
@@ -427,8 +423,8 @@ impl Index {
         }
     }
 
-    /// Names what is missing of what the groups say. `above` gives, for a group of an incarnation,
-    /// the index from which on its entries are known to come from elsewhere.
+    /// Lists the entries that `groups` should have but the index lacks. `above` gives, for each group and
+    /// incarnation, the first index that is stored elsewhere and so is not checked.
     #[must_use]
     pub(crate) fn holes(&self, groups: &Groups, above: &BTreeMap<(GroupId, u64), EntryIndex>) -> Vec<Lost> {
         let mut lost = Vec::new();
@@ -524,8 +520,7 @@ mod tests {
         assert!(index.take_emptied().contains(&SegmentId(5)) && !index.is_live(SegmentId(5)));
     }
 
-    /// What is done to one group: an append of so many entries, each so far above the last; a truncation
-    /// or a compaction so far from the first; a sealing.
+    /// An operation on one group. Indexes are relative to its first or last entry.
     #[derive(Clone, Debug)]
     enum Step {
         Append { skipped: u64, count: u32, term: u64 },
@@ -546,7 +541,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a map of every entry. The place's offset counts the entries that were ever pushed.
+        /// Compares the index with a map of every entry. Each entry gets a unique offset.
         #[test]
         fn every_entry_is_where_it_was_put(steps in steps()) {
             let mut index = Index::default();
@@ -597,7 +592,7 @@ mod tests {
     }
 
     proptest! {
-        /// Who reads the run tables of all segments has what their writer had.
+        /// Reading all run tables reproduces the writer's index.
         #[test]
         fn run_tables_give_the_index_back(steps in steps()) {
             let (mut index, mut tables) = (Index::default(), Vec::new());

@@ -1,6 +1,6 @@
-//! The one door behind the public face: for the checker, fuzzers and the tests of this library.
+//! Internal items, exported for the checker, the fuzzers and this crate's tests.
 //!
-//! Nothing here is promised: it changes with any version, and a program that uses it may stop to compile.
+//! They are not part of the public API, and may change in any release.
 
 #[cfg(feature = "mem")]
 pub mod hostile;

@@ -1,8 +1,8 @@
-//! A store in two directories: the side that an open goes on with, and the care of both after it.
+//! Opens and maintains a mirrored store: chooses the members to open with, repairs corrupt files from the
+//! other member, and resyncs a member that is out of service.
 //!
-//! I own when a side is healed or brought back: by a thread, or a step with each `maintain`. Whatever that changes goes
-//! through the stream, so nothing changes once the stream has stopped. I do not know when a write is acknowledged (see
-//! `vfs::mirrored`).
+//! Maintenance runs on a thread, or one step for each `maintain` call. Its writes go through the mirror's
+//! stream (see `vfs::mirrored`), so they stop when the stream does.
 
 use std::io;
 use std::sync::Arc;
@@ -29,29 +29,29 @@ mod rollback;
 
 pub(crate) use open::{Opened, open};
 
-/// Looks up the directory of a side by its name: another volume may be mounted there by now.
+/// Resolves a member's directory again by its path, because another volume may have been mounted there.
 pub(crate) type Places<V> = Box<dyn Fn(Side) -> V + Send + Sync>;
 
-/// Writes an event down, durably.
+/// Durably records an event in the audit log.
 pub(crate) type Note = Box<dyn Fn(Event) -> Result<()> + Send + Sync>;
 
-/// The pause after a side did not come back: at first, and at most.
+/// The initial and maximum delays between failed resyncs.
 const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(60)];
 
-/// What a handle asks of its mirror, on whatever file system the sides are.
+/// The engine's interface to its mirror, independent of the file system type.
 pub(crate) trait Tended: Send + Sync {
     fn status(&self) -> MirrorStatus;
-    /// One step of what a thread would do.
+    /// Does one step of maintenance.
     fn maintain(&self);
-    /// Brings a side back that is out, which may be empty if it `is_new`; or compares all files.
+    /// Resyncs a member that is out of service, which may be empty if `is_new`. Otherwise compares all files.
     fn resync(&self, is_new: bool) -> Result<()>;
-    /// The store was sealed by a close.
+    /// Notes that the store was closed cleanly.
     fn closed(&self);
     fn abandon(&self);
     fn end(&self);
 }
 
-/// Who heals the sides and brings them back.
+/// Repairs and resyncs the members.
 pub(crate) struct Tender<V: Vfs> {
     stream: Arc<Stream<V>>,
     places: Places<V>,
@@ -61,7 +61,7 @@ pub(crate) struct Tender<V: Vfs> {
     turn: Mutex<()>,
     healed: AtomicU64,
     is_closed: AtomicBool,
-    /// Whether a resync has begun to write since both members were last in.
+    /// Whether a resync has started writing since both members were last in service.
     was_tried: AtomicBool,
 }
 
@@ -73,7 +73,7 @@ impl<V: Vfs> Tender<V> {
         Arc::new(Self { stream, places, shape, note, turn, healed, is_closed, was_tried })
     }
 
-    /// Goes on in a thread, which nobody joins: it reads disks that may hang.
+    /// Starts the maintenance thread. It is never joined, because it reads disks that may hang.
     pub(crate) fn start(self: Arc<Self>) -> io::Result<()> {
         let tend = move || {
             let (mut pause, mut next) = (Duration::ZERO, PAUSES[0]);
@@ -89,7 +89,7 @@ impl<V: Vfs> Tender<V> {
         Worker::start("seawall-mirror", tend).map(drop)
     }
 
-    /// Brings a side that is out a step further; with both in, heals what is suspected.
+    /// Does one step of a resync. If both members are in service, compares the suspect files instead.
     fn step(&self, is_new: bool) -> io::Result<()> {
         let Some((side, phase)) = self.stream.absent() else {
             return std::iter::from_fn(|| self.stream.next_suspect())
@@ -121,7 +121,7 @@ impl<V: Vfs> Tended for Tender<V> {
 
     fn maintain(&self) {
         let _turn = lock(&self.turn);
-        // The status says what became of a side.
+        // Errors are reported through the status.
         drop(self.stream.barrier().and_then(|()| self.step(false)));
     }
 

@@ -1,20 +1,19 @@
-//! The bugs that the checker must find, one switch each.
+//! The injected bugs that the checker must detect.
 //!
-//! I own the list. A switch is asked for through [`Vfs::planted`](crate::vfs::Vfs::planted), which is
-//! a constant `false` for every file system but the checker's wrapper; a test shows that no shipped
-//! program holds one. I do not know how a bug is found (see the checker).
+//! Each is a failpoint behind [`Vfs::planted`](crate::vfs::Vfs::planted), which is a constant `false` for
+//! every file system except the checker's wrapper. A test checks that no shipped program contains one.
 
 /// Declares the enum, the list of all and the names from one table.
 macro_rules! bugs {
     ($($name:ident: $text:literal,)*) => {
-        /// A planted bug.
+        /// An injected bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Bug {
             $(#[doc = $text] $name,)*
         }
 
         impl Bug {
-            /// All of them, in the order of the model's table.
+            /// Every bug, in declaration order.
             pub const ALL: &[Bug] = &[$(Bug::$name,)*];
 
             /// The bug in one line.

@@ -1,8 +1,6 @@
-//! Damaged bytes that were set aside.
+//! The `quarantine/` directory, which keeps copies of corrupt bytes for later analysis.
 //!
-//! I own the directory `quarantine/`. (Q1) A file in it is durable before the bytes that it keeps are
-//! changed where they stand. (Q2) Nothing in it is ever changed or removed by us. I do not know what is
-//! damaged (see recovery and the log's repair).
+//! A copy is durable before the original is overwritten. The engine never changes or removes a finished copy.
 
 use std::io;
 use std::ops::Range;
@@ -16,8 +14,8 @@ pub const DIR: &str = "quarantine";
 const WINDOW: u64 = 1 << 20;
 const DOING: &str = "setting damaged bytes aside";
 
-/// Copies a range of a file, as much of it as there is, into the quarantine; durable on return. Says the
-/// copy's path. What is there already is kept once; what finds no room leaves nothing.
+/// Durably copies a range of a file, up to its end, into the quarantine, and returns the copy's path. An
+/// identical copy is reused, and a failed one is removed.
 pub(crate) fn keep<V: Vfs>(vfs: &V, path: &str, file: &V::File, bytes: Range<u64>) -> Result<String> {
     match vfs.create_dir(DIR) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
@@ -66,8 +64,8 @@ fn fill<V: Vfs>(into: &V::File, file: &V::File, bytes: &Range<u64>) -> io::Resul
     })
 }
 
-/// Whether a file of the quarantine is this copy, which an earlier open made and did not get further. It is made
-/// durable: that open may not have lived to see it.
+/// Whether `copy` already holds these bytes. If so, makes it durable, because an earlier open may have died
+/// first.
 fn is_copy<V: Vfs>(vfs: &V, copy: &str, file: &V::File, bytes: &Range<u64>) -> io::Result<bool> {
     let kept = vfs.open(copy, Access::ReadWrite)?;
     if kept.len()? != bytes.end - bytes.start {
@@ -79,7 +77,7 @@ fn is_copy<V: Vfs>(vfs: &V, copy: &str, file: &V::File, bytes: &Range<u64>) -> i
         if read::<V>(&kept, from..to)? != raw {
             return Ok(false);
         }
-        // Written again: what an earlier sync failed to write may be in the cache only.
+        // Rewrite it: after a failed sync, the bytes may exist only in the page cache.
         write_all_at::<V>(&kept, &raw, from)?;
     }
     kept.sync_all()?;

@@ -1,9 +1,8 @@
-//! Locks whose holder may have panicked or may never return, and threads that a forked child does not have.
+//! Locks and threads that tolerate panics, hung system calls and `fork`.
 //!
-//! I own three rules. Nobody panics because somebody else did: what a panic may have left half done, the owner of
-//! the lock says and sees to (see commit for the front and the log). Nobody waits for a thread of another process,
-//! nor for a call that hangs once the store is given up. What the commit queue blocks on comes from here, so that a scheduler can
-//! take its place. I know nothing of what is locked, nor of what a thread does.
+//! - A panic does not spread through a poisoned mutex. The lock's owner handles any half-finished state.
+//! - No thread waits for a thread of another process, or for a hung call once the store is abandoned.
+//! - The commit queue blocks only on primitives from here, so that shuttle can replace them in tests.
 
 use std::any::Any;
 use std::io;
@@ -21,13 +20,12 @@ pub(crate) use std::{
     thread,
 };
 
-/// Takes a lock, whatever became of who held it last.
+/// Locks a mutex, ignoring poisoning.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A right that one thread has at a time, in the order of asking, over calls that may never return. Who waits for it is
-/// sent away when it is withdrawn.
+/// A first-in, first-out lock that is held across calls that may hang. Withdrawing it fails all waiters.
 #[derive(Default)]
 pub(crate) struct Right {
     state: Mutex<RightState>,
@@ -42,7 +40,7 @@ struct RightState {
 }
 
 impl Right {
-    /// Waits for the right; `None` once it was withdrawn.
+    /// Waits for the lock. `None` if it has been withdrawn.
     pub(crate) fn take(&self) -> Option<Taken<'_>> {
         let mut state = lock(&self.state);
         let before = state.asked;
@@ -57,20 +55,20 @@ impl Right {
         state.given_back < state.asked
     }
 
-    /// Whether somebody waits for who has the right.
+    /// Whether a thread is waiting behind the holder.
     pub(crate) fn is_wanted(&self) -> bool {
         let state = lock(&self.state);
         state.given_back + 1 < state.asked
     }
 
-    /// Nobody gets the right any more. Waits for nobody who has it.
+    /// Fails all current and future waiters, without waiting for the holder.
     pub(crate) fn withdraw(&self) {
         lock(&self.state).is_withdrawn = true;
         self.changed.notify_all();
     }
 }
 
-/// Says that its holder alone has the right.
+/// The guard of a [`Right`].
 pub(crate) struct Taken<'a>(&'a Right);
 
 impl Drop for Taken<'_> {
@@ -80,13 +78,12 @@ impl Drop for Taken<'_> {
     }
 }
 
-/// What `run` says; if it panics, an error that says so.
+/// Runs `run`, and turns a panic into an error.
 pub(crate) fn unwound<T>(run: impl FnOnce() -> T) -> std::io::Result<T> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|_| std::io::Error::other("the writing thread panicked"))
 }
 
-/// The process that made something. A child that was forked since has none of its threads, and maybe locks that
-/// nobody gives back.
+/// A process ID, to detect a `fork`. A child has none of its parent's threads, and may inherit held locks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Process(u32);
 
@@ -100,7 +97,7 @@ impl Process {
     }
 }
 
-/// A thread that the process that started it can wait for.
+/// A thread that only the process that started it can join.
 #[derive(Debug)]
 pub(crate) struct Worker {
     thread: thread::JoinHandle<()>,
@@ -113,20 +110,20 @@ impl Worker {
         Ok(Self { thread, process: Process::this() })
     }
 
-    /// Whether the thread is one of this process.
+    /// Whether the thread belongs to this process.
     pub(crate) fn is_here(&self) -> bool {
         self.process.is_this()
     }
 
-    /// Whether this is the thread at hand.
+    /// Whether it is the calling thread.
     pub(crate) fn is_current(&self) -> bool {
         self.thread.thread().id() == thread::current().id()
     }
 
-    /// Waits for its end.
+    /// Waits for the thread to finish.
     ///
     /// # Errors
-    /// It panicked; or it is another process's, and what it did there is not known.
+    /// If it panicked, or belongs to another process.
     pub(crate) fn join(self) -> Result<(), Box<dyn Any + Send>> {
         if self.is_here() { self.thread.join() } else { Err(Box::new("the thread of another process")) }
     }

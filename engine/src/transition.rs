@@ -1,21 +1,18 @@
-//! How records change the state of every group. Pure.
+//! The state transition function: how a record changes its group's state. Does no I/O.
 //!
-//! I own the one function that submission, the writer and recovery share. (T1) `apply` takes only records that
-//! submission let through or recovery read back; it never fails. (T2) The state after a prefix of the stream is a
-//! function of that prefix alone, so that a checkpoint and a replay agree. I do not know how a state is coded.
+//! Submission, the writer and recovery all use it. The state depends only on the records applied so far, so a
+//! state header and a replay always agree. [`apply`] never fails; [`follows`] checks whether a record is
+//! valid.
 
 use crate::by_group::ByGroup;
 use crate::record::{Kind, Name, Record};
 use crate::state::{Group, Groups};
 use crate::types::{GroupId, Index, LogId, Position, SnapshotPointer, Vote};
 
-/// What keeps groups by their ids.
+/// A collection of groups, keyed by ID.
 pub(crate) trait Table {
-    /// A group.
     fn group(&mut self, id: GroupId) -> Option<&mut Group>;
-    /// A group is created.
     fn create(&mut self, id: GroupId, group: Group);
-    /// A group is removed.
     fn remove(&mut self, id: GroupId);
 }
 
@@ -48,8 +45,8 @@ impl Table for ByGroup<Group> {
     }
 }
 
-/// Whether submission lets a record through at `position`, where its group is like this. What follows leaves no
-/// gap among entries, and (T4).
+/// Whether submission would accept this record at `position`, given its group's state. A valid record leaves
+/// no gap in the log, and keeps the purged and commit indexes at or below the last index.
 #[must_use]
 pub(crate) fn follows(group: Option<&Group>, position: Position, record: &Record) -> bool {
     let Name { kind, incarnation, id, .. } = record.name;
@@ -75,7 +72,7 @@ pub(crate) fn follows(group: Option<&Group>, position: Position, record: &Record
     possible && incarnation == g.incarnation
 }
 
-/// Changes one group, or creates or removes it, as the record at `position` says.
+/// Applies the record at `position`: changes, creates or removes one group.
 #[inline(always)]
 pub(crate) fn apply(groups: &mut impl Table, position: Position, record: &Record) {
     let name = &record.name;
@@ -90,7 +87,7 @@ pub(crate) fn apply(groups: &mut impl Table, position: Position, record: &Record
     }
 }
 
-/// Changes a group as a record of its incarnation says that neither creates nor removes it.
+/// Applies a record that neither creates nor removes its group.
 #[inline(always)]
 pub(crate) fn change(group: &mut Group, position: Position, record: &Record) {
     let name = &record.name;

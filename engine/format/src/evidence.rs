@@ -1,9 +1,8 @@
-//! The evidence file: what was done to stored bytes other than appending.
+//! The format of `EVIDENCE`, the audit log of everything done to stored bytes other than appending.
 //!
-//! I own the bytes of `EVIDENCE`, two rings of the same slots. (D2) Each event stands in both rings, 32 KiB apart, in a
-//! sector of its own, and holds the hash of the one before it: one fault takes no event, and one that is gone or
-//! changed is noticed. After a loss the chain begins anew, and the first event says so. I do not know who writes an
-//! event and when.
+//! The file is two rings of one-sector slots. Each event is stored in both, 32 KiB apart, so one fault loses
+//! no event. Each also holds its predecessor's hash, which reveals a missing or altered event. After a loss,
+//! the next event starts a new chain.
 
 use std::ops::Range;
 
@@ -15,17 +14,17 @@ use crate::types::{END, Epoch, GroupId, Index, Position};
 
 /// The file's name.
 pub const NAME: &str = "EVIDENCE";
-/// Events that are kept.
+/// The number of events that are kept.
 pub const SLOTS: u64 = 64;
 /// Where the second ring starts.
 pub const SECOND_RING: u64 = SLOTS * SlotBytes::LEN as u64;
 /// The file's length.
 pub const FILE_LEN: u64 = 2 * SECOND_RING;
-/// What the first event has in place of the hash of one before it.
+/// The predecessor hash of the event that starts a chain.
 pub const NOTHING: [u8; 32] = [0; 32];
 
 const MAGIC: [u8; 8] = *b"SEAWEVID";
-/// Bytes of a text: what is left of a sector.
+/// The space for an event's text: the rest of the sector.
 const TEXT_LEN: usize = 388;
 
 layout! {
@@ -35,29 +34,29 @@ layout! {
         magic: [u8; 8],
         /// The store.
         store: [u8; 16],
-        /// The event's number, from 1 on.
+        /// The event's sequence number, starting at 1.
         sequence: u64,
-        /// The epoch of the open that did it.
+        /// The epoch in which it happened.
         epoch: Epoch,
         /// What was done.
         act: Act,
-        /// Bytes of the text.
+        /// The length of the text.
         text_len: u32,
-        /// The first byte in the file.
+        /// The start of the affected byte range.
         from: u64,
-        /// The byte after the last.
+        /// The end of that range, exclusive.
         to: u64,
         /// The group, for an entry.
         group: GroupId,
         /// The index, for an entry.
         index: Index,
-        /// The last position of the stream that is kept.
+        /// The last log position that is kept.
         position: Position,
-        /// BLAKE3 of the slot of the event before; zeros where a chain begins.
+        /// BLAKE3 of the previous event's slot; zeros at the start of a chain.
         previous: [u8; 32],
-        /// The file's name and what is said of it, then zeros.
+        /// The file's name and a description, padded with zeros.
         text: [u8; TEXT_LEN],
-        /// CRC-32 of all before.
+        /// CRC-32 of the preceding bytes.
         crc: u32,
     }
 }
@@ -65,51 +64,51 @@ layout! {
 const _: () = assert!(SlotBytes::LEN == 512, "an event has a sector of its own");
 const _: () = assert!(SECOND_RING == 32 << 10, "the copies of an event are 32 KiB apart");
 
-/// An event as it stands in a ring.
+/// An encoded event.
 pub type Slot = [u8; SlotBytes::LEN];
 
-/// What is done to bytes on disk.
+/// The kind of an event in the audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(u32)]
 pub enum Act {
-    /// The store is created; the text names options that are weaker than the defaults.
+    /// The store was created. The text lists any options that are weaker than the defaults.
     Created = 1,
-    /// Bytes after the last whole batch are dropped: nothing says that they were acknowledged.
+    /// A torn tail was dropped. Nothing on disk shows that it had been acknowledged.
     Cut,
-    /// Damage is made good from a second copy.
+    /// Corruption was repaired from a redundant copy.
     Mended,
-    /// A damaged entry gets back the bytes that a peer holds.
+    /// A corrupt entry was repaired with a peer's copy.
     Restored,
-    /// A scrub found a damaged entry. Nothing is changed.
+    /// A scrub or a read found corruption. Nothing was changed.
     Found,
-    /// A chunk of a snapshot gets back the bytes that a peer holds.
+    /// A corrupt snapshot chunk was repaired with a peer's copy.
     RestoredChunk,
-    /// An open read bytes that were wrong, and right when it read them again. Nothing is changed.
+    /// An open read wrong bytes, and a second read returned the right ones. Nothing was changed.
     Misread,
 }
 
 numbered!(Act: u32 { Created Cut Mended Restored Found RestoredChunk Misread });
 
-/// An act, and what it concerns.
+/// An event in the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Event {
-    /// What is done.
+    /// What happened.
     pub act: Act,
-    /// To which bytes of the file.
+    /// The affected byte range of the file.
     pub bytes: Range<u64>,
-    /// The group and the index, for an entry; zeros for none.
+    /// The entry's group; 0 if the event does not concern an entry.
     pub group: GroupId,
-    /// The index, for an entry; 0 for none.
+    /// The entry's index; 0 if the event does not concern an entry.
     pub index: Index,
-    /// For a cut, the last position that is kept; else 0.
+    /// For [`Act::Cut`], the last position that is kept; otherwise 0.
     pub position: Position,
-    /// The file, and what is said of it.
+    /// The file's name, and possibly a description.
     pub text: String,
 }
 
 impl Event {
-    /// An act on a file that concerns no single entry.
+    /// An event that concerns a file rather than one entry.
     #[must_use]
     pub fn new(act: Act, text: impl Into<String>, bytes: Range<u64>) -> Self {
         let (group, index, position) = (GroupId(0), Index(0), Position(0));
@@ -117,26 +116,27 @@ impl Event {
     }
 }
 
-/// An event as it was written down.
+/// An event as it is stored, with its sequence number and epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Noted {
-    /// Its number, from 1 on.
+    /// The sequence number, starting at 1.
     pub sequence: u64,
-    /// The epoch of the open that did it.
+    /// The epoch in which it happened.
     pub epoch: Epoch,
-    /// What was done.
+    /// The event.
     #[serde(flatten)]
     pub event: Event,
 }
 
-/// What the file holds.
+/// The decoded audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Evidence {
     /// The events, oldest first.
     pub events: Vec<Noted>,
-    /// Numbers of events that must be there and are not, or do not follow from the one before.
+    /// Sequence numbers of events that are missing or that break the hash chain.
     pub gone: Vec<u64>,
-    /// Numbers of events of which one copy is damaged, but for the newest: a crash may do that to it.
+    /// Sequence numbers of events with one corrupt copy. The newest is exempt, because a crash may have torn
+    /// it.
     pub half: Vec<u64>,
     /// Whether the file is missing or too short.
     pub missing: bool,
@@ -152,7 +152,7 @@ impl Evidence {
         self.events.last().map_or(0, |noted| noted.sequence)
     }
 
-    /// What a scrub found and no peer gave back since, each as it was written down last.
+    /// The latest finding for each corrupt entry that has not been repaired since.
     pub fn unanswered(&self) -> impl Iterator<Item = &Noted> {
         let entry = |noted: &Noted| (noted.event.group, noted.event.index);
         self.events.iter().enumerate().filter(|(_, found)| found.event.act == Act::Found).filter_map(
@@ -165,7 +165,8 @@ impl Evidence {
         )
     }
 
-    /// What must be said of it; nothing if it holds. `reached` is the number that the high-water file names.
+    /// Describes the repair that the file needs, if any. `reached` is the newest event that the high-water
+    /// file records.
     #[must_use]
     pub fn fault(&self, reached: u64) -> Option<&'static str> {
         if self.missing {
@@ -180,7 +181,7 @@ impl Evidence {
     }
 }
 
-/// The slot of an event that follows one whose slot has the BLAKE3 hash `previous`. Text that is too long is cut short.
+/// Encodes an event. `previous` is the BLAKE3 hash of the preceding slot. Overlong text is truncated.
 #[must_use]
 pub fn encode(noted: &Noted, store: &[u8; 16], previous: &[u8; 32]) -> Slot {
     assert!(noted.sequence < END, "a reader takes what is written");
@@ -214,7 +215,7 @@ pub fn encode(noted: &Noted, store: &[u8; 16], previous: &[u8; 32]) -> Slot {
     raw
 }
 
-/// Reads a slot; `None` unless it holds and is this store's.
+/// Decodes a slot; `None` unless it is valid and belongs to this store.
 fn decode(raw: &Slot, store: &[u8; 16]) -> Option<(Noted, [u8; 32])> {
     let slot = SlotBytes::take(&mut &raw[..])?;
     if (slot.magic, slot.store) != (MAGIC, *store) || !holds(raw, 0) || slot.sequence.max(slot.epoch.0) >= END
@@ -233,14 +234,14 @@ fn decode(raw: &Slot, store: &[u8; 16]) -> Option<(Noted, [u8; 32])> {
     Some((Noted { sequence: slot.sequence, epoch: slot.epoch, event }, slot.previous))
 }
 
-/// Where an event's slot is in its ring.
+/// The offset of an event's slot within a ring.
 #[must_use]
 pub fn place(sequence: u64) -> u64 {
     assert!(sequence > 0, "events count from 1");
     (sequence - 1) % SLOTS * SlotBytes::LEN as u64
 }
 
-/// Puts the events of a file in order and looks for what is damaged.
+/// Decodes the file, orders its events, and checks both copies and the hash chain.
 #[must_use]
 pub fn examine(raw: &[u8], store: &[u8; 16]) -> Evidence {
     let (slots, _) = raw.as_chunks::<{ SlotBytes::LEN }>();
@@ -257,7 +258,7 @@ pub fn examine(raw: &[u8], store: &[u8; 16]) -> Evidence {
     let mut out = Evidence::default();
     let mut before: Option<Slot> = None;
     for sequence in newest.saturating_sub(SLOTS - 1).max(1)..=newest {
-        // What was lost before the chain began was said then.
+        // Losses before the start of the chain were reported at that time.
         let counts = sequence >= begun;
         let at = usize::try_from(place(sequence)).expect("small") / SlotBytes::LEN;
         let mut own =

@@ -1,11 +1,11 @@
-//! A frame: the unit that is synced whole, found again and checked. Pure.
+//! Encodes and decodes frames. A frame is the unit in which records are written, synced and recovered.
 //!
-//! I own the byte layout of frames. (F1) A frame starts on an alignment unit and fills whole ones.
-//! (F2) It is valid if and only if its header's checksum, its place (store, segment, epoch, offset),
-//! its contents' checksum, each payload's checksum and its zero padding all hold. (F3) Header and
-//! payload are checked apart, so that a rotten payload still has a name. (F4) A frame that must not
-//! be lost has a twin: the same frame again, at least [`TWIN_DISTANCE`] further. I do not know which
-//! frame follows which (see segment), nor what a bad one means (see recovery).
+//! - A frame starts on an alignment unit and fills whole units.
+//! - It is valid if its checksums match, its padding is zero, and it is in the store, segment, epoch and
+//!   offset that its header names.
+//! - The record index (`directory`) and each payload have separate checksums, so a corrupt payload still has
+//!   a name. The next frame repeats the names (`echo`).
+//! - A frame that must survive corruption has a duplicate (`twin`) at least [`TWIN_DISTANCE`] bytes later.
 
 use std::ops::Range;
 
@@ -17,11 +17,10 @@ use crate::types::{END, Epoch, Position, SegmentId};
 
 /// The first four bytes of a frame.
 pub const MAGIC: [u8; 4] = *b"SWFR";
-/// The least distance between the starts of a frame and its twin: no single sector, page or
-/// misdirected write reaches both.
+/// The minimum distance between a frame's start and its duplicate's, so that one bad page cannot affect both.
 pub const TWIN_DISTANCE: u32 = 4096;
 
-/// Bytes from the start of a frame of this length to its twin's.
+/// The distance from the start of a frame of this length to the start of its duplicate.
 #[must_use]
 pub fn twin_distance(frame_len: u64) -> u64 {
     frame_len.max(u64::from(TWIN_DISTANCE))
@@ -33,15 +32,15 @@ pub fn twin_distance(frame_len: u64) -> u64 {
 pub enum FrameKind {
     /// One or more batches, as they were submitted.
     Batch = 1,
-    /// The state of every group as of the segment's start, or a part of it.
+    /// A state header: the state of every group at the segment's start, or a part of it.
     Checkpoint = 2,
-    /// As a batch, but moved here by a recovery, with its old positions.
+    /// Batches that a recovery rewrote here, with their original positions.
     Rewritten = 3,
 }
 
 numbered!(FrameKind: u8 { Batch Checkpoint Rewritten });
 
-/// Where a frame must stand to be believed.
+/// The segment that a frame must belong to in order to be valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The store.
@@ -67,23 +66,23 @@ layout! {
     pub struct Header {
         /// What the frame holds.
         pub kind: FrameKind,
-        /// Whether this is the twin.
+        /// Whether this is the duplicate.
         pub is_twin: bool,
         /// Zero.
         pub reserved: Zeros<6>,
-        /// Bytes with padding.
+        /// The frame's length, including padding.
         pub frame_len: u32,
-        /// Bytes of the directory.
+        /// The length of the record index.
         pub directory_len: u32,
-        /// Bytes of the echo of the previous frame's directory.
+        /// The length of the copy of the previous frame's record index.
         pub echo_len: u32,
-        /// Bytes of all payloads.
+        /// The total length of the payloads.
         pub payload_len: u32,
-        /// Records.
+        /// The number of records.
         pub records: u32,
-        /// Bytes from the frame's start to its twin's; 0 for none.
+        /// The distance from the frame's start to its duplicate's; 0 if it has none.
         pub twin: u32,
-        /// CRC-32 of directory and echo (of the payload in a checkpoint), seeded with the salt.
+        /// CRC-32 of both record indexes (of the payload, in a state header), seeded with the salt.
         pub content_crc: u32,
         /// Where this copy starts in its segment.
         pub offset: u32,
@@ -95,7 +94,7 @@ layout! {
         pub store: [u8; 16],
         /// The position of the first record.
         pub first: Position,
-        /// The mark: everything up to here had been acknowledged when this was written.
+        /// The durable watermark: everything up to this position was durable when the frame was written.
         pub mark: Position,
         /// The chain value before this frame.
         pub chain: u64,
@@ -117,18 +116,18 @@ layout! {
 pub const HEADER_LEN: usize = HeaderBytes::LEN;
 const _: () = assert!(HEADER_LEN <= 512, "a header is within the first alignment unit");
 const _: () = assert!(TWIN_DISTANCE as usize >= ZEROS.len(), "a frame and its twin share no alignment unit");
-/// Where the part of a header begins that its checksum covers.
+/// The offset at which the header checksum's coverage starts.
 const CHECKED: usize = HEADER_LEN - Header::LEN;
 
 impl Header {
-    /// The position of the last record; of a checkpoint, the position before it.
+    /// The position of the last record. For a state header, the position before it.
     #[must_use]
     pub fn last(&self) -> Position {
         assert!(self.first > Position(0), "positions count from 1");
         Position(self.first.0 + u64::from(self.records) - 1)
     }
 
-    /// Bytes from the frame's start to the end of its twin, or of itself without one.
+    /// The length from the frame's start to the end of its last copy.
     #[must_use]
     pub fn span(&self) -> u32 {
         self.twin + self.frame_len
@@ -141,7 +140,7 @@ impl Header {
         mix(mix(value, u64::from(self.records)), self.mark.0)
     }
 
-    /// Whether its numbers agree with each other as a reader demands it, in a segment with this alignment unit.
+    /// Whether the header's fields are consistent, in a segment with this alignment unit.
     #[must_use]
     pub fn adds_up(&self, unit: u32) -> bool {
         // In 64 bits, so that no later arithmetic on the lengths can wrap.
@@ -168,18 +167,18 @@ impl Header {
     }
 }
 
-/// What stands at an alignment unit.
+/// What was found at the start of an alignment unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Probe {
-    /// A header of this segment. Its contents may still be bad.
+    /// A valid frame header of this segment. The frame's contents may still be corrupt.
     Frame(Box<Header>),
     /// Zeros.
     Blank,
-    /// Neither: another life of the file, the middle of a frame, or damage.
+    /// Anything else: stale data in a recycled file, the middle of a frame, or corruption.
     Other,
 }
 
-/// Reads the header at the start of `bytes`, of which at least one unit must be there.
+/// Decodes the frame header at the start of `bytes`, which must hold at least one unit.
 #[must_use]
 pub fn probe(bytes: &[u8], place: &Place, offset: u32) -> Probe {
     let Some(raw) = bytes.first_chunk::<HEADER_LEN>() else { return Probe::Other };
@@ -193,16 +192,16 @@ pub fn probe(bytes: &[u8], place: &Place, offset: u32) -> Probe {
     }
 }
 
-/// The epoch that the first bytes of a frame claim; a header of that epoch then holds, or the claim is nothing.
+/// The epoch in an unverified frame header. Confirm it with [`probe`].
 #[must_use]
 pub fn claimed_epoch(raw: &[u8]) -> Option<Epoch> {
     HeaderBytes::take(&mut &raw[..]).map(|bytes| bytes.header.epoch)
 }
 
-/// As many as the largest alignment unit has.
+/// One maximal alignment unit of zeros.
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// Whether there is no other byte. A comparison of blocks, for most of a segment may be blank.
+/// Whether all bytes are zero. Compares whole blocks, because most of a segment may be blank.
 #[must_use]
 pub fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|block| *block == ZEROS[..block.len()])
@@ -220,34 +219,34 @@ fn stands_here(h: &Header, place: &Place, offset: u32) -> bool {
         && (!h.is_twin || h.twin > 0 && h.twin <= offset)
 }
 
-/// A frame whose every byte was checked.
+/// A decoded frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// The header of the copy that was read.
     pub header: Header,
-    /// The directory.
+    /// The record index.
     pub items: Vec<Item>,
-    /// The previous frame's directory, without lengths.
+    /// The previous frame's record index, without lengths and checksums.
     pub echo: Vec<Item>,
     /// Where the payload starts in the segment, in the copy that was read.
     pub payload_offset: u32,
 }
 
-/// Why a frame with a valid header is bad, with the names that its directory still gives.
+/// A frame with a valid header and invalid contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadFrame {
     /// What is wrong.
     pub what: &'static str,
-    /// The records that it names; empty if the directory itself is bad.
+    /// The record index; empty if it is corrupt.
     pub items: Vec<Item>,
-    /// The frame, if nothing is damaged but payloads of entries, or padding: every name is known.
+    /// The decoded frame, if only entry payloads or padding are corrupt.
     pub hollow: Option<Box<Frame>>,
 }
 
-/// What is wrong with a frame of which nothing but the padding is damaged.
+/// The reason for a frame in which only the padding is corrupt.
 pub const BAD_PADDING: &str = "the padding is not zero";
 
-/// Checks the contents of a frame; `bytes` start with it and hold all of it.
+/// Verifies and decodes a frame. `bytes` must start with the frame and contain all of it.
 pub fn open(bytes: &[u8], header: &Header, salt: u64) -> Result<Frame, BadFrame> {
     open_with(bytes, header, salt, Checksums::Current)
 }
@@ -282,7 +281,7 @@ pub fn open_with(bytes: &[u8], header: &Header, salt: u64, checksums: Checksums)
     Err(BadFrame { what, items, hollow: named.then(|| Box::new(frame)) })
 }
 
-/// The records of a directory whose payload fails its checksum.
+/// The records whose payload fails its checksum.
 #[must_use]
 pub fn bad_payloads(items: &[Item], payload: &[u8], salt: u64) -> Vec<Name> {
     failing_payloads(items, payload, salt, Checksums::Current)
@@ -303,35 +302,36 @@ fn failing_payloads(items: &[Item], mut payload: &[u8], salt: u64, checksums: Ch
     bad
 }
 
-/// What a frame is made of.
+/// The input for encoding a frame.
 #[derive(Clone, Copy, Debug)]
 pub struct Draft<'a> {
     /// What it holds.
     pub kind: FrameKind,
-    /// The records; none in a checkpoint.
+    /// The records; none in a state header.
     pub records: &'a [Record],
-    /// The previous frame's directory in the same segment, without lengths and checksums.
+    /// The record index of the segment's previous frame, without lengths and checksums.
     pub echo: &'a [u8],
-    /// The bytes of a checkpoint.
+    /// The payload of a state header.
     pub state: &'a [u8],
     /// The position of the first record.
     pub first: Position,
-    /// The mark.
+    /// The durable watermark.
     pub mark: Position,
     /// The chain value before it.
     pub chain: u64,
     /// Where it starts.
     pub offset: u32,
-    /// Whether it gets a twin although no record wants one.
+    /// Whether to duplicate the frame even if no record requires it.
     pub twin: bool,
-    /// Payloads of so many bytes are not copied, unless they are many small ones or written twice.
+    /// The total payload size from which payloads are written in place instead of being copied, unless the
+    /// records are small or the frame is duplicated.
     pub apart: usize,
 }
 
-/// Records of less than the 512th part of a piece are copied: a slice for each costs more than that.
+/// Records that average less than `apart / SLICES` bytes are copied, which is cheaper than a slice for each.
 const SLICES: usize = 512;
 
-/// Memory for the bytes of frames, used for one after the other.
+/// Buffers to reuse from frame to frame.
 #[derive(Clone, Debug, Default)]
 pub struct Room {
     directory: Directory,
@@ -343,15 +343,15 @@ pub struct Room {
 pub struct Encoded {
     /// The header of the first copy.
     pub header: Header,
-    /// The directory.
+    /// The record index.
     pub directory: Directory,
-    /// The first copy; without payload and padding if those are apart.
+    /// The first copy. It omits payloads and padding if those are written in place.
     pub bytes: Vec<u8>,
     apart: bool,
 }
 
 impl Encoded {
-    /// The bytes of the first copy, no part larger than a piece.
+    /// The bytes of the first copy, in slices of at most `piece` bytes.
     pub fn parts<'e>(&'e self, records: &'e [Record], piece: usize) -> impl Iterator<Item = &'e [u8]> {
         let (records, padding) = if self.apart {
             (records, self.header.frame_len as usize - self.header.payload().end)
@@ -368,10 +368,10 @@ impl Encoded {
         self.header.offset + u32::try_from(self.header.payload().start).expect("within the frame")
     }
 
-    /// Turns the bytes into those of the twin.
+    /// Turns the bytes into those of the duplicate.
     ///
     /// # Panics
-    /// If the frame has none.
+    /// If the frame has no duplicate.
     pub fn make_twin(&mut self, salt: u64) {
         assert!(self.header.twin > 0, "a frame without a twin");
         assert!(!self.apart, "what is written twice is in one piece");
@@ -379,7 +379,7 @@ impl Encoded {
         put_header(&mut self.bytes, &Header { is_twin: true, offset, ..self.header }, salt);
     }
 
-    /// Gives the memory back for the next frame.
+    /// Returns the buffers for the next frame.
     #[must_use]
     pub fn into_room(self) -> Room {
         let Self { directory, bytes, .. } = self;
@@ -399,16 +399,15 @@ fn len32(n: usize) -> u32 {
     u32::try_from(n).expect("a frame fits a segment")
 }
 
-/// Makes a frame's bytes.
+/// Encodes a frame.
 #[must_use]
 pub fn encode(draft: &Draft<'_>, place: &Place) -> Encoded {
     encode_in(Room::default(), draft, place)
 }
 
-/// As [`encode`], in memory that was used before.
+/// Like [`encode`], but reuses buffers.
 #[must_use]
 pub fn encode_in(room: Room, draft: &Draft<'_>, place: &Place) -> Encoded {
-    // (F1)
     assert!(draft.offset.is_multiple_of(place.unit), "a frame starts on an alignment unit");
     assert!(draft.state.is_empty() || draft.kind == FrameKind::Checkpoint, "a checkpoint alone has a state");
     assert!(draft.apart > 0, "a piece has bytes");
@@ -430,7 +429,7 @@ pub fn encode_in(room: Room, draft: &Draft<'_>, place: &Place) -> Encoded {
         bytes.reserve(frame_len - payload);
         draft.records.iter().for_each(|record| bytes.extend_from_slice(&record.data));
         bytes.extend_from_slice(draft.state);
-        // In steps that stay in vector code: what fills more at once takes longer to begin.
+        // Small steps keep the fill in vector code. A larger fill has a higher start-up cost.
         while bytes.len() < frame_len {
             bytes.resize(frame_len.min(bytes.len() + 1024), 0);
         }

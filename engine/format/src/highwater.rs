@@ -1,7 +1,7 @@
-//! The high-water file: how far the store had come when it last opened, rotated or closed.
+//! The format of `HIGHWATER`, which records how far the log had durably come at the last open, rotation or
+//! close. It lets recovery detect that the end of the log is missing.
 //!
-//! I own the bytes of `HIGHWATER`. (H2) It has two slots 4 KiB apart; the higher that holds counts. I do not know who
-//! writes it and when.
+//! The file has two slots 4 KiB apart, and the higher valid one counts.
 
 use crate::checksum::{holds, seal};
 use crate::layout::{Field, layout};
@@ -17,7 +17,7 @@ pub const FILE_LEN: u64 = 8192;
 const MAGIC: [u8; 8] = *b"SEAWHIGH";
 
 layout! {
-    /// How far a store had come.
+    /// A durable point of the store's progress.
     #[derive(Default, PartialOrd, Ord)]
     pub struct HighWater {
         /// The newest epoch.
@@ -26,7 +26,7 @@ layout! {
         pub segment: SegmentId,
         /// The last position that was durable.
         pub position: Position,
-        /// The number of the newest event of the evidence file.
+        /// The sequence number of the newest event in the audit log.
         pub evidence: u64,
     }
 }
@@ -39,7 +39,7 @@ layout! {
         /// The store.
         store: [u8; 16],
         high: HighWater,
-        /// CRC-32 of all before.
+        /// CRC-32 of the preceding bytes.
         crc: u32,
     }
 }
@@ -58,7 +58,7 @@ impl HighWater {
         raw
     }
 
-    /// Reads a slot; `None` unless it holds and is this store's.
+    /// Decodes a slot; `None` unless it is valid and belongs to this store.
     #[must_use]
     pub fn decode(raw: &[u8; SlotBytes::LEN], store: &[u8; 16]) -> Option<Self> {
         let SlotBytes { magic, store: found, high, .. } = Field::take(&mut &raw[..])?;

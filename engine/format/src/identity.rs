@@ -1,7 +1,6 @@
-//! The identity file: whose store this is, kept twice.
+//! The format of `IDENTITY`, which holds the store's owner, geometry and feature bits.
 //!
-//! I own the bytes of `IDENTITY`. (D2) It holds two copies 4 KiB apart; either is enough. I do not know who writes it
-//! and when, nor who holds the lock that is on it.
+//! The file has two copies 4 KiB apart, and either is enough.
 
 use crate::FORMAT_VERSION;
 use crate::checksum::{holds, seal};
@@ -44,7 +43,7 @@ layout! {
         magic: [u8; 8],
         /// The format version.
         version: u32,
-        /// Bytes of the copy, with the checksum at their end.
+        /// The length of the copy, including its final checksum.
         length: u32,
         /// Feature bits that a program may ignore.
         ignorable: u32,
@@ -54,9 +53,9 @@ layout! {
         refuse: u32,
         /// The alignment unit in bytes.
         unit: u32,
-        /// Bytes in a segment of full size.
+        /// The length of a full-size segment.
         size: u32,
-        /// How often the size is halved for the shortest segments.
+        /// How many times that length is halved for the shortest segments.
         halvings: u32,
         /// The cluster.
         cluster: u64,
@@ -64,7 +63,7 @@ layout! {
         node: u64,
         /// The store.
         store: [u8; 16],
-        /// CRC-32 of all before.
+        /// CRC-32 of the preceding bytes.
         crc: u32,
     }
 }
@@ -93,16 +92,16 @@ pub fn encode(shape: &Shape, read_only: u32) -> Vec<u8> {
     with_features(&raw, 0)
 }
 
-/// The feature bits that a reader must know, of a file that [`Copy::Good`] holds.
+/// The feature bits that a reader must know. `file` comes from [`Copy::Good`].
 #[must_use]
 pub fn features(file: &[u8]) -> u32 {
     CopyBytes::take(&mut &file[..]).map_or(0, |copy| copy.refuse)
 }
 
-/// A file that [`Copy::Good`] holds, with more feature bits that a reader must know. All other bytes stay.
+/// Adds feature bits that a reader must know to a file from [`Copy::Good`], and keeps its other fields.
 ///
 /// # Panics
-/// If it is no such file.
+/// If `file` does not start with a valid copy.
 #[must_use]
 pub fn with_features(file: &[u8], bits: u32) -> Vec<u8> {
     let refuse = features(file) | bits;
@@ -112,8 +111,8 @@ pub fn with_features(file: &[u8], bits: u32) -> Vec<u8> {
     [first, MAGIC].map(|magic| rewritten(file, magic, refuse)).concat()
 }
 
-/// For a file that [`Copy::Good`] holds, each half as release 948f855 wrote it. `None` unless that release created the
-/// store.
+/// One half of a file from [`Copy::Good`], as release 948f855 wrote it. `None` unless that release created
+/// the store.
 #[must_use]
 pub fn legacy_half(file: &[u8]) -> Option<Vec<u8>> {
     let refuse = features(file);
@@ -130,25 +129,25 @@ fn rewritten(raw: &[u8], magic: [u8; 8], refuse: u32) -> Vec<u8> {
     half
 }
 
-/// What one copy is.
+/// The result of decoding one copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Copy {
-    /// A good copy.
+    /// A valid copy.
     Good {
-        /// What the store is.
+        /// The store's identity and geometry.
         shape: Shape,
         /// Feature bits that a writer must know.
         read_only: u32,
         /// The file as a writer leaves it, with any fields and bits that a newer program added to this copy.
         file: Vec<u8>,
     },
-    /// Made by a newer program.
+    /// It has this newer format version.
     Newer(u32),
     /// Feature bits that a reader must know, and this program does not.
     Features(u32),
-    /// Not this format.
+    /// It is not an identity file.
     NotOurs,
-    /// This format, but it fails its checksum.
+    /// It has the right magic number, but fails its checksum or has an impossible geometry.
     Damaged,
 }
 

@@ -1,29 +1,28 @@
-//! How structures lie on disk, each declared once.
+//! The `layout!` macro, which declares each fixed-size on-disk structure once.
 //!
-//! I own what can be a field, and `layout!`, which makes of one list of fields the struct, its bytes and the table
-//! that the document of the format is held against. (Z1) Fields stand in the order of the list, little-endian and
-//! without a gap. I do not know what a field means, nor which checksum covers it.
+//! From one list of fields it generates the struct, its encoding, and the offset table that a test compares
+//! with the format document. Fields are stored in order, little-endian and without gaps.
 
 use std::ops::Range;
 
-/// Names and places of fields, in their order.
+/// The name and byte range of each field, in order.
 pub type Fields = Vec<(&'static str, Range<usize>)>;
 
 /// A value of a fixed length on disk.
 pub trait Field: Sized {
-    /// Its bytes.
+    /// The encoded length.
     const LEN: usize;
 
-    /// Writes it to the start of `out`, which then begins behind it.
+    /// Writes the value to the start of `out`, and advances `out`.
     ///
     /// # Panics
-    /// If `out` is shorter.
+    /// If `out` is too short.
     fn put(&self, out: &mut &mut [u8]);
 
-    /// Takes it from the start of `raw`, which then begins behind it; `None` if no value has these bytes.
+    /// Reads a value from the start of `raw`, and advances `raw`. `None` if the bytes are too few or invalid.
     fn take(raw: &mut &[u8]) -> Option<Self>;
 
-    /// Adds the place of a field of this type; of a layout, those of its own fields.
+    /// Appends this field's name and range to `fields`. A nested layout appends its own fields.
     fn list(name: &'static str, fields: &mut Fields) {
         let start = fields.last().map_or(0, |(_, place)| place.end);
         fields.push((name, start..start + Self::LEN));
@@ -47,7 +46,7 @@ pub trait Field: Sized {
         field.unwrap_or_else(|| panic!("no field is called {name}")).1
     }
 
-    /// Writes it behind other bytes.
+    /// Appends the encoded value to `out`.
     fn append(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + Self::LEN, 0);
@@ -90,7 +89,7 @@ macro_rules! numbers {
 }
 numbers!(u8 u32 u64);
 
-/// 1 for yes.
+/// `true` is stored as 1.
 impl Field for bool {
     const LEN: usize = 1;
 
@@ -105,7 +104,7 @@ impl Field for bool {
     }
 }
 
-/// Bytes that are written as zeros and that no reader looks at.
+/// Reserved bytes, which are written as zeros and ignored when read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Zeros<const N: usize>;
 
@@ -123,8 +122,7 @@ impl<const N: usize> Field for Zeros<N> {
     }
 }
 
-/// Declares a struct whose fields lie on disk as they are listed. The fields of a layout within a layout count as
-/// its own.
+/// Declares a struct whose fields are stored in the listed order. Nested layouts are flattened.
 macro_rules! layout {
     ($(#[$meta:meta])* $vis:vis struct $name:ident {
         $($(#[$doc:meta])* $inner:vis $field:ident: $type:ty,)*
@@ -156,11 +154,11 @@ macro_rules! layout {
 }
 pub(crate) use layout;
 
-/// Lists an enum that is a number on disk, and gives it its bytes; a number that is none of its values is no value.
+/// Implements `Field` for an enum that is stored as a number. An unknown number fails to decode.
 macro_rules! numbered {
     ($name:ident: $number:ty { $($value:ident)* }) => {
         impl $name {
-            /// All of them, by number.
+            /// All variants, in numeric order.
             pub const ALL: &[Self] = &[$(Self::$value),*];
         }
 

@@ -1,15 +1,14 @@
-//! Which lengths the segments of a store may have.
+//! The lengths that a store's segments may have.
 //!
-//! I own the list. (X3) A store has one length, or several of which each is about twice the one before. No other file
-//! is a whole segment. I do not know which of them a segment gets (see log).
+//! A store has either one length, or a series in which each is about twice the one before.
 
 use crate::space::{MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES};
 use crate::types::Shape;
 
-/// So often a segment may be doubled beyond its size, where the state of all groups needs it.
+/// How many times a segment may double beyond its full size, if the state of all groups needs it.
 const DOUBLINGS: u32 = 2;
 
-/// A size that is halved so often, in whole pages; `None` if no segment is so short.
+/// `size` halved `halvings` times and rounded up to whole pages. `None` if that is below the minimum.
 #[must_use]
 pub fn halved(size: u64, halvings: u32) -> Option<u64> {
     size.checked_shr(halvings).filter(|len| *len >= MIN_SEGMENT_BYTES).map(|len| len.next_multiple_of(4096))
@@ -30,7 +29,7 @@ impl Shape {
         shorter.chain(longer.filter(|len| *len <= MAX_SEGMENT_BYTES))
     }
 
-    /// Whether a whole segment may have this length.
+    /// Whether `len` is one of the lengths.
     #[must_use]
     pub fn has_length(&self, len: u64) -> bool {
         self.lengths().any(|length| length == len)
@@ -42,13 +41,13 @@ impl Shape {
         self.lengths().last().unwrap_or(self.size)
     }
 
-    /// The least length that is enough; the greatest if none is.
+    /// The shortest length that satisfies `is_enough`, or the longest if none does.
     #[must_use]
     pub fn shortest(&self, is_enough: impl Fn(u64) -> bool) -> u64 {
         self.lengths().find(|len| is_enough(*len)).unwrap_or_else(|| self.longest())
     }
 
-    /// The least length of so many bytes or more; the greatest if there is none.
+    /// The shortest length of at least `bytes`, or the longest if there is none.
     #[must_use]
     pub fn at_least(&self, bytes: u64) -> u64 {
         self.shortest(|len| len >= bytes)

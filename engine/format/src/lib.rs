@@ -1,11 +1,9 @@
-//! The bytes of seawall's files.
+//! The on-disk format of seawall: encoders, decoders, checksums and size bounds.
 //!
-//! I own the way from values to bytes and back, what checksums prove, and how much of a segment the written bytes take.
-//! Whoever opens, writes or judges files stands above: the engine, its checker, fuzzers. So no file, no state of a
-//! running store and no switch of a test can be named here.
+//! This crate does no I/O and has no test switches. The engine, its checker and the fuzzers build on it.
+//! Decoders take untrusted bytes and return only values that passed their checks.
 //!
-//! Readers of unchecked bytes give nothing away: what a decoder returns holds. The document of the format is
-//! `docs/design/format.md`; a test compares its tables with the layouts.
+//! `docs/design/format.md` specifies the format, and a test compares its tables with the layouts here.
 #![deny(missing_docs)]
 
 pub mod checksum;

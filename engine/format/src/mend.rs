@@ -1,7 +1,7 @@
-//! Checksums that agree with whatever was changed, so that a change gets past them. For checkers and fuzzers.
+//! Recomputes the checksums of modified bytes, so that checkers and fuzzers can reach the code behind them.
 //!
-//! I own where each checksum of the format stands and what it covers, and for a whole segment where its frames
-//! stand and which follows which. I change nothing else.
+//! Some functions also correct a frame's location and chain fields. The engine's repairs do not use this
+//! module.
 
 use crate::checksum::{crc, holds, seal, seed};
 use crate::frame::{self, FrameKind, HEADER_LEN, Header, HeaderBytes, Place, Probe};
@@ -12,24 +12,24 @@ use crate::snapshot::{ChunkBytes, ManifestBytes};
 use crate::types::Digest;
 use crate::{evidence, highwater, identity};
 
-/// Seals the layout `T` at a place, if it is there.
+/// Updates the trailing CRC of the layout `T` at offset `at`, if it fits.
 fn reseal<T: Field>(bytes: &mut [u8], at: usize, seed: u32) {
     if let Some(raw) = bytes.get_mut(at..at + T::LEN) {
         seal(raw, seed);
     }
 }
 
-/// A number of four bytes in the field of `T` at the start of `bytes`.
+/// Reads a `u32` field of the `T` at the start of `bytes`.
 fn number<T: Field>(bytes: &[u8], field: &str) -> usize {
     u32::take(&mut &bytes[T::at(field)]).expect("a field of four bytes") as usize
 }
 
-/// Puts a value into the field of `T` at the start of `bytes`.
+/// Writes a field of the `T` at the start of `bytes`.
 pub fn put<T: Field>(bytes: &mut [u8], field: &str, value: &impl Field) {
     value.put(&mut &mut bytes[T::at(field)]);
 }
 
-/// A frame at `at`: its contents' checksum, then its header's.
+/// Updates the content and header checksums of the frame at `at`.
 pub fn frame(bytes: &mut [u8], at: usize, place: &Place) {
     let Some(raw) = bytes.get_mut(at..).filter(|raw| raw.len() >= HEADER_LEN) else { return };
     let salt = seed(place.salt());
@@ -45,7 +45,7 @@ pub fn frame(bytes: &mut [u8], at: usize, place: &Place) {
     frame_header(raw, place);
 }
 
-/// The header of the frame that `raw` begins with.
+/// Updates the header checksum of the frame at the start of `raw`.
 pub fn frame_header(raw: &mut [u8], place: &Place) {
     if raw.len() >= HEADER_LEN {
         let sum = crc(seed(place.salt()), &raw[HeaderBytes::at("kind").start..HEADER_LEN]);
@@ -53,26 +53,26 @@ pub fn frame_header(raw: &mut [u8], place: &Place) {
     }
 }
 
-/// Where the frames of a segment stand by what its first bytes say, whether they hold or not.
+/// The [`Place`] that a segment's header claims, without verifying it.
 #[must_use]
 pub fn claimed_place(bytes: &[u8]) -> Option<Place> {
     let raw = bytes.starts_with(&segment::HEADER_MAGIC).then_some(bytes)?;
     segment::HeaderBytes::take(&mut &raw[..]).map(|bytes| bytes.header.place())
 }
 
-/// Gives each place of a segment where a frame's first bytes stand.
+/// The offsets of all units that start with a frame's magic number.
 pub fn frames(bytes: &[u8], unit: u32) -> Vec<usize> {
     let units = (unit as usize..bytes.len().saturating_sub(HEADER_LEN)).step_by(unit.max(1) as usize);
     units.filter(|at| bytes[*at..].starts_with(&frame::MAGIC)).collect()
 }
 
-/// Whether a segment's header holds.
+/// Whether a segment's header passes its checksum.
 #[must_use]
 pub fn segment_header_holds(bytes: &[u8]) -> bool {
     bytes.get(..segment::HeaderBytes::LEN).is_some_and(|raw| holds(raw, 0))
 }
 
-/// Makes of any bytes a frame at `offset` that is as long as they are.
+/// Turns arbitrary bytes into a frame of the same length that belongs at `offset`.
 pub fn lone_frame(bytes: &mut [u8], offset: usize, place: &Place) {
     if bytes.len() < HEADER_LEN {
         return;
@@ -84,12 +84,12 @@ pub fn lone_frame(bytes: &mut [u8], offset: usize, place: &Place) {
     frame(bytes, 0, place);
 }
 
-/// A segment's header.
+/// Updates the checksum of a segment's header.
 pub fn segment_header(bytes: &mut [u8]) {
     reseal::<segment::HeaderBytes>(bytes, 0, 0);
 }
 
-/// The footer at a file's end: its three parts, then the trailer.
+/// Updates the checksums of the footer at the end of a file.
 pub fn footer(bytes: &mut [u8], place: &Place) {
     let Some(at) = bytes.len().checked_sub(TrailerBytes::LEN) else { return };
     let salt = seed(place.salt());
@@ -110,23 +110,23 @@ pub fn footer(bytes: &mut [u8], place: &Place) {
     reseal::<TrailerBytes>(bytes, at, salt);
 }
 
-/// Both copies of the identity.
+/// Updates the checksums of both copies of the identity.
 pub fn identity(bytes: &mut [u8]) {
     [0, identity::SECOND_COPY].into_iter().for_each(|at| reseal::<identity::CopyBytes>(bytes, at, 0));
 }
 
-/// Both slots of the high-water file.
+/// Updates the checksums of both slots of the high-water file.
 pub fn high_water(bytes: &mut [u8]) {
     let second = usize::try_from(highwater::SECOND_SLOT).expect("small");
     [0, second].into_iter().for_each(|at| reseal::<highwater::SlotBytes>(bytes, at, 0));
 }
 
-/// Every slot of the evidence file.
+/// Updates the checksum of every slot of the audit log.
 pub fn evidence(bytes: &mut [u8]) {
     bytes.as_chunks_mut::<{ evidence::SlotBytes::LEN }>().0.iter_mut().for_each(|slot| seal(slot, 0));
 }
 
-/// A chunk: its stored bytes' checksum, then its header's.
+/// Updates the data and header checksums of a chunk.
 pub fn chunk(bytes: &mut [u8]) {
     if let Some(stored) = bytes.get(ChunkBytes::LEN..) {
         let sum = crc(0, stored);
@@ -135,7 +135,7 @@ pub fn chunk(bytes: &mut [u8]) {
     reseal::<ChunkBytes>(bytes, 0, 0);
 }
 
-/// A manifest: its header's checksum, then the hash at its end; gives the name that it now has.
+/// Updates a manifest's header checksum and trailing hash. Returns its new digest.
 pub fn manifest(bytes: &mut [u8]) -> Digest {
     reseal::<ManifestBytes>(bytes, 0, 0);
     if let Some(end) = bytes.len().checked_sub(Digest::LEN) {
@@ -145,7 +145,7 @@ pub fn manifest(bytes: &mut [u8]) -> Digest {
     Digest::of(bytes)
 }
 
-/// Header, frames and footer; the frames that follow each other are chained.
+/// Updates a whole segment: header, frames and footer. Consecutive frames are chained again.
 pub fn whole(bytes: &mut [u8], place: &Place) {
     segment_header(bytes);
     let mut next = place.unit as usize;
@@ -173,20 +173,20 @@ pub fn whole(bytes: &mut [u8], place: &Place) {
     footer(bytes, place);
 }
 
-/// Says of a frame that it stands where it does.
+/// Sets a frame's location fields.
 fn stand(raw: &mut [u8], at: usize, place: &Place) {
     belong::<HeaderBytes>(raw, place);
     put::<HeaderBytes>(raw, "offset", &u32::try_from(at).unwrap_or(u32::MAX));
 }
 
-/// Says of a part of a segment that it is of this one.
+/// Sets the store, segment and epoch fields of a `T`.
 fn belong<T: Field>(raw: &mut [u8], place: &Place) {
     put::<T>(raw, "store", &place.store);
     put::<T>(raw, "segment", &place.segment);
     put::<T>(raw, "epoch", &place.epoch);
 }
 
-/// The header of a frame at `at`, if it is believed.
+/// The header of the frame at `at`, if it is valid.
 #[must_use]
 pub fn believed(bytes: &[u8], at: usize, place: &Place) -> Option<Header> {
     match frame::probe(&bytes[at..], place, u32::try_from(at).ok()?) {
@@ -195,7 +195,7 @@ pub fn believed(bytes: &[u8], at: usize, place: &Place) -> Option<Header> {
     }
 }
 
-/// Makes the checksums that a frame's directory gives hold, if it parses and is as long afterwards.
+/// Updates the payload checksums in a frame's record index, if it parses and keeps its length.
 pub fn payloads(raw: &mut [u8], place: &Place) {
     let names = HEADER_LEN..HEADER_LEN + number::<HeaderBytes>(raw, "directory_len");
     let mut payload = names.end + number::<HeaderBytes>(raw, "echo_len");

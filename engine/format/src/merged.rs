@@ -1,6 +1,5 @@
-//! A merged segment: the live entries of several, and no state.
-//!
-//! I own what tells it from others, and how large it gets. I do not know which entries are live (see log).
+//! The marker and size bounds of a merged segment, which is the output of a segment rewrite. It holds the
+//! live entries of its sources and no group state.
 
 use crate::frame::{HEADER_LEN, twin_distance};
 use crate::layout::Field;
@@ -8,40 +7,41 @@ use crate::segment::{ENTRY_LEN, Header, RUN_LEN, TrailerBytes};
 use crate::space::{ECHO, RECORD};
 use crate::types::{END, Position};
 
-/// The name of a merged segment until it is whole.
+/// The temporary name of a merged segment.
 pub const NEW_NAME: &str = "merge.new";
-/// What its header says that a recovery wrote again. No walk comes so far, so the log never ends in it.
+/// The `recovered_to` of a merged segment. No scan reaches it, so recovery never takes one for the newest
+/// segment.
 pub const RECOVERED_TO: Position = Position(END - 1);
-/// What an entry weighs besides its bytes: its row of the entry table, its length and checksum in a directory.
+/// An entry's overhead: its row in the entry table, and its length and checksum in the record index.
 pub const ENTRY_WEIGHT: u64 = ENTRY_LEN as u64 + RECORD - ECHO;
-/// What a run weighs besides its entries: its row of the run table, its name in a directory and in an echo.
+/// A run's overhead: its row in the run table, and its name in two record indexes.
 pub const RUN_WEIGHT: u64 = RUN_LEN as u64 + 2 * ECHO;
 
 impl Header {
-    /// Whether it is that of a merged segment.
+    /// Whether this is the header of a merged segment.
     #[must_use]
     pub fn is_merged(&self) -> bool {
         self.recovered_to == RECOVERED_TO
     }
 }
 
-/// The merged segments of a store.
+/// Computes size bounds for a store's merged segments.
 #[derive(Clone, Copy, Debug)]
 pub struct Merged {
-    /// Bytes in a whole segment.
+    /// The length of a full-size segment.
     pub size: u64,
     /// The alignment unit in bytes.
     pub unit: u64,
 }
 
 impl Merged {
-    /// A frame ends when its entries weigh so much.
+    /// The size of entries, with overhead, at which a frame is cut.
     #[must_use]
     pub fn frame(self) -> u64 {
         (self.size / 16).clamp(2 * self.unit, 1 << 20)
     }
 
-    /// Bytes that its file has at most, if its entries and runs weigh so much.
+    /// An upper bound on the file's length. `weight` is the size of its entries and runs, with overhead.
     #[must_use]
     pub fn bound(self, weight: u64) -> u64 {
         let start = 2 * self.unit + twin_distance(self.unit);

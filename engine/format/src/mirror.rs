@@ -1,7 +1,6 @@
-//! The badge of a side of a mirror: whose it is, and how it stands to the other.
+//! The format of `MIRROR`, a mirror member's role record ([`Badge`]), and of its resync [`Journal`].
 //!
-//! I own the bytes of `MIRROR`. It has two slots 4 KiB apart; of those that hold, the higher generation counts. I do not
-//! know who writes it and when.
+//! `MIRROR` has two slots 4 KiB apart. The valid one with the higher generation counts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +16,7 @@ pub const NAME: &str = "MIRROR";
 /// Where the slots start.
 pub const SLOTS: [u64; 2] = [0, 4096];
 
-/// The end of the name under which a resync keeps the previous contents of a file.
+/// The suffix of the name under which a resync keeps a file's previous contents.
 pub const SUFFIX: &str = ".pre-resync";
 /// The name of the [`Journal`].
 pub const JOURNAL: &str = "MIRROR.pre-resync";
@@ -25,7 +24,7 @@ pub const JOURNAL: &str = "MIRROR.pre-resync";
 const JOURNAL_MAGIC: [u8; 8] = *b"SEAWPREV";
 const MAGIC: [u8; 8] = *b"SEAWSIDE";
 
-/// One of the two directories of a mirrored store.
+/// A member of a mirror: one of its two directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Side {
@@ -37,10 +36,10 @@ pub enum Side {
 numbered!(Side: u8 { First Second });
 
 impl Side {
-    /// Both, the first first.
+    /// Both members, in order.
     pub const BOTH: [Self; 2] = [Self::First, Self::Second];
 
-    /// The one that this is not.
+    /// The other member.
     #[must_use]
     pub fn other(self) -> Self {
         match self {
@@ -70,32 +69,32 @@ impl fmt::Display for Side {
     }
 }
 
-/// How a side stands to the other.
+/// A member's state relative to the other member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It is being written over from the other, and is no store by itself.
+    /// It is being resynced from the other, and is not a valid store by itself.
     Copy = 1,
-    /// The other is out: this one has all that was acknowledged.
+    /// The mirror is degraded, and this member has every acknowledged write.
     Alone = 2,
-    /// Both are in, and nothing is acknowledged without this one.
+    /// Both are in service, and every acknowledgement waits for this member.
     Awaited = 3,
-    /// Both are in, and the other may acknowledge what this one has not got yet.
+    /// Both are in service, and the other may acknowledge writes that this member does not have yet.
     Trailing = 4,
-    /// Both had done every call when the store was closed.
+    /// Both had completed every operation when the store was closed.
     Closed = 5,
 }
 numbered!(Role: u8 { Copy Alone Awaited Trailing Closed });
 
 layout! {
-    /// What a side says of itself.
+    /// A member's role record.
     pub struct Badge {
         /// The store.
         pub store: [u8; 16],
-        /// Counts the changes of roles, of both sides together.
+        /// Counts role changes, across both members.
         pub generation: u64,
-        /// Which side it is.
+        /// Which member this is.
         pub side: Side,
-        /// How it stands to the other.
+        /// Its role.
         pub role: Role,
     }
 }
@@ -106,7 +105,7 @@ layout! {
         /// `SEAWSIDE`.
         magic: [u8; 8],
         badge: Badge,
-        /// CRC-32 of all before.
+        /// CRC-32 of the preceding bytes.
         crc: u32,
     }
 }
@@ -121,7 +120,7 @@ impl Badge {
         raw
     }
 
-    /// Reads a slot; `None` unless it holds.
+    /// Decodes a slot; `None` unless it is valid.
     #[must_use]
     pub fn decode(raw: &[u8; SlotBytes::LEN]) -> Option<Self> {
         let SlotBytes { magic, badge, .. } = Field::take(&mut &raw[..])?;

@@ -1,65 +1,64 @@
-//! A large state in parts, with two parts of parity where a small one has a twin. Pure.
+//! Splits a large state header into parts with two parity parts, which takes less space than duplicating it.
 //!
-//! I own how it is cut and joined. (Q1) The XOR of the parts at even places is zero, and so is that of the others: one
-//! of each may be missing. (Q2) Each part is a frame of whole pages, so no page or misdirected write reaches more than
-//! two, and those are neighbours. (Q3) Parts take less room than a twin would. Source: Patterson, Gibson and Katz, "A Case
-//! for Redundant Arrays of Inexpensive Disks", SIGMOD 1988. I do not know what the bytes say (see state).
+//! The even parts XOR to zero, and so do the odd parts, so one of each can be rebuilt. Each part is a frame
+//! of whole pages, so one bad page or misdirected write affects at most two parts, which are adjacent. See
+//! Patterson, Gibson and Katz, "A Case for Redundant Arrays of Inexpensive Disks", SIGMOD 1988.
 
 use crate::frame::{HEADER_LEN, TWIN_DISTANCE, twin_distance};
 use crate::record::{put_varint, take_varint};
 use crate::space::MAX_SEGMENT_BYTES;
 
-/// Parts that hold the state, at most. The parity adds a sixteenth to so many.
+/// The maximum number of data parts. At this count, parity adds one sixteenth.
 const MOST: usize = 32;
-/// Parts of parity.
+/// The number of parity parts.
 const PARITY: usize = 2;
 
-/// How a state is cut.
+/// How an encoded state is split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parts {
-    /// Bytes of the state.
+    /// The state's length.
     len: usize,
-    /// Bytes of each part.
+    /// The length of each part.
     each: usize,
 }
 
 impl Parts {
-    /// How a writer cuts a state of so many bytes; `None` if it is so small that a twin takes no more.
+    /// How to split a state of `len` bytes. `None` if a duplicate would take no more space.
     #[must_use]
     pub fn of(len: usize, unit: u32) -> Option<Self> {
         let frame = (HEADER_LEN + len.div_ceil(MOST)).next_multiple_of(TWIN_DISTANCE as usize);
         let parts = Self { len, each: frame - HEADER_LEN };
         let twice = |frame: u64| frame + twin_distance(frame);
         let whole = twice(((HEADER_LEN + len) as u64).next_multiple_of(unit.into()));
-        // (Q3)
         (twice(unit.into()) + parts.span(unit) < whole).then_some(parts)
     }
 
-    /// How many there are, with the parity.
+    /// The number of parts, including parity.
     #[must_use]
     pub fn count(&self) -> usize {
         self.len.div_ceil(self.each) + PARITY
     }
 
-    /// Bytes of each.
+    /// The length of each part.
     #[must_use]
     pub fn each(&self) -> usize {
         self.each
     }
 
-    /// Bytes from the start of the frame of one to that of the next.
+    /// The distance between the frames of consecutive parts.
     #[must_use]
     pub fn stride(&self, unit: u32) -> u32 {
         u32::try_from(HEADER_LEN + self.each).expect("a part fits a segment").next_multiple_of(unit)
     }
 
-    /// Bytes that all their frames take.
+    /// The total length of their frames.
     #[must_use]
     pub fn span(&self, unit: u32) -> u64 {
         self.count() as u64 * u64::from(self.stride(unit))
     }
 
-    /// What stands in a checkpoint in place of the state: no group, and the two lengths.
+    /// Encodes the stub that replaces the state in the first frame: a group count of zero and the two
+    /// lengths.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![0];
@@ -67,7 +66,7 @@ impl Parts {
         out
     }
 
-    /// Reads that; `None` if the bytes are not exactly it.
+    /// Decodes the stub; `None` if the bytes are anything else.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut bytes = bytes.strip_prefix(&[0])?;
@@ -76,7 +75,7 @@ impl Parts {
         (bytes.is_empty() && each < len && len <= MOST * each).then_some(Self { len, each })
     }
 
-    /// The parts of the state, one after the other.
+    /// Pads the state and appends the parity. Returns the parts concatenated.
     #[must_use]
     pub fn cut(&self, mut state: Vec<u8>) -> Vec<u8> {
         assert_eq!(state.len(), self.len, "it is the state that was measured");
@@ -85,7 +84,8 @@ impl Parts {
         state
     }
 
-    /// The state, from its parts one after the other. Those at the places in `missing` are zeros. `None` if these are too many.
+    /// Recovers the state from its concatenated parts. Those in `missing` must be zeroed. `None` if they
+    /// cannot be rebuilt.
     #[must_use]
     pub fn join(&self, mut parts: Vec<u8>, missing: &[usize]) -> Option<Vec<u8>> {
         assert_eq!(parts.len(), self.count() * self.each, "each part has its place");
@@ -97,7 +97,7 @@ impl Parts {
         Some(parts)
     }
 
-    /// Makes the part at a place, which is zeros, of the others (Q1).
+    /// Rebuilds the zeroed part at `place` from the others.
     fn rebuild(&self, parts: &mut [u8], place: usize) {
         let mut sum = vec![0; self.each];
         for part in parts.chunks(self.each).skip(place % PARITY).step_by(PARITY) {

@@ -1,8 +1,7 @@
-//! A record, and how a frame's directory names it. Pure.
+//! Records, and the encoding of a frame's record index (its `Directory`).
 //!
-//! I own the kinds of record and the run-length coding of their identities. (R1) A directory names
-//! every record of its frame, in order. (R2) An item with a count above one is a run of entries of
-//! one group, term and leader with consecutive indexes. I do not know frames or files.
+//! The index names every record of the frame, in order. It is run-length encoded: one item covers consecutive
+//! entries of the same group, kind, term and leader.
 
 use std::sync::Arc;
 
@@ -13,13 +12,13 @@ use crate::types::{
     SnapshotPointer, Term, Vote, VoteKey,
 };
 
-/// What a record is. The numbers are the format's.
+/// The kind of a record. The discriminants are stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Kind {
     /// An entry for the state machine.
     Command = 1,
-    /// An entry that changes who is a member.
+    /// An entry that changes the membership.
     Membership = 2,
     /// A vote; the term is the vote's.
     Vote = 3,
@@ -51,8 +50,8 @@ impl Kind {
         matches!(self, Kind::Command | Kind::Membership)
     }
 
-    /// Whether a batch that holds one is written twice: what no later record of the log repeats,
-    /// and what a node must not forget.
+    /// Whether a frame with this record is duplicated, because no later record repeats it and it must not be
+    /// lost.
     #[must_use]
     #[inline]
     pub fn wants_twin(self) -> bool {
@@ -97,30 +96,30 @@ impl Kind {
     }
 }
 
-/// Who a record is about: everything but its bytes.
+/// A record's identity: everything but its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Name {
-    /// What it is.
+    /// The kind of record.
     pub kind: Kind,
     /// Its group.
     pub group: GroupId,
-    /// Which group of that id.
+    /// Distinguishes the group from earlier ones with the same ID.
     pub incarnation: Incarnation,
-    /// Index and term, as [`Kind`] says.
+    /// Index and term. Their meaning depends on the [`Kind`].
     pub id: LogId,
-    /// Who led, for entries.
+    /// The leader that created the entry.
     pub leader: LeaderTag,
 }
 
 impl Name {
-    /// The checksum of a payload under this name. Bytes pass under no other name and in no other segment.
+    /// The checksum of a payload. It covers the name and the segment's salt, so misplaced bytes fail it.
     #[must_use]
     #[inline]
     pub fn checksum(&self, salt: u64, payload: &[u8]) -> u32 {
         plain_crc(payload) ^ seed(mix(salt, self.number()))
     }
 
-    /// All of the name but its leader in one number.
+    /// A hash of the name, without the leader.
     #[inline]
     fn number(&self) -> u64 {
         let Self { kind, group, incarnation, id, .. } = *self;
@@ -128,7 +127,7 @@ impl Name {
         [group.0, incarnation.0, id.term.0, kind as u64, id.index.0].into_iter().fold(0, fold)
     }
 
-    /// Whether each of so many records in a run has an index that a log can have.
+    /// Whether all indexes of a run of `count` records are below [`END`].
     #[must_use]
     pub fn fits(&self, count: u32) -> bool {
         self.id.index.0.checked_add(u64::from(count)).is_some_and(|end| end <= END)
@@ -152,12 +151,12 @@ impl Name {
     }
 }
 
-/// A record: a name and its bytes.
+/// A record: a name and a payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Who it is about.
+    /// Its identity.
     pub name: Name,
-    /// Its bytes.
+    /// Its payload.
     pub data: Arc<[u8]>,
 }
 
@@ -208,43 +207,43 @@ impl Record {
     }
 }
 
-/// One item of a directory: a record, or a run of entries.
+/// One item of a record index: a record, or a run of entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
     /// The name of the first record.
     pub name: Name,
-    /// Length and checksum of each record's bytes; empty in an echo.
+    /// The length and checksum of each payload. Empty in the copy that the next frame repeats.
     pub sizes: Vec<(u32, u32)>,
     /// How many records.
     pub count: u32,
 }
 
-/// What a writer makes of records.
+/// A frame's record index, as the writer builds it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     /// How many records each item names.
     pub counts: Vec<u32>,
     /// Length and checksum of each record's bytes.
     pub sizes: Vec<(u32, u32)>,
-    /// The directory without lengths and checksums, for the next frame to repeat.
+    /// The encoded index without lengths and checksums, for the next frame to repeat.
     pub echo: Vec<u8>,
-    /// Bytes of all records.
+    /// The total length of the payloads.
     pub payload_len: usize,
-    /// Whether there is a record that is no entry.
+    /// Whether there is a control record (any record that is not an entry).
     pub control: bool,
-    /// Whether a record wants the frame to be written twice.
+    /// Whether a record requires the frame to be duplicated.
     pub wants_twin: bool,
 }
 
 impl Directory {
-    /// Writes the directory of these records to `out` and remembers it instead of the last one.
+    /// Appends the index of these records to `out`, and replaces the contents of `self` with it.
     pub fn write(&mut self, out: &mut Vec<u8>, records: &[Record], salt: u64) {
         let Self { counts, sizes, echo, payload_len, control, wants_twin } = self;
         counts.clear();
         sizes.clear();
         echo.clear();
         (*control, *wants_twin) = (false, false);
-        // By themselves, so that the processor works on several at once.
+        // A separate pass, so that the CPU can overlap the checksums.
         sizes.extend(records.iter().map(move |Record { name, data }| {
             let len = u32::try_from(data.len()).expect("admission bounds a record's length");
             (len, name.checksum(salt, data))
@@ -268,7 +267,7 @@ impl Directory {
     }
 }
 
-/// Writes a directory; an echo leaves lengths and checksums out.
+/// Encodes a record index. With `echo`, omits lengths and checksums.
 pub fn put_items(out: &mut Vec<u8>, items: &[Item], echo: bool) {
     let mut coder = Coder::new(out);
     for item in items {
@@ -279,10 +278,11 @@ pub fn put_items(out: &mut Vec<u8>, items: &[Item], echo: bool) {
     coder.flush();
 }
 
-/// No name with its count, and no size, takes as many bytes.
+/// An upper bound on an encoded name with its count, and on an encoded size.
 const LONGEST: u8 = 64;
 
-/// Codes the fields of a directory. They go through a buffer that every `u8` is within, so that a byte costs no look at a bound.
+/// Encodes a record index through a buffer that any `u8` can index, which avoids a bounds check for each
+/// byte.
 struct Coder<'a> {
     out: &'a mut Vec<u8>,
     buffer: [u8; 256 + LONGEST as usize],
@@ -294,7 +294,7 @@ impl<'a> Coder<'a> {
         Self { out, buffer: [0; _], len: 0 }
     }
 
-    /// Says where in the buffer it starts.
+    /// Encodes a name, and returns its offset in the buffer.
     #[inline(always)]
     fn name(&mut self, name: &Name, count: u32) -> u8 {
         let Name { kind, group, incarnation, id, leader } = name;
@@ -320,7 +320,7 @@ impl<'a> Coder<'a> {
         self.len = len + 4;
     }
 
-    /// Copies the last name. A copy of a fixed length takes no call.
+    /// Copies the last name. A fixed-length copy avoids a call to `memcpy`.
     #[inline]
     fn repeat(&self, start: u8, to: &mut Vec<u8>) {
         let end = to.len() + usize::from(self.len - start);
@@ -342,7 +342,7 @@ impl<'a> Coder<'a> {
     }
 }
 
-/// What puts one byte after the other into a buffer.
+/// Returns a closure that appends one byte to the buffer.
 #[inline]
 fn pusher(buffer: &mut [u8], len: &mut u8) -> impl FnMut(u8) {
     |byte| {
@@ -351,7 +351,7 @@ fn pusher(buffer: &mut [u8], len: &mut u8) -> impl FnMut(u8) {
     }
 }
 
-/// Reads a directory that fills `bytes`; `None` if it is not one.
+/// Decodes a record index that fills `bytes`; `None` if it is malformed.
 #[must_use]
 pub fn take_items(mut bytes: &[u8], echo: bool) -> Option<Vec<Item>> {
     let mut items = Vec::new();

@@ -1,11 +1,11 @@
-//! One segment file: a header, a checkpoint, batches back to back, and once sealed a footer.
+//! The layout of a segment file: a header, a state header, frames and, once it is sealed, a footer.
 //!
-//! I own the layout of the header and of the footer. (S1) The header takes the first alignment unit
-//! and names the cut of the predecessor: position and chain. (S2) The first frame is a checkpoint of
-//! every group as of that cut, with a twin, or in parts. (S3) Bytes below a durable mark never change while they
-//! are needed. (S4) The footer's trailer is the last bytes of the file, which may be shorter than a segment
-//! and is never longer. (S5) What a footer claims is checked as it is read, against the file and row against
-//! row. I do not know other segments (see log) nor what a bad frame means (see recovery).
+//! - The header fills the first alignment unit. It records the predecessor's cut: its last position and chain
+//!   value.
+//! - The state header (`Checkpoint`) holds every group's state at that cut, duplicated or split into parts.
+//! - Bytes below the durable watermark never change while they are needed.
+//! - The footer holds the entry table, the run table and optionally the state. Its trailer ends the file,
+//!   which is never longer than the header's `size`. Decoders check every claim of a footer against the file.
 
 use std::borrow::BorrowMut;
 use std::ops::Range;
@@ -23,9 +23,9 @@ use crate::types::{
 pub const HEADER_MAGIC: [u8; 8] = *b"SEAWSEG\0";
 /// The first bytes of a trailer.
 pub const TRAILER_MAGIC: [u8; 8] = *b"SEAWEND\0";
-/// Bytes of an entry in the entry table.
+/// The length of a row of the entry table.
 pub const ENTRY_LEN: usize = EntryRef::LEN;
-/// Bytes of a run in the run table.
+/// The length of a row of the run table.
 pub const RUN_LEN: usize = Row::LEN;
 
 /// The name of a segment's file.
@@ -41,13 +41,13 @@ pub fn parse_name(name: &str) -> Option<SegmentId> {
     (file_name(id) == name && id.0 < END).then_some(id)
 }
 
-/// The name of a prepared segment.
+/// The file name of a preallocated segment.
 #[must_use]
 pub fn spare_name(n: u64) -> String {
     format!("spare-{n:016x}")
 }
 
-/// Whether a file's name is that of a prepared segment. Others that begin alike are not ours to use.
+/// Whether `name` is exactly that of a preallocated segment.
 #[must_use]
 pub fn is_spare(name: &str) -> bool {
     let number = name.strip_prefix("spare-").and_then(|hex| u64::from_str_radix(hex, 16).ok());
@@ -57,21 +57,21 @@ pub fn is_spare(name: &str) -> bool {
 layout! {
     /// A segment's header.
     pub struct Header {
-        /// Whose it is.
+        /// The store's identity.
         pub identity: Identity,
-        /// Bytes in this segment while it is whole.
+        /// The segment's preallocated length.
         pub size: u64,
-        /// Which segment.
+        /// The segment's number.
         pub segment: SegmentId,
         /// Its epoch.
         pub epoch: Epoch,
         /// The predecessor; 0 for none.
         pub previous: SegmentId,
-        /// The predecessor's cut: the last position that counts in it, and the mark.
+        /// The predecessor's cut: the last position that counts in it. It is also a durable watermark.
         pub cut: Position,
         /// The chain value at the cut.
         pub chain: u64,
-        /// The last position that a recovery wrote again here; the cut if none.
+        /// The last position that recovery rewrote into this segment; `cut` if there is none.
         pub recovered_to: Position,
         /// The alignment unit.
         pub unit: u32,
@@ -85,23 +85,23 @@ layout! {
         magic: [u8; 8],
         /// The format version.
         version: u32,
-        /// Bytes of the header, with the checksum at their end.
+        /// The length of the header, including its final checksum.
         length: u32,
         pub(crate) header: Header,
-        /// CRC-32 of all before.
+        /// CRC-32 of the preceding bytes.
         crc: u32,
     }
 }
 
 const _: () = assert!(HeaderBytes::LEN <= 512, "a header is within the first alignment unit");
 
-/// What the first bytes of a segment file are.
+/// The result of decoding a segment's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderFact {
-    /// The header that belongs here.
+    /// A valid header of this segment.
     Ours(Header),
-    /// A header of this store for another segment: of an older one, a recycled file whose new header is not
-    /// durable; of a newer one, a file in the wrong place.
+    /// A header of another segment of this store. An older number means a recycled file whose new header is
+    /// not durable, and a newer one means a misplaced file.
     Recycled(SegmentId),
     /// A header of another store.
     Foreign(Identity),
@@ -118,13 +118,13 @@ fn len32(n: usize) -> u32 {
 }
 
 impl Header {
-    /// Where frames must stand to belong to this segment.
+    /// The [`Place`] of this segment's frames.
     #[must_use]
     pub fn place(&self) -> Place {
         Place { store: self.identity.store, segment: self.segment, epoch: self.epoch, unit: self.unit }
     }
 
-    /// That of a store's first segment.
+    /// The header of a store's first segment.
     #[must_use]
     pub fn first(shape: &Shape) -> Self {
         Self {
@@ -161,7 +161,7 @@ impl Header {
         else {
             return HeaderFact::Damaged;
         };
-        // The version counts only under a checksum that holds, at the length that the header gives.
+        // Trust the version only if the checksum, at the length that the header gives, is valid.
         let body = raw.get(..length as usize).filter(|body| body.len() >= HeaderBytes::LEN);
         if !body.is_some_and(|body| holds(body, 0)) {
             return HeaderFact::Damaged;
@@ -188,7 +188,7 @@ pub enum Seal {
     Rotated = 1,
     /// The store was closed.
     Closed = 2,
-    /// A recovery cut it; the successor is durable.
+    /// A recovery sealed it; the successor is durable.
     Recovered = 3,
 }
 
@@ -207,7 +207,7 @@ layout! {
 }
 
 impl EntryRef {
-    /// Reads one of the entry table.
+    /// Decodes a row of the entry table.
     #[must_use]
     pub fn decode(raw: &[u8; ENTRY_LEN]) -> Self {
         Self::take(&mut &raw[..]).expect("numbers alone")
@@ -219,8 +219,8 @@ impl EntryRef {
         u64::from(self.offset) + u64::from(self.len)
     }
 
-    /// Those of entries that follow one another from an offset on, with these lengths and checksums. A borrowed offset
-    /// moves along.
+    /// The locations of consecutive payloads with these lengths and checksums, starting at `offset`. A
+    /// borrowed offset is advanced.
     pub fn following(sizes: &[(u32, u32)], mut offset: impl BorrowMut<u32>) -> impl Iterator<Item = Self> {
         sizes.iter().map(move |(len, crc)| {
             let offset = offset.borrow_mut();
@@ -240,18 +240,19 @@ pub struct Run {
     pub count: u32,
     /// The first entry's place in the entry table.
     pub start: u32,
-    /// One more than the term has risen since the entry before, if an earlier segment holds that; else 0.
+    /// One plus the term's increase since the previous entry, if an earlier segment holds that entry;
+    /// otherwise 0.
     pub step: u32,
 }
 
 impl Run {
-    /// The term of the entry before it, if it says so.
+    /// The term of the entry before the run, if it is recorded.
     #[must_use]
     pub fn term_before(&self) -> Option<Term> {
         self.name.id.term.0.checked_sub(self.step.checked_sub(1)?.into()).map(Term)
     }
 
-    /// Says which term the entry before it has, unless that is 2^32 - 1 terms back or more.
+    /// Records the term of the entry before the run, unless it is 2^32 - 1 or more terms older.
     pub fn set_term_before(&mut self, term: Term) {
         let risen = self.name.id.term.0.checked_sub(term.0).and_then(|risen| u32::try_from(risen).ok());
         self.step = risen.map_or(0, |risen| risen.wrapping_add(1));
@@ -271,14 +272,14 @@ impl Run {
         u32::try_from(below).map_or(self.count, |n| n.min(self.count))
     }
 
-    /// Which of its entries has an index, counted from 0.
+    /// The offset of `index` within the run, if the run contains it.
     #[must_use]
     pub fn number(&self, index: Index) -> Option<u32> {
         let n = u32::try_from(index.0.checked_sub(self.name.id.index.0)?).ok()?;
         (n < self.count).then_some(n)
     }
 
-    /// Drops the entries below an index, which is not above the last.
+    /// Drops the entries below `index`, which must not be above the last.
     pub fn skip_to(&mut self, index: Index) {
         assert!(index <= self.last(), "an entry is left");
         let gone = self.below(index);
@@ -298,7 +299,7 @@ impl Run {
         Row { group, incarnation, id, count, start, kind, tag_len, reserved: Zeros, step, tag }.append(out);
     }
 
-    /// Reads one of the run table, of a segment whose entry table has so many entries.
+    /// Decodes a row of the run table. `entries` is the length of the segment's entry table.
     #[must_use]
     pub fn decode(raw: &[u8; RUN_LEN], entries: u32) -> Option<Self> {
         let Row { group, incarnation, id, count, start, kind, tag_len, step, tag, .. } =
@@ -316,7 +317,7 @@ impl Run {
 }
 
 layout! {
-    /// A run of the run table.
+    /// A row of the run table.
     struct Row {
         group: GroupId,
         incarnation: Incarnation,
@@ -332,7 +333,7 @@ layout! {
 }
 
 layout! {
-    /// The end of a footer, which makes it count.
+    /// The end of a footer. Writing it commits the footer.
     pub struct Trailer {
         /// Why the segment was sealed.
         pub seal: Seal,
@@ -356,7 +357,7 @@ layout! {
         pub entries: u32,
         /// Runs in the run table.
         pub runs: u32,
-        /// Bytes of the state.
+        /// The length of the encoded state.
         pub state_len: u32,
         /// CRC-32 of the entry table, seeded with the salt.
         pub table_crc: u32,
@@ -364,7 +365,7 @@ layout! {
         pub runs_crc: u32,
         /// CRC-32 of the state, seeded with the salt.
         pub state_crc: u32,
-        /// Entries in the entry table whose bytes were damaged when it was sealed or last repaired.
+        /// The number of entries that were corrupt when the segment was sealed or last repaired.
         pub lost: u32,
     }
 }
@@ -377,7 +378,7 @@ layout! {
         /// The format version.
         version: u32,
         trailer: Trailer,
-        /// CRC-32 of all before, seeded with the salt.
+        /// CRC-32 of the preceding bytes, seeded with the salt.
         crc: u32,
     }
 }
@@ -395,7 +396,7 @@ impl Trailer {
         [table, runs, state]
     }
 
-    /// Its bytes.
+    /// Encodes the trailer.
     #[must_use]
     pub fn encode(&self, salt: u64) -> [u8; TrailerBytes::LEN] {
         assert!(self.cut <= self.footer, "a footer stands behind the frames");
@@ -429,18 +430,18 @@ impl Trailer {
     }
 }
 
-/// What a footer is made of.
+/// The contents of a footer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Footer {
     /// Where each live entry is, in the order of the runs.
     pub entries: Vec<EntryRef>,
     /// The live runs.
     pub runs: Vec<Run>,
-    /// The state of every group at the end of the segment, after a close; else nothing.
+    /// The state of every group at the end of the segment. Empty unless the store was closed.
     pub state: Vec<u8>,
 }
 
-/// How a segment ends: what its trailer says besides the footer's parts.
+/// The trailer's fields that do not describe the footer's tables.
 #[derive(Clone, Copy, Debug)]
 pub struct Ending {
     /// Why it is sealed.
@@ -453,12 +454,12 @@ pub struct Ending {
     pub chain: u64,
     /// Where the frames end.
     pub cut: u32,
-    /// Entries whose bytes are damaged.
+    /// The number of corrupt entries.
     pub lost: u32,
 }
 
 impl Footer {
-    /// Whether each run has entries of its own in the table, in the order of the runs, as a reader demands it.
+    /// Whether the runs refer to disjoint, ascending ranges of the entry table, as a reader requires.
     #[must_use]
     pub fn adds_up(&self) -> bool {
         let mut end = 0;
@@ -470,14 +471,14 @@ impl Footer {
         apart && end as usize <= self.entries.len()
     }
 
-    /// How many bytes it takes, in whole units.
+    /// The encoded length, padded to whole units.
     #[must_use]
     pub fn span(&self, unit: u32) -> usize {
         let tables = self.entries.len() * ENTRY_LEN + self.runs.len() * RUN_LEN;
         (tables + self.state.len() + TrailerBytes::LEN).next_multiple_of(unit as usize)
     }
 
-    /// The footer's bytes, whole units, and its trailer; it starts at `at`.
+    /// Encodes the footer for offset `at`. Returns its padded bytes and its trailer.
     #[must_use]
     pub fn encode(&self, place: &Place, ending: &Ending, at: u32) -> (Vec<u8>, Trailer) {
         assert!(ending.cut.is_multiple_of(place.unit), "frames fill whole alignment units");

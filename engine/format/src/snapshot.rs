@@ -1,16 +1,9 @@
-//! The bytes of a chunk file and of a manifest.
+//! The formats of snapshot chunks and manifests.
 //!
-//! I own both layouts. A chunk file is valid if and only if: its magic and version are ours; the
-//! header's checksum holds; its length is header plus stored length; the stored bytes match their
-//! checksum; unpacked by the codec they have the raw length and the raw hash. A manifest is valid if
-//! and only if: magic and version are ours; the header's checksum holds; its length is what the
-//! header's counts say; the last 32 bytes are the BLAKE3 hash of all before; and the chunk lengths
-//! are within its bound and add up. Everything is little-endian.
-//!
-//! The stored bytes have a checksum of their own because a flipped bit in a compressed frame can
-//! still unpack to the right bytes: the raw hash alone would not see it.
-//!
-//! I know no file but its name.
+//! Both start with a magic number, a version and a checksummed header that determines the file's length. A
+//! chunk's stored bytes must match their CRC, and must decompress to the raw length and hash. The CRC is
+//! needed because a flipped bit in compressed data can still decompress to the right bytes. A manifest ends
+//! with the BLAKE3 hash of its preceding bytes, and its chunk lengths must add up to its total.
 
 use crate::checksum::{holds, seal};
 use crate::layout::{Field, layout, numbered};
@@ -18,30 +11,30 @@ use crate::types::{Digest, GroupId, Identity, Incarnation, LogId};
 
 /// The directory, relative to the store's.
 pub const DIR: &str = "snapshots";
-/// What is added to the name of a file that replaces another, until it is synced and renamed.
+/// The suffix of a replacement file until it is synced and renamed.
 pub const PART: &str = ".part";
 /// The version that is written, and the newest that is read. Both files carry it.
 pub const VERSION: u32 = 1;
-/// No chunk holds more raw bytes.
+/// The maximum uncompressed length of a chunk.
 pub const MAX_CHUNK_BYTES: u32 = 64 << 20;
-/// No snapshot has more chunks.
+/// The maximum number of chunks in a snapshot.
 pub const MAX_CHUNKS: u32 = 1 << 20;
-/// No membership is longer.
+/// The maximum length of a membership.
 pub const MAX_MEMBERSHIP_BYTES: u32 = 1 << 20;
-/// No manifest is longer.
+/// The maximum length of a manifest.
 pub const MAX_MANIFEST_BYTES: u64 = ManifestBytes::LEN as u64
     + MAX_MEMBERSHIP_BYTES as u64
     + MAX_CHUNKS as u64 * ChunkRef::LEN as u64
     + Digest::LEN as u64;
 
-/// The name of one of our files. Manifests sort first, and so are removed first.
+/// The name of a snapshot file. Manifests sort first, so that they are removed before their chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileName {
-    /// By the hash of the file's bytes.
+    /// A manifest, named by the hash of the file.
     Manifest(Digest),
-    /// The manifest of a snapshot that is on its way in, by the same hash.
+    /// The manifest of a snapshot that is being received, named in the same way.
     Offer(Digest),
-    /// By the hash of the raw bytes.
+    /// A chunk, named by the hash of its uncompressed bytes.
     Chunk(Digest),
 }
 
@@ -62,7 +55,7 @@ impl FileName {
         self.path() + PART
     }
 
-    /// Reads a name as `list` gives it; `None` if we never give such a name.
+    /// Parses a directory entry; `None` if it is not the name of a snapshot file.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (stem, kind) = name.split_once('.')?;
@@ -81,7 +74,7 @@ const CHUNK_MAGIC: [u8; 8] = *b"SWALLCHK";
 pub const MANIFEST_MAGIC: [u8; 8] = *b"SWALLMAN";
 
 layout! {
-    /// What a chunk file says of itself.
+    /// A chunk file's header.
     pub struct ChunkHeader {
         /// How the bytes are stored.
         pub codec: Codec,
@@ -89,7 +82,8 @@ layout! {
         pub store: [u8; 16],
         /// The number of raw bytes, at most [`MAX_CHUNK_BYTES`].
         pub raw_len: u64,
-        /// The number of stored bytes: as many as raw ones if and only if they are stored as they are, else fewer.
+        /// The number of stored bytes. It equals `raw_len` if the chunk is not compressed, and is less
+        /// otherwise.
         pub stored_len: u64,
         /// The BLAKE3 hash of the raw bytes.
         pub hash: Digest,
@@ -106,23 +100,21 @@ layout! {
         /// The format version.
         version: u32,
         header: ChunkHeader,
-        /// CRC-32 of all before.
+        /// CRC-32 of the preceding bytes.
         crc: u32,
     }
 }
 
 layout! {
-    /// What a manifest says of its snapshot, without the membership.
+    /// The fixed-size fields of a manifest.
     struct ManifestHeader {
-        /// Whose it is.
         identity: Identity,
         group: GroupId,
-        /// Which group of that id.
         incarnation: Incarnation,
         /// The last entry that the snapshot covers.
         id: LogId,
         chunk_count: u32,
-        /// No chunk has more raw bytes.
+        /// The maximum uncompressed length of a chunk.
         chunk_bytes: u32,
         /// The snapshot's raw length.
         total_len: u64,
@@ -138,21 +130,21 @@ layout! {
         /// The format version.
         version: u32,
         header: ManifestHeader,
-        /// CRC-32 of all before.
+        /// CRC-32 of the preceding bytes.
         crc: u32,
     }
 }
 
-/// What a decoder saw instead of a valid file.
+/// Why a snapshot file failed to decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// The magic is not one of ours.
+    /// The magic number is unknown.
     NotOurs,
-    /// A newer program wrote it, in this version.
+    /// The file has this newer format version.
     Newer(u32),
-    /// The bytes are sound, but of another store or of another place: what differs.
+    /// The file is intact, but belongs elsewhere. The text says what differs.
     Foreign(&'static str),
-    /// The bytes are not those that were written: the first check that failed.
+    /// The file is corrupt. The text names the first check that failed.
     Corrupt(&'static str),
 }
 
@@ -160,7 +152,7 @@ pub enum Flaw {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Codec {
-    /// As they are.
+    /// Uncompressed.
     Stored = 0,
     /// As a zstd frame.
     Zstd = 1,
@@ -179,7 +171,7 @@ fn check_header(head: &[u8], magic: [u8; 8]) -> Result<(), Flaw> {
 }
 
 impl ChunkHeader {
-    /// Its bytes.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; ChunkBytes::LEN] {
         let mut raw = [0; ChunkBytes::LEN];
@@ -189,10 +181,10 @@ impl ChunkHeader {
         raw
     }
 
-    /// Reads a chunk file's first bytes.
+    /// Decodes the header at the start of a chunk file.
     ///
     /// # Errors
-    /// What they are instead.
+    /// If the bytes are not a valid header of a known version.
     pub fn decode(bytes: &[u8]) -> Result<Self, Flaw> {
         let Some(head) = bytes.first_chunk::<{ ChunkBytes::LEN }>() else {
             return Err(Flaw::Corrupt("shorter than its header"));
@@ -214,23 +206,23 @@ impl ChunkHeader {
     }
 }
 
-/// What a snapshot is of, as its manifest says it.
+/// A snapshot's metadata, as stored in its manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotSpec {
     /// The store that keeps it.
     pub identity: Identity,
     /// The group.
     pub group: GroupId,
-    /// Which group of that id.
+    /// Distinguishes the group from earlier ones with the same ID.
     pub incarnation: Incarnation,
     /// The last entry that the snapshot covers.
     pub id: LogId,
-    /// The membership at that entry: the host's bytes, unread.
+    /// The membership at that entry, in the application's encoding.
     pub membership: Vec<u8>,
 }
 
 layout! {
-    /// One chunk as a manifest names it.
+    /// A manifest's reference to one chunk.
     pub struct ChunkRef {
         /// The BLAKE3 hash of the raw bytes.
         pub hash: Digest,
@@ -240,7 +232,7 @@ layout! {
 }
 
 impl ChunkRef {
-    /// The header for its stored bytes, which are packed if they are fewer than the raw ones.
+    /// The header for these stored bytes. They count as compressed if they are shorter than `raw_len`.
     #[must_use]
     pub fn header(&self, store: [u8; 16], stored: &[u8]) -> ChunkHeader {
         let (raw_len, stored_len) = (u64::from(self.raw_len), stored.len() as u64);
@@ -255,7 +247,7 @@ impl ChunkRef {
         }
     }
 
-    /// Its file in a store.
+    /// The contents of the chunk's file in a store.
     #[must_use]
     pub fn file(&self, store: [u8; 16], stored: &[u8]) -> Vec<u8> {
         [&self.header(store, stored).encode(), stored].concat()
@@ -265,9 +257,9 @@ impl ChunkRef {
 /// A whole manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// What the snapshot is of.
+    /// The snapshot's metadata.
     pub spec: SnapshotSpec,
-    /// No chunk has more raw bytes.
+    /// The maximum uncompressed length of a chunk.
     pub chunk_bytes: u32,
     /// The snapshot's raw length.
     pub total: u64,
@@ -304,11 +296,11 @@ impl Manifest {
         out
     }
 
-    /// Decodes a file that is known as `digest`. The digest is looked at before the version, so that
-    /// a rotten version is not taken for a newer program's.
+    /// Decodes the manifest named `digest`. Checks the digest first, so that a corrupt version field is not
+    /// mistaken for a newer format.
     ///
     /// # Errors
-    /// What the bytes are instead.
+    /// If the bytes are not a valid manifest with this digest.
     pub fn decode(bytes: &[u8], digest: &Digest) -> Result<Self, Flaw> {
         let Some((head, body)) = bytes.split_first_chunk::<{ ManifestBytes::LEN }>() else {
             return Err(Flaw::Corrupt("shorter than its header"));

@@ -1,9 +1,8 @@
-//! How much of a segment what is written takes: one computation, for admission and for the writer.
+//! Upper bounds on the space that records take in a segment, shared by admission and the writer.
 //!
-//! I own the bounds. (X1) Frames that [`Space::fits`] lets through fit a fresh segment, whatever they hold, with
-//! the state of every group that [`Space::state`] lets through, at its start and in the footer of a close.
-//! (X2) Each bound is above what is really written; who writes asserts it. I do not know what is written (see
-//! log), nor what is free on disk.
+//! A frame that [`Space::fits`] accepts always fits a fresh segment, together with a state of up to
+//! [`Space::state`] bytes in the state header and in the footer. The writer asserts that it stays within each
+//! bound.
 
 use crate::frame;
 use crate::layout::Field;
@@ -12,42 +11,42 @@ use crate::segment::{ENTRY_LEN, RUN_LEN, TrailerBytes};
 use crate::state::STATE_OVERHEAD;
 use crate::types::Shape;
 
-/// The smallest segment: a header, a checkpoint with its twin 4 KiB further, and some batches.
+/// The smallest segment: a header, a duplicated state header, and some batches.
 pub const MIN_SEGMENT_BYTES: u64 = 16 << 10;
 /// The largest segment: offsets within one are 32 bits wide.
 pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
-/// The part of a segment that the state of all groups may take.
+/// The state of all groups may take `1 / STATE_SHARE` of a segment.
 const STATE_SHARE: u64 = 8;
-/// The same where segments grow with the state: it stands there three times at most, and a vote of each group twice.
+/// The same if segments grow with the state. A segment holds the state up to three times, and a vote of each
+/// group twice.
 const GROWING_STATE_SHARE: u64 = 5;
-/// The part of a segment that a frame, and a record in it, may take.
+/// A frame, and so a record, may take `1 / FRAME_SHARE` of a segment.
 const FRAME_SHARE: u64 = 4;
-/// What the numbers of a group may add to its state while a segment is active.
+/// How much a group's varints can grow while a segment is active.
 const GROUP_GROWTH: usize = 48;
 /// What a vote adds to the state besides its bytes.
 const VOTE_GROWTH: usize = 64;
 /// What a group that is created, or its snapshot pointer, adds to the state.
 const RECORD_GROWTH: usize = 128;
-/// What a record takes of a frame besides its payload: an item of the directory has at most
-/// 1 + 4 * 10 + 17 + 5 bytes, and 9 for each record.
+/// A record's maximum overhead in a frame: 1 + 4 * 10 + 17 + 5 bytes for its index item, and 9 for its size.
 pub(crate) const RECORD: u64 = 72;
-/// What an item takes again in the echo of the next frame.
+/// The maximum length of an item that the next frame repeats.
 pub(crate) const ECHO: u64 = 63;
 
-/// What a frame is to hold.
+/// The size of a frame's contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Content {
-    /// Records of any kind.
+    /// The number of records.
     pub records: u64,
-    /// Those of them that are entries.
+    /// How many of them are entries.
     pub entries: u64,
-    /// Bytes of all payloads.
+    /// The total length of the payloads.
     pub payload: u64,
 }
 
 impl Content {
-    /// Both together.
+    /// The sum of both.
     #[must_use]
     pub fn and(&self, more: &Content) -> Content {
         Content {
@@ -57,7 +56,7 @@ impl Content {
         }
     }
 
-    /// What is left without a part of it.
+    /// The difference of both.
     #[must_use]
     pub fn without(&self, less: &Content) -> Content {
         Content {
@@ -67,49 +66,49 @@ impl Content {
         }
     }
 
-    /// Whether it holds no entry, so that the reserve is open to it.
+    /// Whether it has only control records, which may use the reserve.
     #[must_use]
     pub fn is_control(&self) -> bool {
         self.entries == 0
     }
 
-    /// Bytes of its records, without header, echo and padding.
+    /// An upper bound on its payloads and record index, without header and padding.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.records * RECORD + self.payload
     }
 
-    /// What the next frame repeats of it.
+    /// An upper bound on what the next frame repeats of its record index.
     #[must_use]
     pub fn echo(&self) -> u64 {
         self.records * ECHO
     }
 
-    /// What its entries take of the footer.
+    /// An upper bound on its rows in the footer.
     #[must_use]
     pub fn tables(&self) -> u64 {
         self.entries * (ENTRY_LEN + RUN_LEN) as u64
     }
 }
 
-/// What the footer of a segment holds at most.
+/// An upper bound on the contents of a segment's footer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FooterBound {
     entries: usize,
     /// Rows of the run table.
     pub runs: usize,
-    /// Bytes of the state, as far as they were counted one by one.
+    /// The state's length, as accumulated from the records written.
     pub state: usize,
 }
 
 impl FooterBound {
-    /// Of a segment that begins with a checkpoint of so many bytes and groups.
+    /// The bound for a new segment whose state header has this many bytes and groups.
     #[must_use]
     pub fn fresh(checkpoint: usize, groups: usize) -> Self {
         Self { entries: 0, runs: 0, state: checkpoint + groups * GROUP_GROWTH + 16 }
     }
 
-    /// What a frame of these records, which this directory names, adds.
+    /// What a frame with these records and this record index adds.
     #[must_use]
     pub fn of(records: &[Record], directory: &Directory) -> Self {
         let items = directory.counts.len();
@@ -125,7 +124,7 @@ impl FooterBound {
         Self { entries, runs: items.min(entries), state: records.iter().map(state).sum() }
     }
 
-    /// Both together.
+    /// The sum of both.
     #[must_use]
     pub fn and(&self, more: &Self) -> Self {
         Self {
@@ -136,23 +135,23 @@ impl FooterBound {
     }
 }
 
-/// The segments of a store, and the largest frame.
+/// The size limits that follow from a segment length.
 #[derive(Clone, Copy, Debug)]
 pub struct Space {
     size: u64,
     unit: u64,
     state: u64,
     record: u64,
-    /// What the header and the largest checkpoint leave of a fresh segment, if they fit.
+    /// The space left in a fresh segment after the header and the largest state header, if they fit.
     started: Option<u64>,
-    /// Content of fewer bytes fits, whatever it is.
+    /// Any content smaller than this fits. A shortcut for [`Space::fits`].
     sure: u64,
-    /// The largest content of a frame that admission forms.
+    /// The most content that admission puts in one frame.
     pub frame: u64,
 }
 
 impl Space {
-    /// Of segments of a shape without a [`fault`]; no batch is larger than `batch`.
+    /// The limits for a geometry without a [`fault`]. `batch` is the maximum size of a batch.
     #[must_use]
     pub fn new(size: u64, unit: u32, batch: u64) -> Self {
         let (unit, record) = (u64::from(unit), size / FRAME_SHARE);
@@ -160,43 +159,44 @@ impl Space {
             .with_state(size / STATE_SHARE)
     }
 
-    /// Of those segments of a store that have `len` bytes; no batch is larger than `batch`.
+    /// The limits for a store's segments of `len` bytes. `batch` is the maximum size of a batch.
     #[must_use]
     pub fn of(shape: &Shape, len: u64, batch: u64) -> Self {
         let share = if shape.grows() { GROWING_STATE_SHARE } else { STATE_SHARE };
         Self { size: len, ..Self::new(shape.size, shape.unit, batch) }.with_state(len / share)
     }
 
-    /// The same segments, where the state of all groups takes so many bytes at most.
+    /// The same segments, with another limit on the state of all groups.
     #[must_use]
     pub fn with_state(&self, state: u64) -> Self {
         let start = self.unit + self.span(state + STATE_OVERHEAD, true);
         let space = Self { state, started: self.size.checked_sub(start), ..*self };
-        // A twin doubles it, the tables take less than twice as much again, and padding some units.
+        // A duplicate doubles the content, the tables add less than twice as much, and padding adds a few
+        // units.
         let left = space.spare(&Content::default(), 4 * self.unit + u64::from(frame::TWIN_DISTANCE));
         Self { sure: left.map_or(0, |left| self.frame.min(left / 4)), ..space }
     }
 
-    /// Bytes that a record may have where the host allows so many.
+    /// The maximum size of a record, if the application allows `most`.
     #[must_use]
     #[inline]
     pub fn record(&self, most: u64) -> u64 {
         most.min(self.record)
     }
 
-    /// Bytes that the state of all groups may take.
+    /// The maximum size of the state of all groups.
     #[must_use]
     pub fn state(&self) -> u64 {
         self.state
     }
 
-    /// What no coded state is larger than.
+    /// The maximum length of the encoded state.
     #[must_use]
     pub fn largest_state(&self) -> u64 {
         self.state + STATE_OVERHEAD
     }
 
-    /// Bytes of a footer within a bound, with a state that is not larger than `largest`.
+    /// An upper bound on a footer's length, if the state is at most `largest` bytes.
     #[must_use]
     #[inline]
     pub fn footer(&self, bound: &FooterBound, largest: u64) -> u64 {
@@ -209,19 +209,19 @@ impl Space {
         self.padded(tables + state + TrailerBytes::LEN as u64)
     }
 
-    /// Rounded up to whole units, which are a power of two: each batch would pay for several divisions.
+    /// Rounds up to whole units. A unit is a power of two, so a mask saves each batch several divisions.
     fn padded(&self, bytes: u64) -> u64 {
         (bytes + self.unit - 1) & !(self.unit - 1)
     }
 
-    /// Bytes from a frame's start to the end of its twin, or of itself if it needs none.
+    /// The length from a frame's start to the end of its last copy.
     #[inline]
     fn span(&self, content: u64, twin: bool) -> u64 {
         let frame = self.padded(frame::HEADER_LEN as u64 + content);
         if twin { frame + frame::twin_distance(frame) } else { frame }
     }
 
-    /// Bytes that so many frames of this content take, tables included.
+    /// The space that this content takes if it is split into `frames` frames, including footer tables.
     #[must_use]
     #[inline]
     pub fn taken(&self, content: &Content, frames: u64) -> u64 {
@@ -237,7 +237,7 @@ impl Space {
         content.bytes() < self.sure || (content.bytes() <= self.frame && self.spare(content, 0).is_some())
     }
 
-    /// The bytes of a batch that does not fit, and the limit that they are over.
+    /// The size of a batch that does not fit, and the limit that it exceeds.
     #[must_use]
     pub fn excess(&self, content: &Content) -> (u64, u64) {
         if content.bytes() > self.frame {
@@ -246,7 +246,8 @@ impl Space {
         (self.taken(content, 1), self.fresh())
     }
 
-    /// Bytes that a fresh segment has left after frames of this content, which span `spanned` bytes besides.
+    /// The space left in a fresh segment after this content and `spanned` other bytes; `None` if they do not
+    /// fit.
     #[must_use]
     #[inline]
     pub fn spare(&self, content: &Content, spanned: u64) -> Option<u64> {
@@ -255,28 +256,28 @@ impl Space {
         self.started?.checked_sub(footer + span + spanned)
     }
 
-    /// Bytes of a fresh segment for frames and their tables.
+    /// The space in a fresh segment for frames and their tables.
     fn fresh(&self) -> u64 {
         self.spare(&Content::default(), 0).unwrap_or(0) + self.span(0, false)
     }
 
-    /// Fresh segments that frames need at most that take so many bytes, tables included.
+    /// The most fresh segments that `taken` bytes of frames and tables can need.
     #[must_use]
     pub fn segments(&self, taken: u64) -> u64 {
-        // Two in a row are more than full together.
+        // Any two consecutive segments together hold more than one full one.
         (2 * taken).div_ceil(self.fresh())
     }
 
-    /// What is left at most of frames that take so many bytes when a fresh segment of `len` bytes is full; `None` if
-    /// it holds them all.
+    /// The most that remains of `taken` bytes of frames after they fill a fresh segment of `len` bytes.
+    /// `None` if they all fit.
     #[must_use]
     pub fn beyond(&self, taken: u64, len: u64) -> Option<u64> {
         let room = (self.fresh() + len).saturating_sub(self.size + self.unit);
-        // What stays free is less than the frame that does not fit, with the echo of another.
+        // The unused space is less than the frame that did not fit, plus a repeated record index.
         (taken > room).then(|| taken - room.saturating_sub(2 * self.fresh()))
     }
 
-    /// Whether a fresh segment holds these frames when a recovery writes them again.
+    /// Whether these frames fit a fresh segment when recovery rewrites them.
     #[must_use]
     pub fn holds_again(&self, frames: &[frame::Frame]) -> bool {
         let span = |(n, frame): (usize, &frame::Frame)| {
@@ -290,13 +291,13 @@ impl Space {
         self.started >= Some(spans + self.whole_footer(entries.tables(), self.largest_state()))
     }
 
-    /// Whether segments of this shape hold a group, its vote, and an entry of a unit.
+    /// [`Space::is_usable`] for this geometry.
     #[must_use]
     pub fn is_enough(size: u64, unit: u32) -> bool {
         Self::new(size, unit, u64::MAX).is_usable()
     }
 
-    /// Whether a segment holds a group, its vote, and an entry of a unit.
+    /// Whether a segment can hold a group, its vote, and an entry of half a unit.
     #[must_use]
     pub fn is_usable(&self) -> bool {
         let vote = Content { records: 1, entries: 0, payload: 80 };
@@ -305,7 +306,7 @@ impl Space {
     }
 }
 
-/// What the format has against segments of this shape: the option, and what it must be.
+/// Validates a segment geometry. Returns the invalid option's name and its requirement.
 #[must_use]
 pub fn fault(size: u64, unit: u32) -> Option<(&'static str, &'static str)> {
     if unit != 512 && unit != 4096 {

@@ -1,8 +1,8 @@
-//! The control state of every group, as a checkpoint and a footer hold it.
+//! The encoding of every group's state (vote, commit index, log bounds, snapshot pointer) in state headers
+//! and footers.
 //!
-//! I own what a group is besides its entries. (T3) What is carried forward in a checkpoint keeps its position. (T4)
-//! Neither the purged nor the commit index is above the last. I do not know how records change a group, nor where
-//! entries are.
+//! A vote or snapshot pointer keeps its original log position when it is carried into a new segment. The
+//! purged and commit indexes never exceed the last index.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +13,19 @@ use crate::types::{
     Term, Vote, VoteKey,
 };
 
-/// What a group takes of a coded state at most, besides the bytes of its vote.
+/// The maximum encoded length of a group, without its vote's payload.
 const GROUP_MOST: usize = 176;
-/// Bytes of a vote that each group has room for.
+/// The vote payload that is reserved for each group.
 pub const VOTE_ROOM: usize = 64;
-/// What a group weighs whose vote has no more.
+/// The [`Group::weight`] of a group whose vote fits in [`VOTE_ROOM`].
 pub const GROUP_WEIGHT: u64 = (GROUP_MOST + VOTE_ROOM) as u64;
-/// What a coded state takes besides its groups, in a checkpoint or a footer.
+/// The maximum length of an encoded state besides its groups.
 pub const STATE_OVERHEAD: u64 = 32;
 
 /// One group, without its entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// Tells it from an earlier group of the same id.
+    /// Distinguishes the group from earlier ones with the same ID.
     pub incarnation: Incarnation,
     /// The last entry compacted away; the first index is the next.
     pub purged: LogId,
@@ -53,8 +53,7 @@ impl Group {
         }
     }
 
-    /// An upper bound of the bytes that it takes of a coded state, with room for a vote of [`VOTE_ROOM`]: a
-    /// group that was taken can vote.
+    /// An upper bound on the group's encoded length. It reserves [`VOTE_ROOM`], so that any group can vote.
     #[must_use]
     pub fn weight(&self) -> u64 {
         let vote = self.vote.as_ref().map_or(0, |(_, vote)| vote.data.len());
@@ -72,13 +71,13 @@ impl Group {
 /// Every group by its id.
 pub type Groups = BTreeMap<GroupId, Group>;
 
-/// Codes the state of every group.
+/// Encodes the state of every group.
 #[must_use]
 pub fn encode(groups: &Groups) -> Vec<u8> {
     encode_each(groups.iter().map(|(id, group)| (*id, group)))
 }
 
-/// The same of groups that ascend, wherever they are kept.
+/// Like [`encode`], for groups in ascending order of ID.
 #[must_use]
 pub fn encode_each<'a>(groups: impl ExactSizeIterator<Item = (GroupId, &'a Group)>) -> Vec<u8> {
     let mut out = Vec::with_capacity(16 + groups.len() * 64);
@@ -113,11 +112,11 @@ pub fn encode_each<'a>(groups: impl ExactSizeIterator<Item = (GroupId, &'a Group
     out
 }
 
-/// Reads the state of every group; `None` if the bytes are not exactly one.
+/// Decodes the state of every group; `None` if the bytes are malformed.
 #[must_use]
 pub fn decode(mut bytes: &[u8]) -> Option<Groups> {
     let count = take_varint(&mut bytes)?;
-    // One by one: a map that is made of all at once takes as much memory again.
+    // Insert one by one: collecting into a map would need twice the memory.
     let mut groups = Groups::new();
     for _ in 0..count {
         let (id, group) = take_group(&mut bytes)?;
@@ -126,25 +125,25 @@ pub fn decode(mut bytes: &[u8]) -> Option<Groups> {
     bytes.is_empty().then_some(groups)
 }
 
-/// The checkpoint at a segment's start.
+/// The state header at the start of a segment. It is unrelated to the checkpoint that a backup writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The predecessor.
     pub previous: SegmentId,
-    /// The last position that a recovery wrote again in this segment.
+    /// The last position that recovery rewrote into this segment.
     pub recovered_to: Position,
     /// The state of every group at the cut.
     pub groups: Groups,
 }
 
 impl Checkpoint {
-    /// The payload of a checkpoint frame.
+    /// Encodes the payload of a state header.
     #[must_use]
     pub fn encode(previous: SegmentId, recovered_to: Position, groups: &Groups) -> Vec<u8> {
         Self::around(previous, recovered_to, &encode(groups))
     }
 
-    /// The same of a state that is coded.
+    /// Like [`Checkpoint::encode`], for a state that is already encoded.
     #[must_use]
     pub fn around(previous: SegmentId, recovered_to: Position, state: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -154,8 +153,8 @@ impl Checkpoint {
         out
     }
 
-    /// Reads the payload of a checkpoint frame; `None` if the bytes are not exactly one. Where the state follows in parts,
-    /// it has no group yet.
+    /// Decodes the payload of a state header; `None` if it is malformed. If the state follows in parts,
+    /// `groups` is empty.
     #[must_use]
     pub fn decode(mut bytes: &[u8]) -> Option<(Self, Option<Parts>)> {
         let previous = SegmentId(take_varint(&mut bytes).filter(|n| *n < END)?);
@@ -166,7 +165,7 @@ impl Checkpoint {
     }
 }
 
-/// Takes a number that has an end.
+/// Decodes a varint that must be below [`END`].
 fn take_bounded(bytes: &mut &[u8]) -> Option<u64> {
     take_varint(bytes).filter(|n| *n < END)
 }
@@ -186,7 +185,6 @@ fn take_group(bytes: &mut &[u8]) -> Option<(GroupId, Group)> {
     let incarnation = Incarnation(take_bounded(bytes)?);
     let (purged, last) = (take_log_id(bytes)?, take_log_id(bytes)?);
     let commit = Index(take_bounded(bytes)?);
-    // (T4)
     if purged.index.max(commit) > last.index {
         return None;
     }

@@ -1,6 +1,4 @@
-//! The plain types of the public interface: newtypes for every number, entries, votes, outcomes.
-//!
-//! I own what a host says and hears. I hold no logic but order and display, and know no file.
+//! The plain data types of the public API: IDs, entries, votes, snapshot pointers and outcomes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,11 +7,10 @@ use serde::Serialize;
 
 use crate::layout::{Field, Fields, layout};
 
-/// What counts from 1 on is below this, in a file, a message or a call: positions, indexes, epochs, and the
-/// numbers of segments and events. Decoders and submission take no other, so that no sum of one and of what a
-/// file or a batch can hold overflows.
+/// The exclusive upper limit of positions, indexes, epochs, and segment and event numbers. Decoders and the
+/// write path reject larger values, so adding a count from a file or batch cannot overflow.
 pub const END: u64 = 1 << 63;
-/// A store that came so far is not opened for writing: no handle lives long enough to count from here to [`END`].
+/// A store whose counters have reached this value is not opened for writing, so no handle can reach [`END`].
 pub const FULL: u64 = END / 2;
 
 /// Declares a newtype over `u64`.
@@ -25,10 +22,10 @@ macro_rules! number {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The number one higher.
+            /// The next number.
             ///
             /// # Panics
-            /// At `u64::MAX`, which no store holds: what reads and what takes numbers stops at 2^63.
+            /// At `u64::MAX`.
             #[inline]
             #[must_use]
             pub fn next(self) -> Self {
@@ -65,15 +62,15 @@ macro_rules! number {
 }
 
 number! {
-    /// A consensus group; any value.
+    /// The ID of a Raft group. Any value is valid.
     GroupId
 }
 number! {
-    /// An entry's place in its group's log; the first is 1, and 0 means "before the first".
+    /// An entry's index in its group's log. The first entry has index 1.
     Index
 }
 impl Index {
-    /// The highest that an entry or a snapshot may have.
+    /// The highest index that an entry or a snapshot may have.
     pub const LAST: Self = Self(END - 1);
 }
 number! {
@@ -81,15 +78,16 @@ number! {
     Term
 }
 number! {
-    /// A record's place in the store's one stream; the first is 1. Fixed when it is submitted.
+    /// A record's position in the log that all groups share, starting at 1. It is assigned at submission.
     Position
 }
 number! {
-    /// Tells a group from an earlier one of the same id: the position of its creation record.
+    /// Distinguishes a group from earlier ones with the same ID. It is the position of the group's creation
+    /// record.
     Incarnation
 }
 number! {
-    /// A segment file; never used twice.
+    /// The number of a segment file. Numbers are never reused.
     SegmentId
 }
 number! {
@@ -122,7 +120,7 @@ impl fmt::Display for LogId {
     }
 }
 
-/// Up to sixteen opaque bytes that say who led when an entry was made.
+/// Up to 16 opaque bytes that identify the leader that created an entry.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LeaderTag {
     len: u8,
@@ -162,7 +160,7 @@ impl fmt::Debug for LeaderTag {
 pub enum EntryKind {
     /// Applied to the state machine.
     Command,
-    /// Changes who is a member.
+    /// Changes the membership.
     Membership,
 }
 
@@ -171,19 +169,19 @@ pub enum EntryKind {
 pub struct Entry {
     /// Index and term.
     pub id: LogId,
-    /// Who led.
+    /// The leader that created the entry.
     pub leader: LeaderTag,
     /// Command or membership.
     pub kind: EntryKind,
-    /// The host's bytes, unread by the engine.
+    /// The application's payload, which the engine does not interpret.
     pub data: Arc<[u8]>,
 }
 
 impl Entry {
-    /// What an entry counts in a read with a limit besides its bytes: about what it takes in memory.
+    /// What an entry counts against a read's byte limit besides its payload: roughly its size in memory.
     pub const OVERHEAD: u64 = 64;
 
-    /// What it counts in a read with a limit.
+    /// What the entry counts against a read's byte limit.
     #[must_use]
     pub fn cost(&self) -> u64 {
         self.data.len() as u64 + Self::OVERHEAD
@@ -201,34 +199,34 @@ impl Entry {
     }
 }
 
-/// An entry while it is read: its bytes are borrowed.
+/// An entry with a borrowed payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryView<'a> {
     /// Index and term.
     pub id: LogId,
-    /// Who led.
+    /// The leader that created the entry.
     pub leader: LeaderTag,
     /// Command or membership.
     pub kind: EntryKind,
-    /// The host's bytes, unread by the engine.
+    /// The application's payload, which the engine does not interpret.
     pub data: &'a [u8],
 }
 
-/// Orders votes: a vote may only be followed by one with a higher key, or by itself.
+/// Orders votes. A vote can be followed only by itself or by one with a higher key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 pub struct VoteKey {
     /// The term that was voted in.
     pub term: Term,
-    /// The host's order within a term, for example (candidate, committed) packed.
+    /// The application's order within a term, such as a packed (candidate, committed) pair.
     pub rank: u128,
 }
 
-/// A vote: the host's bytes under an order key.
+/// A vote: an opaque payload with a key that orders it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Vote {
-    /// Where it stands among votes.
+    /// Its order among the group's votes.
     pub key: VoteKey,
-    /// The host's bytes, unread by the engine.
+    /// The application's payload, which the engine does not interpret.
     pub data: Arc<[u8]>,
 }
 
@@ -240,7 +238,7 @@ impl Vote {
     }
 }
 
-/// A 32-byte BLAKE3 hash, or whatever 32 bytes an external snapshot is known by.
+/// A BLAKE3 hash, or any 32 bytes that identify an external snapshot.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Digest(pub [u8; 32]);
 
@@ -302,40 +300,40 @@ impl Serialize for Digest {
     }
 }
 
-/// Who keeps a snapshot's bytes.
+/// Who stores a snapshot's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SnapshotOwner {
     /// This store: the digest is that of the manifest file.
     Owned,
-    /// The host: the digest is the host's.
+    /// The application, which also chooses the digest.
     External,
 }
 
-/// The durable pointer to a snapshot; it alone authorises a compaction.
+/// A pointer to a snapshot. The log can be compacted only up to a durable one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 pub struct SnapshotPointer {
     /// The last entry that the snapshot covers.
     pub id: LogId,
-    /// Who keeps it.
+    /// Who stores its data.
     pub owner: SnapshotOwner,
-    /// What it is known by.
+    /// The digest that identifies it.
     pub digest: Digest,
 }
 
-/// What became of a batch. Settled once and for good.
+/// The final outcome of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
     /// It survives everything in the fault model.
     Durable,
-    /// No byte of it was given to the kernel; it can never appear after a restart.
+    /// None of it was written, so it cannot appear after a restart.
     NotDurable,
-    /// A sync failed or was cut short: the next open settles it.
+    /// A write or sync failed or did not finish. The batch may or may not be present after the next open.
     Unknown,
 }
 
-/// Who a store belongs to. Written once by `create`, checked by every open.
+/// Who a store belongs to. It is set at creation and checked by every open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Identity {
     /// The cluster.
@@ -347,7 +345,7 @@ pub struct Identity {
     pub store: [u8; 16],
 }
 
-/// A store's bytes stand first on disk.
+/// On disk, the store ID comes first.
 impl Field for Identity {
     const LEN: usize = 32;
 
@@ -369,16 +367,17 @@ impl Field for Identity {
     }
 }
 
-/// What never changes about a store.
+/// A store's fixed identity and geometry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
-    /// Whose it is.
+    /// Who the store belongs to.
     pub identity: Identity,
     /// The alignment unit.
     pub unit: u32,
-    /// Bytes in a segment of full size.
+    /// The length of a full-size segment.
     pub size: u64,
-    /// How often the size is halved for the shortest segments; with 0 all have the full size.
+    /// How many times that length is halved for the shortest segments. With 0, all segments have the full
+    /// size.
     pub halvings: u32,
 }
 

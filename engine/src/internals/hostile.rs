@@ -1,7 +1,7 @@
-//! Entry points for fuzzers: any bytes go in, no panic comes out.
+//! Entry points for fuzzers, which pass arbitrary bytes to the decoders and to a full open.
 //!
-//! I own three short ways from raw bytes into the decoders and into a whole open. What an open takes must be
-//! consistent and must go on: that is checked, and only by panics.
+//! No input may cause a panic. If an open succeeds, assertions check that the store is consistent and
+//! writable.
 
 use seawall_format::mend;
 
@@ -14,11 +14,10 @@ use crate::types::{Entry, Epoch, GroupId, LogId, SegmentId};
 use crate::vfs::mem::{Content, Image, MemVfs};
 use crate::vfs::os::is_plain;
 
-/// A place that the frames of no real store have.
+/// The segment that fuzzed frames belong to.
 const PLACE: Place = Place { store: [7; 16], segment: SegmentId(3), epoch: Epoch(2), unit: 512 };
 
-/// Decodes bytes as a frame, then, with the checksums made to hold, as a frame again, so that the
-/// code behind them is reached.
+/// Decodes bytes as a frame, then again with corrected checksums to reach the code behind them.
 pub fn decode_frame(bytes: &[u8]) {
     let mut bytes = bytes.to_vec();
     bytes.resize(bytes.len().next_multiple_of(512).max(512), 0);
@@ -43,11 +42,11 @@ pub fn scan_segment(bytes: &[u8]) {
     open_directory(&[(crate::identity::NAME, &identity), ("0000000000000001.seg", bytes)]);
 }
 
-/// Opens a directory that holds these files, read-only and then for writing, and goes on in what was opened. Names
-/// that no directory can hold are left out.
+/// Opens a directory with these files read-only, then opens it for writing and uses it. Invalid names are
+/// skipped.
 ///
 /// # Panics
-/// If what an open took is not consistent, or the next open does not take what was closed.
+/// If the opened store is inconsistent, or cannot be reopened after a close.
 pub fn open_directory(files: &[(&str, &[u8])]) {
     let mut image = Image::default();
     image.dirs.insert(crate::snapshot::DIR.into());
@@ -64,7 +63,7 @@ pub fn open_directory(files: &[(&str, &[u8])]) {
         engine.groups().into_iter().for_each(|group| go_on(&engine, group));
         let closed = engine.close();
         match Engine::open_in(vfs, options) {
-            // It had come so far that one open more is too many.
+            // The first open may have used the last epoch.
             Ok(_) | Err(Error::NumbersSpent { .. }) => {}
             Err(e) => panic!("closed ({closed:?}) and not to be opened again: {e}"),
         }

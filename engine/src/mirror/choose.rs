@@ -1,35 +1,34 @@
-//! Which side an open goes on with.
+//! Decides which mirror members an open can use. Does no I/O.
 //!
-//! I own two tables: what the badges say, and, where both sides were in, what a look at each says. (Y7) A side is taken
-//! without the other only if something proves that it has all that was acknowledged. I read nothing.
+//! The badges decide first. If they say that both members were in service, the members' contents decide. A
+//! member is used alone only if something proves that it has every acknowledged write.
 
 use seawall_format::mirror::{Badge, Role};
 
 use crate::sides::{Side, SideFault, SideOut};
 use crate::types::{Epoch, Position};
 
-/// A side is left out, and nothing with it.
+/// Leaves out a member that has nothing that the other lacks.
 fn spared(side: Side, fault: SideFault) -> Option<SideOut> {
     Some(SideOut { side, fault, maybe_ahead: false })
 }
 
-/// A side is of no use, and may have held more than the other.
+/// Leaves out a member that may have had more than the other.
 fn missed(side: Side, fault: SideFault) -> Option<SideOut> {
     Some(SideOut { side, fault, maybe_ahead: true })
 }
 
-/// The side that is out by the badges; `None` if both were in. Where each speaks against the other, `trusted` does not get
-/// the blame.
+/// The member that the badges rule out; `None` if both were in service. If they conflict, `trusted` is kept.
 pub(super) fn by_badges(found: &[Result<Badge, SideFault>; 2], trusted: Side) -> Option<SideOut> {
     let is_swapped = |side: &Side| found[*side].as_ref().is_ok_and(|badge| badge.side != *side);
     let other = trusted.other();
     let (one, two) = match (&found[trusted], &found[other]) {
-        // Nothing says which of the two stores is meant.
+        // It is unknown which of the two stores is intended.
         (Ok(one), Ok(two)) if one.store != two.store => return missed(other, SideFault::Foreign),
         _ if is_swapped(&other) => return missed(other, SideFault::Swapped),
         _ if is_swapped(&trusted) => return missed(trusted, SideFault::Swapped),
         (Err(fault), Err(_)) => return missed(trusted, fault.clone()),
-        // Whatever the mode: the other may have put this one out, and gone on alone.
+        // In any mode, the unreadable member may have continued alone.
         (Ok(one), Err(fault)) | (Err(fault), Ok(one)) => {
             let out = if one.role == Role::Alone { spared } else { missed };
             return out(one.side.other(), fault.clone());
@@ -49,16 +48,16 @@ pub(super) fn by_badges(found: &[Result<Badge, SideFault>; 2], trusted: Side) ->
     missed(stale.side, SideFault::Stale)
 }
 
-/// Whether a side has seen the other further than `old` says.
+/// Whether `new` proves that the other member has progressed beyond `old`.
 pub(super) fn outdates(new: &Badge, old: &Badge) -> bool {
     match new.role {
-        // It became a copy of a side that was alone, and is the first to say anything else.
+        // A resync target copies a member that was alone, and is the first to change its role afterwards.
         Role::Copy => old.role != Role::Alone || old.generation < new.generation,
         _ => old.generation + 1 < new.generation,
     }
 }
 
-/// What a look at one side found; the greater is the better.
+/// How far a member's contents reach. Greater is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Reach {
     pub position: Position,
@@ -69,7 +68,7 @@ pub(super) struct Reach {
     pub evidence: u64,
 }
 
-/// The side that is out of two that were in. Of a side that has lost more than entries it is not known how far it came.
+/// The member to leave out when both were in service. An `Err` means that a member's reach is unknown.
 pub(super) fn by_looks(looks: &[Result<Reach, SideFault>; 2], roles: [Role; 2]) -> Option<SideOut> {
     let reach = |side: Side| looks[side].as_ref().ok();
     let is_sound = |side| reach(side).is_some_and(|reach| reach.is_sound);
@@ -100,7 +99,7 @@ mod tests {
         all
     }
 
-    /// (Y7), of all pairs of badges.
+    /// Checks every pair of badges.
     #[test]
     fn no_side_is_spared_without_proof() {
         for found in

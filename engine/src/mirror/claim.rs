@@ -1,7 +1,6 @@
-//! Takes the lock of a side, and says what stands in its place.
+//! Locks a mirror member, reads its badge, and lists the files that belong to the store.
 //!
-//! I own that nothing is believed before the lock is held, and which files of a side are ours. I do not know what two badges
-//! mean together (see choose).
+//! The badge is trusted only if it was read while the lock was held.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -21,7 +20,7 @@ use crate::{evidence, highwater, identity, quarantine, snapshot};
 /// The socket that `seawall-monitor` creates in the first directory, also while that is an empty mount point.
 const MONITOR_SOCKET: &str = "monitor.sock";
 
-/// A side's badge, and its file with the lock; or why it has none.
+/// A member's badge and its locked `MIRROR` file, or the reason that it has none.
 pub(super) type Claimed<V> = Result<(Badge, <V as Vfs>::File), SideFault>;
 
 fn fault(error: io::Error) -> SideFault {
@@ -34,14 +33,14 @@ fn lock<V: Vfs>(file: &V::File, side: Side) -> Result<(), SideFault> {
     if is_ours { Ok(()) } else { Err(SideFault::Locked) }
 }
 
-/// Locks a side and reads its badge.
+/// Locks a member and reads its badge.
 pub(super) fn claim<V: Vfs>(vfs: &V, side: Side) -> Claimed<V> {
     let names = vfs.list("").map_err(fault)?;
     if names.iter().any(|name| name == NAME) {
         let file = vfs.open(NAME, Access::ReadWrite).map_err(fault)?;
         lock::<V>(&file, side)?;
         if let Some(badge) = badge::read(&file).map_err(fault)? {
-            // Its last writer may not have lived to sync it. A disk that fails here will do so again.
+            // The last writer may have died before syncing it. If this fails, later calls will fail too.
             drop(file.sync_data());
             return Ok((badge, file));
         }
@@ -57,7 +56,7 @@ pub(super) fn has_store_files<V: Vfs>(vfs: &V) -> Result<bool, SideFault> {
     Ok(is_marked || !tree.files.is_empty() || !tree.kept.is_empty())
 }
 
-/// Gives a directory that is there its first badge. Durable on return.
+/// Writes the first badge into an existing directory. Durable on return.
 pub(super) fn bind<V: Vfs>(vfs: &V, badge: Badge) -> Claimed<V> {
     let file = match vfs.create(NAME) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => vfs.open(NAME, Access::ReadWrite),
@@ -65,13 +64,13 @@ pub(super) fn bind<V: Vfs>(vfs: &V, badge: Badge) -> Claimed<V> {
     };
     let file = file.map_err(fault)?;
     lock::<V>(&file, badge.side)?;
-    // The names first, its own too: whoever finds a badge relies on them.
+    // Sync the names first, including the directory's own: a valid badge implies that they are durable.
     let named = vfs.create_root().and_then(|()| vfs.sync_dir(""));
     named.and_then(|()| badge::write::<V>(&file, &badge)).map_err(fault)?;
     Ok((badge, file))
 }
 
-/// What a side holds of a store, but for its badge.
+/// A member's store files, without its badge.
 #[derive(Default)]
 pub(super) struct Tree {
     pub dirs: Vec<String>,
@@ -116,7 +115,7 @@ pub(super) fn tree<V: Vfs>(vfs: &V) -> io::Result<Tree> {
     Ok(tree)
 }
 
-/// Whether a file is one that a side may have alone, and that is never removed.
+/// Whether a file is in the quarantine, which may differ between members and is never removed.
 pub(super) fn is_set_aside(path: &str) -> bool {
     path.starts_with(quarantine::DIR)
 }

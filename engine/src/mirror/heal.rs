@@ -1,8 +1,8 @@
-//! Writes damaged bytes of one side again from the other.
+//! Repairs corrupt bytes on one mirror member from the other.
 //!
-//! I own the steps: both copies are read, the damaged bytes are set aside on their own side, and then written over. Beside a
-//! writer that is done in its turn in the stream, and only if name and bytes are still what was read. Memory is two copies of
-//! one file, and of what is damaged. I do not know which bytes may be copied (see patches).
+//! Both copies of the file are read into memory, `patches` selects the ranges, and the corrupt bytes are
+//! quarantined and then overwritten. In an open store the repair runs as a call in the stream, and only if
+//! the file has not changed since it was read.
 
 use std::io;
 use std::ops::Range;
@@ -24,22 +24,22 @@ use crate::vfs::mirrored::dir::Dir;
 use crate::vfs::mirrored::lanes::Kind;
 use crate::vfs::{Access, File, OutOfDescriptors, Vfs, write_all_at};
 
-/// More than a chunk's file has.
+/// An upper bound on the length of a chunk file.
 const CHUNK_FILE_BYTES: u64 = 65 << 20;
 
-/// A file that an open healed.
+/// A file that an open repaired.
 pub(crate) struct Healed {
     pub file: String,
     pub event: Event,
-    /// Where its damaged bytes are now.
+    /// The path of its quarantined bytes.
     pub copy: String,
 }
 
-/// What is to be done to a damaged copy.
+/// A planned repair of one member's file.
 struct Cure {
     side: Side,
     path: String,
-    /// Where, the bytes that are there, and those that belong there.
+    /// The offset, current bytes and correct bytes of each range.
     parts: Vec<(u64, Vec<u8>, Vec<u8>)>,
     len: Option<u64>,
     /// From the first damaged byte to the last.
@@ -61,7 +61,7 @@ pub(super) fn read_up_to(file: &impl File, offset: u64, len: usize) -> io::Resul
     Ok(bytes)
 }
 
-/// A file and its bytes; no bytes of a kind that is not healed here.
+/// Opens and reads a file. Returns no bytes unless it is a segment or a snapshot file.
 fn read<V: Vfs>(vfs: &V, path: &str, shape: &Shape, past_the_cache: bool) -> io::Result<(V::File, Vec<u8>)> {
     let most = match (parse_name(path), of_snapshot(path)) {
         (Some(_), _) => shape.longest() + 1,
@@ -103,7 +103,7 @@ impl Cure {
         Event::new(Act::Mended, text, self.span.clone())
     }
 
-    /// Whether the bytes are still what was read, and not those of a chunk that is being written.
+    /// Whether the bytes are unchanged since they were read, and are not a chunk that is still being written.
     fn is_due<V: Vfs>(&self, dir: &Dir<V>) -> bool {
         let is_as_read = |file: V::File| {
             self.parts
@@ -114,7 +114,7 @@ impl Cure {
         !is_unfinished && dir.vfs.open(&self.path, Access::Again).is_ok_and(is_as_read)
     }
 
-    /// Durable on return. Says where the damaged bytes are.
+    /// Applies the repair durably. Returns the path of the quarantined bytes.
     fn apply<V: Vfs>(&self, vfs: &V) -> io::Result<String> {
         let file = vfs.open(&self.path, Access::ReadWrite)?;
         let name = format!("{}/{}", self.side, self.path);
@@ -127,7 +127,7 @@ impl Cure {
     }
 }
 
-/// The repairs that the other member allows of one whose store is not open yet, one file at a time.
+/// The repairs that the other member can supply before the store is opened, one file at a time.
 fn cures<V: Vfs>(sides: &[V; 2], side: Side, shape: &Shape, in_step: bool) -> impl Iterator<Item = Cure> {
     tree(&sides[side]).unwrap_or_default().files.into_iter().filter_map(move |file| {
         let [damaged, other] = [side, side.other()].map(|side| read(&sides[side], &file, shape, false).ok());
@@ -135,7 +135,8 @@ fn cures<V: Vfs>(sides: &[V; 2], side: Side, shape: &Shape, in_step: bool) -> im
     })
 }
 
-/// Heals a side of a store that is not open yet. What fails stays damaged, and the next look says so.
+/// Repairs a member before the store is opened. A failed repair is ignored, and the next scan reports the
+/// damage.
 pub(super) fn heal_closed<V: Vfs>(sides: &[V; 2], side: Side, shape: &Shape, in_step: bool) -> Vec<Healed> {
     let heal = |cure: Cure| {
         Some(Healed { copy: cure.apply(&sides[side]).ok()?, event: cure.event(), file: cure.path })
@@ -143,7 +144,7 @@ pub(super) fn heal_closed<V: Vfs>(sides: &[V; 2], side: Side, shape: &Shape, in_
     cures(sides, side, shape, in_step).filter_map(heal).collect()
 }
 
-/// As [`heal_closed`], but only in the preview.
+/// Like [`heal_closed`], but changes only the preview.
 pub(super) fn heal_preview<V: Vfs>(sides: &[Preview<V>; 2], side: Side, shape: &Shape, in_step: bool) {
     for cure in cures(sides, side, shape, in_step) {
         let parts = cure.parts.iter().map(|(at, _, good)| *at..*at + good.len() as u64).collect();
@@ -152,7 +153,7 @@ pub(super) fn heal_preview<V: Vfs>(sides: &[Preview<V>; 2], side: Side, shape: &
 }
 
 impl<V: Vfs> Tender<V> {
-    /// Compares the copies of every file, for as long as both sides are in.
+    /// Compares both copies of every file, while both members are in service.
     pub(super) fn compare_all(&self) -> io::Result<()> {
         let mut files = std::collections::BTreeSet::new();
         for side in Side::BOTH.into_iter().filter(|_| self.stream.absent().is_none()) {
@@ -161,7 +162,7 @@ impl<V: Vfs> Tender<V> {
         files.iter().try_for_each(|path| self.compare(path))
     }
 
-    /// Heals each copy of a file from the other, if both sides are in.
+    /// Repairs each copy of a file from the other, if both members are in service.
     pub(super) fn compare(&self, path: &str) -> io::Result<()> {
         for side in Side::BOTH {
             if is_set_aside(path) || self.stream.absent().is_some() || self.heal(side, path, true)? {
@@ -171,12 +172,13 @@ impl<V: Vfs> Tender<V> {
         Ok(())
     }
 
-    /// Heals a side's copy of a file. Says whether the two were alike. A side that is `in_step` and cannot give the file
-    /// is put out: it gets it when it comes back.
+    /// Repairs a member's copy of a file, and returns whether the copies were already equal. A member that
+    /// cannot read the file is taken out of service, so that a resync replaces it.
     pub(super) fn heal(&self, side: Side, path: &str, in_step: bool) -> io::Result<bool> {
         let read = |side| read(&self.stream.dir(side).vfs, path, &self.shape, in_step);
         let caught_up = |side| self.stream.ask(side, |_| Ok(()));
-        // In this order: what the one shows, the other has then been given; and what it lost by a call, the one has too.
+        // The order matters: this member has then applied every write seen in `other`, and the other member
+        // every removal seen here.
         let Ok((named, other)) = read(side.other()) else { return Ok(false) };
         caught_up(side)?;
         let damaged = read(side);
@@ -185,7 +187,8 @@ impl<V: Vfs> Tender<V> {
             _ if !named.is_named(path)? => return Ok(false),
             Err(e) if OutOfDescriptors::carried(&e).is_some() => return Err(e),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                // Names come and go. Asked for at one place in the stream, a side that lacks it alone is put out.
+                // The file may just have been removed. Open it on both through the stream, which fails a
+                // member that alone lacks it.
                 let path = path.to_owned();
                 drop(self.stream.call(Kind::Other, move |dir| dir.vfs.open(&path, Access::Again).map(drop)));
                 return Ok(false);

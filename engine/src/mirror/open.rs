@@ -1,7 +1,7 @@
-//! Locks both sides, looks at them, and starts the stream with those that count.
+//! Opens a mirror: locks and inspects both members, and starts the stream with those that are usable.
 //!
-//! Nothing is written before it is known that the open is accepted: a rollback or a repair is first tried on a preview of
-//! the members. Which member counts is decided in `choose`. Recovery runs later, over the stream, as over one directory.
+//! Nothing is written until the open is known to succeed: a rollback or repair is first tried on a preview of
+//! the members. Recovery runs afterwards through the stream, as it would on one directory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::vfs::mirrored::stream::Stream;
 use crate::vfs::os::SHARED;
 use crate::{identity, recovery};
 
-/// Two sides, ready for a recovery.
+/// A mirror that is ready for recovery.
 pub(crate) struct Opened<V: Vfs> {
     pub stream: Arc<Stream<V>>,
     pub places: Places<V>,
@@ -39,11 +39,11 @@ pub(crate) struct Opened<V: Vfs> {
     pub has_links: bool,
 }
 
-/// One side, as an open of it alone would find it.
+/// One member, as an unmirrored open would find it.
 struct Looked {
     shape: Shape,
     reach: Option<Reach>,
-    /// Its files, and which of them are prepared segments.
+    /// Its files, and its usable spares.
     files: (BTreeSet<String>, Vec<(String, u64)>),
     accepted: Result<()>,
 }
@@ -54,7 +54,7 @@ type Heal<'a> = &'a mut dyn FnMut(Side, &Shape, bool) -> Result<()>;
 /// What the badges say, and what the application asks for.
 struct Chooser<'a> {
     badges: [std::result::Result<Badge, SideFault>; 2],
-    /// The member that is out by the badges alone.
+    /// The member that the badges alone rule out.
     named: Option<SideOut>,
     go_on_with: Option<Side>,
     /// The journal of the member that `go_on_with` selects, if it was in the middle of a resync.
@@ -152,7 +152,7 @@ impl<'a> Chooser<'a> {
         self.choose(&previews, heal).map(drop)
     }
 
-    /// Inspects the members and repairs damaged ones. Returns the store's shape and the member that is out.
+    /// Inspects the members and repairs damaged ones. Returns the store's shape and the member to leave out.
     fn choose<V: Vfs>(&self, sides: &[V; 2], heal: Heal<'_>) -> Result<(Shape, Option<SideOut>)> {
         let look_at = |side| match (&self.badges[side], &self.named) {
             (_, Some(out)) if out.side == side => None,
@@ -173,7 +173,8 @@ impl<'a> Chooser<'a> {
             {
                 heal(side, &shape, roles == [Role::Closed; 2])?;
                 looks[side] = look_at(side);
-                // Filling gaps was not enough. Both did the same calls, so the other may have the end that it lacks.
+                // Filling gaps was not enough. Both ran the same calls, so the other may have the missing
+                // tail.
                 if self.named.is_none() && looks[side].as_ref().is_some_and(|look| reach(look).is_err()) {
                     heal(side, &shape, true)?;
                     looks[side] = look_at(side);
@@ -191,23 +192,24 @@ impl<'a> Chooser<'a> {
     }
 }
 
-/// Locks both sides. A store without a mirror and an empty directory become one.
+/// Locks both members. An unmirrored store and an empty directory are turned into a mirror.
 fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 2]> {
     match Side::BOTH.map(|side| claim(&sides[side], side)) {
         [Err(SideFault::Locked), _] | [_, Err(SideFault::Locked)] => Err(Error::Locked),
-        // Generation 0 is of a binding that was cut short.
+        // Generation 0 means that creating the mirror was interrupted.
         [
             Err(SideFault::Foreign),
             second @ (Err(_) | Ok((Badge { generation: 0, role: Role::Copy, .. }, _))),
         ] => {
-            // A writer that knows of no mirror is kept out by this lock until it is by the badge.
+            // This lock keeps out an unmirrored writer until the badge does.
             let (_lock, found) = identity::lock(&sides[Side::First])?;
             options.check_expected(&found.shape.identity)?;
             let store = found.shape.identity.store;
             let bound = |side, role| bind(&sides[side], Badge { store, generation: 0, side, role });
             let names = sides[Side::First].list("").map_err(Error::io("list", "."))?;
             let usable = match second.map(|(badge, _)| badge) {
-                // The second badge is written first: so this is a side whose badge is damaged, and no new mirror.
+                // The second member's badge is written first, so this is an existing mirror with a corrupt
+                // badge.
                 Err(fault) if names.iter().any(|name| name == seawall_format::mirror::NAME) => Err(fault),
                 Ok(badge) if badge.store != store => Err(SideFault::Foreign),
                 // A badge that is there is written again, because its sync may have failed.
@@ -265,7 +267,7 @@ fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options)
     Ok(Looked { shape, reach, files: (files, facts.spares), accepted })
 }
 
-/// Whether an error of one side is no damage, so that the other does not stand in.
+/// Whether an error on one member fails the whole open, because it is not damage that the other can cover.
 fn is_of_both(error: &Error) -> bool {
     matches!(
         error,
@@ -285,7 +287,8 @@ fn reach(look: &Result<Looked>) -> std::result::Result<Reach, SideFault> {
     }
 }
 
-/// The side that is out of two that were in. After a close too a power loss may undo a removal on one side alone.
+/// The member to leave out when both were in service. Even after a clean close, a power loss may undo a
+/// removal on only one of them.
 fn of_two(looks: [&Result<Looked>; 2], roles: [Role; 2]) -> Option<SideOut> {
     let are_alike = matches!(looks, [Ok(first), Ok(second)] if first.files == second.files);
     let behind = SideOut { side: Side::Second, fault: SideFault::Behind, maybe_ahead: false };

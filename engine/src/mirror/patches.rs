@@ -1,7 +1,7 @@
-//! Which bytes of one copy of a file may be written over the other.
+//! Decides which bytes of one member's file may overwrite the other's. Does no I/O.
 //!
-//! I own the rule. (Y8) Only what a checksum vouches for is copied, and only over what none vouches for. (Y9) A copy that may
-//! be older fills gaps alone: what it has beyond the end of the other may have been cut off by a recovery. I read no file.
+//! Only bytes with a valid checksum are copied, and only over bytes without one. A copy that may be older
+//! only fills gaps, because its tail may be data that a recovery has since cut off.
 
 use std::ops::Range;
 
@@ -15,11 +15,11 @@ use crate::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::{SegmentId, Shape};
 
-/// What a damaged copy takes of the other.
+/// The ranges that a corrupt copy takes from the other.
 #[derive(Default)]
 pub(super) struct Patches {
     pub parts: Vec<Range<usize>>,
-    /// Whether it takes its length too.
+    /// Whether it also takes the other's length.
     pub length: bool,
 }
 
@@ -27,7 +27,7 @@ pub(super) fn of_snapshot(path: &str) -> Option<FileName> {
     FileName::parse(path.strip_prefix(SNAPSHOTS)?.strip_prefix('/')?)
 }
 
-/// What `damaged` takes of `other`. They are `in_step` if both were given the same calls, so that neither is older.
+/// What `damaged` takes from `other`. `in_step` means that both ran the same calls, so neither is older.
 pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], in_step: bool) -> Patches {
     match (parse_name(path), of_snapshot(path)) {
         _ if damaged == other => Patches::default(),
@@ -62,7 +62,7 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], in_ste
     };
     let (sound, trailer) = vouched(&header, headers[0].is_some(), damaged);
     let (mut parts, other_trailer) = vouched(&header, headers[1].is_some(), other);
-    // Under one name an older copy may hold what was there before a merge.
+    // An older copy with this name may predate a segment rewrite.
     let is_shared = |part: &Range<usize>| damaged.get(part.clone()) == other.get(part.clone());
     if !in_step && !sound.iter().any(is_shared) {
         return None;
@@ -82,7 +82,7 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], in_ste
     Some(Patches { parts, length })
 }
 
-/// The parts of a segment that hold, ascending, and its trailer.
+/// The valid ranges of a segment in ascending order, and its trailer.
 fn vouched(header: &Header, has_header: bool, bytes: &[u8]) -> (Vec<Range<usize>>, Option<Trailer>) {
     let (place, unit) = (header.place(), header.unit as usize);
     let trailer = bytes
@@ -90,7 +90,7 @@ fn vouched(header: &Header, has_header: bool, bytes: &[u8]) -> (Vec<Range<usize>
         .and_then(|raw| Trailer::decode(raw, &place, bytes.len() as u64));
     let frames = &bytes[..trailer.map_or(bytes.len(), |trailer| bytes.len().min(trailer.cut as usize))];
     let mut parts: Vec<_> = has_header.then_some(0..unit).into_iter().collect();
-    // No writer lets frames overlap, so the damaged ones have together no more bytes than the file.
+    // Real frames never overlap, so the corrupt ones cannot add up to more than the file.
     let (mut at, mut broken) = (unit, 0);
     while at < frames.len() && broken <= frames.len() {
         let offset = u32::try_from(at).expect("within a segment");
@@ -112,7 +112,7 @@ fn vouched(header: &Header, has_header: bool, bytes: &[u8]) -> (Vec<Range<usize>
     if let Some(trailer) = trailer {
         let tables = trailer.parts().map(|part| part.start as usize..part.end as usize);
         for (part, sum) in tables.into_iter().zip([trailer.table_crc, trailer.runs_crc, trailer.state_crc]) {
-            // An empty one would be shared with any file.
+            // An empty table would match any file.
             if bytes
                 .get(part.clone())
                 .is_some_and(|table| !table.is_empty() && crc(seed(place.salt()), table) == sum)

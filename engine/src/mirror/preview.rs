@@ -1,7 +1,7 @@
-//! A member as it would be after a rollback and after repairs, without writing to it.
+//! A read-only view of a mirror member as it would be after a rollback and repairs.
 //!
-//! An open that must change a member before it can judge the store first judges this view, so a refused open changes nothing.
-//! Only the ranges of the repairs are in memory: their bytes are read from the other member when they are needed.
+//! An open that must change a member checks this view first, so a refused open changes nothing. Only the
+//! ranges of the repairs are kept in memory: their bytes are read from the other member on demand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -150,7 +150,7 @@ impl<F: File> File for PreviewFile<F> {
         self.own.has_hole()
     }
 
-    /// The open holds the lock of the member, which is on its badge.
+    /// Always succeeds: the open already holds the lock on the member's `MIRROR` file.
     fn try_lock(&self) -> io::Result<bool> {
         Ok(true)
     }

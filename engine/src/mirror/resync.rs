@@ -1,10 +1,12 @@
-//! Brings a side back beside a writer.
+//! Resyncs a mirror member while the store is being written.
 //!
-//! I own the steps. The side gets the names that the other has at one place in the stream, and from there on every call that
-//! the other has done. Between these calls each file is copied as it is by then: a call that is made again changes nothing,
-//! so both are alike once the side has caught up. (Y10) A side gives what the other has lost before it is written over, and
-//! says durably that it is a copy. (Y11) A directory without our badge is not written to unless the host says so.
-//! Until the member is in again it can be rolled back to the state that it had before (see rollback).
+//! The member first gets the other's file names as of one point in the stream, and from then on repeats every
+//! call. Between calls, the files are copied one by one. Repeating a call is harmless, so the members are
+//! equal once the copy is done and the member has caught up.
+//!
+//! Before it is overwritten, the member repairs what the other has lost and durably takes the role `Copy`. It
+//! can be rolled back until it is in service (see `rollback`). A directory without this store's badge is
+//! written only if the application asks for that.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
@@ -27,7 +29,7 @@ use crate::vfs::{Access, File, Unusual, Vfs, write_all_at};
 /// Bytes that are compared, written and synced at once.
 const PIECE: usize = 1 << 20;
 
-/// A file that is being copied: by its name and as it is open on the side that has it, and on the side that gets it.
+/// A file that is being copied: its name and handle on the source, and its handle on the target.
 struct Copied<F> {
     from: OnceLock<(String, F)>,
     /// With whether the rollback journal needed the file unchanged when it was opened.
@@ -35,10 +37,10 @@ struct Copied<F> {
 }
 
 impl<V: Vfs> Tender<V> {
-    /// Takes a side that is out, and lets it follow the other.
+    /// Locks a member that is out of service, and makes it follow the other's calls.
     pub(super) fn begin(&self, side: Side, is_new: bool) -> io::Result<()> {
         let stream = &self.stream;
-        // The other says that it is alone by then.
+        // Wait until the other member has recorded that it is alone.
         stream.barrier()?;
         let generation = stream.take(side, (self.places)(side)).ok_or(ErrorKind::ResourceBusy)?;
         let badge = Badge { store: self.shape.identity.store, generation, side, role: Role::Copy };
@@ -47,7 +49,7 @@ impl<V: Vfs> Tender<V> {
             stream.put_out(side, fault);
             io::Error::other("the side is not to be had")
         })?;
-        // (Y10)
+        // Repair the other member from this one before it is overwritten.
         if !V::planted(Bug::MirrorCopiesRot) {
             let files = stream.ask(side, |dir| tree(&dir.vfs))?.files;
             files.iter().try_for_each(|path| self.heal(side.other(), path, false).map(drop))?;
@@ -64,11 +66,11 @@ impl<V: Vfs> Tender<V> {
         stream.ask(side, |_| Ok(()))
     }
 
-    /// Copies the next file; after the last, lets the side in.
+    /// Copies the next file. After the last one, puts the member in service.
     pub(super) fn go_on(&self, side: Side) -> io::Result<()> {
         let copied = Arc::new(Copied { from: OnceLock::new(), to: OnceLock::new() });
         let opened = copied.clone();
-        // At one place in the stream, so that it is the same file on both sides whatever becomes of its name.
+        // Open it through the stream, so that both members get the same file even if it is renamed.
         self.stream.call(Kind::Open, move |dir| opened.open(dir, side))?;
         if copied.from.get().is_none() {
             self.stream.ask(side, |dir| {
@@ -91,11 +93,11 @@ impl<V: Vfs> Tender<V> {
     }
 }
 
-/// Locks what stands in the place of a side now, if it may be written over (Y11). Returns its badge.
+/// Locks the directory now at a member's path, if it may be overwritten. Returns its badge.
 fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<Badge, SideFault> {
     let mut claimed = claim(&dir.vfs, dir.side);
     if matches!(claimed, Err(SideFault::Locked)) {
-        // By its last life, perhaps.
+        // The lock may be our own, from the member's previous period of service.
         let last = lock(&dir.lock).take();
         drop(last);
         claimed = claim(&dir.vfs, dir.side);
@@ -117,7 +119,8 @@ fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<Badge, Sid
     Ok(found)
 }
 
-/// Gives a side these names and no others of ours, and opens what is open on the other.
+/// Creates and removes files so that a member has the `wanted` names, and opens those that the other has
+/// open.
 fn align<V: Vfs>(dir: &Dir<V>, wanted: &Tree, written: &Written<V>) -> io::Result<()> {
     let found = tree(&dir.vfs)?;
     for path in found.files.difference(&wanted.files) {
@@ -152,7 +155,8 @@ fn open_target<V: Vfs>(dir: &Dir<V>, path: &str) -> io::Result<V::File> {
 }
 
 impl<F: File> Copied<F> {
-    /// The side that has the files says which is next; the side that `gets` it makes this call later.
+    /// On the source, picks and opens the next file. On the target (`gets`), which runs later, opens the same
+    /// one.
     fn open<V: Vfs<File = F>>(&self, dir: &Dir<V>, gets: Side) -> io::Result<()> {
         if dir.side != gets {
             let Some(path) = lock(&dir.uncopied).pop_first() else { return Ok(()) };
@@ -175,11 +179,12 @@ impl<F: File> Copied<F> {
         self.from.get().map(|(path, _)| path.as_str())
     }
 
-    /// Says whether the copy has all its blocks, so that what is alike need not be written.
+    /// Makes the target's length durable. Returns whether it is fully allocated, so that equal pieces can be
+    /// skipped.
     fn begin(&self) -> io::Result<bool> {
         let (from, to) = self.files();
-        // After a failed sync the cache alone may have its length, and all bytes beyond the disk's. A length that is set
-        // anew is written anew (L3).
+        // After a failed sync, the length may exist only in the cache. Changing it forces it to be written
+        // again.
         let len = to.len()?;
         to.set_len(len + 1).and_then(|()| to.set_len(len)).and_then(|()| to.sync_all())?;
         Ok(len >= from.len()? && !to.has_hole()?)
@@ -196,10 +201,10 @@ impl<F: File> Copied<F> {
         let len = from.len()?;
         let left = usize::try_from(len.saturating_sub(offset)).expect("64-bit");
         let bytes = read_up_to(from, offset, left.min(PIECE))?;
-        // After a failed sync the cache may show what the disk does not hold (M4).
+        // After a failed sync, the cache may differ from the disk.
         to.forget(offset, bytes.len() as u64);
         if !(is_solid && read_up_to(to, offset, bytes.len()).is_ok_and(|there| there == bytes)) {
-            // What is written was read twice alike, or is the third read: one that is wrong is not copied (P30).
+            // Guard against a transient misread: write what two reads agree on, or else a third read.
             let again = || {
                 from.forget(offset, bytes.len() as u64);
                 read_up_to(from, offset, bytes.len())

@@ -1,8 +1,8 @@
-//! When a member that is resynchronised starts and stops keeping its previous state.
+//! Decides when a member that is being resynced starts and stops keeping its previous state.
 //!
-//! The state is kept from before the member's badge says `Copy` until it says that the member is in. It is given up earlier
-//! in one case only: the disk has room for the new state but not for both, so the mirror would stay degraded for ever.
-//! The files themselves are kept by `vfs::mirrored::previous`.
+//! The state is kept from before its badge says `Copy` until the member is in service. It is dropped earlier
+//! only if the disk has space for the new state but not for both, since the mirror would otherwise stay
+//! degraded forever. `vfs::mirrored::previous` keeps the files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,7 +38,8 @@ impl<V: Vfs> Tender<V> {
         Ok(free < self.shape.longest() && free + used >= bytes(&self.stream.dir(side.other()).vfs)?)
     }
 
-    /// Removes what a member that is in has kept for a rollback. Each removal is a call of its own, so writes go on meanwhile.
+    /// Removes a member's rollback files once it is in service. Each removal is a separate call, so writes
+    /// continue.
     pub(super) fn discard_kept(&self, side: Side) -> io::Result<()> {
         let found = self.stream.ask(side, |dir| tree(&dir.vfs))?;
         if found.kept.is_empty() {
@@ -50,7 +51,7 @@ impl<V: Vfs> Tender<V> {
         self.stream.ask(side, move |dir| sync_dirs(&dir.vfs, &found.dirs))
     }
 
-    /// Removes what a rollback, or a stop right after a resync, has left on the members that are in.
+    /// Removes rollback files left on members in service by a rollback, or by a stop right after a resync.
     pub(crate) fn discard_kept_files(&self) {
         for side in Side::BOTH {
             if self.stream.absent().is_none_or(|(out, _)| out != side) {
@@ -85,13 +86,13 @@ fn discard_all<V: Vfs>(dir: &Dir<V>) -> io::Result<()> {
 fn record<V: Vfs>(dir: &Dir<V>, found: &Badge, copy: &Badge) -> io::Result<()> {
     let (vfs, present) = (&dir.vfs, tree(&dir.vfs)?);
     let files = if let Some(earlier) = read_journal(vfs, found)? {
-        // The process that kept files may not have lived to sync their names.
+        // The earlier process may have died before it synced the kept files' names.
         sync_dirs(vfs, &present.dirs)?;
         earlier.files
     } else {
         discard_all(dir)?;
         if found.role == Role::Copy {
-            // It has never been complete, or has given its state up.
+            // It was never complete, or has already dropped its previous state.
             return Ok(());
         }
         let needed = present.files.iter().filter(|path| !is_spare(path) && !is_set_aside(path));

@@ -1,7 +1,7 @@
-//! Locks and threads that shuttle schedules, for `tests/schedules.rs`.
+//! Synchronisation primitives that shuttle schedules, for `tests/schedules.rs`.
 //!
-//! I own the lost wake-up: a notification says where it comes from, so the test can leave out one place after the other,
-//! and the engine needs no switch for it. No wait times out here. I do not know what the test runs.
+//! Each notification records its source location, so the test can suppress them one at a time and check that
+//! it detects the lost wake-up. Waits never time out here.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -11,16 +11,16 @@ use std::panic::Location;
 pub(crate) use shuttle::sync::{Mutex, MutexGuard, mpsc};
 pub(crate) use shuttle::thread;
 
-/// A place in the source that wakes a thread.
+/// The source location of a notification.
 type Place = &'static Location<'static>;
 
-// All threads of a schedule run on one thread of the system.
+// Shuttle runs all threads of a schedule on one OS thread.
 thread_local! {
     static LOST: Cell<Option<Place>> = const { Cell::new(None) };
     static SEEN: RefCell<BTreeSet<Place>> = const { RefCell::new(BTreeSet::new()) };
 }
 
-/// Runs schedules in which the wake-ups of one place are lost, or none. Gives the places that woke anybody, or tried to.
+/// Runs `run` with the notifications at `lost` suppressed. Returns the locations of all notifications made.
 pub fn wake_ups(lost: Option<Place>, run: impl FnOnce()) -> BTreeSet<Place> {
     LOST.set(lost);
     run();
@@ -65,7 +65,7 @@ impl Condvar {
     }
 }
 
-/// As that of the standard library, which shuttle lacks.
+/// Like `std::sync::OnceLock`, which shuttle lacks.
 pub(crate) struct OnceLock<T> {
     value: std::sync::OnceLock<T>,
     lock: Mutex<()>,

@@ -1,8 +1,7 @@
-//! A simulated disk under the engine: that of `crashcheck-core`, as a [`Vfs`].
+//! An in-memory [`Vfs`] for tests, backed by the simulated disk of `crashcheck-core`.
 //!
-//! I own what the engine asks of files beyond a disk's own: that a path is inside the store, how a file was opened,
-//! and what a want of descriptors looks like. What a disk does, records and gets wrong on request is the business of
-//! [`Disk`], which a [`MemVfs`] is otherwise.
+//! [`MemVfs`] adds path checks, access modes and file descriptor errors. It dereferences to [`Disk`], which
+//! provides tracing, fault injection and crash images.
 
 use std::io;
 use std::ops::Deref;
@@ -18,12 +17,12 @@ pub use crashcheck_core::disk::{Call, CallKind, Fault, Faults, SyncFailure};
 pub use crashcheck_core::image::{Content, Image, PAGE};
 pub use crashcheck_core::trace::{Ino, Op, Trace};
 
-/// Writing through a description that only reads.
+/// The error for a write through a read-only handle.
 const EBADF: i32 = 9;
-/// Setting the length through one.
+/// The error for `set_len` through a read-only handle.
 const EINVAL: i32 = 22;
 
-/// A store's directory on a simulated disk. A clone is the same disk.
+/// A store's directory on a simulated disk. Clones share the disk.
 #[derive(Clone, Debug, Default)]
 pub struct MemVfs {
     disk: Disk,
@@ -58,7 +57,7 @@ impl MemVfs {
         Self { disk: Disk::from_image(image), ..Self::default() }
     }
 
-    /// As [`Disk::copy`].
+    /// Returns an independent copy; see [`Disk::copy`].
     #[must_use]
     pub fn copy(&self) -> Self {
         let drawn = self.entropy_drawn.load(Ordering::Relaxed);
@@ -69,13 +68,13 @@ impl MemVfs {
 impl Vfs for MemVfs {
     type File = MemFile;
 
-    /// Less than an entry that the checker calls large, so that its frames are torn between pieces too.
+    /// Smaller than the checker's large entries, so that crashes also tear frames between pieces.
     const PIECE: usize = 1 << 10;
 
-    /// So few that small stores open segments again, too.
+    /// Low enough that even small stores evict and reopen segments.
     const OPEN_FILES: usize = 2;
 
-    /// It is always there, and durable; only looking may fail.
+    /// The root always exists and is durable, so this fails only on an injected fault.
     fn create_root(&self) -> io::Result<()> {
         self.list("").map(drop)
     }
@@ -114,7 +113,7 @@ impl Vfs for MemVfs {
         self.disk.available_space()
     }
 
-    /// The same on every run: "mem" and how often it was asked for. It fails where a look at the root does.
+    /// Deterministic: `mem` followed by a counter. Fails if listing the root fails.
     fn entropy(&self) -> io::Result<[u8; 16]> {
         self.list("")?;
         let drawn = self.entropy_drawn.fetch_add(1, Ordering::Relaxed) + 1;
@@ -124,7 +123,7 @@ impl Vfs for MemVfs {
     }
 }
 
-/// An open file description on a simulated disk. Works on after its name is gone.
+/// A file handle on a simulated disk. It keeps working after the file is removed.
 #[derive(Debug)]
 pub struct MemFile {
     file: disk::File,
@@ -158,14 +157,14 @@ impl File for MemFile {
         self.file.write_at(buf, offset)
     }
 
-    /// As a write of zeros, of which a crash or a full disk may leave any part.
+    /// Simulated by writing zeros, so a crash or a full disk can leave any part.
     fn allocate(&self, len: u64) -> io::Result<bool> {
         let end = self.len()?;
         let zeros = vec![0; usize::try_from(len.saturating_sub(end)).expect("in memory")];
         super::write_all_at::<MemVfs>(self, &zeros, end).map(|()| true)
     }
 
-    /// In one step. The engine alone asks, and of no file with a name.
+    /// Truncates the file in one step. The engine calls this only for unlinked files.
     fn release(&self) {
         let _ = self.file.set_len(0);
     }

@@ -1,8 +1,8 @@
-//! Two directories as one file system.
+//! A [`Vfs`] that mirrors a store across two directories, its members (`Side` in the code).
 //!
-//! I own which side a call goes to. What changes a file goes to both, by way of one stream (see stream). What only looks
-//! goes to a side that has done all that was answered, and to the other if it fails or hangs there (see reads). I do not
-//! know what the files hold, nor how a side comes back (see mirror).
+//! Calls that change files go to both members in one order (see `stream`). Reads go to a member that has
+//! completed every acknowledged call, and fall back to the other if they fail or hang (see `reads`). Opening
+//! a mirror and resyncing a member are in `crate::mirror`.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::sync::{Arc, Weak};
@@ -27,18 +27,19 @@ use lanes::Kind;
 use reads::Ask;
 use stream::Stream;
 
-/// Both sides of a mirror. [`Engine::open_mirrored_in`](crate::Engine::open_mirrored_in) makes one.
+/// The file system of a mirrored store, created by
+/// [`Engine::open_mirrored_in`](crate::Engine::open_mirrored_in).
 #[derive(Clone)]
 pub struct Mirrored<V: Vfs> {
     stream: Arc<Stream<V>>,
     names: Arc<Mutex<Names<V>>>,
-    /// The side that alone is read, of one of [`Vfs::copies`].
+    /// In a result of [`Vfs::copies`], the only member that is read.
     only: Option<Arc<Dir<V>>>,
     /// Whether a checkpoint from before the store became a mirror may have hard links to files of the first member.
     has_links: bool,
 }
 
-/// A file that is open on both sides.
+/// An open file of a mirrored store.
 pub struct MirroredFile<V: Vfs> {
     vfs: Mirrored<V>,
     handle: Arc<Handle<V>>,
@@ -49,7 +50,7 @@ impl<V: Vfs> Mirrored<V> {
         Self { stream, names: Arc::new(Mutex::new(Names::new())), only: None, has_links }
     }
 
-    /// Asks one side, and the other if that fails.
+    /// Runs a read-only call on one member, and on the other if that fails.
     fn look<T: Send + 'static>(
         &self,
         path: &str,
@@ -61,7 +62,7 @@ impl<V: Vfs> Mirrored<V> {
         let (one, other) = self.stream.readable();
         let (side, ask): (_, Ask<V, T>) = (one.side, Arc::new(ask));
         self.stream.read_either(one, ask.clone()).or_else(|error| {
-            // A name that is not there is mostly one that was removed: for that nobody waits.
+            // A missing file has usually been removed, so don't wait for the other member to catch up.
             let may_wait = error.kind() != ErrorKind::NotFound;
             let other = other.or_else(|| may_wait.then(|| self.stream.caught_up(side.other()))?);
             let answer =
@@ -115,7 +116,7 @@ impl<V: Vfs> Mirrored<V> {
     }
 }
 
-/// Takes an error for success that says that all is as it was to be.
+/// Treats an error of this kind as success.
 pub(crate) fn unless(kind: ErrorKind, done: io::Result<()>) -> io::Result<()> {
     done.or_else(|error| if error.kind() == kind { Ok(()) } else { Err(error) })
 }
@@ -127,12 +128,13 @@ impl<V: Vfs> Vfs for Mirrored<V> {
 
     const OPEN_FILES: usize = V::OPEN_FILES;
 
-    /// Both are there.
+    /// Both roots already exist.
     fn create_root(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// One that is there is no error: a failure would wait for the word of a side that may be far behind.
+    /// An existing directory is not an error, because an error would have to wait for a lagging member to
+    /// agree.
     fn create_dir(&self, path: &str) -> io::Result<()> {
         self.change(path, |dir, path| unless(ErrorKind::AlreadyExists, dir.vfs.create_dir(path)))
     }
@@ -163,7 +165,7 @@ impl<V: Vfs> Vfs for Mirrored<V> {
         self.change_names(&[from, to], move |dir| dir.rename(&old, &new))
     }
 
-    /// One that is not there is no error, as above.
+    /// A missing file is not an error, because an error would have to wait for a lagging member to agree.
     fn remove(&self, path: &str) -> io::Result<()> {
         let name = path.to_owned();
         self.change_names(&[path], move |dir| dir.remove(&name))
@@ -173,7 +175,8 @@ impl<V: Vfs> Vfs for Mirrored<V> {
         self.change(path, |dir, path| dir.vfs.sync_dir(path))
     }
 
-    /// The most that a member has: the one that fills up first is put out, and the store goes on.
+    /// The larger of the members' free space. A member that fills up is taken out of service, and the other
+    /// continues.
     fn available_space(&self) -> io::Result<u64> {
         let (ask, lives) = (|dir: &Dir<V>| dir.vfs.available_space(), self.stream.lives());
         let members = Side::BOTH.into_iter().filter(|side| lives[*side].is_some());
@@ -213,7 +216,7 @@ impl<V: Vfs> MirroredFile<V> {
     ) -> io::Result<T> {
         let handle = self.handle.clone();
         match self.vfs.look(&self.handle.path, move |dir| ask(&*handle.on(dir)?)) {
-            // It lost its name before it was open on that side. Who has it open reads on.
+            // The file was renamed or removed before it was opened on that member. Use an existing handle.
             Err(e) if e.kind() == ErrorKind::NotFound => ask(&*self.handle.anywhere().ok_or(e)?),
             answer => answer,
         }
@@ -230,7 +233,7 @@ impl<V: Vfs> MirroredFile<V> {
         self.vfs.stream.call(kind, move |dir| match handle.open_on(dir) {
             Some(_) if is_left_out && dir.side == Side::Second => Ok(()),
             Some(file) => run(&file),
-            // It had no name any more when this side came back.
+            // The file had been removed before this member rejoined.
             None => Ok(()),
         })
     }
@@ -301,12 +304,13 @@ impl<V: Vfs> File for MirroredFile<V> {
         self.sync(true)
     }
 
-    /// The stream holds the lock of each side, on its badge.
+    /// Always succeeds: the mirror already holds the lock on each member's `MIRROR` file.
     fn try_lock(&self) -> io::Result<bool> {
         Ok(true)
     }
 
-    /// Only the first member can have links. If it is in but cannot say at once, the answer is the safe one.
+    /// Only the first member can have hard links. If it is in service but does not answer, assume that it
+    /// does.
     fn is_shared(&self) -> io::Result<bool> {
         let stream = &self.vfs.stream;
         if !self.vfs.has_links || stream.lives()[Side::First].is_none() {
@@ -322,7 +326,7 @@ impl<V: Vfs> File for MirroredFile<V> {
         self.look(File::has_hole)
     }
 
-    /// On one side at least.
+    /// Whether the file has this name on at least one member.
     fn is_named(&self, path: &str) -> io::Result<bool> {
         let (handle, name) = (self.handle.clone(), path.to_owned());
         let named = move |dir: &Dir<V>| {

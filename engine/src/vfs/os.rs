@@ -1,10 +1,8 @@
-//! The real file system.
+//! The real file system. This module has the engine's only uses of `std::fs` and `unsafe`.
 //!
-//! I own every use of `std::fs` and the only `unsafe` of the project. Each call is one system call,
-//! or the few that its contract needs; nothing is retried here, least of all a sync. Descriptions
-//! are close-on-exec (the standard library's default). A sync is fsync or fdatasync on Linux; on
-//! macOS the standard library's `sync_all` and `sync_data` both issue `F_FULLFSYNC`, without which
-//! that system leaves the data in the drive's cache. I do not know what the files hold.
+//! Each method makes the few system calls that its contract needs, and never retries a sync. Descriptors are
+//! close-on-exec. A sync is fsync or fdatasync on Linux. On macOS the standard library issues `F_FULLFSYNC`
+//! for both, without which the data would stay in the drive's cache.
 #![expect(unsafe_code, reason = "sync_file_range and FIEMAP have no safe wrapper")]
 
 use std::fs::{self, DirBuilder};
@@ -33,7 +31,7 @@ compile_error!("seawall needs a 64-bit target: lengths of files are counted in u
 #[cfg(not(unix))]
 compile_error!("seawall needs fsync of a directory, which Windows does not offer");
 
-/// The file that says of a store that checkpoints may share its sealed files.
+/// The marker file of a store whose sealed files may be hard-linked into checkpoints.
 pub(crate) const SHARED: &str = "SHARED";
 
 /// One directory, which is opened once.
@@ -46,7 +44,7 @@ pub(crate) struct OsDir {
 struct Root {
     path: PathBuf,
     dir: OnceLock<Beneath>,
-    /// Who may write: a forked child may not.
+    /// The process that may write. A forked child may not.
     owner: Pid,
 }
 
@@ -59,7 +57,7 @@ impl Root {
         Ok(self.dir.get_or_init(|| dir))
     }
 
-    /// The directory, for a change of it.
+    /// The directory, after checking that this process may change it.
     fn own(&self) -> io::Result<&Beneath> {
         self.check_owner()?;
         let dir = self.dir()?;
@@ -81,19 +79,20 @@ impl Root {
 }
 
 impl OsDir {
-    /// The store in `dir`, which need not be there yet.
+    /// The store in `dir`, which need not exist yet.
     pub(crate) fn at(dir: impl AsRef<Path>) -> Self {
         let path = std::path::absolute(&dir).unwrap_or_else(|_| dir.as_ref().to_path_buf());
         Self { root: Arc::new(Root { path, dir: OnceLock::new(), owner: getpid() }) }
     }
 
-    /// The name that the store's directory had when it was given.
+    /// The path that the directory was opened with.
     #[must_use]
     pub(crate) fn root(&self) -> &Path {
         &self.root.path
     }
 
-    /// Lets this directory and another have files in common, if they can. That is durable here, and not yet there.
+    /// Marks both directories as sharing files, if they are on one device. Only this directory's marker is
+    /// synced.
     fn share_with(&self, other: &Self) -> io::Result<bool> {
         let device =
             |dir: &Self| dir.root.own().and_then(|dir| dir.inode(".")).map(|(device, _)| device).ok();
@@ -115,7 +114,7 @@ impl OsDir {
     }
 }
 
-/// The path, which is ours: a bad one is our own fault.
+/// Asserts that a path is inside the store. The engine builds all paths, so a bad one is a bug.
 pub(super) fn plain(path: &str) -> &str {
     assert!(is_plain(path), "not a path inside the store: {path:?}");
     path
@@ -126,7 +125,7 @@ pub(crate) fn is_plain(path: &str) -> bool {
     path.is_empty() || path.split('/').all(|part| !matches!(part, "" | "." | "..") && !part.contains('\0'))
 }
 
-/// Makes the names in a directory outside of the store durable.
+/// Syncs a directory outside the store.
 fn sync_directory(dir: &Path) -> io::Result<()> {
     let directory = i32::try_from(rustix::fs::OFlags::DIRECTORY.bits()).expect("a flag of open(2)");
     fs::File::options().read(true).custom_flags(directory).open(dir)?.sync_all()
@@ -137,14 +136,14 @@ impl Vfs for OsDir {
 
     const PIECE: usize = 1 << 20;
 
-    /// Of the 1,024 that a process has by default on Linux, and the 256 that it has on macOS.
+    /// A fraction of the default descriptor limit, which is 1,024 on Linux and 256 on macOS.
     const OPEN_FILES: usize = 128;
 
-    /// The store's directory is its owner's alone; parents are made as the process makes any.
+    /// Creates the store's directory with mode 0700, and any parents with the default mode.
     fn create_root(&self) -> io::Result<()> {
         let path = &self.root.path;
         let missing: Vec<&Path> = path.ancestors().take_while(|dir| !dir.is_dir()).collect();
-        // Who may not read a directory may sync the whole file system, once all is made.
+        // If a parent cannot be opened to sync it, sync the whole file system at the end instead.
         let mut denied = false;
         let mut sync_names_in = |dir: &Path| match sync_directory(dir) {
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
@@ -163,8 +162,8 @@ impl Vfs for OsDir {
                 sync_names_in(&parent(dir))?;
             }
         }
-        // A run that died between mkdir and its sync left a name that looks like any other but may
-        // not be durable: so the store's own name is synced even if it was there.
+        // Sync the parent even if the directory existed: an earlier run may have died between mkdir and its
+        // sync.
         sync_names_in(&parent(path))?;
         if denied { sync_all_of(self.root.dir()?) } else { Ok(()) }
     }
@@ -234,9 +233,9 @@ impl Vfs for OsDir {
     }
 }
 
-/// The directory that holds the name of `dir`.
+/// The directory that contains `dir`.
 fn parent(dir: &Path) -> PathBuf {
-    // The root of all names has no parent; its own sync is the nearest thing.
+    // `/` has no parent, so sync it instead.
     dir.parent().unwrap_or(dir).to_path_buf()
 }
 
@@ -250,13 +249,13 @@ fn sync_all_of(_dir: &Beneath) -> io::Result<()> {
     Err(io::ErrorKind::PermissionDenied.into())
 }
 
-/// A path by which a file can be opened anew, whatever became of its name (proc(5)).
+/// A path that reopens a file even after it was renamed or removed; see proc(5).
 #[cfg(target_os = "linux")]
 fn by_descriptor(file: &fs::File) -> String {
     format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file))
 }
 
-/// Whether the page cache may have other bytes of a range than the disk (open(2), `O_DIRECT`).
+/// Whether the page cache may differ from the disk in this range. Compares it with an `O_DIRECT` read.
 #[cfg(target_os = "linux")]
 fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<bool> {
     use super::PAGE;
@@ -275,7 +274,7 @@ fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<
         let place = |offset: u64| small(offset.saturating_sub(at)).min(piece);
         let (asked, len) = (place(bytes.start.min(end))..place(end), place(end.next_multiple_of(PAGE)));
         file.read_exact_at(&mut cache[..asked.end], at)?;
-        // On ext4 a direct read that passes the end of the file was seen to give the cache's bytes.
+        // On ext4, a direct read past the end of the file can return the cached bytes.
         if direct.read_at(&mut disk[..len], at)? < len || disk[asked.clone()] != cache[asked] {
             return Ok(true);
         }
@@ -283,7 +282,7 @@ fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<
     Ok(false)
 }
 
-/// Whether all of a file from an offset on has blocks, written or not; `SEEK_HOLE` takes those that are not for holes.
+/// Whether the file is fully allocated from `from` on. `SEEK_HOLE` reports unwritten extents as holes.
 #[cfg(target_os = "linux")]
 fn is_allocated(file: &fs::File, mut from: u64) -> io::Result<bool> {
     let about = file.metadata()?;
@@ -291,7 +290,7 @@ fn is_allocated(file: &fs::File, mut from: u64) -> io::Result<bool> {
         match next_extent(file, from..about.len()) {
             Ok(Some(extent)) if extent.bytes.contains(&from) => from = extent.bytes.end,
             Ok(_) => return Ok(false),
-            // Less exact: blocks of metadata count too.
+            // A less exact fallback, which also counts metadata blocks.
             Err(_) => return Ok(about.blocks() * 512 >= about.len()),
         }
     }
@@ -337,7 +336,7 @@ fn next_extent(file: &fs::File, range: std::ops::Range<u64>) -> io::Result<Optio
         .then_some(Extent { bytes: start..start + len, is_shared: flags & FIEMAP_EXTENT_SHARED != 0 }))
 }
 
-/// An open file description of the real file system.
+/// A file handle on the real file system.
 #[derive(Debug)]
 pub(crate) struct DirFile {
     file: fs::File,
@@ -346,7 +345,7 @@ pub(crate) struct DirFile {
 }
 
 impl Drop for DirFile {
-    /// A child that was forked meanwhile shares the description, and would keep the lock.
+    /// Unlocks explicitly, because a forked child shares the handle and would otherwise keep the lock.
     fn drop(&mut self) {
         if self.locked.load(Ordering::Relaxed) && self.root.check_owner().is_ok() {
             drop(fs2::FileExt::unlock(&self.file));
@@ -383,24 +382,24 @@ impl File for DirFile {
 
     #[cfg(target_os = "linux")]
     fn begin_read(&self, offset: u64, len: u64) {
-        // A length of zero would be all that follows.
+        // A length of zero would mean the rest of the file.
         if let Ok(len) = len.try_into() {
             _ = rustix::fs::fadvise(&self.file, offset, Some(len), rustix::fs::Advice::WillNeed);
         }
     }
 
-    /// The kernel drops no folio that is in the range in part, and one may have megabytes. So where the cache still says
-    /// something else than the disk, all that it has of the file goes.
+    /// The kernel keeps a folio that the range covers only in part, and a folio can be megabytes long. So if
+    /// the cache still differs from the disk afterwards, this evicts the whole file.
     #[cfg(target_os = "linux")]
     fn forget(&self, offset: u64, len: u64) {
-        // Without an answer it is the cache's bytes again.
+        // Best effort: if eviction fails, the next read returns the cached bytes.
         let evict = |from, len| _ = rustix::fs::fadvise(&self.file, from, len, rustix::fs::Advice::DontNeed);
         let is_stale = || cache_may_differ(&self.file, offset..offset + len).ok();
         if is_stale() == Some(false) {
             return;
         }
         let pages = super::pages_begun(offset, len, rustix::param::page_size() as u64);
-        // A length of zero would be all that follows.
+        // A length of zero would mean the rest of the file.
         if let Ok(len) = (pages.end - pages.start).try_into() {
             evict(pages.start, Some(len));
         }
@@ -417,7 +416,7 @@ impl File for DirFile {
     #[cfg(target_os = "linux")]
     fn write_vectored_at(&self, slices: &[io::IoSlice<'_>], offset: u64) -> io::Result<usize> {
         self.root.check_owner()?;
-        // As many as one call takes (`IOV_MAX`).
+        // One call takes at most `IOV_MAX` slices.
         Ok(rustix::io::pwritev(&self.file, &slices[..slices.len().min(1024)], offset)?)
     }
 
@@ -445,7 +444,7 @@ impl File for DirFile {
     fn release(&self) {
         const PIECE: u64 = 4 << 20;
         let Some(about) = self.file.metadata().ok().filter(|about| about.nlink() == 0) else { return };
-        // This description may only read. What is left goes with the last close.
+        // This handle may be read-only, so reopen the file. The last close frees whatever is left.
         let Ok(file) = fs::File::options().write(true).open(by_descriptor(&self.file)) else { return };
         let _ = (1..about.len().div_ceil(PIECE)).rev().try_for_each(|pieces| file.set_len(pieces * PIECE));
     }
@@ -481,13 +480,14 @@ impl File for DirFile {
     #[cfg(target_os = "linux")]
     fn has_hole(&self) -> io::Result<bool> {
         match rustix::fs::seek(&self.file, rustix::fs::SeekFrom::Hole(0)) {
-            // One that copies on write reserves nothing either way, and says so; some leave out zeros.
+            // Copy-on-write file systems reserve nothing either way, and some store zeros as holes. The
+            // caveat says so.
             Ok(hole) if hole < self.len()? && !is_allocated(&self.file, hole)? => {
                 let kind = kind_of_open(self.root.dir()?)?;
                 Ok(!matches!(kind, FileSystemKind::Btrfs | FileSystemKind::Zfs))
             }
             Ok(_) => Ok(false),
-            // There is no byte, or the file system knows of no holes.
+            // The file is empty, or the file system does not report holes.
             Err(rustix::io::Errno::NXIO | rustix::io::Errno::INVAL) => Ok(false),
             Err(e) => Err(e.into()),
         }
@@ -541,7 +541,7 @@ mod tests {
         drop(shared);
         let other = vfs.open("f", Access::ReadWrite).unwrap();
         assert!(!other.try_lock().unwrap(), "the child gave the lock back");
-        // A descriptor that a child still holds does not keep it.
+        // A descriptor that a child still holds must not keep the lock.
         let kept = file.file.try_clone().unwrap();
         drop(file);
         assert!(other.try_lock().unwrap());

@@ -1,4 +1,4 @@
-//! Frames as they are written, read back, damaged and forged.
+//! Tests of valid, corrupt and forged frames.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ fn entries(count: u64, len: usize) -> Vec<Record> {
     (1..=count).map(|index| record(Kind::Command, index, len)).collect()
 }
 
-/// Two entries and a vote: a frame with a twin.
+/// Two entries and a vote, so the frame is duplicated.
 fn with_a_vote() -> Vec<Record> {
     [entries(2, 30), vec![record(Kind::Vote, 0, 20)]].concat()
 }
@@ -80,7 +80,7 @@ fn large_payloads_are_not_copied() {
     assert!(!is_apart(&[record(Kind::Vote, 0, 1_000)]));
 }
 
-/// No byte of a frame changes unnoticed. What is damaged of entries or padding alone leaves every name.
+/// Every changed byte is detected. Corrupt entry payloads or padding leave all names readable.
 #[test]
 fn damage_is_told_by_where_it_is() {
     let (records, state) = (with_a_vote(), vec![5; 50]);
@@ -105,7 +105,7 @@ fn damage_is_told_by_where_it_is() {
     }
 }
 
-/// A header whose checksum holds is not believed if it says something else than the directory.
+/// A header with a valid checksum is rejected if it disagrees with the record index.
 #[test]
 fn a_directory_agrees_with_its_header() {
     let records = entries(3, 30);
@@ -119,7 +119,7 @@ fn a_directory_agrees_with_its_header() {
     }
 }
 
-/// Each number of a header alone makes it one that no writer gives.
+/// Each inconsistent field alone makes a header invalid.
 #[test]
 fn numbers_that_do_not_add_up_are_refused() {
     let (records, plain) = (with_a_vote(), entries(1, 20));
@@ -151,7 +151,7 @@ fn numbers_that_do_not_add_up_are_refused() {
     assert!(broken.iter().all(|header| !header.adds_up(512)), "{broken:?}");
 }
 
-/// A frame is believed where it was written and nowhere else.
+/// A frame is valid only where it was written.
 #[test]
 fn a_frame_belongs_to_its_place() {
     let header = encode(&draft(&with_a_vote(), usize::MAX), &PLACE).header;
@@ -169,7 +169,7 @@ fn a_frame_belongs_to_its_place() {
     assert_eq!(probe(&bytes, &PLACE, 1536), Probe::Other);
 }
 
-/// Whatever a reader may believe of a frame changes what the next one is chained to.
+/// Changing a frame's contents or position changes the chain value after it.
 #[test]
 fn the_chain_holds_what_stands_before() {
     let header = encode(&draft(&with_a_vote(), usize::MAX), &PLACE).header;

@@ -1,4 +1,4 @@
-//! Headers, run tables and footers as they are written, read back, damaged and forged.
+//! Tests of valid, corrupt and forged headers, run tables and footers.
 
 use super::*;
 use crate::mend::put;
@@ -25,7 +25,7 @@ fn a_name_is_read_as_it_is_written() {
     assert!(is_spare(&spare_name(0)) && is_spare(&spare_name(0xab)) && !is_spare("spare-00000000000000AB"));
 }
 
-/// What a header is to who looks for another one, and which numbers no writer gives.
+/// Decoding tells a valid header from a recycled, foreign, newer or impossible one.
 #[test]
 fn a_header_is_what_its_bytes_say() {
     let shape = Shape { identity: identity(), unit: 512, size: 16 << 10, halvings: 0 };
@@ -107,7 +107,7 @@ fn a_row_that_no_writer_gives_is_refused() {
     assert!(changed(&|raw| put::<Row>(raw, "index", &Index(END - 4))).is_some());
 }
 
-/// The runs of a footer own entries of their own, in order, and may leave some out.
+/// Runs refer to disjoint, ascending rows, and may skip some.
 #[test]
 fn runs_lie_apart() {
     let adds_up = |entries: usize, runs: &[(u32, u32)]| {
@@ -120,7 +120,7 @@ fn runs_lie_apart() {
     assert!(!adds_up(3, &[(0, 2), (1, 1)]) && !adds_up(3, &[(0, 0)]) && !adds_up(2, &[(0, 2), (2, 1)]));
 }
 
-/// A footer is found by its trailer, in its own segment, and as long as the file holds what it names.
+/// A trailer is valid only in its own segment, and only if the file holds all the parts that it describes.
 #[test]
 fn a_trailer_names_the_parts_of_its_footer() {
     let entries: Vec<_> = EntryRef::following(&[(9, 1), (9, 2), (9, 3)], 1024).collect();
@@ -156,7 +156,7 @@ fn a_trailer_names_the_parts_of_its_footer() {
         raw[at] ^= 4;
         assert_eq!(read(&raw, len), None, "byte {at}");
     }
-    // Under a checksum that holds.
+    // Change fields and keep the checksum valid.
     let changed = |change: &dyn Fn(&mut [u8])| {
         let mut raw = raw;
         change(&mut raw);

@@ -1,7 +1,6 @@
-//! The file `MIRROR` of one side, which holds its badge and its lock.
+//! Reads and writes a member's `MIRROR` file, which holds its role record (the badge) and its lock.
 //!
-//! I own how it is read and written. The worse slot is written and synced first, so no row of crashes takes both. I do not
-//! know what a role asks for (see lanes and mirror).
+//! The older or invalid slot is written and synced first, so no sequence of crashes destroys both.
 
 use std::io;
 
@@ -23,7 +22,7 @@ fn slots(file: &impl File) -> io::Result<[Option<Badge>; 2]> {
     Ok([first?, second?])
 }
 
-/// The badge that counts; `None` if neither slot holds.
+/// The valid badge with the highest generation; `None` if neither slot is valid.
 pub(crate) fn read(file: &impl File) -> io::Result<Option<Badge>> {
     Ok(slots(file)?.into_iter().flatten().max_by_key(|badge| badge.generation))
 }

@@ -1,7 +1,7 @@
-//! One side's directory from when it is taken until it is put out, and files that are open on both sides.
+//! One member's directory, from when it joins the mirror until it is taken out of service.
 //!
-//! I own the names that open files have now, so that a side that comes back can open the same ones. No lock is held over a
-//! call of the file system. I do not know in which order calls come (see lanes).
+//! It tracks the current names of the files that are open for writing, so that a rejoining member can open
+//! the same ones. No lock is held during I/O.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,16 +18,16 @@ use crate::vfs::{Access, Vfs};
 /// Files that are open for writing, each with the name that it has now.
 pub(crate) type Written<V> = Vec<(Weak<Handle<V>>, String)>;
 
-/// One life of a side.
+/// A member's directory during one period of service.
 pub(crate) struct Dir<V: Vfs> {
     pub side: Side,
     pub vfs: V,
-    /// Counts how often the side was taken: what was opened in an earlier life may be another file.
+    /// Counts how often the member has joined. A handle from an earlier period may refer to another file.
     pub life: u64,
-    /// The file of its badge, locked.
+    /// Its locked `MIRROR` file.
     pub lock: Mutex<Option<Arc<V::File>>>,
     pub written: Mutex<Written<V>>,
-    /// Its files that the other side has not got yet, by the names that they have now.
+    /// The current names of its files that a resync has not yet copied to the other member.
     pub uncopied: Mutex<BTreeSet<String>>,
     /// The files that it keeps for a rollback while it is resynchronised.
     pub recorded: Mutex<Recorded>,
@@ -60,7 +60,7 @@ impl<V: Vfs> Dir<V> {
         self.vfs.open(path, Access::ReadWrite)
     }
 
-    /// Takes this side's description of a file that is open for writing.
+    /// Registers this member's handle of a file that is open for writing.
     pub(crate) fn attach(&self, handle: &Arc<Handle<V>>, path: &str, file: V::File) {
         handle.keep(self, file);
         let mut written = lock(&self.written);

@@ -1,9 +1,14 @@
-//! The calls that wait for each side, and the rule by which one is answered (`spec/SeawallMirror.tla`).
+//! The state machine of a mirror: a queue of calls for each member, and the rule for answering a call.
 //!
-//! I own the rule. (Y1) A side that is in does every call, in one order, and goes past none that failed there alone. So by
-//! itself it is a store as a crash may leave it. (Y2) Once a side is out nothing is answered until the other says durably
-//! that it is alone. (Y3) The last side that is in is never put out: its errors are the caller's. (Y4) A side that comes
-//! back is waited for before a badge says that it is in. I make no call and wait for nothing (see stream).
+//! It does no I/O and never blocks; `stream` drives it. `crashcheck/seawall/tla/SeawallMirror.tla` specifies
+//! it.
+//!
+//! - A member in service runs every call in the same order, and never continues past one that failed only
+//!   there. So each member alone is a state that a crash could have left.
+//! - Once a member is out of service, nothing is answered until the other has durably recorded that it is
+//!   alone.
+//! - The last member is never taken out of service. Its errors go to the caller.
+//! - Calls start to wait for a rejoining member before any badge says that it is in service.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,10 +22,10 @@ use crate::sides::{MirrorMode, Side, SideFault};
 use crate::sync::{Mutex, lock};
 use crate::vfs::Vfs;
 
-/// What a call is, as far as the rule asks.
+/// The kinds of call that the rule distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Of so many bytes.
+    /// A write of this many bytes.
     Write(u64),
     Sync {
         handle: usize,
@@ -28,11 +33,11 @@ pub(crate) enum Kind {
     },
     Open,
     Other,
-    /// Waits for both sides in every mode.
+    /// Waits for both members in every mode.
     Barrier,
-    /// For one side alone.
+    /// A call for one member only.
     Own(Side),
-    /// For one side alone, and nothing goes on there if it fails.
+    /// A badge write for one member. If it fails, that member cannot continue.
     Badge(Side),
 }
 
@@ -45,9 +50,9 @@ impl Kind {
     }
 }
 
-/// What a call weighs in memory besides its bytes.
+/// What a queued call counts against the lag limit, besides its data.
 const CALL_BYTES: u64 = 256;
-/// A call that waits keeps its file open: so many opens are as much lag as may be.
+/// A queued open keeps a file open, so this many of them reach the lag limit.
 const MAX_OPENS: u64 = 256;
 
 pub(crate) type Run<V> = Box<dyn Fn(&Dir<V>) -> io::Result<()> + Send + Sync>;
@@ -72,29 +77,29 @@ impl<V: Vfs> Task<V> {
     }
 }
 
-/// How far a side counts, from the least to the most.
+/// A member's progress towards being in service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
     Out,
-    /// It does calls of its own alone.
+    /// It runs only calls that are addressed to it.
     Taken,
-    /// It does what the other has done, and nobody waits for it.
+    /// It repeats the other member's completed calls, and no caller waits for it.
     Following,
-    /// The same, and everybody waits for it.
+    /// Like `Following`, but callers wait for it.
     Joining,
     In,
 }
 
-/// One side and its calls. The one that is under way stays at the front.
+/// One member and its queue. A running call stays at the front.
 pub(super) struct Lane<V: Vfs> {
     pub dir: Arc<Dir<V>>,
     pub phase: Phase,
-    /// Why it was put out last.
+    /// Why it was last taken out of service.
     pub fault: SideFault,
     pub queue: VecDeque<Arc<Task<V>>>,
     pub bytes: u64,
     pub busy: bool,
-    /// Calls that returned.
+    /// The number of calls that have returned.
     pub steps: u64,
 }
 
@@ -112,7 +117,7 @@ impl<V: Vfs> Lane<V> {
         self.bytes -= self.queue.remove(at).expect("it is in the queue").weight;
     }
 
-    /// Whether its first call failed, and waits for what the other side makes of it.
+    /// Whether its first call failed, and it is waiting for the other member's result.
     fn is_halted(&self) -> bool {
         self.queue.front().is_some_and(|task| task.on(self.dir.side).is_some())
     }
@@ -128,30 +133,30 @@ impl<V: Vfs> Lane<V> {
 /// What a caller does next.
 pub(super) enum Answer {
     Done(io::Result<()>),
-    /// It waits for this side, however long that takes.
+    /// Wait for this member, however long it takes.
     Needs(Side),
-    /// It waits for this side, or puts it out.
+    /// Wait for this member, or take it out of service after the timeout.
     Wants(Side),
 }
 
-/// Where callers do the work, each side leads for so many calls in the mode `Either`.
+/// In mode `Either`, if callers run the calls themselves, the members take turns to lead for this many calls.
 const TURN: u64 = 8;
 
-/// Both sides.
+/// The state of both members.
 pub(super) struct Lanes<V: Vfs> {
     pub lanes: [Lane<V>; 2],
     pub mode: MirrorMode,
     pub max_lag_bytes: u64,
     pub store: [u8; 16],
     pub generation: u64,
-    /// The number of the last call, and of the last for both sides that was answered.
+    /// The numbers of the last call issued, and of the last call for both members that was answered.
     pub issued: u64,
     pub answered: u64,
-    /// The last badge that says that a side is alone.
+    /// The latest write of an `Alone` badge. No call is answered until it completes.
     pub fence: Option<Arc<Task<V>>>,
     /// For each member, a read that exceeded the timeout. It is alive until that read returns.
     pub overdue: [Weak<()>; 2],
-    /// Why no call is made any more.
+    /// Why the mirror has stopped making calls.
     pub stopped: Option<String>,
 }
 
@@ -186,14 +191,14 @@ impl<V: Vfs> Lanes<V> {
         self.issue(Kind::Badge(side), Box::new(move |dir| dir.wear(&badge)))
     }
 
-    /// The call that a side may begin now.
+    /// The call that a member may start now.
     pub(super) fn next(&self, side: Side) -> Option<&Arc<Task<V>>> {
         let lane = &self.lanes[side];
         let may = self.stopped.is_none() && lane.phase != Phase::Out && !lane.busy && !lane.is_halted();
         lane.queue.front().filter(|_| may)
     }
 
-    /// Takes what came of the first call of a side.
+    /// Records the result of a member's first call.
     pub(super) fn finish(&mut self, side: Side, task: &Arc<Task<V>>, result: io::Result<()>) {
         if self.lanes[side].phase == Phase::Out {
             return;
@@ -213,18 +218,18 @@ impl<V: Vfs> Lanes<V> {
                     self.forward(other, task);
                 }
             }
-            // (Y1) It may be the caller's error, which the other side will give too.
+            // This may be the caller's error, which the other member will return too.
             (false, true, None) if is_shared => {}
             (false, true, Some(false)) => self.lanes.iter_mut().for_each(|lane| lane.take(0)),
             (false, true, _) => self.put_out(side, task.fault(side)),
-            // It lacks what may have been answered, or cannot say that it is alone.
+            // The last member lacks a call that may have been answered, or cannot record that it is alone.
             (false, false, there) if there == Some(true) || task.kind == Kind::Badge(side) => {
                 let (mine, theirs) = (task.fault(side), &self.lanes[other].fault);
                 self.stopped = Some(format!("the {side} side {mine}, and the {other} side {theirs}"));
             }
             (false, false, _) => {
                 self.lanes[side].take(0);
-                // Nobody knows what it left behind, so nobody can do the same.
+                // The effect of the failed call is unknown, so the rejoining member cannot reproduce it.
                 if follows && matches!(task.kind, Kind::Write(_) | Kind::Sync { .. }) {
                     self.put_out(other, SideFault::Behind);
                 }
@@ -232,11 +237,11 @@ impl<V: Vfs> Lanes<V> {
         }
     }
 
-    /// Gives a side that comes back a call that the other has done.
+    /// Queues a call that has completed on the other member for a rejoining one.
     fn forward(&mut self, side: Side, task: &Arc<Task<V>>) {
         let lane = &mut self.lanes[side];
         let is_following = lane.phase == Phase::Following;
-        // Nothing relies on it yet, so a later sync does for an earlier one. That is how it catches up.
+        // Nothing relies on it yet, so a later sync can replace an earlier one. This lets it catch up.
         if is_following
             && matches!(task.kind, Kind::Sync { .. })
             && let Some(at @ 1..) = lane.queue.iter().rposition(|queued| queued.kind == task.kind)
@@ -249,7 +254,7 @@ impl<V: Vfs> Lanes<V> {
         }
     }
 
-    /// Goes on without a side, if the other is in (Y3).
+    /// Takes a member out of service, unless it is the last one.
     pub(super) fn put_out(&mut self, side: Side, fault: SideFault) {
         let (other, was) = (side.other(), self.lanes[side].phase);
         if was == Phase::Out || !self.is_in(other) {
@@ -266,14 +271,15 @@ impl<V: Vfs> Lanes<V> {
         }
     }
 
-    /// (Y2)
+    /// Queues the badge that records that this member is alone.
     fn say_alone(&mut self, side: Side) {
         metrics::gauge!("seawall_mirror_sides_in").set(1.0);
         self.generation += 1;
         self.fence = Some(self.issue_badge(side, Role::Alone));
     }
 
-    /// A side that has joined gets calls at once from now on, and not when the other has done them.
+    /// Puts a joining member in service. It now gets calls when they are issued, not after the other has run
+    /// them.
     pub(super) fn let_in(&mut self, side: Side) {
         assert_eq!(self.lanes[side].phase, Phase::Joining, "it was waited for first");
         let waiting = self.lanes[side.other()].queue.clone();
@@ -281,7 +287,7 @@ impl<V: Vfs> Lanes<V> {
         self.lanes[side].phase = Phase::In;
     }
 
-    /// The role of a side while both are in.
+    /// A member's role while both are in service.
     pub(super) fn role(&self, side: Side) -> Role {
         match (self.mode, side) {
             (MirrorMode::Both, _) | (MirrorMode::Standby, Side::First) => Role::Awaited,
@@ -332,12 +338,12 @@ impl<V: Vfs> Lanes<V> {
         Answer::Done(Err(error.unwrap_or_else(|| io::Error::other("that side is out"))))
     }
 
-    /// Whether a side shows all that was answered.
+    /// Whether a member has completed every call that was answered.
     pub(super) fn is_current(&self, side: Side) -> bool {
         self.has_done(side, self.answered)
     }
 
-    /// Whether a side is in, and past the call of this number.
+    /// Whether a member is in service and has completed the call with this number.
     pub(super) fn has_done(&self, side: Side, number: u64) -> bool {
         self.is_in(side) && self.lanes[side].queue.front().is_none_or(|task| task.number > number)
     }

@@ -1,8 +1,9 @@
-//! Reads that may block on a disk.
+//! Timeouts for a mirror's reads.
 //!
-//! A system call cannot be interrupted, so a read that may block runs on a pool thread while the caller waits with a
-//! timeout. After [`Mirror::patience`](crate::Mirror::patience) the other member is asked as well, and the first success
-//! is returned. Reads that the page cache can answer never come here (see `File::read_cached`).
+//! A system call cannot be interrupted, so a read that may block runs on a pool thread while the caller waits
+//! with a timeout. After [`Mirror::patience`](crate::Mirror::patience) the other member is asked as well, and
+//! the first success is returned. Reads that the page cache can answer never come here (see
+//! `File::read_cached`).
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -109,8 +110,8 @@ impl<V: Vfs> Stream<V> {
         answers.recv_timeout(self.patience).inspect_err(|_| self.note_overdue(side, is_running)).ok()?.1.ok()
     }
 
-    /// Asks one member, and the other too if it does not answer in time. If the other answers first and the slow member has
-    /// completed no call meanwhile, the slow member is put out.
+    /// Asks one member, and the other too if it does not answer in time. If the other answers first and the
+    /// slow member has completed no call meanwhile, the slow member is taken out of service.
     pub(super) fn read_either<T: Send + 'static>(
         self: &Arc<Self>,
         dir: Arc<Dir<V>>,

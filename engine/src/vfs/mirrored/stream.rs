@@ -1,8 +1,8 @@
-//! Makes the calls of both sides, and lets callers wait for them.
+//! Runs the calls that `lanes` queues for each mirror member, and blocks callers until they are answered.
 //!
-//! I own a thread for each side; without threads, who waits for a side does its calls. (Y5) A side keeps its lock until its
-//! last call has returned. (Y6) The clock says when a side is put out, which is safe at any time. I do not know when a call
-//! is answered (see lanes).
+//! Each member has a thread. Without threads, a waiting caller runs the member's calls itself. A member keeps
+//! its lock until its last call has returned. Timeouts only take a member out of service, which is safe at
+//! any time.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,14 +20,14 @@ use crate::vfs::Vfs;
 
 type Guard<'a, V> = MutexGuard<'a, Lanes<V>>;
 
-/// One order of calls for two sides.
+/// The ordered stream of calls to both members.
 pub(crate) struct Stream<V: Vfs> {
     lanes: Mutex<Lanes<V>>,
-    /// For the thread of each side, for callers, and for who tends the mirror.
+    /// `work` wakes each member's thread, `moved` wakes callers, and `troubled` wakes the maintenance thread.
     work: [Condvar; 2],
     moved: Condvar,
     troubled: Condvar,
-    /// Files of which a copy may be damaged. Locked after the lanes.
+    /// Files that may be corrupt on one member. Locked after `lanes`.
     suspects: Mutex<BTreeSet<String>>,
     pub(super) pool: Arc<Pool>,
     pub(super) patience: Duration,
@@ -36,7 +36,7 @@ pub(crate) struct Stream<V: Vfs> {
 }
 
 impl<V: Vfs> Stream<V> {
-    /// Goes on after the newest badge of either side.
+    /// Creates a stream that continues from the newest badge of either member.
     pub(crate) fn new(
         dirs: [Arc<Dir<V>>; 2],
         newest: &Badge,
@@ -60,7 +60,8 @@ impl<V: Vfs> Stream<V> {
         Arc::new(Self { lanes, work, moved, troubled, suspects, pool, patience, has_threads, process })
     }
 
-    /// Starts the threads, which nobody joins: a call may hang. The badges say on return who is in.
+    /// Starts the threads, which are never joined because a call may hang. On return, the badges record which
+    /// members are in service.
     pub(crate) fn start(self: &Arc<Self>, out: Option<&SideOut>) -> io::Result<()> {
         for side in Side::BOTH.into_iter().filter(|_| self.has_threads) {
             let stream = self.clone();
@@ -68,7 +69,7 @@ impl<V: Vfs> Stream<V> {
         }
         match out {
             Some(out) => self.put_out(out.side, out.fault.clone()),
-            // A side that fails is out, and the other goes on.
+            // If a member fails here, it is taken out of service and the other continues.
             None => drop(self.pair(Side::Second)),
         }
         self.barrier()
@@ -84,7 +85,7 @@ impl<V: Vfs> Stream<V> {
         }
     }
 
-    /// Makes the next call of a side.
+    /// Runs a member's next call, without holding the lock.
     fn step<'a>(&'a self, mut lanes: Guard<'a, V>, side: Side) -> Guard<'a, V> {
         let task = lanes.next(side).expect("there is one").clone();
         let dir = lanes.lanes[side].dir.clone();
@@ -95,18 +96,18 @@ impl<V: Vfs> Stream<V> {
         lanes.lanes[side].busy = false;
         lanes.lanes[side].steps += 1;
         match lanes.stopped {
-            // (Y5)
+            // The member's last call has returned, so its lock can be released.
             Some(_) => drop(lock(&dir.lock).take()),
             None => self.change(&mut lanes, |lanes| lanes.finish(side, &task, result)),
         }
-        // Files may close with the call: not under the lock.
+        // Dropping the task may close files, so do it outside the lock.
         drop(lanes);
         self.moved.notify_all();
         drop(task);
         lock(&self.lanes)
     }
 
-    /// Changes the lanes, and wakes the threads that have something to do then.
+    /// Applies `change`, and wakes the threads that it affects.
     fn change<T>(&self, lanes: &mut Lanes<V>, change: impl FnOnce(&mut Lanes<V>) -> T) -> T {
         let standing =
             |lanes: &Lanes<V>| (lanes.lanes.each_ref().map(|lane| lane.phase), lanes.stopped.is_some());
@@ -124,7 +125,7 @@ impl<V: Vfs> Stream<V> {
         done
     }
 
-    /// Returns when a side may have come further. One that `may_go` is put out if it does nothing for long (Y6).
+    /// Waits until a member may have made progress. With `may_go`, a timeout takes the member out of service.
     fn attend<'a>(&'a self, lanes: Guard<'a, V>, side: Side, may_go: bool) -> Guard<'a, V> {
         if !self.has_threads
             && let Some(side) = [side, side.other()].into_iter().find(|side| lanes.next(*side).is_some())
@@ -163,7 +164,7 @@ impl<V: Vfs> Stream<V> {
         }
     }
 
-    /// Makes a call in its turn, and waits as the rule says.
+    /// Queues a call, and waits until it is answered.
     pub(crate) fn call(
         &self,
         kind: Kind,
@@ -176,7 +177,8 @@ impl<V: Vfs> Stream<V> {
         self.wait(|lanes| Some(lanes.issue(kind, run)))
     }
 
-    /// As [`Stream::call`] on one side, with an answer. A side on which it fails is put out, if the other is in.
+    /// Runs a call on one member and returns its result. A failure takes the member out of service, unless it
+    /// is the last.
     pub(crate) fn ask<T: Send + 'static>(
         &self,
         side: Side,
@@ -188,13 +190,13 @@ impl<V: Vfs> Stream<V> {
         Ok(lock(&answer).take().expect("it succeeded"))
     }
 
-    /// Returns when each side has done all calls so far, or is out.
+    /// Waits until each member has completed all calls so far, or is out of service.
     pub(crate) fn barrier(&self) -> io::Result<()> {
         self.call(Kind::Barrier, |_| Ok(()))
     }
 
-    /// A side that shows all that was answered, and the other if it does too. The one with less to do comes first: it is
-    /// not the one that hangs.
+    /// A member that has completed every answered call, and the other if it has too. The one with the shorter
+    /// queue comes first, because it is less likely to be hung.
     pub(super) fn readable(&self) -> (Arc<Dir<V>>, Option<Arc<Dir<V>>>) {
         let mut lanes = lock(&self.lanes);
         loop {
@@ -232,7 +234,7 @@ impl<V: Vfs> Stream<V> {
         }
     }
 
-    /// A side, once it shows all that is answered by now; `None` if it never will.
+    /// Waits until a member has completed every call answered so far. `None` if it never will.
     pub(super) fn caught_up(&self, side: Side) -> Option<Arc<Dir<V>>> {
         let mut lanes = lock(&self.lanes);
         let answered = lanes.answered;
@@ -242,7 +244,7 @@ impl<V: Vfs> Stream<V> {
         lanes.has_done(side, answered).then(|| lanes.lanes[side].dir.clone())
     }
 
-    /// The sides that are ours and not known to hang, however far behind they are.
+    /// The members that are locked and not known to be hung, however far behind they are.
     pub(crate) fn answering(&self) -> Vec<Arc<Dir<V>>> {
         let answers =
             |lane: &&Lane<V>| lane.phase > Phase::Out || (!lane.busy && lock(&lane.dir.lock).is_some());
@@ -257,7 +259,7 @@ impl<V: Vfs> Stream<V> {
             .collect()
     }
 
-    /// The [`Dir::life`] of each member that is in.
+    /// The [`Dir::life`] of each member in service.
     pub(super) fn lives(&self) -> [Option<u64>; 2] {
         lock(&self.lanes).lanes.each_ref().map(|lane| (lane.phase == Phase::In).then_some(lane.dir.life))
     }
@@ -266,7 +268,7 @@ impl<V: Vfs> Stream<V> {
         lock(&self.lanes).lanes[side].dir.clone()
     }
 
-    /// The side that is not in, and how far it is.
+    /// The member that is not in service, and its phase.
     pub(crate) fn absent(&self) -> Option<(Side, Phase)> {
         let lanes = lock(&self.lanes);
         Side::BOTH.into_iter().find(|side| !lanes.is_in(*side)).map(|side| (side, lanes.lanes[side].phase))
@@ -276,14 +278,14 @@ impl<V: Vfs> Stream<V> {
         self.change(&mut lock(&self.lanes), |lanes| lanes.put_out(side, fault));
     }
 
-    /// Begins another life of a side that is out, with the lock of the last. Says the generation; `None` while a call of
-    /// the last life is under way.
+    /// Starts a new period of service for a member that is out, keeping its lock. Returns the generation, or
+    /// `None` if an earlier call is still running or the stream has stopped.
     pub(crate) fn take(&self, side: Side, vfs: V) -> Option<u64> {
         let mut lanes = lock(&self.lanes);
         let (generation, is_stopped) = (lanes.generation, lanes.stopped.is_some());
         let lane = &mut lanes.lanes[side];
         assert_eq!(lane.phase, Phase::Out, "one at a time brings a side back");
-        // What it never did keeps files of the other side open.
+        // Its abandoned calls keep files of the other member open.
         let undone = std::mem::take(&mut lane.queue);
         let last = (!lane.busy && !is_stopped).then(|| {
             let dir = Dir::new(side, vfs, lane.dir.life + 1, lock(&lane.dir.lock).take());
@@ -294,7 +296,8 @@ impl<V: Vfs> Stream<V> {
         last.map(|_| generation)
     }
 
-    /// From within a call of the other side: this one does `first`, and then every call that comes after that call.
+    /// Makes a member run `first`, and then every later call. Must be called from within a call on the other
+    /// member.
     pub(crate) fn follow(&self, side: Side, first: Run<V>) {
         self.change(&mut lock(&self.lanes), |lanes| {
             if lanes.lanes[side].phase == Phase::Taken {
@@ -304,7 +307,8 @@ impl<V: Vfs> Stream<V> {
         });
     }
 
-    /// Lets a side in that has all files (Y4). `clean_up` runs once the badges say so, and before the status does.
+    /// Puts a fully copied member in service. `clean_up` runs after the badges change and before the status
+    /// does.
     pub(crate) fn join(&self, side: Side, clean_up: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.change(&mut lock(&self.lanes), |lanes| {
             if lanes.lanes[side].phase == Phase::Following {
@@ -321,8 +325,8 @@ impl<V: Vfs> Stream<V> {
         Ok(())
     }
 
-    /// Says on both sides that both are in. Twice: a crash leaves them a generation apart at most, so an older copy of a
-    /// side, which is two behind, is told from that.
+    /// Records on both members that both are in service. This is done twice: a crash leaves them at most one
+    /// generation apart, so a stale copy of a member, which is two behind, can be recognised.
     fn pair(&self, first: Side) -> io::Result<()> {
         self.say(first, Lanes::role)?;
         self.say(first, Lanes::role)?;
@@ -330,7 +334,7 @@ impl<V: Vfs> Stream<V> {
         Ok(())
     }
 
-    /// Gives one side after the other a badge of the next generation, unless one is out by then.
+    /// Writes a badge of the next generation to each member in turn, unless one is out of service by then.
     fn say(&self, first: Side, role: fn(&Lanes<V>, Side) -> Role) -> io::Result<()> {
         [first, first.other()].into_iter().try_for_each(|side| {
             self.wait(|lanes| {
@@ -342,13 +346,13 @@ impl<V: Vfs> Stream<V> {
         })
     }
 
-    /// Lets both sides do what waits, says so if the store `is_closed`, and stops. Waits for no side that hangs.
+    /// Drains both queues, records a clean close if `is_closed`, and stops. Does not wait for a hung member.
     pub(crate) fn end(&self, is_closed: bool) {
         if !self.process.is_this() {
             return;
         }
         let was_stopped = lock(&self.lanes).stopped.is_some();
-        // What fails here leaves a side behind, which the next open sees.
+        // A failure here leaves a member behind, which the next open detects.
         if self.barrier().is_ok() && is_closed && self.absent().is_none() {
             drop(self.say(Side::Second, |_, _| Role::Closed));
         }
@@ -357,7 +361,7 @@ impl<V: Vfs> Stream<V> {
         drop(self.moved.wait_timeout_while(lock(&self.lanes), self.patience, is_busy));
     }
 
-    /// Answers everybody, and makes no more calls. Waits for nothing.
+    /// Fails all waiting callers and makes no more calls. Does not block.
     pub(crate) fn stop(&self) {
         self.change(&mut lock(&self.lanes), |lanes| {
             lanes.stopped.get_or_insert_with(|| "the handle was closed".into());
@@ -366,7 +370,7 @@ impl<V: Vfs> Stream<V> {
         self.pool.stop();
     }
 
-    /// Asks for the copies of a file to be compared.
+    /// Schedules a comparison of both copies of a file.
     pub(crate) fn suspect(&self, path: &str) {
         let _lanes = lock(&self.lanes);
         lock(&self.suspects).insert(path.to_owned());
@@ -377,7 +381,8 @@ impl<V: Vfs> Stream<V> {
         lock(&self.suspects).pop_first()
     }
 
-    /// Waits until there is something to tend, and for `pause` after that; `false` once the stream has stopped.
+    /// Waits until there is maintenance to do, and then for `pause`. Returns `false` once the stream has
+    /// stopped.
     pub(crate) fn await_trouble(&self, pause: Duration) -> bool {
         let goes_on = |lanes: &mut Lanes<V>| lanes.stopped.is_none();
         let is_calm = |lanes: &mut Lanes<V>| {

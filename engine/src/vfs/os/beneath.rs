@@ -1,14 +1,10 @@
-//! A directory that is opened once, and what is beneath it.
+//! Opens files relative to the store's directory descriptor, and keeps them from escaping it.
 //!
-//! I own how a name becomes a descriptor. (O1) Every call is relative to the descriptor of the directory: whatever
-//! becomes of its name, the files are those of the directory that was opened. (O2) No link is followed, and what
-//! is opened is a regular file with one name, unless it is only read and a checkpoint may share it:
-//! nobody writes outside of the store through it. (O3) Nothing that
-//! is opened blocks. (O4) Where no descriptor is free, nothing was done, and the error says so. I do not know what
-//! the files hold.
-//!
-//! Each part of a path is opened by itself with `O_NOFOLLOW` (open(2)), which any Unix has; a path here has two
-//! parts at most.
+//! - Renaming the directory, or changing the working directory, does not affect an open store.
+//! - No symbolic link is followed: each path component is opened with `O_NOFOLLOW`.
+//! - Only regular files are opened, and opening never blocks. A file with several hard links is never opened
+//!   for writing, so no write can reach a file outside the store.
+//! - If no descriptor is free, nothing has changed and the error says so.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -28,12 +24,12 @@ const A_DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 pub(super) struct Beneath(OwnedFd);
 
 impl Beneath {
-    /// Opens a directory, whose own name may be a link: that is the caller's choice.
+    /// Opens a directory. The path itself may be a symbolic link.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         Ok(Self(fs::open(dir, A_DIRECTORY, Mode::empty()).map_err(refused)?))
     }
 
-    /// A descriptor of its own of a directory beneath, or of the directory itself.
+    /// Opens a new descriptor for a subdirectory, or for the directory itself.
     pub(super) fn directory(&self, path: &str) -> io::Result<OwnedFd> {
         let mut dir = fs::openat(&self.0, ".", A_DIRECTORY, Mode::empty()).map_err(refused)?;
         for part in path.split('/').filter(|part| !part.is_empty()) {
@@ -43,8 +39,9 @@ impl Beneath {
         Ok(dir)
     }
 
-    /// Makes the names in a directory durable, through a description of its own, which meets no error of another. That
-    /// of the directory itself does where there is none: what was renamed in it must not stay in doubt for a limit.
+    /// Syncs a directory through a new handle, so that it does not consume another sync's error. If no
+    /// descriptor is free, the root is synced through its permanent handle, so that a rename in it does not
+    /// stay in doubt.
     pub(super) fn sync(&self, path: &str) -> io::Result<()> {
         match self.directory(path) {
             Err(e) if path.is_empty() && OutOfDescriptors::carried(&e).is_some() => Ok(fs::fsync(&self.0)?),
@@ -52,7 +49,7 @@ impl Beneath {
         }
     }
 
-    /// Calls with the directory that holds a name, and the name.
+    /// Runs `call` with the parent directory and the last component of `path`.
     fn at<T>(&self, path: &str, call: impl FnOnce(BorrowedFd<'_>, &str) -> io::Result<T>) -> io::Result<T> {
         match path.rsplit_once('/') {
             None => call(self.0.as_fd(), path),
@@ -60,7 +57,7 @@ impl Beneath {
         }
     }
 
-    /// Opens a file that is there.
+    /// Opens an existing file.
     pub(super) fn file(&self, path: &str, access: Access) -> io::Result<OwnedFd> {
         let mode = if access == Access::ReadWrite { OFlags::RDWR } else { OFlags::RDONLY };
         let flags = mode | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -77,20 +74,20 @@ impl Beneath {
         })
     }
 
-    /// Whether a checkpoint may have given a file its second name.
+    /// Whether a file's extra hard link may belong to a checkpoint.
     fn may_share(&self, name: &str) -> bool {
         [".seg", ".chunk", ".manifest"].iter().any(|end| name.ends_with(end))
             && self.inode(super::SHARED).is_ok()
     }
 
-    /// Gives a file the same name in another directory.
+    /// Hard-links a file into another directory under the same name.
     pub(super) fn link(&self, path: &str, other: &Self) -> io::Result<()> {
         self.at(path, |old, name| {
             other.at(path, |new, _| Ok(fs::linkat(old, name, new, name, AtFlags::empty())?))
         })
     }
 
-    /// Makes a file that only its owner reads: whoever owns the directory, if that is another than root who asks.
+    /// Creates a file with mode 0600. If root creates it, it gets the directory's owner.
     pub(super) fn create(&self, path: &str) -> io::Result<OwnedFd> {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         self.at(path, |dir, name| {
@@ -105,7 +102,7 @@ impl Beneath {
         self.give_away(&self.directory(path)?)
     }
 
-    /// Root who looks after the store of another leaves nothing that the other cannot open.
+    /// When running as root, gives a new file to the directory's owner, who could not open it otherwise.
     fn give_away(&self, made: impl AsFd) -> io::Result<()> {
         let owner = fs::fstat(&self.0)?;
         if rustix::process::geteuid().is_root() && owner.st_uid != 0 {
@@ -123,7 +120,7 @@ impl Beneath {
         self.at(path, |dir, name| Ok(fs::unlinkat(dir, name, AtFlags::empty())?))
     }
 
-    /// Device and inode that a name stands for; a link stands for itself.
+    /// The device and inode of a path, without following a symbolic link.
     pub(super) fn inode(&self, path: &str) -> io::Result<(u64, u64)> {
         self.at(path, |dir, name| {
             let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -132,7 +129,7 @@ impl Beneath {
         })
     }
 
-    /// Names in a directory; one that is not UTF-8 is not ours and has replacement characters.
+    /// The sorted names in a directory. Invalid UTF-8 is replaced.
     pub(super) fn names(&self, dir: &str) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::Dir::new(self.directory(dir)?).map_err(refused)? {
@@ -146,12 +143,12 @@ impl Beneath {
         Ok(names)
     }
 
-    /// Whether the directory itself has no name any more: what is made in it goes with the last descriptor.
+    /// Whether the directory has been removed.
     pub(super) fn is_removed(&self) -> io::Result<bool> {
         Ok(fs::fstat(&self.0)?.st_nlink == 0)
     }
 
-    /// Bytes that an unprivileged writer may still take.
+    /// The free bytes available to an unprivileged user.
     pub(super) fn available_space(&self) -> io::Result<u64> {
         let stat = fs::fstatvfs(&self.0)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
@@ -166,7 +163,7 @@ fn a_directory() -> io::Error {
     Unusual("a directory").of_kind(io::ErrorKind::IsADirectory)
 }
 
-/// The error of opening a name, which says so if it stands for what no store has there.
+/// Converts an error of opening, and describes the file's type if that was the cause.
 fn unusual(dir: impl AsFd, name: &str, error: Errno) -> io::Error {
     let kind =
         || fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map(|s| FileType::from_raw_mode(s.st_mode));
@@ -179,7 +176,7 @@ fn unusual(dir: impl AsFd, name: &str, error: Errno) -> io::Error {
     }
 }
 
-/// The error of a call that opens.
+/// Converts an error of opening, and recognises a lack of file descriptors.
 fn refused(error: Errno) -> io::Error {
     OutOfDescriptors::of_opening(error.into())
 }

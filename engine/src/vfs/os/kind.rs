@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use super::Beneath;
 
-/// What a directory lies on, as far as durability differs.
+/// The type of a file system, as far as it affects durability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FileSystemKind {
@@ -13,13 +13,13 @@ pub enum FileSystemKind {
     Ext4,
     /// xfs.
     Xfs,
-    /// btrfs: copy on write, so that a written zero reserves nothing.
+    /// btrfs. It is copy-on-write, so zero-filling a file reserves no space.
     Btrfs,
-    /// ZFS: as btrfs.
+    /// ZFS, which is also copy-on-write.
     Zfs,
-    /// A disk in memory: a sync keeps nothing.
+    /// tmpfs or ramfs. Nothing survives a power loss.
     Tmpfs,
-    /// A server's disk: locks and syncs mean what the server says.
+    /// NFS. Locks and syncs are only as reliable as the server.
     Nfs,
     /// Any other.
     Other,
@@ -77,7 +77,7 @@ impl fmt::Display for FileSystemKind {
     }
 }
 
-/// The kind of file system that holds `path`, or its nearest parent that is there.
+/// The type of the file system that holds `path`, or its nearest existing parent.
 pub fn file_system_kind(path: impl AsRef<Path>) -> io::Result<FileSystemKind> {
     let path = path.as_ref();
     let there = path.ancestors().find(|dir| dir.exists());

@@ -1,6 +1,7 @@
-//! A store on the real file system: in one directory, or in two.
+//! [`OsVfs`]: a store on the real file system, in one directory or mirrored across two.
 //!
-//! I own that both are one type, so that a mirror is an option and changes no type of a host. Each call is passed on as it is.
+//! Both cases have the same type, so enabling a mirror changes no type in the application. Every call is
+//! forwarded.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -18,8 +19,8 @@ enum Sides<A, B> {
 
 use Sides::{One, Two};
 
-/// A store's directory on the real file system. It is opened at the first call that needs it, once: from then on
-/// the store is that directory, whatever becomes of its name or of the process's own directory.
+/// A store's directory on the real file system. The directory is opened once, on first use. Renaming it
+/// afterwards, or changing the working directory, does not affect the store.
 #[derive(Clone)]
 pub struct OsVfs(Sides<OsDir, Arc<Both>>);
 
@@ -36,11 +37,11 @@ impl std::ops::Deref for Both {
     }
 }
 
-/// An open file description of the real file system.
+/// An open file of an [`OsVfs`].
 pub struct OsFile(Sides<DirFile, Box<MirroredFile<OsDir>>>);
 
 impl OsVfs {
-    /// The store in `dir`, which need not be there yet.
+    /// The store in `dir`, which need not exist yet.
     pub fn at(dir: impl AsRef<Path>) -> Self {
         Self(One(OsDir::at(dir)))
     }
@@ -49,17 +50,18 @@ impl OsVfs {
         Self(Two(Arc::new(Both { first: first.to_owned(), vfs })))
     }
 
-    /// Lets two directories have sealed files in common, if they can. A mirror cannot: it heals files in place.
+    /// Allows hard links between two directories, if possible. A mirror cannot, because it repairs files in
+    /// place.
     pub(crate) fn share_with(&self, other: &Self) -> io::Result<bool> {
         if let (One(own), One(other)) = (&self.0, &other.0) { own.share_with(other) } else { Ok(false) }
     }
 
-    /// Gives a file the same name in a directory that it is shared with; `false` if that did not work.
+    /// Hard-links a file into a directory that it is shared with. Returns `false` on failure.
     pub(crate) fn link(&self, path: &str, other: &Self) -> bool {
         matches!((&self.0, &other.0), (One(own), One(other)) if own.link(path, other).is_ok())
     }
 
-    /// The name that the store's directory had when it was given.
+    /// The absolute path of the store's directory, or of a mirror's first member.
     #[must_use]
     pub fn root(&self) -> &Path {
         match &self.0 {
@@ -84,7 +86,7 @@ impl fmt::Debug for OsFile {
     }
 }
 
-/// Keeps the code for two directories out of the calls of one.
+/// Keeps the mirror's code off the hot path of an unmirrored store.
 #[cold]
 #[inline(never)]
 fn apart<T>(call: impl FnOnce() -> T) -> T {
