@@ -16,9 +16,10 @@ use std::sync::Arc;
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 
+use super::accept::Plan;
 use super::decide::{Unsealed, Verdict};
 use super::mended::FOOTER_MENDED;
-use super::{Plan, owned};
+use super::owned;
 use crate::error::{Error, Result};
 use crate::evidence::{self, Act, Event, Journal, Noted};
 use crate::facts::{Facts, Look, SegmentFact};
