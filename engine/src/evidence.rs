@@ -60,12 +60,12 @@ pub(crate) struct Journal<V: Vfs> {
     newest: AtomicU64,
     is_incomplete: AtomicBool,
     /// Held while an event is written and synced. The file is `None` while there is no space to create it.
-    end: Mutex<(Option<V::File>, End)>,
+    end: Mutex<(Option<V::File>, AppendState)>,
 }
 
 /// The state that the next event continues from.
 #[derive(Default)]
-struct End {
+struct AppendState {
     head: [u8; 32],
     /// The events found at open, which must be rewritten before the next one.
     unsettled: Vec<(u64, Slot)>,
@@ -77,7 +77,7 @@ struct End {
 impl<V: Vfs> Journal<V> {
     /// Creates the file. Its first event syncs it, and the caller syncs the directory.
     pub(crate) fn create(vfs: &V, store: &[u8; 16], epoch: Epoch) -> io::Result<Self> {
-        Ok(Self::after(vfs, Some(Self::zero_fill(vfs)?), store, epoch, 0, End::default()))
+        Ok(Self::after(vfs, Some(Self::zero_fill(vfs)?), store, epoch, 0, AppendState::default()))
     }
 
     fn zero_fill(vfs: &V) -> io::Result<V::File> {
@@ -110,7 +110,7 @@ impl<V: Vfs> Journal<V> {
     ) -> io::Result<Self> {
         let newest = found.newest().max(reached);
         if found.missing {
-            return Ok(Self::after(vfs, Self::recreate(vfs)?, store, epoch, newest, End::default()));
+            return Ok(Self::after(vfs, Self::recreate(vfs)?, store, epoch, newest, AppendState::default()));
         }
         let file = vfs.open(NAME, Access::ReadWrite)?;
         assert_eq!(found.events.len(), found.slots.len(), "each event has its bytes");
@@ -121,10 +121,17 @@ impl<V: Vfs> Journal<V> {
         let head = last.map_or(NOTHING, |(_, slot)| *blake3::hash(slot).as_bytes());
         let of_this = found.events.iter().filter(|noted| noted.epoch == epoch);
         let tried = of_this.map(|noted| noted.event.clone()).collect();
-        Ok(Self::after(vfs, Some(file), store, epoch, newest, End { head, unsettled, tried }))
+        Ok(Self::after(vfs, Some(file), store, epoch, newest, AppendState { head, unsettled, tried }))
     }
 
-    fn after(vfs: &V, file: Option<V::File>, store: &[u8; 16], epoch: Epoch, newest: u64, end: End) -> Self {
+    fn after(
+        vfs: &V,
+        file: Option<V::File>,
+        store: &[u8; 16],
+        epoch: Epoch,
+        newest: u64,
+        end: AppendState,
+    ) -> Self {
         let (is_incomplete, end) = (file.is_none().into(), Mutex::new((file, end)));
         Self { vfs: vfs.clone(), store: *store, epoch, newest: newest.into(), is_incomplete, end }
     }

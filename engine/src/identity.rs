@@ -202,7 +202,7 @@ pub(crate) fn lock<V: Vfs>(vfs: &V) -> Result<(V::File, Identified)> {
     if !V::planted(Bug::LockIgnored) && !file.try_lock().map_err(Error::io("lock", NAME))? {
         return Err(Error::Locked);
     }
-    // Somebody may have replaced the file between our open and our lock.
+    // Another process may have replaced the file between our open and our lock.
     if !file.is_named(NAME).map_err(Error::io("stat", NAME))? {
         return Err(Error::Locked);
     }

@@ -54,7 +54,7 @@ impl<V: Vfs> Target<'_, V> {
             if self.purpose == Purpose::Checkpoint && !V::planted(Bug::BackupNotMarked) {
                 create(self.vfs, BACKUP, &BackupFile::holding(NOTE.into()), &|_| ())?;
             }
-            let mut there = Copied::default();
+            let mut there = CopyProgress::default();
             let position = backup.with_retries(|backup| self.copy(backup, &mut there))?;
             sync_names(self.vfs, SNAPSHOTS)?;
             if !V::planted(Bug::BackupNamedEarly) {
@@ -84,9 +84,9 @@ impl<V: Vfs> Target<'_, V> {
     }
 
     /// Copies the files that earlier attempts have not.
-    fn copy(&self, backup: &Backup, copied: &mut Copied) -> Result<Position> {
+    fn copy(&self, backup: &Backup, copied: &mut CopyProgress) -> Result<Position> {
         backup.check_for(self.purpose)?;
-        let Copied { there, has_corruption } = copied;
+        let CopyProgress { there, has_corruption } = copied;
         let files = backup.files.iter().filter(|(path, _)| *path != NAME && backup.needs(path));
         let files: BTreeMap<_, _> = files.collect();
         for (path, tag) in there.clone() {
@@ -143,7 +143,7 @@ impl<V: Vfs> Target<'_, V> {
 
 /// What the attempts at a copy have written so far.
 #[derive(Default)]
-struct Copied {
+struct CopyProgress {
     /// The files, with the tag of each one that was checked.
     there: BTreeMap<String, Option<Digest>>,
     has_corruption: bool,

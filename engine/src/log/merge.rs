@@ -30,7 +30,7 @@ mod write;
 
 use choose::{Candidate, Choice, choose};
 use sources::Decay;
-use weigh::Weighed;
+use weigh::LiveSize;
 
 /// The caller's clock and throttle for a rewrite. An error aborts the rewrite.
 pub(crate) trait Pace {
@@ -73,7 +73,7 @@ impl From<Error> for Stop {
 pub(crate) struct Merger<V: Vfs> {
     segments: Arc<Segments<V>>,
     shape: Shape,
-    weighed: Mutex<BTreeMap<SegmentId, Weighed<V>>>,
+    weighed: Mutex<BTreeMap<SegmentId, LiveSize<V>>>,
     decays: Mutex<BTreeMap<SegmentId, Decay>>,
     status: Mutex<MergeStatus>,
 }
@@ -119,7 +119,7 @@ impl<V: Vfs> Merger<V> {
                 let (reader, entries) = (Arc::downgrade(&source.reader), source.entries);
                 let weight = weighed.get(&id).map_or(0, |known| known.least(source));
                 let failed = Some((e.to_string(), 0));
-                weighed.insert(id, Weighed { reader, entries, weight, heaviest: 0, failed });
+                weighed.insert(id, LiveSize { reader, entries, weight, heaviest: 0, failed });
                 Ok(true)
             }
             Err(Stop::Other(e)) => {
@@ -143,7 +143,7 @@ impl<V: Vfs> Merger<V> {
     fn merge_one(
         &self,
         all: &[Source<V>],
-        weighed: &mut BTreeMap<SegmentId, Weighed<V>>,
+        weighed: &mut BTreeMap<SegmentId, LiveSize<V>>,
         policy: &MergePolicy,
         pace: &mut dyn Pace,
     ) -> Attempt<bool> {

@@ -36,7 +36,7 @@ pub(crate) struct Healed {
 }
 
 /// A planned repair of one member's file.
-struct Cure {
+struct PlannedRepair {
     side: Side,
     path: String,
     /// The offset, current bytes and correct bytes of each range.
@@ -77,7 +77,7 @@ fn read<V: Vfs>(vfs: &V, path: &str, shape: &Shape, past_the_cache: bool) -> io:
     Ok((file, bytes))
 }
 
-impl Cure {
+impl PlannedRepair {
     fn of(
         side: Side,
         path: &str,
@@ -128,27 +128,32 @@ impl Cure {
 }
 
 /// The repairs that the other member can supply before the store is opened, one file at a time.
-fn cures<V: Vfs>(sides: &[V; 2], side: Side, shape: &Shape, in_step: bool) -> impl Iterator<Item = Cure> {
+fn planned_repairs<V: Vfs>(
+    sides: &[V; 2],
+    side: Side,
+    shape: &Shape,
+    in_step: bool,
+) -> impl Iterator<Item = PlannedRepair> {
     tree(&sides[side]).unwrap_or_default().files.into_iter().filter_map(move |file| {
         let [damaged, other] = [side, side.other()].map(|side| read(&sides[side], &file, shape, false).ok());
-        Cure::of(side, &file, shape, [&damaged?.1, &other?.1], in_step)
+        PlannedRepair::of(side, &file, shape, [&damaged?.1, &other?.1], in_step)
     })
 }
 
 /// Repairs a member before the store is opened. A failed repair is ignored, and the next scan reports the
 /// damage.
 pub(super) fn heal_closed<V: Vfs>(sides: &[V; 2], side: Side, shape: &Shape, in_step: bool) -> Vec<Healed> {
-    let heal = |cure: Cure| {
-        Some(Healed { copy: cure.apply(&sides[side]).ok()?, event: cure.event(), file: cure.path })
+    let heal = |repair: PlannedRepair| {
+        Some(Healed { copy: repair.apply(&sides[side]).ok()?, event: repair.event(), file: repair.path })
     };
-    cures(sides, side, shape, in_step).filter_map(heal).collect()
+    planned_repairs(sides, side, shape, in_step).filter_map(heal).collect()
 }
 
 /// Like [`heal_closed`], but changes only the preview.
 pub(super) fn heal_preview<V: Vfs>(sides: &[Preview<V>; 2], side: Side, shape: &Shape, in_step: bool) {
-    for cure in cures(sides, side, shape, in_step) {
-        let parts = cure.parts.iter().map(|(at, _, good)| *at..*at + good.len() as u64).collect();
-        sides[side].repair(&cure.path, Overlay { parts, len: cure.len });
+    for repair in planned_repairs(sides, side, shape, in_step) {
+        let parts = repair.parts.iter().map(|(at, _, good)| *at..*at + good.len() as u64).collect();
+        sides[side].repair(&repair.path, Overlay { parts, len: repair.len });
     }
 }
 
@@ -199,15 +204,17 @@ impl<V: Vfs> Tender<V> {
             }
             Ok((_, bytes)) => bytes,
         };
-        let Some(cure) = Cure::of(side, path, &self.shape, [&damaged, &other], in_step).map(Arc::new) else {
+        let Some(repair) =
+            PlannedRepair::of(side, path, &self.shape, [&damaged, &other], in_step).map(Arc::new)
+        else {
             return Ok(damaged == other);
         };
-        let asked = cure.clone();
+        let asked = repair.clone();
         if self.stream.ask(side, move |dir| Ok(asked.is_due(dir)))? {
-            (self.note)(cure.event()).map_err(io::Error::other)?;
+            (self.note)(repair.event()).map_err(io::Error::other)?;
             let done = self
                 .stream
-                .ask(side, move |dir| cure.is_due(dir).then(|| cure.apply(&dir.vfs)).transpose())?;
+                .ask(side, move |dir| repair.is_due(dir).then(|| repair.apply(&dir.vfs)).transpose())?;
             self.healed.fetch_add(u64::from(done.is_some()), Ordering::Relaxed);
         }
         Ok(false)

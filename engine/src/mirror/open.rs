@@ -40,7 +40,7 @@ pub(crate) struct Opened<V: Vfs> {
 }
 
 /// One member, as an unmirrored open would find it.
-struct Looked {
+struct InspectedMember {
     shape: Shape,
     reach: Option<Reach>,
     /// Its files, and its usable spares.
@@ -186,7 +186,8 @@ impl<'a> Chooser<'a> {
             _ => self.named.clone(),
         };
         let kept = out.as_ref().map_or(Side::First, |out| out.side.other());
-        let Looked { shape, accepted, .. } = looks[kept].take().expect("a side that counts was looked at")?;
+        let InspectedMember { shape, accepted, .. } =
+            looks[kept].take().expect("a side that counts was looked at")?;
         accepted?;
         Ok((shape, out.map(|out| self.allow::<V>(out)).transpose()?))
     }
@@ -225,7 +226,7 @@ fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 
     }
 }
 
-fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<Looked> {
+fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<InspectedMember> {
     let (_, found) = identity::lock(vfs)?;
     if found.shape.identity.store != badge.store {
         return Err(refused(badge.side, SideFault::Foreign));
@@ -234,7 +235,7 @@ fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<Looked> {
 }
 
 /// Makes every check with which [`Engine::open`](crate::Engine::open) refuses a store before it writes.
-fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options) -> Result<Looked> {
+fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options) -> Result<InspectedMember> {
     let shape = found.shape;
     options.check_expected(&shape.identity)?;
     let facts = gather(vfs, &shape, found.checksums())?.facts;
@@ -246,7 +247,8 @@ fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options)
         recovery::check_snapshots(vfs, &shape, &verdict.after, facts.has_snapshots, &mut Vec::new())?;
     recovery::check_suspects(vfs, &facts, &shape, &verdict.after, &mut snapshots)?;
     let report = &verdict.report;
-    let is_sound = !report.is_alarm() && !verdict.has_rot() && snapshots.is_empty() && found.mend.is_none();
+    let is_sound =
+        !report.is_alarm() && !verdict.has_corrupt_entries() && snapshots.is_empty() && found.mend.is_none();
     let observed = report.maybe_acked.filter(|_| !report.lost.is_empty()).map(|maybe| maybe.observed);
     let position = observed.map_or(report.position, |observed| observed.max(report.position));
     let position = if V::planted(Bug::MirrorFirstPreferred) { Position(0) } else { position };
@@ -264,7 +266,7 @@ fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options)
     let accepted = recovery::accept(verdict, &facts, snapshots, options).and(fits);
     let mut files = tree(vfs).map_err(Error::io("list", "."))?.files;
     files.retain(|path| !is_set_aside(path));
-    Ok(Looked { shape, reach, files: (files, facts.spares), accepted })
+    Ok(InspectedMember { shape, reach, files: (files, facts.spares), accepted })
 }
 
 /// Whether an error on one member fails the whole open, because it is not damage that the other can cover.
@@ -279,7 +281,7 @@ fn is_of_both(error: &Error) -> bool {
     )
 }
 
-fn reach(look: &Result<Looked>) -> std::result::Result<Reach, SideFault> {
+fn reach(look: &Result<InspectedMember>) -> std::result::Result<Reach, SideFault> {
     match look {
         Ok(look) => look.reach.ok_or(SideFault::Damaged),
         Err(Error::Corrupt { .. } | Error::Damaged { .. }) => Err(SideFault::Damaged),
@@ -289,7 +291,7 @@ fn reach(look: &Result<Looked>) -> std::result::Result<Reach, SideFault> {
 
 /// The member to leave out when both were in service. Even after a clean close, a power loss may undo a
 /// removal on only one of them.
-fn of_two(looks: [&Result<Looked>; 2], roles: [Role; 2]) -> Option<SideOut> {
+fn of_two(looks: [&Result<InspectedMember>; 2], roles: [Role; 2]) -> Option<SideOut> {
     let are_alike = matches!(looks, [Ok(first), Ok(second)] if first.files == second.files);
     let behind = SideOut { side: Side::Second, fault: SideFault::Behind, maybe_ahead: false };
     by_looks(&looks.map(reach), roles).or((!are_alike).then_some(behind))

@@ -21,7 +21,7 @@ use super::heal::read_up_to;
 use crate::planted::Bug;
 use crate::sides::{Side, SideFault};
 use crate::sync::lock;
-use crate::vfs::mirrored::dir::{Dir, Written};
+use crate::vfs::mirrored::dir::{Dir, WritableFiles};
 use crate::vfs::mirrored::lanes::Kind;
 use crate::vfs::mirrored::unless;
 use crate::vfs::{Access, File, Unusual, Vfs, write_all_at};
@@ -30,7 +30,7 @@ use crate::vfs::{Access, File, Unusual, Vfs, write_all_at};
 const PIECE: usize = 1 << 20;
 
 /// A file that is being copied: its name and handle on the source, and its handle on the target.
-struct Copied<F> {
+struct FileCopy<F> {
     from: OnceLock<(String, F)>,
     /// With whether the rollback journal needed the file unchanged when it was opened.
     to: OnceLock<(F, bool)>,
@@ -68,7 +68,7 @@ impl<V: Vfs> Tender<V> {
 
     /// Copies the next file. After the last one, puts the member in service.
     pub(super) fn go_on(&self, side: Side) -> io::Result<()> {
-        let copied = Arc::new(Copied { from: OnceLock::new(), to: OnceLock::new() });
+        let copied = Arc::new(FileCopy { from: OnceLock::new(), to: OnceLock::new() });
         let opened = copied.clone();
         // Open it through the stream, so that both members get the same file even if it is renamed.
         self.stream.call(Kind::Open, move |dir| opened.open(dir, side))?;
@@ -121,7 +121,7 @@ fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<Badge, Sid
 
 /// Creates and removes files so that a member has the `wanted` names, and opens those that the other has
 /// open.
-fn align<V: Vfs>(dir: &Dir<V>, wanted: &Tree, written: &Written<V>) -> io::Result<()> {
+fn align<V: Vfs>(dir: &Dir<V>, wanted: &Tree, written: &WritableFiles<V>) -> io::Result<()> {
     let found = tree(&dir.vfs)?;
     for path in found.files.difference(&wanted.files) {
         if !is_set_aside(path) && !V::planted(Bug::MirrorLeaksFiles) {
@@ -154,7 +154,7 @@ fn open_target<V: Vfs>(dir: &Dir<V>, path: &str) -> io::Result<V::File> {
     }
 }
 
-impl<F: File> Copied<F> {
+impl<F: File> FileCopy<F> {
     /// On the source, picks and opens the next file. On the target (`gets`), which runs later, opens the same
     /// one.
     fn open<V: Vfs<File = F>>(&self, dir: &Dir<V>, gets: Side) -> io::Result<()> {

@@ -27,9 +27,9 @@ impl<V: Vfs> Tender<V> {
             tracing::warn!(
                 "the {side} side of the mirror is too full to keep its previous state during the resync"
             );
-            return self.stream.ask(side, move |dir| discard_all(dir).and_then(|()| dir.wear(&copy)));
+            return self.stream.ask(side, move |dir| discard_all(dir).and_then(|()| dir.write_badge(&copy)));
         }
-        self.stream.ask(side, move |dir| record(dir, &found, &copy).and_then(|()| dir.wear(&copy)))
+        self.stream.ask(side, move |dir| record(dir, &found, &copy).and_then(|()| dir.write_badge(&copy)))
     }
 
     /// Whether a member's disk is full, and would have room for the store if the member kept nothing else.

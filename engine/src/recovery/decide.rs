@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::lost::{self, Rotten};
+use super::lost::{self, CorruptPayload};
 use super::mended;
 use crate::error::{Error, Result};
 use crate::evidence;
@@ -98,7 +98,7 @@ pub(crate) struct Verdict {
     pub(super) above: Vec<Frame>,
     pub(super) unsealed: Vec<Unsealed>,
     /// Acknowledged entries with corrupt payloads.
-    pub(super) rotten: Vec<Rotten>,
+    pub(super) rotten: Vec<CorruptPayload>,
     /// Segments that a crash left unfinished, as indexes into `Facts::segments`.
     pub(super) unfinished: Vec<usize>,
     pub report: RecoveryReport,
@@ -106,7 +106,7 @@ pub(crate) struct Verdict {
 
 impl Verdict {
     /// Whether any acknowledged entry has a corrupt payload.
-    pub(crate) fn has_rot(&self) -> bool {
+    pub(crate) fn has_corrupt_entries(&self) -> bool {
         !self.rotten.is_empty()
     }
 

@@ -18,14 +18,14 @@ use crate::types::{Position, SegmentId};
 use crate::vfs::Vfs;
 
 /// An entry with a known name and a corrupt payload.
-pub(super) struct Rotten {
+pub(super) struct CorruptPayload {
     segment: SegmentId,
     name: Name,
 }
 
 /// The corrupt entries of a sealed segment.
-pub(super) fn of_table(fact: &SegmentFact) -> impl Iterator<Item = Rotten> {
-    fact.rotten.iter().map(|name| Rotten { segment: fact.id, name: *name })
+pub(super) fn of_table(fact: &SegmentFact) -> impl Iterator<Item = CorruptPayload> {
+    fact.rotten.iter().map(|name| CorruptPayload { segment: fact.id, name: *name })
 }
 
 /// Adds to the verdict the corrupt entries of the first `taken` frames that are still indexed. Returns how
@@ -38,7 +38,7 @@ pub(super) fn of_frames<V: Vfs>(segment: SegmentId, scan: &Scan, taken: usize, v
             let there = index.locate(name.group, name.id.index);
             matches!(there, Some(Location::Sealed(n, s, _)) if n == *name && s == segment)
         });
-        verdict.rotten.extend(owned.map(|name| Rotten { segment, name }));
+        verdict.rotten.extend(owned.map(|name| CorruptPayload { segment, name }));
         if hollow.rotten.is_empty() {
             let what = "a batch's padding, which holds nothing";
             verdict.report.repaired.push(Repair { file: file_name(segment), what });
@@ -54,7 +54,7 @@ pub(super) fn of_frames<V: Vfs>(segment: SegmentId, scan: &Scan, taken: usize, v
 pub(super) fn keep_live(verdict: &mut Verdict) {
     let above = entries_above(&verdict.above);
     let (index, after) = (&verdict.index, &verdict.after);
-    verdict.rotten.retain(|Rotten { segment, name }| {
+    verdict.rotten.retain(|CorruptPayload { segment, name }| {
         let owned = matches!(index.locate(name.group, name.id.index),
             Some(Location::Sealed(n, s, _)) if n == *name && s == *segment);
         let overwritten =
@@ -67,7 +67,7 @@ pub(super) fn keep_live(verdict: &mut Verdict) {
 }
 
 /// Coalesces corrupt entries into ranges of one group and term, which a peer can repair.
-pub(super) fn repairable(rotten: &[Rotten]) -> Vec<Lost> {
+pub(super) fn repairable(rotten: &[CorruptPayload]) -> Vec<Lost> {
     let mut lost: Vec<Lost> = Vec::new();
     for name in rotten.iter().map(|r| &r.name) {
         match lost.last_mut() {

@@ -1,7 +1,7 @@
 //! Read-ahead for snapshots: worker threads load and verify chunks before the reader asks for them.
 //!
 //! With `n` threads, each loads every `n`-th chunk and holds at most two. A thread stops at its first error,
-//! which is returned in place of the chunk. Dropping the [`Ahead`] joins all threads.
+//! which is returned in place of the chunk. Dropping the [`Prefetcher`] joins all threads.
 
 use seawall_format::snapshot::ChunkRef;
 
@@ -12,7 +12,7 @@ use crate::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 type Loaded = Result<Vec<u8>, SnapshotFault>;
 
 /// Threads that load chunks.
-pub(super) struct Ahead {
+pub(super) struct Prefetcher {
     lanes: Vec<Lane>,
     next: usize,
 }
@@ -24,7 +24,7 @@ struct Lane {
     thread: Option<Worker>,
 }
 
-impl Ahead {
+impl Prefetcher {
     /// Starts the threads, or returns `None` if that fails. `load` makes each thread's function, which loads
     /// a chunk into the buffer that it is given.
     pub(super) fn start<L>(threads: usize, chunks: &[ChunkRef], load: impl Fn() -> L) -> Option<Self>

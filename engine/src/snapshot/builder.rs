@@ -152,7 +152,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
         let digest = Digest::of(&bytes);
         let identity = self.spec.identity;
         let read = |vfs: &V| read_manifest(vfs, &identity, digest).map(drop);
-        self.writer.in_window(|window| window.place(FileName::Manifest(digest), || Ok(&bytes), read))?;
+        self.writer.in_batch(|batch| batch.place(FileName::Manifest(digest), || Ok(&bytes), read))?;
         self.writer.sync_names()?;
 
         lock(&self.known).sealed(digest, &manifest);
@@ -217,7 +217,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
             if full && let Some(others) = &self.others {
                 return others.give(part, &mut self.buffer);
             }
-            self.writer.in_window(|window| window.place_chunk(&part, &mut self.buffer, &mut self.packer))?;
+            self.writer.in_batch(|batch| batch.place_chunk(&part, &mut self.buffer, &mut self.packer))?;
         }
         self.buffer.drain(ChunkBytes::LEN..ChunkBytes::LEN + len);
         Ok(())

@@ -181,7 +181,7 @@ impl<V: Vfs> Incoming<V> {
         read: impl Fn(&V) -> Result<(), SnapshotFault>,
     ) -> io::Result<()> {
         let writer = self.writer();
-        let placed = writer.in_window(|window| window.place(name, || Ok(bytes), read));
+        let placed = writer.in_batch(|batch| batch.place(name, || Ok(bytes), read));
         writer.abandon();
         placed
     }

@@ -15,7 +15,7 @@ use seawall_format::snapshot::{
 };
 
 use crate::planted::Bug;
-use crate::snapshot::ahead::Ahead;
+use crate::snapshot::ahead::Prefetcher;
 use crate::snapshot::collect::release_all;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{SnapshotFault, SnapshotSpec};
@@ -34,7 +34,7 @@ pub struct SnapshotReader<V: Vfs> {
     /// The number of read-ahead threads to start at the first read.
     threads: usize,
     /// Behind a lock so that threads can share a sender.
-    ahead: Option<Mutex<Ahead>>,
+    ahead: Option<Mutex<Prefetcher>>,
     scratch: Scratch,
     /// The next chunk to load, and the bytes consumed of the current one.
     next: usize,
@@ -218,7 +218,7 @@ impl<V: Vfs> SnapshotReader<V> {
                     Ok(std::mem::take(&mut scratch.raw))
                 }
             };
-            self.ahead = Ahead::start(threads, chunks, load).map(Mutex::new);
+            self.ahead = Prefetcher::start(threads, chunks, load).map(Mutex::new);
         }
         if let Some(loaded) = self.ahead.as_ref().and_then(|ahead| lock(ahead).next(&mut self.scratch.raw)) {
             return loaded.inspect_err(|_| {

@@ -23,8 +23,8 @@ use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use crate::sync::{Mutex, Worker, lock};
 use crate::vfs::{File, Vfs, write_all_at};
 
-/// The most files in a [`Window`]. Each takes a descriptor.
-const WINDOW: usize = 8;
+/// The most files in a [`SyncBatch`]. Each takes a descriptor.
+const MAX_BATCH_FILES: usize = 8;
 
 /// Writes the files of one snapshot.
 pub(super) struct Writer<V: Vfs> {
@@ -48,13 +48,13 @@ impl<V: Vfs> Writer<V> {
         Self { vfs, store, known, placed: Mutex::default() }
     }
 
-    /// Runs `call` with a new [`Window`], then syncs its remaining files. An error releases them.
-    pub(super) fn in_window<T>(
+    /// Runs `call` with a new [`SyncBatch`], then syncs its remaining files. An error releases them.
+    pub(super) fn in_batch<T>(
         &self,
-        call: impl FnOnce(&mut Window<'_, V>) -> io::Result<T>,
+        call: impl FnOnce(&mut SyncBatch<'_, V>) -> io::Result<T>,
     ) -> io::Result<T> {
-        let mut window = Window { writer: self, files: VecDeque::new(), begun: None };
-        call(&mut window).and_then(|done| window.sync().map(|()| done))
+        let mut batch = SyncBatch { writer: self, files: VecDeque::new(), begun: None };
+        call(&mut batch).and_then(|done| batch.sync().map(|()| done))
     }
 
     /// Creates and writes a file, and starts its writeback. `None` if there is nothing to sync.
@@ -81,7 +81,7 @@ impl<V: Vfs> Writer<V> {
     }
 
     /// Syncs a file and gives it its name, which is not durable yet.
-    fn sync_file(&self, Written { name, path, file, repair }: &Written<V>) -> io::Result<()> {
+    fn sync_file(&self, UnsyncedFile { name, path, file, repair }: &UnsyncedFile<V>) -> io::Result<()> {
         if let Some(file) = file {
             file.sync_data()?;
         }
@@ -153,22 +153,22 @@ impl<V: Vfs> Writer<V> {
 
 /// The files that one thread has written but not synced. Their writeback overlaps the compression of the next
 /// ones, and their syncs share the writes of directory and inode blocks.
-pub(super) struct Window<'a, V: Vfs> {
+pub(super) struct SyncBatch<'a, V: Vfs> {
     writer: &'a Writer<V>,
-    files: VecDeque<Written<V>>,
+    files: VecDeque<UnsyncedFile<V>>,
     /// Claimed, and not written yet.
     begun: Option<FileName>,
 }
 
 /// Releases the unsynced files after an error or panic.
-impl<V: Vfs> Drop for Window<'_, V> {
+impl<V: Vfs> Drop for SyncBatch<'_, V> {
     fn drop(&mut self) {
         let names = self.files.drain(..).map(|written| written.name).chain(self.begun);
         names.for_each(|name| self.writer.give_up(name));
     }
 }
 
-struct Written<V: Vfs> {
+struct UnsyncedFile<V: Vfs> {
     name: FileName,
     /// Its path until it is synced.
     path: String,
@@ -176,8 +176,8 @@ struct Written<V: Vfs> {
     repair: bool,
 }
 
-impl<V: Vfs> Window<'_, V> {
-    /// [`Window::place`] for a chunk. `buffer` starts with space for the header, followed by the raw bytes.
+impl<V: Vfs> SyncBatch<'_, V> {
+    /// [`SyncBatch::place`] for a chunk. `buffer` starts with space for the header, followed by the raw bytes.
     pub(super) fn place_chunk(
         &mut self,
         part: &ChunkRef,
@@ -192,7 +192,7 @@ impl<V: Vfs> Window<'_, V> {
         )
     }
 
-    /// Ensures that the file exists and is held. It is synced when the window ends. `bytes` runs only if it
+    /// Ensures that the file exists and is held. It is synced when the batch ends. `bytes` runs only if it
     /// is needed.
     pub(super) fn place<'a>(
         &mut self,
@@ -221,8 +221,8 @@ impl<V: Vfs> Window<'_, V> {
         self.begun = Some(name);
         let file = writer.write_file(name, &path, bytes()?).map_err(|e| SnapshotIo::named(&path, e))?;
         self.begun = None;
-        self.files.push_back(Written { name, path, file, repair });
-        if self.files.len() < WINDOW { Ok(()) } else { self.sync() }
+        self.files.push_back(UnsyncedFile { name, path, file, repair });
+        if self.files.len() < MAX_BATCH_FILES { Ok(()) } else { self.sync() }
     }
 
     /// Claims a name. Syncs this thread's files before it waits for another builder.
@@ -288,7 +288,7 @@ pub(super) struct Writers {
     threads: Vec<Worker>,
 }
 
-/// A chunk to be placed; `buffer` as in [`Window::place_chunk`].
+/// A chunk to be placed; `buffer` as in [`SyncBatch::place_chunk`].
 struct Job {
     part: ChunkRef,
     buffer: Vec<u8>,
@@ -361,10 +361,10 @@ fn work<V: Vfs>(writer: &Writer<V>, jobs: &Mutex<Receiver<Job>>, common: &Mutex<
     let ready = || jobs.try_lock().ok()?.try_recv().ok();
     loop {
         let Ok(first) = lock(jobs).recv() else { return };
-        let placed = writer.in_window(|window| {
+        let placed = writer.in_batch(|batch| {
             for Job { part, mut buffer } in std::iter::once(first).chain(std::iter::from_fn(ready)) {
                 if !lock(common).stopped {
-                    window.place_chunk(&part, &mut buffer, &mut packer)?;
+                    batch.place_chunk(&part, &mut buffer, &mut packer)?;
                 }
                 buffer.clear();
                 lock(common).free.push(buffer);

@@ -37,7 +37,7 @@ fn bytes_of(encoded: &Encoded, records: &[Record]) -> Vec<u8> {
     encoded.parts(records, 100).flatten().copied().collect()
 }
 
-/// However it is written, a frame is read back, the twin too.
+/// A frame and its duplicate read back, however they are written.
 #[test]
 fn frames_read_back() {
     let before = encode(&draft(&with_a_vote(), usize::MAX), &PLACE).directory;

@@ -14,7 +14,7 @@ use crate::vfs::Vfs;
 const RETRY: u32 = 60;
 
 /// The measured size of a segment's live entries.
-pub(super) struct Weighed<V: Vfs> {
+pub(super) struct LiveSize<V: Vfs> {
     /// Identifies the file that was measured. A repair or rewrite replaces the reader.
     pub(super) reader: Weak<Readable<V>>,
     /// The number of live entries at that time, their total size, and the largest.
@@ -25,7 +25,7 @@ pub(super) struct Weighed<V: Vfs> {
     pub(super) failed: Option<(String, u32)>,
 }
 
-impl<V: Vfs> Weighed<V> {
+impl<V: Vfs> LiveSize<V> {
     /// A lower bound on the size of the entries that are still live.
     pub(super) fn least(&self, now: &Source<V>) -> u64 {
         self.weight.saturating_sub((self.entries - now.entries) * self.heaviest)
@@ -42,7 +42,7 @@ impl<V: Vfs> Weighed<V> {
 
 impl<V: Vfs> Merger<V> {
     /// Measures a segment's live entries from its entry table.
-    pub(super) fn weigh(&self, source: &Source<V>, pace: &mut dyn Pace) -> Attempt<Weighed<V>> {
+    pub(super) fn weigh(&self, source: &Source<V>, pace: &mut dyn Pace) -> Attempt<LiveSize<V>> {
         let (mut weight, mut heaviest, mut ahead) = (0, 0, Ahead::default());
         for run in self.live_runs(source)? {
             for n in 0..run.count {
@@ -54,7 +54,7 @@ impl<V: Vfs> Merger<V> {
             }
         }
         pace.spent(u64::from(source.trailer.runs) * RUN_LEN as u64 + source.entries * ENTRY_LEN as u64)?;
-        Ok(Weighed {
+        Ok(LiveSize {
             reader: Arc::downgrade(&source.reader),
             entries: source.entries,
             weight,

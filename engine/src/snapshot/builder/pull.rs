@@ -91,13 +91,13 @@ impl<V: Vfs> SnapshotBuilder<V> {
                 }
                 // Sync after each turn, because the reader may block while another builder waits for these
                 // files.
-                writer.in_window(|window| {
+                writer.in_batch(|batch| {
                     // Each chunk's header overwrites the end of the previous chunk, which has been written
                     // already.
                     let mut rest = &mut own[..];
                     for (_, part) in &hashed[first..] {
                         if goes_on() && lock(&given).insert(part.hash) {
-                            window.place_chunk(part, rest, &mut packer)?;
+                            batch.place_chunk(part, rest, &mut packer)?;
                         }
                         rest = &mut rest[part.raw_len as usize..];
                     }

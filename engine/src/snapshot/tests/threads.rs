@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use seawall_format::snapshot::{ChunkRef, FileName};
 
-use crate::snapshot::ahead::Ahead;
-use crate::snapshot::writer::{Window, Writer};
+use crate::snapshot::ahead::Prefetcher;
+use crate::snapshot::writer::{SyncBatch, Writer};
 use crate::vfs::mem::Op;
 
 const EIO: i32 = 5;
@@ -114,10 +114,10 @@ fn a_thread_syncs_its_files_before_it_waits_for_those_of_another() {
             (Writer::new(vfs.clone(), WHO.store, known.clone()), both.clone(), done.clone());
         let [own, other] = order.map(|n| FileName::Chunk(Digest([n; 32])));
         std::thread::spawn(move || {
-            done.send(writer.in_window(|window| {
-                window.place(own, || Ok(b"bytes"), |_| Ok(()))?;
+            done.send(writer.in_batch(|batch| {
+                batch.place(own, || Ok(b"bytes"), |_| Ok(()))?;
                 both.wait();
-                window.place(other, || Ok(b"bytes"), |_| Ok(()))
+                batch.place(other, || Ok(b"bytes"), |_| Ok(()))
             }))
         });
     }
@@ -145,10 +145,10 @@ fn a_thread_that_panics_gives_its_files_up() {
         let (vfs, known) = (disk(), Known::default());
         let writer = Writer::new(vfs.clone(), WHO.store, known.clone());
         vfs.set_faults(Some(Arc::new(move |call| (call.number == at).then(|| panic!("in a call")))));
-        let place = |window: &mut Window<'_, _>| {
-            names.iter().try_for_each(|name| window.place(*name, || Ok(b"bytes"), |_| Ok(())))
+        let place = |batch: &mut SyncBatch<'_, _>| {
+            names.iter().try_for_each(|name| batch.place(*name, || Ok(b"bytes"), |_| Ok(())))
         };
-        if crate::sync::unwound(|| writer.in_window(place)).is_ok() {
+        if crate::sync::unwound(|| writer.in_batch(place)).is_ok() {
             return assert!(at >= 6, "each is created, written and synced");
         }
         assert!(names.iter().all(|name| known.lock().unwrap().claim(*name).is_some()), "call {at}");
@@ -330,7 +330,7 @@ fn a_thread_that_fails_reads_nothing_more() {
             Err(SnapshotFault::NotOurs { file: String::new() })
         }
     };
-    let mut ahead = Ahead::start(1, &chunks, fails).unwrap();
+    let mut ahead = Prefetcher::start(1, &chunks, fails).unwrap();
     assert!(ahead.next(&mut Vec::new()).unwrap().is_err());
     drop(ahead);
     assert_eq!(*loads.lock().unwrap(), 1);
@@ -348,7 +348,7 @@ fn threads_are_gone_with_who_read_ahead() {
             Ok(raw)
         }
     };
-    let mut ahead = Ahead::start(3, &chunks, load).unwrap();
+    let mut ahead = Prefetcher::start(3, &chunks, load).unwrap();
     ahead.next(&mut Vec::new()).unwrap().unwrap();
     drop(ahead);
     assert_eq!(Arc::strong_count(&alive), 1);

@@ -16,7 +16,7 @@ use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, Vfs};
 
 /// Files that are open for writing, each with the name that it has now.
-pub(crate) type Written<V> = Vec<(Weak<Handle<V>>, String)>;
+pub(crate) type WritableFiles<V> = Vec<(Weak<Handle<V>>, String)>;
 
 /// A member's directory during one period of service.
 pub(crate) struct Dir<V: Vfs> {
@@ -26,7 +26,7 @@ pub(crate) struct Dir<V: Vfs> {
     pub life: u64,
     /// Its locked `MIRROR` file.
     pub lock: Mutex<Option<Arc<V::File>>>,
-    pub written: Mutex<Written<V>>,
+    pub written: Mutex<WritableFiles<V>>,
     /// The current names of its files that a resync has not yet copied to the other member.
     pub uncopied: Mutex<BTreeSet<String>>,
     /// The files that it keeps for a rollback while it is resynchronised.
@@ -40,7 +40,7 @@ impl<V: Vfs> Dir<V> {
     }
 
     /// Writes its badge. Durable on return.
-    pub(crate) fn wear(&self, badge: &Badge) -> io::Result<()> {
+    pub(crate) fn write_badge(&self, badge: &Badge) -> io::Result<()> {
         assert_eq!(badge.side, self.side, "a side wears its own badge");
         let file = lock(&self.lock).clone().expect("a side that is written is locked");
         badge::write::<V>(&file, badge)?;

@@ -188,7 +188,7 @@ impl<V: Vfs> Lanes<V> {
 
     pub(super) fn issue_badge(&mut self, side: Side, role: Role) -> Arc<Task<V>> {
         let badge = Badge { store: self.store, generation: self.generation, side, role };
-        self.issue(Kind::Badge(side), Box::new(move |dir| dir.wear(&badge)))
+        self.issue(Kind::Badge(side), Box::new(move |dir| dir.write_badge(&badge)))
     }
 
     /// The call that a member may start now.

@@ -77,14 +77,14 @@ impl Pool {
     }
 }
 
-type Answer<T> = (Side, io::Result<T>);
+type Reply<T> = (Side, io::Result<T>);
 
 impl<V: Vfs> Stream<V> {
     /// Runs a read on a pool thread. The returned reference is alive until the read has returned.
     fn begin_read<T: Send + 'static>(
         &self,
         side: Side,
-        answers: &mpsc::Sender<Answer<T>>,
+        answers: &mpsc::Sender<Reply<T>>,
         read: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Weak<()> {
         let (answers, running) = (answers.clone(), Arc::new(()));
