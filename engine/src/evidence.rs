@@ -22,7 +22,7 @@ use crate::sync::{Mutex, lock};
 use crate::types::Epoch;
 use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_exact_at, write_all_at};
 
-const DOING: &str = "writing evidence";
+const DOING: &str = "writing the audit log";
 
 /// Reads the audit log. Corruption is described in the result, and is not an error.
 pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Evidence> {

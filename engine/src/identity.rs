@@ -188,8 +188,10 @@ fn identify(raw: &[u8], len: usize) -> Result<Identified> {
         [Copy::Features(bits), _] | [_, Copy::Features(bits)] => {
             Error::UnsupportedFeature { file: NAME.into(), bits }
         }
-        [Copy::NotOurs, Copy::NotOurs] => Error::NotAStore { why: "IDENTITY is not ours".into() },
-        _ => Error::Damaged { file: NAME.into(), offset: 0, what: "no copy of the identity holds" },
+        [Copy::NotOurs, Copy::NotOurs] => {
+            Error::NotAStore { why: "IDENTITY is not a seawall identity file".into() }
+        }
+        _ => Error::Damaged { file: NAME.into(), offset: 0, what: "both copies of the identity are corrupt" },
     })
 }
 
@@ -218,7 +220,7 @@ pub(crate) fn beside_segments<V: Vfs>(vfs: &V, error: Error) -> Error {
     let has_segments = || vfs.list("").is_ok_and(|names| names.iter().any(|n| parse_name(n).is_some()));
     match error {
         Error::NotAStore { .. } if has_segments() => {
-            Error::Damaged { file: NAME.into(), offset: 0, what: "the identity file holds no identity" }
+            Error::Damaged { file: NAME.into(), offset: 0, what: "the identity file is not recognisable" }
         }
         other => other,
     }
@@ -273,7 +275,7 @@ pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
 
 /// Rewrites and syncs both copies.
 pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
-    write_all_at::<V>(file, whole, 0).map_err(Error::space("mending the identity", NAME))?;
+    write_all_at::<V>(file, whole, 0).map_err(Error::space("repairing the identity file", NAME))?;
     file.sync_all().map_err(Error::io("sync", NAME))
 }
 

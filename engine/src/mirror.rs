@@ -107,7 +107,7 @@ impl<V: Vfs> Tender<V> {
         while self.stream.absent().is_some() {
             self.step(is_new)?;
             if let Some((_, Phase::Out)) = self.stream.absent() {
-                return Err(io::Error::other("it was put out again"));
+                return Err(io::Error::other("the member failed again during the resync"));
             }
         }
         Ok(())

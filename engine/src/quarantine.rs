@@ -12,7 +12,7 @@ use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 pub const DIR: &str = "quarantine";
 /// Bytes copied at once.
 const WINDOW: u64 = 1 << 20;
-const DOING: &str = "setting damaged bytes aside";
+const DOING: &str = "quarantining corrupt bytes";
 
 /// Durably copies a range of a file, up to its end, into the quarantine, and returns the copy's path. An
 /// identical copy is reused, and a failed one is removed.

@@ -10,7 +10,7 @@
 //!   until a peer supplies them. Any other loss, or any loss under `RecoveryPolicy::Refuse`, fails a writable
 //!   open.
 //! - After a crash at any step, the next recovery reaches the same state.
-//! - No segment is sealed or recycled before the segment that replaces it is durable.
+//! - Recovery seals or recycles an old segment only after the new one is durable.
 
 mod accept;
 mod apply;

@@ -33,7 +33,7 @@ const LOOKS: usize = 3;
 /// A record that was valid can no longer be read, as the payload of an [`io::Error`]. After a failed fsync, a
 /// frame may exist only in the page cache, which can drop it at any time.
 #[derive(Debug, thiserror::Error)]
-#[error("a record that was whole is damaged")]
+#[error("a record became unreadable during recovery")]
 pub(crate) struct Vanished;
 
 /// A read-ahead view of a file.
@@ -107,7 +107,7 @@ impl<'a, F: File> Window<'a, F> {
         if self.misread.iter().filter(|place| **place == offset).count() < LOOKS {
             return Ok(true);
         }
-        Err(io::Error::new(io::ErrorKind::ResourceBusy, "the disk gives other bytes each time this is read"))
+        Err(io::Error::new(io::ErrorKind::ResourceBusy, "the disk returns different bytes on each read"))
     }
 }
 
@@ -388,7 +388,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         let mut end = at + header.span();
         if header.kind == FrameKind::Checkpoint {
             assert!(self.scan.checkpoint.is_none(), "a segment has one checkpoint");
-            let unparsed = || io::Error::new(io::ErrorKind::InvalidData, "a checkpoint does not parse");
+            let unparsed = || io::Error::new(io::ErrorKind::InvalidData, "a state header does not parse");
             let payload = self.window.get(u64::from(frame.payload_offset), header.payload_len as usize)?;
             let (mut checkpoint, parts) = Checkpoint::decode(payload).ok_or_else(unparsed)?;
             if let Some(parts) = parts {

@@ -110,7 +110,7 @@ impl SnapshotFault {
     /// The next step to suggest to the operator.
     pub(crate) fn advice(&self) -> &'static str {
         match self {
-            Self::Unreadable { .. } => "mend that, then try again",
+            Self::Unreadable { .. } => "fix the cause, then try again",
             _ => "fetch the snapshot from a peer",
         }
     }

@@ -170,9 +170,9 @@ impl Evidence {
     #[must_use]
     pub fn fault(&self, reached: u64) -> Option<&'static str> {
         if self.missing {
-            Some("the file, empty: its events are gone")
+            Some("the audit log, recreated empty: its events are gone")
         } else if !self.gone.is_empty() || self.newest() < reached {
-            Some("the chain, from what is left: events are gone")
+            Some("the audit log's hash chain, restarted: events are gone")
         } else if !self.half.is_empty() {
             Some("a copy of an event, from the other")
         } else {

@@ -261,14 +261,14 @@ pub fn open_with(bytes: &[u8], header: &Header, salt: u64, checksums: Checksums)
     let checked =
         if header.kind == FrameKind::Checkpoint { header.payload() } else { directory.start..echo.end };
     if crc(seed(salt), &inner[checked]) != header.content_crc {
-        return Err(bad("the directory fails its checksum"));
+        return Err(bad("the record index fails its checksum"));
     }
-    let items = take_items(&inner[directory], false).ok_or(bad("the directory does not parse"))?;
-    let echo = take_items(&inner[echo], true).ok_or(bad("the echo does not parse"))?;
+    let items = take_items(&inner[directory], false).ok_or(bad("the record index does not parse"))?;
+    let echo = take_items(&inner[echo], true).ok_or(bad("the repeated record index does not parse"))?;
     let sized: u64 = items.iter().flat_map(|i| &i.sizes).map(|(len, _)| u64::from(*len)).sum();
     let count: u64 = items.iter().map(|i| u64::from(i.count)).sum();
     if count != u64::from(header.records) || (sized != u64::from(header.payload_len) && count > 0) {
-        return Err(bad("the directory does not agree with the header"));
+        return Err(bad("the record index does not agree with the header"));
     }
     let what = (!is_zero(padding)).then_some(BAD_PADDING);
     let bad = failing_payloads(&items, &inner[header.payload()], salt, checksums);

@@ -200,7 +200,7 @@ impl ChunkHeader {
             Codec::Zstd => stored_len < raw_len,
         };
         if !fits || !(1..=u64::from(MAX_CHUNK_BYTES)).contains(&raw_len) {
-            return Err(Flaw::Corrupt("lengths that no writer gives"));
+            return Err(Flaw::Corrupt("the header has impossible lengths"));
         }
         Ok(header)
     }
@@ -309,7 +309,7 @@ impl Manifest {
             return Err(Flaw::NotOurs);
         }
         if Digest::of(bytes) != *digest {
-            return Err(Flaw::Corrupt("the bytes do not have the hash of the name"));
+            return Err(Flaw::Corrupt("the contents do not match the hash in the file name"));
         }
         check_header(head, MANIFEST_MAGIC)?;
         let ManifestBytes { header, .. } = Field::take(&mut &head[..]).expect("numbers alone");
@@ -320,11 +320,11 @@ impl Manifest {
         let (membership_len, chunks) =
             (header.membership_len as usize, header.chunk_count as usize * ChunkRef::LEN);
         if body.len() != membership_len + chunks + Digest::LEN {
-            return Err(Flaw::Corrupt("not the length that its header says"));
+            return Err(Flaw::Corrupt("its length does not match its header"));
         }
         let (content, trailer) = bytes.split_at(bytes.len() - Digest::LEN);
         if Digest::of(content).0 != *trailer {
-            return Err(Flaw::Corrupt("the bytes do not have the hash at the end"));
+            return Err(Flaw::Corrupt("the contents do not match the trailing hash"));
         }
         let (membership, chunks) = content[ManifestBytes::LEN..].split_at(membership_len);
         let chunk = |mut raw: &[u8]| ChunkRef::take(&mut raw).expect("bytes and a number");

@@ -38,7 +38,9 @@ impl Backup {
             let holds = match name {
                 FileName::Manifest(digest) => SnapshotReader::open(&alone, identity, digest).map(drop),
                 FileName::Chunk(hash) => verify_chunk(&alone, identity, &self.chunks[&hash]),
-                FileName::Offer(_) => return Err(damaged("a backup holds no offer")),
+                FileName::Offer(_) => {
+                    return Err(damaged("an unfinished snapshot transfer is not part of a backup"));
+                }
             };
             return holds.map_err(Error::from);
         }
@@ -48,7 +50,7 @@ impl Backup {
                 own.to_vec().and_then(|own| Ok(own == copy.to_vec()?)).map_err(Error::io("read", path))?
             }
         };
-        holds.then_some(()).ok_or_else(|| damaged("what was read for a backup fails its checksums"))
+        holds.then_some(()).ok_or_else(|| damaged("the backup's copy of this file fails verification"))
     }
 
     /// Checks that no group is known to have lost an entry or a snapshot file. Reads nothing. Call it before you store the

@@ -98,7 +98,7 @@ impl Backup {
         match self.view.index.locate(*group, *range.start()) {
             Some(location @ Location::Sealed(_, segment, _)) => Ok((segment, location)),
             Some(location) => Ok((self.newest().id, location)),
-            None => Err(damaged(self.newest().id, 0, "an entry is not where the log says")),
+            None => Err(damaged(self.newest().id, 0, "an entry is missing from the index")),
         }
     }
 }
@@ -122,7 +122,7 @@ fn read(
         let suffix = crc_suffix(crc(0, head), at.crc ^ name.checksum(salt, &[]), tail.len());
         let placeholder = [head, &suffix[..tail.len()]].concat();
         if placeholder.len() != at.len as usize || name.checksum(salt, &placeholder) != at.crc {
-            return Err(std::io::Error::other("no payload of an entry's length has its checksum"));
+            return Err(std::io::Error::other("an entry's stored length and checksum are inconsistent"));
         }
         (placeholder.into(), Some(tail.to_vec()))
     } else {

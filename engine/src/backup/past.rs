@@ -81,8 +81,8 @@ impl Backup {
     }
 
     /// Returns the store as it was after the last frame that ends at or before `position`. Batches that
-    /// shared a frame are restored together. `earlier` and `earlier_files` describe a backup from before that
-    /// position, [since](Backup::since) which this one must be unbroken.
+    /// shared a frame are restored together, as are those that one recovery rewrote. `earlier` and
+    /// `earlier_files` describe an older backup, [since](Backup::since) which this one must be unbroken.
     ///
     /// # Errors
     /// [`Error::NotInBackup`] if the backups do not cover the position, or if neither has a snapshot from
@@ -95,7 +95,7 @@ impl Backup {
     ) -> Result<Self> {
         let absent = |why| Error::NotInBackup { position, why };
         if position > self.position() || self.since(earlier)? != Continuity::Unbroken {
-            return Err(absent("the log up to it is not there"));
+            return Err(absent("the backups do not hold the log up to that position"));
         }
         // The log can end in a segment only after all the records that recovery rewrote into it.
         let mut limit = position;
@@ -124,7 +124,7 @@ impl Backup {
         let segments = files.keys().filter_map(|path| parse_name(path));
         let found = Self::assemble(&Source::of(&files), segments, end, self.origin, None)?;
         if found.snapshots().any(|digest| !files.contains_key(&FileName::Manifest(digest).path())) {
-            return Err(absent("a snapshot of that time came and went between two backups"));
+            return Err(absent("a snapshot from that time was replaced before a backup copied it"));
         }
         Ok(Self { pins: self.pins.clone(), caveat: self.caveat, ..found })
     }
@@ -152,5 +152,5 @@ impl Backup {
 }
 
 fn no_frames(fact: &SegmentFact) -> Error {
-    Error::Damaged { file: file_name(fact.id), offset: 0, what: "the checkpoint does not hold" }
+    Error::Damaged { file: file_name(fact.id), offset: 0, what: "the segment's state header is corrupt" }
 }

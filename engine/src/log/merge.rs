@@ -177,7 +177,7 @@ impl<V: Vfs> Merger<V> {
         let held = match choice {
             Choice::Nothing | Choice::Merge(_) => None,
             Choice::NoRoom(needed) => {
-                Some(format!("the disk is full: free {needed} bytes, and more come back"))
+                Some(format!("the disk is full: free {needed} bytes so that a rewrite can reclaim more"))
             }
             // Pins must not block writes, so a full disk releases them.
             Choice::Held(at) if all[at].is_pinned && self.is_full() => {
@@ -205,7 +205,7 @@ impl<V: Vfs> Merger<V> {
     fn tell(&self, held: Option<String>) {
         let before = std::mem::replace(&mut lock(&self.status).held, held.clone());
         if let (None, Some(why)) = (before, held) {
-            tracing::warn!(why, "segments are not merged");
+            tracing::warn!(why, "segment rewrite is held up");
         }
     }
 }

@@ -88,6 +88,6 @@ pub(super) fn tell_missed(id: SegmentId) {
     metrics::counter!("seawall_pins_given_up").increment(1);
     tracing::warn!(
         segment = id.0,
-        "the archive may get a gap: a segment is gone, and no push since the open has had it"
+        "the archive may have a gap: a segment was recycled or rewritten before a push confirmed it"
     );
 }

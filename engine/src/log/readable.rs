@@ -18,7 +18,7 @@ use crate::vfs::{File, Vfs, forget_around, read_exact_at, tell_misread};
 
 /// Reads up to this size allocate their buffer without checking the file's length first.
 const UNASKED: usize = 64 << 10;
-const CUT: &str = "the file is shorter";
+const CUT: &str = "the file is truncated";
 const GONE: &str = "there is no such file";
 
 /// A reader for one segment.

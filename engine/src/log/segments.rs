@@ -194,7 +194,7 @@ impl<V: Vfs> Catalog<V> {
 }
 
 /// The poison cause of a handle that the application has abandoned.
-pub(crate) const GIVEN_UP: &str = "the host gave the store up";
+pub(crate) const GIVEN_UP: &str = "the application abandoned the store";
 
 pub(super) fn alone(right: &Right) -> Result<Taken<'_>> {
     right.take().ok_or_else(|| Error::Poisoned { cause: GIVEN_UP.into() })

@@ -97,7 +97,7 @@ pub(crate) fn fill_holes<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
     write_zeros::<V>(&file, size, &|_| Zeros::Written).map_err(Error::space(PREPARING, path))
 }
 
-const PREPARING: &str = "preparing a segment";
+const PREPARING: &str = "preallocating a segment";
 
 fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()> {
     let zeros = vec![0; usize::try_from(size.min(PIECE)).expect("small")];
@@ -156,7 +156,7 @@ pub(crate) fn settle<V: Vfs>(file: &V::File, path: &str, size: u64) -> Result<()
         return Ok(());
     }
     let set = file.set_len(size + 1).and_then(|()| file.set_len(size)).and_then(|()| file.sync_all());
-    set.map_err(Error::io("settle the length of", path))
+    set.map_err(Error::io("sync the length of", path))
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ impl<V: Vfs> Tender<V> {
         let is_new = is_new || V::planted(Bug::MirrorOnWrongMount);
         let found = stream.ask(side, move |dir| Ok(reclaim(dir, badge, is_new)))?.map_err(|fault| {
             stream.put_out(side, fault);
-            io::Error::other("the side is not to be had")
+            io::Error::other("the member cannot be used for a resync")
         })?;
         // Repair the other member from this one before it is overwritten.
         if !V::planted(Bug::MirrorCopiesRot) {

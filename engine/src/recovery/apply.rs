@@ -45,8 +45,8 @@ use crate::types::{Digest, Epoch, Position, SegmentId, Shape};
 use crate::vfs::{Access, File, Vfs, tell_misread, write_all_at};
 
 /// The caveat of an open that found and removed sparse preallocated segments.
-const SPARSE: &str = "prepared segments had holes, as after a copy that leaves out zeros: until the reserve is made \
-                      anew, a full disk may refuse votes too";
+const SPARSE: &str = "preallocated segments had holes, as after a sparse copy: until the reserve has been \
+                      rebuilt, votes may also fail on a full disk";
 
 /// The caveat of an open that skipped or postponed something for lack of space.
 const DISK_FULL: &str = "the disk is full: damaged bytes were not copied to quarantine/, an event is missing from \
@@ -440,7 +440,7 @@ fn rewrite<V: Vfs>(log: &mut Log<V>, look: &Look<V>, verdict: &mut Verdict) -> R
         report.rewritten += records.len() as u64;
         let encoded = log.encode(&records, FrameKind::Rewritten, *mark);
         if !log.has_room(&encoded, &records) {
-            return Err(Error::NoSpace { doing: "writing records above the mark again" });
+            return Err(Error::NoSpace { doing: "rewriting the records above the durable watermark" });
         }
         log.put(encoded, &records, &file).map_err(Error::io("write", &reader.path))?;
         assert_eq!(log.position, frame.header.last(), "a record keeps its position");

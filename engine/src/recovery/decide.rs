@@ -126,7 +126,7 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     let mut report = RecoveryReport {
         caveat: facts
             .is_side
-            .then_some("this is one side of a mirror, and the other may hold more")
+            .then_some("this is one member of a mirror, and the other may hold newer writes")
             .or(facts.is_backup.then_some("this is a backup: restore it before a node starts from it")),
         side_out: None,
         epoch: facts.epoch,

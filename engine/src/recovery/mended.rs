@@ -48,18 +48,18 @@ pub(crate) fn mended(
     }
     let exposed = fact.footer.is_some() || scan.was_live();
     if exposed && !scan.header_good && !matches!(fact.header, HeaderFact::Recycled(_)) {
-        mended.push((0..u64::from(unit), "the header, from the checkpoint"));
+        mended.push((0..u64::from(unit), "the header, from the state header"));
     }
     let unit_at = |offset: u32| u64::from(offset)..u64::from(offset + unit);
     if exposed && scan.from_twin.contains(&unit) {
-        mended.push((unit_at(unit), "the checkpoint, from its twin"));
+        mended.push((unit_at(unit), "the state header, from its duplicate"));
     }
     let parts = scan.rebuilt.iter().filter(|_| exposed);
-    mended.extend(parts.map(|part| (part.clone(), "a part of the checkpoint, from the others")));
+    mended.extend(parts.map(|part| (part.clone(), "a part of the state header, from parity")));
     let limit = proven(fact, scan, next);
     let twins = scan.frames.iter().filter(|f| f.header.is_twin && f.header.last() <= limit);
     let first_copy = |frame: &Frame| frame.header.offset - frame.header.twin;
-    mended.extend(twins.map(|twin| (unit_at(first_copy(twin)), "a batch, from its twin")));
+    mended.extend(twins.map(|twin| (unit_at(first_copy(twin)), "a batch, from its duplicate")));
     mended
 }
 

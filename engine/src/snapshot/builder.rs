@@ -78,7 +78,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
         known: Arc<Mutex<ChunkUse>>,
     ) -> io::Result<Self> {
         if !(1..=MAX_CHUNK_BYTES).contains(&chunk_bytes) {
-            return Err(invalid("a chunk is of 1 byte to 64 MiB"));
+            return Err(invalid("the chunk size must be between 1 byte and 64 MiB"));
         }
         if u32::try_from(spec.membership.len()).is_ok_and(|len| len <= MAX_MEMBERSHIP_BYTES) {
             let writer = Arc::new(Writer::new(vfs, spec.identity.store, known.clone()));
@@ -97,7 +97,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
                 spent: false,
             })
         } else {
-            Err(invalid("a membership is of at most 1 MiB"))
+            Err(invalid("the membership must be at most 1 MiB"))
         }
     }
 

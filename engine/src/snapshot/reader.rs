@@ -427,7 +427,7 @@ fn examine<V: Vfs>(bytes: &[u8], len: u64, store: &[u8; 16], part: &ChunkRef) ->
     let available = len - ChunkBytes::LEN as u64;
     if available != header.stored_len {
         if !V::planted(Bug::ShortChunkAccepted) {
-            return Err(Flaw::Corrupt("not the length that its header says"));
+            return Err(Flaw::Corrupt("its length does not match its header"));
         }
         header.stored_len = available.min(header.stored_len);
     }
@@ -458,15 +458,15 @@ pub(super) fn unpack<V: Vfs>(
             match zstd.decompress_to_buffer(stored, raw.as_mut_slice()) {
                 Ok(len) => raw.truncate(len),
                 Err(_) if short_accepted => raw.clear(),
-                Err(_) => return Err(Flaw::Corrupt("the stored bytes do not unpack")),
+                Err(_) => return Err(Flaw::Corrupt("the stored bytes do not decompress")),
             }
         }
     }
     if !short_accepted && raw.len() as u64 != header.raw_len {
-        return Err(Flaw::Corrupt("the stored bytes unpack to another length"));
+        return Err(Flaw::Corrupt("the stored bytes decompress to the wrong length"));
     }
     if !unchecked && Digest::of(raw) != header.hash {
-        return Err(Flaw::Corrupt("the bytes do not have the hash of the name"));
+        return Err(Flaw::Corrupt("the contents do not match the hash in the file name"));
     }
     Ok(())
 }

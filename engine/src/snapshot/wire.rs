@@ -22,13 +22,13 @@ pub enum Refusal {
     #[error("the manifest has format version {0}; use a newer program")]
     Newer(u32),
     /// The snapshot belongs to another cluster, with this ID.
-    #[error("the snapshot is of cluster {0}; check which peer this is")]
+    #[error("the snapshot belongs to cluster {0}; check which peer this is")]
     OtherCluster(u64),
     /// The snapshot belongs to another group, with this ID.
-    #[error("the snapshot is of group {0}; give it to that group")]
+    #[error("the snapshot belongs to group {0}; give it to that group")]
     OtherGroup(GroupId),
     /// The snapshot or its offer dates from before the group was removed and created again.
-    #[error("the snapshot is of an earlier group with this number; ask a peer for one of the present group")]
+    #[error("the snapshot belongs to an earlier group with this ID; ask a peer for a current one")]
     OtherIncarnation,
     /// The snapshot exceeds [`Options::max_incoming_bytes`](crate::Options::max_incoming_bytes).
     #[error("the snapshot may take {size} bytes, over the limit of {limit}; raise `max_incoming_bytes`")]
@@ -42,10 +42,10 @@ pub enum Refusal {
     #[error("no such transfer is under way; offer the manifest again")]
     NotOffered,
     /// This many chunks have not arrived.
-    #[error("{0} chunks are missing; offer the manifest again, and send what it names")]
+    #[error("{0} chunks are missing; offer the manifest again, and send the chunks that it returns")]
     Incomplete(usize),
     /// The manifest does not list a chunk with this hash.
-    #[error("the chunk is not of this snapshot; offer the manifest again")]
+    #[error("the chunk is not part of this snapshot; offer the manifest again")]
     ForeignChunk,
     /// The chunk is shorter than its header or the manifest says.
     #[error("the chunk is too short; send it again")]

@@ -353,7 +353,7 @@ impl Writers {
 }
 
 fn panicked() -> io::Error {
-    io::Error::other("a thread that wrote the snapshot panicked, or is not of this process")
+    io::Error::other("a thread that wrote the snapshot panicked, or belongs to another process")
 }
 
 fn work<V: Vfs>(writer: &Writer<V>, jobs: &Mutex<Receiver<Job>>, common: &Mutex<Common>, mut packer: Packer) {

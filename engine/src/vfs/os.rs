@@ -62,8 +62,7 @@ impl Root {
         self.check_owner()?;
         let dir = self.dir()?;
         if dir.is_removed()? {
-            let why =
-                "the store's directory was removed under the handle: what is written to it is gone with it";
+            let why = "the store's directory was removed under the handle, so new writes would be lost";
             return Err(io::Error::other(why));
         }
         Ok(dir)
@@ -73,7 +72,7 @@ impl Root {
         if getpid() == self.owner {
             return Ok(());
         }
-        let why = "a forked child writes nothing: the store belongs to its parent";
+        let why = "a forked child cannot write: the store belongs to its parent";
         Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
     }
 }

@@ -115,7 +115,7 @@ fn a_directory_agrees_with_its_header() {
     let payload_len = header.payload_len - 1;
     for header in [Header { records, ..header }, Header { payload_len, ..header }] {
         let bad = open(&bytes, &header, PLACE.salt()).unwrap_err();
-        assert_eq!(bad.what, "the directory does not agree with the header");
+        assert_eq!(bad.what, "the record index does not agree with the header");
     }
 }
 

@@ -24,7 +24,7 @@ use crate::state::{self, Groups};
 use crate::types::{GroupId, Position, SegmentId};
 use crate::vfs::{File, Vfs, write_all_at};
 
-const DOING: &str = "merging segments";
+const DOING: &str = "rewriting segments";
 
 /// Sorts runs by group and index, so that adjacent runs from different sources coalesce.
 fn order(run: &Run) -> (GroupId, u64) {
@@ -110,7 +110,7 @@ impl<V: Vfs> Merger<V> {
         let previous = others.first().map_or(SegmentId(0), |first| first.trailer.segment);
         let Trailer { seal, segment, epoch, next, position, footer, .. } = last.trailer;
         let impossible = || {
-            let what = "the tables of this segment and those before it do not add up";
+            let what = "the tables of this segment and its predecessors are inconsistent";
             last.unreadable()(Error::Damaged { file: last.reader.path.clone(), offset: footer.into(), what })
         };
         let count = runs.iter().map(|(_, run)| u64::from(run.count)).sum();

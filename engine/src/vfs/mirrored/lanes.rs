@@ -335,7 +335,7 @@ impl<V: Vfs> Lanes<V> {
             return Answer::Done(Ok(()));
         }
         let error = lock(&task.errors).iter_mut().find_map(Option::take);
-        Answer::Done(Err(error.unwrap_or_else(|| io::Error::other("that side is out"))))
+        Answer::Done(Err(error.unwrap_or_else(|| io::Error::other("that mirror member is out of service"))))
     }
 
     /// Whether a member has completed every call that was answered.

@@ -148,10 +148,12 @@ impl<V: Vfs> Stream<V> {
 
     fn wait(&self, issue: impl FnOnce(&mut Lanes<V>) -> Option<Arc<Task<V>>>) -> io::Result<()> {
         if !self.process.is_this() {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "a forked child writes nothing"));
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "a forked child cannot write"));
         }
         let mut lanes = lock(&self.lanes);
-        let task = self.change(&mut lanes, issue).ok_or_else(|| io::Error::other("a side is out"))?;
+        let task = self
+            .change(&mut lanes, issue)
+            .ok_or_else(|| io::Error::other("a mirror member is out of service"))?;
         loop {
             lanes = match lanes.answer(&task) {
                 Answer::Needs(side) => self.attend(lanes, side, false),

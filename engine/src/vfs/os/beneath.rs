@@ -69,7 +69,7 @@ impl Beneath {
                 FileType::RegularFile if access == Access::Read && self.may_share(name) => Ok(file),
                 FileType::RegularFile => Err(Unusual("a file with a second name (hard link)").into()),
                 FileType::Directory => Err(a_directory()),
-                _ => Err(Unusual("no regular file").into()),
+                _ => Err(Unusual("not a regular file").into()),
             }
         })
     }
@@ -169,9 +169,9 @@ fn unusual(dir: impl AsFd, name: &str, error: Errno) -> io::Error {
         || fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map(|s| FileType::from_raw_mode(s.st_mode));
     match error {
         Errno::LOOP | Errno::NOTDIR if kind() == Ok(FileType::Symlink) => Unusual("a symbolic link").into(),
-        Errno::NOTDIR => Unusual("no directory").of_kind(io::ErrorKind::NotADirectory),
+        Errno::NOTDIR => Unusual("not a directory").of_kind(io::ErrorKind::NotADirectory),
         Errno::ISDIR => a_directory(),
-        Errno::NXIO => Unusual("no regular file").into(),
+        Errno::NXIO => Unusual("not a regular file").into(),
         other => refused(other),
     }
 }
