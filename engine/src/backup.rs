@@ -308,7 +308,6 @@ impl Backup {
         &self.facts.segments[self.view.newest]
     }
 
-    /// The owned snapshots.
     pub(crate) fn snapshots(&self) -> impl Iterator<Item = Digest> {
         owned(self.view.groups.iter().map(|(id, group)| (*id, group))).map(|(_, digest, _)| digest)
     }

@@ -196,7 +196,6 @@ pub(crate) struct Look<V: Vfs> {
 }
 
 impl<V: Vfs> Look<V> {
-    /// Opens the segment at index `at` of the facts.
     pub(crate) fn file(&self, at: usize) -> Result<Arc<V::File>> {
         self.files[at].open().map_err(Error::io("open", self.files[at].path()))
     }
@@ -480,7 +479,6 @@ fn read_footer<F: File>(fact: &mut SegmentFact, file: &F, header: &Header, suspe
     Ok(())
 }
 
-/// Reads a part of a footer.
 fn read_part<F: File>(file: &F, id: SegmentId, part: std::ops::Range<u64>) -> Result<Vec<u8>> {
     // The trailer is valid, so its parts lie within the file, and the file is no longer than a segment.
     let mut raw = vec![0; usize::try_from(part.end - part.start).expect("within a segment")];

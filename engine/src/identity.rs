@@ -273,7 +273,6 @@ pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
     Err(Error::Locked)
 }
 
-/// Rewrites and syncs both copies.
 pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
     write_all_at::<V>(file, whole, 0).map_err(Error::space("repairing the identity file", NAME))?;
     file.sync_all().map_err(Error::io("sync", NAME))

@@ -110,7 +110,6 @@ impl GroupIndex {
         self.check();
     }
 
-    /// Drops the entries up to `upto`.
     fn compact(&mut self, upto: EntryIndex, mut dropped: impl FnMut(&SealedRun)) {
         self.active.drain(..self.active.partition_point(|run| run.last() <= upto));
         if let Some(first) = self.active.first_mut() {
@@ -310,7 +309,6 @@ impl Index {
         }
     }
 
-    /// Drops the entries from `from` on.
     pub(crate) fn truncate(&mut self, group: GroupId, from: EntryIndex) {
         let Self { groups, live, emptied, .. } = self;
         if let Some(g) = groups.get_mut(group) {
@@ -318,7 +316,6 @@ impl Index {
         }
     }
 
-    /// Drops the entries up to `upto`.
     pub(crate) fn compact(&mut self, group: GroupId, upto: EntryIndex) {
         let Self { groups, live, emptied, .. } = self;
         if let Some(g) = groups.get_mut(group) {
@@ -339,7 +336,6 @@ impl Index {
         self.groups.get(group).is_some_and(|g| g.compacted_in > segment)
     }
 
-    /// Drops every entry of a group.
     pub(crate) fn clear(&mut self, group: GroupId) {
         if let Some(g) = self.groups.remove(group) {
             for run in &g.sealed {

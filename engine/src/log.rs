@@ -69,7 +69,6 @@ impl<V: Vfs> Active<V> {
         self.space.footer(&self.footer.and(more), self.largest_state)
     }
 
-    /// Makes what was written so far durable.
     pub(crate) fn sync(&self) -> Result<()> {
         self.file.sync_data().map_err(Error::io("sync", &self.reader.path))
     }
@@ -118,7 +117,6 @@ pub(crate) struct Log<V: Vfs> {
 }
 
 impl<V: Vfs> Log<V> {
-    /// Creates a log with one segment and no groups.
     pub(crate) fn new(
         shape: Shape,
         cache: Arc<FileCache<V>>,
@@ -239,7 +237,6 @@ impl<V: Vfs> Log<V> {
         free.map_or_else(|| self.fresh_description(), Ok)
     }
 
-    /// Opens another handle to the active segment.
     pub(crate) fn fresh_description(&self) -> Result<Arc<V::File>> {
         description(&self.segments.cache, &self.active.reader.path)
     }
@@ -346,7 +343,6 @@ impl<V: Vfs> Log<V> {
         Ok(())
     }
 
-    /// Encodes the state of every group.
     fn coded_state(&self) -> Vec<u8> {
         let coded = state::encode_each(self.groups.ascending());
         assert!(

@@ -41,7 +41,6 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(6
 /// The engine's interface to its mirror, independent of the file system type.
 pub(crate) trait Tended: Send + Sync {
     fn status(&self) -> MirrorStatus;
-    /// Does one step of maintenance.
     fn maintain(&self);
     /// Resyncs a member that is out of service, which may be empty if `is_new`. Otherwise compares all files.
     fn resync(&self, is_new: bool) -> Result<()>;

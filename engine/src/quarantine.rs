@@ -45,7 +45,6 @@ pub(crate) fn keep<V: Vfs>(vfs: &V, path: &str, file: &V::File, bytes: Range<u64
     unreachable!("one name is free")
 }
 
-/// The ranges of a file that are copied at once.
 fn windows(bytes: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
     let end = bytes.end;
     (bytes.start..end).step_by(1 << 20).map(move |at| at..end.min(at + WINDOW))

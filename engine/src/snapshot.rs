@@ -115,7 +115,6 @@ impl SnapshotFault {
         }
     }
 
-    /// Converts a decoding error.
     fn of(flaw: Flaw, file: &str) -> Self {
         let file = file.to_owned();
         match flaw {
@@ -126,7 +125,6 @@ impl SnapshotFault {
         }
     }
 
-    /// Converts a read error.
     fn unreadable(file: &str, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::NotFound => Self::Missing { file: file.to_owned() },

@@ -115,7 +115,6 @@ impl Worker {
         self.process.is_this()
     }
 
-    /// Whether it is the calling thread.
     pub(crate) fn is_current(&self) -> bool {
         self.thread.thread().id() == thread::current().id()
     }

@@ -32,7 +32,6 @@ const NOTE: &str = "This is a backup of a seawall store. Its node may have voted
 /// Bytes copied at once.
 const PIECE: u64 = 1 << 20;
 
-/// A directory that is being written.
 pub(crate) struct Target<'a, V: Vfs> {
     pub vfs: &'a V,
     pub purpose: Purpose,
@@ -195,7 +194,6 @@ pub(crate) fn create<V: Vfs>(vfs: &V, path: &str, from: &BackupFile, progress: &
     fill::<V>(&vfs.create(path).map_err(Error::space(DOING, path))?, path, from, progress)
 }
 
-/// Writes a file and syncs it.
 fn fill<V: Vfs>(to: &V::File, path: &str, from: &BackupFile, progress: &dyn Fn(u64)) -> Result<()> {
     let mut piece = Vec::new();
     for at in (0..from.bytes()).step_by(small(PIECE)) {

@@ -70,7 +70,6 @@ pub fn open_directory(files: &[(&str, &[u8])]) {
     }
 }
 
-/// Reads a group and writes to it.
 fn go_on(engine: &Engine<MemVfs>, id: GroupId) {
     let group = engine.group(id).expect("it is listed");
     let (first, last) = (group.first, group.last.index);

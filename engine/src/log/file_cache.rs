@@ -111,7 +111,6 @@ impl<V: Vfs> CachedFile<V> {
         &self.path
     }
 
-    /// The payload checksums that it may contain.
     pub(crate) fn checksums(&self) -> Checksums {
         self.cache.checksums
     }
@@ -150,7 +149,6 @@ mod tests {
     use crate::vfs::mem::{Call, CallKind, Fault, MemVfs};
     use crate::vfs::{File, write_all_at};
 
-    /// Counts the calls to open.
     fn counted(vfs: &MemVfs, fault: Option<Fault>) -> Arc<AtomicUsize> {
         let opens = Arc::new(AtomicUsize::new(0));
         let seen = opens.clone();

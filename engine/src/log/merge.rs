@@ -34,7 +34,6 @@ use weigh::LiveSize;
 
 /// The caller's clock and throttle for a rewrite. An error aborts the rewrite.
 pub(crate) trait Pace {
-    /// How long ago the newest segment was sealed.
     fn since_rotation(&self) -> Duration;
     /// As [`LogTail::quarter`](super::LogTail::quarter).
     fn quarter(&self) -> u64;

@@ -21,7 +21,6 @@ const UNASKED: usize = 64 << 10;
 const CUT: &str = "the file is truncated";
 const GONE: &str = "there is no such file";
 
-/// A reader for one segment.
 pub(crate) struct Readable<V: Vfs> {
     pub path: String,
     /// The seed of the segment's checksums.

@@ -178,7 +178,6 @@ impl<V: Vfs> Segments<V> {
     }
 }
 
-/// Writes and syncs the patched copy of a segment.
 fn write_copy<V: Vfs>(
     vfs: &V,
     reader: &Readable<V>,

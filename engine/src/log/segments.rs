@@ -213,11 +213,9 @@ pub(crate) struct Segments<V: Vfs> {
     catalog: Mutex<Catalog<V>>,
     /// Held while segments are preallocated or recycled.
     pub(super) keeping: Right,
-    /// Held during a segment rewrite.
     pub(super) merging: Right,
     /// Held while a sealed segment's file is replaced. Taken before `keeping`.
     pub(super) exchanging: Right,
-    /// Held while spares are opened.
     opening: Right,
     /// When preallocation, recycling or opening last made progress.
     moved: Mutex<Instant>,

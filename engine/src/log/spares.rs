@@ -26,7 +26,6 @@ pub(crate) struct Spare<V: Vfs> {
 }
 
 impl<V: Vfs> Spare<V> {
-    /// A spare that recovery found.
     pub(crate) fn found(name: String, len: u64) -> Self {
         Self { name, len, settled: false, opened: None }
     }

@@ -80,7 +80,6 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// The steps that restore what a journal records.
     pub(super) fn rollback(&self, journal: &Journal) -> previous::Rollback {
         let present = self.files.iter().filter(|path| !is_set_aside(path)).cloned().collect();
         previous::Rollback::new(journal, &present, &self.kept)

@@ -70,7 +70,6 @@ fn length<V: Vfs>(vfs: &V, path: &str) -> io::Result<Option<u64>> {
     }
 }
 
-/// The bytes in all files of a member.
 fn bytes<V: Vfs>(vfs: &V) -> io::Result<u64> {
     let found = tree(vfs)?;
     found.files.iter().chain(&found.kept).map(|path| Ok(length(vfs, path)?.unwrap_or(0))).sum()

@@ -136,7 +136,6 @@ fn if_room<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// Reports that the repair of `file` is postponed.
 fn postpone(file: &str, report: &mut RecoveryReport) {
     report
         .repaired
@@ -311,7 +310,6 @@ fn open_journal<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -> 
     Ok(journal)
 }
 
-/// The byte range of the identity file.
 const IDENTITY: Range<u64> = 0..identity::FILE_LEN as u64;
 
 /// The files that an open recreates if they are corrupt.

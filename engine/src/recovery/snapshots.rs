@@ -115,7 +115,6 @@ pub(crate) fn unknown_format(fault: &SnapshotFault) -> Option<Error> {
     Some(Error::UnsupportedVersion { file: file.clone(), found: *version, supported: *supported })
 }
 
-/// The owned snapshots that the groups point to.
 pub(crate) fn owned<'a>(
     groups: impl Iterator<Item = (GroupId, &'a Group)>,
 ) -> impl Iterator<Item = (GroupId, Digest, Index)> {

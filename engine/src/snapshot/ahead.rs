@@ -11,7 +11,6 @@ use crate::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 
 type Loaded = Result<Vec<u8>, SnapshotFault>;
 
-/// Threads that load chunks.
 pub(super) struct Prefetcher {
     lanes: Vec<Lane>,
     next: usize,

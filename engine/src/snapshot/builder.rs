@@ -165,7 +165,6 @@ impl<V: Vfs> SnapshotBuilder<V> {
         })
     }
 
-    /// The number of raw bytes written so far.
     pub(crate) fn len(&self) -> u64 {
         self.total + self.buffered() as u64
     }
@@ -191,7 +190,6 @@ impl<V: Vfs> SnapshotBuilder<V> {
         chunks.next().expect("there are bytes").len()
     }
 
-    /// Adds a chunk to the manifest's list.
     fn list(&mut self, hash: Digest, len: usize) -> io::Result<ChunkRef> {
         if self.chunks.len() >= usize::try_from(MAX_CHUNKS).expect("at least 32-bit") {
             return Err(io::Error::new(

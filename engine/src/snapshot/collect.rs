@@ -159,7 +159,6 @@ fn remove_all<V: Vfs>(vfs: &V, names: &[FileName]) -> io::Result<()> {
     result
 }
 
-/// Removes a file if it exists.
 fn remove<V: Vfs>(vfs: &V, path: &str) -> io::Result<()> {
     match vfs.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(SnapshotIo::named(path, error)),

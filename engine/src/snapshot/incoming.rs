@@ -84,7 +84,6 @@ impl<V: Vfs> Incoming<V> {
         incoming
     }
 
-    /// The transfers that the open found.
     pub(crate) fn resumed(vfs: &V, known: &Arc<Mutex<ChunkUse>>) -> impl Iterator<Item = Self> {
         let found = std::mem::take(&mut lock(known).resumed);
         found.into_iter().map(|(digest, manifest)| Self::held(vfs, known, digest, manifest))
@@ -139,7 +138,6 @@ impl<V: Vfs> Incoming<V> {
         lock(&self.arrivals).iter().filter(|arrival| **arrival != Arrival::Synced).count()
     }
 
-    /// The offer's chunk with this hash.
     pub(crate) fn part(&self, hash: Digest) -> Option<ChunkRef> {
         self.at(hash).map(|at| self.parts[at])
     }

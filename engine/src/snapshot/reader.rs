@@ -94,7 +94,6 @@ impl<V: Vfs> SnapshotReader<V> {
         Ok(reader)
     }
 
-    /// Reports each fault that a read finds.
     pub(crate) fn observed_by(self, observer: FaultObserver) -> Self {
         Self { observer: Some(AssertUnwindSafe(observer)), ..self }
     }
@@ -289,7 +288,6 @@ impl Seen {
     }
 }
 
-/// Reads one chunk and verifies it.
 pub(crate) fn verify_chunk<V: Vfs>(
     vfs: &V,
     identity: &Identity,

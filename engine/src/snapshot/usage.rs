@@ -257,7 +257,6 @@ impl ChunkUse {
         self.files.entry(name).or_insert(Usage { live: 0, held: 0, content: Content::Damaged }).held += 1;
     }
 
-    /// Whether the file's content is durable.
     pub(super) fn is_synced(&self, name: FileName) -> bool {
         self.files.get(&name).is_some_and(|usage| usage.content == Content::Synced)
     }
@@ -305,7 +304,6 @@ impl ChunkUse {
         self.clear_fault(digest);
     }
 
-    /// The manifest's name and those of its chunks.
     pub(super) fn names_of(&self, digest: Digest) -> Vec<FileName> {
         let chunks = self.manifests.get(&digest).map_or(&[][..], |list| &list.chunks);
         std::iter::once(FileName::Manifest(digest))
@@ -323,7 +321,6 @@ impl ChunkUse {
         known
     }
 
-    /// Whether the table knows the file.
     pub(super) fn needs(&self, name: FileName) -> bool {
         self.files.contains_key(&name)
     }
@@ -380,7 +377,6 @@ impl ChunkUse {
     }
 }
 
-/// A manifest's chunks, each once, in order.
 fn distinct(manifest: &Manifest) -> Vec<Digest> {
     let mut chunks: Vec<Digest> = manifest.chunks.iter().map(|chunk| chunk.hash).collect();
     chunks.sort_unstable();

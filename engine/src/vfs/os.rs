@@ -78,7 +78,6 @@ impl Root {
 }
 
 impl OsDir {
-    /// The store in `dir`, which need not exist yet.
     pub(crate) fn at(dir: impl AsRef<Path>) -> Self {
         let path = std::path::absolute(&dir).unwrap_or_else(|_| dir.as_ref().to_path_buf());
         Self { root: Arc::new(Root { path, dir: OnceLock::new(), owner: getpid() }) }
@@ -232,7 +231,6 @@ impl Vfs for OsDir {
     }
 }
 
-/// The directory that contains `dir`.
 fn parent(dir: &Path) -> PathBuf {
     // `/` has no parent, so sync it instead.
     dir.parent().unwrap_or(dir).to_path_buf()

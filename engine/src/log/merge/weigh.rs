@@ -13,7 +13,6 @@ use crate::vfs::Vfs;
 /// An unreadable segment is retried after this many rounds, or sooner if it changes.
 const RETRY: u32 = 60;
 
-/// The measured size of a segment's live entries.
 pub(super) struct LiveSize<V: Vfs> {
     /// Identifies the file that was measured. A repair or rewrite replaces the reader.
     pub(super) reader: Weak<Readable<V>>,

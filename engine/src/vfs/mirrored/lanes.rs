@@ -57,7 +57,6 @@ const MAX_OPENS: u64 = 256;
 
 pub(crate) type Run<V> = Box<dyn Fn(&Dir<V>) -> io::Result<()> + Send + Sync>;
 
-/// One call.
 pub(super) struct Task<V: Vfs> {
     pub number: u64,
     pub run: Run<V>,
@@ -142,7 +141,6 @@ pub(super) enum Answer {
 /// In mode `Either`, if callers run the calls themselves, the members take turns to lead for this many calls.
 const TURN: u64 = 8;
 
-/// The state of both members.
 pub(super) struct Lanes<V: Vfs> {
     pub lanes: [Lane<V>; 2],
     pub mode: MirrorMode,

@@ -57,7 +57,6 @@ impl Beneath {
         }
     }
 
-    /// Opens an existing file.
     pub(super) fn file(&self, path: &str, access: Access) -> io::Result<OwnedFd> {
         let mode = if access == Access::ReadWrite { OFlags::RDWR } else { OFlags::RDONLY };
         let flags = mode | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -143,7 +142,6 @@ impl Beneath {
         Ok(names)
     }
 
-    /// Whether the directory has been removed.
     pub(super) fn is_removed(&self) -> io::Result<bool> {
         Ok(fs::fstat(&self.0)?.st_nlink == 0)
     }
