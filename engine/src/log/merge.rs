@@ -1,55 +1,45 @@
-//! Moves the live entries of old segments forward, so that one slow group does not keep the disk full.
+//! Segment rewrite (garbage collection): copies the live entries of sparse segments into one new segment, so
+//! that a slow group cannot keep the disk full.
 //!
-//! I own what the live entries of each sealed segment weigh. (J4) A segment is weighed again only when an eighth of that
-//! may have died: groups that do nothing cost nothing. (J5) A segment that cannot be read stays as it is, and the status
-//! says so. I do not know which segments are chosen (see choose), how they become one (see write), nor when (see commit).
+//! A step lists the sealed segments (`sources`), measures their live bytes (`weigh`), picks some (`choose`)
+//! and rewrites them (`write`). A segment that cannot be read is left alone, and the status reports it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_format::layout::Field;
-use seawall_format::merged::{ENTRY_WEIGHT, Merged, RUN_WEIGHT};
+use seawall_format::merged::Merged;
 
-use super::readable::{Ahead, Readable};
+use super::readable::Readable;
 use super::segments::{Segments, alone};
 use crate::error::{Error, Result};
-use crate::footer;
-use crate::frame::Place;
 use crate::options::MergePolicy;
 use crate::planted::Bug;
-use crate::segment::{ENTRY_LEN, RUN_LEN, Run, Trailer, TrailerBytes};
+use crate::segment::{Trailer, TrailerBytes};
 use crate::status::MergeStatus;
 use crate::sync::{Mutex, lock};
 use crate::types::{Position, SegmentId, Shape};
-use crate::vfs::{Vfs, read_checked, tell_misread};
+use crate::vfs::Vfs;
 
 mod choose;
+mod sources;
+mod weigh;
 mod write;
 
 use choose::{Candidate, Choice, choose};
+use sources::Decay;
+use weigh::LiveSize;
 
-/// A segment that could not be read is tried again after so many rounds, if it does not change before.
-const RETRY: u32 = 60;
-/// Entries die fast if at their pace all are gone when so many more quarters of a segment are written.
-const SOON: u64 = 32;
-/// Groups that compacted within so many segments are expected to do so again, and a segment waits as long for that.
-const LATELY: u64 = 4;
-/// Nobody waits for entries to die that fill only this part of a segment, if a slow group keeps the segment anyway.
-const LAST_FEW: u64 = 8;
-/// Runs that are looked up under one hold of the catalog.
-const RUNS_AT_ONCE: usize = 256;
-
-/// What a merge asks of who runs it. An error ends the merge.
+/// The caller's clock and throttle for a rewrite. An error aborts the rewrite.
 pub(crate) trait Pace {
-    /// How long ago the newest segment was sealed.
     fn since_rotation(&self) -> Duration;
     /// As [`LogTail::quarter`](super::LogTail::quarter).
     fn quarter(&self) -> u64;
-    /// So many bytes were read or written.
+    /// Accounts for bytes read or written.
     fn spent(&mut self, bytes: u64) -> Result<()>;
-    /// Whether the stream is durable up to a position that was written.
+    /// Whether the log is durable up to `position`, which has been written.
     fn is_durable(&mut self, position: Position) -> Result<bool>;
 }
 
@@ -59,59 +49,11 @@ struct Source<V: Vfs> {
     trailer: Trailer,
     entries: u64,
     is_pinned: bool,
-    /// Its entries die fast, or may: to move them would be in vain.
+    /// Its entries are likely to be compacted soon, so copying them would be wasted work.
     is_dying: bool,
 }
 
-/// How fast its entries die.
-struct Decay {
-    /// How many were live at a quarter.
-    quarter: u64,
-    entries: u64,
-    is_fast: bool,
-    /// Whether each group that has some has compacted lately, once that was asked.
-    is_awaited: Option<bool>,
-}
-
-impl Decay {
-    fn update(&mut self, quarter: u64, entries: u64) -> bool {
-        if quarter > self.quarter {
-            let died = self.entries.saturating_sub(entries) * SOON / (quarter - self.quarter);
-            let is_awaited = self.is_awaited.filter(|_| entries == self.entries);
-            *self = Self { quarter, entries, is_fast: died >= entries, is_awaited };
-        }
-        self.is_fast
-    }
-}
-
-/// What they weigh.
-struct Weighed<V: Vfs> {
-    /// A repair and a merge bring another.
-    reader: Weak<Readable<V>>,
-    /// How many entries were live then, what they weighed, and the heaviest.
-    entries: u64,
-    weight: u64,
-    heaviest: u64,
-    /// Why it could not be read, and how many rounds ago.
-    failed: Option<(String, u32)>,
-}
-
-impl<V: Vfs> Weighed<V> {
-    /// What the entries that are left weigh at least.
-    fn least(&self, now: &Source<V>) -> u64 {
-        self.weight.saturating_sub((self.entries - now.entries) * self.heaviest)
-    }
-
-    fn still_holds(&self, now: &Source<V>) -> bool {
-        self.reader.as_ptr() == Arc::as_ptr(&now.reader)
-            && match &self.failed {
-                Some((_, rounds)) => self.entries == now.entries && *rounds < RETRY,
-                None => self.least(now) >= self.weight - self.weight / 8,
-            }
-    }
-}
-
-/// Why a merge ended early.
+/// Why a rewrite ended early.
 enum Stop {
     /// A source cannot be read.
     Unreadable(SegmentId, Error),
@@ -126,11 +68,11 @@ impl From<Error> for Stop {
     }
 }
 
-/// Merges the segments of a store.
+/// Rewrites the sparse segments of a store.
 pub(crate) struct Merger<V: Vfs> {
     segments: Arc<Segments<V>>,
     shape: Shape,
-    weighed: Mutex<BTreeMap<SegmentId, Weighed<V>>>,
+    weighed: Mutex<BTreeMap<SegmentId, LiveSize<V>>>,
     decays: Mutex<BTreeMap<SegmentId, Decay>>,
     status: Mutex<MergeStatus>,
 }
@@ -154,7 +96,8 @@ impl<V: Vfs> Merger<V> {
         Merged { size: self.shape.size, unit: self.shape.unit.into() }
     }
 
-    /// Merges once, if that is due. Says whether more may be. After `Io` the files are in doubt; nothing else changes any.
+    /// Does one rewrite if one is due, and returns whether more may be. Only `Error::Io` leaves the files in
+    /// doubt.
     pub(crate) fn step(&self, policy: &MergePolicy, pace: &mut dyn Pace) -> Result<bool> {
         let _alone = alone(&self.segments.merging)?;
         let all = self.sources(policy, pace);
@@ -175,7 +118,7 @@ impl<V: Vfs> Merger<V> {
                 let (reader, entries) = (Arc::downgrade(&source.reader), source.entries);
                 let weight = weighed.get(&id).map_or(0, |known| known.least(source));
                 let failed = Some((e.to_string(), 0));
-                weighed.insert(id, Weighed { reader, entries, weight, heaviest: 0, failed });
+                weighed.insert(id, LiveSize { reader, entries, weight, heaviest: 0, failed });
                 Ok(true)
             }
             Err(Stop::Other(e)) => {
@@ -183,50 +126,6 @@ impl<V: Vfs> Merger<V> {
                 Err(e)
             }
         }
-    }
-
-    /// The live sealed segments; none if they are too few bytes to look at.
-    fn sources(&self, policy: &MergePolicy, pace: &dyn Pace) -> Vec<Source<V>> {
-        let (is_busy, quarter) = (pace.since_rotation() < policy.age, pace.quarter());
-        let (catalog, mut decays) = (self.segments.catalog(), lock(&self.decays));
-        decays.retain(|id, _| catalog.index.is_live(*id));
-        // Sources must be neighbours, and a live segment whose footer an open had no space for cannot be one.
-        let mut newest_first = catalog.sealed.range(..catalog.active).rev();
-        let unsealed =
-            newest_first.find(|(id, reader)| reader.trailer.is_none() && catalog.index.is_live(**id));
-        let old = catalog.sealed.range(unsealed.map_or(SegmentId(0), |(id, _)| *id)..catalog.active);
-        let source = |(id, reader): (&SegmentId, &Arc<Readable<V>>)| {
-            let (entries, trailer) = (catalog.index.live_entries(*id)?, reader.trailer?);
-            let decay =
-                decays.entry(*id).or_insert(Decay { quarter, entries, is_fast: true, is_awaited: None });
-            let is_dying = decay.update(quarter, entries) && is_busy;
-            Some(Source {
-                entries,
-                trailer,
-                is_dying,
-                is_pinned: catalog.is_pinned(*id),
-                reader: reader.clone(),
-            })
-        };
-        let mut all: Vec<_> = old.filter_map(source).collect();
-        let lately = SegmentId(catalog.active.0.saturating_sub(LATELY + 1));
-        drop(catalog);
-        if all.iter().map(|source| self.len(&source.trailer)).sum::<u64>() <= policy.dead_bytes {
-            return Vec::new();
-        }
-        // Where entries are refused the log comes no further, and no segment would ever be seen to stay.
-        if is_busy && self.is_full() {
-            return all.into_iter().map(|source| Source { is_dying: false, ..source }).collect();
-        }
-        // Between two compactions nothing dies.
-        for source in all.iter_mut().filter(|s| is_busy && !s.is_dying && s.trailer.segment > lately) {
-            let compacts =
-                |run: &Run| self.segments.catalog().index.has_compacted_after(run.name.group, lately);
-            let all_compact = || self.live_runs(source).is_ok_and(|runs| runs.iter().all(compacts));
-            let decay = decays.get_mut(&source.trailer.segment).expect("each source has one");
-            source.is_dying = *decay.is_awaited.get_or_insert_with(all_compact);
-        }
-        all
     }
 
     /// Whether the disk has no room for another segment.
@@ -243,7 +142,7 @@ impl<V: Vfs> Merger<V> {
     fn merge_one(
         &self,
         all: &[Source<V>],
-        weighed: &mut BTreeMap<SegmentId, Weighed<V>>,
+        weighed: &mut BTreeMap<SegmentId, LiveSize<V>>,
         policy: &MergePolicy,
         pace: &mut dyn Pace,
     ) -> Attempt<bool> {
@@ -270,16 +169,16 @@ impl<V: Vfs> Merger<V> {
         }
         let among = |free| choose(&candidates, policy, self.merged(), free);
         let choice = match among(u64::MAX) {
-            // Where nobody says how much is free, the write does.
+            // If the free space is unknown, try the write.
             Choice::Merge(_) => among(self.segments.vfs.available_space().unwrap_or(u64::MAX)),
             other => other,
         };
         let held = match choice {
             Choice::Nothing | Choice::Merge(_) => None,
             Choice::NoRoom(needed) => {
-                Some(format!("the disk is full: free {needed} bytes, and more come back"))
+                Some(format!("the disk is full: free {needed} bytes so that a rewrite can reclaim more"))
             }
-            // (G21)
+            // Pins must not block writes, so a full disk releases them.
             Choice::Held(at) if all[at].is_pinned && self.is_full() => {
                 let catalog = &mut *self.segments.catalog();
                 catalog.pins.give_up(catalog.active);
@@ -302,96 +201,11 @@ impl<V: Vfs> Merger<V> {
         Ok(true)
     }
 
-    /// How many entries of a dying segment will stay, once few are left; until then 0. A compaction takes the oldest
-    /// entries first, so those stay whose group has older ones that do.
-    fn left_to_slow_groups(&self, source: &Source<V>, all: &[Source<V>]) -> u64 {
-        let each = self.len(&source.trailer) / u64::from(source.trailer.entries.max(1));
-        if each * source.entries > self.shape.size / LAST_FEW {
-            return 0;
-        }
-        let older = all.iter().take_while(|older| older.trailer.segment < source.trailer.segment);
-        let staying: Vec<_> =
-            older.filter(|older| !older.is_dying).map(|older| older.trailer.segment).collect();
-        if staying.is_empty() {
-            return 0;
-        }
-        let is_slow = |run: &Run| {
-            let oldest = self.segments.catalog().index.oldest_segment(run.name.group);
-            oldest.is_some_and(|id| staying.binary_search(&id).is_ok())
-        };
-        // Who weighs it later says that it cannot be read.
-        self.live_runs(source).into_iter().flatten().filter(is_slow).map(|run| u64::from(run.count)).sum()
-    }
-
-    /// Tells operators how many bytes the sealed segments with live entries have for each live one. Of a segment that was not
-    /// weighed, the share of its entries that are live counts.
-    pub(crate) fn measure(&self) {
-        // Else a merge is under way, and this is asked when it ends.
-        let Ok(weighed) = self.weighed.try_lock() else { return };
-        let (catalog, mut all, mut live) = (self.segments.catalog(), 0, 0);
-        for trailer in catalog.sealed.values().filter_map(|sealed| sealed.trailer) {
-            let Some(entries) = catalog.index.live_entries(trailer.segment) else { continue };
-            let len = self.len(&trailer);
-            let known = weighed.get(&trailer.segment).filter(|known| known.failed.is_none());
-            let (whole, of) =
-                known.map_or((len, trailer.entries.into()), |known| (known.weight, known.entries));
-            (all, live) = (all + len, live + whole * entries / of.max(1));
-        }
-        metrics::gauge!("seawall_space_amplification").set(all.max(1) as f64 / live.max(1) as f64);
-    }
-
     fn tell(&self, held: Option<String>) {
         let before = std::mem::replace(&mut lock(&self.status).held, held.clone());
         if let (None, Some(why)) = (before, held) {
-            tracing::warn!(why, "segments are not merged");
+            tracing::warn!(why, "segment rewrite is held up");
         }
-    }
-
-    /// Reads the rows of a segment's live entries.
-    fn weigh(&self, source: &Source<V>, pace: &mut dyn Pace) -> Attempt<Weighed<V>> {
-        let (mut weight, mut heaviest, mut ahead) = (0, 0, Ahead::default());
-        for run in self.live_runs(source)? {
-            for n in 0..run.count {
-                let at = source.reader.table_ahead(run.start + n, &mut ahead).map_err(source.unreadable())?;
-                // A row that rotted is found when its entry is read.
-                let len = if at.end() <= source.trailer.cut.into() { u64::from(at.len) } else { 0 };
-                let own = len + ENTRY_WEIGHT + if n == 0 { RUN_WEIGHT } else { 0 };
-                (weight, heaviest) = (weight + own, own.max(heaviest));
-            }
-        }
-        pace.spent(u64::from(source.trailer.runs) * RUN_LEN as u64 + source.entries * ENTRY_LEN as u64)?;
-        Ok(Weighed {
-            reader: Arc::downgrade(&source.reader),
-            entries: source.entries,
-            weight,
-            heaviest,
-            failed: None,
-        })
-    }
-
-    /// What is live of a segment's runs, and perhaps what dies meanwhile. By its own table: the index would be
-    /// locked while all groups are gone through.
-    fn live_runs(&self, source: &Source<V>) -> Attempt<Vec<Run>> {
-        let Source { reader, trailer, .. } = source;
-        let Trailer { store, segment, epoch, .. } = *trailer;
-        let place = Place { store, segment, epoch, unit: self.shape.unit };
-        let ([_, part, _], mut misread) = (trailer.parts(), Vec::new());
-        let damaged = Error::Damaged {
-            file: reader.path.clone(),
-            offset: part.start,
-            what: "the run table is damaged",
-        };
-        let runs = reader.file().and_then(|file| {
-            let read = || footer::read_runs(&*file, trailer, &place).map_err(Error::io("read", &reader.path));
-            read_checked(&*file, part, &mut misread, Option::is_some, read)?.ok_or(damaged)
-        });
-        tell_misread(&reader.path, &misread);
-        let mut live = Vec::new();
-        for runs in runs.map_err(source.unreadable())?.chunks(RUNS_AT_ONCE) {
-            let catalog = self.segments.catalog();
-            live.extend(runs.iter().filter_map(|run| catalog.index.live_part(segment, run)));
-        }
-        Ok(live)
     }
 }
 

@@ -1,7 +1,7 @@
-//! Locks both sides, looks at them, and starts the stream with those that count.
+//! Opens a mirror: locks and inspects both members, and starts the stream with those that are usable.
 //!
-//! Nothing is written before it is known that the open is accepted: a rollback or a repair is first tried on a preview of
-//! the members. Which member counts is decided in `choose`. Recovery runs later, over the stream, as over one directory.
+//! Nothing is written until the open is known to succeed: a rollback or repair is first tried on a preview of
+//! the members. Recovery runs afterwards through the stream, as it would on one directory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::vfs::mirrored::stream::Stream;
 use crate::vfs::os::SHARED;
 use crate::{identity, recovery};
 
-/// Two sides, ready for a recovery.
+/// A mirror that is ready for recovery.
 pub(crate) struct Opened<V: Vfs> {
     pub stream: Arc<Stream<V>>,
     pub places: Places<V>,
@@ -39,11 +39,11 @@ pub(crate) struct Opened<V: Vfs> {
     pub has_links: bool,
 }
 
-/// One side, as an open of it alone would find it.
-struct Looked {
+/// One member, as an unmirrored open would find it.
+struct InspectedMember {
     shape: Shape,
     reach: Option<Reach>,
-    /// Its files, and which of them are prepared segments.
+    /// Its files, and its usable spares.
     files: (BTreeSet<String>, Vec<(String, u64)>),
     accepted: Result<()>,
 }
@@ -54,7 +54,7 @@ type Heal<'a> = &'a mut dyn FnMut(Side, &Shape, bool) -> Result<()>;
 /// What the badges say, and what the application asks for.
 struct Chooser<'a> {
     badges: [std::result::Result<Badge, SideFault>; 2],
-    /// The member that is out by the badges alone.
+    /// The member that the badges alone rule out.
     named: Option<SideOut>,
     go_on_with: Option<Side>,
     /// The journal of the member that `go_on_with` selects, if it was in the middle of a resync.
@@ -152,7 +152,7 @@ impl<'a> Chooser<'a> {
         self.choose(&previews, heal).map(drop)
     }
 
-    /// Inspects the members and repairs damaged ones. Returns the store's shape and the member that is out.
+    /// Inspects the members and repairs damaged ones. Returns the store's shape and the member to leave out.
     fn choose<V: Vfs>(&self, sides: &[V; 2], heal: Heal<'_>) -> Result<(Shape, Option<SideOut>)> {
         let look_at = |side| match (&self.badges[side], &self.named) {
             (_, Some(out)) if out.side == side => None,
@@ -173,7 +173,8 @@ impl<'a> Chooser<'a> {
             {
                 heal(side, &shape, roles == [Role::Closed; 2])?;
                 looks[side] = look_at(side);
-                // Filling gaps was not enough. Both did the same calls, so the other may have the end that it lacks.
+                // Filling gaps was not enough. Both ran the same calls, so the other may have the missing
+                // tail.
                 if self.named.is_none() && looks[side].as_ref().is_some_and(|look| reach(look).is_err()) {
                     heal(side, &shape, true)?;
                     looks[side] = look_at(side);
@@ -185,29 +186,31 @@ impl<'a> Chooser<'a> {
             _ => self.named.clone(),
         };
         let kept = out.as_ref().map_or(Side::First, |out| out.side.other());
-        let Looked { shape, accepted, .. } = looks[kept].take().expect("a side that counts was looked at")?;
+        let InspectedMember { shape, accepted, .. } =
+            looks[kept].take().expect("a side that counts was looked at")?;
         accepted?;
         Ok((shape, out.map(|out| self.allow::<V>(out)).transpose()?))
     }
 }
 
-/// Locks both sides. A store without a mirror and an empty directory become one.
+/// Locks both members. An unmirrored store and an empty directory are turned into a mirror.
 fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 2]> {
     match Side::BOTH.map(|side| claim(&sides[side], side)) {
         [Err(SideFault::Locked), _] | [_, Err(SideFault::Locked)] => Err(Error::Locked),
-        // Generation 0 is of a binding that was cut short.
+        // Generation 0 means that creating the mirror was interrupted.
         [
             Err(SideFault::Foreign),
             second @ (Err(_) | Ok((Badge { generation: 0, role: Role::Copy, .. }, _))),
         ] => {
-            // A writer that knows of no mirror is kept out by this lock until it is by the badge.
+            // This lock keeps out an unmirrored writer until the badge does.
             let (_lock, found) = identity::lock(&sides[Side::First])?;
             options.check_expected(&found.shape.identity)?;
             let store = found.shape.identity.store;
             let bound = |side, role| bind(&sides[side], Badge { store, generation: 0, side, role });
             let names = sides[Side::First].list("").map_err(Error::io("list", "."))?;
             let usable = match second.map(|(badge, _)| badge) {
-                // The second badge is written first: so this is a side whose badge is damaged, and no new mirror.
+                // The second member's badge is written first, so this is an existing mirror with a corrupt
+                // badge.
                 Err(fault) if names.iter().any(|name| name == seawall_format::mirror::NAME) => Err(fault),
                 Ok(badge) if badge.store != store => Err(SideFault::Foreign),
                 // A badge that is there is written again, because its sync may have failed.
@@ -223,7 +226,7 @@ fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 
     }
 }
 
-fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<Looked> {
+fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<InspectedMember> {
     let (_, found) = identity::lock(vfs)?;
     if found.shape.identity.store != badge.store {
         return Err(refused(badge.side, SideFault::Foreign));
@@ -232,7 +235,7 @@ fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<Looked> {
 }
 
 /// Makes every check with which [`Engine::open`](crate::Engine::open) refuses a store before it writes.
-fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options) -> Result<Looked> {
+fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options) -> Result<InspectedMember> {
     let shape = found.shape;
     options.check_expected(&shape.identity)?;
     let facts = gather(vfs, &shape, found.checksums())?.facts;
@@ -244,7 +247,8 @@ fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options)
         recovery::check_snapshots(vfs, &shape, &verdict.after, facts.has_snapshots, &mut Vec::new())?;
     recovery::check_suspects(vfs, &facts, &shape, &verdict.after, &mut snapshots)?;
     let report = &verdict.report;
-    let is_sound = !report.is_alarm() && !verdict.has_rot() && snapshots.is_empty() && found.mend.is_none();
+    let is_sound =
+        !report.is_alarm() && !verdict.has_corrupt_entries() && snapshots.is_empty() && found.mend.is_none();
     let observed = report.maybe_acked.filter(|_| !report.lost.is_empty()).map(|maybe| maybe.observed);
     let position = observed.map_or(report.position, |observed| observed.max(report.position));
     let position = if V::planted(Bug::MirrorFirstPreferred) { Position(0) } else { position };
@@ -262,10 +266,10 @@ fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options)
     let accepted = recovery::accept(verdict, &facts, snapshots, options).and(fits);
     let mut files = tree(vfs).map_err(Error::io("list", "."))?.files;
     files.retain(|path| !is_set_aside(path));
-    Ok(Looked { shape, reach, files: (files, facts.spares), accepted })
+    Ok(InspectedMember { shape, reach, files: (files, facts.spares), accepted })
 }
 
-/// Whether an error of one side is no damage, so that the other does not stand in.
+/// Whether an error on one member fails the whole open, because it is not damage that the other can cover.
 fn is_of_both(error: &Error) -> bool {
     matches!(
         error,
@@ -277,7 +281,7 @@ fn is_of_both(error: &Error) -> bool {
     )
 }
 
-fn reach(look: &Result<Looked>) -> std::result::Result<Reach, SideFault> {
+fn reach(look: &Result<InspectedMember>) -> std::result::Result<Reach, SideFault> {
     match look {
         Ok(look) => look.reach.ok_or(SideFault::Damaged),
         Err(Error::Corrupt { .. } | Error::Damaged { .. }) => Err(SideFault::Damaged),
@@ -285,8 +289,9 @@ fn reach(look: &Result<Looked>) -> std::result::Result<Reach, SideFault> {
     }
 }
 
-/// The side that is out of two that were in. After a close too a power loss may undo a removal on one side alone.
-fn of_two(looks: [&Result<Looked>; 2], roles: [Role; 2]) -> Option<SideOut> {
+/// The member to leave out when both were in service. Even after a clean close, a power loss may undo a
+/// removal on only one of them.
+fn of_two(looks: [&Result<InspectedMember>; 2], roles: [Role; 2]) -> Option<SideOut> {
     let are_alike = matches!(looks, [Ok(first), Ok(second)] if first.files == second.files);
     let behind = SideOut { side: Side::Second, fault: SideFault::Behind, maybe_ahead: false };
     by_looks(&looks.map(reach), roles).or((!are_alike).then_some(behind))

@@ -1,4 +1,4 @@
-//! Written and read on threads: the same files in the same order as far as a crash can tell, the same errors.
+//! Worker threads give the same files, crash behaviour and errors as a single thread.
 
 use super::*;
 use std::sync::{Barrier, Condvar};
@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use seawall_format::snapshot::{ChunkRef, FileName};
 
-use crate::snapshot::ahead::Ahead;
-use crate::snapshot::writer::{Window, Writer};
+use crate::snapshot::ahead::Prefetcher;
+use crate::snapshot::writer::{SyncBatch, Writer};
 use crate::vfs::mem::Op;
 
 const EIO: i32 = 5;
@@ -104,7 +104,7 @@ fn a_thread_writes_eight_chunks_before_it_syncs_one_and_no_more() {
     assert_eq!(unsynced.max(), Some(8));
 }
 
-/// (W5) Each has written the file that the other one needs next.
+/// Each thread has written the file that the other needs next.
 #[test]
 fn a_thread_syncs_its_files_before_it_waits_for_those_of_another() {
     let (vfs, known, both) = (disk(), Known::default(), Arc::new(Barrier::new(2)));
@@ -114,10 +114,10 @@ fn a_thread_syncs_its_files_before_it_waits_for_those_of_another() {
             (Writer::new(vfs.clone(), WHO.store, known.clone()), both.clone(), done.clone());
         let [own, other] = order.map(|n| FileName::Chunk(Digest([n; 32])));
         std::thread::spawn(move || {
-            done.send(writer.in_window(|window| {
-                window.place(own, || Ok(b"bytes"), |_| Ok(()))?;
+            done.send(writer.in_batch(|batch| {
+                batch.place(own, || Ok(b"bytes"), |_| Ok(()))?;
                 both.wait();
-                window.place(other, || Ok(b"bytes"), |_| Ok(()))
+                batch.place(other, || Ok(b"bytes"), |_| Ok(()))
             }))
         });
     }
@@ -126,7 +126,7 @@ fn a_thread_syncs_its_files_before_it_waits_for_those_of_another() {
     }
 }
 
-/// (W5) The host may go on with another snapshot that has the same chunks.
+/// The application may start another snapshot with the same chunks.
 #[test]
 fn threads_without_work_keep_no_file_unsynced() {
     let (vfs, known, bytes) = (disk(), Known::default(), noise(64 * 5, 1));
@@ -137,7 +137,7 @@ fn threads_without_work_keep_no_file_unsynced() {
     assert_eq!(end.recv_timeout(Duration::from_secs(60)).expect("it waits for the first").unwrap().chunks, 5);
 }
 
-/// (W3) Whichever call it is in.
+/// The panic is injected at every call.
 #[test]
 fn a_thread_that_panics_gives_its_files_up() {
     let names = [1, 2].map(|n| FileName::Chunk(Digest([n; 32])));
@@ -145,17 +145,17 @@ fn a_thread_that_panics_gives_its_files_up() {
         let (vfs, known) = (disk(), Known::default());
         let writer = Writer::new(vfs.clone(), WHO.store, known.clone());
         vfs.set_faults(Some(Arc::new(move |call| (call.number == at).then(|| panic!("in a call")))));
-        let place = |window: &mut Window<'_, _>| {
-            names.iter().try_for_each(|name| window.place(*name, || Ok(b"bytes"), |_| Ok(())))
+        let place = |batch: &mut SyncBatch<'_, _>| {
+            names.iter().try_for_each(|name| batch.place(*name, || Ok(b"bytes"), |_| Ok(())))
         };
-        if crate::sync::unwound(|| writer.in_window(place)).is_ok() {
+        if crate::sync::unwound(|| writer.in_batch(place)).is_ok() {
             return assert!(at >= 6, "each is created, written and synced");
         }
         assert!(names.iter().all(|name| known.lock().unwrap().claim(*name).is_some()), "call {at}");
     }
 }
 
-/// One thread syncs while another finds the disk full. The host must hear of the sync, for that poisons.
+/// One thread's sync fails while another finds the disk full. The sync error must win, because it poisons.
 #[test]
 fn a_failed_sync_is_told_before_a_full_disk() {
     let pull_all = |vfs: &MemVfs, known: &Known, threads, bytes: &[u8]| {
@@ -245,7 +245,7 @@ fn a_damaged_chunk_is_met_where_it_stands() {
     }
 }
 
-/// Each waits for chunks that the other one writes; what fails is given up before anybody is waited for.
+/// Each builder waits for the other's chunks, so it must release a failed file before it waits.
 #[test]
 fn builders_that_fail_together_do_not_wait_for_each_other() {
     // Fewer calls than a snapshot takes.
@@ -266,7 +266,7 @@ fn builders_that_fail_together_do_not_wait_for_each_other() {
     }
 }
 
-/// Lets no call of a kind go on before there is a second one; `false` if one waited in vain.
+/// Blocks each call of this kind until a second one arrives. The flag is `false` after a timeout.
 fn meet(vfs: &MemVfs, kind: CallKind) -> Arc<(Mutex<(u32, bool)>, Condvar)> {
     let met = Arc::new((Mutex::new((0, true)), Condvar::new()));
     let shared = Arc::clone(&met);
@@ -319,7 +319,6 @@ fn who_has_threads_touches_no_whole_chunk() {
     assert_eq!(*touched.lock().unwrap(), []);
 }
 
-/// (A2)
 #[test]
 fn a_thread_that_fails_reads_nothing_more() {
     let loads = Arc::new(Mutex::new(0));
@@ -331,13 +330,12 @@ fn a_thread_that_fails_reads_nothing_more() {
             Err(SnapshotFault::NotOurs { file: String::new() })
         }
     };
-    let mut ahead = Ahead::start(1, &chunks, fails).unwrap();
+    let mut ahead = Prefetcher::start(1, &chunks, fails).unwrap();
     assert!(ahead.next(&mut Vec::new()).unwrap().is_err());
     drop(ahead);
     assert_eq!(*loads.lock().unwrap(), 1);
 }
 
-/// (A3)
 #[test]
 fn threads_are_gone_with_who_read_ahead() {
     let alive = Arc::new(());
@@ -350,7 +348,7 @@ fn threads_are_gone_with_who_read_ahead() {
             Ok(raw)
         }
     };
-    let mut ahead = Ahead::start(3, &chunks, load).unwrap();
+    let mut ahead = Prefetcher::start(3, &chunks, load).unwrap();
     ahead.next(&mut Vec::new()).unwrap().unwrap();
     drop(ahead);
     assert_eq!(Arc::strong_count(&alive), 1);
