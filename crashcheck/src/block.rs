@@ -26,3 +26,4 @@ pub mod server;
 pub mod states;
 pub mod supervised;
 pub mod tools;
+mod verdict;

@@ -13,6 +13,7 @@ pub mod command;
 pub(crate) mod control;
 mod generated;
 pub mod interpret;
+mod judge;
 pub mod litmus;
 pub mod model;
 pub mod outcome;

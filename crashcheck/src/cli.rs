@@ -12,16 +12,26 @@ use crate::block::command::BlockArgs;
 use crate::calibrate;
 use crate::calibrate::command::CalibrateArgs;
 pub use crate::console::Exit;
-use crate::console::{self, EXIT_CODES};
-use crate::program::rights::{AS, leave_machine};
-use crate::program::sandbox::{SUPERVISE, TIED, die_with_parent};
-use crate::program::tracer::TRACED;
-use crate::program::worker::WORK;
+use crate::console::{self, EXIT_CODES, complain, escape};
+use crate::explore::worker::{self, WORK};
+use crate::record::ptrace::{self, TRACED};
+use crate::sandbox::namespaces::{self, SUPERVISE, TIED, die_with_parent};
+use crate::sandbox::privileges::{self, AS, leave_machine};
 
+mod checker;
+mod explore;
+mod fault;
+mod fuzz;
 mod init;
+mod mount;
 mod moved;
-mod program;
+mod mutate;
+mod record;
+mod replay;
+mod setup;
+mod show;
 mod subjects;
+mod test;
 
 /// First arguments with which this program starts itself. A program that holds the checker hands them to [`main`].
 pub const INNER: [&str; 5] = [SUPERVISE, TRACED, AS, WORK, TIED];
@@ -54,35 +64,35 @@ struct Cli {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Records a program and tries what a crash can leave of its files, in one go
-    #[command(after_help = program::TEST_HELP)]
-    Test(program::TestArgs),
+    #[command(after_help = test::TEST_HELP)]
+    Test(test::TestArgs),
     /// Writes a workload and a checker to start from, or a helper for your tests
     #[command(after_help = EXIT_CODES)]
     Init(init::InitArgs),
     /// Records what a program does to a directory
-    #[command(after_help = program::RECORD_HELP)]
-    Record(program::RecordArgs),
+    #[command(after_help = record::RECORD_HELP)]
+    Record(record::RecordArgs),
     /// Tries the crash states of a recording with a checker, and explains what fails
-    #[command(after_help = program::EXPLORE_HELP)]
-    Explore(program::ExploreArgs),
+    #[command(after_help = explore::EXPLORE_HELP)]
+    Explore(explore::ExploreArgs),
     /// Generates workloads for an adapter of your store, and prints the shortest that loses data
-    #[command(after_help = program::FUZZ_HELP)]
-    Fuzz(program::FuzzArgs),
+    #[command(after_help = fuzz::FUZZ_HELP)]
+    Fuzz(fuzz::FuzzArgs),
     /// Drops each sync of a recording in turn, and says which of them the checker misses
-    #[command(after_help = program::MUTATE_HELP)]
-    MutateSyncs(program::MutateArgs),
+    #[command(after_help = mutate::MUTATE_HELP)]
+    MutateSyncs(mutate::MutateArgs),
     /// Runs a program with one call failing, again and again
-    #[command(after_help = program::FAULT_HELP)]
-    Fault(program::FaultArgs),
+    #[command(after_help = fault::FAULT_HELP)]
+    Fault(fault::FaultArgs),
     /// Cuts the power under a program or a cluster that runs, and starts it again on what is left
-    #[command(after_help = program::MOUNT_HELP)]
-    Mount(program::MountArgs),
+    #[command(after_help = mount::MOUNT_HELP)]
+    Mount(mount::MountArgs),
     /// Lays out one state of a recording as a directory
     #[command(after_help = EXIT_CODES)]
-    Replay(program::ReplayArgs),
+    Replay(replay::ReplayArgs),
     /// Prints what a recording holds
     #[command(after_help = EXIT_CODES)]
-    Show(program::ShowArgs),
+    Show(show::ShowArgs),
     /// Records and explores known libraries, and compares the verdicts with what is expected
     #[command(after_help = subjects::HELP)]
     Subjects(subjects::SubjectsArgs),
@@ -111,7 +121,7 @@ enum Command {
 /// Runs the command.
 #[must_use]
 pub fn main() -> ExitCode {
-    if let Some(exit) = program::inner() {
+    if let Some(exit) = inner() {
         return exit;
     }
     let mut words: Vec<OsString> = std::env::args_os().collect();
@@ -132,16 +142,16 @@ pub fn main() -> ExitCode {
         return console::end(Err(e));
     }
     console::end(match cli.command {
-        Command::Test(args) => program::test(&args),
+        Command::Test(args) => test::test(&args),
         Command::Init(args) => init::init(&args),
-        Command::Record(args) => program::record(&args),
-        Command::Explore(args) => program::explore(&args),
-        Command::Fuzz(args) => program::fuzz(&args),
-        Command::MutateSyncs(args) => program::mutate(&args),
-        Command::Fault(args) => program::fault(&args),
-        Command::Mount(args) => program::mount(&args),
-        Command::Replay(args) => program::replay(&args),
-        Command::Show(args) => program::show(&args),
+        Command::Record(args) => record::record(&args),
+        Command::Explore(args) => explore::explore(&args),
+        Command::Fuzz(args) => fuzz::fuzz(&args),
+        Command::MutateSyncs(args) => mutate::mutate(&args),
+        Command::Fault(args) => fault::fault(&args),
+        Command::Mount(args) => mount::mount(&args),
+        Command::Replay(args) => replay::replay(&args),
+        Command::Show(args) => show::show(&args),
         Command::Subjects(args) => subjects::subjects(&args),
         Command::Block(args) => block::command::run(&args),
         Command::Calibrate(args) => calibrate::command::run(&args),
@@ -154,5 +164,26 @@ pub fn main() -> ExitCode {
         Command::CalibrateControl => calibrate::control::work().map(|()| Exit::Pass),
         Command::BlockMounter => block::mounter::serve().map(|()| Exit::Pass),
         Command::BlockServer { max_log } => block::server::serve(max_log).map(|()| Exit::Pass),
+    })
+}
+
+/// What this program does when it is started by itself.
+fn inner() -> Option<ExitCode> {
+    let mut arguments = std::env::args_os().skip(1);
+    let what = arguments.next()?;
+    let rest = arguments.collect::<Vec<OsString>>();
+    let done = match what.to_str()? {
+        namespaces::SUPERVISE => namespaces::supervise(&rest),
+        ptrace::TRACED => ptrace::traced(&rest),
+        privileges::AS => privileges::step_down(&rest),
+        WORK => worker::serve(&rest).map(|()| 0),
+        _ => return None,
+    };
+    Some(match done {
+        Ok(code) => ExitCode::from(u8::try_from(code).unwrap_or(255)),
+        Err(e) => {
+            let _ = complain(&escape::word(&format!("{e:#}")));
+            ExitCode::from(127)
+        }
     })
 }

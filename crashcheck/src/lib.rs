@@ -6,11 +6,17 @@
 
 pub mod block;
 pub mod calibrate;
+mod campaign;
 pub mod cli;
 #[deprecated(note = "use `crashcheck_core::disk`")]
 pub mod disk;
+mod explain;
+mod explore;
 pub mod program;
+mod record;
+mod sandbox;
 pub mod subjects;
+mod trace;
 
 /// The former path of [`crashcheck_core`].
 #[deprecated(note = "use the crate `crashcheck_core`")]

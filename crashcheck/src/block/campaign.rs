@@ -29,7 +29,7 @@ use crate::block::present::Presenter;
 use crate::block::record::Recording;
 use crate::block::states::{Place, Timeline};
 use crate::block::supervised;
-use crate::program::report;
+use crate::explain::report;
 use crashcheck_core::choices::Bounds;
 use crashcheck_core::id::Choice;
 

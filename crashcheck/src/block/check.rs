@@ -12,15 +12,15 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+pub use crate::block::verdict::Verdict;
 use clap::Args;
 use crashcheck_console::values;
-use serde::{Deserialize, Serialize};
 
 use crate::block::mounts::file;
 use crate::block::present::Presenter;
 use crate::block::supervised;
-use crate::program::rights;
-use crate::program::stream::{Capture, Keep};
+use crate::sandbox::pipes::{Capture, Keep};
+use crate::sandbox::privileges;
 
 /// How states are judged.
 #[derive(Args, Clone, Debug)]
@@ -35,29 +35,6 @@ pub struct Checker {
     /// How long each step of a state may take, such as 20 or 2m: to mount it, to judge it, to unmount it
     #[arg(long, default_value = "20", value_parser = values::seconds)]
     check_seconds: Duration,
-}
-
-/// What is said of a state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
-    /// All that was asked holds.
-    Holds,
-    /// Something does not, and what.
-    Fails(String),
-    /// Not all was looked at, and why.
-    Unfinished(String),
-}
-
-impl Verdict {
-    /// With at most so many bytes of reasons.
-    #[must_use]
-    pub fn shortened(mut self, most: usize) -> Self {
-        if let Self::Fails(reason) | Self::Unfinished(reason) = &mut self {
-            let cut = (0..=most.min(reason.len())).rev().find(|at| reason.is_char_boundary(*at));
-            reason.truncate(cut.expect("zero is a boundary"));
-        }
-        self
-    }
 }
 
 /// How much of a command's last words is kept.
@@ -81,9 +58,9 @@ impl Checker {
         let (words, writer) = io::pipe()?;
         let mut words = [Capture::new(words, Keep::Last(TAIL))?];
         let command = with_local_program(command);
-        let shell = rights::confined(None, &["/bin/sh", "-c", command.as_str()].map(OsString::from));
+        let shell = privileges::confined(None, &["/bin/sh", "-c", command.as_str()].map(OsString::from));
         let ended = supervised::run(&shell, self.limit(), &mut words, |command| {
-            command.env(rights::ACKS, file).stdout(Stdio::null()).stderr(writer);
+            command.env(privileges::ACKS, file).stdout(Stdio::null()).stderr(writer);
         });
         Ok(match ended? {
             Some(status) if status.success() => Verdict::Holds,

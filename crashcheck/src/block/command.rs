@@ -10,7 +10,7 @@ use crate::block::campaign::{self, Settings, Stopped, Summary};
 use crate::block::check;
 use crate::console::{Exit, bar, print, print_json};
 use crate::escape;
-use crate::program::report::Verdict;
+use crate::explain::report::Verdict;
 
 /// Runs a program on a real file system over a device that records, and checks what crashes leave.
 #[derive(Args, Debug)]

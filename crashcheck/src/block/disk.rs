@@ -12,7 +12,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use crate::program::holes::{PAGE as BLOCK, each_piece, empty};
+use crate::trace::sparse::{PAGE as BLOCK, each_piece, empty};
 use crashcheck_core::image::{Content, PAGE, page_hash, page_term};
 
 /// A device's bytes.

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use crate::block::mounts::{MOUNTED, Mounts, PATIENCE, is_free, unmount};
 use crate::block::probe::{self, Bounds};
 use crate::block::tools::reap;
-use crate::program::sandbox::die_with_parent;
-use crate::program::stream::{Capture, Keep, ready};
+use crate::sandbox::namespaces::die_with_parent;
+use crate::sandbox::pipes::{Capture, Keep, ready};
 
 /// The hidden subcommand that the process is.
 pub const MOUNTER: &str = "block-mounter";

@@ -19,7 +19,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::OFlags;
 
-use crate::program::sandbox::make_private;
+use crate::sandbox::namespaces::make_private;
 
 /// Where they are, in each namespace.
 pub const ROOT: &str = "/run/crashcheck";

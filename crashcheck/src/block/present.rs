@@ -16,13 +16,13 @@ use nix::errno::Errno;
 use nix::mount::MsFlags;
 use rustix::fs::{Advice, fadvise};
 
-use crate::block::check::Verdict;
 use crate::block::disk::Disk;
 use crate::block::fs::{FileSystem, flags};
 use crate::block::mounter::{Mounter, Task};
 use crate::block::mounts::{MOUNTED, Mounts, file};
 use crate::block::probe::Bounds;
 use crate::block::tools::{run, tool};
+use crate::block::verdict::Verdict;
 
 /// The file that holds the state.
 const IMAGE: &str = "state.img";

@@ -20,8 +20,8 @@ use rustix::fs::{
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use crate::block::check::Verdict;
-use crate::program::holes::each_piece;
+use crate::block::verdict::Verdict;
+use crate::trace::sparse::each_piece;
 
 /// The file that is written to see whether a write goes through.
 const PROBE: &str = ".crashcheck-probe";

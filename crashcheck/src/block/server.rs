@@ -28,9 +28,9 @@ use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
 use crate::block::log::{ACK, Entry, FULL, LogWriter, SECTOR};
 use crate::block::mounts::{DEVICE, file};
-use crate::program::fuse::nodes::attr;
-use crate::program::sandbox::make_private;
-use crate::program::stream::{Lines, MOST_LINE, read_present};
+use crate::record::fuse::nodes::attr;
+use crate::sandbox::namespaces::make_private;
+use crate::sandbox::pipes::{Lines, MOST_LINE, read_present};
 
 /// The hidden subcommand that the server is.
 pub const SERVER: &str = "block-server";

@@ -1,6 +1,6 @@
 //! A command on what is mounted: a workload, a checker.
 //!
-//! I own its time. (G1) It has a supervisor ([`sandbox`](crate::program::sandbox)), with which all that it started ends,
+//! I own its time. (G1) It has a supervisor ([`sandbox`](crate::sandbox::namespaces)), with which all that it started ends,
 //! daemons and escaped groups too, and which ends with the tool. (G2) After a time limit all of them are killed. I do
 //! not know what it does.
 
@@ -14,8 +14,8 @@ use anyhow::Context;
 
 use crate::block::mounts::MOUNTED;
 use crate::block::tools::GRACE;
-use crate::program::sandbox::{Supervised, Supervision};
-use crate::program::stream::Capture;
+use crate::sandbox::namespaces::{Supervised, Supervision};
+use crate::sandbox::pipes::Capture;
 
 /// The absolute path of a program such as `./workload`, if it is in the user's working directory. Commands run at the
 /// mount point, where the relative path would not find it.

@@ -13,7 +13,7 @@ use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::block::mounts::Missing;
-use crate::program::stream::{Capture, Keep, wait};
+use crate::sandbox::pipes::{Capture, Keep, wait};
 
 /// How long a program may take that looks at nothing of a stranger's.
 pub const AMPLE: Duration = Duration::from_secs(300);

@@ -5,27 +5,22 @@
 //! a finding if the profile forbids it; it is called *forgotten* only if something durable is gone.
 //! (K4) There is no verdict unless the [`control`] is caught. I do not know what a sync promises (see `model`).
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use serde::Serialize;
 use serde_json::json;
 
 use crate::block::fs::FileSystem;
 use crate::block::log::{END, START};
-use crate::block::mounts::{MOUNTED, within_each};
+use crate::block::mounts::within_each;
 use crate::calibrate::campaign::{Bench, Settings};
 use crate::calibrate::control;
-use crate::calibrate::generated::{SETUP, programs};
-use crate::calibrate::interpret::{Push, act, push};
-use crate::calibrate::litmus::Act;
-use crate::calibrate::model::in_the_end;
-use crate::calibrate::outcome::{read, words};
+use crate::calibrate::generated::programs;
+use crate::calibrate::interpret::{Push, push};
+use crate::calibrate::judge::{Finding, Program, judge, look, perform, set_up, unsynced};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
 use crashcheck_core::id::{Choice, MAX_FREE, Mask};
@@ -50,80 +45,6 @@ pub(super) struct CertificateArgs {
     #[arg(long, default_value_t = 1, value_name = "PROGRAMS", requires = "generated")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(BATCH)))]
     together: u8,
-}
-
-/// A program and its number.
-type Program = (usize, Vec<Act>);
-
-/// What a crash left and may not leave.
-#[derive(Debug, Serialize)]
-pub(super) struct Finding {
-    program: usize,
-    calls: String,
-    /// Whether something durable is gone.
-    forgotten: bool,
-    seen: String,
-    /// The allowed outcome that is most like it.
-    nearest: String,
-}
-
-/// Where a program runs.
-fn home(number: usize) -> PathBuf {
-    Path::new(MOUNTED).join(number.to_string())
-}
-
-/// Does calls there.
-pub(super) fn perform(number: usize, acts: &[Act]) -> anyhow::Result<()> {
-    acts.iter().try_for_each(|one| act(&home(number), one)).with_context(|| format!("program {number}"))
-}
-
-/// Makes what a program finds.
-pub(super) fn set_up(number: usize) -> anyhow::Result<()> {
-    std::fs::create_dir(home(number))?;
-    perform(number, SETUP)
-}
-
-/// What the mounted state holds of a program, or why that cannot be read.
-pub(super) fn look(number: usize) -> String {
-    read(&home(number)).map_or_else(|e| format!("{e:#}"), |image| words(&image))
-}
-
-/// Holds what was seen against what the program's syncs promised.
-pub(super) fn judge((program, acts): &Program, seen: String, profile: Profile) -> Option<Finding> {
-    let allowed = Some(in_the_end(SETUP, acts, profile)).filter(|allowed| !allowed.contains(&seen))?;
-    let lacks =
-        |one: &str, other: &str| one.split(' ').filter(|word| other.split(' ').all(|it| it != *word)).count();
-    let nearest = allowed.into_iter().min_by_key(|one| lacks(one, &seen) + lacks(&seen, one));
-    Some(Finding {
-        program: *program,
-        calls: acts
-            .iter()
-            .map(|one| format!("{one:?}"))
-            .collect::<Vec<_>>()
-            .join("; ")
-            .replace("\"\"", ".")
-            .replace('"', ""),
-        forgotten: is_forgotten(acts, &seen),
-        nearest: nearest.expect("a crash leaves something"),
-        seen,
-    })
-}
-
-/// Whether the syncs alone rule an outcome out, or it lacks a name that is there whatever a crash keeps.
-fn is_forgotten(acts: &[Act], seen: &str) -> bool {
-    fn names(outcome: &str) -> BTreeSet<&str> {
-        outcome.split(' ').filter_map(|word| word.split('=').next()).collect()
-    }
-    let [with, without] = [acts, &unsynced(acts)].map(|acts| in_the_end(SETUP, acts, Profile::PosixStrict));
-    let always = with.iter().map(|outcome| names(outcome)).reduce(|one, other| &one & &other);
-    (without.contains(seen) && !with.contains(seen)) || !always.unwrap_or_default().is_subset(&names(seen))
-}
-
-fn unsynced(acts: &[Act]) -> Vec<Act> {
-    acts.iter()
-        .copied()
-        .filter(|one| !matches!(one, Act::Sync(_) | Act::SyncData(_) | Act::SyncDir(_)))
-        .collect()
 }
 
 /// How many programs differ in more than their syncs. Those that do not are neighbours.
@@ -259,23 +180,5 @@ mod tests {
             assert_eq!((1..=4).filter(|seed| is_drawn(number, 4, *seed)).count(), 1);
             assert_eq!((0..4).filter(|at| is_drawn(4 * number + at, 4, 1)).count(), 1);
         }
-    }
-
-    #[test]
-    fn only_the_loss_of_something_durable_is_called_forgotten() {
-        let program = (0, vec![Act::Rename("d/c", "a"), Act::Rename("a", "n"), Act::SyncDir("")]);
-        for (seen, forgotten) in [
-            ("d/ e/ b=4096xB n=4096xC", None),
-            ("d/ e/ a=4096xC b=4096xB", Some(true)),
-            ("d/ e/ n=4096xC", Some(true)),
-            ("the file system is not mounted", Some(true)),
-            // Btrfs leaves this: an old name, in a directory that nobody synced.
-            ("d/ e/ b=4096xB d/c=4096xC n=4096xC", Some(false)),
-        ] {
-            let finding = judge(&program, seen.to_owned(), Profile::PosixStrict);
-            assert_eq!(finding.map(|finding| finding.forgotten), forgotten, "{seen}");
-        }
-        let before = "d/ e/ a=8192xA b=4096xB d/c=4096xC";
-        assert!(is_forgotten(&[Act::Write("a", 0, b'Z', 4096), Act::SyncData("a")], before));
     }
 }

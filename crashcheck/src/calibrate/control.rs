@@ -11,14 +11,14 @@ use anyhow::{Context, ensure};
 
 use crate::block::mounts::{MOUNTED, within};
 use crate::block::tools::AMPLE;
-use crate::calibrate::certificate::{judge, look, perform, set_up};
 use crate::calibrate::generated::programs;
-use crate::program::crash_states::{CrashPoint, MicroTrace};
-use crate::program::present::StateDir;
-use crate::program::record::{End, Options, record};
-use crate::program::recording::{Recording, is_sync};
-use crate::program::sandbox;
-use crate::program::trace_writer::Onward;
+use crate::calibrate::judge::{judge, look, perform, set_up};
+use crate::record::session::{End, Options, record};
+use crate::record::trace_writer::Onward;
+use crate::sandbox::namespaces;
+use crate::trace::crash_states::{CrashPoint, MicroTrace};
+use crate::trace::recording::{Recording, is_sync};
+use crate::trace::state_dir::StateDir;
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::Op;
 
@@ -62,7 +62,7 @@ fn findings(recording: &Recording) -> anyhow::Result<usize> {
     let micro = MicroTrace::new(&recording.trace, Profile::PosixStrict, Unit::Block);
     let mut point = CrashPoint::at(&micro, micro.steps.len());
     let loss = point.losing(point.free()).context("what is not synced can be lost")?;
-    sandbox::mount_states(Path::new(MOUNTED), None)?;
+    namespaces::mount_states(Path::new(MOUNTED), None)?;
     StateDir::new(Path::new(MOUNTED), recording.modes.clone())?.show(&point.state(&loss))?;
     let all = programs(1).into_iter().enumerate();
     Ok(all.filter_map(|program| judge(&program, look(program.0), Profile::PosixStrict)).count())

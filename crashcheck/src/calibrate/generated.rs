@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::calibrate::litmus::Act::{self, *};
 use crate::calibrate::model::perform;
-use crate::program::recording::parent;
+use crate::trace::recording::parent;
 use crashcheck_core::body::{Entry, Tree};
 
 /// What each program finds, durable, in a directory of its own.

@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::program::record::read_start;
+use crate::record::session::read_start;
 use crashcheck_core::image::Image;
 
 /// The file that is written to make the file system commit; it is no part of an outcome.

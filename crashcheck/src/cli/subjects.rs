@@ -10,8 +10,8 @@ use clap::Args;
 
 use crate::console::{Exit, bar, complain, print, print_json, values};
 use crate::escape;
-use crate::program::report::Verdict;
-use crate::program::rights::Rights;
+use crate::explain::report::Verdict;
+use crate::sandbox::privileges::Rights;
 use crate::subjects::provide::Places;
 use crate::subjects::reach;
 use crate::subjects::run;

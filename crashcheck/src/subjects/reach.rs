@@ -13,16 +13,16 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use nix::mount::{MsFlags, mount};
 
-use crate::program::rights::Rights;
-use crate::program::sandbox;
-use crate::program::temp_dirs::{at, named};
+use crate::sandbox::namespaces;
+use crate::sandbox::privileges::Rights;
+use crate::sandbox::temp_dirs::{at, named};
 
 /// Makes directories reachable for a user, for this process and those that it starts.
 ///
 /// # Errors
 /// If it may not mount.
 pub fn open_way(user: Rights, needed: &[PathBuf]) -> anyhow::Result<()> {
-    sandbox::enter()?;
+    namespaces::enter()?;
     let mut walls: BTreeMap<PathBuf, Vec<(PathBuf, File)>> = BTreeMap::new();
     for dir in needed {
         let dir = fs::canonicalize(dir).with_context(|| dir.display().to_string())?;
@@ -55,7 +55,7 @@ fn wall(user: Rights, dir: &Path) -> io::Result<Option<PathBuf>> {
 
 /// Mounts a way through one of them.
 fn pass(wall: &Path, needed: &[(PathBuf, File)]) -> anyhow::Result<()> {
-    sandbox::mount_memory(wall, "mode=755")?;
+    namespaces::mount_memory(wall, "mode=755")?;
     for (dir, held) in needed {
         let within: Vec<&Path> = dir.ancestors().take_while(|above| *above != wall).collect();
         for above in within.into_iter().rev() {

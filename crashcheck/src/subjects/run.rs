@@ -12,9 +12,9 @@ use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
 use crate::escape;
-use crate::program::report::Verdict;
-use crate::program::rights::Rights;
-use crate::program::sandbox::TIED;
+use crate::explain::report::Verdict;
+use crate::sandbox::namespaces::TIED;
+use crate::sandbox::privileges::Rights;
 use crate::subjects::provide::{Ready, last_line};
 use crate::subjects::table::{Expected, Row};
 

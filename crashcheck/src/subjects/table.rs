@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::escape;
-use crate::program::report::{Verdict, count};
+use crate::explain::report::{Verdict, count};
 
 /// How many classes of a subject are named to people; JSON has all.
 const SHOWN_FINDINGS: usize = 3;
@@ -317,7 +317,7 @@ mod tests {
     use serde_json::json;
 
     use super::{Expected, Finding, Row, Subject, machine, manifest, text, verdict};
-    use crate::program::report::Verdict;
+    use crate::explain::report::Verdict;
 
     fn subject(expected: Expected) -> Subject {
         let verdict = expected.verdict().name();

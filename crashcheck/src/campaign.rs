@@ -1,0 +1,7 @@
+//! Complete runs, one for each kind of test. They combine `record`, `explore` and `explain`, and print nothing.
+
+pub mod explore;
+pub mod faults;
+pub mod mutate;
+pub(crate) mod nested;
+pub(crate) mod power_loss;

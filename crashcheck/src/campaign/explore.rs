@@ -1,0 +1,92 @@
+//! Explores a recording with a checker, and counts.
+//!
+//! I own the run: the control first, then the rounds of [`search`](crate::explore::search) until the budget ends, then
+//! the classes of what failed. (E1) If the checker does not pass the complete state, nothing it says means anything:
+//! the harness is broken. (E2) The budget decides how far the search goes, never in which order; the same budget in
+//! states gives the same states. (E3) The time is for all of it, classes and recoveries too. I print nothing, and how
+//! the budget is spent is known to `run`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use crate::campaign::nested;
+use crate::explain::classes;
+pub use crate::explain::summary::{Explored, Progress};
+pub use crate::explore::options::{Failure, GRACE, Options, Tally};
+use crate::explore::search::Space;
+use crate::explore::worker::WorkerPool;
+use crate::trace::crash_states::{Loss, MicroTrace};
+use crate::trace::file;
+use crashcheck_core::doubt::{Advance, Doubt};
+
+mod budget;
+
+use budget::Run;
+
+/// Explores a recording. This process must have entered its namespace
+/// ([`sandbox::enter`](crate::sandbox::namespaces::enter)). `watch` is told of progress.
+///
+/// # Errors
+/// If the recording cannot be used, or the checker cannot be asked.
+pub fn explore(
+    options: &Options,
+    stop: &AtomicBool,
+    watch: &mut dyn FnMut(&Explored),
+) -> anyhow::Result<Explored> {
+    let begun = Instant::now();
+    // Half of everything is for the recoveries, if they are explored.
+    let parts = if options.nested > 0 { 2 } else { 1 };
+    let (time, states) = (options.time.map(|time| time / parts), options.states);
+    let own = Options { time, states: states.map(|most| most.div_ceil(parts.into())), ..options.clone() };
+    let recording = file::read(&options.trace)?;
+    let mut workers = WorkerPool::start(options)?;
+    workers.until(time.map(|time| begun + time + GRACE));
+    let micro = MicroTrace::of(&recording, options.profile, options.unit);
+    let complete = Loss { cut: micro.steps.len(), ..Loss::default() };
+    let control = workers.ask(&complete)?;
+    let (idle, most_free) = (recording.idle(), most_free(&micro));
+    let mut explored = Explored { recording, idle, most_free, ..Explored::default() };
+    if !matches!(control, Some(Ok(()))) {
+        explored.broken = control.and_then(Result::err);
+        explored.seconds = begun.elapsed().as_secs_f64();
+        return Ok(explored);
+    }
+    let kinds = classes::kinds(&explored.recording, &micro);
+    let space = Space::new(&micro, &kinds, options.from, options.reach);
+    let run = Run::new(&own, begun, workers, stop, watch, &mut explored, &space);
+    let (mut workers, tally) = run.run()?;
+    let mut ask = |loss: &Loss| workers.ask(loss);
+    explored.classes = classes::classify(&explored.recording, &micro, options, &tally, &mut ask)?;
+    drop(workers);
+    descend(options, &micro, &tally, &mut explored, begun, stop)?;
+    explored.interrupted = stop.load(Ordering::Relaxed);
+    explored.seconds = begun.elapsed().as_secs_f64();
+    Ok(explored)
+}
+
+/// The most micro-operations that one cut has in doubt.
+fn most_free(micro: &MicroTrace) -> usize {
+    let mut doubt = Doubt::new(micro.tree.clone(), &micro.steps, &micro.split);
+    let mut free = 0;
+    let at_each = micro.steps.iter().map(|_| {
+        let Advance { settled, added } = doubt.advance();
+        free = if settled { doubt.pending.iter().filter(|p| !p.forced).count() } else { free + added };
+        free
+    });
+    at_each.max().unwrap_or(0)
+}
+
+/// Explores the recoveries of some states of a recording, and adds what fails to what was found.
+///
+/// # Errors
+/// If a recovery cannot be recorded, or the checker cannot be asked.
+pub fn descend(
+    options: &Options,
+    micro: &MicroTrace,
+    tally: &Tally,
+    explored: &mut Explored,
+    begun: Instant,
+    stop: &AtomicBool,
+) -> anyhow::Result<()> {
+    nested::descend(options, micro, tally, explored, begun, stop, |inner| explore(inner, stop, &mut |_| ()))
+}

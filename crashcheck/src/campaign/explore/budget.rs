@@ -1,0 +1,257 @@
+//! Goes through the states of a search until the budget ends, and counts.
+//!
+//! I own how the budget is spent. (R1) When something failed, the last quarter of the time is left to explain it. If
+//! the checker's recoveries are explored, half of everything is theirs. (R2) A state that has lost the same as several
+//! that failed is put off until all stages were gone through, unless a pass needs it. (R3) What is put off depends on
+//! no worker's speed: only failures count that are so long past that the answers of all states before them are in.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use anyhow::Context;
+
+use crate::campaign::nested;
+use crate::explain::summary::{Explored, Progress};
+use crate::explore::options::{Failure, Options, Tally};
+use crate::explore::search::{Met, STAGES, STAGES_OF_A_PASS, Search, Space, Stage, Tears};
+use crate::explore::worker::WorkerPool;
+use crate::trace::crash_states::Loss;
+use crashcheck_core::state::FastMap;
+
+/// How many failures are kept to be explained, and as many that are told apart; all are counted.
+const KEPT_FAILURES: u64 = 5000;
+/// After so many failures of states that have lost the same, others that have are put off.
+const ENOUGH: usize = 4;
+/// How many states are given after one before its failure counts for that.
+const LAG: u64 = 128;
+/// How many micro-operations are remembered, about, for the states that are put off.
+const MOST_PUT_OFF: usize = 1 << 22;
+
+pub(super) struct Run<'r> {
+    options: &'r Options,
+    begun: Instant,
+    workers: WorkerPool,
+    stop: &'r AtomicBool,
+    watch: &'r mut dyn FnMut(&Explored),
+    explored: &'r mut Explored,
+    search: Search<'r>,
+    /// How many states were given to the workers.
+    given: u64,
+    /// Those that are not answered yet, by the workers' numbers.
+    asked: BTreeMap<u64, Met>,
+    /// Of each kind of loss the first states that failed, by the same numbers.
+    failed: FastMap<u128, Vec<u64>>,
+    /// Those that are put off, by the search's numbers.
+    put_off: BTreeMap<u64, Met>,
+    /// What a pass needs of that which another stage met, by the same numbers.
+    needed: BTreeMap<u64, Stage>,
+    tally: Tally,
+}
+
+impl<'r> Run<'r> {
+    pub(super) fn new(
+        options: &'r Options,
+        begun: Instant,
+        workers: WorkerPool,
+        stop: &'r AtomicBool,
+        watch: &'r mut dyn FnMut(&Explored),
+        explored: &'r mut Explored,
+        space: &'r Space<'r>,
+    ) -> Self {
+        Self {
+            options,
+            begun,
+            workers,
+            stop,
+            watch,
+            explored,
+            search: Search::new(space),
+            given: 0,
+            asked: BTreeMap::new(),
+            failed: FastMap::default(),
+            put_off: BTreeMap::new(),
+            needed: BTreeMap::new(),
+            tally: Tally::default(),
+        }
+    }
+
+    /// Searches, and says how far it came.
+    pub(super) fn run(mut self) -> anyhow::Result<(WorkerPool, Tally)> {
+        self.search.add(&STAGES);
+        let mut is_done = self.go_on()? && self.make_up()?;
+        if is_done && (self.options.time.is_some() || self.options.states.is_some()) {
+            self.search.add(&[Stage::Random]);
+            is_done = self.go_on()?;
+        }
+        while self.take()? {}
+        let untried = self.asked.values().map(|met| met.number).min();
+        let next = untried.or((!is_done).then(|| self.search.met()));
+        let stages = self.progress();
+        (self.explored.states, self.explored.next) = (self.search.made, next);
+        (self.explored.put_off, self.explored.stages) = (self.put_off.len(), stages);
+        self.tally.boundaries = self.search.boundaries;
+        Ok((self.workers, self.tally))
+    }
+
+    fn progress(&self) -> Vec<Progress> {
+        let untried = self.put_off.values().chain(self.asked.values());
+        let stages = |met: &Met| self.needed.get(&met.number).copied().into_iter().chain([met.stage]);
+        let untried: BTreeSet<Stage> = untried.flat_map(stages).collect();
+        let progress = |(stage, share): (Stage, usize)| Progress {
+            stage,
+            checked: self.tally.stages.get(&stage).copied().unwrap_or(0),
+            share: if untried.contains(&stage) { share.min(99) } else { share },
+            complete: share == 100 && !untried.contains(&stage),
+        };
+        self.search.shares().into_iter().map(progress).collect()
+    }
+
+    /// Goes through the states; whether they came to their end.
+    fn go_on(&mut self) -> anyhow::Result<bool> {
+        while !self.is_over() {
+            match self.search.next() {
+                None => return Ok(true),
+                Some(None) => {}
+                Some(Some(met)) => self.meet(met)?,
+            }
+        }
+        Ok(false)
+    }
+
+    fn meet(&mut self, met: Met) -> anyhow::Result<()> {
+        let is_needed = STAGES[..STAGES_OF_A_PASS].contains(&met.stage);
+        if !met.is_new {
+            return if is_needed { self.need(met) } else { Ok(()) };
+        }
+        if met.number < self.options.resume {
+            return Ok(());
+        }
+        let has_room = (met.loss.lost.len() + 1) * (self.put_off.len() + 1) < MOST_PUT_OFF;
+        if !is_needed && met.stage != Stage::Random && has_room && self.is_known(&met.loss)? {
+            self.put_off.insert(met.number, met);
+            return Ok(());
+        }
+        self.give(met)
+    }
+
+    /// A pass needs a state that another stage met before: it is put off no longer, and missing there if it is not
+    /// answered.
+    fn need(&mut self, met: Met) -> anyhow::Result<()> {
+        if self.put_off.remove(&met.number).is_some() {
+            return self.give(met);
+        }
+        self.needed.insert(met.number, met.stage);
+        Ok(())
+    }
+
+    /// Whether several states failed that have lost the same.
+    fn is_known(&mut self, loss: &Loss) -> anyhow::Result<bool> {
+        let past = self.given.saturating_sub(LAG);
+        while self.asked.first_key_value().is_some_and(|(number, _)| *number < past) && self.take()? {}
+        let failed = self.failed.get(&self.search.kind(loss));
+        Ok(failed.and_then(|failed| failed.get(ENOUGH - 1)).is_some_and(|number| *number < past))
+    }
+
+    /// Tries what was put off; whether all of it was tried.
+    fn make_up(&mut self) -> anyhow::Result<bool> {
+        while !self.is_over()
+            && let Some((_, met)) = self.put_off.pop_first()
+        {
+            self.give(met)?;
+        }
+        Ok(self.put_off.is_empty())
+    }
+
+    fn is_over(&self) -> bool {
+        let (time, failed) = (self.options.time, self.explored.failed > 0);
+        // The last quarter is left to explain what failed.
+        let time = if failed { time.map(|time| time * 3 / 4) } else { time };
+        self.stop.load(Ordering::Relaxed)
+            || (self.options.fail_fast && failed)
+            || time.is_some_and(|time| self.begun.elapsed() >= time)
+            || self.options.states.is_some_and(|most| self.given >= most)
+    }
+
+    fn give(&mut self, met: Met) -> anyhow::Result<()> {
+        while !self.workers.has_room() && self.take()? {}
+        self.given += 1;
+        self.asked.insert(self.workers.give(&met.loss)?, met);
+        Ok(())
+    }
+
+    /// Takes an answer, if one comes in time.
+    fn take(&mut self) -> anyhow::Result<bool> {
+        let Some((number, outcome)) = self.workers.take()? else { return Ok(false) };
+        let Met { loss, stage, state, .. } =
+            self.asked.remove(&number).context("an answer without a question")?;
+        self.explored.distinct += 1;
+        *self.tally.stages.entry(stage).or_default() += 1;
+        match outcome {
+            Ok(()) => {
+                // Which worker was faster decides nothing.
+                let passed = self.tally.passed.entry(stage).or_default();
+                passed.insert(number, loss);
+                if passed.len() > nested::most_starts(self.options) {
+                    passed.pop_last();
+                }
+            }
+            Err(reason) => {
+                let alike = self.failed.entry(self.search.kind(&loss)).or_default();
+                alike.push(number);
+                alike.sort_unstable();
+                alike.truncate(ENOUGH);
+                self.fail(Failure { loss, reason, state });
+            }
+        }
+        (self.watch)(self.explored);
+        Ok(true)
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        let is_apart = failure.loss.torn.is_some() && self.options.reach.tears == Tears::Apart;
+        let count = if is_apart { &mut self.explored.torn } else { &mut self.explored.failed };
+        *count += 1;
+        if *count <= KEPT_FAILURES {
+            self.tally.failures.push(failure);
+        }
+        if !is_apart {
+            self.explored.first_failure.get_or_insert(self.begun.elapsed().as_secs_f64());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::explore::checker::CheckerOptions;
+    use crate::trace::crash_states::MicroTrace;
+    use crashcheck_core::profile::{Profile, Unit};
+    use crashcheck_core::trace::Trace;
+
+    #[test]
+    fn what_a_pass_needs_is_not_put_off_and_not_taken_for_answered() {
+        let micro = MicroTrace::new(&Trace::default(), Profile::PosixStrict, Unit::Sector);
+        let options = Options::new("trace".into(), "dir".into(), CheckerOptions::default());
+        let space = Space::new(&micro, &[], 0, options.reach);
+        let ((workers, _ends), stop, watch) =
+            (WorkerPool::idle(), AtomicBool::new(false), &mut |_: &Explored| ());
+        let mut explored = Explored::default();
+        let mut run = Run::new(&options, Instant::now(), workers, &stop, watch, &mut explored, &space);
+        let met = |number, stage, is_new| Met { loss: Loss::default(), stage, number, is_new, state: 0 };
+        run.put_off.insert(7, met(7, Stage::File, true));
+        run.give(met(8, Stage::File, true)).unwrap();
+        // Two stages that a pass does not need, and then two that it does, come to the same states.
+        run.meet(met(7, Stage::Kept, false)).unwrap();
+        run.meet(met(8, Stage::Kept, false)).unwrap();
+        assert_eq!((run.put_off.len(), run.given), (1, 1));
+        run.meet(met(7, Stage::Boundary, false)).unwrap();
+        run.meet(met(8, Stage::Unsynced, false)).unwrap();
+        assert_eq!((run.put_off.len(), run.given), (0, 2));
+        run.search.add(&STAGES);
+        assert_eq!(run.search.by_ref().flatten().count(), 2, "nothing was done, and nothing can be lost");
+        let missing: Vec<Stage> =
+            run.progress().iter().filter(|stage| !stage.complete).map(|stage| stage.stage).collect();
+        assert_eq!(missing, [Stage::Boundary, Stage::Unsynced, Stage::File]);
+    }
+}

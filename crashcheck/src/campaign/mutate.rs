@@ -1,0 +1,111 @@
+//! Drops each recorded sync in turn, and looks whether the checker notices.
+//!
+//! I own the loop. A sync that is dropped covers nothing; what a crash may then leave and could not before
+//! is tried, stage after stage, until a state fails or the budget of the sync is spent. A sync without which
+//! nothing fails is redundant, or the workload and its checker do not test what it is for.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::bail;
+use serde::Serialize;
+
+use crate::campaign::explore::Options;
+use crate::explain::classes::{kinds, words};
+use crate::explore::search::{Search, Space, Stage};
+use crate::explore::worker::WorkerPool;
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::file;
+use crate::trace::recording::is_sync;
+use crashcheck_core::replay::Paths;
+use crashcheck_core::trace::Trace;
+
+/// What is tried without a sync: that everything is lost, and then the other stages in which something is.
+const STAGES: [&[Stage]; 2] =
+    [&[Stage::Unsynced], &[Stage::Operation, Stage::File, Stage::Part, Stage::Unit, Stage::Kept]];
+
+/// A sync that was dropped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Dropped {
+    /// Its step.
+    pub step: usize,
+    /// What it is.
+    pub sync: String,
+    /// What failed without it, if something did.
+    pub symptom: Option<String>,
+    /// The state that failed. It is one of the recording without the sync.
+    pub state: Option<String>,
+    /// How many states were tried.
+    pub states: u64,
+    /// Whether the budget ended before everything that the sync covers was lost at each cut: then it says nothing that
+    /// nothing failed.
+    pub cut_short: bool,
+}
+
+/// Drops each sync of a recording in turn; at most `budget` states are tried for each.
+///
+/// # Errors
+/// If the recording cannot be used, the checker cannot be asked, or it fails on the complete state.
+pub fn mutate(
+    options: &Options,
+    budget: u64,
+    stop: &AtomicBool,
+    each: &mut dyn FnMut(&Dropped),
+) -> anyhow::Result<Vec<Dropped>> {
+    let recording = &file::read(&options.trace)?;
+    let mut workers = WorkerPool::start(options)?;
+    let whole = micro(&recording.trace, options);
+    if let Some(Err(reason)) = workers.ask(&Loss { cut: whole.steps.len(), ..Loss::default() })? {
+        bail!("the checker fails on the complete state: {reason}; make it pass there first");
+    }
+    let kinds = kinds(recording, &whole);
+    let mut paths = Paths::new(&recording.trace);
+    let mut all = Vec::new();
+    for (step, done) in recording.trace.steps.iter().enumerate() {
+        paths.pass(done);
+        if !is_sync(&done.op) || done.failed || stop.load(Ordering::Relaxed) {
+            continue;
+        }
+        let without = micro(&recording.trace.without_sync(step), options);
+        let mut dropped =
+            Dropped { step, sync: words(recording, &done.op, step, &paths), ..Dropped::default() };
+        workers.drop_sync(Some(step));
+        let space = Space::new(&without, &kinds, step + 1, options.reach);
+        hunt(&mut dropped, Search::new(&space), CrashPoint::new(&whole), &mut workers, budget)?;
+        each(&dropped);
+        all.push(dropped);
+    }
+    Ok(all)
+}
+
+fn micro(trace: &Trace, options: &Options) -> MicroTrace {
+    MicroTrace::new(trace, options.profile, options.unit)
+}
+
+/// Looks for a state that fails without a sync and that no crash leaves with it, in `whole`.
+fn hunt(
+    dropped: &mut Dropped,
+    mut search: Search<'_>,
+    mut whole: CrashPoint<'_>,
+    workers: &mut WorkerPool,
+    budget: u64,
+) -> anyhow::Result<()> {
+    for stages in STAGES {
+        search.add(stages);
+        for loss in search.by_ref().flatten().filter(|met| met.is_new).map(|met| met.loss) {
+            whole.go(loss.cut);
+            if whole.allows(&loss) {
+                continue;
+            }
+            if dropped.states >= budget {
+                dropped.cut_short = stages == STAGES[0];
+                return Ok(());
+            }
+            dropped.states += 1;
+            if let Some(Err(reason)) = workers.ask(&loss)? {
+                (dropped.symptom, dropped.state) = (Some(reason), Some(loss.to_string()));
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,284 @@
+//! A machine that loses its power again and again, under a program that goes on from what is left.
+//!
+//! I own the boots. (M1) A boot is one recording, of all processes and all of the directory, so its end is one instant
+//! for every node of a cluster. (M2) The next boot begins on a crash state of that end which the profile allows: the
+//! very state that the checker judged, without what the checker did to it. (M3) What was acknowledged in a boot counts in
+//! all later ones, and in their recordings. (M4) The directory is never changed: each boot has a copy in memory, at its
+//! path. (M5) Bits are flipped after the checker was asked and before the next boot, whose recording begins with them.
+//! I print nothing, and the instant is known to [`power`](super::power).
+
+use std::fs::File;
+use std::ops::RangeInclusive;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+
+use crate::campaign::explore::{self, Failure, Tally};
+use crate::console::{Missing, Usage};
+use crate::explain::classes::{self, Class};
+use crate::explain::report;
+use crate::explore::checker::{CheckerOptions, Reason};
+use crate::explore::expect::Expect;
+use crate::explore::search::picks::Draw;
+use crate::explore::worker::WorkerPool;
+use crate::record::power::{Plan, Power};
+use crate::record::session::{self, End, Recorded};
+use crate::record::trace_writer::STEP;
+use crate::sandbox::multi_dir::Part;
+use crate::sandbox::namespaces;
+use crate::sandbox::privileges::Rights;
+use crate::sandbox::temp_dirs::named;
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State, Torn};
+use crate::trace::file;
+use crate::trace::recording::Recording;
+use crate::trace::state_dir::StateDir;
+use crashcheck_console::names;
+use crashcheck_core::body::Entry;
+use crashcheck_core::image::{PAGE, mix};
+use crashcheck_core::micro::tear_places;
+use crashcheck_core::profile::{Profile, Unit};
+use crashcheck_core::trace::Ino;
+
+/// How long the checker is asked to explain a failure.
+const EXPLAINING: Duration = Duration::from_secs(60);
+
+/// What is run, and what a power loss does to it.
+#[derive(Debug)]
+pub(crate) struct Options {
+    /// How each boot is recorded.
+    pub(crate) record: session::Options,
+    /// When the power fails; the number of calls is drawn for each boot from `after`.
+    pub(crate) plan: Plan,
+    pub(crate) after: Option<RangeInclusive<u32>>,
+    pub(crate) seed: u64,
+    pub(crate) profile: Profile,
+    /// Whether all is lost that was not synced.
+    pub(crate) lose_all: bool,
+    /// Whether a sector may be torn inside.
+    pub(crate) tears: bool,
+    /// How many bits are flipped between two boots.
+    pub(crate) flips: u8,
+    /// How many bytes the disk holds.
+    pub(crate) disk: u64,
+    /// Whose the copy of the directory is, if not root's.
+    pub(crate) user: Option<Rights>,
+}
+
+/// What a checker objects to.
+#[derive(Debug)]
+pub(crate) struct Finding {
+    pub(crate) reason: Reason,
+    /// Its cause; none if the checker fails with nothing lost as well.
+    pub(crate) classes: Vec<Class>,
+}
+
+/// A machine whose power is off.
+#[derive(Debug)]
+pub(crate) struct Machine<'m> {
+    options: &'m Options,
+    dir: PathBuf,
+    stop: &'m AtomicBool,
+    boots: u64,
+    /// The last boot.
+    pub(crate) recording: Recording,
+    micro: MicroTrace,
+    loss: Loss,
+    /// The bits that were flipped before it, in words.
+    pub(crate) flipped: Vec<String>,
+    /// Whether a sync hung in it.
+    pub(crate) has_hung: bool,
+}
+
+impl<'m> Machine<'m> {
+    /// One whose disk holds what the directory does. This process must have entered its namespace.
+    pub(crate) fn new(options: &'m Options, stop: &'m AtomicBool) -> anyhow::Result<Self> {
+        let dir = session::directory(&options.record.dir)?;
+        let recording = match &options.record.parts[..] {
+            [] => session::read_start(&dir, options.record.limit)?.recording,
+            several => read_parts(several, options.record.limit)?,
+        };
+        let micro = MicroTrace::of(&recording, options.profile, Unit::Sector);
+        let (loss, flipped) = Default::default();
+        Ok(Self { options, dir, stop, boots: 0, recording, micro, loss, flipped, has_hung: false })
+    }
+
+    /// Runs the command until the power fails, which it does at the command's end at the latest. Gives the exit code of
+    /// a command that ended before, else 0.
+    pub(crate) fn boot(&mut self) -> anyhow::Result<i32> {
+        let options = self.options;
+        self.boots += 1;
+        let mut draw = Draw(mix(options.seed.into(), self.boots));
+        let after = options.after.as_ref().map(|range| {
+            u64::from(*range.start()) + draw.below((range.end() - range.start()) as usize + 1) as u64
+        });
+        let power = Arc::new(Power::new(Plan { after, ..options.plan.clone() }));
+        let before = [&self.recording.before[..], &self.recording.notes].concat();
+        let said: u64 = before.iter().map(|note| STEP + note.text().len() as u64).sum();
+        let limit = options.record.limit.saturating_sub(said);
+        let how = session::Options { power: Some(Arc::clone(&power)), limit, ..options.record.clone() };
+        let disk = namespaces::mount_states(&self.dir, options.user)?;
+        let recorded = self
+            .lay_out(&named(&disk), &mut draw)
+            .and_then(|()| session::record_in(&how, self.dir.clone(), &disk, self.stop));
+        namespaces::unmount(&self.dir);
+        self.go_on()?;
+        self.recording = Recording { before, ..whole(recorded?)? };
+        self.micro = MicroTrace::of(&self.recording, options.profile, Unit::Sector);
+        self.loss = self.draw_loss(&mut draw);
+        self.has_hung = power.has_hung();
+        // To be killed, or to give up at an error, takes nothing from what `explore` can say.
+        let exit = std::mem::take(&mut self.recording.origin.exit);
+        Ok(if power.has_failed() { 0 } else { exit })
+    }
+
+    fn go_on(&self) -> anyhow::Result<()> {
+        if self.stop.load(Ordering::Relaxed) {
+            bail!(Missing(format!("interrupted in boot {}, and the command was ended", self.boots)));
+        }
+        Ok(())
+    }
+
+    fn lay_out(&mut self, disk: &Path, draw: &mut Draw) -> anyhow::Result<()> {
+        let mut stage = StateDir::new(disk, self.recording.modes.clone())?.owned_by(self.options.user, false);
+        let mut point = CrashPoint::at(&self.micro, self.loss.cut);
+        let state = point.state(&self.loss);
+        stage.show(&state).context("laying out what the power loss left")?;
+        if self.boots > 1 && self.options.flips > 0 {
+            self.flipped = flip(self.options, &state, disk, draw).context("flipping a bit")?;
+        }
+        namespaces::resize(disk, self.options.disk)
+    }
+
+    /// A little, a half or all is lost, of all that is in doubt or of the newer part of it.
+    fn draw_loss(&self, draw: &mut Draw) -> Loss {
+        let cut = self.micro.steps.len();
+        let point = CrashPoint::at(&self.micro, cut);
+        let free = point.free();
+        let (share, from) = match self.options.lose_all {
+            true => (256, 0),
+            false => ([8, 128, 256][draw.below(3)], draw.below(2) * draw.below(free.len() + 1)),
+        };
+        let lost = free[from..].iter().copied().filter(|_| draw.below(256) < share);
+        let loss = point.losing(lost).expect("nothing durable needs what is in doubt");
+        if !self.options.tears {
+            return loss;
+        }
+        // The newest sector that would be kept: all that it needs is there.
+        let torn = free.iter().rev().filter(|op| loss.lost.binary_search(op).is_err()).find_map(|&op| {
+            let places = tear_places(&self.micro.op(op).effect);
+            let at = *places.get(draw.below(places.len().max(1)))?;
+            let torn = Some(Torn { op, at, new_first: draw.below(2) == 0 });
+            Some(Loss { torn, ..point.losing(loss.lost.iter().copied().chain([op]))? })
+        });
+        torn.unwrap_or(loss)
+    }
+
+    /// The name of the state that was left, as `replay` takes it.
+    pub(crate) fn state(&self) -> String {
+        if self.options.profile == Profile::PosixStrict {
+            return self.loss.to_string();
+        }
+        let named = MicroTrace::new(&self.recording.trace, Profile::PosixStrict, Unit::Sector);
+        self.micro.translate(&self.loss, &named).expect("posix-strict has every state").to_string()
+    }
+
+    /// The steps that were lost, whole or in part, in words.
+    pub(crate) fn lost(&self) -> Vec<String> {
+        classes::lost(&self.recording, &self.micro, &self.loss)
+    }
+
+    /// Asks a checker about the state that was left.
+    pub(crate) fn check(&self, checker: &CheckerOptions) -> anyhow::Result<Option<Finding>> {
+        let held = file::held(&self.recording)?;
+        let options = explore::Options::new(held.path(), self.dir.clone(), checker.clone());
+        let options = explore::Options { profile: self.options.profile, ..options };
+        let mut workers = WorkerPool::start(&options)?;
+        let begun = Instant::now();
+        let mut ask = |loss: &Loss| {
+            let answer = workers.ask(loss);
+            // An interrupt from the terminal ends the checker too, which is no finding.
+            self.go_on().and(answer)
+        };
+        let Some(Err(reason)) = ask(&self.loss)? else { return Ok(None) };
+        let mut said = self.recording.before.iter().chain(&self.recording.notes);
+        if checker.expect.as_ref().is_some_and(Expect::needs_history) && said.all(|note| note.ack().is_some())
+        {
+            bail!(Usage(
+                "--expect must know what was under way: print `durable-begin TEXT` before each write".into()
+            ));
+        }
+        if let Some(Err(_)) = ask(&Loss { cut: self.loss.cut, ..Loss::default() })? {
+            if self.boots == 1 && matches!(ask(&Loss::default())?, Some(Err(_))) {
+                bail!(
+                    "the checker fails before the command has run, too ({reason}): make it pass there first"
+                );
+            }
+            return Ok(Some(Finding { reason, classes: Vec::new() }));
+        }
+        let failures = vec![Failure { loss: self.loss.clone(), reason: reason.clone(), state: 0 }];
+        let tally = Tally { failures, ..Tally::default() };
+        let mut ask = |loss: &Loss| if begun.elapsed() < EXPLAINING { ask(loss) } else { Ok(None) };
+        let classes = classes::classify(&self.recording, &self.micro, &options, &tally, &mut ask)?;
+        Ok(Some(Finding { reason, classes }))
+    }
+}
+
+/// What several directories hold, as the beginning of a recording.
+fn read_parts(parts: &[Part], mut limit: u64) -> anyhow::Result<Recording> {
+    let mut all = Recording::default();
+    for part in parts {
+        let start = session::read_start(&part.dir(), limit)?;
+        limit -= start.bytes;
+        let (Recording { trace, modes, .. }, first) = (start.recording, u32::try_from(all.modes.len())?);
+        let (moved, number) = (|path| format!("{}/{path}", part.name), |ino: Ino| Ino(first + ino.0));
+        let tree = &mut all.trace.initial;
+        tree.dirs.extend(part.name.match_indices('/').map(|(at, _)| part.name[..at].to_owned()));
+        tree.dirs.extend(trace.initial.dirs.into_iter().map(moved).chain([part.name.clone()]));
+        tree.files.extend(trace.initial.files.into_iter().map(|(path, file)| (moved(path), file)));
+        tree.links.extend(trace.initial.links.into_iter().map(|(path, link)| (moved(path), link)));
+        all.trace.inos.extend(trace.inos.into_iter().map(|(path, ino)| (moved(path), number(ino))));
+        all.modes.extend(modes.into_iter().map(|(ino, mode)| (number(ino), mode)));
+    }
+    Ok(all)
+}
+
+/// Flips bits of a state that is laid out, each in another sector that is not all zeros. Only in the first of several
+/// directories: a cluster is to survive that.
+fn flip(options: &Options, state: &State<'_>, disk: &Path, draw: &mut Draw) -> anyhow::Result<Vec<String>> {
+    let within = options.record.parts.first().map_or(String::new(), |part| format!("{}/", part.name));
+    let mut sectors = Vec::new();
+    for listed in state.list.iter().filter(|listed| listed.path.starts_with(&within)) {
+        let Entry::File(ino) = listed.entry else { continue };
+        let Some(body) = state.body(ino) else { continue };
+        sectors.extend(body.pages.from(0).map(|(sector, _)| (&listed.path, body, sector)));
+    }
+    let mut flipped = Vec::new();
+    for _ in 0..sectors.len().min(options.flips.into()) {
+        let (path, body, sector) = sectors.swap_remove(draw.below(sectors.len()));
+        let (byte, bit) = (draw.below(PAGE.min(usize::try_from(body.len)? - sector * PAGE)), draw.below(8));
+        let (file, at) =
+            (File::options().write(true).open(disk.join(names::name(path)))?, sector * PAGE + byte);
+        file.write_all_at(&[body.bytes(sector)[byte] ^ (1 << bit)], at as u64)?;
+        flipped.push(format!("bit {bit} of byte {at} of {path}"));
+    }
+    Ok(flipped)
+}
+
+/// A recording that has all that was done: from any other a state would follow that no crash leaves.
+fn whole(Recorded { recording, end }: Recorded) -> Result<Recording, Missing> {
+    Err(Missing(match (end, recording.gaps.first()) {
+        (End::Ended, None) => return Ok(recording),
+        (End::Ended, Some(gap)) => report::gap(gap),
+        (End::Full, _) => {
+            "a boot reached the limit of a recording: raise --limit, or lower --after".to_owned()
+        }
+        (End::TooLong, _) => {
+            "no power loss came within --time-limit: raise that, or lower --after".to_owned()
+        }
+        (End::Interrupted, _) => "interrupted".to_owned(),
+    }))
+}

@@ -1,0 +1,63 @@
+//! The checker options that several subcommands share.
+
+use std::path::PathBuf;
+
+use anyhow::bail;
+use clap::Args;
+
+use crate::console::{Usage, names, values};
+use crate::explore::checker::{self, CheckerOptions};
+use crate::explore::expect::Expect;
+use crate::sandbox::privileges::{self, Rights};
+use crate::trace::recording::Origin;
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct CheckArgs {
+    /// The command that checks a state; with --expect, the program's own that opens it or prints what it holds
+    #[arg(long, value_name = "COMMAND")]
+    pub(super) check: Option<String>,
+    /// What holds without a checker of yours: files, opens, sqlite=PATH, log, kv, consensus
+    #[arg(long, value_name = "WHAT", value_parser = Expect::parse)]
+    pub(super) expect: Option<Expect>,
+    /// A command that must succeed after it, such as one that writes
+    #[arg(long, value_name = "COMMAND")]
+    pub(super) then: Option<String>,
+    /// Start the checker once for all states
+    #[arg(long, requires = "check", conflicts_with_all = ["expect", "then"])]
+    pub(super) persistent: bool,
+    /// Run it as this user, without root's rights, on states that are that user's
+    #[arg(long, value_name = "NAME", value_parser = Rights::of)]
+    pub(super) user: Option<Rights>,
+    /// How long it may take for one state; a plain number is milliseconds
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = values::whole_millis)]
+    pub(super) check_limit: u64,
+}
+
+pub(super) fn checker_options(args: &CheckArgs, origin: &Origin) -> anyhow::Result<CheckerOptions> {
+    let dir = PathBuf::from(names::name(&origin.dir));
+    let cwd = std::env::current_dir()?;
+    let words = |text: &str| checker::command(text, &origin.given, &dir, &cwd);
+    let command = match (&args.expect, &args.check) {
+        (Some(Expect::Sqlite(_)), Some(_)) => {
+            bail!(Usage("--expect sqlite asks SQLite; a command goes to --then".into()))
+        }
+        (Some(Expect::Sqlite(path)), None) => checker::sqlite(path)?,
+        (_, Some(text)) => words(text),
+        (Some(Expect::Files), None) => Vec::new(),
+        (_, None) => bail!(Usage("a checker is needed: --check COMMAND, or --expect files".into())),
+    };
+    let confined = |words: Vec<String>| match words.is_empty() {
+        true => words,
+        false => privileges::confined(args.user, &words),
+    };
+    Ok(CheckerOptions {
+        command: confined(command),
+        expect: args.expect.clone(),
+        then: args.then.as_deref().map(words).map(confined),
+        cwd: None,
+        parts: origin.parts.clone(),
+        user: args.user,
+        persistent: args.persistent,
+        limit_millis: args.check_limit,
+    })
+}

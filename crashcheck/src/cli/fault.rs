@@ -1,0 +1,170 @@
+//! The commands that ask how strong a program or its checker is: dropped syncs and failing calls.
+//!
+//! I own their arguments and tables. See [`crate::campaign::mutate`] and [`crate::campaign::faults`].
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+
+use anyhow::bail;
+use clap::Args;
+use nix::errno::Errno;
+use serde_json::json;
+
+use super::checker::{CheckArgs, checker_options};
+use super::setup::{guard, stop_flag};
+use crate::campaign::faults::{self, Run};
+use crate::console::{Exit, Usage, bar, print, print_json};
+use crate::escape;
+use crate::explain::report::Verdict;
+use crate::record::ptrace::Stops;
+use crate::record::session;
+use crate::sandbox::namespaces;
+use crate::trace::recording::Origin;
+use crashcheck_console::{names, values};
+use crashcheck_core::profile::Profile;
+
+/// What stands under `fault --help`.
+pub(super) const FAULT_HELP: &str = "\
+DIR is not touched: each run has a copy of it in memory, at its path. With --check, the crash states of each run \
+are explored: after a sync that failed, what it covered may be lost for good, whatever is synced later.
+
+Exit codes: 0 no state failed; 1 a finding; 2 usage; 3 it cannot be run here; 4 there is no such call, or a run was not \
+explored as far as a pass needs.";
+
+/// The arguments of `fault`.
+#[derive(Args, Debug)]
+pub(super) struct FaultArgs {
+    /// The directory that the command writes to
+    #[arg(long)]
+    dir: PathBuf,
+    /// Which call fails: write, fsync, fdatasync, open, rename, unlink, truncate, fallocate, link, mkdir, ..
+    #[arg(long)]
+    call: String,
+    /// How: an error's name such as EIO, ENOSPC, EDQUOT, EINTR; or `short`, for half a write
+    #[arg(long)]
+    error: String,
+    /// Which of the calls: its number, or `all` of them in turn
+    #[arg(long, default_value = "all")]
+    nth: String,
+    /// At most so many runs
+    #[arg(long, default_value_t = 64)]
+    most: u64,
+    #[command(flatten)]
+    checker: CheckArgs,
+    /// How many crash states of each run are checked
+    #[arg(long, default_value_t = 300)]
+    states: u64,
+    /// What order the file system keeps
+    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    profile: Profile,
+    /// How long a run may take; a plain number is seconds
+    #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = values::seconds)]
+    time_limit: std::time::Duration,
+    /// End with one line of JSON
+    #[arg(long)]
+    json: bool,
+    /// The command
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+/// The number of an error's name; 0 for a short write.
+pub(super) fn errno(name: &str) -> anyhow::Result<i32> {
+    if name.eq_ignore_ascii_case("short") {
+        return Ok(0);
+    }
+    let found = (1..134).find(|raw| format!("{:?}", Errno::from_raw(*raw)).eq_ignore_ascii_case(name));
+    match found {
+        Some(raw) => Ok(raw),
+        None => bail!(Usage(format!("{name} is not an error's name, such as EIO"))),
+    }
+}
+
+fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
+    let dir = session::directory(&args.dir)?;
+    let origin = Origin {
+        dir: names::text(dir.as_os_str()),
+        given: names::text(args.dir.as_os_str()),
+        ..Origin::default()
+    };
+    let nth = (args.nth != "all").then(|| args.nth.parse()).transpose();
+    let nth = nth.map_err(|_| Usage("--nth takes a number, or `all`".into()))?;
+    Ok(faults::Options {
+        record: session::Options {
+            dir: args.dir.clone(),
+            command: args.checker.user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
+            limit: 256 << 20,
+            patience: Some(args.time_limit),
+            stops: Some(Stops::Syncs),
+            stacks: true,
+            ..session::Options::default()
+        },
+        call: args.call.clone(),
+        errno: errno(&args.error)?,
+        nth,
+        most: args.most,
+        check: (args.checker.check.is_some() || args.checker.expect.is_some())
+            .then(|| checker_options(&args.checker, &origin))
+            .transpose()?,
+        user: args.checker.user,
+        states: args.states,
+        profile: args.profile,
+    })
+}
+
+/// Runs a program with a fault.
+pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
+    let options = fault_options(args)?;
+    namespaces::enter()?;
+    guard(&session::directory(&args.dir)?)?;
+    let stop = stop_flag()?;
+    let bar = bar(0);
+    let done = faults::inject(&options, &stop, &mut |_| bar.inc(1))?;
+    bar.finish_and_clear();
+    let rows: String = done.runs.iter().map(|run| run_text(run, args)).collect();
+    let failed = done.runs.iter().filter(|run| run.verdict == Some(Verdict::Fail)).count();
+    print(&format!(
+        "{rows}{} calls of {}, {} runs with a fault, {failed} with a finding\n",
+        done.calls,
+        args.call,
+        done.runs.len()
+    ))?;
+    if done.runs.is_empty() {
+        print("NOT-MEASURED: no call failed; `crashcheck show --json` names the calls of a recording\n")?;
+    }
+    print_json(
+        args.json,
+        &json!({ "calls": done.calls, "runs": done.runs, "findings": failed, "call": args.call, "error": args.error }),
+    )?;
+    // With a checker, a run that gave no verdict says nothing.
+    let short = |run: &Run| match run.verdict {
+        Some(verdict) => verdict == Verdict::NotMeasured,
+        None => options.check.is_some(),
+    };
+    let is_short = done.runs.iter().any(short) || stop.load(Ordering::Relaxed);
+    Ok(match failed {
+        1.. => Exit::Finding,
+        0 if done.runs.is_empty() || is_short => Exit::NotMeasured,
+        0 => Exit::Pass,
+    })
+}
+
+fn run_text(run: &Run, args: &FaultArgs) -> String {
+    let mut text =
+        format!("{} {} with {}: the program ended with {}", args.call, run.nth, args.error, run.exit);
+    if let Some(stopped) = &run.stopped {
+        text.push_str(&format!(", not recorded: {stopped}"));
+    }
+    if let Some(verdict) = run.verdict {
+        text.push_str(&format!(", {} in {} states", verdict.name(), run.states));
+        text.extend(run.reason.iter().map(|why| format!(" ({})", escape::word(why))));
+    }
+    text.push('\n');
+    text.extend(run.left.iter().map(|left| format!("    with nothing lost: {}\n", escape::word(left))));
+    for class in &run.classes {
+        let symptom = escape::word(&class.symptom);
+        text.push_str(&format!("    {symptom} ({} states, such as {})\n", class.states, class.id));
+    }
+    text
+}

@@ -1,0 +1,293 @@
+//! `crashcheck fuzz`: generated programs, each recorded through the user's adapter and explored.
+//!
+//! I own what an adapter must do, and the verdict. (F1) An adapter that fails, or says anything but its operations, is a
+//! broken harness and no finding. (F2) A pass needs all short programs, and each program that was tried as far as a pass of
+//! `explore` needs. (F3) The directory is not touched. Which programs there are is known to [`workload`].
+
+use std::ffi::OsString;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use serde_json::json;
+
+use super::setup::{guard, have_places, stop_flag};
+use crate::campaign::explore::{self, Explored};
+use crate::console::{Exit, Usage, bar, print, print_json};
+use crate::escape;
+use crate::explain::report::{self, Verdict};
+use crate::explore::checker::CheckerOptions;
+use crate::explore::expect::Expect;
+use crate::record::ptrace::Stops;
+use crate::record::session::{self, End};
+use crate::record::trace_writer::Onward;
+use crate::sandbox::namespaces;
+use crate::sandbox::privileges::{self, Rights};
+use crate::trace::crash_states::{Loss, MicroTrace};
+use crate::trace::recording::{Frame, Note, Recording};
+use crate::trace::{file, location};
+use crashcheck_console::{names, values};
+use crashcheck_core::profile::{Profile, Unit};
+use crashcheck_core::trace::Op;
+use crashcheck_core::workload::{self, Plan, REOPEN, Searched, Tried, abridged, listing};
+
+/// How many MiB the recording of one program may have.
+const LIMIT_MIB: u64 = 256;
+
+/// What stands under `fuzz --help`.
+pub(super) const FUZZ_HELP: &str = "\
+`ADAPTER apply DIR OPERATION...` opens the store. For each operation it prints `durable-begin OPERATION`, does it, and \
+prints `durable-ack OPERATION`; for `reopen` it prints nothing, closes the store and opens it again. `ADAPTER dump DIR` \
+opens the store and prints what it holds. `explore --help` says what operations and dumps look like.
+
+Exit codes: 0 no program failed; 1 a finding; 2 usage; 3 it cannot be run here, or the adapter fails without a crash; \
+4 not all short programs were tried, or one program not as far as a pass needs.";
+
+#[derive(Args, Debug)]
+pub(super) struct FuzzArgs {
+    /// An empty directory, or one with an empty store; each program gets a copy in memory, at its path
+    #[arg(long)]
+    dir: PathBuf,
+    /// What the store keeps: log, kv, consensus
+    #[arg(long, value_name = "WHAT", value_parser = Expect::parse)]
+    expect: Expect,
+    /// Try all programs of up to so many operations
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=8))]
+    depth: u8,
+    /// Then so many random ones
+    #[arg(long, default_value_t = 100, value_name = "PROGRAMS")]
+    random: u16,
+    /// The lengths of values, such as 8,4K
+    #[arg(long, default_value = "8,5000", value_name = "BYTES", value_delimiter = ',')]
+    #[arg(value_parser = values::within(values::bytes::<u16>, 4..=50_000, "from 4 to 50000 bytes"))]
+    sizes: Vec<u16>,
+    /// How many crash states are tried for each operation, at most
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
+    states: u32,
+    /// Stop after this time, such as 90 or 10m
+    #[arg(long, default_value = "600", value_parser = super::explore::budget)]
+    seconds: Duration,
+    /// How long one run of the adapter may take; a plain number is milliseconds
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = values::whole_millis)]
+    check_limit: u64,
+    /// What order the file system keeps
+    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    profile: Profile,
+    /// Names the random programs
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Run the adapter as this user, without root's rights
+    #[arg(long, value_name = "NAME", value_parser = Rights::of)]
+    user: Option<Rights>,
+    /// Keep the recording of the minimal program, for explore, replay and show
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// End with one line of JSON
+    #[arg(long)]
+    json: bool,
+    /// The adapter
+    #[arg(last = true, required = true)]
+    adapter: Vec<String>,
+}
+
+/// Searches for the shortest program that loses data.
+pub(super) fn fuzz(args: &FuzzArgs) -> anyhow::Result<Exit> {
+    let usage = |text: &str| Usage(text.to_owned());
+    let oracle = args.expect.oracle().ok_or_else(|| usage("give --expect log, kv or consensus"))?;
+    have_places([args.output.as_ref()])?;
+    let (begun, dir) = (Instant::now(), session::directory(&args.dir)?);
+    location::allow(&dir)?;
+    namespaces::enter()?;
+    guard(&dir)?;
+    let (start, stop) = (session::read_start(&dir, LIMIT_MIB << 20)?.recording, stop_flag()?);
+    let dir = dir.to_str().ok_or_else(|| usage("give --dir a directory whose path is UTF-8"))?;
+    let mut adapter =
+        Adapter { args, dir, start, begun, stop: &stop, states: 0, first_failure: None, unmeasured: None };
+    let sizes = args.sizes.iter().map(|size| usize::from(*size)).collect();
+    let plan = Plan { oracle, depth: args.depth.into(), random: args.random.into(), sizes, seed: args.seed };
+    let bar = bar(0);
+    bar.set_message("programs");
+    let searched = workload::search(&plan, |program, known| {
+        bar.inc(1);
+        adapter.run(program, known).with_context(|| format!("in the program `{}`", listing(program)))
+    });
+    bar.finish_and_clear();
+    adapter.tell(&searched?)
+}
+
+/// The exploration of a program that fails.
+struct Finding(Explored);
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (1..)
+            .zip(&self.0.classes)
+            .try_for_each(|(number, class)| f.write_str(&report::class_text(number, class)))
+    }
+}
+
+struct Adapter<'a> {
+    args: &'a FuzzArgs,
+    dir: &'a str,
+    /// What the directory holds.
+    start: Recording,
+    begun: Instant,
+    stop: &'a AtomicBool,
+    states: u64,
+    first_failure: Option<f64>,
+    /// Why a program that did not fail is no pass.
+    unmeasured: Option<String>,
+}
+
+impl Adapter<'_> {
+    /// The time that is left, unless it is over.
+    fn left(&self) -> Option<Duration> {
+        let left = self.args.seconds.checked_sub(self.begun.elapsed());
+        left.filter(|_| !self.stop.load(Ordering::Relaxed))
+    }
+
+    fn command(&self, verb: &str, program: &[String]) -> Vec<String> {
+        let words = [&self.args.adapter[..], &[verb.to_owned(), self.dir.to_owned()], program].concat();
+        privileges::confined(self.args.user, &words)
+    }
+
+    /// The recording of a program, if there is time for it.
+    fn record(&self, program: &[String]) -> anyhow::Result<Option<Recording>> {
+        let Some(left) = self.left() else { return Ok(None) };
+        let options = session::Options {
+            dir: self.dir.into(),
+            command: self.command("apply", program).into_iter().map(OsString::from).collect(),
+            limit: LIMIT_MIB << 20,
+            patience: Some(left.min(Duration::from_millis(self.args.check_limit))),
+            stops: Some(Stops::Syncs),
+            stacks: true,
+            output: [Onward::Nowhere, Onward::Stderr],
+            // By its name: if it is within the directory, ours is under the mount.
+            cwd: Some(std::env::current_dir().context("the working directory")?),
+            ..session::Options::default()
+        };
+        let micro = MicroTrace::new(&self.start.trace, Profile::PosixStrict, Unit::Sector);
+        let done =
+            session::record_on(options, &self.start, &micro, &Loss::default(), self.args.user, self.stop)?;
+        match (done.end, done.recording.origin.exit) {
+            _ if self.left().is_none() => return Ok(None),
+            (End::Ended, 0) => {}
+            (End::Ended, exit) => {
+                bail!("the adapter ended with {exit}: make its `apply` work without a crash first")
+            }
+            (End::Full, _) => {
+                bail!("the adapter wrote more than {LIMIT_MIB} MiB: give the store smaller files")
+            }
+            _ => bail!("the adapter did not end in time: raise --check-limit, if it is only slow"),
+        }
+        let due = changes(program).flat_map(|one| [Note::Begin(one.clone()), Note::Ack(one.clone())]);
+        ensure!(
+            done.recording.notes == due.collect::<Vec<_>>(),
+            "the adapter must print `durable-begin OPERATION` before each operation but `{REOPEN}`, and \
+             `durable-ack OPERATION` after it"
+        );
+        // Else it writes elsewhere, or its words wait in a buffer: nothing would be asked of any state.
+        let between = done.recording.trace.steps.split(|step| matches!(step.op, Op::Mark(_)));
+        let is_late = between.skip(1).all(<[_]>::is_empty) && !done.recording.notes.is_empty();
+        ensure!(
+            !is_late,
+            "nothing was written after `durable-begin`: keep the store in DIR, and flush each line at once"
+        );
+        Ok(Some(done.recording))
+    }
+
+    /// Tries the crashes of a program that come after so many of its operations.
+    fn run(&mut self, program: &[String], known: usize) -> anyhow::Result<Tried<Finding>> {
+        let (Some(recording), Some(left)) = (self.record(program)?, self.left()) else {
+            return Ok(Tried::Over);
+        };
+        let (args, held) = (self.args, file::held(&recording)?);
+        let checker = CheckerOptions {
+            command: self.command("dump", &[]),
+            expect: Some(args.expect.clone()),
+            cwd: Some(recording.origin.cwd.clone()),
+            limit_millis: args.check_limit,
+            user: args.user,
+            ..CheckerOptions::default()
+        };
+        let steps = (1..).zip(&recording.trace.steps);
+        let marks = steps.filter(|(_, step)| matches!(step.op, Op::Mark(_)));
+        let options = explore::Options {
+            profile: args.profile,
+            from: marks.take(2 * changes(&program[..known]).count()).last().map_or(0, |(cut, _)| cut),
+            time: Some(left),
+            // To open and to close count as one more.
+            states: Some(u64::from(args.states) * (program.len() - known + 1) as u64),
+            fail_fast: true,
+            jobs: std::thread::available_parallelism().map_or(1, usize::from),
+            ..explore::Options::new(held.path(), self.dir.into(), checker)
+        };
+        let explored = explore::explore(&options, self.stop, &mut |_| ());
+        // An interrupt from a terminal ends the adapter too, which is not its failure.
+        if self.stop.load(Ordering::Relaxed) {
+            return Ok(Tried::Over);
+        }
+        let explored = Explored { idle: None, ..explored? };
+        self.states += explored.distinct;
+        if let Some(reason) = &explored.broken {
+            bail!(
+                "{}, without a crash: begin with an empty store, and make the adapter's `dump` work",
+                abridged(reason)
+            );
+        }
+        if explored.failed > 0 {
+            self.first_failure.get_or_insert(self.begun.elapsed().as_secs_f64());
+            return Ok(Tried::Failed(Finding(explored)));
+        }
+        if self.left().is_none() {
+            return Ok(Tried::Over);
+        }
+        if let Some(why) = report::unmeasured(&explored) {
+            self.unmeasured.get_or_insert(format!("in the program `{}`: {why}", listing(program)));
+        }
+        Ok(Tried::Passed(sites(&recording)))
+    }
+
+    fn tell(self, searched: &Searched<Finding>) -> anyhow::Result<Exit> {
+        let (program, explored) = searched.found.as_ref().map(|(program, found)| (program, &found.0)).unzip();
+        let short = || "not all short programs were tried: raise --seconds, or lower --depth".to_owned();
+        let reason = self.unmeasured.or((!searched.is_short_done).then(short)).filter(|_| program.is_none());
+        let (verdict, more) = match (program, &reason) {
+            (Some(_), _) => {
+                let words: Vec<String> = std::env::args_os().map(|word| names::text(&word)).collect();
+                (Verdict::Fail, format!("again: {}\n", escape::shell_of_names(&words)))
+            }
+            (None, Some(why)) => (Verdict::NotMeasured, format!("no verdict: {}\n", escape::word(why))),
+            (None, None) => (Verdict::Pass, String::new()),
+        };
+        let (states, seconds) = (self.states, self.begun.elapsed().as_secs_f64());
+        print(&format!("{searched}\n{more}{}: {states} states, {seconds:.1} s\n", verdict.name()))?;
+        if let Some((explored, path)) = explored.zip(self.args.output.as_ref()) {
+            file::write(&explored.recording, path)?;
+        }
+        let machine = json!({
+            "verdict": verdict, "reason": reason, "program": program, "cut_off": searched.is_cut_off,
+            "classes": explored.map_or(&[][..], |explored| &explored.classes),
+            "short_programs": searched.short, "random_programs": searched.random, "orders": searched.orders,
+            "distinct_states": states, "failed_states": explored.map_or(0, |explored| explored.failed),
+            "first_failure_seconds": self.first_failure, "seconds": seconds, "seed": searched.seed,
+        });
+        print_json(self.args.json, &machine)?;
+        Ok(verdict.into())
+    }
+}
+
+/// The operations that are announced and acknowledged.
+fn changes(program: &[String]) -> impl Iterator<Item = &String> {
+    program.iter().filter(|operation| *operation != REOPEN)
+}
+
+/// For each step a number of its call and its stack, which is the same in every recording.
+fn sites(recording: &Recording) -> Vec<u64> {
+    let place = |frame: &Frame| Some((&recording.modules.get(frame.module as usize)?.path, frame.at));
+    let site = |step| (recording.call(step), recording.frames(step).iter().map(place).collect::<Vec<_>>());
+    (0..recording.trace.steps.len()).map(site).map(workload::number).collect()
+}

@@ -1,0 +1,305 @@
+//! `crashcheck mount`: power losses under a program that is started again after each.
+//!
+//! I own the arguments, the words and the verdict. The first finding ends the run. There is no pass without a checker,
+//! nor if nothing was changed or a fault that was asked for never came.
+
+use std::ffi::OsString;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use serde::Serialize;
+use signal_hook::consts::SIGUSR1;
+
+use super::checker::{CheckArgs, checker_options};
+use super::fault::errno;
+use super::record::{ended, recorded};
+use super::setup::{guard_all, have_places, stop_flag};
+use crate::campaign::power_loss::{Finding, Machine, Options};
+use crate::console::{Exit, Missing, Usage, print, print_json};
+use crate::escape;
+use crate::explain::classes::Class;
+use crate::explain::report::{class_text, count};
+use crate::explore::checker::CheckerOptions;
+use crate::explore::expect::Expect;
+use crate::record::fuse::Fault;
+use crate::record::power::Plan;
+use crate::record::ptrace::{self, Stops};
+use crate::record::session;
+use crate::record::trace_writer::Onward;
+use crate::sandbox::multi_dir::{self, Part};
+use crate::sandbox::namespaces;
+use crate::trace::recording::Origin;
+use crate::trace::{file, location};
+use crashcheck_console::{names, values};
+use crashcheck_core::profile::Profile;
+
+/// What stands under `mount --help`.
+pub(super) const MOUNT_HELP: &str = "\
+The power fails after --after calls, at SIGUSR1, when DIR/.crashcheck/power-loss is looked up, or when the command \
+ends. All its processes are killed, some of what was not synced is lost, the checker is asked (see `explore --help`), \
+and the command is started again on what is left. Give each node of a cluster a DIR: all lose their power at one \
+instant. No DIR is touched: the command has a copy of each in memory, at its path.
+
+Exit codes: 0 nothing failed; 1 the checker failed after a power loss, or the command did; 2 usage; 3 it cannot be run \
+here, or the checker never passes; 4 the command failed at its first start or changed nothing, a limit was reached, \
+or it was interrupted.";
+
+#[derive(Args, Debug)]
+pub(super) struct MountArgs {
+    /// The directories that the command writes to; what is in them is durable before
+    #[arg(value_name = "DIR", required = true)]
+    dirs: Vec<PathBuf>,
+    /// How often the power fails
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    losses: u64,
+    /// After how many changes and syncs of a boot: a number, or FROM..TO to draw one from
+    #[arg(long, value_name = "CALLS", value_parser = calls)]
+    after: Option<RangeInclusive<u32>>,
+    /// Names the moments, and what is lost
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// What order the file system keeps
+    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    profile: Profile,
+    /// Lose all that was not synced, not a random part of it
+    #[arg(long)]
+    lose_all: bool,
+    /// Whether a sector is torn inside as well: 1 or 0
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=1), conflicts_with = "lose_all")]
+    tears: u8,
+    /// Answer with EIO for this long before the command is killed; a plain number is milliseconds
+    #[arg(long, value_name = "DURATION", value_parser = values::millis)]
+    eio: Option<Duration>,
+    /// Let one call of the run fail, such as fsync:EIO:3 (see `fault --help`)
+    #[arg(long, value_name = "CALL:ERROR:NTH", value_parser = fault)]
+    fail: Option<Fault>,
+    /// Let one sync of each boot hang, such as 3:5s, while other calls go on; a plain number is milliseconds
+    #[arg(long, value_name = "NTH:DURATION", value_parser = hang)]
+    hang: Option<(u64, Duration)>,
+    /// Flip so many bits in the files of the first DIR, before each boot but the first
+    #[arg(long, default_value_t = 0, value_name = "BITS")]
+    flip: u8,
+    /// How much the disk holds before it is full; a plain number is MiB
+    #[arg(long, value_name = "SIZE")]
+    #[arg(value_parser = values::within(values::mib_as_bytes, 1..=u64::MAX, "more than 0"))]
+    disk: Option<u64>,
+    /// Plant a bug, to see that it is found: syncs of directories do nothing
+    #[arg(long)]
+    drop_dir_syncs: bool,
+    #[command(flatten)]
+    checker: CheckArgs,
+    /// Keep the recording that led to the last power loss, for explore, replay and show
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// How large the recording of a boot may be; a plain number is MiB
+    #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes)]
+    limit: u64,
+    /// How long a boot may last; a plain number is seconds
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+    time_limit: Option<Duration>,
+    /// Keep the command's output to itself, and tell only of a power loss that fails
+    #[arg(long)]
+    quiet: bool,
+    /// End with one line of JSON
+    #[arg(long)]
+    json: bool,
+    /// The command
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+fn calls(text: &str) -> Result<RangeInclusive<u32>, &'static str> {
+    let (from, to) = text.split_once("..").unwrap_or((text, text));
+    match (from.parse(), to.parse()) {
+        (Ok(from), Ok(to)) if from <= to => Ok(from..=to),
+        _ => Err("give a number, or a range such as 10..500"),
+    }
+}
+
+fn hang(text: &str) -> Result<(u64, Duration), &'static str> {
+    match text.split_once(':').map(|(nth, time)| (nth.parse(), values::millis(time))) {
+        Some((Ok(nth @ 1..), Ok(time))) => Ok((nth, time)),
+        _ => Err("give which sync, from 1, and for how long, such as 3:5s"),
+    }
+}
+
+fn fault(text: &str) -> anyhow::Result<Fault> {
+    let [call, error, nth] = text.split(':').collect::<Vec<_>>()[..] else {
+        bail!("give three parts, such as fsync:EIO:3")
+    };
+    let nth = nth.parse().ok().filter(|nth| *nth > 0).context("calls are counted from 1")?;
+    Ok(Fault { call: call.to_owned(), errno: errno(error)?, nth, met: Arc::default() })
+}
+
+/// What a run came to; the fields of its JSON.
+#[derive(Default, Serialize)]
+struct Summary {
+    verdict: &'static str,
+    seed: u64,
+    losses: u64,
+    /// How many of them lost something.
+    lossy: u64,
+    acks: usize,
+    hung: u64,
+    flipped: u64,
+    /// In how many boots the command gave up at a fault.
+    gave_up: u64,
+    /// The state that the last one left, and what it lost.
+    state: String,
+    lost: Vec<String>,
+    reason: Option<String>,
+    classes: Vec<Class>,
+}
+
+/// Runs a command through power losses.
+pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
+    let dirs = args.dirs.iter().map(|dir| session::directory(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+    dirs.iter().try_for_each(|dir| location::allow(dir))?;
+    let options = options(args, multi_dir::of(&dirs)?)?;
+    signal_hook::flag::register(SIGUSR1, Arc::clone(&options.plan.switch)).context("handling signals")?;
+    have_places([args.output.as_ref()])?;
+    let [dir, given] = [&dirs[0], &args.dirs[0]].map(|dir| names::text(dir.as_os_str()));
+    let origin = Origin { dir, given, parts: options.record.parts.clone(), ..Origin::default() };
+    let is_checked =
+        args.checker.check.is_some() || args.checker.expect.is_some() || args.checker.then.is_some();
+    let checker = is_checked.then(|| checker_options(&args.checker, &origin)).transpose()?;
+    namespaces::enter()?;
+    guard_all(&dirs[0], &origin.parts)?;
+    let stop = stop_flag()?;
+    print(&format!("seed {}; `kill -USR1 {}` cuts the power\n", args.seed, std::process::id()))?;
+    let mut summary = run(args, Machine::new(&options, &stop)?, checker.as_ref())?;
+    summary.verdict = match (&summary.reason, is_checked) {
+        (Some(_), _) => "FAIL",
+        (None, true) => "PASS",
+        (None, false) => "UNCHECKED",
+    };
+    print(&text(args, &summary))?;
+    print_json(args.json, &serde_json::to_value(&summary)?)?;
+    Ok(if summary.reason.is_some() { Exit::Finding } else { Exit::Pass })
+}
+
+fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
+    if !ptrace::is_supported() {
+        bail!("this needs x86_64 or aarch64: use `crashcheck test`");
+    }
+    // These oracles take all for done that was announced before an acknowledgement, in an earlier boot too.
+    if args.losses > 1 && matches!(args.checker.expect, Some(Expect::Kv | Expect::Consensus)) {
+        bail!(Usage("--expect kv and consensus judge one power loss: for more, use --check alone".into()));
+    }
+    let (user, limit) = (args.checker.user, args.limit);
+    Ok(Options {
+        record: session::Options {
+            dir: args.dirs[0].clone(),
+            parts,
+            command: user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
+            limit,
+            patience: args.time_limit,
+            stops: Some(Stops::Syncs),
+            stacks: true,
+            fault: args.fail.clone(),
+            drop_dir_syncs: args.drop_dir_syncs,
+            output: if args.quiet { [Onward::Nowhere; 2] } else { [Onward::Stdout, Onward::Stderr] },
+            // By its name: if it is within the directory, ours is under the mount.
+            cwd: Some(std::env::current_dir().context("the working directory")?),
+            ..session::Options::default()
+        },
+        plan: Plan { eio: args.eio, hang: args.hang, ..Plan::default() },
+        after: args.after.clone(),
+        seed: args.seed,
+        profile: args.profile,
+        lose_all: args.lose_all,
+        tears: args.tears == 1,
+        flips: args.flip,
+        // Allocated space costs memory, and nothing of the limit.
+        disk: args.disk.unwrap_or(limit.saturating_mul(4)),
+        user,
+    })
+}
+
+fn run(
+    args: &MountArgs,
+    mut machine: Machine<'_>,
+    checker: Option<&CheckerOptions>,
+) -> anyhow::Result<Summary> {
+    let is_to_fail = || args.fail.as_ref().is_some_and(|fault| fault.met.load(Ordering::Relaxed) < fault.nth);
+    let (mut summary, mut has_changed) = (Summary { seed: args.seed, ..Summary::default() }, false);
+    let mut told = String::new();
+    while summary.losses < args.losses && summary.reason.is_none() {
+        let was_to_fail = is_to_fail();
+        let exit = machine.boot()?;
+        for bit in &machine.flipped {
+            print(&format!("flipped after power loss {}: {}\n", summary.losses, escape::word(bit)))?;
+        }
+        summary.flipped += machine.flipped.len() as u64;
+        summary.hung += u64::from(machine.has_hung);
+        // A program that gives up at a fault does right.
+        let met_fault =
+            args.disk.is_some() || machine.has_hung || summary.flipped > 0 || was_to_fail != is_to_fail();
+        if exit != 0 && !met_fault {
+            if summary.losses == 0 {
+                bail!(Missing(format!(
+                    "the command ended with {exit} before any power loss: make it run first"
+                )));
+            }
+            summary.reason = Some(format!("the command ended with {exit} on what was left"));
+            break;
+        }
+        (summary.state, summary.lost) = (machine.state(), machine.lost());
+        summary.losses += 1;
+        summary.gave_up += u64::from(exit != 0);
+        summary.lossy += u64::from(!summary.lost.is_empty());
+        summary.acks += machine.recording.acks().count();
+        has_changed |= machine.recording.changes();
+        if let Some(path) = &args.output {
+            file::write(&machine.recording, path)?;
+        }
+        told = format!("power loss {}: {}{}\n", summary.losses, recorded(&machine.recording), ended(exit));
+        told.extend(summary.lost.iter().map(|lost| format!("  lost: {}\n", escape::word(lost))));
+        if !args.quiet {
+            print(&std::mem::take(&mut told))?;
+        }
+        if let Some(Finding { reason, classes }) =
+            checker.map_or(Ok(None), |checker| machine.check(checker))?
+        {
+            let more = if classes.is_empty() { " (the checker fails with nothing lost, too)" } else { "" };
+            (summary.reason, summary.classes) = (Some(reason + more), classes);
+        }
+    }
+    if summary.reason.is_some() {
+        print(&told)?;
+    } else if !has_changed {
+        bail!(Missing(
+            "the command changed nothing: name the directory that it writes to, or raise --after".into()
+        ));
+    } else if is_to_fail() {
+        bail!(Missing(
+            "the call of --fail never came: `crashcheck show` names the calls of a recording".into()
+        ));
+    } else if args.hang.is_some() && summary.hung == 0 {
+        bail!(Missing("the sync of --hang never came: name an earlier one, or raise --after".into()));
+    } else if args.flip > 0 && summary.flipped == 0 {
+        bail!(Missing("no later boot found data for --flip: raise --losses, or --after".into()));
+    }
+    Ok(summary)
+}
+
+fn text(args: &MountArgs, summary: &Summary) -> String {
+    let Summary { verdict, seed, losses, lossy, acks, state, reason, classes, .. } = summary;
+    let mut text: String = (1..).zip(classes).map(|(number, class)| class_text(number, class)).collect();
+    text.extend(reason.iter().map(|reason| format!("after power loss {losses}: {}\n", escape::word(reason))));
+    match args.output.as_deref().map(escape::path) {
+        Some(path) => text += &format!("what it left: crashcheck replay {state} {path} --into state\n"),
+        None if reason.is_some() => text += "to replay and explore it, keep the recording with -o FILE\n",
+        None => {}
+    }
+    if summary.gave_up > 0 {
+        text += &format!("the command gave up at a fault in {}\n", count(summary.gave_up, "boot"));
+    }
+    let (losses, acks) = (count(losses, "power loss"), count(acks, "acknowledgement"));
+    text + &format!("{verdict}: {losses} by --seed {seed}, of which {lossy} lost something; {acks}\n")
+}

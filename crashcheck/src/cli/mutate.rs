@@ -1,0 +1,101 @@
+//! `crashcheck mutate-syncs`: removes each sync in turn, and reports the removals that the checker does not detect.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde_json::json;
+
+use super::checker::{CheckArgs, checker_options};
+use super::explore::{place_of, read_at, rereadable};
+use super::setup::{guard_all, stop_flag};
+use crate::campaign::explore;
+use crate::campaign::mutate::{self, Dropped};
+use crate::console::{Exit, bar, print, print_json, values};
+use crate::escape;
+use crate::sandbox::namespaces;
+use crashcheck_core::profile::Profile;
+
+/// What stands under `mutate-syncs --help`.
+pub(super) const MUTATE_HELP: &str = "\
+A sync that nothing misses is redundant, or the workload and its checker do not test what it is for.
+
+Exit codes: 0 every sync is missed; 1 some are not; 2 usage; 3 the harness is broken; 4 there is no sync, or some were \
+not tried far enough.";
+
+/// The arguments of `mutate-syncs`.
+#[derive(Args, Debug)]
+pub(super) struct MutateArgs {
+    /// The recording; `-` is standard input
+    #[arg(value_hint = values::FILE_OR_STDIN)]
+    trace: PathBuf,
+    /// Where states are shown, for a recording that somebody else made
+    #[arg(long, value_name = "DIR")]
+    at: Option<PathBuf>,
+    #[command(flatten)]
+    checker: CheckArgs,
+    /// What order the file system keeps
+    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    profile: Profile,
+    /// How many states are tried without each sync
+    #[arg(long, default_value_t = 500)]
+    states: u64,
+    /// End with one line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Drops each sync in turn.
+pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
+    let recording = read_at(&args.trace, args.at.as_deref())?;
+    let checker = checker_options(&args.checker, &recording.origin)?;
+    let (trace, _held) = rereadable(&args.trace, &recording)?;
+    let options = explore::Options {
+        profile: args.profile,
+        ..explore::Options::new(trace, place_of(&recording), checker)
+    };
+    namespaces::enter()?;
+    guard_all(&options.at, &options.checker.parts)?;
+    let stop = stop_flag()?;
+    let bar = bar(recording.syncs() as u64);
+    let all = mutate::mutate(&options, args.states, &stop, &mut |_| bar.inc(1))?;
+    bar.finish_and_clear();
+    let count = |is: fn(&Dropped) -> bool| all.iter().filter(|dropped| is(dropped)).count();
+    let killed = count(|dropped| dropped.symptom.is_some());
+    let survivors = count(|dropped| dropped.symptom.is_none() && !dropped.cut_short);
+    // An interrupt leaves the last ones out.
+    let unmeasured = recording.syncs_that_returned() - killed - survivors;
+    let rows: String = all.iter().map(row).collect();
+    print(&format!("{rows}{killed} of {} syncs are missed when they are dropped\n", all.len()))?;
+    if unmeasured > 0 {
+        print(&format!("NOT-MEASURED: {unmeasured} syncs were not tried far enough\n"))?;
+    } else if all.is_empty() {
+        print("NOT-MEASURED: no sync was recorded; `crashcheck explore` says which are missing\n")?;
+    }
+    print_json(
+        args.json,
+        &json!({ "syncs": all.len(), "missed": killed, "survivors": survivors, "unmeasured": unmeasured, "rows": all }),
+    )?;
+    Ok(match survivors {
+        1.. => Exit::Finding,
+        0 if all.is_empty() || unmeasured > 0 => Exit::NotMeasured,
+        0 => Exit::Pass,
+    })
+}
+
+fn row(dropped: &Dropped) -> String {
+    let Dropped { step, sync, symptom, state, states, cut_short } = dropped;
+    let sync = escape::word(sync);
+    match (symptom, state) {
+        (Some(symptom), Some(state)) => {
+            format!("{step:6} missed    {sync}: {} ({state})\n", escape::word(symptom))
+        }
+        _ if *cut_short => {
+            format!(
+                "{step:6} NOT-MEASURED {sync}: nothing fails in {states} states, and there are more: --states\n"
+            )
+        }
+        _ => {
+            format!("{step:6} SURVIVES  {sync}: nothing fails in {states} states: redundant, or not tested\n")
+        }
+    }
+}

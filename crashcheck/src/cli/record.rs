@@ -1,0 +1,194 @@
+//! `crashcheck record`, and the workload options that it shares with `crashcheck test`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::Args;
+use serde_json::json;
+
+use super::setup::{have_places, stop_flag};
+use crate::console::{Exit, Usage, complain, names, print_json, values};
+use crate::escape;
+use crate::explain::report;
+use crate::record::ptrace::{self, Stops};
+use crate::record::session::{self, End, Options, Recorded};
+use crate::record::trace_writer::Onward;
+use crate::sandbox::namespaces;
+use crate::sandbox::privileges::Rights;
+use crate::trace::recording::Recording;
+use crate::trace::{file, location};
+
+/// What stands under `record --help`.
+pub(super) const RECORD_HELP: &str = "\
+The command is recorded by a file system over DIR that passes everything on (FUSE; run it as root, or where user \
+namespaces are allowed), and stopped at sync and syncfs, of which no file system is told (ptrace). With --by ptrace \
+it is stopped at every call that changes DIR instead: that takes no right but to trace a child, and longer. It says \
+what it holds for durable by a line `durable-ack TEXT` on its standard output or error, or by looking up \
+DIR/.crashcheck/ack/TEXT; and what it is about to do, for the oracles of explore, by a line `durable-begin TEXT`.
+
+Exit codes: 0 recorded; 1 recorded, and the command failed; 2 usage; 3 it cannot be recorded here; \
+4 the recording is not complete (its limit was reached, or it was interrupted) and was not written.";
+
+#[derive(Args, Debug)]
+pub(super) struct RecordArgs {
+    /// Where the recording goes
+    #[arg(short, long, value_name = "FILE")]
+    output: PathBuf,
+    #[command(flatten)]
+    workload: WorkloadArgs,
+    /// Run the command as this user, without root's rights
+    #[arg(long, value_name = "NAME", value_parser = Rights::of)]
+    user: Option<Rights>,
+    /// End with one line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// What is recorded, and how.
+#[derive(Args, Debug)]
+pub(super) struct WorkloadArgs {
+    /// The directory that the command writes to; what is in it is durable before
+    #[arg(long)]
+    pub(super) dir: PathBuf,
+    /// How large a recording may be: what DIR held and what was written, without holes; a plain number is MiB
+    #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes)]
+    limit: u64,
+    /// How long the command may run; a plain number is seconds
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+    time_limit: Option<Duration>,
+    /// Who sees what the command does: a file system over DIR, or a tracer alone
+    #[arg(long, value_enum, default_value = "fuse")]
+    by: Recorder,
+    /// Do not trace the command: it runs as without us, and its sync and syncfs are not seen
+    #[arg(long)]
+    no_ptrace: bool,
+    /// With --by ptrace: let the command have an io_uring, whose writes are not seen; nothing is measured then
+    #[arg(long)]
+    allow_rings: bool,
+    /// Do not look where in the command a call is made: each takes a few microseconds less
+    #[arg(long)]
+    no_stacks: bool,
+    /// Keep the command's output to itself, and show no progress
+    #[arg(long)]
+    quiet: bool,
+    /// The command
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+/// Who records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Recorder {
+    Fuse,
+    Ptrace,
+}
+
+impl WorkloadArgs {
+    /// Whether the options go with who records.
+    pub(super) fn fits(&self) -> Result<(), Usage> {
+        match self.by {
+            Recorder::Ptrace if self.no_ptrace => Err(Usage("--no-ptrace goes with --by fuse".into())),
+            Recorder::Fuse if self.allow_rings => Err(Usage("--allow-rings goes with --by ptrace".into())),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
+    let quiet = args.quiet;
+    Options {
+        dir: args.dir.clone(),
+        command: user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
+        limit: args.limit,
+        patience: args.time_limit,
+        stacks: !args.no_stacks,
+        output: [Onward::Stdout, Onward::Stderr].map(|to| if quiet { Onward::Nowhere } else { to }),
+        stops: match args.by {
+            Recorder::Fuse => (!args.no_ptrace).then_some(Stops::Syncs),
+            Recorder::Ptrace if args.allow_rings => Some(Stops::CallsAndRings),
+            Recorder::Ptrace => Some(Stops::Calls),
+        },
+        ..Options::default()
+    }
+}
+
+/// Records a command.
+pub(super) fn record(args: &RecordArgs) -> anyhow::Result<Exit> {
+    args.workload.fits()?;
+    have_places([Some(&args.output)])?;
+    if args.workload.by == Recorder::Fuse {
+        namespaces::enter()?;
+    }
+    let stop = stop_flag()?;
+    let Some(recording) = run(&args.workload, args.user, args.json, &stop)? else {
+        return Ok(Exit::NotMeasured);
+    };
+    let bytes = file::write(&recording, &args.output)?;
+    for gap in &recording.gaps {
+        complain(&report::gap(gap))?;
+    }
+    let exit = recording.origin.exit;
+    if !args.json {
+        complain(&format!("{} to {}{}", recorded(&recording), escape::path(&args.output), ended(exit)))?;
+    }
+    print_json(
+        args.json,
+        &json!({
+            "verdict": "RECORDED", "exit": exit, "steps": recording.trace.steps.len(),
+            "syncs": recording.syncs(), "acks": recording.acks().count(), "gaps": recording.gaps.len(),
+            "bytes": bytes, "file": names::text(args.output.as_os_str()),
+        }),
+    )?;
+    Ok(if exit == 0 { Exit::Pass } else { Exit::Finding })
+}
+
+/// Runs a command to its end and gives its recording, or says why there is none.
+pub(super) fn run(
+    args: &WorkloadArgs,
+    user: Option<Rights>,
+    json: bool,
+    stop: &AtomicBool,
+) -> anyhow::Result<Option<Recording>> {
+    if args.by == Recorder::Ptrace && !ptrace::is_supported() {
+        bail!("--by ptrace needs x86_64 or aarch64: record with the file system");
+    }
+    let _claim = location::claim(&session::directory(&args.dir)?)?;
+    let recorded = session::record(&options(args, user), stop)?;
+    let Some(why) = incomplete(&recorded, args) else { return Ok(Some(recorded.recording)) };
+    complain(&format!("NOT-MEASURED: {why}; nothing was written"))?;
+    print_json(json, &json!({ "verdict": "NOT-MEASURED", "reason": why }))?;
+    Ok(None)
+}
+
+/// What was recorded, in words.
+pub(super) fn recorded(recording: &Recording) -> String {
+    let (syncs, acks) = (recording.syncs(), recording.acks().count());
+    let operations = recording.trace.steps.len() - recording.notes.len() - syncs;
+    let [operations, syncs, acks] = [(operations, "operation"), (syncs, "sync"), (acks, "acknowledgement")]
+        .map(|(n, one)| report::count(n, one));
+    format!("recorded {operations}, {syncs} and {acks}")
+}
+
+/// How a command ended, if that is worth a word.
+pub(super) fn ended(exit: i32) -> String {
+    if exit == 0 { String::new() } else { format!("; the command ended with {exit}") }
+}
+
+/// Why a recording is not whole.
+fn incomplete(recorded: &Recorded, args: &WorkloadArgs) -> Option<String> {
+    match recorded.end {
+        End::Ended => None,
+        End::Full => Some(format!(
+            "the recording reached its limit of {} MiB: raise --limit, or record less",
+            args.limit as f64 / f64::from(1 << 20)
+        )),
+        End::TooLong => Some(
+            "the command ran longer than --time-limit says and was ended: raise that, or record less"
+                .to_owned(),
+        ),
+        End::Interrupted => Some("interrupted, and the command was ended".to_owned()),
+    }
+}

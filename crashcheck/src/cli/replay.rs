@@ -1,0 +1,68 @@
+//! `crashcheck replay`: writes one crash state of a recording to a directory.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use serde_json::json;
+
+use super::explore::unit;
+use crate::console::{Exit, Usage, print, print_json, values};
+use crate::escape;
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::file;
+use crate::trace::state_dir::StateDir;
+use crashcheck_core::profile::Profile;
+
+#[derive(Args, Debug)]
+pub(super) struct ReplayArgs {
+    /// The state, as a finding names it
+    id: String,
+    /// The recording; `-` is standard input
+    #[arg(value_hint = values::FILE_OR_STDIN)]
+    trace: PathBuf,
+    /// Where: a directory that is not there yet
+    #[arg(long, value_name = "DIR")]
+    into: PathBuf,
+    /// The profile under which a crash leaves it
+    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    profile: Profile,
+    /// Lose units of 4096 bytes as a whole, as `explore --blocks` does
+    #[arg(long)]
+    blocks: bool,
+    /// End with one line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Lays out a state.
+pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
+    let recording = file::read(&args.trace)?;
+    let micro = |profile| MicroTrace::new(&recording.trace, profile, unit(args.blocks));
+    // A state has one name under all profiles.
+    let (named, micro) = (micro(Profile::PosixStrict), micro(args.profile));
+    let loss = Loss::parse(&args.id).filter(|loss| named.allows(loss));
+    let loss = loss.and_then(|loss| named.translate(&loss, &micro)).filter(|loss| micro.allows(loss));
+    let Some(loss) = loss else {
+        let (id, trace, profile) = (&args.id, args.trace.display(), args.profile.name());
+        let next = "copy the name and a profile from a finding, with --blocks if its search had that";
+        bail!(Usage(format!("{id} names no state of {trace} under {profile}: {next}")));
+    };
+    let mut point = CrashPoint::at(&micro, loss.cut);
+    std::fs::create_dir(&args.into).with_context(|| args.into.display().to_string())?;
+    let mut stage = StateDir::new(&args.into, recording.modes.clone())?;
+    stage.show(&point.state(&loss)).with_context(|| args.into.display().to_string())?;
+    let seen =
+        format!("{} of {} acknowledgements", recording.acks_before(loss.cut), recording.acks().count());
+    print(&format!(
+        "{}: the state after step {} of {}, {} micro-operations lost, {seen} seen before\n",
+        escape::path(&args.into),
+        loss.cut,
+        micro.steps.len(),
+        loss.lost.len()
+    ))?;
+    let said = recording.before.iter().chain(recording.said_before(loss.cut));
+    let acks: Vec<_> = said.filter_map(|note| note.ack()).collect();
+    print_json(args.json, &json!({ "cut": loss.cut, "lost": loss.lost.len(), "acks": acks }))?;
+    Ok(Exit::Pass)
+}

@@ -1,0 +1,109 @@
+//! `crashcheck test`: records a command and explores it, without a file between the two.
+//!
+//! I own what is checked when no checker is given. (T1) The files are held against what the program's own calls promise
+//! ([`Expect::Files`]), and the command itself has to run again on what a crash leaves. (T2) A command that does not
+//! even run again on what it left whole is not asked.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::checker::{CheckArgs, checker_options};
+use super::explore::{SearchArgs, explore_options, place_of, search, tell};
+use super::record::{WorkloadArgs, ended, recorded, run};
+use super::setup::{guard, have_places, stop_flag};
+use crate::campaign::explore;
+use crate::console::{Exit, complain};
+use crate::escape;
+use crate::explore::checker::CheckerOptions;
+use crate::explore::expect::Expect;
+use crate::record::session;
+use crate::sandbox::{namespaces, privileges};
+use crate::trace::recording::{Origin, Recording};
+use crate::trace::{file, location};
+
+/// How long states are tried unless said otherwise.
+const TIME: Duration = Duration::from_secs(60);
+
+/// What stands under `test --help`.
+pub(super) const TEST_HELP: &str = "\
+Without --check and --expect two things must hold after each crash: a file that was written beside its place and renamed \
+there is whole, and a line that the command acknowledged (`durable-ack LINE` on its standard output) is still in a \
+file if it was; and the command itself must run again. See `record --help` and `explore --help` for the rest.
+
+Exit codes: 0 no state failed, or with --ratchet only in known ways; 1 a finding; 2 usage; 3 it cannot be recorded here, \
+or the checker fails on the complete state; 4 not enough was measured for a pass: the command failed or changed nothing, \
+or too few states were tried.";
+
+#[derive(Args, Debug)]
+pub(super) struct TestArgs {
+    #[command(flatten)]
+    workload: WorkloadArgs,
+    #[command(flatten)]
+    checker: CheckArgs,
+    #[command(flatten)]
+    search: SearchArgs,
+    /// Keep the recording, for explore, replay and show
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+}
+
+/// Records a command and explores what a crash leaves of its files.
+pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
+    args.workload.fits()?;
+    args.search.fits()?;
+    have_places([args.output.as_ref()])?;
+    // What is wrong with the arguments is told before anything is run.
+    location::allow(&session::directory(&args.workload.dir)?)?;
+    let is_told = args.checker.check.is_some() || args.checker.expect.is_some();
+    if is_told {
+        checker_options(&args.checker, &Origin::default())?;
+    }
+    namespaces::enter()?;
+    let stop = stop_flag()?;
+    let Some(recording) = run(&args.workload, args.checker.user, args.search.json, &stop)? else {
+        return Ok(Exit::NotMeasured);
+    };
+    complain(&format!("{}{}", recorded(&recording), ended(recording.origin.exit)))?;
+    let mut held = None;
+    let trace = match &args.output {
+        Some(path) => file::write(&recording, path).map(|_| path.clone())?,
+        None => held.insert(file::held(&recording)?).path(),
+    };
+    guard(&place_of(&recording))?;
+    let options = |checker| {
+        let options = explore_options(&args.search, &trace, &recording, checker);
+        explore::Options { time: options.time.or(Some(TIME)), ..options }
+    };
+    if is_told {
+        let options = options(checker_options(&args.checker, &recording.origin)?);
+        return tell(&args.search, &search(&options, &stop)?, &options);
+    }
+    let mut options = options(again(args, &recording)?);
+    let mut explored = search(&options, &stop)?;
+    let asked = match explored.broken.take() {
+        None => "the command has to run again",
+        Some(reason) => {
+            options.checker.command.clear();
+            let spent = Duration::from_secs_f64(explored.seconds);
+            options.time = options.time.map(|time| time.saturating_sub(spent));
+            explored = search(&options, &stop)?;
+            complain(&format!("the command does not run again on what it left: {}", escape::word(&reason)))?;
+            "nothing is run"
+        }
+    };
+    complain(&format!("no --check: files have to be whole, acknowledged lines to stay; {asked}"))?;
+    tell(&args.search, &explored, &options)
+}
+
+/// The command itself as a checker, where it ran before.
+fn again(args: &TestArgs, recording: &Recording) -> anyhow::Result<CheckerOptions> {
+    let files = CheckArgs { expect: Some(Expect::Files), ..args.checker.clone() };
+    let command = privileges::confined(args.checker.user, &recording.origin.command);
+    Ok(CheckerOptions {
+        command,
+        cwd: Some(recording.origin.cwd.clone()),
+        ..checker_options(&files, &recording.origin)?
+    })
+}

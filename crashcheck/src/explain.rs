@@ -1,0 +1,9 @@
+//! Groups failing states by cause, and reports them as text, JSON, JUnit or HTML.
+
+pub mod baseline;
+pub mod classes;
+pub mod html;
+pub(crate) mod plural;
+pub mod report;
+pub(crate) mod summary;
+pub mod symbols;

@@ -1,0 +1,131 @@
+//! The findings that are known, in a file that is kept with a program's source.
+//!
+//! I own the file: JSON with an object of classes, each by its cause, which is the same in every recording of a
+//! program, with what the checker said of it for people. A class that is not in it is new, one that is in it and was
+//! not found is gone. It is written once, when it is not there, and never changed after that: who mends a finding takes
+//! it out, so that it cannot come back. Files of release 948f855 hold a list instead of the object (see `by_symptom`).
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use serde::{Deserialize, Serialize};
+
+use crate::escape;
+use crate::explain::classes::{Class, normalised};
+use crate::explain::plural::count;
+
+mod by_symptom;
+
+/// Classes by their cause, each with what the checker says.
+pub type Known = BTreeMap<String, String>;
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    classes: Known,
+}
+
+/// A baseline file in any format that a release has written.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum AnyFormat {
+    ByCause(Stored),
+    BySymptom { classes: Vec<by_symptom::Entry> },
+}
+
+/// The known classes in the text of a baseline file. `found` are the classes of this run.
+fn parse(text: &str, path: &Path, found: &[Class]) -> anyhow::Result<Known> {
+    let path = path.display();
+    let json: serde_json::Value = serde_json::from_str(text)
+        .with_context(|| format!("{path} is no list of known classes (remove it, and it is written anew)"))?;
+    match AnyFormat::deserialize(json) {
+        Ok(AnyFormat::ByCause(stored)) => Ok(stored.classes),
+        Ok(AnyFormat::BySymptom { classes }) => Ok(by_symptom::by_cause(&classes, found)),
+        Err(_) => bail!(
+            "{path} is no list of known classes in a format that this program reads: if a newer crashcheck wrote it, \
+             use that one; otherwise name another file"
+        ),
+    }
+}
+
+/// What was found beside what was known.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Compared {
+    /// Whether the file was not there, and is now.
+    pub written: bool,
+    /// How many of the classes found were known.
+    pub known: usize,
+    /// Found, and not known.
+    pub new: Known,
+    /// Known, and not found.
+    pub gone: Known,
+    /// Known, and not found by a search that did not go from its beginning to its end.
+    pub unseen: Known,
+}
+
+impl Compared {
+    /// Whether a class was in the file.
+    #[must_use]
+    pub fn knows(&self, class: &Class) -> bool {
+        !self.written && !self.new.contains_key(&class.cause)
+    }
+}
+
+/// Those of some classes that others do not have.
+fn without(classes: &Known, others: &Known) -> Known {
+    let own = classes.iter().filter(|(cause, _)| !others.contains_key(*cause));
+    own.map(|(cause, symptom)| (cause.clone(), symptom.clone())).collect()
+}
+
+/// Compares what was found with a file, and writes it if there is none. `whole` says that the search went from
+/// its beginning to its end: only then is what it did not find gone.
+///
+/// # Errors
+/// If the file cannot be read or written, or is not such a file.
+pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Compared> {
+    let found = classes.iter().map(|class| (class.cause.clone(), normalised(&class.symptom)));
+    let found: Known = found.collect();
+    match fs::read_to_string(path) {
+        Ok(text) => {
+            let classes = parse(&text, path, classes)?;
+            let (new, missed) = (without(&found, &classes), without(&classes, &found));
+            let (gone, unseen) = if whole { (missed, Known::new()) } else { (Known::new(), missed) };
+            Ok(Compared { written: false, known: found.len() - new.len(), new, gone, unseen })
+        }
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {
+            let stored = Stored { classes: found.clone() };
+            let text = escape::json_lines(&stored)? + "\n";
+            fs::write(path, text).with_context(|| path.display().to_string())?;
+            Ok(Compared { written: true, new: found, ..Compared::default() })
+        }
+        Err(e) => Err(e).with_context(|| path.display().to_string()),
+    }
+}
+
+/// The comparison for people.
+#[must_use]
+pub fn text(compared: &Compared, path: &Path) -> String {
+    let path = escape::path(path);
+    if compared.written {
+        return format!(
+            "ratchet: {} written to {path}; from now on they are known\n",
+            count(compared.new.len(), "class")
+        );
+    }
+    let line = |what: &str, (cause, symptom): (&String, &String)| {
+        format!("ratchet: {what}: {} ({})\n", escape::word(symptom), escape::word(cause))
+    };
+    let new = compared.new.iter().map(|known| line("new", known));
+    let gone = compared.gone.iter().map(|known| line(&format!("gone, take it out of {path}"), known));
+    let unseen = compared.unseen.iter().map(|known| line("not seen, but the search was cut short", known));
+    let counts = format!(
+        "ratchet: {} known, {} new, {} gone, {} not seen\n",
+        count(compared.known, "class"),
+        compared.new.len(),
+        compared.gone.len(),
+        compared.unseen.len()
+    );
+    new.chain(gone).chain(unseen).chain([counts]).collect()
+}

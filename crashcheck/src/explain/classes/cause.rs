@@ -1,0 +1,255 @@
+//! What a failure is due to: which sync would have ruled it out, and what it is called.
+//!
+//! I own the arithmetic; no checker is asked. (C1) A sync rules a state out if it covers something that the state has
+//! lost, for what cannot be kept without that is lost as well. It has to return before the crash, and to come before a
+//! sync of the same that failed. (C2) A cause is named by what is to be synced and what was done to it, so that it has
+//! one name wherever the program does the same, and in every recording of the program.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::explain::classes::names::Alike;
+use crate::explain::classes::normalised;
+use crate::trace::crash_states::{Loss, MicroTrace};
+use crate::trace::recording::{Recording, names, parent};
+use crashcheck_core::replay::Paths;
+use crashcheck_core::trace::{Ino, Op, Trace};
+
+/// The call that a recorder names for stores into a mapping.
+pub(super) const STORE: &str = "store";
+
+/// Something that can be synced.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Object {
+    /// A file.
+    File(Ino),
+    /// The directories whose names one operation changes.
+    Dirs(Vec<String>),
+}
+
+/// A change that a sync can save.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Change {
+    /// What it changes, as a place in [`Causes::objects`].
+    object: usize,
+    /// Its cause, if it is lost, as a place in [`Causes::names`].
+    pub(super) cause: usize,
+}
+
+/// What a step does, and which sync is missing if that is lost, without what differs from run to run.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Name {
+    deed: String,
+    sync: String,
+}
+
+/// What a state has lost of one thing, by one cause.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lost {
+    pub(super) change: Change,
+    /// The first step that is lost.
+    pub(super) first: usize,
+    /// The step before which the sync has to be called.
+    end: usize,
+}
+
+/// The causes that a recording can have.
+#[derive(Debug)]
+pub(super) struct Causes<'s> {
+    micro: &'s MicroTrace,
+    changes: Vec<Option<Change>>,
+    objects: Vec<Object>,
+    /// What a step does, and the name of the cause if that is lost.
+    names: Vec<Name>,
+    /// Syncs that failed, with what they are of.
+    failed: Vec<(usize, Object)>,
+}
+
+impl<'s> Causes<'s> {
+    pub(super) fn new(recording: &Recording, micro: &'s MicroTrace) -> Self {
+        let alike = Alike::new(&recording.trace);
+        let mut paths = Paths::new(&recording.trace);
+        let (mut objects, mut names) = (BTreeMap::new(), BTreeMap::new());
+        let mut changes = Vec::new();
+        for (at, step) in micro.steps.iter().enumerate() {
+            paths.pass(step);
+            let change = object(&step.op).map(|object| {
+                let name = name(&object, &step.op, recording.call(at), &paths, &alike);
+                let (next_object, next_name) = (objects.len(), names.len());
+                let object = *objects.entry(object).or_insert(next_object);
+                Change { object, cause: *names.entry(name).or_insert(next_name) }
+            });
+            changes.push(change);
+        }
+        let failed = micro.steps.iter().enumerate().filter(|(_, step)| step.failed);
+        let failed = failed.filter_map(|(at, step)| Some((at, synced(&step.op)?))).collect();
+        Self { micro, changes, objects: in_order(objects), names: in_order(names), failed }
+    }
+
+    /// The name of a cause.
+    pub(super) fn name(&self, cause: usize) -> &str {
+        &self.names[cause].sync
+    }
+
+    /// What a state has lost and a sync would have saved.
+    pub(super) fn lost(&self, loss: &Loss) -> Vec<Lost> {
+        let mut all: Vec<Lost> = Vec::new();
+        let (mut last, mut met) = (None, BTreeSet::new());
+        for op in &loss.lost {
+            let step = self.micro.op(*op).step;
+            if last.replace(step) == Some(step) {
+                continue;
+            }
+            let Some(change) = self.changes[step] else { continue };
+            let end = self.end(change.object, step, loss.cut);
+            if step < end && met.insert((change.object, change.cause)) {
+                all.push(Lost { change, first: step, end });
+            }
+        }
+        all
+    }
+
+    /// The step before which a sync of a thing has to be called, so that it saves what an earlier step did.
+    fn end(&self, object: usize, step: usize, cut: usize) -> usize {
+        let is_of = |of: &Object| covers(of, &self.objects[object]);
+        let failed = self.failed.iter().find(|(at, of)| *at > step && *at < cut && is_of(of));
+        failed.map_or(cut.saturating_sub(1), |(at, _)| *at)
+    }
+
+    /// Whether a sync after a step, of what the step changes, saves some of what is lost.
+    pub(super) fn saves(&self, after: usize, all: &[Lost]) -> bool {
+        let Some(change) = self.changes[after] else { return false };
+        let saves = |lost: &Lost| {
+            lost.first <= after
+                && after < lost.end
+                && covers(&self.objects[change.object], &self.objects[lost.change.object])
+        };
+        all.iter().any(saves)
+    }
+
+    /// The last step after which a sync saves what is lost, and that does what the first lost one did.
+    pub(super) fn latest(&self, lost: &Lost) -> usize {
+        let mut steps = (lost.first..lost.end).rev();
+        steps.find(|step| self.changes[*step] == Some(lost.change)).expect("the first is one")
+    }
+
+    /// What a step changes.
+    pub(super) fn object(&self, step: usize) -> Option<&Object> {
+        self.changes[step].map(|change| &self.objects[change.object])
+    }
+
+    /// Whether a step makes or empties the file that another writes.
+    pub(super) fn begins(&self, step: usize, other: usize) -> bool {
+        let Some(Object::File(written)) = self.object(other) else { return false };
+        matches!(&self.micro.steps[step].op, Op::Create { ino, .. } | Op::SetLen { ino, .. } if ino == written)
+    }
+
+    fn is_same_file(&self, step: usize, other: usize) -> bool {
+        self.object(step) == self.object(other) && matches!(self.object(step), Some(Object::File(_)))
+    }
+
+    /// The sync of what a step changes, in words.
+    pub(super) fn sync(&self, step: usize, trace: &Trace, call: &str) -> String {
+        let mut paths = Paths::new(trace);
+        trace.steps[..=step].iter().for_each(|step| paths.pass(step));
+        self.object(step).map_or(String::new(), |object| {
+            sync_text(object, call, &|object| match object {
+                Object::File(ino) => vec![paths.of(*ino).to_owned()],
+                Object::Dirs(dirs) => dirs.clone(),
+            })
+        })
+    }
+
+    /// The name of a cause that is a part of a step, and no sync.
+    pub(super) fn part(&self, step: usize) -> String {
+        match self.changes[step].map(|change| (&self.names[change.cause], &self.objects[change.object])) {
+            Some((name, _)) if name.deed.starts_with(STORE) => name.sync.clone(),
+            Some((name, Object::File(_))) => format!("{} in place", name.deed),
+            Some((name, Object::Dirs(_))) => format!("{} in part", name.deed),
+            None => "a part of a step".to_owned(),
+        }
+    }
+
+    /// The name of a cause that lies between two steps.
+    pub(super) fn between(&self, (begin, end): (Option<usize>, usize)) -> String {
+        let deed =
+            |step: usize| self.changes[step].map_or("what the program says", |of| &self.names[of.cause].deed);
+        match begin {
+            _ if deed(end).starts_with(STORE) => self.part(end),
+            Some(begin) if self.begins(begin, end) || self.is_same_file(begin, end) => self.part(end),
+            Some(begin) => format!("{} before {}", deed(begin), deed(end)),
+            None => format!("what was there before {}", deed(end)),
+        }
+    }
+}
+
+/// What each step does, as a number: the same where the same call site does the same to the like.
+#[must_use]
+pub fn kinds(recording: &Recording, micro: &MicroTrace) -> Vec<u32> {
+    let causes = Causes::new(recording, micro);
+    let mut numbers = BTreeMap::new();
+    let kinds = causes.changes.iter().enumerate().map(|(step, change)| {
+        let what = change.map(|change| change.cause).ok_or_else(|| recording.call(step));
+        let next = u32::try_from(numbers.len()).expect("fewer than 2^32 steps");
+        *numbers.entry((what, micro.sites.get(step))).or_insert(next)
+    });
+    kinds.collect()
+}
+
+fn in_order<T: Ord>(numbered: BTreeMap<T, usize>) -> Vec<T> {
+    let mut all: Vec<(usize, T)> = numbered.into_iter().map(|(thing, number)| (number, thing)).collect();
+    all.sort_by_key(|(number, _)| *number);
+    all.into_iter().map(|(_, thing)| thing).collect()
+}
+
+fn covers(sync: &Object, of: &Object) -> bool {
+    match (sync, of) {
+        (Object::Dirs(synced), Object::Dirs(dirs)) => dirs.iter().all(|dir| synced.contains(dir)),
+        _ => sync == of,
+    }
+}
+
+fn synced(op: &Op) -> Option<Object> {
+    match op {
+        Op::SyncAll { ino } | Op::SyncData { ino } | Op::SyncRange { ino, .. } => Some(Object::File(*ino)),
+        Op::SyncDir { path } => Some(Object::Dirs(vec![path.clone()])),
+        _ => None,
+    }
+}
+
+/// What an operation changes.
+fn object(op: &Op) -> Option<Object> {
+    if let Op::Write { ino, .. } | Op::SetLen { ino, .. } | Op::Zero { ino, .. } = op {
+        return Some(Object::File(*ino));
+    }
+    // The directory of the new name comes first.
+    let mut dirs: Vec<String> = names(op).into_iter().rev().map(|name| parent(name).to_owned()).collect();
+    dirs.dedup();
+    (!dirs.is_empty()).then_some(Object::Dirs(dirs))
+}
+
+/// The sync of a thing, in words; `named` says what its names are.
+pub(super) fn sync_text(object: &Object, call: &str, named: &dyn Fn(&Object) -> Vec<String>) -> String {
+    let names = named(object).into_iter().map(|name| match (object, name.is_empty()) {
+        (Object::File(_), _) => name,
+        (Object::Dirs(_), true) => "the directory itself".to_owned(),
+        (Object::Dirs(_), false) => format!("the directory {name}"),
+    });
+    let sync = if call == STORE { "msync" } else { "fsync" };
+    format!("{sync} of {}", names.collect::<Vec<_>>().join(" and of "))
+}
+
+/// What a step does, and the sync that saves it.
+fn name(object: &Object, op: &Op, call: &str, paths: &Paths, alike: &Alike) -> Name {
+    let named = |object: &Object| match object {
+        Object::File(ino) => vec![alike.path(paths.of(*ino))],
+        Object::Dirs(dirs) => dirs.iter().map(|dir| alike.path(dir)).collect(),
+    };
+    let mut names: Vec<String> = names(op).into_iter().map(|name| alike.path(name)).collect();
+    if names.is_empty() {
+        names = named(object);
+    }
+    let (deed, sync) = (format!("{call} of {}", names.join(" to ")), sync_text(object, call, &named));
+    // Stores are seen when they are written back: which of them it was means nothing.
+    let sync = if call == STORE { sync } else { format!("{sync} after {deed}") };
+    Name { deed: normalised(&deed), sync: normalised(&sync) }
+}

@@ -1,0 +1,161 @@
+//! Where a program is when nothing is lost and its checker fails all the same: halfway through a change.
+//!
+//! I own the spans: from the step after which the checker fails to the one that ends it. (H1) A state within a span, or
+//! one that lost a part of the change, follows from it, and is no finding of its own, unless the checker says something
+//! else of it and it lost none of the things that the span changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::explain::classes::cause::{Causes, Object};
+use crate::explain::classes::{Ask, normalised};
+use crate::explore::checker::Reason;
+use crate::explore::options::Failure;
+use crate::trace::crash_states::{Loss, MicroTrace};
+use crashcheck_core::state::FastMap;
+
+/// How often the checker is asked where spans end.
+const MOST_ASKED: usize = 64;
+
+/// A run of cuts at which the checker fails though nothing is lost.
+#[derive(Clone, Debug)]
+pub(super) struct Span {
+    /// The first of them.
+    pub(super) from: usize,
+    /// The first one after it that passes.
+    pub(super) to: usize,
+    /// What the checker says at the first.
+    pub(super) symptom: Reason,
+    /// What it says at all of them.
+    says: BTreeSet<String>,
+}
+
+impl Span {
+    /// The spans of a recording, by what is known to fail; `boundaries` are the states in which nothing is lost, by
+    /// cut. Where the search did not come to all of them, the checker is asked for the ends.
+    pub(super) fn all(
+        micro: &MicroTrace,
+        boundaries: &BTreeMap<usize, u128>,
+        failures: &[&Failure],
+        ask: &mut Ask<'_>,
+    ) -> anyhow::Result<Vec<Self>> {
+        // The same bytes may have been met with something lost.
+        let failing: FastMap<u128, &Reason> =
+            failures.iter().rev().map(|failure| (failure.state, &failure.reason)).collect();
+        let passes = |(_, state): &(&usize, &u128)| !failing.contains_key(*state);
+        let (mut spans, mut asked): (Vec<Self>, usize) = (Vec::new(), 0);
+        for (cut, state) in boundaries {
+            let Some(says) = failing.get(state) else { continue };
+            if spans.last().is_none_or(|span| span.to <= *cut) {
+                let first = boundaries.range(..cut).rev().find(passes).map_or(0, |(cut, _)| cut + 1);
+                let end = boundaries.range(cut..).find(passes).map_or(micro.steps.len(), |(cut, _)| *cut);
+                let mut fails = |at: Option<usize>| {
+                    let Some(cut) = at.filter(|at| (first..end).contains(at)) else { return Ok(None) };
+                    if let Some(state) = boundaries.get(&cut) {
+                        return Ok(failing.get(state).map(|says| (*says).clone()));
+                    }
+                    asked += 1;
+                    let answer =
+                        if asked > MOST_ASKED { None } else { ask(&Loss { cut, ..Loss::default() })? };
+                    Ok(answer.and_then(Result::err))
+                };
+                let (before, symptom) = stretch(says, |far| fails(cut.checked_sub(far)))?;
+                let (after, _) = stretch(says, |far| fails(cut.checked_add(far)))?;
+                let to = Self::at(micro, cut + after, says).to;
+                spans.push(Self { from: cut - before, to, symptom, says: BTreeSet::new() });
+            }
+            spans.last_mut().expect("there is one").says.insert(normalised(says));
+        }
+        Ok(spans)
+    }
+
+    /// One cut. After the last there is none: a checker that fails there now did not before.
+    pub(super) fn at(micro: &MicroTrace, cut: usize, symptom: &str) -> Self {
+        let to = (cut + 1).min(micro.steps.len());
+        Self { from: cut, to, symptom: symptom.to_owned(), says: BTreeSet::new() }
+    }
+
+    /// The one at a cut, if there is one, or else the last before it.
+    pub(super) fn near(spans: &[Self], cut: usize) -> Option<&Self> {
+        spans[..spans.partition_point(|span| span.from <= cut)].last()
+    }
+
+    /// The steps that begin and end the change; nothing begins it if the program found it like that.
+    pub(super) fn ends(&self) -> (Option<usize>, usize) {
+        (self.from.checked_sub(1), self.to - 1)
+    }
+
+    /// Whether a failure follows from it.
+    pub(super) fn holds(&self, failure: &Failure, micro: &MicroTrace, causes: &Causes<'_>) -> bool {
+        let (begin, end) = self.ends();
+        let step = |op: &u32| micro.op(*op).step;
+        let (cut, lost) = (failure.loss.cut, &failure.loss.lost);
+        let says_else = !self.says.contains(&normalised(&failure.reason));
+        if cut >= self.to {
+            let is_part = |op: &u32| Some(step(op)) >= begin && step(op) <= end;
+            return !lost.is_empty() && lost.iter().all(is_part) && (cut == self.to || !says_else);
+        }
+        let objects: [Option<&Object>; 2] = [begin.and_then(|step| causes.object(step)), causes.object(end)];
+        let is_other = |op: &u32| !objects.contains(&causes.object(step(op)));
+        !says_else || causes.lost(&failure.loss).is_empty() || !lost.iter().all(is_other)
+    }
+}
+
+/// How far the checker goes on to fail from a place where it does, and what it says there; `fails` is asked by the
+/// distance.
+fn stretch(
+    says: &str,
+    mut fails: impl FnMut(usize) -> anyhow::Result<Option<Reason>>,
+) -> anyhow::Result<(usize, Reason)> {
+    let (mut last, mut beyond) = ((0, says.to_owned()), 1);
+    while let Some(says) = fails(beyond)? {
+        last = (beyond, says);
+        beyond *= 2;
+    }
+    while last.0 + 1 < beyond {
+        let middle = last.0.midpoint(beyond);
+        match fails(middle)? {
+            Some(says) => last = (middle, says),
+            None => beyond = middle,
+        }
+    }
+    Ok(last)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crashcheck_core::profile::{Profile, Unit};
+    use crashcheck_core::trace::{Ino, Op, Step, Trace};
+
+    /// A checker that fails from one cut to another, and a search that came to some cuts.
+    #[test]
+    fn a_span_has_its_ends_wherever_the_search_ended() {
+        let check = |came_to: &[usize], most: usize| {
+            let create = Op::Create { path: "a".to_owned(), ino: Ino(0) };
+            let ops = std::iter::once(create).chain((1..100).map(|len| Op::SetLen { ino: Ino(0), len }));
+            let steps = ops.map(Step::from).collect();
+            let micro =
+                MicroTrace::new(&Trace { steps, ..Trace::default() }, Profile::PosixStrict, Unit::Sector);
+            let judge = |cut: usize| if (20..70).contains(&cut) { Err(format!("at {cut}")) } else { Ok(()) };
+            let failure = |cut: &usize| {
+                let loss = Loss { cut: *cut, ..Loss::default() };
+                judge(*cut).err().map(|reason| Failure { loss, reason, state: *cut as u128 })
+            };
+            let failures: Vec<Failure> = came_to.iter().filter_map(failure).collect();
+            let boundaries = came_to.iter().map(|cut| (*cut, *cut as u128)).collect();
+            let mut asked = 0;
+            let mut ask = |loss: &Loss| {
+                asked += 1;
+                Ok(Some(judge(loss.cut)))
+            };
+            let spans = Span::all(&micro, &boundaries, &failures.iter().collect::<Vec<_>>(), &mut ask);
+            let ends = |span: &Span| (span.from, span.to, span.symptom.clone());
+            let ends: Vec<_> = spans.unwrap().iter().map(ends).collect();
+            assert_eq!(ends, [(20, 70, "at 20".to_owned())], "{came_to:?}");
+            assert!(asked <= most, "{asked} > {most}");
+        };
+        check(&(0..=100).collect::<Vec<_>>(), 0);
+        check(&[10, 40, 45, 60, 90], 20);
+        check(&[50], 24);
+    }
+}

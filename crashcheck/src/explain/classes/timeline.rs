@@ -1,0 +1,134 @@
+//! What led to a state, step by step, for people.
+//!
+//! I own the lines: each step with its fate and what it is about, so that they can be read file by file, and what was
+//! lost and what survived. I explain nothing (see `cause`).
+
+use std::collections::BTreeSet;
+
+use crate::explain::classes::{Fate, Line, words};
+use crate::explain::plural::count;
+use crate::explain::symbols::Symbols;
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::recording::{Recording, is_sync, names};
+use crashcheck_core::replay::{Paths, step_text};
+use crashcheck_core::trace::Op;
+
+/// How many steps are told as lost, and as kept.
+const MOST_TOLD: usize = 16;
+
+/// A state to be told.
+pub(super) struct Timeline<'s> {
+    recording: &'s Recording,
+    micro: &'s MicroTrace,
+    state: &'s Loss,
+    free: BTreeSet<u32>,
+}
+
+impl<'s> Timeline<'s> {
+    pub(super) fn new(recording: &'s Recording, micro: &'s MicroTrace, state: &'s Loss) -> Self {
+        let free = CrashPoint::at(micro, state.cut).free().into_iter().collect();
+        Self { recording, micro, state, free }
+    }
+
+    /// What the state has lost, and what of the later steps it has not.
+    pub(super) fn losses(&self) -> (Vec<String>, Vec<String>) {
+        let steps = |ops: Vec<u32>| ops.iter().map(|op| self.micro.op(*op).step).collect::<BTreeSet<usize>>();
+        let lost = steps(self.state.lost.clone());
+        let first = lost.first().copied().unwrap_or(self.state.cut);
+        let is_kept = |op: &u32| self.state.lost.binary_search(op).is_err();
+        let mut kept = steps(self.free.iter().copied().filter(is_kept).collect());
+        kept.retain(|step| *step > first && !lost.contains(step));
+        (self.told(&lost), self.told(&kept))
+    }
+
+    fn told(&self, steps: &BTreeSet<usize>) -> Vec<String> {
+        let all = words_of(self.recording, steps.iter().copied().take(MOST_TOLD));
+        let told = steps.iter().zip(all).map(|(step, words)| format!("step {step}: {words}"));
+        let more = steps.len().saturating_sub(MOST_TOLD);
+        told.chain((more > 0).then(|| format!("and {}", count(more, "more step")))).collect()
+    }
+
+    /// The steps around the losses, up to the one after the cut.
+    pub(super) fn timeline(&self, symbols: &Symbols<'_>) -> Vec<Line> {
+        const BEFORE: usize = 3;
+        const MOST: usize = 40;
+        let state = self.state;
+        let first = state.lost.first().map_or(state.cut.saturating_sub(1), |op| self.micro.op(*op).step);
+        let from = first.saturating_sub(BEFORE).max(state.cut.saturating_sub(MOST));
+        let from = from.min(first);
+        let mut paths = Paths::new(&self.recording.trace);
+        self.micro.steps[..from].iter().for_each(|step| paths.pass(step));
+        let mut lines = Vec::new();
+        for at in from..(state.cut + 1).min(self.micro.steps.len()) {
+            let step = &self.micro.steps[at];
+            paths.pass(step);
+            let fate = if at >= state.cut { Fate::After } else { self.fate(at) };
+            let is_near = at < first + MOST / 2 || at + MOST / 2 > state.cut;
+            if is_near || fate == Fate::Lost || fate == Fate::Partly {
+                let task = self.recording.who(at);
+                let call = self.recording.call(at).to_owned();
+                let text = match &step.op {
+                    Op::Mark(n) => self.recording.notes[*n as usize].text().to_owned(),
+                    _ => step_text(step, &paths),
+                };
+                let about = about(&step.op, &paths);
+                let (site, stack) = (symbols.place(at), symbols.stack(at));
+                lines.push(Line { step: at, fate, about, call, task, text, site, stack });
+            }
+        }
+        lines
+    }
+
+    fn fate(&self, at: usize) -> Fate {
+        match &self.micro.steps[at].op {
+            op if is_sync(op) => return Fate::Sync,
+            Op::Mark(n) if self.recording.notes[*n as usize].ack().is_none() => return Fate::Begin,
+            Op::Mark(_) => return Fate::Ack,
+            _ => {}
+        }
+        let ops: Vec<u32> = self.micro.ops(at).collect();
+        let lost = ops.iter().filter(|op| self.state.lost.binary_search(op).is_ok()).count();
+        match lost {
+            0 if ops.iter().all(|op| !self.free.contains(op)) => Fate::Durable,
+            0 => Fate::Kept,
+            _ if lost == ops.len() && self.state.torn.is_none_or(|torn| !ops.contains(&torn.op)) => {
+                Fate::Lost
+            }
+            _ => Fate::Partly,
+        }
+    }
+}
+
+/// Steps in words, ascending, with the names that their files had then.
+pub(super) fn words_of(recording: &Recording, steps: impl IntoIterator<Item = usize>) -> Vec<String> {
+    let mut paths = Paths::new(&recording.trace);
+    let (trace, mut passed) = (&recording.trace.steps, 0);
+    let told = steps.into_iter().map(|at| {
+        trace[passed..at].iter().for_each(|step| paths.pass(step));
+        passed = at;
+        words(recording, &trace[at].op, at, &paths)
+    });
+    told.collect()
+}
+
+/// The file, or the directory whose names change.
+fn about(op: &Op, paths: &Paths) -> String {
+    let names_in = |path: &str| match path.rsplit_once('/') {
+        Some((dir, _)) => format!("names in {dir}/"),
+        None => "names in the directory".to_owned(),
+    };
+    match op {
+        Op::Write { ino, .. }
+        | Op::SetLen { ino, .. }
+        | Op::Zero { ino, .. }
+        | Op::SyncData { ino }
+        | Op::SyncRange { ino, .. }
+        | Op::SyncAll { ino } => paths.of(*ino).to_owned(),
+        Op::CreateUnnamed { .. } => "files without a name".to_owned(),
+        Op::Mark(_) => "said".to_owned(),
+        Op::SyncDir { path } if path.is_empty() => "names in the directory".to_owned(),
+        Op::SyncDir { path } => format!("names in {path}/"),
+        Op::Exchange { one, .. } => names_in(one),
+        _ => names(op).last().map_or(String::new(), |name| names_in(name)),
+    }
+}

@@ -1,0 +1,13 @@
+//! Counts with their noun, for messages.
+
+/// So many of something, whose name is given for one.
+#[must_use]
+pub fn count(number: impl ToString, one: &str) -> String {
+    let number = number.to_string();
+    let ending = match number.as_str() {
+        "1" => "",
+        _ if one.ends_with('s') => "es",
+        _ => "s",
+    };
+    format!("{number} {one}{ending}")
+}

@@ -1,0 +1,409 @@
+//! Asks the user's command about a directory.
+//!
+//! I own the conversation. One-shot: the command is run for each state; exit 0 is a pass, anything else a
+//! failure whose reason is the last line of its standard error. Persistent: it is started once, gets one
+//! JSON line for each state and answers with one; it is started again after it died. A signal, a
+//! sanitizer's report and silence beyond the time limit are failures. What a command may say is bounded
+//! ([`stream`](super::stream)), and an answer that nobody asked for ends the run: it cannot be told which state it is
+//! about. With an [`Expect`] the command is the program's own, run for each state, and what it prints is judged here.
+//! Nothing that a one-shot command started outlives its answer. I run as the first process of a namespace
+//! ([`super::sandbox`]).
+
+use std::io;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::explore::expect::Expect;
+pub use crate::explore::expect::Reason;
+use crate::sandbox::multi_dir::{self, Part};
+use crate::sandbox::namespaces;
+use crate::sandbox::pipes::{Capture, Feed, Keep, ready, wait};
+use crate::sandbox::privileges::{self, Rights};
+use crate::trace::location::MemoryFile;
+use crate::trace::recording::Note;
+use crashcheck_console::names;
+
+mod forked;
+
+use forked::Forked;
+
+/// How much of a command's last words is kept.
+const TAIL: usize = 8192;
+/// How much a command may print of which the output is judged.
+const MOST_OUTPUT: usize = 64 << 20;
+/// How long an answer may be.
+const MOST_ANSWER: usize = 1 << 20;
+/// What a sanitizer writes before it goes on or exits with 0.
+const SANITIZERS: [&str; 4] = [
+    "SUMMARY: AddressSanitizer",
+    "SUMMARY: UndefinedBehaviorSanitizer",
+    "SUMMARY: ThreadSanitizer",
+    "SUMMARY: MemorySanitizer",
+];
+
+/// How states are checked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckerOptions {
+    /// The command and its arguments.
+    pub command: Vec<String>,
+    /// What its output must be, if its exit code does not say all.
+    pub expect: Option<Expect>,
+    /// What must succeed after it.
+    pub then: Option<Vec<String>>,
+    /// Where its commands run, as the text of a name; in the directory unless given.
+    pub cwd: Option<String>,
+    /// What of a state it finds at paths of their own.
+    pub parts: Vec<Part>,
+    /// Whether it is started once for all states.
+    pub persistent: bool,
+    /// How long it may take for one state, in milliseconds.
+    pub limit_millis: u64,
+    /// Whose rights its commands have (they are [`confined`](privileges::confined) already), and whose the states are.
+    pub user: Option<Rights>,
+}
+
+/// A command as a list of words: as the shell takes it, or without a shell if it has no need of one.
+/// `given` is the directory as the user wrote it when recording, `dir` its absolute path, which replaces
+/// it; a program that is named by a relative path is looked for in `cwd`, and so is an interpreter's script.
+#[must_use]
+pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
+    let plain = |c: char| c.is_ascii_alphanumeric() || " _-./:=,+@%".contains(c) || !c.is_ascii();
+    let mut words: Vec<String> = text.split(' ').map(str::to_owned).collect();
+    let mut shown = Vec::new();
+    for (i, word) in words.iter_mut().enumerate() {
+        let is_dir =
+            word == given || (!given.is_empty() && word.trim_end_matches('/') == given.trim_end_matches('/'));
+        if i > 0 && is_dir {
+            *word = dir.display().to_string();
+            shown.push(i);
+        }
+    }
+    let is_script = |word: &str| {
+        [".py", ".js", ".mjs", ".sh"].iter().any(|end| word.ends_with(end)) && !dir.join(word).exists()
+    };
+    let program = words[0].rsplit('/').next().unwrap_or_default();
+    let interprets = program.starts_with("python") || matches!(program, "node" | "sh" | "bash");
+    for (i, word) in words.iter_mut().enumerate().take(1 + usize::from(interprets)) {
+        let is_run = if i == 0 { word.contains('/') } else { is_script(word) };
+        if is_run && !word.starts_with('/') && cwd.join(&*word).exists() {
+            // In a line for the shell it is a word, whatever is in it.
+            let path = cwd.join(&*word).display().to_string();
+            let is_word = text.chars().all(plain) || path.chars().all(|c| c != ' ' && plain(c));
+            *word = if is_word { path } else { format!("'{}'", path.replace('\'', "'\\''")) };
+        }
+    }
+    if text.chars().all(plain) && !words[0].contains('=') {
+        words.retain(|word| !word.is_empty());
+        return words;
+    }
+    // The shell sees the directory's name as the word that it is.
+    for i in shown.into_iter().filter(|_| !dir.display().to_string().chars().all(plain)) {
+        words[i] = format!("'{}'", words[i].replace('\'', "'\\''"));
+    }
+    vec!["/bin/sh".to_owned(), "-c".to_owned(), words.join(" ")]
+}
+
+/// A command that prints `ok` if the SQLite file at a path is whole, by whichever program is here.
+///
+/// # Errors
+/// If there is none.
+pub fn sqlite(path: &str) -> anyhow::Result<Vec<String>> {
+    const PYTHON: &str = "import sqlite3, sys\n\
+        for row in sqlite3.connect(sys.argv[1]).execute('PRAGMA integrity_check'): print(row[0])";
+    let runs = |words: &[&str]| {
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.status().is_ok_and(|status| status.success())
+    };
+    let own = |words: &[&str]| Ok(words.iter().map(|word| (*word).to_owned()).collect());
+    if runs(&["sqlite3", "-version"]) {
+        return own(&["sqlite3", "-batch", "-noheader", "-list", path, "PRAGMA integrity_check"]);
+    }
+    if runs(&["python3", "-c", "import sqlite3"]) {
+        return own(&["python3", "-c", PYTHON, path]);
+    }
+    bail!("there is neither the sqlite3 command nor a python3 with its sqlite3 module: install one")
+}
+
+/// A command that answers.
+#[derive(Debug)]
+pub struct Checker {
+    options: CheckerOptions,
+    dir: PathBuf,
+    /// The file with the acknowledgements that it is told of, and how many there are.
+    acks: (MemoryFile, usize),
+    process: Option<Process>,
+    forked: Option<Forked>,
+    /// How often the command was run.
+    runs: u64,
+}
+
+#[derive(Debug)]
+struct Process {
+    child: Child,
+    input: Feed,
+    output: Capture,
+    errors: Capture,
+}
+
+#[derive(Deserialize)]
+struct Answer {
+    ok: bool,
+    #[serde(default)]
+    reason: String,
+}
+
+impl Checker {
+    /// A checker of states that are shown at `dir`.
+    ///
+    /// # Errors
+    /// If there is no memory for its file.
+    pub fn new(options: CheckerOptions, dir: &Path) -> anyhow::Result<Self> {
+        let acks = (MemoryFile::new(&[])?, 0);
+        Ok(Self { options, dir: dir.to_owned(), acks, process: None, forked: None, runs: 0 })
+    }
+
+    /// Asks about the state that is shown. `acks` were seen before its cut, an oracle is `told` the history,
+    /// `pending` says what is lost.
+    ///
+    /// # Errors
+    /// If the command cannot be run at all, or the oracle does not understand the history.
+    pub fn check(
+        &mut self,
+        acks: &[String],
+        told: &[Note],
+        pending: &str,
+    ) -> anyhow::Result<Result<(), Reason>> {
+        // Those of another cut are a beginning of the same list.
+        if self.acks.1 != acks.len() {
+            let text: String = acks.iter().flat_map(|ack| [ack.as_str(), "\n"]).collect();
+            self.acks.0.set(text.as_bytes())?;
+            self.acks.1 = acks.len();
+        }
+        if self.options.persistent {
+            return self.ask(acks, pending);
+        }
+        let first = match self.options.expect.clone() {
+            None => self.run_own(Keep::Last(0))?.map(drop),
+            Some(expect) => self.expected(&expect, !acks.is_empty(), told)?,
+        };
+        match (first, &self.options.then) {
+            (Ok(()), Some(then)) => Ok(self
+                .run(then, Keep::Last(0))?
+                .map(drop)
+                .map_err(|reason| format!("then {}: {reason}", privileges::own(then).join(" ")))),
+            (first, _) => Ok(first),
+        }
+    }
+
+    /// Whether the program's own command says what is expected.
+    fn expected(
+        &mut self,
+        expect: &Expect,
+        acked: bool,
+        told: &[Note],
+    ) -> anyhow::Result<Result<(), Reason>> {
+        if let Expect::Sqlite(path) = expect
+            && !self.dir.join(path).exists()
+        {
+            // To open it would make it.
+            return Ok(if acked { Err(format!("{path} is not there")) } else { Ok(()) });
+        }
+        if *expect == Expect::Files {
+            let runs = !self.options.command.is_empty();
+            return if runs { Ok(self.run_own(Keep::Last(0))?.map(drop)) } else { Ok(Ok(())) };
+        }
+        let said = match self.run_own(Keep::First(MOST_OUTPUT))? {
+            Ok(said) => said,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        if *expect != Expect::Opens {
+            return expect.judge(told, &said);
+        }
+        Ok(match self.run_own(Keep::First(MOST_OUTPUT))? {
+            Err(reason) => Err(format!("opened once more: {reason}")),
+            Ok(again) if again != said => Err("opened once more, it prints something else".to_owned()),
+            Ok(_) => Ok(()),
+        })
+    }
+
+    fn start(&self, words: &[String], streams: impl FnOnce(&mut Command)) -> anyhow::Result<Child> {
+        let (program, arguments) = words.split_first().context("the checker has no command")?;
+        let mut command = Command::new(program);
+        let cwd = self.options.cwd.as_deref().map(|cwd| names::name(cwd).into());
+        // The tree of several directories has no path, and a program may ask for that of its working directory.
+        let cwd = cwd.or_else(|| multi_dir::top(&self.options.parts));
+        // Its `kill 0` reaches nobody else.
+        command.args(arguments).process_group(0);
+        // Without another it runs where this process is, which is where the states are.
+        cwd.map(|cwd| command.current_dir(cwd));
+        command.env("CRASHCHECK_DIR", &self.dir);
+        command.env(privileges::ACKS, self.acks.0.path());
+        streams(&mut command);
+        command.spawn().with_context(|| format!("the checker {program}"))
+    }
+
+    fn limit(&self) -> Duration {
+        Duration::from_millis(self.options.limit_millis)
+    }
+
+    /// Runs the checker's own command: the first time as it is, then forked if it can be.
+    fn run_own(&mut self, keep: Keep) -> anyhow::Result<Result<String, Reason>> {
+        self.runs += 1;
+        // After any other command all processes are ended.
+        if self.runs == 2 && self.options.then.is_none() {
+            self.forked = Forked::start(self)?;
+        }
+        let limit = self.limit();
+        let Some(forked) = &mut self.forked else { return self.run(&self.options.command, keep) };
+        let (ended, streams) = forked.run(keep, limit).context("watching the checker")?;
+        if !forked.is_fit {
+            self.forked = None;
+            namespaces::end_all_others();
+        }
+        Ok(self.outcome(ended, streams))
+    }
+
+    /// Runs a command to its end; what it printed, as much of that as is to be kept.
+    fn run(&self, words: &[String], keep: Keep) -> anyhow::Result<Result<String, Reason>> {
+        let ((errors, errors_end), (output, output_end)) = (io::pipe()?, io::pipe()?);
+        let mut streams = [Capture::new(errors, Keep::Last(TAIL))?, Capture::new(output, keep)?];
+        let mut child = self.start(words, |command| {
+            command.stdin(Stdio::null()).stdout(output_end).stderr(errors_end);
+        })?;
+        let ended = wait(&mut child, &mut streams, self.limit()).context("watching the checker")?;
+        // What it left running would disturb the next state.
+        namespaces::end_all_others();
+        Ok(self.outcome(ended, streams))
+    }
+
+    fn outcome(&self, ended: Option<ExitStatus>, [errors, output]: [Capture; 2]) -> Result<String, Reason> {
+        match ended {
+            None if output.is_over() => Err(format!("it printed more than {MOST_OUTPUT} bytes: print less")),
+            None => Err(self.silence()),
+            Some(status) => {
+                judge(status, errors.bytes()).map(|()| String::from_utf8_lossy(output.bytes()).into_owned())
+            }
+        }
+    }
+
+    fn silence(&self) -> Reason {
+        format!("no answer within {} ms", self.options.limit_millis)
+    }
+
+    fn ask(&mut self, acks: &[String], pending: &str) -> anyhow::Result<Result<(), Reason>> {
+        if self.process.is_none() {
+            self.process = Some(self.begin()?);
+        }
+        let line =
+            json!({ "dir": self.dir.to_string_lossy(), "acks": acks, "pending": pending }).to_string() + "\n";
+        let (limit, silence) = (self.limit(), self.silence());
+        let process = self.process.as_mut().expect("it was started");
+        let reason = match process.answer(&line, limit, silence)? {
+            Ok(line) => {
+                return Ok(match serde_json::from_str::<Answer>(&line) {
+                    Ok(Answer { ok: true, .. }) => Ok(()),
+                    Ok(Answer { reason, .. }) => Err(reason),
+                    Err(_) => Err(format!("the checker answered with no JSON object with \"ok\": {line}")),
+                });
+            }
+            Err(reason) => reason,
+        };
+        self.process = None;
+        namespaces::end_all_others();
+        Ok(Err(reason))
+    }
+
+    /// Starts the command that is asked about every state.
+    fn begin(&self) -> anyhow::Result<Process> {
+        let (errors, writer) = io::pipe()?;
+        let mut child = self.start(&self.options.command, |command| {
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::from(writer));
+        })?;
+        let (input, output) = (child.stdin.take(), child.stdout.take());
+        Ok(Process {
+            child,
+            input: Feed::new(input.context("its input")?)?,
+            output: Capture::new(output.context("its output")?, Keep::First(MOST_ANSWER))?,
+            errors: Capture::new(errors, Keep::Last(TAIL))?,
+        })
+    }
+}
+
+impl Process {
+    /// Asks, and gives the next line of its output; or why there is none, which is `silence` if it says nothing in
+    /// time.
+    fn answer(
+        &mut self,
+        line: &str,
+        limit: Duration,
+        silence: Reason,
+    ) -> anyhow::Result<Result<String, Reason>> {
+        let until = Instant::now() + limit;
+        self.output.take()?;
+        if self.output.has_words() {
+            let words = String::from_utf8_lossy(self.output.bytes()).trim().chars().take(80).collect();
+            return unasked(words);
+        }
+        self.input.give(line.as_bytes());
+        while self.input.push().is_ok() {
+            if !ready(&[self.output.wanted(), self.errors.wanted(), self.input.wanted()], until)? {
+                let is_deaf = !self.input.is_done();
+                let deaf = ": the checker does not read its standard input to the end of the line";
+                return Ok(Err(silence + if is_deaf { deaf } else { "" }));
+            }
+            self.errors.take()?;
+            self.output.take()?;
+            if let Some(line) = self.output.line() {
+                let is_unasked = self.output.has_words() || !self.input.is_done();
+                return if is_unasked { unasked(line) } else { Ok(Ok(line)) };
+            }
+            if self.output.is_over() {
+                let most = format!("the answer is longer than {MOST_ANSWER} bytes");
+                return Ok(Err(most + ": the checker must end it with a new line"));
+            }
+            if self.output.is_closed() {
+                break;
+            }
+        }
+        let ended = wait(&mut self.child, std::slice::from_mut(&mut self.errors), limit)?;
+        Ok(Err(match ended {
+            Some(status) => judge(status, self.errors.bytes())
+                .err()
+                .unwrap_or_else(|| "the checker ended without an answer".to_owned()),
+            None => "the checker closed its output without an answer".to_owned(),
+        }))
+    }
+}
+
+/// An answer that cannot be told to be about any state.
+fn unasked(line: String) -> anyhow::Result<Result<String, Reason>> {
+    bail!(
+        "the checker gave an answer that nobody asked for, {line:?}: it must answer each line with one line, \
+         and print nothing else on its standard output"
+    )
+}
+
+fn judge(status: ExitStatus, tail: &[u8]) -> Result<(), Reason> {
+    let text = String::from_utf8_lossy(tail);
+    let report = text.lines().find(|line| SANITIZERS.iter().any(|mark| line.contains(mark)));
+    if let Some(report) = report {
+        return Err(report.to_owned());
+    }
+    let last = text.lines().rfind(|line| !line.trim().is_empty()).map(|line| line.trim().to_owned());
+    match (status.code(), status.signal()) {
+        (Some(0), _) => Ok(()),
+        (_, Some(signal)) => {
+            let name = Signal::try_from(signal).map_or("a signal", |s| s.as_str());
+            Err(last.map_or_else(|| format!("killed by {name}"), |last| format!("killed by {name}: {last}")))
+        }
+        (code, _) => Err(last.unwrap_or_else(|| format!("exit code {}", code.unwrap_or(-1)))),
+    }
+}

@@ -1,0 +1,81 @@
+//! A checker in Python whose interpreter is started once, and forked for each state.
+//!
+//! I own our end of `forked.py`. (F1) No line of the checker or of its packages runs before the fork, so no state is
+//! seen by the check of another. (F2) An interpreter is used again only if its child ended in time and left no process.
+
+use std::io::{self, PipeReader, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::{Duration, Instant};
+
+use super::{Checker, TAIL};
+use crate::sandbox::pipes::{Capture, Keep, ready};
+use crate::sandbox::{namespaces, privileges};
+
+/// An interpreter that waits for the next state.
+#[derive(Debug)]
+pub(super) struct Forked {
+    control: UnixStream,
+    errors: PipeReader,
+    output: PipeReader,
+    /// Whether it may be asked again (F2).
+    pub(super) is_fit: bool,
+}
+
+impl Forked {
+    /// Starts the interpreter, if the command is `python SCRIPT.py ...` and that Python can do it.
+    pub(super) fn start(checker: &Checker) -> anyhow::Result<Option<Self>> {
+        let words = &checker.options.command;
+        let own @ [program, script, ..] = privileges::own(words) else { return Ok(None) };
+        let program = program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+        if program.rsplit('/').next() != Some("python") || script.starts_with('-') || !script.ends_with(".py")
+        {
+            return Ok(None);
+        }
+        let (head, tail) = words.split_at(words.len() - own.len() + 1);
+        let words = [head, &["-c", include_str!("forked.py")].map(str::to_owned), tail].concat();
+        let ((errors, errors_end), (output, output_end)) = (io::pipe()?, io::pipe()?);
+        let (control, control_end) = UnixStream::pair()?;
+        checker.start(&words, |command| {
+            command.stdin(OwnedFd::from(control_end)).stdout(output_end).stderr(errors_end);
+        })?;
+        let forked = Self { control, errors, output, is_fit: true };
+        if forked.listen(Keep::First(0), checker.limit())?.0.is_some_and(|line| line == "ready") {
+            return Ok(Some(forked));
+        }
+        namespaces::end_all_others();
+        Ok(None)
+    }
+
+    /// Runs the script: how it ended if it did, its standard error and its output.
+    pub(super) fn run(
+        &mut self,
+        keep: Keep,
+        limit: Duration,
+    ) -> io::Result<(Option<ExitStatus>, [Capture; 2])> {
+        self.control.write_all(b"\n")?;
+        let (line, streams) = self.listen(keep, limit)?;
+        let (status, left) = line.as_deref().and_then(|line| line.split_once(' ')).unwrap_or_default();
+        self.is_fit = left == "alone";
+        Ok((status.parse().ok().map(ExitStatus::from_raw), streams))
+    }
+
+    /// The interpreter's next line, and what was printed until then.
+    fn listen(&self, keep: Keep, limit: Duration) -> io::Result<(Option<String>, [Capture; 2])> {
+        let until = Instant::now() + limit;
+        let mut said = Capture::new(self.control.try_clone()?, Keep::Last(TAIL))?;
+        let mut errors = Capture::new(self.errors.try_clone()?, Keep::Last(TAIL))?;
+        let mut output = Capture::new(self.output.try_clone()?, keep)?;
+        loop {
+            ready(&[said.wanted(), errors.wanted(), output.wanted()], until)?;
+            // In this order: once the line is there, so is all that the child printed.
+            [&mut said, &mut errors, &mut output].into_iter().try_for_each(Capture::take)?;
+            let line = said.line().filter(|_| !output.is_over());
+            if line.is_some() || said.is_closed() || output.is_over() || Instant::now() >= until {
+                return Ok((line, [errors, output]));
+            }
+        }
+    }
+}

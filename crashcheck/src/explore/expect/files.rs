@@ -1,0 +1,204 @@
+//! What a program's files promise without a word about the program.
+//!
+//! I own two rules; no command is run. (F1) A file that was made, filled and renamed in one go is whole under its new
+//! name: nobody was to see a part of it. (F2) An acknowledged text that is a line of a file is one after a crash too.
+//! What is changed after its rename, and lines that the program itself took away, are no matter of mine.
+
+use std::collections::{BTreeMap, HashMap};
+
+use crate::explore::expect::Reason;
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
+use crate::trace::recording::{Recording, is_sync};
+use crashcheck_core::body::{Body, Entry};
+use crashcheck_core::image::PAGE;
+use crashcheck_core::trace::{Ino, Op};
+
+/// Files that are longer are not searched for lines.
+const LONGEST: u64 = 16 << 20;
+/// How many files' lines are remembered.
+const REMEMBERED: usize = 4096;
+
+/// What a body's bytes are known by.
+type Bytes = (u128, u64);
+
+/// What the files of a recording promise.
+#[derive(Debug)]
+pub struct Files<'r> {
+    recording: &'r Recording,
+    /// What a file holds that was renamed whole, by its name and number.
+    whole: HashMap<(&'r str, Ino), Bytes>,
+    /// The acknowledged texts, and how many acknowledgements there were with the first of each.
+    texts: HashMap<&'r [u8], usize>,
+    /// Which of them are lines of a file.
+    lines: HashMap<Bytes, Vec<usize>>,
+}
+
+impl<'r> Files<'r> {
+    /// The promises of a recording, which are split here.
+    #[must_use]
+    pub fn new(recording: &'r Recording, micro: &'r MicroTrace) -> Self {
+        let mut texts = HashMap::new();
+        for (at, text) in recording.acks().enumerate().filter(|(_, text)| !text.is_empty()) {
+            texts.entry(text.as_bytes()).or_insert(at + 1);
+        }
+        Self { recording, whole: whole(recording, micro), texts, lines: HashMap::new() }
+    }
+
+    /// Holds a state against them.
+    ///
+    /// # Errors
+    /// What does not hold.
+    pub fn judge(&mut self, point: &mut CrashPoint<'_>, loss: &Loss) -> Result<(), Reason> {
+        let state = point.state(loss);
+        for (path, ino, body) in files(&state) {
+            let Some(whole) = self.whole.get(&(path, ino)) else { continue };
+            match bytes(body) {
+                found if found == *whole => {}
+                (_, 0) => return Err(format!("{path} is empty")),
+                (0, _) => return Err(format!("{path} holds only zeros")),
+                _ => return Err(format!("{path} is there in part")),
+            }
+        }
+        let acks = self.recording.acks_before(loss.cut);
+        if acks == 0 {
+            return Ok(());
+        }
+        let left = self.standing(&state);
+        let before = self.standing(&point.state(&Loss { cut: loss.cut, ..Loss::default() }));
+        let lost = before.into_iter().find(|ack| *ack <= acks && !left.contains(ack));
+        match lost.and_then(|ack| self.recording.acks().nth(ack - 1)) {
+            Some(text) => Err(format!("acknowledged, but in no file any more: \"{text}\"")),
+            None => Ok(()),
+        }
+    }
+
+    /// The acknowledged texts that are lines of a state's files.
+    fn standing(&mut self, state: &State<'_>) -> Vec<usize> {
+        let mut all = Vec::new();
+        for (_, _, body) in files(state) {
+            let Some(body) = body.filter(|body| body.len <= LONGEST) else { continue };
+            if self.lines.len() >= REMEMBERED {
+                self.lines.clear();
+            }
+            let texts = &self.texts;
+            let lines = self.lines.entry(bytes(Some(body))).or_insert_with(|| lines(body, texts));
+            all.extend_from_slice(lines);
+        }
+        all.sort_unstable();
+        all.dedup();
+        all
+    }
+}
+
+fn bytes(body: Option<&Body>) -> Bytes {
+    body.map_or((0, 0), |body| (body.sum, body.len))
+}
+
+fn files<'s>(state: &'s State<'_>) -> impl Iterator<Item = (&'s str, Ino, Option<&'s Body>)> {
+    state.list.iter().filter_map(|listed| match listed.entry {
+        Entry::File(ino) => Some((&*listed.path, ino, state.body(ino))),
+        _ => None,
+    })
+}
+
+fn lines(body: &Body, texts: &HashMap<&[u8], usize>) -> Vec<usize> {
+    let len = usize::try_from(body.len).expect("it is short");
+    let mut all: Vec<u8> = (0..len.div_ceil(PAGE)).flat_map(|page| *body.bytes(page)).collect();
+    all.truncate(len);
+    all.split(|byte| *byte == b'\n').filter_map(|line| texts.get(line).copied()).collect()
+}
+
+/// What was made, filled and renamed in one go, and not changed after that.
+fn whole<'r>(recording: &Recording, micro: &'r MicroTrace) -> HashMap<(&'r str, Ino), Bytes> {
+    // The names of what was made last, as long as nothing else is done.
+    let mut made: Option<(&str, Ino)> = None;
+    let mut renamed: BTreeMap<Ino, (usize, &str)> = BTreeMap::new();
+    for (at, step) in micro.steps.iter().enumerate() {
+        match &step.op {
+            Op::Create { path, ino } => made = Some((path, *ino)),
+            Op::Rename { from, to } => {
+                let whole = made.take().filter(|(path, _)| path == from);
+                renamed.extend(whole.map(|(_, ino)| (ino, (at + 1, to.as_str()))));
+            }
+            Op::Write { ino, .. } | Op::SetLen { ino, .. } | Op::Zero { ino, .. } => {
+                renamed.remove(ino);
+                made = made.filter(|(_, of)| of == ino);
+            }
+            op if is_sync(op) => {}
+            Op::Mark(note) if recording.notes[*note as usize].ack().is_none() => {}
+            _ => made = None,
+        }
+    }
+    let mut renamed: Vec<(usize, &str, Ino)> =
+        renamed.into_iter().map(|(ino, (cut, path))| (cut, path, ino)).collect();
+    renamed.sort_unstable();
+    let mut point = CrashPoint::new(micro);
+    let mut held = |(cut, path, ino)| {
+        point.go(cut);
+        ((path, ino), bytes(point.state(&Loss { cut, ..Loss::default() }).body(ino)))
+    };
+    renamed.into_iter().map(&mut held).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::trace::recording::Note;
+    use crashcheck_core::profile::{Profile, Unit};
+    use crashcheck_core::trace::{Step, Trace};
+
+    const FILE: Ino = Ino(0);
+
+    fn create(path: &str, ino: Ino) -> Op {
+        Op::Create { path: path.to_owned(), ino }
+    }
+
+    fn write(offset: u64, text: &str) -> Op {
+        Op::Write { ino: FILE, offset, data: Arc::from(text.as_bytes()) }
+    }
+
+    fn rename(from: &str, to: &str) -> Op {
+        Op::Rename { from: from.to_owned(), to: to.to_owned() }
+    }
+
+    /// What is said after the last step with all data lost.
+    fn without_data(ops: Vec<Op>, notes: Vec<Note>) -> Result<(), Reason> {
+        let trace = Trace { steps: ops.into_iter().map(Step::from).collect(), ..Trace::default() };
+        let recording = Recording { trace, notes, ..Recording::default() };
+        let micro = MicroTrace::new(&recording.trace, Profile::PosixStrict, Unit::Sector);
+        let mut point = CrashPoint::at(&micro, micro.steps.len());
+        let is_data = |op: &u32| micro.op(*op).effect.file().is_some();
+        let data: Vec<u32> = point.free().into_iter().filter(is_data).collect();
+        let loss = point.losing(data).expect("nothing was synced");
+        let mut files = Files::new(&recording, &micro);
+        assert_eq!(files.judge(&mut point, &Loss { cut: loss.cut, ..Loss::default() }), Ok(()));
+        files.judge(&mut point, &loss)
+    }
+
+    #[test]
+    fn what_is_renamed_in_one_go_is_whole() {
+        let check = |ops: Vec<Op>, expected: Result<(), &str>| {
+            assert_eq!(without_data(ops, Vec::new()), expected.map_err(str::to_owned));
+        };
+        let published = || vec![create("tmp", FILE), write(0, "new"), rename("tmp", "conf")];
+        check(published(), Err("conf is empty"));
+        // A log that is put aside, and a file that goes on to be written.
+        let log = vec![create("log", FILE), write(0, "a"), create("other", Ino(1)), rename("log", "log.1")];
+        check(log, Ok(()));
+        check([published(), vec![write(3, "er")]].concat(), Ok(()));
+        check(vec![create("conf", FILE), write(0, "new")], Ok(()));
+    }
+
+    #[test]
+    fn an_acknowledged_line_stays() {
+        let check = |line: &str, expected: Result<(), &str>| {
+            let ops = vec![create("log", FILE), write(0, line), Op::Mark(0)];
+            let notes = vec![Note::Ack("one".to_owned())];
+            assert_eq!(without_data(ops, notes), expected.map_err(str::to_owned));
+        };
+        check("none\none\n", Err("acknowledged, but in no file any more: \"one\""));
+        check("none\n", Ok(()));
+    }
+}

@@ -1,0 +1,414 @@
+//! Which crash states are tried, and in which order.
+//!
+//! I own the stages, from what fails most often to what fails rarely. (S1) They go side by side, each with its share
+//! (`Stage::pause`). (S2) Each goes over the cuts in the order of `order`, and takes a few of its states at each before
+//! it takes more: a cut with a million of them holds up nobody. (S3) A state counts once by its bytes and the
+//! acknowledgements before it. I judge nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::Peekable;
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::recording::is_sync;
+use crashcheck_core::image::mix;
+use crashcheck_core::state::FastMap;
+use crashcheck_core::trace::Op;
+
+mod order;
+pub(crate) mod picks;
+
+use picks::{Here, Picks};
+
+/// So many random states in a row that were met before: there is nothing more to find.
+const EXHAUSTED: usize = 5000;
+
+/// A part of the search.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stage {
+    /// Nothing is lost: the program was killed.
+    Boundary,
+    /// Everything is lost that can be.
+    Unsynced,
+    /// One operation is lost.
+    Operation,
+    /// Of one file all is lost, or its data; or all data of all files, or all names.
+    File,
+    /// The last write is kept in part: a first part of its units, or all but one.
+    Part,
+    /// One micro-operation is lost.
+    Unit,
+    /// One operation is kept, and all others are lost.
+    Kept,
+    /// Two operations are lost, then three and so on, up to the bound.
+    Several,
+    /// All that one call site did is lost, or kept alone, and all that two did is lost.
+    Site,
+    /// A unit of the last write is torn inside.
+    Torn,
+    /// Any set is lost, without an end.
+    Random,
+}
+
+/// All but the last, which has no end.
+pub const STAGES: [Stage; 10] = {
+    use Stage::*;
+    [Boundary, Unsynced, Operation, File, Part, Unit, Kept, Several, Site, Torn]
+};
+
+/// How many stages of the search a pass must have finished: every operation's end, and everything unsynced lost.
+pub const STAGES_OF_A_PASS: usize = 2;
+
+impl Stage {
+    /// Its name, as in JSON.
+    #[must_use]
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    /// How long it waits between two of its states. A pass needs the first two stages whole: half of all states are
+    /// theirs.
+    fn pause(self) -> usize {
+        match self {
+            Self::Boundary => 2,
+            Self::Unsynced => 3,
+            Self::Operation | Self::File => 6,
+            _ => 12,
+        }
+    }
+}
+
+/// What becomes of the states in which a unit is torn inside: part new, part old.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Tears {
+    /// They are not tried.
+    None,
+    /// They are tried, and what fails in them alone is told apart: the disks that people have write a unit whole.
+    Apart,
+    /// They are states as all others.
+    Count,
+}
+
+/// How far the search goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reach {
+    /// How many operations are lost at once, at most.
+    pub omissions: usize,
+    /// Whether a unit is torn inside.
+    pub tears: Tears,
+    /// Names the random part.
+    pub seed: u64,
+}
+
+/// A state that a stage came to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Met {
+    /// The state.
+    pub loss: Loss,
+    /// The stage.
+    pub stage: Stage,
+    /// How many others were met before it was for the first time.
+    pub number: u64,
+    /// Whether this is the first time.
+    pub is_new: bool,
+    /// The hash of its bytes, and of how much was said before.
+    pub state: u128,
+}
+
+/// All that a search goes over.
+#[derive(Debug)]
+pub struct Space<'s> {
+    micro: &'s MicroTrace,
+    /// What each step does, as a number; steps that do the like have the same.
+    kinds: &'s [u32],
+    reach: Reach,
+    /// The first cut.
+    from: usize,
+    groups: Vec<Vec<usize>>,
+    /// How much the program had said before each cut.
+    said: Vec<u64>,
+}
+
+impl<'s> Space<'s> {
+    /// The states of the cuts from one on.
+    #[must_use]
+    pub fn new(micro: &'s MicroTrace, kinds: &'s [u32], from: usize, reach: Reach) -> Self {
+        let mut said = vec![0];
+        for step in &micro.steps {
+            said.push(said[said.len() - 1] + u64::from(matches!(step.op, Op::Mark(_))));
+        }
+        Self { micro, kinds, reach, from, groups: order::groups(micro, kinds, from), said }
+    }
+
+    /// How many cuts there are.
+    fn cuts(&self) -> usize {
+        self.micro.steps.len() + 1 - self.from
+    }
+
+    /// The cuts at which a stage has the same states as at one: only a sync and what is said change what is left when
+    /// all is lost.
+    fn alike(&self, stage: Stage, cut: usize) -> RangeInclusive<usize> {
+        if stage != Stage::Unsynced {
+            return cut..=cut;
+        }
+        let (before, after) = self.micro.steps.split_at(cut);
+        let changes = |op: &Op| matches!(op, Op::Mark(_)) || is_sync(op);
+        let first = before.iter().rposition(|step| changes(&step.op)).map_or(0, |last| last + 1);
+        let more = after.iter().take_while(|step| !changes(&step.op)).count();
+        first.max(self.from)..=cut + more
+    }
+}
+
+/// A search through a space. It gives nothing where there is nothing to try, so that whoever goes through it may look
+/// at the time.
+pub struct Search<'s> {
+    space: &'s Space<'s>,
+    streams: Vec<Stream<'s>>,
+    /// The states, with their numbers.
+    met: FastMap<u128, u64>,
+    /// The states in which nothing is lost, by cut.
+    pub boundaries: BTreeMap<usize, u128>,
+    /// How many losses were made, with repetitions.
+    pub made: u64,
+}
+
+impl<'s> Search<'s> {
+    /// A search without a stage yet.
+    #[must_use]
+    pub fn new(space: &'s Space<'s>) -> Self {
+        Self { space, streams: Vec::new(), met: FastMap::default(), boundaries: BTreeMap::new(), made: 0 }
+    }
+
+    /// Adds stages to those that are done.
+    pub fn add(&mut self, stages: &[Stage]) {
+        self.streams.extend(stages.iter().map(|stage| Stream::new(*stage, self.space)));
+    }
+
+    /// How many states were met.
+    #[must_use]
+    pub fn met(&self) -> u64 {
+        self.met.len() as u64
+    }
+
+    /// Of each stage, the cuts at which all of it was tried, in a hundred; less than that if one is missing.
+    #[must_use]
+    pub fn shares(&self) -> Vec<(Stage, usize)> {
+        let share = |stream: &Stream<'_>| match stream.is_whole(self.space) {
+            true => 100,
+            false => (stream.whole.len() * 100 / self.space.cuts()).min(99),
+        };
+        self.streams.iter().map(|stream| (stream.stage, share(stream))).collect()
+    }
+
+    /// What a state has lost, by kind: states that have the same fail for the same reason, if they do.
+    #[must_use]
+    pub fn kind(&self, loss: &Loss) -> u128 {
+        let Space { micro, kinds, .. } = self.space;
+        let mut lost: Vec<u32> = loss.lost.iter().map(|op| kinds[micro.op(*op).step]).collect();
+        lost.sort_unstable();
+        lost.dedup();
+        // Where nothing is lost, or a part of the last step, it is that step that matters.
+        let last = loss.cut.checked_sub(1).filter(|_| lost.is_empty() || loss.torn.is_some());
+        let last = last.map_or(0, |last| u64::from(kinds[last]) + 1);
+        lost.into_iter().fold(mix(0, last), |kind, lost| mix(kind, u64::from(lost)))
+    }
+}
+
+impl Iterator for Search<'_> {
+    type Item = Option<Met>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let left = self.streams.iter_mut().filter(|stream| !stream.is_whole(self.space));
+        let stream = left.min_by_key(|stream| stream.due)?;
+        // What gives nothing takes its time as well.
+        stream.due += stream.stage.pause();
+        let Some(loss) = stream.next(self.space) else { return Some(None) };
+        self.made += 1;
+        let state = mix(stream.point.state(&loss).hash(), self.space.said[loss.cut]);
+        if stream.stage == Stage::Boundary {
+            self.boundaries.insert(loss.cut, state);
+        }
+        let next = self.met.len() as u64;
+        let number = *self.met.entry(state).or_insert(next);
+        let is_new = number == next;
+        stream.old = if is_new { 0 } else { stream.old + 1 };
+        Some(Some(Met { loss, stage: stream.stage, number, is_new, state }))
+    }
+}
+
+/// One stage on its way over the cuts.
+struct Stream<'s> {
+    stage: Stage,
+    /// When its next turn is.
+    due: usize,
+    point: CrashPoint<'s>,
+    visits: Box<dyn Iterator<Item = (usize, usize)> + 's>,
+    /// The cut where it is, what is to be tried there, and how much of that on this visit.
+    cut: usize,
+    picks: Peekable<Picks<'s>>,
+    left: usize,
+    /// The cuts at which all was tried.
+    whole: BTreeSet<usize>,
+    /// How many states in a row were met before.
+    old: usize,
+}
+
+impl<'s> Stream<'s> {
+    fn new(stage: Stage, space: &'s Space<'s>) -> Self {
+        let none: Picks<'s> = Box::new(std::iter::empty());
+        Self {
+            stage,
+            due: 0,
+            point: CrashPoint::new(space.micro),
+            visits: Box::new(order::visits(&space.groups)),
+            cut: 0,
+            picks: none.peekable(),
+            left: 0,
+            whole: BTreeSet::new(),
+            old: 0,
+        }
+    }
+
+    fn is_whole(&self, space: &Space<'_>) -> bool {
+        let is_exhausted = self.stage == Stage::Random && self.old >= EXHAUSTED;
+        is_exhausted || self.whole.len() == space.cuts()
+    }
+
+    /// The next loss; none if there is nothing to try at a cut.
+    fn next(&mut self, space: &'s Space<'s>) -> Option<Loss> {
+        if self.left == 0 {
+            let (cut, visit) = self.visits.find(|(cut, _)| !self.whole.contains(cut))?;
+            self.point.go(cut);
+            // One state on the first visit, and on each later one twice as many as on that before it.
+            (self.cut, self.left) = (cut, 1 << visit);
+            let picks = Here::new(space, cut, &self.point).picks(self.stage).skip(self.left - 1);
+            self.picks = (Box::new(picks) as Picks<'s>).peekable();
+        }
+        self.left -= 1;
+        let pick = self.picks.next();
+        if self.picks.peek().is_none() {
+            self.left = 0;
+            self.whole.extend(space.alike(self.stage, self.cut));
+        }
+        pick?.loss(&self.point, space.micro)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crashcheck_core::micro::Effect;
+    use crashcheck_core::profile::{Profile, Unit};
+    use crashcheck_core::trace::{Ino, Step, Trace};
+    use std::sync::Arc;
+
+    const REACH: Reach = Reach { omissions: 2, tears: Tears::None, seed: 1 };
+
+    fn micro(ops: impl IntoIterator<Item = Op>) -> MicroTrace {
+        let trace = Trace { steps: ops.into_iter().map(Step::from).collect(), ..Trace::default() };
+        MicroTrace::new(&trace, Profile::PosixStrict, Unit::Sector)
+    }
+
+    fn create(ino: u32) -> Op {
+        Op::Create { path: format!("f{ino}"), ino: Ino(ino) }
+    }
+
+    fn write(ino: u32, sector: u32) -> Op {
+        Op::Write { ino: Ino(ino), offset: u64::from(sector) * 512, data: Arc::from([1; 512]) }
+    }
+
+    /// The states that come for the first time.
+    fn new_ones<'n>(search: &'n mut Search<'_>) -> impl Iterator<Item = Met> + 'n {
+        search.flatten().filter(|met| met.is_new)
+    }
+
+    /// Which of four writes to a synced file a stage loses at the end.
+    fn lost(stage: Stage, sites: &[u32]) -> BTreeSet<Vec<usize>> {
+        let synced = [create(0), Op::SyncAll { ino: Ino(0) }, Op::SyncDir { path: String::new() }];
+        let mut micro = micro(synced.into_iter().chain((0..4).map(|at| write(0, at))));
+        micro.sites = [&[9, 9, 9], sites].concat();
+        let kinds = micro.sites.clone();
+        let space = Space::new(&micro, &kinds, micro.steps.len(), REACH);
+        let mut search = Search::new(&space);
+        search.add(&[stage]);
+        let losses = new_ones(&mut search).map(|met| {
+            let is_data = |op: &&u32| matches!(micro.op(**op).effect, Effect::Data { .. });
+            met.loss.lost.iter().filter(is_data).map(|op| micro.op(*op).step - 3).collect()
+        });
+        losses.collect()
+    }
+
+    #[test]
+    fn what_one_site_did_is_lost_together_and_kept_alone() {
+        let sites = lost(Stage::Site, &[1, 2, 1, 3]);
+        // One of the three lost, one kept, and two lost, which is the third kept.
+        let wanted = [vec![0, 2], vec![1], vec![3], vec![1, 3], vec![0, 2, 3], vec![0, 1, 2]];
+        assert_eq!(sites, BTreeSet::from(wanted));
+        assert!(lost(Stage::Operation, &[1, 2, 1, 3]).iter().all(|lost| lost.len() <= 1));
+        assert!(lost(Stage::Site, &[0; 4]).is_empty(), "what is not known is no site");
+    }
+
+    #[test]
+    fn tears_that_count_are_everywhere_in_a_small_write_and_at_the_fields_of_a_large_one() {
+        let places = |data: &[u8], tears| {
+            let write = Op::Write { ino: Ino(0), offset: 0, data: data.into() };
+            let micro = micro([create(0), Op::SetLen { ino: Ino(0), len: 4096 }, write]);
+            let space = Space::new(&micro, &[0; 3], 3, Reach { tears, ..REACH });
+            let mut search = Search::new(&space);
+            search.add(&[Stage::Torn]);
+            new_ones(&mut search).map(|met| met.loss.torn.expect("it is torn").at).collect::<BTreeSet<_>>()
+        };
+        assert_eq!(places(&[1; 437], Tears::Count), (1..=436).collect());
+        assert_eq!(places(&[1; 437], Tears::Apart).len(), 5);
+        let mut page = [1; 4096];
+        page[2101..2110].fill(0);
+        let large = places(&page, Tears::Count);
+        assert!(large.contains(&2101) && large.contains(&2111) && large.len() < 40, "{large:?}");
+    }
+
+    /// Many operations, and a fault that only the loss of one file's data shows, after something was said.
+    #[test]
+    fn a_long_recording_starves_no_stage() {
+        let value = |n: u32| [create(n), write(n, 0), write(0, n), Op::Mark(0)];
+        let micro = micro([create(0)].into_iter().chain((1..=100).flat_map(value)));
+        let kinds: Vec<u32> = [0].into_iter().chain((0..400).map(|step| step % 4 + 1)).collect();
+        let shows_it = |met: &Met| {
+            let lost: BTreeSet<usize> = met.loss.lost.iter().map(|op| micro.op(*op).step).collect();
+            met.loss.cut % 4 == 1 && lost.len() == 1 && lost.iter().all(|step| step % 4 == 2)
+        };
+        let space = Space::new(&micro, &kinds, 0, REACH);
+        let mut search = Search::new(&space);
+        search.add(&STAGES);
+        assert!(new_ones(&mut search).take(64).any(|met| shows_it(&met)), "it is among the first");
+        // One stage after another, there were two states for each cut before that.
+        let mut search = Search::new(&space);
+        search.add(&STAGES[..2]);
+        let first: Vec<Met> = new_ones(&mut search).collect();
+        assert!(first.len() > 500 && !first.iter().any(shows_it), "{}", first.len());
+    }
+
+    #[test]
+    fn every_state_comes_once_and_the_shares_say_how_many_are_left() {
+        // The last sector first: nothing after it is lost with a length.
+        let micro = micro([create(0)].into_iter().chain((0..12).rev().map(|at| write(0, at))));
+        let kinds = vec![0; micro.steps.len()];
+        let space = Space::new(&micro, &kinds, 0, REACH);
+        let mut search = Search::new(&space);
+        search.add(&STAGES);
+        let first: Vec<Met> = new_ones(&mut search).take(32).collect();
+        let several = |search: &Search<'_>| {
+            search.shares().iter().find(|(stage, _)| *stage == Stage::Several).expect("it is one").1
+        };
+        assert!(several(&search) < 100, "{:?}", search.shares());
+        let rest: Vec<Met> = new_ones(&mut search).collect();
+        assert!(search.shares().iter().all(|(_, share)| *share == 100), "{:?}", search.shares());
+        let losses: BTreeSet<&Loss> = first.iter().chain(&rest).map(|met| &met.loss).collect();
+        assert_eq!(losses.len(), first.len() + rest.len());
+        // All sets of at most two writes lost, or all, or all but one, at each cut.
+        assert!(losses.len() > 200, "{}", losses.len());
+        assert_eq!(search.next(), None);
+    }
+}

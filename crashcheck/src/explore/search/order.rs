@@ -1,0 +1,84 @@
+//! In which order the cuts of a recording are tried.
+//!
+//! I own the order. (O1) A cut is like another if the program did the like just before it and just after it; the first
+//! of each kind come first, then the second of each. (O2) The end, and those after something was said and before a sync
+//! go before their equals: there the most is promised, and the most is in doubt. (O3) Otherwise each part of the
+//! recording is halved, and halved again, from its end on: wherever a budget ends, all parts had their share.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+
+use crate::trace::crash_states::MicroTrace;
+use crate::trace::recording::is_sync;
+use crashcheck_core::trace::Op;
+
+/// The cuts from one on, in groups of 1, 2, 4 and so on that are tried one after another; each group ascends.
+pub(super) fn groups(micro: &MicroTrace, kinds: &[u32], from: usize) -> Vec<Vec<usize>> {
+    let (mut cuts, mut groups) = (cuts(micro, kinds, from), Vec::new());
+    while !cuts.is_empty() {
+        let mut group: Vec<usize> = cuts.drain(..cuts.len().min(1 << groups.len())).collect();
+        group.sort_unstable();
+        groups.push(group);
+    }
+    groups
+}
+
+/// The cuts as a stage comes to them, each with how often it was there before: on its first turn it is at the first
+/// group, and on each later one at a group more, and at those before it again.
+pub(super) fn visits(groups: &[Vec<usize>]) -> impl Iterator<Item = (usize, usize)> {
+    (0..).flat_map(move |turn| {
+        let begun = groups.iter().enumerate().take(turn + 1).rev();
+        begun.flat_map(move |(group, cuts)| cuts.iter().map(move |cut| (*cut, turn - group)))
+    })
+}
+
+fn cuts(micro: &MicroTrace, kinds: &[u32], from: usize) -> Vec<usize> {
+    let steps = &micro.steps;
+    let mut cuts: Vec<usize> = (from..=steps.len()).collect();
+    cuts.sort_by_key(|cut| {
+        let is_said = *cut > 0 && matches!(steps[cut - 1].op, Op::Mark(_));
+        // The end is like a sync: there may be one that is missing.
+        let is_before_sync = steps.get(*cut).is_none_or(|step| is_sync(&step.op));
+        (!(is_said || is_before_sync), (steps.len() - cut).reverse_bits())
+    });
+    by_turns(cuts, |cut| (cut.checked_sub(1).map(|before| kinds[before]), kinds.get(*cut).copied()))
+}
+
+/// The first of each kind, then the second of each, and so on.
+pub(super) fn by_turns<T, K: Hash + Eq>(all: Vec<T>, kind: impl Fn(&T) -> K) -> Vec<T> {
+    let mut met: HashMap<K, usize> = HashMap::new();
+    let number = |one| {
+        let nth = met.entry(kind(&one)).or_default();
+        *nth += 1;
+        (*nth, one)
+    };
+    let mut numbered: Vec<(usize, T)> = all.into_iter().map(number).collect();
+    numbered.sort_by_key(|(nth, _)| *nth);
+    numbered.into_iter().map(|(_, one)| one).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crashcheck_core::profile::{Profile, Unit};
+    use crashcheck_core::trace::{Ino, Step, Trace};
+
+    #[test]
+    fn what_is_promised_and_what_is_alike_decide_and_then_halves() {
+        let create = Op::Create { path: "a".to_owned(), ino: Ino(0) };
+        let write = |at| Op::SetLen { ino: Ino(0), len: at };
+        let mut ops = vec![create];
+        ops.extend((1..8).map(write));
+        ops.extend([Op::SyncAll { ino: Ino(0) }, Op::Mark(0)]);
+        let trace = Trace { steps: ops.into_iter().map(Step::from).collect(), ..Trace::default() };
+        let micro = MicroTrace::new(&trace, Profile::PosixStrict, Unit::Sector);
+        let kinds = [&[1][..], &[2; 7], &[3, 4]].concat();
+        // After what was said, before the sync, one of each other kind, and the rest by halves.
+        assert_eq!(cuts(&micro, &kinds, 0), [10, 8, 2, 0, 9, 1, 6, 4, 5, 7, 3]);
+        assert_eq!(cuts(&micro, &kinds, 8), [10, 8, 9]);
+        let groups = groups(&micro, &kinds, 0);
+        assert_eq!(groups, [vec![10], vec![2, 8], vec![0, 1, 6, 9], vec![3, 4, 5, 7]]);
+        let first: Vec<_> = visits(&groups[..2]).take(7).collect();
+        assert_eq!(first, [(10, 0), (2, 0), (8, 0), (10, 1), (2, 1), (8, 1), (10, 2)]);
+    }
+}

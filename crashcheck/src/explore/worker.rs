@@ -1,0 +1,375 @@
+//! A process that shows states and asks the checker about them.
+//!
+//! I own both ends of its pipe: [`WorkerPool`] in the exploring process, [`serve`] in the worker. A worker is the
+//! first process of a namespace, with a directory in memory mounted over the recorded one, and places for temporary
+//! files that no other checker sees, new for each state ([`super::temp_dirs`]); it reads the recording itself, and is
+//! told a state by its name, a line each way. What goes wrong with the harness is told apart from what is wrong
+//! with a state.
+
+use std::ffi::OsString;
+use std::io::{self, BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{ChildStdin, ChildStdout, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use anyhow::{Context, anyhow, ensure};
+use nix::sys::prctl::set_no_new_privs;
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::setgroups;
+use serde::{Deserialize, Serialize};
+
+use crate::escape;
+use crate::explore::checker::{Checker, Reason};
+use crate::explore::expect::Expect;
+use crate::explore::expect::files::Files;
+use crate::explore::options::Options;
+use crate::sandbox::multi_dir;
+use crate::sandbox::namespaces::{self, Supervised};
+use crate::sandbox::temp_dirs::{self, TempDirs};
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::file;
+use crate::trace::recording::{Note, Recording};
+use crate::trace::state_dir::StateDir;
+
+/// What asks this program to be a worker.
+pub const WORK: &str = "__work";
+
+/// A state to check.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Job {
+    loss: Loss,
+    /// A sync of the recording that is taken to have covered nothing.
+    dropped: Option<usize>,
+}
+
+/// What a checker said of a state.
+pub type Outcome = anyhow::Result<Result<(), Reason>>;
+
+/// The same, if it came in time.
+pub type Answer = anyhow::Result<Option<Result<(), Reason>>>;
+
+/// The worker: answers until its input ends.
+///
+/// # Errors
+/// If it cannot be set up.
+pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
+    namespaces::die_with_parent()?;
+    let given = arguments.first().context("a worker has options")?.as_encoded_bytes();
+    let (options, tells): (Options, bool) = serde_json::from_slice(given).context("a worker's options")?;
+    // It may be below what is mounted next, or a file of whoever started this.
+    let recording = file::read(&options.trace)?;
+    let mut worker = Worker::new(&options, &recording, tells)?;
+    let lines = io::stdin().lock().lines();
+    let mut jobs = lines.map(|line| anyhow::Ok(serde_json::from_str::<Job>(&line?).context("a job")?));
+    let mut next = jobs.next().transpose()?;
+    while let Some(dropped) = next.as_ref().map(|job| job.dropped) {
+        let trace = dropped.map(|at| recording.trace.without_sync(at));
+        let micro =
+            MicroTrace::new(trace.as_ref().unwrap_or(&recording.trace), options.profile, options.unit);
+        let mut point = CrashPoint::new(&micro);
+        let asks_files = options.checker.expect == Some(Expect::Files);
+        let mut files = asks_files.then(|| Files::new(&recording, &micro));
+        while let Some(job) = next.take_if(|job| job.dropped == dropped) {
+            let outcome = worker.check(&mut point, files.as_mut(), &job.loss);
+            let mut out = io::stdout().lock();
+            writeln!(out, "{}", serde_json::to_string(&outcome.map_err(|e| format!("{e:#}")))?)?;
+            out.flush()?;
+            next = jobs.next().transpose()?;
+        }
+    }
+    Ok(())
+}
+
+struct Worker<'w> {
+    options: &'w Options,
+    recording: &'w Recording,
+    /// All acknowledgements, from before the recording too.
+    acks: Vec<String>,
+    stage: StateDir,
+    checker: Checker,
+    /// Those that are renewed after each state.
+    places: Option<TempDirs>,
+}
+
+impl<'w> Worker<'w> {
+    /// Sets up the namespace; one of all workers `tells` what is so for all.
+    fn new(options: &'w Options, recording: &'w Recording, tells: bool) -> anyhow::Result<Self> {
+        let (dir, user, persistent) = (&options.at, options.checker.user, options.checker.persistent);
+        namespaces::become_first()?;
+        temp_dirs::close_kernel().context("closing the kernel's settings")?;
+        set_no_new_privs().context("giving up what programs may gain")?;
+        if user.is_some() {
+            setgroups(&[]).context("giving up groups")?;
+        }
+        umask(Mode::empty());
+        let places = TempDirs::new(dir, multi_dir::above(&options.checker.parts));
+        for (place, why) in places.shared.iter().filter(|_| tells) {
+            let (place, why) = (escape::path(place), why.to_string());
+            writeln!(
+                io::stderr(),
+                "crashcheck: checkers share {place} with one another and with all others: {}",
+                escape::word(&why)
+            )?;
+        }
+        let states = namespaces::mount_states(dir, user)?;
+        // From here on states are reached without the directory's name, which may become that of another.
+        std::env::set_current_dir(temp_dirs::named(&states)).with_context(|| dir.display().to_string())?;
+        let acks = recording.before.iter().chain(&recording.notes).filter_map(Note::ack);
+        Ok(Self {
+            options,
+            recording,
+            acks: acks.map(str::to_owned).collect(),
+            stage: StateDir::new(Path::new("."), recording.modes.clone())?.owned_by(user, persistent),
+            checker: Checker::new(options.checker.clone(), dir)?,
+            // A checker that is started once may keep files there.
+            places: (!persistent).then_some(places),
+        })
+    }
+
+    fn check(&mut self, point: &mut CrashPoint<'_>, files: Option<&mut Files<'_>>, loss: &Loss) -> Outcome {
+        let Self { options, recording, .. } = self;
+        point.go(loss.cut);
+        if let Some(Err(reason)) = files.map(|files| files.judge(point, loss)) {
+            return Ok(Err(reason));
+        }
+        let said = recording.before.iter().chain(recording.said_before(loss.cut));
+        let acks = said.filter_map(Note::ack).count();
+        let told = match &options.checker.expect {
+            Some(expect) if expect.needs_history() => {
+                [&recording.before[..], &recording.told_before(loss.cut)].concat()
+            }
+            _ => Vec::new(),
+        };
+        self.stage.show(&point.state(loss)).with_context(|| format!("presenting state {loss}"))?;
+        still_shown(&options.at)?;
+        multi_dir::show(&options.checker.parts, Path::new("."))?;
+        let outcome = self.checker.check(&self.acks[..acks], &told, &loss.to_string());
+        multi_dir::hide(&options.checker.parts);
+        still_shown(&options.at)?;
+        if let Some(places) = &mut self.places {
+            places.renew(&options.at).context("places for temporary files")?;
+        }
+        outcome
+    }
+}
+
+/// Whether a name still leads to the states. If not, a checker would look at something else, or has.
+fn still_shown(dir: &Path) -> anyhow::Result<()> {
+    let own = rustix::fs::stat(".")?.st_dev;
+    ensure!(rustix::fs::stat(dir).is_ok_and(|named| named.st_dev == own), namespaces::replaced(dir));
+    Ok(())
+}
+
+/// Workers, and the jobs that they were given.
+#[derive(Debug)]
+pub struct WorkerPool {
+    jobs: Option<SyncSender<(u64, Job)>>,
+    done: Receiver<(u64, Outcome)>,
+    processes: Vec<Supervised>,
+    waiting: usize,
+    next: u64,
+    most: usize,
+    dropped: Option<usize>,
+    end: Option<Instant>,
+}
+
+impl WorkerPool {
+    /// Starts the workers that an exploration has.
+    ///
+    /// # Errors
+    /// If one cannot be started.
+    pub fn start(options: &Options) -> anyhow::Result<Self> {
+        let options = &Options { trace: std::path::absolute(&options.trace)?, ..options.clone() };
+        let most = options.jobs * 4;
+        let (jobs, source) = sync_channel(most);
+        let source = Arc::new(Mutex::new(source));
+        let (tell, done) = channel();
+        let mut processes = Vec::new();
+        for worker in 0..options.jobs {
+            let given = serde_json::to_string(&(options, worker == 0))?;
+            let arguments = vec![OsString::from(WORK), OsString::from(given)];
+            let (source, tell) = (Arc::clone(&source), tell.clone());
+            let program = Supervised::start(
+                arguments,
+                |command| {
+                    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+                },
+                move |child| {
+                    if let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) {
+                        attend(input, output, &source, &tell);
+                    }
+                },
+            )?;
+            processes.push(program);
+        }
+        let mut workers = Self::new(jobs, done, most);
+        workers.processes = processes;
+        Ok(workers)
+    }
+
+    fn new(jobs: SyncSender<(u64, Job)>, done: Receiver<(u64, Outcome)>, most: usize) -> Self {
+        let (processes, end) = (Vec::new(), None);
+        Self { jobs: Some(jobs), done, processes, waiting: 0, next: 0, most, dropped: None, end }
+    }
+
+    /// Whether another job may be given before an answer is taken.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.waiting < self.most
+    }
+
+    /// No answer is waited for after this.
+    pub fn until(&mut self, end: Option<Instant>) {
+        self.end = end;
+    }
+
+    /// From now on a sync of the recording is taken to have covered nothing, or none is.
+    pub fn drop_sync(&mut self, at: Option<usize>) {
+        self.dropped = at;
+    }
+
+    /// Gives a job; its number.
+    ///
+    /// # Errors
+    /// If every worker has ended: what the first of them said.
+    pub fn give(&mut self, loss: &Loss) -> anyhow::Result<u64> {
+        let number = self.next;
+        let jobs = self.jobs.as_ref().context("the workers were sent home")?;
+        let job = Job { loss: loss.clone(), dropped: self.dropped };
+        if jobs.send((number, job)).is_err() {
+            // They said why before they ended, and nobody has taken it yet.
+            let why = self.done.try_iter().find_map(|(_, outcome)| outcome.err());
+            return Err(why.unwrap_or_else(|| anyhow!("the workers have died")));
+        }
+        self.next += 1;
+        self.waiting += 1;
+        Ok(number)
+    }
+
+    /// Takes the next answer, if one is to come and comes in time.
+    ///
+    /// # Errors
+    /// If the harness is broken.
+    pub fn take(&mut self) -> anyhow::Result<Option<(u64, Result<(), Reason>)>> {
+        if self.waiting == 0 {
+            return Ok(None);
+        }
+        let answer = match self.end {
+            None => self.done.recv().map_err(RecvTimeoutError::from),
+            Some(end) => self.done.recv_timeout(end.saturating_duration_since(Instant::now())),
+        };
+        let (number, outcome) = match answer {
+            Err(RecvTimeoutError::Timeout) => return Ok(None),
+            answer => answer.context("the workers have died")?,
+        };
+        self.waiting -= 1;
+        Ok(Some((number, outcome?)))
+    }
+
+    /// Asks about one state, while no other is asked about; `None` if there is no time for that.
+    ///
+    /// # Errors
+    /// If the harness is broken.
+    ///
+    /// # Panics
+    /// If other answers are to come.
+    pub fn ask(&mut self, loss: &Loss) -> Answer {
+        if self.end.is_some_and(|end| Instant::now() >= end) {
+            return Ok(None);
+        }
+        assert_eq!(self.waiting, 0, "answers would be mixed up");
+        self.give(loss)?;
+        Ok(self.take()?.map(|(_, outcome)| outcome))
+    }
+}
+
+impl Drop for WorkerPool {
+    fn drop(&mut self) {
+        self.jobs = None;
+        self.processes.iter().for_each(Supervised::kill);
+    }
+}
+
+/// Passes jobs to one worker and its answers back.
+fn attend(
+    mut input: ChildStdin,
+    output: ChildStdout,
+    source: &Mutex<Receiver<(u64, Job)>>,
+    tell: &Sender<(u64, Outcome)>,
+) {
+    let mut output = BufReader::new(output);
+    loop {
+        let job = source.lock().expect("no thread panics with it").recv();
+        let Ok((number, job)) = job else { return };
+        let outcome = converse(&mut input, &mut output, &job);
+        let broken = outcome.is_err();
+        if tell.send((number, outcome)).is_err() || broken {
+            return;
+        }
+    }
+}
+
+fn converse(input: &mut ChildStdin, output: &mut BufReader<ChildStdout>, job: &Job) -> Outcome {
+    let line = serde_json::to_string(job)? + "\n";
+    input.write_all(line.as_bytes()).context("a worker has died")?;
+    let mut answer = String::new();
+    output.read_line(&mut answer).context("a worker's answer")?;
+    let reply: Result<Result<(), Reason>, String> =
+        serde_json::from_str(&answer).map_err(|_| anyhow!("a worker died over a state"))?;
+    reply.map_err(anyhow::Error::msg)
+}
+
+#[cfg(test)]
+impl WorkerPool {
+    /// Workers that take a few jobs and answer none, as long as what comes with them is kept.
+    pub(crate) fn idle() -> (Self, impl Sized) {
+        tests::workers()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Ends = (Receiver<(u64, Job)>, Sender<(u64, Outcome)>);
+
+    /// Workers whose time is over, and the other ends of their channels.
+    pub(super) fn workers() -> (WorkerPool, Ends) {
+        let ((jobs, given), (tell, done)) = (sync_channel(4), channel());
+        let mut workers = WorkerPool::new(jobs, done, 4);
+        workers.until(Some(Instant::now()));
+        (workers, (given, tell))
+    }
+
+    /// Workers that have ended, and what they had said.
+    fn ended(said: Vec<Outcome>) -> WorkerPool {
+        let (mut workers, (_, tell)) = workers();
+        (workers.waiting, workers.next) = (said.len(), said.len() as u64);
+        (0..).zip(said).for_each(|said| tell.send(said).unwrap());
+        workers
+    }
+
+    #[test]
+    fn who_finds_no_worker_learns_why() {
+        let loss = Loss::default();
+        let mut workers = ended(vec![Ok(Ok(())), Err(anyhow!("an answer that nobody asked for"))]);
+        assert_eq!(workers.give(&loss).unwrap_err().to_string(), "an answer that nobody asked for");
+        let mut workers = ended(Vec::new());
+        assert_eq!(workers.give(&loss).unwrap_err().to_string(), "the workers have died");
+    }
+
+    #[test]
+    fn nobody_is_waited_for_when_the_time_is_over() {
+        let loss = Loss::default();
+        let (mut workers, (given, tell)) = workers();
+        assert!(workers.ask(&loss).unwrap().is_none());
+        assert!(given.try_recv().is_err(), "nothing was asked");
+        workers.give(&loss).unwrap();
+        assert!(workers.take().unwrap().is_none(), "its worker still has it");
+        // An answer that is there is taken all the same.
+        tell.send((0, Ok(Ok(())))).unwrap();
+        assert_eq!(workers.take().unwrap(), Some((0, Ok(()))));
+    }
+}

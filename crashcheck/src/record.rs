@@ -1,0 +1,11 @@
+//! Records the file operations of a running program, through FUSE or ptrace. `session` is the entry point.
+
+pub mod fuse;
+pub mod power;
+pub mod ptrace;
+pub mod session;
+pub mod stacks;
+pub mod stalling;
+pub(crate) mod syscalls;
+pub mod trace_writer;
+pub(crate) mod tracer;

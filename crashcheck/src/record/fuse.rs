@@ -1,0 +1,535 @@
+//! A file system that does everything to a directory underneath, and notes it on a trace.
+//!
+//! I own the way from the kernel's requests to steps. (F1) A change is done and noted under the trace's
+//! lock, so the trace has the order of the disk. (F2) A sync is really done, outside the lock, and noted
+//! when it returned; what others did meanwhile it does not cover. (F3) Stores into a shared mapping come
+//! as writes from the page cache, at the latest before the sync that covers them. (F4) A write through a
+//! descriptor or a call that asks for `O_DSYNC` is a write and a sync: the kernel asks for both, one by one. (F5) A
+//! lookup of a name in `.crashcheck/ack` is an acknowledgement; the name is never there. (F6) After a lookup in
+//! `.crashcheck` itself a thread of mine waits for whoever holds the silence (see `stalling`). Sockets, pipes and devices,
+//! modes, owners, times and extended attributes are passed on and are not part of the trace. What the kernel does
+//! without me is not either: `sync` and `syncfs` do not reach a FUSE mount (see `tracer`). `copy_file_range` and locks
+//! are the kernel's own work, on my reads and writes. (F7) With a [`Power`], each change and sync asks it first, and a
+//! lookup of `.crashcheck/power-loss` makes it fail.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use fuser::{
+    BsdFileFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+};
+use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, Timespec, Timestamps};
+use rustix::io::Errno;
+
+use crate::record::power::Power;
+use crate::record::trace_writer::{SharedTrace, TraceWriter, Who};
+use crate::sandbox::multi_dir;
+use crate::trace::recording::Note;
+use crate::trace::sparse;
+use crashcheck_console::names;
+
+mod changes;
+pub(crate) mod nodes;
+
+use nodes::{Handle, Node, Nodes};
+
+/// Nobody but the mount changes the directory, so what the kernel knows stays true.
+const TTL: Duration = Duration::from_secs(3600);
+/// The numbers of the directories `.crashcheck` and `.crashcheck/ack`, which are in no other. Each further root has the
+/// next two below.
+const TALK: u64 = u64::MAX - 2;
+const ACKS: u64 = u64::MAX - 3;
+
+/// Answers with what a function gave.
+macro_rules! answer {
+    ($reply:ident, $done:expr, $value:ident => $good:expr) => {
+        let done: io::Result<_> = $done;
+        match done {
+            Ok($value) => $good,
+            Err(error) => $reply.error(error.into()),
+        }
+    };
+}
+
+/// An error to put in the place of a call's result.
+#[derive(Clone, Debug)]
+pub struct Fault {
+    /// The call: `write`, `fsync`, `fdatasync`, `rename` and so on, as in a report.
+    pub call: String,
+    /// The error's number; 0 is no error but a write of which only a half is done.
+    pub errno: i32,
+    /// Which call, from 1.
+    pub nth: u64,
+    /// How many calls there were of the kind.
+    pub met: Arc<AtomicU64>,
+}
+
+/// The file system.
+#[derive(Debug)]
+pub struct Recorder {
+    trace: Arc<SharedTrace>,
+    nodes: Nodes,
+    fault: Option<Fault>,
+    silence: Arc<Mutex<()>>,
+    pub(super) power: Option<Arc<Power>>,
+    pub(super) drop_dir_syncs: bool,
+    /// The directories that have a `.crashcheck`.
+    pub(super) roots: Vec<u64>,
+}
+
+impl Recorder {
+    /// A recorder over an open directory.
+    ///
+    /// # Errors
+    /// If the directory cannot be looked at.
+    pub fn new(root: File, trace: Arc<SharedTrace>, fault: Option<Fault>) -> io::Result<Self> {
+        Ok(Self {
+            trace,
+            nodes: Nodes::new(root)?,
+            fault,
+            silence: Arc::default(),
+            power: None,
+            drop_dir_syncs: false,
+            roots: vec![1],
+        })
+    }
+
+    /// Who holds this gets no answer from a thread that looks something up in `.crashcheck`, nor does anybody else.
+    pub(crate) fn silence(&self) -> Arc<Mutex<()>> {
+        self.silence.clone()
+    }
+
+    /// Lets a change or a sync begin. Not for who holds the trace's lock: it may wait.
+    fn admit(&self) -> io::Result<()> {
+        self.power.as_deref().map_or(Ok(()), Power::admit)
+    }
+
+    /// The error that is to be put in this call's place.
+    fn fail(&self, call: &str) -> io::Result<()> {
+        match self.meet(call) {
+            Some(errno) if errno != 0 => Err(io::Error::from_raw_os_error(errno)),
+            _ => Ok(()),
+        }
+    }
+
+    /// The fault of this call, if it is the one that has a fault.
+    fn meet(&self, call: &str) -> Option<i32> {
+        let fault = self.fault.as_ref().filter(|fault| fault.call == call)?;
+        let nth = fault.met.fetch_add(1, Ordering::Relaxed) + 1;
+        (fault.nth == nth).then_some(fault.errno)
+    }
+
+    fn look_up(&self, parent: INodeNo, name: &OsStr) -> io::Result<FileAttr> {
+        self.power.iter().for_each(|power| power.booted());
+        if name == ".crashcheck"
+            && let Some(root) = self.roots.iter().position(|root| *root == parent.0)
+        {
+            return self.get_attr(INodeNo(TALK - 2 * root as u64));
+        }
+        let kind = if is_virtual(parent) { TALK - (TALK - parent.0) % 2 } else { parent.0 };
+        match (kind, name.to_str()) {
+            (ACKS, _) => {
+                self.trace.lock().say(Note::Ack(names::text(name)));
+                Err(Errno::NOENT.into())
+            }
+            (TALK, Some("ack")) => self.get_attr(INodeNo(parent.0 - 1)),
+            (TALK, Some("power-loss")) => Err(self.power.as_deref().map_or(Errno::NOENT.into(), Power::fail)),
+            (TALK, _) => Err(Errno::NOENT.into()),
+            _ => Ok(self.nodes.attr(&self.nodes.find(&*self.nodes.get(parent)?, name)?.1)),
+        }
+    }
+
+    fn get_attr(&self, ino: INodeNo) -> io::Result<FileAttr> {
+        let is_virtual = is_virtual(ino);
+        let node = self.nodes.get(if is_virtual { INodeNo(1) } else { ino })?;
+        let attr = self.nodes.attr(&node.fd.metadata()?);
+        Ok(if is_virtual { FileAttr { ino, perm: 0o555, ..attr } } else { attr })
+    }
+
+    fn read_at(&self, fh: FileHandle, offset: u64, size: u32) -> io::Result<Vec<u8>> {
+        let handle = self.nodes.handle(fh)?;
+        let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
+        let mut bytes = vec![0; size as usize];
+        let have = sparse::read_at(file, &mut bytes, offset)?;
+        bytes.truncate(have);
+        Ok(bytes)
+    }
+
+    /// Syncs a file or directory for real, and notes it once it returned.
+    fn sync(&self, req: &Request, ino: INodeNo, fh: FileHandle, call: &'static str) -> io::Result<()> {
+        let node = self.nodes.get(ino)?;
+        let of = node.fd.metadata()?;
+        self.power.iter().try_for_each(|power| power.hang(req.pid()))?;
+        self.admit()?;
+        if self.drop_dir_syncs && of.is_dir() {
+            return Ok(());
+        }
+        let who = self.trace.lock().who(call, req.pid());
+        let who = Who { site: self.trace.site(who.tid), ..who };
+        let is_data = call == "fdatasync";
+        let done = self.fail(call).and_then(|()| match &*self.nodes.handle(fh)? {
+            Handle::File(file) if is_data => file.sync_data(),
+            Handle::File(file) => file.sync_all(),
+            Handle::Dir(_) => node.open(0)?.sync_all(),
+        });
+        self.trace.lock().synced(who, &of, is_data, done.is_err());
+        done
+    }
+
+    fn read_dir(
+        &self,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        reply: &mut ReplyDirectory,
+    ) -> io::Result<()> {
+        let handle = self.nodes.handle(fh)?;
+        let Handle::Dir(entries) = &*handle else { return Err(Errno::NOTDIR.into()) };
+        let mut entries = entries.lock().expect("no thread panics here");
+        if offset == 0 && !is_virtual(ino) {
+            entries.clear();
+            for entry in rustix::fs::Dir::read_from(self.nodes.get(ino)?.open(0)?)? {
+                let entry = entry?;
+                let kind = match entry.file_type() {
+                    rustix::fs::FileType::Directory => FileType::Directory,
+                    rustix::fs::FileType::Symlink => FileType::Symlink,
+                    _ => FileType::RegularFile,
+                };
+                let name = OsStr::from_bytes(entry.file_name().to_bytes());
+                entries.push((entry.ino(), kind, name.to_owned()));
+            }
+        }
+        let from = usize::try_from(offset).unwrap_or(usize::MAX);
+        for (i, (host, kind, name)) in entries.iter().enumerate().skip(from) {
+            if reply.add(INodeNo(*host), i as u64 + 1, *kind, name) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Answers with what `get` gives of a node that it finds at a path; without room for it, with how much that is.
+    fn answer_xattr(
+        &self,
+        ino: INodeNo,
+        size: u32,
+        reply: ReplyXattr,
+        get: impl FnOnce(String, &mut [u8]) -> rustix::io::Result<usize>,
+    ) {
+        let mut bytes = vec![0; size as usize];
+        let got = self.nodes.get(ino).and_then(|node| Ok(get(node.proc_path(), &mut bytes)?));
+        answer!(reply, got, len => match size {
+            0 => reply.size(u32::try_from(len).unwrap_or(u32::MAX)),
+            _ => reply.data(&bytes[..len]),
+        });
+    }
+}
+
+fn is_virtual(ino: INodeNo) -> bool {
+    (ACKS - 2 * multi_dir::MOST as u64..=TALK).contains(&ino.0)
+}
+
+/// Answers with the attributes of what has a name now.
+fn entry(reply: ReplyEntry, done: io::Result<FileAttr>) {
+    answer!(reply, done, attr => reply.entry(&TTL, &attr, Generation(0)));
+}
+
+impl Filesystem for Recorder {
+    fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // What the kernel does not offer is done without.
+        let _ = config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2);
+        let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
+        Ok(())
+    }
+
+    fn lookup(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        entry(reply, self.look_up(parent, name));
+        if parent.0 == TALK {
+            drop(self.silence.lock());
+        }
+    }
+
+    fn forget(&self, _req: &Request, ino: INodeNo, count: u64) {
+        self.nodes.forget(ino, count);
+    }
+
+    fn getattr(&self, _req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+        answer!(reply, self.get_attr(ino), attr => reply.attr(&TTL, &attr));
+    }
+
+    fn setattr(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        _fh: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        reply: ReplyAttr,
+    ) {
+        let set = || {
+            let node = self.nodes.get(ino)?;
+            if let Some(len) = size {
+                self.set_len(req, &node, len)?;
+            }
+            node.set(mode, uid, gid)?;
+            if let Some(mode) = mode {
+                self.trace.lock().set_mode(node.host, mode);
+            }
+            set_times(&node, atime, mtime)?;
+            self.get_attr(ino)
+        };
+        answer!(reply, set(), attr => reply.attr(&TTL, &attr));
+    }
+
+    fn readlink(&self, _req: &Request, ino: INodeNo, reply: ReplyData) {
+        let read = || Ok(rustix::fs::readlinkat(&self.nodes.get(ino)?.fd, "", Vec::new())?);
+        answer!(reply, read(), target => reply.data(target.as_bytes()));
+    }
+
+    fn mknod(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        rdev: u32,
+        reply: ReplyEntry,
+    ) {
+        let (kind, bits) = (rustix::fs::FileType::from_raw_mode(mode), Mode::from_raw_mode(mode & 0o7777));
+        let make = |dir: &Node| rustix::fs::mknodat(&dir.fd, name, kind, bits, u64::from(rdev));
+        let made = self.make(req, "mknod", (parent, name), Some(mode), make, |writer, who, at, made| {
+            if made.is_file() {
+                writer.made_file(who, at, made);
+            }
+        });
+        entry(reply, made.map(|(_, attr)| attr));
+    }
+
+    fn mkdir(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, reply: ReplyEntry) {
+        let make = |dir: &Node| rustix::fs::mkdirat(&dir.fd, name, Mode::from_raw_mode(mode & 0o7777));
+        let made = self.make(req, "mkdir", (parent, name), Some(mode), make, TraceWriter::made_dir);
+        entry(reply, made.map(|(_, attr)| attr));
+    }
+
+    fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        answer!(reply, self.remove(req, parent, name, false), _done => reply.ok());
+    }
+
+    fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        answer!(reply, self.remove(req, parent, name, true), _done => reply.ok());
+    }
+
+    fn symlink(&self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+        let make = |dir: &Node| rustix::fs::symlinkat(target, &dir.fd, name);
+        let made = self.make(req, "symlink", (parent, name), None, make, |writer, who, at, _| {
+            writer.made_symlink(who, at, names::text(target.as_os_str()));
+        });
+        entry(reply, made.map(|(_, attr)| attr));
+    }
+
+    fn rename(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        newparent: INodeNo,
+        newname: &OsStr,
+        flags: RenameFlags,
+        reply: ReplyEmpty,
+    ) {
+        let done = self.move_name(req, (parent, name), (newparent, newname), flags);
+        answer!(reply, done, _done => reply.ok());
+    }
+
+    fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
+        entry(reply, self.link_to(req, ino, newparent, newname));
+    }
+
+    fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let open = || Ok(self.nodes.add_handle(Handle::File(self.nodes.get(ino)?.open(flags.0)?)));
+        answer!(reply, open(), fh => reply.opened(fh, FopenFlags::FOPEN_KEEP_CACHE));
+    }
+
+    fn read(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        size: u32,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        answer!(reply, self.read_at(fh, offset, size), bytes => reply.data(&bytes));
+    }
+
+    fn write(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        bytes: &[u8],
+        write_flags: WriteFlags,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let call = if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { "store" } else { "write" };
+        let write = || self.write_at(req, &*self.nodes.get(ino)?, fh, offset, bytes, call);
+        answer!(reply, write(), written => reply.written(written));
+    }
+
+    fn release(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.nodes.drop_handle(fh);
+        reply.ok();
+    }
+
+    fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) {
+        let call = if datasync { "fdatasync" } else { "fsync" };
+        answer!(reply, self.sync(req, ino, fh, call), _done => reply.ok());
+    }
+
+    fn opendir(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        reply.opened(self.nodes.add_handle(Handle::Dir(std::sync::Mutex::default())), FopenFlags::empty());
+    }
+
+    fn readdir(&self, _req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+        answer!(reply, self.read_dir(ino, fh, offset, &mut reply), _done => reply.ok());
+    }
+
+    fn releasedir(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        self.nodes.drop_handle(fh);
+        reply.ok();
+    }
+
+    fn fsyncdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        answer!(reply, self.sync(req, ino, fh, "fsync"), _done => reply.ok());
+    }
+
+    fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+        let stat = self.nodes.get(INodeNo(1)).and_then(|root| Ok(rustix::fs::fstatvfs(&root.fd)?));
+        answer!(reply, stat, s => reply.statfs(
+            s.f_blocks, s.f_bfree, s.f_bavail, s.f_files, s.f_ffree,
+            u32::try_from(s.f_bsize).unwrap_or(4096), u32::try_from(s.f_namemax).unwrap_or(255),
+            u32::try_from(s.f_frsize).unwrap_or(4096),
+        ));
+    }
+
+    fn setxattr(
+        &self,
+        _req: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _position: u32,
+        reply: ReplyEmpty,
+    ) {
+        let flags = rustix::fs::XattrFlags::from_bits_retain(flags.cast_unsigned());
+        let set = || Ok(rustix::fs::setxattr(self.nodes.get(ino)?.proc_path(), name, value, flags)?);
+        answer!(reply, set(), _done => reply.ok());
+    }
+
+    fn getxattr(&self, _req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        self.answer_xattr(ino, size, reply, |path, bytes| rustix::fs::getxattr(path, name, bytes));
+    }
+
+    fn listxattr(&self, _req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        self.answer_xattr(ino, size, reply, |path, bytes| rustix::fs::listxattr(path, bytes));
+    }
+
+    fn removexattr(&self, _req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let remove = || Ok(rustix::fs::removexattr(self.nodes.get(ino)?.proc_path(), name)?);
+        answer!(reply, remove(), _done => reply.ok());
+    }
+
+    fn create(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        flags: i32,
+        reply: ReplyCreate,
+    ) {
+        let how = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
+        let bits = Mode::from_raw_mode(mode & 0o7777);
+        let make = |dir: &Node| rustix::fs::openat(&dir.fd, name, how, bits).map(drop);
+        let made = self.make(req, "open", (parent, name), Some(mode), make, TraceWriter::made_file);
+        let opened =
+            made.and_then(|(node, attr)| Ok((self.nodes.add_handle(Handle::File(node.open(flags)?)), attr)));
+        answer!(reply, opened, opened => {
+            reply.created(&TTL, &opened.1, Generation(0), opened.0, FopenFlags::FOPEN_KEEP_CACHE);
+        });
+    }
+
+    fn fallocate(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let mode = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        let range = offset..offset.saturating_add(length);
+        let done = self.nodes.get(ino).and_then(|node| self.allocate(req, &node, fh, range, mode));
+        answer!(reply, done, _done => reply.ok());
+    }
+}
+
+fn set_times(node: &Node, atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>) -> io::Result<()> {
+    // A link's own times cannot be set through its descriptor; nothing depends on them.
+    if (atime.is_none() && mtime.is_none()) || node.fd.metadata()?.is_symlink() {
+        return Ok(());
+    }
+    let spec = |time: Option<TimeOrNow>| match time {
+        None => Timespec { tv_sec: 0, tv_nsec: rustix::fs::UTIME_OMIT },
+        Some(TimeOrNow::Now) => Timespec { tv_sec: 0, tv_nsec: rustix::fs::UTIME_NOW },
+        Some(TimeOrNow::SpecificTime(time)) => {
+            let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            Timespec { tv_sec: since.as_secs().cast_signed(), tv_nsec: i64::from(since.subsec_nanos()) }
+        }
+    };
+    let times = Timestamps { last_access: spec(atime), last_modification: spec(mtime) };
+    Ok(rustix::fs::utimensat(rustix::fs::CWD, node.proc_path(), &times, AtFlags::empty())?)
+}

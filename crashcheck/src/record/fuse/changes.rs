@@ -1,0 +1,182 @@
+//! The requests that change the tree: done underneath and noted, under the trace's lock.
+//!
+//! I own one function for each kind of change. What fails is not noted, except that what a short write
+//! did write is. A fault that is injected comes before the change, which is then not done.
+
+use std::ffi::OsStr;
+use std::fs::{self, Metadata};
+use std::io;
+use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::{Arc, MutexGuard};
+
+use fuser::{FileAttr, FileHandle, INodeNo, RenameFlags, Request};
+use rustix::fs::{AtFlags, FallocateFlags};
+use rustix::io::Errno;
+
+use super::Recorder;
+use super::nodes::{Handle, Node};
+use crate::record::trace_writer::tree::At;
+use crate::record::trace_writer::{TraceWriter, Who};
+use crashcheck_console::names;
+
+impl Recorder {
+    /// The trace, for a change that is made now; the error, if it is to fail.
+    fn begin(&self, req: &Request, call: &'static str) -> io::Result<(MutexGuard<'_, TraceWriter>, Who)> {
+        self.admit()?;
+        let begun = self.lock_for(call, req.pid());
+        self.fail(call)?;
+        Ok(begun)
+    }
+
+    fn lock_for(&self, call: &'static str, tid: u32) -> (MutexGuard<'_, TraceWriter>, Who) {
+        let site = self.trace.site(tid);
+        let writer = self.trace.lock();
+        let who = Who { site, ..writer.who(call, tid) };
+        (writer, who)
+    }
+
+    pub(super) fn write_at(
+        &self,
+        req: &Request,
+        node: &Node,
+        fh: FileHandle,
+        offset: u64,
+        bytes: &[u8],
+        call: &'static str,
+    ) -> io::Result<u32> {
+        let handle = self.nodes.handle(fh)?;
+        let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
+        self.admit()?;
+        // Who has a page written back did not store into it.
+        let (mut writer, who) = self.lock_for(call, if call == "store" { 0 } else { req.pid() });
+        let bytes = match self.meet(call) {
+            None => bytes,
+            Some(0) => &bytes[..bytes.len().div_ceil(2)],
+            Some(errno) => return Err(io::Error::from_raw_os_error(errno)),
+        };
+        let (mut done, mut error) = (0, None);
+        while done < bytes.len() && error.is_none() {
+            match file.write_at(&bytes[done..], offset + done as u64) {
+                Ok(0) => error = Some(Errno::IO.into()),
+                Ok(n) => done += n,
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+                Err(e) => error = Some(e),
+            }
+        }
+        if let Some(ino) = writer.ino(node.host).filter(|_| done > 0) {
+            writer.note_write(who, ino, offset, &bytes[..done]);
+        }
+        match error {
+            Some(error) if done == 0 => Err(error),
+            _ => Ok(u32::try_from(done).expect("a request is short")),
+        }
+    }
+
+    pub(super) fn set_len(&self, req: &Request, node: &Node, len: u64) -> io::Result<()> {
+        let (mut writer, who) = self.begin(req, "truncate")?;
+        node.open(1)?.set_len(len)?;
+        writer.cut(who, node.host, len);
+        Ok(())
+    }
+
+    pub(super) fn allocate(
+        &self,
+        req: &Request,
+        node: &Node,
+        fh: FileHandle,
+        range: Range<u64>,
+        mode: FallocateFlags,
+    ) -> io::Result<()> {
+        let handle = self.nodes.handle(fh)?;
+        let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
+        let (mut writer, who) = self.begin(req, "fallocate")?;
+        let before = file.metadata()?.len();
+        rustix::fs::fallocate(file, mode, range.start, range.end - range.start)?;
+        writer.allocated(who, node.host, range, mode, [before, file.metadata()?.len()]);
+        Ok(())
+    }
+
+    /// Makes something in a directory: it is given to the caller, with the permission bits that the caller's own mask
+    /// left. The mask of this process is its own.
+    pub(super) fn make(
+        &self,
+        req: &Request,
+        call: &'static str,
+        (parent, name): (INodeNo, &OsStr),
+        mode: Option<u32>,
+        make: impl FnOnce(&Node) -> rustix::io::Result<()>,
+        note: impl FnOnce(&mut TraceWriter, Who, At<'_>, &Metadata),
+    ) -> io::Result<(Arc<Node>, FileAttr)> {
+        let parent = self.nodes.parent(parent)?;
+        let (mut writer, who) = self.begin(req, call)?;
+        make(&parent)?;
+        let (node, _) = self.nodes.find(&parent, name)?;
+        let ours = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        let theirs = Some((req.uid(), req.gid())).filter(|theirs| *theirs != ours);
+        node.set(mode, theirs.map(|(uid, _)| uid), theirs.map(|(_, gid)| gid))?;
+        let made = node.fd.metadata()?;
+        note(&mut writer, who, At { dir: parent.host, name: &names::text(name) }, &made);
+        Ok((node, self.nodes.attr(&made)))
+    }
+
+    pub(super) fn link_to(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        parent: INodeNo,
+        name: &OsStr,
+    ) -> io::Result<FileAttr> {
+        let (node, parent) = (self.nodes.get(ino)?, self.nodes.parent(parent)?);
+        let (mut writer, who) = self.begin(req, "link")?;
+        rustix::fs::linkat(&node.fd, "", &parent.fd, name, AtFlags::EMPTY_PATH)?;
+        let (_, linked) = self.nodes.find(&parent, name)?;
+        let at = At { dir: parent.host, name: &names::text(name) };
+        if linked.is_symlink() {
+            let target = rustix::fs::readlinkat(&node.fd, "", Vec::new())?;
+            writer.made_symlink(who, at, names::text(OsStr::from_bytes(target.as_bytes())));
+        } else {
+            writer.linked(who, at, &linked);
+        }
+        Ok(self.nodes.attr(&linked))
+    }
+
+    pub(super) fn remove(&self, req: &Request, parent: INodeNo, name: &OsStr, dir: bool) -> io::Result<()> {
+        let parent = self.nodes.parent(parent)?;
+        let (mut writer, who) = self.begin(req, if dir { "rmdir" } else { "unlink" })?;
+        let was = look(&parent, name)?;
+        let flags = if dir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        rustix::fs::unlinkat(&parent.fd, name, flags)?;
+        writer.removed(who, At { dir: parent.host, name: &names::text(name) }, &was);
+        Ok(())
+    }
+
+    pub(super) fn move_name(
+        &self,
+        req: &Request,
+        from: (INodeNo, &OsStr),
+        to: (INodeNo, &OsStr),
+        flags: RenameFlags,
+    ) -> io::Result<()> {
+        let (old, new) = (self.nodes.get(from.0)?, self.nodes.parent(to.0)?);
+        let (mut writer, who) = self.begin(req, "rename")?;
+        let (moved, was) = (look(&old, from.1)?, look(&new, to.1).ok());
+        if flags.contains(RenameFlags::RENAME_WHITEOUT) {
+            return Err(Errno::INVAL.into());
+        }
+        let how = rustix::fs::RenameFlags::from_bits_retain(flags.bits());
+        rustix::fs::renameat_with(&old.fd, from.1, &new.fd, to.1, how)?;
+        let (from, to) = (names::text(from.1), names::text(to.1));
+        let names = [At { dir: old.host, name: &from }, At { dir: new.host, name: &to }];
+        let exchanged = flags.contains(RenameFlags::RENAME_EXCHANGE);
+        writer.renamed(who, names, &moved, was.as_ref(), exchanged);
+        Ok(())
+    }
+}
+
+/// What has a name.
+fn look(dir: &Node, name: &OsStr) -> io::Result<Metadata> {
+    fs::symlink_metadata(Path::new(&dir.proc_path()).join(name))
+}

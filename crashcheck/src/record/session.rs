@@ -1,0 +1,505 @@
+//! Records a program from its start to its end: by a recording file system over its directory, or by its
+//! calls alone.
+//!
+//! I own the run. (R1) What the directory holds before is read and becomes durable. (R2) At the end the
+//! directory is read again and compared with what the steps make of it: a recording that does not lead
+//! there says so, file by file, and no verdict speaks of such a file. (R3) However it ends, with a limit
+//! reached or a signal too, the program is ended, the directory is unmounted and what it holds stays.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+use crate::record::fuse::{Fault, Recorder};
+use crate::record::power::Power;
+use crate::record::ptrace::{self, Stops};
+use crate::record::stacks::Sites;
+use crate::record::stacks::walker::Walker;
+use crate::record::trace_writer::{Onward, Pipe, SharedTrace, Start};
+use crate::record::tracer;
+use crate::sandbox::multi_dir::Part;
+use crate::sandbox::namespaces::{self, Supervised, Supervision};
+use crate::sandbox::privileges::{self, Rights};
+use crate::sandbox::temp_dirs::{at, named};
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::recording::{Gap, Origin, Recording};
+use crate::trace::sparse;
+use crate::trace::state_dir::StateDir;
+use crashcheck_console::names;
+use crashcheck_core::body::{Body, Entry, Tree};
+use crashcheck_core::image::{Content, PAGE, page_hash, page_of, page_term};
+use crashcheck_core::micro::split;
+use crashcheck_core::profile::{Profile, Unit};
+use crashcheck_core::trace::{Ino, Step, Trace};
+
+/// What is recorded, and how.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The directory.
+    pub dir: PathBuf,
+    /// What of it the command finds at paths of their own; for a file system alone.
+    pub parts: Vec<Part>,
+    /// The command and its arguments.
+    pub command: Vec<OsString>,
+    /// How many bytes a recording may take.
+    pub limit: u64,
+    /// How long the command may run.
+    pub patience: Option<Duration>,
+    /// The calls at which the command is stopped. Unless they tell all that it does, a file system over the directory
+    /// does.
+    pub stops: Option<Stops>,
+    /// Whether the stacks of its calls are kept.
+    pub stacks: bool,
+    /// An error to put in the place of a call's result; for a file system alone.
+    pub fault: Option<Fault>,
+    /// When this fails, the command is killed; for a file system alone.
+    pub power: Option<Arc<Power>>,
+    /// Whether syncs of directories do nothing; for a file system alone.
+    pub drop_dir_syncs: bool,
+    /// Where the command's output goes.
+    pub output: [Onward; 2],
+    /// What is added to its environment.
+    pub env: Vec<(OsString, OsString)>,
+    /// Its working directory on a file system of ours; the one that we are in unless given.
+    pub cwd: Option<PathBuf>,
+    /// Whether what it puts into places for temporary files is forgotten; for a file system alone.
+    pub own_temp_dirs: bool,
+}
+
+impl Options {
+    /// The calls at which the command is stopped, if they tell all that it does.
+    fn calls(&self) -> Option<Stops> {
+        self.stops.filter(|stops| *stops != Stops::Syncs)
+    }
+}
+
+/// Why a recording ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// The command ended.
+    Ended,
+    /// The recording reached its limit.
+    Full,
+    /// The command ran longer than it may.
+    TooLong,
+    /// We were told to stop.
+    Interrupted,
+}
+
+/// A recording and how it came to its end.
+#[derive(Debug)]
+pub struct Recorded {
+    /// What was recorded.
+    pub recording: Recording,
+    /// Why it ended.
+    pub end: End,
+}
+
+/// Records a command. For a file system this process must have entered its namespace
+/// ([`namespaces::enter`]).
+///
+/// # Errors
+/// If it cannot be recorded here.
+pub fn record(options: &Options, stop: &AtomicBool) -> anyhow::Result<Recorded> {
+    let dir = directory(&options.dir)?;
+    let under = at(&dir).with_context(|| dir.display().to_string())?;
+    record_in(options, dir, &under, stop)
+}
+
+/// `under` is what the command writes to, whatever is mounted over its path or has that path by then.
+pub(crate) fn record_in(
+    options: &Options,
+    dir: PathBuf,
+    under: &File,
+    stop: &AtomicBool,
+) -> anyhow::Result<Recorded> {
+    raise_file_limit();
+    let start = read_start(&dir, options.limit)?;
+    let parts = options.parts.iter().map(|part| Ok((part.dir(), at(&dir.join(names::name(&part.name)))?)));
+    let beneath = parts.chain([Ok((dir.clone(), under.try_clone()?))]).collect::<io::Result<_>>()?;
+    let walker = options.stacks.then(|| Walker::start(Sites::new(beneath)));
+    let trace = Arc::new(SharedTrace::new(start, options.limit, walker.transpose()?));
+    let (end, exit) = match options.calls() {
+        None => on_file_system(options, &dir, under, &trace, stop)?,
+        Some(stops) => run(options, &trace, stop, |prepare| {
+            tracer::start(&options.command, stops, &dir, Arc::clone(&trace), None, prepare)
+        })?,
+    };
+    let mut recording = trace.take();
+    recording.origin = origin(options, &dir, exit);
+    if end == End::Ended {
+        recording.gaps.extend(differences(&recording.trace, &named(under))?);
+    }
+    Ok(Recorded { recording, end })
+}
+
+/// Records a command on a state of another recording: in memory, in the place of the directory, which is not touched.
+///
+/// # Errors
+/// If the state cannot be laid out, or the command not be recorded.
+pub fn record_on(
+    options: Options,
+    recording: &Recording,
+    micro: &MicroTrace,
+    loss: &Loss,
+    owner: Option<Rights>,
+    stop: &AtomicBool,
+) -> anyhow::Result<Recorded> {
+    let dir = directory(&options.dir)?;
+    let states = namespaces::mount_states(&dir, owner)?;
+    let laid_out = StateDir::new(&named(&states), recording.modes.clone())
+        .and_then(|stage| stage.owned_by(owner, false).show(&CrashPoint::at(micro, loss.cut).state(loss)));
+    let recorded = laid_out
+        .context("laying out what the directory held")
+        .and_then(|()| record_in(&Options { own_temp_dirs: true, ..options }, dir.clone(), &states, stop));
+    namespaces::unmount(&dir);
+    recorded
+}
+
+/// A directory that can be recorded, by its one path.
+///
+/// # Errors
+/// If it is not there, or none.
+pub fn directory(dir: &Path) -> anyhow::Result<PathBuf> {
+    let real = fs::canonicalize(dir).with_context(|| {
+        format!("{}: it must be there before the recording begins (make it with mkdir)", dir.display())
+    })?;
+    if real.is_dir() {
+        Ok(real)
+    } else {
+        bail!("{} is not a directory: name the one that the command writes to", real.display())
+    }
+}
+
+/// Runs the command on a recording file system.
+fn on_file_system(
+    options: &Options,
+    dir: &Path,
+    under: &File,
+    trace: &Arc<SharedTrace>,
+    stop: &AtomicBool,
+) -> anyhow::Result<(End, i32)> {
+    let how = Supervision {
+        dir: dir.to_owned(),
+        parts: options.parts.clone(),
+        own_temp_dirs: options.own_temp_dirs,
+        cwd: options.cwd.as_ref().map(|cwd| names::text(cwd.as_os_str())),
+    };
+    let arguments = how.of(&options.command)?;
+    let mut recorder = Recorder::new(under.try_clone()?, Arc::clone(trace), options.fault.clone())?;
+    (recorder.power, recorder.drop_dir_syncs) = (options.power.clone(), options.drop_dir_syncs);
+    for part in &options.parts {
+        recorder.roots.push(fs::metadata(dir.join(names::name(&part.name)))?.ino());
+    }
+    // A sync takes its time while other threads of the program go on.
+    let session = mount(recorder, dir, 4)?;
+    let awake = stay_awake();
+    let ended = run(options, trace, stop, |prepare| match options.stops.filter(|_| ptrace::is_supported()) {
+        Some(stops) => {
+            let command = [&["/proc/self/exe".into()], &arguments[..]].concat();
+            tracer::start(&command, stops, dir, Arc::clone(trace), options.power.clone(), prepare)
+        }
+        None => Supervised::start(arguments, prepare, |_| ()),
+    });
+    // Nothing of the command is left: the mount is not in use.
+    namespaces::unmount(dir);
+    // Somebody outside may still wait for an answer.
+    options.power.iter().for_each(|power| power.release());
+    drop((session, awake));
+    ended
+}
+
+/// Keeps idle processors polling while the file is open: each call of the command wakes a thread here and is
+/// woken by it, and from a processor that sleeps that takes longer than all else. Where it may not be asked
+/// for, recording is slower. (Documentation/power/pm_qos_interface.rst of Linux.)
+fn stay_awake() -> Option<File> {
+    let mut file = File::options().write(true).open("/dev/cpu_dma_latency").ok()?;
+    file.write_all(&0_i32.to_ne_bytes()).ok()?;
+    Some(file)
+}
+
+/// Mounts a recording file system over a directory, served by so many threads.
+pub(crate) fn mount(recorder: Recorder, dir: &Path, threads: usize) -> anyhow::Result<BackgroundSession> {
+    let mut config = Config::default();
+    config.mount_options = vec![
+        MountOption::FSName("crashcheck".to_owned()),
+        MountOption::DefaultPermissions,
+        MountOption::Suid,
+        MountOption::Exec,
+    ];
+    config.acl = SessionACL::All;
+    config.n_threads = Some(threads);
+    let session = Session::new(recorder, dir, &config).map_err(|e| cannot_mount(dir, &e))?;
+    session.spawn().context("the thread of the recording file system")
+}
+
+fn cannot_mount(dir: &Path, e: &io::Error) -> anyhow::Error {
+    let fuse = Path::new("/dev/fuse");
+    let why = if fuse.exists() {
+        "may this user open /dev/fuse and mount? Run it as root, or record with --by ptrace"
+    } else {
+        "there is no /dev/fuse here: load the kernel's module `fuse`, give the device to the container, or \
+         record with --by ptrace"
+    };
+    anyhow::anyhow!("cannot mount a recording file system over {}: {e}; {why}", dir.display())
+}
+
+/// Each file of the directory stays open while it is known.
+fn raise_file_limit() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        // If it cannot be raised, a program with very many files gets EMFILE, which it reports.
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+    }
+}
+
+/// Sets a command's streams.
+type Prepare = Box<dyn FnOnce(&mut Command) + Send>;
+
+/// Runs the command to its end, or to ours.
+fn run(
+    options: &Options,
+    trace: &Arc<SharedTrace>,
+    stop: &AtomicBool,
+    start: impl FnOnce(Prepare) -> anyhow::Result<Supervised>,
+) -> anyhow::Result<(End, i32)> {
+    let (out_reader, out_writer) = io::pipe()?;
+    let (err_reader, err_writer) = io::pipe()?;
+    let watched = [out_reader.try_clone()?, err_reader.try_clone()?];
+    trace.listen(Pipe::new(out_reader, options.output[0])?);
+    trace.listen(Pipe::new(err_reader, options.output[1])?);
+    let env = options.env.clone();
+    let prepare = Box::new(|command: &mut Command| {
+        command.stdout(Stdio::from(out_writer)).stderr(Stdio::from(err_writer)).envs(env);
+    });
+    let running = start(prepare)?;
+    let done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scope.spawn(|| pump(trace, &watched, &done));
+        let ended = wait(options, trace, &running, stop);
+        if !matches!(ended, Ok((End::Ended, _))) {
+            // It may start more while it is being ended.
+            for _ in 0..100 {
+                kill(options, &running);
+                if !matches!(running.wait(Duration::from_millis(100)), Ok(None)) {
+                    break;
+                }
+            }
+        }
+        done.store(true, Ordering::Relaxed);
+        ended
+    })
+}
+
+/// Passes the command's output on while it does nothing else, and prepares the trace.
+fn pump(trace: &SharedTrace, streams: &[io::PipeReader; 2], done: &AtomicBool) {
+    while !done.load(Ordering::Relaxed) && !trace.is_silent() {
+        let mut polled = streams.each_ref().map(|stream| PollFd::new(stream.as_fd(), PollFlags::POLLIN));
+        trace.prepare();
+        if poll(&mut polled, PollTimeout::from(4u8)).is_ok_and(|ready| ready > 0) {
+            let hung_up =
+                polled.iter().any(|fd| fd.revents().is_some_and(|e| e.contains(PollFlags::POLLHUP)));
+            drop(trace.lock());
+            if hung_up {
+                // One stream has ended and the other has not: its end is not to be polled for.
+                thread::sleep(Duration::from_millis(1));
+            }
+        }
+    }
+    drop(trace.lock());
+}
+
+fn kill(options: &Options, running: &Supervised) {
+    running.kill();
+    options.power.iter().for_each(|power| power.release());
+}
+
+fn wait(
+    options: &Options,
+    trace: &SharedTrace,
+    running: &Supervised,
+    stop: &AtomicBool,
+) -> anyhow::Result<(End, i32)> {
+    let started = Instant::now();
+    loop {
+        if let Some(code) = running.wait(Duration::from_millis(20))? {
+            let end = if trace.lock().is_full() { End::Full } else { End::Ended };
+            return Ok((end, code));
+        }
+        if stop.load(Ordering::Relaxed) {
+            return Ok((End::Interrupted, 0));
+        }
+        if options.power.as_deref().is_some_and(Power::is_due) {
+            // Processes die one by one, and one may take the end of another for a success.
+            trace.lock().stop_listening();
+            kill(options, running);
+        }
+        if trace.looks_full() {
+            return Ok((End::Full, 0));
+        }
+        if options.patience.is_some_and(|limit| started.elapsed() > limit) {
+            return Ok((End::TooLong, 0));
+        }
+    }
+}
+
+fn origin(options: &Options, dir: &Path, exit: i32) -> Origin {
+    let uname = rustix::system::uname();
+    let kind = rustix::fs::statfs(dir).map(|stat| format!("{:#x}", stat.f_type)).unwrap_or_default();
+    Origin {
+        recorder: if options.calls().is_some() { "ptrace" } else { "fuse" }.to_owned(),
+        dir: names::text(dir.as_os_str()),
+        given: names::text(options.dir.as_os_str()),
+        parts: options.parts.clone(),
+        command: privileges::own(&options.command).iter().map(|word| names::text(word)).collect(),
+        cwd: std::env::current_dir().map(|dir| names::text(dir.as_os_str())).unwrap_or_default(),
+        kernel: uname.release().to_string_lossy().into_owned(),
+        filesystem: kind,
+        exit,
+        here: true,
+    }
+}
+
+/// A trace's beginning: the directory as it is, all of it durable.
+///
+/// # Errors
+/// If it cannot be read, or holds more than a recording may.
+pub fn read_start(dir: &Path, limit: u64) -> anyhow::Result<Start> {
+    let mut start = Start { root: fs::metadata(dir)?.ino(), ..Start::default() };
+    walk(dir, &mut |found| {
+        let initial = &mut start.recording.trace.initial;
+        if found.meta.is_dir() {
+            start.dirs.insert(found.meta.ino(), (found.above, found.name));
+            initial.dirs.insert(found.path);
+        } else if found.meta.is_symlink() {
+            let target = fs::read_link(found.at)?;
+            initial.links.insert(found.path, names::text(target.as_os_str()));
+        } else if found.meta.is_file() {
+            read_file(&mut start, found, limit)?;
+        }
+        Ok(())
+    })?;
+    Ok(start)
+}
+
+/// Something in a directory.
+struct Found {
+    /// Its path there.
+    path: String,
+    name: String,
+    /// The inode number of the directory that it is in.
+    above: u64,
+    /// Where we find it.
+    at: PathBuf,
+    meta: fs::Metadata,
+}
+
+/// Gives on all that is in a directory.
+fn walk(dir: &Path, each: &mut dyn FnMut(Found) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let root = fs::metadata(dir)?.ino();
+    let mut waiting = vec![(dir.to_owned(), String::new(), root)];
+    while let Some((dir, parent, above)) = waiting.pop() {
+        let mut entries = fs::read_dir(&dir)
+            .and_then(Iterator::collect::<io::Result<Vec<_>>>)
+            .with_context(|| dir.display().to_string())?;
+        entries.sort_by_key(fs::DirEntry::file_name);
+        for entry in entries {
+            let (name, at) = (names::text(&entry.file_name()), entry.path());
+            let path = if parent.is_empty() { name.clone() } else { format!("{parent}/{name}") };
+            let meta = entry.metadata().with_context(|| at.display().to_string())?;
+            if meta.is_dir() {
+                waiting.push((at.clone(), path.clone(), meta.ino()));
+            }
+            each(Found { path, name, above, at, meta })?;
+        }
+    }
+    Ok(())
+}
+
+fn read_file(start: &mut Start, found: Found, limit: u64) -> anyhow::Result<()> {
+    let Found { path, at, meta, .. } = found;
+    let Start { recording: Recording { trace, modes, .. }, inos, bytes: held, .. } = start;
+    let next = Ino(u32::try_from(inos.len()).context("too many files")?);
+    let ino = *inos.entry(meta.ino()).or_insert(next);
+    let known = trace.inos.iter().find(|(_, known)| meta.nlink() > 1 && **known == ino);
+    let content = match known {
+        Some((other, _)) => trace.initial.files[other].clone(),
+        None => {
+            let mut content = Content { len: meta.len(), ..Content::default() };
+            let mut take = |at, bytes: &[u8]| {
+                content.write(at, bytes);
+                *held += bytes.len() as u64;
+                if *held > limit {
+                    let what = format!("here the directory holds more than the {limit} bytes of a recording");
+                    return Err(io::Error::other(what));
+                }
+                Ok(())
+            };
+            let read = File::open(&at).and_then(|file| sparse::each_piece(&file, &mut take));
+            read.with_context(|| at.display().to_string())?;
+            content
+        }
+    };
+    trace.initial.files.insert(path.clone(), content);
+    trace.inos.insert(path, ino);
+    modes.insert(ino, meta.permissions().mode() & 0o7777);
+    Ok(())
+}
+
+/// The tree after the last step of a trace; of the pages that there were before, few are kept at once.
+fn last_tree(trace: &Trace) -> Tree {
+    trace.steps.chunks(1 << 10).fold(Tree::initial(trace), |tree, steps| {
+        let steps: Vec<Step> = steps.iter().map(|step| step.op.clone().into()).collect();
+        split(&tree, &steps, Profile::PosixStrict, Unit::Block).last
+    })
+}
+
+/// Where a directory is not what the recording says.
+fn differences(trace: &Trace, real: &Path) -> anyhow::Result<Vec<Gap>> {
+    let tree = last_tree(trace);
+    let told = tree.list().into_iter().filter(|listed| !matches!(listed.entry, Entry::Link(_)));
+    let mut told: BTreeMap<String, Entry> =
+        told.map(|listed| (listed.path.to_string(), listed.entry)).collect();
+    let mut differ = Vec::new();
+    walk(real, &mut |found| {
+        let is_told = match told.remove(&found.path) {
+            Some(Entry::File(ino)) => found.meta.is_file() && holds(&found, &tree.bodies[&ino])?,
+            Some(_) => found.meta.is_dir(),
+            None => !found.meta.is_dir() && !found.meta.is_file(),
+        };
+        differ.extend((!is_told).then_some(found.path));
+        Ok(())
+    })?;
+    differ.extend(told.into_keys());
+    differ.sort_unstable();
+    let reason = "the directory holds something else than the recorded operations make";
+    Ok(differ.into_iter().map(|path| Gap { path, reason: reason.to_owned() }).collect())
+}
+
+/// Whether a file holds the same as a body, by the hash of its pages: nothing is kept of it.
+fn holds(found: &Found, body: &Body) -> anyhow::Result<bool> {
+    let mut sum = 0_u128;
+    let mut take = |at, bytes: &[u8]| {
+        let first = usize::try_from(at).expect("an offset fits in memory") / PAGE;
+        for (index, page) in (first..).zip(bytes.chunks(PAGE)) {
+            sum = sum.wrapping_add(page_term(index, page_hash(page_of(page).as_ref())));
+        }
+        Ok(())
+    };
+    let read = File::open(&found.at).and_then(|file| sparse::each_piece(&file, &mut take));
+    read.with_context(|| found.at.display().to_string())?;
+    Ok((sum, found.meta.len()) == (body.sum, body.len))
+}

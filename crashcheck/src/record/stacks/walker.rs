@@ -1,0 +1,76 @@
+//! A thread that walks stacks, so that nobody else waits for a program's memory.
+//!
+//! I own how long a walk is waited for. To read a process's memory takes its mmap lock. Any of its threads may hold
+//! that lock while it waits for the recorder: in munmap(2), or in a page fault. It may even wait for the very call
+//! whose stack is wanted, which has locked a page or holds back a file's write-back. So no order of our locks and no
+//! number of serving threads is safe. A walk that takes too long is given up, and its call has no site.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::Sites;
+use crate::trace::recording::{Frame, Module};
+
+/// How long a walk is waited for at first: a busy machine loses no site.
+const FIRST_MICROS: u64 = 1_000_000;
+/// The wait is halved whenever it was in vain, down to this: a program that is often in its own way gets on.
+const LEAST_MICROS: u64 = 2_000;
+/// How many walks may be asked for at once; more than a recorder has threads.
+const MOST_ASKED: usize = 16;
+
+/// Gives the sites of calls, each within a bounded time.
+#[derive(Debug)]
+pub struct Walker {
+    sites: Arc<Mutex<Sites>>,
+    asks: SyncSender<Ask>,
+    patience_micros: AtomicU64,
+}
+
+struct Ask {
+    tid: u32,
+    until: Instant,
+    answer: SyncSender<u32>,
+}
+
+impl Walker {
+    /// Starts the thread, which ends when this is dropped.
+    ///
+    /// # Errors
+    /// If there is no thread for it.
+    pub fn start(sites: Sites) -> io::Result<Self> {
+        let sites = Arc::new(Mutex::new(sites));
+        let (asks, asked) = sync_channel::<Ask>(MOST_ASKED);
+        let shared = Arc::clone(&sites);
+        thread::Builder::new().name("stacks".to_owned()).spawn(move || {
+            for ask in asked.iter().filter(|ask| Instant::now() < ask.until) {
+                let site = shared.lock().expect("no walk panics").of(ask.tid);
+                // Who gave up has let the thread go on: this may be another call's site.
+                let _ = ask.answer.send(site);
+            }
+        })?;
+        Ok(Self { sites, asks, patience_micros: FIRST_MICROS.into() })
+    }
+
+    /// The site of the call that a thread waits in; 0 if it is not known.
+    pub fn site(&self, tid: u32) -> u32 {
+        let micros = self.patience_micros.load(Ordering::Relaxed);
+        let patience = Duration::from_micros(micros);
+        let (answer, answered) = sync_channel(1);
+        if self.asks.try_send(Ask { tid, until: Instant::now() + patience, answer }).is_err() {
+            return 0;
+        }
+        answered.recv_timeout(patience).unwrap_or_else(|_| {
+            self.patience_micros.fetch_min(LEAST_MICROS.max(micros / 2), Ordering::Relaxed);
+            0
+        })
+    }
+
+    /// [`Sites::list`], once the program has ended.
+    pub fn list(&self) -> (Vec<Vec<Frame>>, Vec<Module>) {
+        self.sites.lock().expect("no walk panics").list()
+    }
+}

@@ -1,0 +1,530 @@
+//! What a call is about, before it is made, and what it did, after it returned.
+//!
+//! I own a [`Change`] for each kind of call. Before the call it is found out whether it is about the recorded
+//! directory, and what stands there; after it, the directory itself says what was done: bytes are read back from the
+//! file, new names are looked up. A call that failed did nothing, except that a failed sync is noted as one.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use nix::libc;
+use nix::unistd::Pid;
+use rustix::fs::FallocateFlags;
+
+use super::thread::{Open, Thread, descriptor};
+use super::{Calls, device};
+use crate::record::stacks::Mapping;
+use crate::record::trace_writer::tree::At;
+use crate::record::trace_writer::{ACK, TraceWriter, Who};
+use crate::trace::recording::Note;
+use crate::trace::sparse::each_piece;
+use crashcheck_console::names;
+
+/// The most that is read back at once.
+const PIECE: u64 = 1 << 20;
+/// `FICLONE` and `FICLONERANGE` (linux/fs.h): a file gets another's bytes without a write.
+const CLONES: [u64; 2] = [0x4004_9409, 0x4020_940d];
+/// Modes of `fallocate` that move what follows a range.
+const MOVING: FallocateFlags = FallocateFlags::COLLAPSE_RANGE.union(FallocateFlags::INSERT_RANGE);
+
+/// Notes what a call did, by its result.
+type Effect = dyn FnOnce(&mut Calls, &mut TraceWriter, Who, i64) + Send;
+
+/// A call that has not returned.
+pub(in crate::record) struct Change {
+    /// What it is called in a report.
+    call: &'static str,
+    /// How many steps there were when it began.
+    entered: usize,
+    /// Whether no other change may be made meanwhile. A sync may take long; so may a write that waits for what it
+    /// writes.
+    pub(super) is_exclusive: bool,
+    note: Box<Effect>,
+}
+
+impl Change {
+    /// A call that does nothing if it fails; `note` is given what it returned.
+    fn new(
+        call: &'static str,
+        note: impl FnOnce(&mut Calls, &mut TraceWriter, Who, u64) + Send + 'static,
+    ) -> Self {
+        let note = move |calls: &mut Calls, writer: &mut TraceWriter, who: Who, result: i64| {
+            if let Ok(result) = u64::try_from(result) {
+                note(calls, writer, who, result);
+            }
+        };
+        Self { call, entered: 0, is_exclusive: true, note: Box::new(note) }
+    }
+
+    /// A sync; `note` is told whether it failed.
+    fn sync(call: &'static str, note: impl FnOnce(&mut TraceWriter, Who, bool) + Send + 'static) -> Self {
+        // Beyond these the call begins anew, and nobody is told.
+        const RESTARTS: i64 = -512;
+        let note = move |_: &mut Calls, writer: &mut TraceWriter, who: Who, result: i64| {
+            if result > RESTARTS {
+                note(writer, who, result < 0);
+            }
+        };
+        Self { call, entered: 0, is_exclusive: false, note: Box::new(note) }
+    }
+
+    /// A file gets another length.
+    fn cut(host: u64, len: u64) -> Self {
+        Self::new("truncate", move |calls, writer, who, _| {
+            writer.cut(who, host, len);
+            calls.mappings.emptied(host, len..u64::MAX);
+        })
+    }
+
+    /// The file at a path gets another mode.
+    fn mode(path: PathBuf) -> Self {
+        Self::new("chmod", move |_, writer, _, _| {
+            if let Ok(file) = fs::metadata(&path) {
+                writer.set_mode(file.ino(), file.mode());
+            }
+        })
+    }
+}
+
+/// Where a write begins.
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    Offset(u64),
+    /// Where the file's position is, and was moved from.
+    Position,
+    /// What a number in the thread's memory says, and was moved from.
+    Pointer(u64),
+}
+
+/// A name in the recorded directory.
+#[derive(Debug)]
+struct Name {
+    dir: u64,
+    name: String,
+    /// Where we find it.
+    path: PathBuf,
+}
+
+impl Name {
+    fn at(&self) -> At<'_> {
+        At { dir: self.dir, name: &self.name }
+    }
+
+    fn stat(&self) -> Option<Metadata> {
+        fs::symlink_metadata(&self.path).ok()
+    }
+}
+
+impl Calls {
+    /// What a thread is about to change; `None` if it is not the recorded directory.
+    pub(super) fn change(&mut self, thread: Thread) -> Option<Change> {
+        let change = self.before(thread)?;
+        let trace = Arc::clone(&self.trace);
+        let mut writer = trace.lock();
+        self.mappings.scan(&mut writer);
+        Some(Change { entered: writer.steps(), ..change })
+    }
+
+    /// Notes what a call did that gave `result`.
+    pub(super) fn note(&mut self, pid: Pid, change: Change, result: i64) {
+        let trace = Arc::clone(&self.trace);
+        let tid = pid.as_raw().cast_unsigned();
+        let who = Who { call: change.call, tid, entered: change.entered, site: trace.site(tid) };
+        (change.note)(self, &mut trace.lock(), who, result);
+    }
+
+    fn before(&mut self, thread: Thread) -> Option<Change> {
+        let [_, b, c, d, _, _] = thread.arguments;
+        match thread.call {
+            libc::SYS_openat => self.opening(thread, thread.int(2)),
+            // The first field of `struct open_how`.
+            libc::SYS_openat2 => self.opening(thread, i32::try_from(thread.word(c)?).ok()?),
+            libc::SYS_write | libc::SYS_writev => self.writing(thread, "write", 0, Place::Position, 0),
+            libc::SYS_pwrite64 | libc::SYS_pwritev => self.writing(thread, "write", 0, Place::Offset(d), 0),
+            libc::SYS_pwritev2 => {
+                let place = if d == u64::MAX { Place::Position } else { Place::Offset(d) };
+                self.writing(thread, "write", 0, place, thread.int(5))
+            }
+            libc::SYS_sendfile => self.writing(thread, "sendfile", 0, Place::Position, 0),
+            libc::SYS_splice | libc::SYS_copy_file_range => {
+                let call = if thread.call == libc::SYS_splice { "splice" } else { "copy_file_range" };
+                let place = if d == 0 { Place::Position } else { Place::Pointer(d) };
+                self.writing(thread, call, 2, place, 0)
+            }
+            libc::SYS_ftruncate => Some(Change::cut(self.file(&thread.stat(0)?)?, b)),
+            libc::SYS_truncate => {
+                let there = Thread { arguments: [at_here(), thread.arguments[0], b, 0, 0, 0], ..thread };
+                Some(Change::cut(self.file(&fs::metadata(there.path(0, 1)?).ok()?)?, b))
+            }
+            libc::SYS_fallocate => self.allocating(thread, c..c.saturating_add(d)),
+            libc::SYS_fchmod => {
+                self.file(&thread.stat(0)?).map(|_| Change::mode(descriptor(thread.pid, thread.int(0))))
+            }
+            libc::SYS_fchmodat => {
+                let path = thread.path(0, 1)?;
+                self.file(&fs::metadata(&path).ok()?).map(|_| Change::mode(path))
+            }
+            libc::SYS_fsync | libc::SYS_fdatasync => {
+                let stat = thread.stat(0).filter(|stat| self.is_ours(stat))?;
+                let data = thread.call == libc::SYS_fdatasync;
+                let call = if data { "fdatasync" } else { "fsync" };
+                Some(Change::sync(call, move |writer, who, failed| writer.synced(who, &stat, data, failed)))
+            }
+            libc::SYS_sync => Some(Change::sync("sync", TraceWriter::note_whole_sync)),
+            libc::SYS_syncfs => (device(&descriptor(thread.pid, thread.int(0))) == Ok(self.device))
+                .then(|| Change::sync("syncfs", TraceWriter::note_whole_sync)),
+            libc::SYS_msync if thread.int(2) & libc::MS_SYNC != 0 => self.syncing_stores(thread),
+            libc::SYS_mmap => self.mapping(thread),
+            libc::SYS_ioctl if CLONES.contains(&b) => {
+                self.file(&thread.stat(0)?)?;
+                let path = descriptor(thread.pid, thread.int(0));
+                gap(&mut self.trace.lock(), &self.dir, &path, "a range was cloned into it");
+                None
+            }
+            libc::SYS_newfstatat | libc::SYS_statx | libc::SYS_faccessat | libc::SYS_faccessat2 => {
+                self.hear(&thread.path(0, 1)?);
+                None
+            }
+            libc::SYS_io_uring_setup | libc::SYS_io_setup => {
+                self.miss("the program has a ring, through which writes go that no call tells of");
+                None
+            }
+            _ => self.naming(thread),
+        }
+    }
+
+    /// A call that makes, removes or changes a name.
+    fn naming(&self, thread: Thread) -> Option<Change> {
+        match thread.call {
+            libc::SYS_mkdirat => {
+                let name = self.name(thread.path(0, 1)?)?;
+                Some(Change::new("mkdir", move |_, writer, who, _| {
+                    name.stat().iter().for_each(|stat| writer.made_dir(who, name.at(), stat));
+                }))
+            }
+            libc::SYS_mknodat => {
+                let name = self.name(thread.path(0, 1)?)?;
+                Some(Change::new("mknod", move |calls, writer, who, _| {
+                    let file = name.stat().filter(Metadata::is_file);
+                    file.iter().for_each(|stat| calls.made(writer, who, &name, stat));
+                }))
+            }
+            libc::SYS_linkat => {
+                let name = self.name(thread.path(2, 3)?)?;
+                Some(Change::new("link", move |calls, writer, who, _| calls.linked(writer, who, &name)))
+            }
+            libc::SYS_symlinkat => {
+                let (target, name) = (names::text(&thread.string(0)?), self.name(thread.path(1, 2)?)?);
+                Some(Change::new("symlink", move |_, writer, who, _| {
+                    writer.made_symlink(who, name.at(), target)
+                }))
+            }
+            libc::SYS_unlinkat => {
+                let name = self.name(thread.path(0, 1)?)?;
+                let was = name.stat()?;
+                let call = if thread.int(2) & libc::AT_REMOVEDIR != 0 { "rmdir" } else { "unlink" };
+                Some(Change::new(call, move |_, writer, who, _| writer.removed(who, name.at(), &was)))
+            }
+            libc::SYS_renameat2 => self.renaming(thread),
+            _ => None,
+        }
+    }
+
+    /// The inode number of a file that is recorded, or would be if it had a name.
+    fn file(&self, stat: &Metadata) -> Option<u64> {
+        let is_file = stat.is_file() && stat.dev() == self.device;
+        (is_file && self.trace.lock().ino(stat.ino()).is_some()).then_some(stat.ino())
+    }
+
+    fn is_ours(&self, stat: &Metadata) -> bool {
+        let is_dir = || stat.is_dir() && stat.dev() == self.device;
+        self.file(stat).is_some() || (is_dir() && self.trace.lock().dir_path(stat.ino()).is_some())
+    }
+
+    /// A name in the recorded directory; `None` if a path leads elsewhere.
+    fn name(&self, path: PathBuf) -> Option<Name> {
+        let dir = fs::metadata(path.parent()?).ok().filter(|dir| self.is_ours(dir))?;
+        let name = names::text(path.file_name()?);
+        Some(Name { dir: dir.ino(), name, path })
+    }
+
+    /// A lookup of a name in `.crashcheck/ack` is an acknowledgement.
+    fn hear(&self, path: &Path) {
+        let dir = path.parent().filter(|dir| dir.ends_with(".crashcheck/ack"));
+        let root = dir.and_then(|dir| fs::metadata(dir.parent()?.parent()?).ok());
+        if let (Some(root), Some(text)) = (root, path.file_name())
+            && root.dev() == self.device
+        {
+            let mut writer = self.trace.lock();
+            if writer.dir_path(root.ino()).is_some_and(|path| path.is_empty()) {
+                writer.say(Note::Ack(names::text(text)));
+            }
+        }
+    }
+
+    fn opening(&mut self, thread: Thread, flags: i32) -> Option<Change> {
+        let path = thread.path(0, 1)?;
+        self.hear(&path);
+        let is_unnamed = flags & libc::O_TMPFILE == libc::O_TMPFILE;
+        if flags & (libc::O_CREAT | libc::O_TRUNC) == 0 && !is_unnamed {
+            return None;
+        }
+        let was = fs::metadata(&path).ok();
+        let above = || fs::metadata(path.parent()?).ok();
+        let near = was.clone().or_else(above).filter(|near| near.dev() == self.device)?;
+        // What is neither a file nor to become one may keep the thread waiting.
+        (near.is_file() || near.is_dir()).then(|| {
+            Change::new("open", move |calls, writer, who, fd| {
+                let at = descriptor(thread.pid, i32::try_from(fd).expect("a descriptor"));
+                let Ok(file) = fs::metadata(&at) else { return };
+                if !file.is_file() || file.dev() != calls.device {
+                    return;
+                }
+                if is_unnamed {
+                    // It may get a name in the recorded directory; whoever else it belongs to does not matter then.
+                    let dir = fs::metadata(&path).ok();
+                    if dir.is_some_and(|dir| writer.dir_path(dir.ino()).is_some()) {
+                        calls.forget(file.ino());
+                        writer.made_unnamed(who, &file);
+                    }
+                } else if was.is_none() {
+                    calls.created(writer, who, &at, &file);
+                } else if flags & libc::O_TRUNC != 0 {
+                    writer.cut(who, file.ino(), 0);
+                    calls.mappings.emptied(file.ino(), 0..u64::MAX);
+                }
+            })
+        })
+    }
+
+    /// An open made a file, which has its name where its descriptor leads.
+    fn created(&mut self, writer: &mut TraceWriter, who: Who, at: &Path, file: &Metadata) {
+        if let Ok(path) = fs::read_link(at)
+            && let (Some(dir), Some(name)) = (path.parent(), path.file_name())
+            && let Ok(dir) = fs::metadata(dir)
+            && dir.dev() == self.device
+        {
+            let name = names::text(name);
+            self.made(writer, who, &Name { dir: dir.ino(), name, path }, file);
+        }
+    }
+
+    /// A write to the file that an argument is; `asked` are the flags of the call.
+    fn writing(
+        &mut self,
+        thread: Thread,
+        call: &'static str,
+        number: usize,
+        place: Place,
+        asked: i32,
+    ) -> Option<Change> {
+        let (pid, fd) = (thread.pid, thread.int(number));
+        let Some(stat) = thread.stat(number) else {
+            // A write to a closed descriptor says something.
+            if thread.call == libc::SYS_write {
+                let len = usize::try_from(thread.arguments[2]).unwrap_or(0).min(4096);
+                let text = thread.memory(thread.arguments[1], len)?;
+                let text = String::from_utf8_lossy(&text);
+                let ack = text.lines().next()?.strip_prefix(ACK)?.to_owned();
+                self.trace.lock().say(Note::Ack(ack));
+            }
+            return None;
+        };
+        let host = self.file(&stat)?;
+        let flags = Open::of(pid, fd)?.flags;
+        let appends = flags & libc::O_APPEND != 0 || asked & libc::RWF_APPEND != 0;
+        // The offset of a call is not looked at then (pwrite(2), "BUGS"), and the position may stay.
+        let place = if appends { Place::Offset(stat.len()) } else { place };
+        let has = |flag: i32| flags & flag == flag;
+        let syncs_all = has(libc::O_SYNC) || asked & libc::RWF_SYNC != 0;
+        let syncs = syncs_all || has(libc::O_DSYNC) || asked & libc::RWF_DSYNC != 0;
+        let change = Change::new(call, move |calls, writer, who, len| {
+            let Some(file) = calls.readable(writer, &descriptor(pid, fd), host) else { return };
+            let at = match place {
+                Place::Offset(at) => Some(at),
+                Place::Position => Open::of(pid, fd).map(|open| open.position.saturating_sub(len)),
+                Place::Pointer(at) => thread.word(at).map(|after| after.saturating_sub(len)),
+            };
+            if let Some(at) = at {
+                calls.wrote(writer, who, host, &file, at..at + len);
+            }
+            if syncs {
+                let entered = writer.steps();
+                writer.synced(Who { entered, ..who }, &stat, !syncs_all, false);
+            }
+        });
+        Some(Change { is_exclusive: call == "write", ..change })
+    }
+
+    fn allocating(&self, thread: Thread, range: Range<u64>) -> Option<Change> {
+        let stat = thread.stat(0)?;
+        let host = self.file(&stat)?;
+        let mode = FallocateFlags::from_bits_retain(thread.int(1).cast_unsigned());
+        Some(Change::new("fallocate", move |calls, writer, who, _| {
+            let path = descriptor(thread.pid, thread.int(0));
+            if mode.intersects(MOVING) {
+                return gap(writer, &calls.dir, &path, "a range of it was collapsed or inserted");
+            }
+            let before = stat.len();
+            let after = fs::metadata(&path).map_or(before, |stat| stat.len());
+            writer.allocated(who, host, range.clone(), mode, [before, after]);
+            if mode.intersects(FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE) {
+                calls.mappings.emptied(host, range);
+            }
+        }))
+    }
+
+    /// Something gets a new name: one of the two may be outside.
+    fn renaming(&self, thread: Thread) -> Option<Change> {
+        let (from, to) = (thread.path(0, 1)?, thread.path(2, 3)?);
+        let moved = fs::symlink_metadata(&from).ok()?;
+        let was = fs::symlink_metadata(&to).ok();
+        let exchanged = thread.int(4).cast_unsigned() & libc::RENAME_EXCHANGE != 0;
+        let (from, to) = (self.name(from), self.name(to));
+        let is_ours = from.is_some() || to.is_some();
+        is_ours.then(|| {
+            Change::new("rename", move |calls, writer, who, _| {
+                if let (Some(from), Some(to)) = (&from, &to) {
+                    return writer.renamed(who, [from.at(), to.at()], &moved, was.as_ref(), exchanged);
+                }
+                // It left the directory, or came into it; so did the other one, if they were exchanged.
+                if let Some(name) = &from {
+                    writer.removed(who, name.at(), &moved);
+                }
+                if let (Some(name), Some(was)) = (&to, &was) {
+                    writer.removed(who, name.at(), was);
+                }
+                let come = to.iter().chain(from.iter().filter(|_| exchanged));
+                come.for_each(|name| calls.linked(writer, who, name));
+            })
+        })
+    }
+
+    fn mapping(&self, thread: Thread) -> Option<Change> {
+        const SHARED: [i32; 2] = [libc::MAP_SHARED, libc::MAP_SHARED_VALIDATE];
+        let is_shared = SHARED.contains(&(thread.int(3) & 0xf)) && thread.int(3) & libc::MAP_ANONYMOUS == 0;
+        let stat = thread.stat(4).filter(|_| is_shared)?;
+        let (fd, host) = (thread.int(4), self.file(&stat)?);
+        let can_write = Open::of(thread.pid, fd)?.flags & libc::O_ACCMODE == libc::O_RDWR;
+        let change = Change::new("mmap", move |calls, writer, _, _| {
+            let path = descriptor(thread.pid, fd);
+            let file = calls.readable(writer, &path, host);
+            if file.is_some_and(|file| !calls.mappings.add(host, file)) {
+                let reason = "it is mapped shared, and too large to be compared at each call";
+                gap(writer, &calls.dir, &path, reason);
+            }
+        });
+        can_write.then_some(Change { is_exclusive: false, ..change })
+    }
+
+    /// A sync of the mapped files in a range of a thread's memory.
+    fn syncing_stores(&self, thread: Thread) -> Option<Change> {
+        let [from, len, ..] = thread.arguments;
+        let maps = fs::read_to_string(format!("/proc/{}/maps", thread.pid)).ok()?;
+        let pages =
+            from..from.checked_add(len)?.checked_next_multiple_of(rustix::param::page_size() as u64)?;
+        let ours = maps.lines().filter_map(Mapping::parse).filter(|mapping| self.mappings.has(mapping.inode));
+        let part = |mapping: Mapping<'_>| {
+            Some((mapping.shared(&pages)?, self.files.get(&mapping.inode)?.metadata().ok()?))
+        };
+        let files: Vec<_> = ours.filter_map(part).collect();
+        (!files.is_empty()).then(|| {
+            Change::sync("msync", move |writer, who, failed| {
+                files.into_iter().for_each(|(range, file)| writer.synced_range(who, &file, range, failed));
+            })
+        })
+    }
+
+    fn made(&mut self, writer: &mut TraceWriter, who: Who, name: &Name, file: &Metadata) {
+        self.forget(file.ino());
+        writer.made_file(who, name.at(), file);
+    }
+
+    /// Something has a new name: a file that is known, or one that comes from outside.
+    fn linked(&mut self, writer: &mut TraceWriter, who: Who, name: &Name) {
+        let Some(stat) = name.stat() else { return };
+        if stat.is_symlink() {
+            if let Ok(target) = fs::read_link(&name.path) {
+                writer.made_symlink(who, name.at(), names::text(target.as_os_str()));
+            }
+        } else if !stat.is_file() {
+            gap(writer, &self.dir, &name.path, "it came from outside");
+        } else if writer.ino(stat.ino()).is_some() {
+            writer.linked(who, name.at(), &stat);
+        } else {
+            self.made(writer, who, name, &stat);
+            if came(writer, who, &stat, &name.path).is_err() {
+                gap(writer, &self.dir, &name.path, "it came from outside and cannot be read");
+            }
+        }
+    }
+
+    /// Notes what a range of a file holds since it was written.
+    fn wrote(&mut self, writer: &mut TraceWriter, who: Who, host: u64, file: &File, range: Range<u64>) {
+        let Some(ino) = writer.ino(host) else { return };
+        let mut from = range.start;
+        while from < range.end && !writer.is_full() {
+            let len = usize::try_from(PIECE.min(range.end - from)).expect("a piece is short");
+            let mut bytes = vec![0; len];
+            let read = file.read_at(&mut bytes, from).unwrap_or(0);
+            if read == 0 {
+                return;
+            }
+            writer.note_write(who, ino, from, &bytes[..read]);
+            self.mappings.wrote(host, from, &bytes[..read]);
+            from += read as u64;
+        }
+    }
+
+    /// A file of a thread, opened by us where its descriptor leads.
+    fn readable(&mut self, writer: &mut TraceWriter, path: &Path, host: u64) -> Option<Arc<File>> {
+        if let Some(file) = self.files.get(&host) {
+            return Some(Arc::clone(file));
+        }
+        match File::open(path) {
+            Ok(file) => {
+                let file = Arc::new(file);
+                self.files.insert(host, Arc::clone(&file));
+                Some(file)
+            }
+            Err(_) => {
+                gap(writer, &self.dir, path, "it was written and cannot be read back: make it readable");
+                None
+            }
+        }
+    }
+
+    /// An inode number has another file by now.
+    fn forget(&mut self, host: u64) {
+        self.files.remove(&host);
+        self.mappings.remove(host);
+    }
+}
+
+fn at_here() -> u64 {
+    i64::from(libc::AT_FDCWD).cast_unsigned()
+}
+
+/// Notes that something about a file, which we find under a path, is not known.
+fn gap(writer: &mut TraceWriter, dir: &Path, path: &Path, reason: &str) {
+    let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    writer.gap(names::text(real.strip_prefix(dir).unwrap_or(&real).as_os_str()), reason);
+}
+
+/// Notes what a file holds that came from outside.
+fn came(writer: &mut TraceWriter, who: Who, file: &Metadata, path: &Path) -> io::Result<()> {
+    let Some(ino) = writer.ino(file.ino()) else { return Ok(()) };
+    let (mut end, len) = (0, file.len());
+    each_piece(&File::open(path)?, &mut |at, bytes| {
+        end = at + bytes.len() as u64;
+        writer.note_piece(who, ino, at, bytes)
+    })?;
+    if end != len {
+        writer.cut(who, file.ino(), len);
+    }
+    Ok(())
+}

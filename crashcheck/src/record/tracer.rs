@@ -1,0 +1,206 @@
+//! The ptrace event loop. It follows forks, threads and execs, and reports the entry and exit of each filtered system
+//! call to `syscalls`. A thread resumes only after its call is recorded.
+
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use nix::errno::Errno;
+use nix::libc;
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::ptrace::{self, Options};
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+use rustix::process::{WaitOptions, WaitStatus};
+
+use crate::record::power::Power;
+use crate::record::ptrace::{Registers, Stops, TRACED};
+use crate::record::syscalls::{Calls, Change, Go};
+use crate::record::trace_writer::SharedTrace;
+use crate::sandbox::namespaces::{ProcessSet, Supervised, starter};
+
+/// Starts a command; `prepare` sets its streams. What it does to `dir` at these stops goes to `trace`. One of which only
+/// syncs are seen is the first process of a process namespace.
+///
+/// # Errors
+/// If it cannot be started.
+pub fn start(
+    command: &[OsString],
+    stops: Stops,
+    dir: &Path,
+    trace: Arc<SharedTrace>,
+    power: Option<Arc<Power>>,
+    prepare: impl FnOnce(&mut Command) + Send + 'static,
+) -> anyhow::Result<Supervised> {
+    let calls = Calls::new(trace, power, stops, dir)?;
+    let (command, threads) = (command.to_vec(), ProcessSet::default());
+    // A program is traced by the thread that starts it.
+    Supervised::by(threads.clone(), move || {
+        if stops == Stops::Syncs {
+            unshare(CloneFlags::CLONE_NEWPID).context("a process namespace")?;
+        }
+        let mut tracer = Tracer::start(stops, &command, prepare, threads, calls)?;
+        let code = tracer.run()?;
+        match stops {
+            _ if tracer.is_met => {}
+            Stops::Syncs => tracer.calls.miss(
+                "the program may not be traced here, so sync and syncfs are not seen: record with --no-ptrace if it \
+                 uses neither",
+            ),
+            _ => bail!("the program may not be traced here (ptrace): record it as root, or without --by ptrace"),
+        }
+        // What it leaves behind ends as well.
+        while tracer.threads.kill() {
+            tracer.step()?;
+        }
+        tracer.calls.finish();
+        Ok(code)
+    })
+}
+
+/// A traced program.
+struct Tracer {
+    child: Pid,
+    /// Whether the program was ever traced.
+    is_met: bool,
+    /// The threads that have not ended; the first of them is known before it may be traced, if it ever is.
+    threads: ProcessSet,
+    begun: HashMap<Pid, Change>,
+    /// What its calls do.
+    calls: Calls,
+}
+
+impl Tracer {
+    /// Starts a program, which this thread alone can attend to; `prepare` sets its streams.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    fn start(
+        stops: Stops,
+        command: &[OsString],
+        prepare: impl FnOnce(&mut Command),
+        threads: ProcessSet,
+        calls: Calls,
+    ) -> anyhow::Result<Self> {
+        let mut traced = Command::new("/proc/self/exe");
+        traced.arg(TRACED).arg(starter()?).arg(serde_json::to_string(&stops)?).args(command);
+        prepare(&mut traced);
+        let child = Pid::from_raw(traced.spawn().context("starting")?.id().cast_signed());
+        threads.lock().insert(child);
+        Ok(Self { child, is_met: false, threads, begun: HashMap::new(), calls })
+    }
+
+    /// Attends to the program until it ends, and gives its exit code; what it has started may go on.
+    ///
+    /// # Errors
+    /// If it cannot be waited for or watched.
+    fn run(&mut self) -> anyhow::Result<i32> {
+        loop {
+            if let Some((pid, status)) = self.step()?
+                && pid == self.child
+            {
+                let signal = status.terminating_signal().map_or(0, |signal| 128 + signal);
+                return Ok(status.exit_status().unwrap_or(signal));
+            }
+        }
+    }
+
+    /// Attends to one stop or end; gives it, if it was an end.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    fn step(&mut self) -> anyhow::Result<Option<(Pid, WaitStatus)>> {
+        let all = WaitOptions::from_bits_retain(libc::__WALL.cast_unsigned());
+        let Some((pid, status)) = rustix::process::wait(all).context("waiting")? else { return Ok(None) };
+        let pid = Pid::from_raw(pid.as_raw_pid());
+        let ended = !status.stopped();
+        if ended {
+            self.forget(pid);
+        } else {
+            unless_gone(self.stopped(pid, status))?;
+        }
+        while let Some(waiting) = self.calls.next() {
+            unless_gone(self.begins(waiting))?;
+        }
+        Ok(ended.then_some((pid, status)))
+    }
+
+    fn forget(&mut self, pid: Pid) {
+        self.threads.lock().remove(&pid);
+        self.begun.remove(&pid);
+        self.calls.ended(pid);
+    }
+
+    fn stopped(&mut self, pid: Pid, status: WaitStatus) -> anyhow::Result<()> {
+        let signal = status.stopping_signal().unwrap_or(0);
+        let event = status.as_raw().cast_unsigned() >> 16;
+        if event == libc::PTRACE_EVENT_SECCOMP.cast_unsigned() {
+            return self.begins(pid);
+        }
+        if event == libc::PTRACE_EVENT_EXEC.cast_unsigned() {
+            // Whichever thread has called it goes by its process's number from now on.
+            let former = Pid::from_raw(i32::try_from(ptrace::getevent(pid)?)?);
+            if former != pid {
+                self.forget(former);
+            }
+        }
+        if event != 0 {
+            return Ok(ptrace::cont(pid, None)?);
+        }
+        if signal == libc::SIGTRAP | 0x80 {
+            if let Some(call) = self.begun.remove(&pid) {
+                self.calls.returned(pid, call, Registers::of(pid)?.result);
+            }
+            return Ok(ptrace::cont(pid, None)?);
+        }
+        if (self.threads.lock().insert(pid) || !self.is_met) && signal == libc::SIGSTOP {
+            return self.begin_tracing(pid);
+        }
+        // A stop of job control has no signal's particulars; it ends here.
+        match (ptrace::getsiginfo(pid), Signal::try_from(signal)) {
+            (Err(Errno::EINVAL), _) => Ok(ptrace::cont(pid, None)?),
+            (_, Ok(signal)) => Ok(ptrace::cont(pid, signal)?),
+            (_, Err(_)) => {
+                self.calls.lost(signal);
+                Ok(ptrace::cont(pid, None)?)
+            }
+        }
+    }
+
+    fn begin_tracing(&mut self, pid: Pid) -> anyhow::Result<()> {
+        if pid == self.child {
+            let follow = Options::PTRACE_O_TRACEFORK
+                | Options::PTRACE_O_TRACEVFORK
+                | Options::PTRACE_O_TRACECLONE
+                | Options::PTRACE_O_TRACEEXEC;
+            let stops =
+                Options::PTRACE_O_TRACESECCOMP | Options::PTRACE_O_TRACESYSGOOD | Options::PTRACE_O_EXITKILL;
+            ptrace::setoptions(pid, follow | stops)?;
+        }
+        self.is_met = true;
+        Ok(ptrace::cont(pid, None)?)
+    }
+
+    /// A thread is about to make one of the calls.
+    fn begins(&mut self, pid: Pid) -> anyhow::Result<()> {
+        match self.calls.begins(pid)? {
+            Go::On => Ok(ptrace::cont(pid, None)?),
+            Go::ToReturn(call) => {
+                self.begun.insert(pid, call);
+                Ok(ptrace::syscall(pid, None)?)
+            }
+            Go::Wait => Ok(()),
+        }
+    }
+}
+
+/// A thread that was killed while it was stopped is gone already; its end is yet to come.
+fn unless_gone(done: anyhow::Result<()>) -> anyhow::Result<()> {
+    match done {
+        Err(e) if e.downcast_ref::<Errno>() == Some(&Errno::ESRCH) => Ok(()),
+        done => done,
+    }
+}

@@ -1,0 +1,338 @@
+//! Namespaces that keep what we do to ourselves, and end it with us.
+//!
+//! I own what is left behind: nothing. (S1) Everything is mounted in a mount namespace of this process,
+//! so that it is gone when the last process in there is, however that ends. (S2) A program that is run
+//! has a process namespace of its own whose first process is this program again, as a [`supervise`]r: it
+//! dies when the one that started it dies, and with it all that the program started. (S3) Who may not make
+//! namespaces is told what is missing.
+
+use std::collections::HashSet;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::prctl::set_pdeathsig;
+use nix::sys::signal::{Signal, kill};
+use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
+
+use crate::sandbox::multi_dir::{self, Part};
+use crate::sandbox::privileges::{self, Rights};
+use crate::sandbox::temp_dirs::{TempDirs, at};
+use crashcheck_console::names;
+
+/// What asks this program to be a supervisor.
+pub const SUPERVISE: &str = "__supervise";
+
+/// Before a subcommand: it ends with the one who started it, and reads its output.
+pub const TIED: &str = "__tied";
+
+/// Gives this process a mount namespace of its own. To be called before any thread is made.
+///
+/// # Errors
+/// If this process may not do that.
+pub fn enter() -> anyhow::Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        enter_as_user()?;
+    }
+    unshare(CloneFlags::CLONE_NEWNS)
+        .context("this needs a mount namespace of its own: run it as root, or allow user namespaces")?;
+    make_private()
+}
+
+/// Becomes root of a user namespace in which nobody else is.
+fn enter_as_user() -> anyhow::Result<()> {
+    let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
+    unshare(CloneFlags::CLONE_NEWUSER)
+        .context("this needs root, or user namespaces, which this system does not give to this user")?;
+    fs::write("/proc/self/setgroups", "deny").context("/proc/self/setgroups")?;
+    fs::write("/proc/self/uid_map", format!("0 {uid} 1")).context("/proc/self/uid_map")?;
+    fs::write("/proc/self/gid_map", format!("0 {gid} 1")).context("/proc/self/gid_map")
+}
+
+/// Keeps what is mounted here to this mount namespace.
+///
+/// # Errors
+/// If the kernel says no.
+pub fn make_private() -> anyhow::Result<()> {
+    let none: Option<&str> = None;
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).context("making mounts private")
+}
+
+/// Mounts a file system in memory over a directory.
+///
+/// # Errors
+/// If it cannot be mounted.
+pub fn mount_memory(dir: &Path, options: &str) -> anyhow::Result<()> {
+    let flags = MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
+    mount(Some("crashcheck"), dir, Some("tmpfs"), flags, Some(options))
+        .with_context(|| format!("mounting a file system in memory over {}", dir.display()))
+}
+
+/// Mounts a file system in memory that shows states, which are a user's. They are laid out through what is given
+/// back: the name may become another directory's at any time.
+///
+/// # Errors
+/// As [`mount_memory`].
+pub fn mount_states(dir: &Path, owner: Option<Rights>) -> anyhow::Result<File> {
+    let whose = owner.map_or(String::new(), |Rights { uid, gid }| format!(",uid={uid},gid={gid}"));
+    let below = fs::metadata(dir).with_context(|| replaced(dir))?.dev();
+    mount_memory(dir, &format!("mode=755{whose}"))?;
+    let states = at(dir).with_context(|| replaced(dir))?;
+    let is_memory = fstatfs(&states)?.filesystem_type() == TMPFS_MAGIC;
+    ensure!(is_memory && states.metadata()?.dev() != below, replaced(dir));
+    Ok(states)
+}
+
+/// What is said when a directory's name does not lead to the states any more.
+pub(crate) fn replaced(dir: &Path) -> String {
+    format!("{} was removed or renamed while states were shown there: run it again", dir.display())
+}
+
+/// Lets a file system in memory hold so many bytes, or what it holds if that is more.
+pub(crate) fn resize(dir: &Path, bytes: u64) -> anyhow::Result<()> {
+    let stat = rustix::fs::statvfs(dir)?;
+    // A size of 0 is no bound.
+    let size = format!("size={}", bytes.max((stat.f_blocks - stat.f_bfree) * stat.f_frsize).max(1));
+    let (none, flags) = (None::<&str>, MsFlags::MS_REMOUNT | MsFlags::MS_NODEV | MsFlags::MS_NOATIME);
+    mount(none, dir, none, flags, Some(&*size)).context("setting the size of the disk")
+}
+
+/// Takes a mount away, also while it is in use.
+pub fn unmount(dir: &Path) {
+    // It may be gone already; the namespace takes it along in any case.
+    let _ = umount2(dir, MntFlags::MNT_DETACH);
+}
+
+/// Processes and threads that end together.
+#[derive(Clone, Debug, Default)]
+pub struct ProcessSet(Arc<Mutex<HashSet<Pid>>>);
+
+impl ProcessSet {
+    /// Those that are known and have not ended.
+    pub fn lock(&self) -> MutexGuard<'_, HashSet<Pid>> {
+        self.0.lock().expect("no thread panics while it holds this")
+    }
+
+    /// Ends them; whether there were any.
+    pub fn kill(&self) -> bool {
+        let all = self.lock();
+        for pid in &*all {
+            // It may have ended already.
+            let _ = kill(*pid, Signal::SIGKILL);
+        }
+        !all.is_empty()
+    }
+}
+
+/// A program that a thread of its own attends to.
+#[derive(Debug)]
+pub struct Supervised {
+    processes: ProcessSet,
+    ended: Receiver<anyhow::Result<i32>>,
+}
+
+impl Supervised {
+    /// A program that `attend` starts and waits for: it gives the exit code. Who is in `processes` ends with the
+    /// program.
+    ///
+    /// # Errors
+    /// If there is no thread for it.
+    pub fn by(
+        processes: ProcessSet,
+        attend: impl FnOnce() -> anyhow::Result<i32> + Send + 'static,
+    ) -> anyhow::Result<Self> {
+        let (tell, ended) = channel();
+        thread::Builder::new().name("program".to_owned()).spawn(move || tell.send(attend()))?;
+        Ok(Self { processes, ended })
+    }
+
+    /// Starts this program again as the first process of a process namespace; `arguments` say what it is to do
+    /// there, `prepare` sets its streams, and `attend` looks after it until it is to be waited for. It
+    /// cannot make threads: the namespace is not theirs.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn start(
+        arguments: Vec<OsString>,
+        prepare: impl FnOnce(&mut Command) + Send + 'static,
+        attend: impl FnOnce(&mut Child) + Send + 'static,
+    ) -> anyhow::Result<Self> {
+        let (tell, started) = channel();
+        let processes = ProcessSet::default();
+        let first = processes.clone();
+        // The namespace is for the children of one thread, and they are told of that thread's end.
+        let program = Self::by(processes, move || {
+            let spawn = || {
+                unshare(CloneFlags::CLONE_NEWPID)?;
+                let mut command = Command::new("/proc/self/exe");
+                command.args(arguments);
+                prepare(&mut command);
+                command.spawn()
+            };
+            let mut child = spawn().context("starting a program")?;
+            first.lock().insert(Pid::from_raw(child.id().cast_signed()));
+            tell.send(())?;
+            attend(&mut child);
+            Ok(code(child.wait().context("waiting for the command")?))
+        })?;
+        if started.recv().is_err() {
+            program.ended.recv().context("the thread that starts a program")??;
+        }
+        Ok(program)
+    }
+
+    /// Its exit code, if it ended within a time.
+    ///
+    /// # Errors
+    /// If it could not be attended to.
+    pub fn wait(&self, limit: Duration) -> anyhow::Result<Option<i32>> {
+        match self.ended.recv_timeout(limit) {
+            Err(RecvTimeoutError::Timeout) => Ok(None),
+            ended => ended.context("the thread that attends to a program has died")?.map(Some),
+        }
+    }
+
+    /// Ends it and all that it started.
+    pub fn kill(&self) {
+        self.processes.kill();
+    }
+}
+
+/// The exit code of a status: its own, or 128 and the signal's number.
+fn code(status: ExitStatus) -> i32 {
+    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
+}
+
+/// Makes this process die with the one that started it, which reads its standard output by a pipe.
+///
+/// # Errors
+/// If that one is dead already: the kernel would not tell.
+pub fn die_with_parent() -> anyhow::Result<()> {
+    set_pdeathsig(Signal::SIGKILL).context("dying with the one who started this")?;
+    // Its descriptors are closed before anybody is told of its end, so one of the two is seen here.
+    let out = io::stdout();
+    let mut polled = [PollFd::new(out.as_fd(), PollFlags::empty())];
+    poll(&mut polled, PollTimeout::ZERO).context("looking whether anybody listens")?;
+    if polled[0].revents().is_some_and(|seen| seen.contains(PollFlags::POLLERR)) {
+        bail!("the one who started this is gone");
+    }
+    Ok(())
+}
+
+/// This process, as its child must name it to [`die_with`]. The child may have another number for it, but sees the same /proc.
+pub(crate) fn starter() -> anyhow::Result<OsString> {
+    Ok(fs::read_link("/proc/self").context("/proc/self")?.into())
+}
+
+/// As [`die_with_parent`], where the output may lead to nobody, or to one who outlives the starter.
+pub(crate) fn die_with(starter: &OsString) -> anyhow::Result<()> {
+    die_with_parent()?;
+    let status = fs::read_to_string("/proc/self/status").context("who started this")?;
+    if !status.lines().any(|line| line.strip_prefix("PPid:\t").is_some_and(|parent| starter == parent)) {
+        bail!("the one who started this is gone");
+    }
+    Ok(())
+}
+
+/// Makes this process, which dies with its parent already, see its own processes alone.
+///
+/// # Errors
+/// If the namespace cannot be set up.
+pub fn become_first() -> anyhow::Result<()> {
+    if std::process::id() != 1 {
+        bail!("this is for crashcheck itself");
+    }
+    unshare(CloneFlags::CLONE_NEWNS).context("a mount namespace")?;
+    make_private()?;
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let none: Option<&str> = None;
+    mount(Some("proc"), "/proc", Some("proc"), flags, none)
+        .context("mounting /proc, which a container must not mask (podman: --security-opt unmask=/proc/*)")
+}
+
+/// The supervisor: runs a command as the first process of its namespace, and ends with its exit code.
+///
+/// # Errors
+/// If it cannot be run.
+pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
+    let [starter, how, command @ ..] = arguments else { bail!("no command") };
+    die_with(starter)?;
+    // It may be named among the processes of whoever started this, who are not seen from the next line on.
+    let acks = std::env::var_os(privileges::ACKS).and_then(|acks| File::open(acks).ok());
+    become_first()?;
+    let how: Supervision = serde_json::from_slice(how.as_encoded_bytes()).context("how to supervise")?;
+    let _places = how.own_temp_dirs.then(|| TempDirs::new(&how.dir, multi_dir::above(&how.parts)));
+    multi_dir::show(&how.parts, &how.dir)?;
+    if let Some(cwd) = how.cwd.as_deref().map(names::name) {
+        std::env::set_current_dir(&cwd).with_context(|| Path::new(&cwd).display().to_string())?;
+    }
+    let (program, arguments) = command.split_first().context("no command")?;
+    let acks = acks.as_ref().map(|acks| (privileges::ACKS, format!("/proc/1/fd/{}", acks.as_raw_fd())));
+    let child = match Command::new(program).args(arguments).envs(acks).spawn() {
+        Ok(child) => Pid::from_raw(child.id().cast_signed()),
+        Err(e) => bail!("{} does not start: {e}", Path::new(program).display()),
+    };
+    loop {
+        match waitpid(None, None)? {
+            WaitStatus::Exited(pid, code) if pid == child => return Ok(code),
+            WaitStatus::Signaled(pid, signal, _) if pid == child => return Ok(128 + signal as i32),
+            _ => {}
+        }
+    }
+}
+
+/// Ends every other process of this namespace; only for its first process. Gives how many there were.
+pub fn end_all_others() -> usize {
+    let mut ended = 0;
+    loop {
+        match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+            Ok(WaitStatus::StillAlive) => {
+                let _ = kill(Pid::from_raw(-1), Signal::SIGKILL);
+                ended += usize::from(waitpid(None, None).is_ok());
+            }
+            Ok(_) => {}
+            Err(_) => return ended,
+        }
+    }
+}
+
+/// What a supervisor needs to know beside the command.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Supervision {
+    /// The recorded directory.
+    #[serde(with = "names::as_text")]
+    pub dir: PathBuf,
+    /// What of it the command finds at paths of their own.
+    pub parts: Vec<Part>,
+    /// Whether its places for temporary files are its own.
+    pub own_temp_dirs: bool,
+    /// Its working directory, as the text of a name; ours unless given. The supervisor goes there: whoever is forked
+    /// here has our files until it runs another program, and must not ask a file system that we serve.
+    pub cwd: Option<String>,
+}
+
+impl Supervision {
+    /// The arguments of a command's supervisor, which this process must start.
+    ///
+    /// # Errors
+    /// If there is no /proc, or this cannot be written as JSON.
+    pub fn of(&self, command: &[OsString]) -> anyhow::Result<Vec<OsString>> {
+        Ok([&[SUPERVISE.into(), starter()?, serde_json::to_string(self)?.into()], command].concat())
+    }
+}

@@ -1,0 +1,9 @@
+//! Recordings: their contents, their file format, the crash states that they allow, and how a state becomes a directory.
+
+pub mod crash_states;
+pub(crate) mod encoding;
+pub mod file;
+pub mod location;
+pub mod recording;
+pub mod sparse;
+pub mod state_dir;

@@ -1,0 +1,322 @@
+//! The crash states of a recording: which there are, and what is in each.
+//!
+//! I own the arithmetic for any program, where a cut may have thousands of micro-operations in doubt. A
+//! state is named by its [`Loss`]: where the crash falls, which of the micro-operations before it are
+//! lost, and which of the lost is torn, that is kept in part. What cannot be kept without something lost
+//! is lost too; what a sync made durable cannot be. I do not know which states are tried (see `search`).
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::trace::recording::Recording;
+use crashcheck_core::body::{Body, Listed, Tree};
+use crashcheck_core::doubt::{Doubt, Pending};
+use crashcheck_core::micro::{Micro, MicroOp, split, tear_places};
+use crashcheck_core::profile::{Profile, Unit};
+use crashcheck_core::trace::{Ino, Step, Trace};
+
+/// The name of a crash state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Loss {
+    /// After how many steps the crash falls.
+    pub cut: usize,
+    /// The micro-operations that are lost, ascending.
+    pub lost: Vec<u32>,
+    /// Which of them is kept in part.
+    pub torn: Option<Torn>,
+}
+
+/// A unit that is part new and part old.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Torn {
+    /// The micro-operation; it is among the lost.
+    pub op: u32,
+    /// Where, in bytes from the start of the 4096-byte block that it is in.
+    pub at: usize,
+    /// Whether the bytes before `at` are the new ones, or those from it on.
+    pub new_first: bool,
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.cut)?;
+        let mut rest = &self.lost[..];
+        while let Some(first) = rest.first() {
+            let run = rest.iter().zip(*first..).take_while(|(lost, number)| *lost == number).count();
+            write!(f, "-{first}")?;
+            if run > 1 {
+                write!(f, "x{run}")?;
+            }
+            rest = &rest[run..];
+        }
+        match self.torn {
+            Some(Torn { op, at, new_first }) => write!(f, "-t{op}{}{at}", if new_first { 'n' } else { 'o' }),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Loss {
+    /// Reads what `Display` wrote.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split('-');
+        let mut loss = Self { cut: parts.next()?.parse().ok()?, ..Self::default() };
+        for part in parts {
+            if let Some(torn) = part.strip_prefix('t') {
+                let (op, at) = torn.split_once(['n', 'o'])?;
+                let new_first = torn.contains('n');
+                loss.torn = Some(Torn { op: op.parse().ok()?, at: at.parse().ok()?, new_first });
+            } else {
+                let (first, run) = part.split_once('x').unwrap_or((part, "1"));
+                let (first, run): (u32, u32) = (first.parse().ok()?, run.parse().ok()?);
+                loss.lost.extend((0..run.min(1 << 24)).map_while(|i| first.checked_add(i)));
+            }
+        }
+        Some(loss)
+    }
+}
+
+/// A trace and the micro-operations that a profile splits it into.
+#[derive(Clone, Debug)]
+pub struct MicroTrace {
+    /// The tree on which it begins.
+    pub tree: Tree,
+    /// Its steps.
+    pub steps: Vec<Step>,
+    /// Its micro-operations; a profile may make one of what another makes two of.
+    pub split: Micro,
+    /// The call site of each step, as a number; 0, or none at all, where it is not known.
+    pub sites: Vec<u32>,
+}
+
+impl MicroTrace {
+    /// Splits a trace.
+    #[must_use]
+    pub fn new(trace: &Trace, profile: Profile, unit: Unit) -> Self {
+        let tree = Tree::initial(trace);
+        let split = split(&tree, &trace.steps, profile, unit);
+        Self { tree, steps: trace.steps.clone(), split, sites: Vec::new() }
+    }
+
+    /// Splits a recording, and keeps where its steps were called.
+    #[must_use]
+    pub fn of(recording: &Recording, profile: Profile, unit: Unit) -> Self {
+        let sites = recording.metas.iter().map(|meta| meta.site).collect();
+        Self { sites, ..Self::new(&recording.trace, profile, unit) }
+    }
+
+    /// The micro-operations of a step.
+    #[must_use]
+    pub fn ops(&self, step: usize) -> std::ops::Range<u32> {
+        let number = |at: usize| u32::try_from(self.split.starts[at]).expect("fewer than 2^32");
+        number(step)..number(step + 1)
+    }
+
+    /// A loss by the numbers of another trace of the same steps; `None` if it loses a part of
+    /// a step that the other loses or keeps as a whole.
+    #[must_use]
+    pub fn translate(&self, loss: &Loss, other: &Self) -> Option<Loss> {
+        let mut translated = Loss { cut: loss.cut, ..Loss::default() };
+        let number = |op: u32| {
+            let step = self.op(op).step;
+            let (ours, theirs) = (self.ops(step), other.ops(step));
+            (ours.len() == theirs.len()).then(|| theirs.start + (op - ours.start))
+        };
+        let mut rest = &loss.lost[..];
+        while let Some(first) = rest.first() {
+            let step = self.op(*first).step;
+            let (ours, theirs) = (self.ops(step), other.ops(step));
+            let here = rest.iter().take_while(|op| ours.contains(op)).count();
+            if ours.len() == theirs.len() {
+                translated.lost.extend(rest[..here].iter().filter_map(|op| number(*op)));
+            } else if here == ours.len() {
+                translated.lost.extend(theirs);
+            } else {
+                return None;
+            }
+            rest = &rest[here..];
+        }
+        translated.torn = loss.torn.and_then(|torn| Some(Torn { op: number(torn.op)?, ..torn }));
+        (translated.torn.is_some() == loss.torn.is_some()).then_some(translated)
+    }
+
+    /// Whether a crash may leave a state.
+    #[must_use]
+    pub fn allows(&self, loss: &Loss) -> bool {
+        loss.cut <= self.steps.len() && CrashPoint::at(self, loss.cut).allows(loss)
+    }
+
+    /// A micro-operation.
+    #[must_use]
+    pub fn op(&self, number: u32) -> &MicroOp {
+        &self.split.ops[number as usize]
+    }
+}
+
+/// A cut of a trace, from which its states are made.
+#[derive(Debug)]
+pub struct CrashPoint<'a> {
+    micro: &'a MicroTrace,
+    doubt: Doubt<'a>,
+    at: usize,
+    lists: HashMap<Vec<u32>, Arc<Vec<Listed>>>,
+}
+
+/// One crash state.
+#[derive(Debug)]
+pub struct State<'s> {
+    /// What has a path, parents first.
+    pub list: Arc<Vec<Listed>>,
+    touched: BTreeMap<Ino, Body>,
+    base: &'s BTreeMap<Ino, Body>,
+}
+
+impl State<'_> {
+    /// A file's bytes; `None` if it is empty.
+    #[must_use]
+    pub fn body(&self, ino: Ino) -> Option<&Body> {
+        self.touched.get(&ino).or_else(|| self.base.get(&ino))
+    }
+
+    /// The hash of the state's bytes and names.
+    #[must_use]
+    pub fn hash(&self) -> u128 {
+        let file = |ino| self.body(ino).map_or((0, 0), |body| (body.sum, body.len));
+        self.list.iter().map(|listed| listed.term(file)).fold(0, u128::wrapping_add)
+    }
+}
+
+impl<'a> CrashPoint<'a> {
+    /// The place before the first step.
+    #[must_use]
+    pub fn new(micro: &'a MicroTrace) -> Self {
+        let doubt = Doubt::new(micro.tree.clone(), &micro.steps, &micro.split);
+        Self { micro, doubt, at: 0, lists: HashMap::new() }
+    }
+
+    /// The place at a cut.
+    #[must_use]
+    pub fn at(micro: &'a MicroTrace, cut: usize) -> Self {
+        let mut point = Self::new(micro);
+        point.go(cut);
+        point
+    }
+
+    /// Goes to a cut; backwards means from the start again.
+    ///
+    /// # Panics
+    /// If the trace is shorter.
+    pub fn go(&mut self, cut: usize) {
+        if cut < self.at {
+            *self = Self::new(self.micro);
+        }
+        if cut != self.at {
+            self.lists.clear();
+        }
+        while self.at < cut {
+            self.doubt.advance();
+            self.at += 1;
+        }
+    }
+
+    /// The micro-operations that a crash here may lose, ascending.
+    #[must_use]
+    pub fn free(&self) -> Vec<u32> {
+        self.doubt.pending.iter().filter(|p| !p.forced).map(number).collect()
+    }
+
+    /// What is lost when at least `lost` is, which ascends: everything that cannot be kept without it. `None` if a sync
+    /// made some of it durable.
+    fn close(&self, lost: &[u32]) -> Option<Vec<u32>> {
+        let mut closed: Vec<u32> = Vec::new();
+        let mut given = lost.iter().peekable();
+        for pending in &self.doubt.pending {
+            let id = number(pending);
+            let needs = |after: &usize| {
+                let after = u32::try_from(*after).expect("fewer than 2^32");
+                closed.binary_search(&after).is_ok()
+            };
+            if given.next_if_eq(&&id).is_some() || self.doubt.op(pending).after.iter().any(needs) {
+                if pending.forced {
+                    return None;
+                }
+                closed.push(id);
+            }
+        }
+        given.next().is_none().then_some(closed)
+    }
+
+    /// The loss of at least `lost` here, if a crash may lose that.
+    #[must_use]
+    pub fn losing(&self, lost: impl IntoIterator<Item = u32>) -> Option<Loss> {
+        let mut lost: Vec<u32> = lost.into_iter().collect();
+        lost.sort_unstable();
+        lost.dedup();
+        let lost = self.close(&lost)?;
+        Some(Loss { cut: self.at, lost, torn: None })
+    }
+
+    /// Whether a crash here may leave a state.
+    #[must_use]
+    pub fn allows(&self, loss: &Loss) -> bool {
+        let torn = loss.torn.is_none_or(|torn| {
+            let places = self.micro.split.ops.get(torn.op as usize).map(|op| tear_places(&op.effect));
+            loss.lost.contains(&torn.op) && places.is_some_and(|places| places.contains(&torn.at))
+        });
+        torn && loss.cut == self.at && self.close(&loss.lost).is_some_and(|closed| closed == loss.lost)
+    }
+
+    /// The state of a loss, which a crash here may leave.
+    pub fn state(&mut self, loss: &Loss) -> State<'_> {
+        let list = self.list(loss);
+        let mut touched: BTreeMap<Ino, Body> = BTreeMap::new();
+        let mut lost = loss.lost.iter().copied().peekable();
+        let file = |pending: &Pending| self.doubt.op(pending).effect.file();
+        // What follows one another is mostly of one file.
+        for run in self.doubt.pending.chunk_by(|one, next| file(one) == file(next)) {
+            let mut body = file(&run[0]).map(|ino| {
+                let base = || self.doubt.base.bodies.get(&ino).cloned().unwrap_or_default();
+                touched.entry(ino).or_insert_with(base)
+            });
+            for pending in run {
+                let is_lost = lost.next_if_eq(&number(pending)).is_some();
+                let Some(body) = &mut body else { continue };
+                let effect = &self.doubt.op(pending).effect;
+                if !is_lost {
+                    effect.apply_to(body);
+                } else if let Some(torn) = loss.torn.filter(|torn| torn.op == number(pending)) {
+                    effect.torn(torn.at, torn.new_first).apply_to(body);
+                }
+            }
+        }
+        touched.values_mut().for_each(Body::clip);
+        State { list, touched, base: &self.doubt.base.bodies }
+    }
+
+    /// The names of a loss's state.
+    fn list(&mut self, loss: &Loss) -> Arc<Vec<Listed>> {
+        let lost: Vec<u32> =
+            loss.lost.iter().copied().filter(|op| self.micro.op(*op).effect.file().is_none()).collect();
+        if let Some(known) = self.lists.get(&lost) {
+            return Arc::clone(known);
+        }
+        let mut tree = Tree { names: self.doubt.base.names.clone(), ..Tree::default() };
+        let mut missing = lost.iter().peekable();
+        for pending in &self.doubt.pending {
+            if missing.next_if_eq(&&number(pending)).is_none() {
+                self.doubt.op(pending).effect.apply_to_names(&mut tree);
+            }
+        }
+        let list = Arc::new(tree.list());
+        self.lists.insert(lost, Arc::clone(&list));
+        list
+    }
+}
+
+fn number(pending: &Pending) -> u32 {
+    u32::try_from(pending.id).expect("fewer micro-operations than 2^32")
+}

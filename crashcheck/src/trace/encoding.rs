@@ -1,0 +1,64 @@
+//! The serialized form of a trace inside a recording. Files are stored without their holes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crashcheck_core::image::{Content, Image, PAGE, bytes_of};
+use crashcheck_core::trace::{Ino, Step, Trace};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// A trace's parts, as stored.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    dirs: BTreeSet<String>,
+    names: BTreeMap<String, Ino>,
+    files: BTreeMap<Ino, Held>,
+    links: BTreeMap<String, String>,
+    steps: Vec<Step>,
+}
+
+/// What a file begins with, as stored.
+#[derive(Serialize, Deserialize)]
+struct Held {
+    len: u64,
+    /// Runs of pages that are no holes, with their places.
+    runs: Vec<(u64, Vec<u8>)>,
+}
+
+impl From<&Content> for Held {
+    fn from(content: &Content) -> Self {
+        let mut runs: Vec<(u64, Vec<u8>)> = Vec::new();
+        for (index, page) in content.pages.from(0) {
+            let at = (index * PAGE) as u64;
+            match runs.last_mut() {
+                Some((from, run)) if *from + run.len() as u64 == at => {
+                    run.extend_from_slice(bytes_of(page.as_ref()))
+                }
+                _ => runs.push((at, bytes_of(page.as_ref()).to_vec())),
+            }
+        }
+        Self { len: content.len, runs }
+    }
+}
+
+impl From<Held> for Content {
+    fn from(held: Held) -> Self {
+        let mut content = Self::default();
+        held.runs.iter().for_each(|(at, run)| content.write(*at, run));
+        // The last page may go beyond the end.
+        Self { len: held.len, ..content }
+    }
+}
+
+pub(super) fn serialize<S: Serializer>(trace: &Trace, to: S) -> Result<S::Ok, S::Error> {
+    let Trace { initial: Image { dirs, files, links }, inos, steps } = trace.clone();
+    let files = inos.iter().map(|(path, ino)| (*ino, Held::from(&files[path]))).collect();
+    Stored { dirs, names: inos, files, links, steps }.serialize(to)
+}
+
+pub(super) fn deserialize<'d, D: Deserializer<'d>>(from: D) -> Result<Trace, D::Error> {
+    let Stored { dirs, names, files, links, steps } = Stored::deserialize(from)?;
+    let contents: BTreeMap<Ino, Content> = files.into_iter().map(|(ino, held)| (ino, held.into())).collect();
+    let content = |ino: &Ino| contents.get(ino).cloned().unwrap_or_default();
+    let files = names.iter().map(|(path, ino)| (path.clone(), content(ino))).collect();
+    Ok(Trace { initial: Image { dirs, files, links }, inos: names, steps })
+}

@@ -1,0 +1,174 @@
+//! Recordings as files.
+//!
+//! Format 6 is little-endian: eight bytes of magic, a version of 4 bytes, the BLAKE3 hash of the rest (32 bytes), a seal
+//! (32 bytes: the hash again, keyed with the user's key, or zeros), then one zstd frame with the recording in postcard's
+//! encoding. Every released format is read (see `format_2`). A file of any other format is refused as such, never as
+//! damaged. A file is written under a temporary name, synced and renamed. A trace that no recorder can have produced is
+//! neither read nor written.
+//! (F1) A file unpacks to at most 4 MiB, and so many bytes for each of its own; its writer fills up one that would
+//! unpack to more with a zstd frame that says nothing.
+
+use std::io::Read;
+use std::ops::Range;
+use std::path::Path;
+
+use anyhow::{Context, anyhow, bail, ensure};
+
+use crate::trace::location::{self, Key};
+use crate::trace::recording::Recording;
+use crashcheck_core::sound;
+
+mod format_2;
+
+const MAGIC: [u8; 8] = *b"ccTRACE\n";
+const VERSION: u32 = 6;
+const VERSION_AT: Range<usize> = MAGIC.len()..MAGIC.len() + 4;
+const HASH_AT: Range<usize> = VERSION_AT.end..VERSION_AT.end + 32;
+const SEAL_AT: Range<usize> = HASH_AT.end..HASH_AT.end + 32;
+/// The compression that costs little time.
+const LEVEL: i32 = 3;
+/// The most bytes that one byte of a file may unpack to, beyond the first few MiB.
+const UNPACKS: usize = 64;
+const FREE: usize = 4 << 20;
+/// What a zstd frame that says nothing begins with, before the four bytes of its length.
+const SILENT: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
+/// The most that a file may unpack to.
+const MOST: usize = 8 << 30;
+
+/// The bytes of a recording's file.
+///
+/// # Panics
+/// If memory runs out.
+#[must_use]
+pub fn encode(recording: &Recording) -> Vec<u8> {
+    let bytes = postcard::to_allocvec(recording).expect("a recording has an encoding");
+    let mut packed = zstd::bulk::compress(&bytes, LEVEL).expect("memory is compressed into memory");
+    let mut out = MAGIC.to_vec();
+    let need = bytes.len().saturating_sub(FREE).div_ceil(UNPACKS);
+    if let Some(more @ 1..) = need.checked_sub(packed.len()) {
+        packed.extend_from_slice(&SILENT);
+        packed.extend_from_slice(&u32::try_from(more).expect("a part of 8 GiB").to_le_bytes());
+        packed.resize(packed.len() + more, 0);
+    }
+    out.extend_from_slice(&VERSION.to_le_bytes());
+    out.extend_from_slice(blake3::hash(&packed).as_bytes());
+    out.extend_from_slice(&[0; 32]);
+    out.extend_from_slice(&packed);
+    out
+}
+
+/// What only who has the key can say of a file's hash.
+fn seal(key: &Key, hash: &[u8]) -> [u8; 32] {
+    *blake3::keyed_hash(key, hash).as_bytes()
+}
+
+/// The recording of a file's bytes; `path` is for messages.
+///
+/// # Errors
+/// If it is not a recording, is of a format that no release up to this one wrote, or is damaged.
+pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<Recording> {
+    let path = path.display();
+    ensure!(bytes.starts_with(&MAGIC), "{path} is not a crashcheck recording: `crashcheck record` makes one");
+    let damaged = |what: anyhow::Error| anyhow!("{path} is damaged: {what}; record it again");
+    let version = version(bytes).ok_or_else(|| damaged(anyhow!("it ends in its header")))?;
+    let header_len = match version {
+        VERSION => SEAL_AT.end,
+        format_2::VERSION => HASH_AT.end,
+        ..VERSION => bail!(
+            "{path} is a recording of the unreleased format {version}, which this program does not read any more: \
+             record it again"
+        ),
+        _ => bail!(
+            "{path} is a recording of format {version}; this program reads formats up to {VERSION}: use a newer one"
+        ),
+    };
+    let packed = verified(bytes, header_len).map_err(damaged)?;
+    let len = zstd::bulk::Decompressor::upper_bound(packed).unwrap_or(usize::MAX);
+    let most = MOST.min(packed.len().saturating_mul(UNPACKS).saturating_add(FREE));
+    let recording = if version == format_2::VERSION {
+        ensure!(
+            len <= most.max(format_2::MAX_UNPACKED_BYTES),
+            "{path} is a recording of format 2 that would unpack to too much: record it again"
+        );
+        zstd::bulk::decompress(packed, len)
+            .map_err(Into::into)
+            .and_then(|bytes| format_2::decode(&bytes, most))
+    } else {
+        unpack(packed, Some(len).filter(|len| *len <= most))
+    };
+    recording.and_then(sanitized).map_err(damaged)
+}
+
+fn version(bytes: &[u8]) -> Option<u32> {
+    Some(u32::from_le_bytes(*bytes.get(VERSION_AT)?.first_chunk()?))
+}
+
+/// The bytes after the header, if they match its hash.
+fn verified(bytes: &[u8], header_len: usize) -> anyhow::Result<&[u8]> {
+    let packed = bytes.get(header_len..).context("it ends in its header")?;
+    ensure!(blake3::hash(packed).as_bytes() == &bytes[HASH_AT], "its checksum does not fit");
+    Ok(packed)
+}
+
+/// Decodes the current format. `len` is its unpacked length, if that is within the limit.
+fn unpack(packed: &[u8], len: Option<usize>) -> anyhow::Result<Recording> {
+    let bytes = zstd::bulk::decompress(packed, len.context("it would unpack to too much")?)?;
+    Ok(postcard::from_bytes(&bytes)?)
+}
+
+/// A decoded recording, once it is safe to lay out its states.
+fn sanitized(mut recording: Recording) -> anyhow::Result<Recording> {
+    // A state that is laid out gives nobody another's rights.
+    recording.modes.values_mut().for_each(|mode| *mode &= 0o777);
+    check(&recording)?;
+    Ok(recording)
+}
+
+/// What does not hold of a recording that a file may hold.
+fn check(recording: &Recording) -> anyhow::Result<()> {
+    sound::check(&recording.trace, recording.notes.len()).map_err(anyhow::Error::msg)?;
+    ensure!(recording.metas.len() == recording.trace.steps.len(), "its parts do not belong together");
+    Ok(())
+}
+
+/// Reads a recording.
+///
+/// # Errors
+/// If there is none, or it cannot be used.
+pub fn read(path: &Path) -> anyhow::Result<Recording> {
+    let mut bytes = Vec::new();
+    let read = crashcheck_console::values::open(path).and_then(|mut file| file.read_to_end(&mut bytes));
+    read.with_context(|| path.display().to_string())?;
+    let mut recording = decode(&bytes, path)?;
+    recording.origin.here = version(&bytes) == Some(VERSION)
+        && location::key(false).is_some_and(|key| bytes[SEAL_AT] == seal(&key, &bytes[HASH_AT]));
+    Ok(recording)
+}
+
+/// Writes a recording, over an older one, with this user's seal if it was made here.
+///
+/// # Errors
+/// If it cannot be written.
+pub fn write(recording: &Recording, path: &Path) -> anyhow::Result<u64> {
+    let bytes = sealed(recording, path)?;
+    location::write_whole(path, &bytes).with_context(|| path.display().to_string())?;
+    Ok(bytes.len() as u64)
+}
+
+fn sealed(recording: &Recording, path: &Path) -> anyhow::Result<Vec<u8>> {
+    check(recording).with_context(|| format!("{}: this cannot be kept as a recording", path.display()))?;
+    let mut bytes = encode(recording);
+    if let Some(key) = location::key(true).filter(|_| recording.origin.here) {
+        let seal = seal(&key, &bytes[HASH_AT]);
+        bytes[SEAL_AT].copy_from_slice(&seal);
+    }
+    Ok(bytes)
+}
+
+/// A recording in memory that is gone with this process: what it starts reads it while it lives.
+///
+/// # Errors
+/// If there is no memory.
+pub fn held(recording: &Recording) -> anyhow::Result<location::MemoryFile> {
+    location::MemoryFile::new(&sealed(recording, Path::new("a recording in memory"))?)
+}

@@ -1,0 +1,227 @@
+//! Where states are shown, and whose word that is.
+//!
+//! I own the choice of the directory. (L1) A recording names one, and is believed only if it was made by this user
+//! on this machine: it bears a seal made with a key that lies in the user's own state directory and is in no
+//! recording. (L2) Otherwise the user names the directory with `--at`. (L3) It is there already, and never one that the
+//! system or this run lives on. (L4) When it is removed or renamed, the kernel takes away what is mounted over it, in
+//! all namespaces, and its name may become that of a stranger's directory: whoever started this run is told at once. I
+//! do not show anything (see present).
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use anyhow::{Context, bail};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent};
+use rustix::fs::{AtFlags, CWD, MemfdFlags, Mode, OFlags, linkat, memfd_create};
+use rustix::io::Errno;
+
+use crate::trace::recording::Recording;
+use crashcheck_console::names;
+
+/// What seals the recordings of a user.
+pub type Key = [u8; 32];
+
+/// Where nothing is shown: a program that runs beside would take it for the system's.
+const SYSTEM: [&str; 11] =
+    ["/bin", "/boot", "/dev", "/etc", "/lib", "/lib32", "/lib64", "/proc", "/sbin", "/sys", "/usr"];
+
+/// The variables that name where programs and their parts are looked for.
+const SEARCHED: [&str; 6] = ["PATH", "LD_LIBRARY_PATH", "PYTHONPATH", "NODE_PATH", "PERL5LIB", "HOME"];
+
+/// Calls `gone` when a directory is removed or renamed, or one that it is in. A process that then ends takes along all
+/// that it started.
+///
+/// # Errors
+/// If that cannot be watched.
+pub fn guard(dir: &Path, gone: impl Fn() + Send + 'static) -> anyhow::Result<()> {
+    let inotify = Inotify::init(InitFlags::IN_CLOEXEC).context("watching the directory")?;
+    let what = AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE;
+    let watched = dir.ancestors().filter_map(|dir| {
+        // Who may not read a directory is told nothing of it.
+        let watch = inotify.add_watch(dir.parent()?, what).ok()?;
+        Some((watch, dir.file_name()?.to_owned()))
+    });
+    let watched: Vec<_> = watched.collect();
+    let is_gone = move |event: &InotifyEvent| {
+        watched.iter().any(|(watch, name)| *watch == event.wd && Some(name) == event.name.as_ref())
+    };
+    thread::Builder::new().name("guard".to_owned()).spawn(move || {
+        while let Ok(events) = inotify.read_events() {
+            if events.iter().any(&is_gone) {
+                return gone();
+            }
+        }
+    })?;
+    Ok(())
+}
+
+/// Keeps other recorders from a directory while it is held. It is a socket's name and no lock of the directory, which
+/// the recorded program may want.
+///
+/// # Errors
+/// If another has it.
+pub(crate) fn claim(dir: &Path) -> anyhow::Result<Option<UnixDatagram>> {
+    let meta = fs::metadata(dir)?;
+    let name = SocketAddr::from_abstract_name(format!("crashcheck/{}/{}", meta.dev(), meta.ino()))?;
+    match UnixDatagram::bind_addr(&name) {
+        Err(e) if e.kind() == io::ErrorKind::AddrInUse => {
+            bail!("{} is being recorded already: wait for that run, or name another directory", dir.display())
+        }
+        held => Ok(held.ok()),
+    }
+}
+
+/// The key of this user; `None` if there is none, or none can be made.
+#[must_use]
+pub fn key(make: bool) -> Option<Key> {
+    let home = || nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten().map(|user| user.dir);
+    let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let state =
+        set("XDG_STATE_HOME").or_else(|| set("HOME").or_else(home).map(|home| home.join(".local/state")))?;
+    let dir = state.join("crashcheck");
+    let path = dir.join("key");
+    let mut key = Key::default();
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    if let Ok(file) = rustix::fs::open(&path, flags, Mode::empty()) {
+        let mut file = File::from(file);
+        // Whoever else may read or write it could seal too: root may have been given another's home.
+        let is_own = file.metadata().is_ok_and(|meta| {
+            meta.is_file() && meta.uid() == nix::unistd::geteuid().as_raw() && meta.mode() & 0o077 == 0
+        });
+        return (is_own && file.read_exact(&mut key).is_ok()).then_some(key);
+    }
+    if !make {
+        return None;
+    }
+    File::open("/dev/urandom").ok()?.read_exact(&mut key).ok()?;
+    DirBuilder::new().recursive(true).mode(0o700).create(&dir).ok()?;
+    match make_whole(&path, &key, false) {
+        Ok(()) => Some(key),
+        // Another recorder was first.
+        Err(_) => self::key(false),
+    }
+}
+
+/// The directory in which the states of a recording are shown.
+///
+/// # Errors
+/// If the recording is somebody else's and none is named, or it is one of the system's.
+pub fn choose(recording: &Recording, trace: &Path, at: Option<&Path>) -> anyhow::Result<PathBuf> {
+    let dir = match at {
+        Some(dir) => {
+            fs::canonicalize(dir).with_context(|| format!("--at {}: it must be there", dir.display()))?
+        }
+        None if recording.origin.here => PathBuf::from(names::name(&recording.origin.dir)),
+        None => bail!(
+            "{} was not recorded by this user on this machine, or is in format 2, which does not show who recorded it: \
+             name a directory of yours, in which its states are shown, with --at DIR",
+            trace.display()
+        ),
+    };
+    allow(&dir)?;
+    Ok(dir)
+}
+
+/// Whether a directory may be mounted over.
+///
+/// # Errors
+/// If it is not there (nothing is made to show states), or the system or this run needs what is in it.
+pub fn allow(dir: &Path) -> anyhow::Result<()> {
+    let shown = dir.display();
+    let real = fs::canonicalize(dir).with_context(|| format!("{shown} is to show states, or --at DIR"))?;
+    let is_shared = real.starts_with("/dev/shm") && real.components().count() > 3;
+    let is_systems = real.components().count() < 3 || SYSTEM.iter().any(|system| real.starts_with(system));
+    if (is_systems && !is_shared) || !dir.is_absolute() || !real.is_dir() {
+        bail!("{shown} is no place for states: name a directory of yours (--dir; for a recording, --at DIR)");
+    }
+    let searched = SEARCHED.iter().filter_map(std::env::var_os);
+    let searched: Vec<PathBuf> =
+        searched.flat_map(|paths| std::env::split_paths(&paths).collect::<Vec<_>>()).collect();
+    for needed in searched.into_iter().chain(std::env::current_exe()).filter(|path| path.is_absolute()) {
+        if fs::canonicalize(&needed).is_ok_and(|needed| needed.starts_with(&real)) {
+            bail!(
+                "{shown} is no place for states: it holds {}, which this run needs; name a directory for the data alone",
+                needed.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Makes a new file that only its owner reads, of which a part is never seen: it replaces what had the name. Killed
+/// meanwhile, it leaves nothing else behind, but maybe neither of the two under the name.
+///
+/// # Errors
+/// If it cannot be written.
+pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    make_whole(path, bytes, true)
+}
+
+fn make_whole(path: &Path, bytes: &[u8], replace: bool) -> io::Result<()> {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let Ok(file) = rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR) else {
+        // A file system on which every file has a name.
+        let mut partial = tempfile::NamedTempFile::new_in(dir)?;
+        partial.write_all(bytes)?;
+        partial.as_file().sync_all()?;
+        let done = if replace { partial.persist(path) } else { partial.persist_noclobber(path) };
+        return Ok(done.map(drop)?);
+    };
+    let mut file = File::from(file);
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let link = || linkat(CWD, &unnamed, CWD, path, AtFlags::SYMLINK_FOLLOW);
+    match link() {
+        Err(Errno::EXIST) if replace => {
+            fs::remove_file(path)?;
+            Ok(link()?)
+        }
+        done => Ok(done?),
+    }
+}
+
+/// Bytes that are in no directory and are gone with this process.
+#[derive(Debug)]
+pub struct MemoryFile(File);
+
+impl MemoryFile {
+    /// Holds some bytes.
+    ///
+    /// # Errors
+    /// If there is no memory.
+    pub fn new(bytes: &[u8]) -> anyhow::Result<Self> {
+        let file = memfd_create("crashcheck", MemfdFlags::CLOEXEC).context("a file in memory")?;
+        let mut held = Self(file.into());
+        held.set(bytes).context("a file in memory")?;
+        Ok(held)
+    }
+
+    /// Holds others in their place.
+    ///
+    /// # Errors
+    /// If there is no memory.
+    pub fn set(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.set_len(0)?;
+        self.0.write_all_at(bytes, 0)
+    }
+
+    /// Whether a path is that of such bytes, which nobody finds later.
+    #[must_use]
+    pub fn is_one(path: &Path) -> bool {
+        path.starts_with("/proc")
+    }
+
+    /// Where whoever sees this process finds them.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd()))
+    }
+}
