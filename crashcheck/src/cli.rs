@@ -38,24 +38,24 @@ pub const INNER: [&str; 5] = [SUPERVISE, TRACED, AS, WORK, TIED];
 
 /// What this program says to who only gives its name.
 const FIRST: &str = "\
-Shows what a crash does to the files of your program. The program is not changed.
+Finds crash-consistency bugs in an unmodified program.
 
   crashcheck test --dir DIR -- COMMAND
 
-runs COMMAND, which keeps its files in DIR, tries what a power failure can leave of them, and names the sync that is
-missing. Here is one to begin with:
+runs COMMAND, which keeps its files in DIR, checks the states that a power failure can leave there, and reports
+each missing fsync. For example:
 
   mkdir data && echo old > data/conf
   crashcheck test --dir data -- sh -c 'echo new > data/tmp && mv data/tmp data/conf'
 
-With --check CHECKER it is your own command that says whether the files are right; crashcheck init writes one to
-start from. More: crashcheck test --help, and crashcheck --help for everything else.
+With --check CHECKER, your own command decides whether a state is correct; crashcheck init writes a template.
+See crashcheck test --help for the options, and crashcheck --help for the other commands.
 ";
 
 const EXAMPLES: &str = include_str!("cli/examples.txt");
 
 #[derive(Parser, Debug)]
-#[command(version, about = "Shows what a crash does to the files of your program", after_help = EXIT_CODES)]
+#[command(version, about = "Find crash-consistency bugs in an unmodified program", after_help = EXIT_CODES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -63,47 +63,47 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Records a program and tries what a crash can leave of its files, in one go
+    /// Record a program and check its crash states, in one step
     #[command(after_help = test::TEST_HELP)]
     Test(test::TestArgs),
-    /// Writes a workload and a checker to start from, or a helper for your tests
+    /// Write a template workload and checker, or a helper for your test framework
     #[command(after_help = EXIT_CODES)]
     Init(init::InitArgs),
-    /// Records what a program does to a directory
+    /// Record a program's file operations in a directory
     #[command(after_help = record::RECORD_HELP)]
     Record(record::RecordArgs),
-    /// Tries the crash states of a recording with a checker, and explains what fails
+    /// Check the crash states of a recording, and explain the failures
     #[command(after_help = explore::EXPLORE_HELP)]
     Explore(explore::ExploreArgs),
-    /// Generates workloads for an adapter of your store, and prints the shortest that loses data
+    /// Generate workloads for your store, and print the shortest that loses data
     #[command(after_help = fuzz::FUZZ_HELP)]
     Fuzz(fuzz::FuzzArgs),
-    /// Drops each sync of a recording in turn, and says which of them the checker misses
+    /// Remove each sync in turn, and report the removals that your checker does not detect
     #[command(after_help = mutate::MUTATE_HELP)]
     MutateSyncs(mutate::MutateArgs),
-    /// Runs a program with one call failing, again and again
+    /// Run a program repeatedly, injecting an error into one system call each time
     #[command(after_help = fault::FAULT_HELP)]
     Fault(fault::FaultArgs),
-    /// Cuts the power under a program or a cluster that runs, and starts it again on what is left
+    /// Simulate power losses under a running program or cluster, restarting it after each
     #[command(after_help = mount::MOUNT_HELP)]
     Mount(mount::MountArgs),
-    /// Lays out one state of a recording as a directory
+    /// Write one crash state of a recording to a directory
     #[command(after_help = EXIT_CODES)]
     Replay(replay::ReplayArgs),
-    /// Prints what a recording holds
+    /// Print the steps of a recording
     #[command(after_help = EXIT_CODES)]
     Show(show::ShowArgs),
-    /// Records and explores known libraries, and compares the verdicts with what is expected
+    /// Test well-known storage libraries, and compare the verdicts with the expected ones
     #[command(after_help = subjects::HELP)]
     Subjects(subjects::SubjectsArgs),
-    /// Runs a program on a real file system over a device that records, and checks what crashes leave
+    /// Record a program at the block level under a real file system, and check its crash states
     #[command(after_help = EXIT_CODES)]
     Block(BlockArgs),
-    /// Shows on this kernel's file systems that the profiles predict every outcome seen
+    /// Check that the profiles predict every crash outcome of this kernel's file systems
     #[command(after_help = EXIT_CODES)]
     Calibrate(CalibrateArgs),
     Generate(console::manual::Generate),
-    /// Runs `seawall-check`, whose help describes the options
+    /// Run `seawall-check`, whose help describes the options
     #[command(hide = true, after_help = EXIT_CODES)]
     Engine(moved::EngineArgs),
     #[command(hide = true)]

@@ -42,27 +42,26 @@ pub struct Settings {
     /// The size of the device: 16M for ext4, 32M for xfs, 128M for btrfs unless given; a plain number is MiB
     #[arg(long, value_parser = values::within(values::whole_mib, 1..=16384, "from 1 MiB to 16 GiB"))]
     pub size_mib: Option<u64>,
-    /// More arguments of mkfs, separated by spaces
+    /// Extra mkfs arguments, separated by spaces
     #[arg(long, default_value = "", allow_hyphen_values = true)]
     pub mkfs_args: String,
-    /// More options of mount, separated by commas, such as data=writeback. All is mounted with nosuid and nodev, and
-    /// what is loaded with noexec, unless exec is given
+    /// Extra mount options, separated by commas, such as data=writeback. nosuid and nodev always apply; with --load, so
+    /// does noexec unless exec is given
     #[arg(long, default_value = "", allow_hyphen_values = true, value_parser = mount_args)]
     pub mount_args: String,
     /// How states are judged
     #[command(flatten)]
     pub checker: Checker,
-    /// How long the workload may take, such as 90 or 10m
+    /// Time limit for the workload, such as 90 or 10m
     #[arg(long, default_value = "300", value_parser = values::seconds)]
     pub workload_seconds: Duration,
-    /// Where writes are torn: nowhere, so that each write of the device is whole or absent, or one write of a state at
-    /// a multiple of this size: none, 512 or 4096
+    /// Tear one write per state at a multiple of this size: 512 or 4096. With none, each device write is atomic
     #[arg(long, value_parser = tears, default_value = "none")]
     tears: String,
-    /// Try every subset of up to this many writes in doubt
+    /// Try every subset of the unflushed writes if there are at most this many
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=16))]
     pub max_units: u8,
-    /// Above that, omit (and keep) at most this many
+    /// If there are more, try dropping, or keeping only, up to this many
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=4))]
     pub omissions: u8,
     /// Stop after this many states
@@ -71,13 +70,13 @@ pub struct Settings {
     /// Stop after checking for this long, such as 90 or 10m
     #[arg(long, value_parser = values::seconds)]
     pub seconds: Option<Duration>,
-    /// Devices at once: four unless given, one for btrfs
+    /// Number of devices to use in parallel; the default is four, and btrfs always uses one
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub jobs: Option<u16>,
-    /// How large the log may grow, such as 2G; a plain number is MiB
+    /// Size limit of the log, such as 2G; a plain number is MiB
     #[arg(long, default_value = "1024", value_parser = values::whole_mib)]
     pub max_log_mib: u64,
-    /// Keep the log here, in the format of dm-log-writes, for a device of zeros
+    /// Save the log in dm-log-writes format, starting from a zeroed device
     #[arg(long, value_name = "LOG")]
     pub save: Option<PathBuf>,
     /// Read a log in the format of dm-log-writes instead of running a workload; `-` is standard input
@@ -474,7 +473,8 @@ pub fn replay(recorded: Recorded, settings: &Settings, id: &str) -> anyhow::Resu
     let parsed = id.split_once('.').and_then(|(at, choice)| Some((at.parse().ok()?, Choice::parse(choice)?)));
     let (at, choice): (usize, Choice) =
         parsed.context("a state's name is PLACE.CHOICE, as a finding prints it")?;
-    let place = timeline.places.iter().find(|place| place.at == at).context("the log has no such place")?;
+    let place =
+        timeline.places.iter().find(|place| place.at == at).context("the log has no such position")?;
     let state = State::new(&timeline, place, &choice).context("no crash leaves that state there")?;
     within(|mounts| Judge::new(mounts, settings, &timeline.whole(), &timeline).judge(&state))
 }

@@ -25,14 +25,13 @@ use crate::sandbox::privileges;
 /// How states are judged.
 #[derive(Args, Clone, Debug)]
 pub struct Checker {
-    /// A command for sh that judges a state: it runs in the mounted state; exit 0 is a pass, anything else a
-    /// failure whose reason is the last line of its standard error. CRASHCHECK_DIR names the directory,
-    /// CRASHCHECK_ACKS a file with the acknowledgements seen before the crash, one a line. Without it, all
-    /// files must be readable and a write must go through; no link is followed, and of many or large files a
-    /// part is read, which is no pass
+    /// A shell command that checks a state, run in the mount point (CRASHCHECK_DIR). Exit code 0 passes; otherwise the
+    /// last line of stderr is the reason. CRASHCHECK_ACKS is a file with the acknowledgements made before the crash, one
+    /// per line. By default, every file must be readable and a write must succeed; symbolic links are not followed, and
+    /// a state too large to read completely counts as not measured
     #[arg(long)]
     check: Option<String>,
-    /// How long each step of a state may take, such as 20 or 2m: to mount it, to judge it, to unmount it
+    /// Time limit for each of mounting, checking and unmounting a state, such as 20 or 2m
     #[arg(long, default_value = "20", value_parser = values::seconds)]
     check_seconds: Duration,
 }

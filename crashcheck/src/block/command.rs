@@ -12,15 +12,15 @@ use crate::console::{Exit, bar, print, print_json};
 use crate::escape;
 use crate::explain::report::Verdict;
 
-/// Runs a program on a real file system over a device that records, and checks what crashes leave.
+/// Record a program at the block level under a real file system, and check its crash states.
 #[derive(Args, Debug)]
 pub struct BlockArgs {
     #[command(flatten)]
     settings: Settings,
-    /// Judge one state of a log again, and show the checker's words: PLACE.CHOICE as a finding prints it
+    /// Check one state of a log again; ID is PLACE.CHOICE, as printed in a finding
     #[arg(long, value_name = "ID", requires = "load")]
     replay: Option<String>,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
 }
@@ -75,7 +75,7 @@ fn certificate(summary: &Summary, settings: &Settings) -> String {
     let tears = settings.tear();
     let tears = tears.map_or("none".to_owned(), |unit| format!("one write at a multiple of {unit} bytes"));
     format!(
-        "{} writes and {} flushes on {}, at most {} in doubt at once; every subset of up to {}, above that {} \
+        "{} writes and {} flushes on {}, at most {} unflushed at once; every subset of up to {}, above that {} \
          omitted or kept ({} places); tears: {tears}; {}",
         summary.writes,
         summary.flushes,
@@ -92,19 +92,19 @@ fn text(summary: &Summary, settings: &Settings, verdict: &str) -> String {
     let mut text = String::new();
     for class in &summary.classes {
         text.push_str(&format!(
-            "{}: {}\n    {} states; the least loss: {} of {} writes in doubt, after {} acknowledgements, state {}\n",
+            "{}: {}\n    {} states; the least loss: {} of {} unflushed writes, after {} acknowledgements, state {}\n",
             class.id, escape::word(&class.symptom), class.states, class.lost, class.in_doubt, class.acks, class.state
         ));
     }
     if let Some(reason) = &summary.reason {
         let (unfinished, states) = (summary.unfinished, summary.states);
         text.push_str(&format!(
-            "{unfinished} of {states} states were not looked at whole: {}\n",
+            "{unfinished} of {states} states were not checked completely: {}\n",
             escape::word(reason)
         ));
     }
     text.push_str(&format!(
-        "{verdict}\n{} states mounted and checked in {:.1} s, {:.0} a second\n{}\n",
+        "{verdict}\n{} states mounted and checked in {:.1} s, {:.0} per second\n{}\n",
         summary.states,
         summary.seconds,
         per_second(summary),

@@ -176,7 +176,7 @@ fn super_block(entries: u64) -> [u8; SECTOR] {
 /// # Errors
 /// If it is no log, or damaged.
 pub fn read(input: &mut impl Read) -> anyhow::Result<Vec<Entry>> {
-    const OTHER: &str = "this is not a log of dm-log-writes: it begins with other bytes; --save makes one";
+    const OTHER: &str = "this is not a log of dm-log-writes: its magic number is wrong; --save makes one";
     let mut start = [0; SECTOR];
     ensure!(input.read_exact(&mut start).is_ok() && number(&start, 0..8) == MAGIC, OTHER);
     let version = number(&start, 8..16);
@@ -213,7 +213,7 @@ impl<R: Read> Reader<'_, R> {
         }
         let flags = number(&header, ENTRY_FLAGS);
         ensure!(flags & !(FLUSH | FUA | DISCARD | MARK | METADATA) == 0, "unknown flags");
-        let bytes = |n: u64| n.checked_mul(self.sector as u64).context("numbers past all disks");
+        let bytes = |n: u64| n.checked_mul(self.sector as u64).context("an offset or length overflows");
         let (offset, len) = (bytes(number(&header, ENTRY_SECTOR))?, bytes(number(&header, ENTRY_COUNT))?);
         if flags & MARK != 0 {
             let text = usize::try_from(number(&header, ENTRY_TEXT)).ok();

@@ -85,14 +85,14 @@ impl Mounter {
             none => none.insert(Process::start()?),
         };
         // It waits for a line, and a task is shorter than what a pipe holds.
-        writeln!(process.input, "{}", serde_json::to_string(task)?).context("the process that mounts")?;
+        writeln!(process.input, "{}", serde_json::to_string(task)?).context("the mount helper process")?;
         loop {
             process.output.take()?;
             if let Some(line) = process.output.line() {
-                return Ok(Some(serde_json::from_str(&line).context("the process that mounts")?));
+                return Ok(Some(serde_json::from_str(&line).context("the mount helper process")?));
             }
             if process.output.is_closed() {
-                bail!("the process that mounts ended: {}", process.child.wait()?);
+                bail!("the mount helper process ended: {}", process.child.wait()?);
             }
             if !ready(&[process.output.wanted()], until)? {
                 break;
@@ -101,7 +101,7 @@ impl Mounter {
         self.late = true;
         let mut process = self.process.take().expect("it was asked");
         process.child.kill()?;
-        reap(&mut process.child, "the process that mounts")?;
+        reap(&mut process.child, "the mount helper process")?;
         Ok(None)
     }
 }
@@ -110,7 +110,7 @@ impl Drop for Mounter {
     fn drop(&mut self) {
         if let Some(process) = &mut self.process {
             let _ = process.child.kill();
-            let _ = reap(&mut process.child, "the process that mounts");
+            let _ = reap(&mut process.child, "the mount helper process");
         }
     }
 }
@@ -122,7 +122,7 @@ impl Process {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .context("the process that mounts")?;
+            .context("the mount helper process")?;
         let (input, output) = (child.stdin.take(), child.stdout.take());
         let output = Capture::new(output.expect("it is piped"), Keep::First(MOST_ANSWER))?;
         Ok(Self { child, input: input.expect("it is piped"), output })

@@ -89,7 +89,7 @@ impl Mounts {
             return Err(missing.into());
         }
         unshare(CloneFlags::CLONE_NEWNS)
-            .map_err(|e| Missing(format!("a mount namespace of its own cannot be had: {e}")))?;
+            .map_err(|e| Missing(format!("cannot create a mount namespace: {e}")))?;
         make_private()?;
         fs::create_dir_all(ROOT).with_context(|| format!("the directory {ROOT}"))?;
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;

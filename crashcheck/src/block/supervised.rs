@@ -57,6 +57,6 @@ pub fn run(
         }
     }
     running.kill();
-    running.wait(GRACE)?.context("a command was killed and does not end: the kernel holds it in a call")?;
+    running.wait(GRACE)?.context("a command was killed but has not exited: it is stuck in a system call")?;
     Ok(None)
 }

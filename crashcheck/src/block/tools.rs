@@ -53,7 +53,7 @@ pub fn run(command: &mut Command, limit: Duration) -> anyhow::Result<()> {
     let mut errors = [Capture::new(errors, Keep::Last(MOST))?];
     // A group of its own, to be ended with it.
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(to_errors).process_group(0);
-    let mut child = command.spawn().with_context(|| format!("{name} does not start"))?;
+    let mut child = command.spawn().with_context(|| format!("cannot start {name}"))?;
     let Some(status) = wait(&mut child, &mut errors, limit)? else {
         // Not waited for yet, so the number is still its own.
         let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
@@ -72,7 +72,7 @@ pub fn reap(child: &mut Child, who: &str) -> anyhow::Result<()> {
     let ended = wait(child, &mut [], GRACE)?;
     ended
         .map(drop)
-        .with_context(|| format!("{who} was killed and does not end: the kernel holds it in a call"))
+        .with_context(|| format!("{who} was killed but has not exited: it is stuck in a system call"))
 }
 
 #[cfg(test)]

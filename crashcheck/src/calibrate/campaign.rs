@@ -35,25 +35,25 @@ use crashcheck_core::profile::Profile;
 /// What to do with a file system.
 #[derive(Args, Clone, Debug)]
 pub struct Settings {
-    /// Hold it against this profile instead of its own
+    /// Compare with this profile instead of the file system's own
     #[arg(long, value_parser = Profile::parse)]
     pub profile: Option<Profile>,
-    /// More options of mount; noauto_da_alloc and data=writeback choose the profile of ext4
+    /// Extra mount options; noauto_da_alloc and data=writeback choose the profile of ext4
     #[arg(long, default_value = "", allow_hyphen_values = true)]
     pub mount_args: String,
-    /// Of the litmus programs, this one
+    /// Run only this litmus test
     #[arg(long, value_name = "NAME", value_parser = named)]
     pub litmus: Option<&'static Litmus>,
-    /// The most states of one recorded run
+    /// Maximum number of states per recorded run
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
     pub states: u32,
-    /// Record one in so many of the runs; 1 is all of them
+    /// Sample one in this many runs; 1 records all
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub every: u32,
-    /// Names the choice of states
+    /// Seed for the choice of states
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Devices at once
+    /// Number of devices to use in parallel
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub jobs: u16,
 }

@@ -34,14 +34,14 @@ const TOLD: usize = 5;
 
 #[derive(Args, Debug)]
 pub(super) struct CertificateArgs {
-    /// Certify this kernel instead: all programs of up to so many calls, with syncs placed; --every takes a sample
+    /// Test the kernel instead, with all generated programs of up to this many calls plus syncs; --every takes a sample
     #[arg(long, value_name = "CALLS", value_parser = clap::value_parser!(u8).range(1..=3))]
     #[arg(conflicts_with_all = ["litmus", "states"])]
     pub(super) generated: Option<u8>,
-    /// Of the generated programs, this one
+    /// Run only this generated program
     #[arg(long, value_name = "NUMBER", requires = "generated", conflicts_with = "every")]
     program: Option<usize>,
-    /// One crash for so many generated programs: faster, but the sync of one can hide what that of another forgot
+    /// Share one crash among this many programs: faster, but one program's sync can mask a bug in another's
     #[arg(long, default_value_t = 1, value_name = "PROGRAMS", requires = "generated")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(BATCH)))]
     together: u8,

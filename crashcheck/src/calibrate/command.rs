@@ -16,14 +16,14 @@ use crashcheck_core::profile::Profile;
 /// Shows on the real file systems of this kernel that each profile predicts every outcome seen.
 #[derive(Args, Debug)]
 pub struct CalibrateArgs {
-    /// The file system; several are done in turn
+    /// The file system; may be repeated
     #[arg(long, value_enum, required = true)]
     fs: Vec<FileSystem>,
     #[command(flatten)]
     settings: Settings,
     #[command(flatten)]
     certificate: CertificateArgs,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
 }

@@ -45,7 +45,7 @@ pub(super) fn run() -> anyhow::Result<usize> {
             done.end == End::Ended && recording.origin.exit == 0,
             "the programs of the control did not run"
         );
-        ensure!(findings(&recording)? == 0, "the control is accused without its fault");
+        ensure!(findings(&recording)? == 0, "the control fails even without its injected bug");
         let mut follows_rename = false;
         for step in &mut recording.trace.steps {
             if follows_rename && is_sync(&step.op) {
@@ -53,7 +53,9 @@ pub(super) fn run() -> anyhow::Result<usize> {
             }
             follows_rename = matches!(step.op, Op::Rename { .. });
         }
-        Some(findings(&recording)?).filter(|caught| *caught > 0).context("the control was not caught")
+        Some(findings(&recording)?)
+            .filter(|caught| *caught > 0)
+            .context("the control's injected bug was not detected")
     })
 }
 

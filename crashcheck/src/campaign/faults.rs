@@ -117,7 +117,7 @@ fn judge(options: &Options, nth: u64, recorded: Recorded, stop: &AtomicBool) -> 
     let stopped = match recorded.end {
         End::Ended => None,
         End::Full => Some("the recording reached its limit".to_owned()),
-        End::TooLong => Some("the program did not end in time".to_owned()),
+        End::TooLong => Some("the program timed out".to_owned()),
         End::Interrupted => Some("interrupted".to_owned()),
     };
     let mut done =

@@ -137,7 +137,7 @@ impl<'m> Machine<'m> {
 
     fn go_on(&self) -> anyhow::Result<()> {
         if self.stop.load(Ordering::Relaxed) {
-            bail!(Missing(format!("interrupted in boot {}, and the command was ended", self.boots)));
+            bail!(Missing(format!("interrupted in boot {}, and the command was killed", self.boots)));
         }
         Ok(())
     }
@@ -146,7 +146,7 @@ impl<'m> Machine<'m> {
         let mut stage = StateDir::new(disk, self.recording.modes.clone())?.owned_by(self.options.user, false);
         let mut point = CrashPoint::at(&self.micro, self.loss.cut);
         let state = point.state(&self.loss);
-        stage.show(&state).context("laying out what the power loss left")?;
+        stage.show(&state).context("materializing the state after the power loss")?;
         if self.boots > 1 && self.options.flips > 0 {
             self.flipped = flip(self.options, &state, disk, draw).context("flipping a bit")?;
         }
@@ -208,13 +208,13 @@ impl<'m> Machine<'m> {
         if checker.expect.as_ref().is_some_and(Expect::needs_history) && said.all(|note| note.ack().is_some())
         {
             bail!(Usage(
-                "--expect must know what was under way: print `durable-begin TEXT` before each write".into()
+                "--expect needs to know which writes were in progress: print `durable-begin TEXT` before each write".into()
             ));
         }
         if let Some(Err(_)) = ask(&Loss { cut: self.loss.cut, ..Loss::default() })? {
             if self.boots == 1 && matches!(ask(&Loss::default())?, Some(Err(_))) {
                 bail!(
-                    "the checker fails before the command has run, too ({reason}): make it pass there first"
+                    "the checker fails even before the command has run ({reason}): make it pass there first"
                 );
             }
             return Ok(Some(Finding { reason, classes: Vec::new() }));
@@ -277,7 +277,7 @@ fn whole(Recorded { recording, end }: Recorded) -> Result<Recording, Missing> {
             "a boot reached the limit of a recording: raise --limit, or lower --after".to_owned()
         }
         (End::TooLong, _) => {
-            "no power loss came within --time-limit: raise that, or lower --after".to_owned()
+            "no power loss occurred within --time-limit: raise that limit, or lower --after".to_owned()
         }
         (End::Interrupted, _) => "interrupted".to_owned(),
     }))

@@ -13,22 +13,22 @@ use crate::trace::recording::Origin;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CheckArgs {
-    /// The command that checks a state; with --expect, the program's own that opens it or prints what it holds
+    /// The command that checks a state; with --expect, the command that opens the store or prints its contents
     #[arg(long, value_name = "COMMAND")]
     pub(super) check: Option<String>,
-    /// What holds without a checker of yours: files, opens, sqlite=PATH, log, kv, consensus
+    /// Use a built-in check: files, opens, sqlite=PATH, log, kv, consensus
     #[arg(long, value_name = "WHAT", value_parser = Expect::parse)]
     pub(super) expect: Option<Expect>,
-    /// A command that must succeed after it, such as one that writes
+    /// A second command that must succeed after the check, such as one that writes
     #[arg(long, value_name = "COMMAND")]
     pub(super) then: Option<String>,
-    /// Start the checker once for all states
+    /// Start the checker once and send it every state
     #[arg(long, requires = "check", conflicts_with_all = ["expect", "then"])]
     pub(super) persistent: bool,
-    /// Run it as this user, without root's rights, on states that are that user's
+    /// Run commands as this unprivileged user, who also owns the files of each state
     #[arg(long, value_name = "NAME", value_parser = Rights::of)]
     pub(super) user: Option<Rights>,
-    /// How long it may take for one state; a plain number is milliseconds
+    /// Time limit for checking one state; a plain number is milliseconds
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = values::whole_millis)]
     pub(super) check_limit: u64,
 }
@@ -39,7 +39,7 @@ pub(super) fn checker_options(args: &CheckArgs, origin: &Origin) -> anyhow::Resu
     let words = |text: &str| checker::command(text, &origin.given, &dir, &cwd);
     let command = match (&args.expect, &args.check) {
         (Some(Expect::Sqlite(_)), Some(_)) => {
-            bail!(Usage("--expect sqlite asks SQLite; a command goes to --then".into()))
+            bail!(Usage("--expect sqlite takes no --check command: use --then".into()))
         }
         (Some(Expect::Sqlite(path)), None) => checker::sqlite(path)?,
         (_, Some(text)) => words(text),

@@ -20,37 +20,37 @@ use crate::trace::recording::Recording;
 use crate::trace::{file, location};
 use crashcheck_core::profile::{Profile, Unit};
 
-/// What stands under `explore --help`.
 pub(super) const EXPLORE_HELP: &str = "\
-The checker is run in each state, with the directory at its original path and as its working directory. \
-CRASHCHECK_DIR names it, CRASHCHECK_ACKS names a file with every acknowledgement seen before the crash, one \
-a line. Exit 0 is a pass; anything else, a signal, a sanitizer's report or no answer in time is a failure, \
-whose reason is the last line of its standard error. With --persistent it is started once, reads one JSON \
-object a line ({\"dir\", \"acks\", \"pending\"}) and answers each with one ({\"ok\": true} or {\"ok\": false, \
-\"reason\": \"..\"}); it must not keep files of the directory open between two states.
-
-With --expect no checker is needed: COMMAND is the program's own. It must succeed on files that are whole (files), and \
-what it prints must be the same when it is run twice (opens), or be what was acknowledged and announced: log lines, `KEY VALUE` pairs after `set KEY VALUE` and \
-`del KEY` (kv), `vote TERM WHO` and `entry INDEX TERM DATA` after `vote TERM WHO`, `append INDEX TERM DATA` and \
-`truncate INDEX` (consensus). sqlite=PATH takes no command.
-
-Exit codes: 0 no state failed, or with --ratchet only in known ways; 1 a finding; 2 usage; 3 the harness is broken \
-(the checker fails on the complete state or cannot be run, or the history cannot be read); 4 not enough was measured \
-for a pass: a part was not recorded, or the first two stages did not come to their end.";
+The checker runs once per crash state. The state appears at the recorded directory's original path, which is also \
+the checker's working directory and the value of CRASHCHECK_DIR. CRASHCHECK_ACKS is a file with the acknowledgements \
+made before the crash, one per line. Exit code 0 passes the state. Any other code, a signal, a sanitizer report or a \
+timeout fails it, with the last line of stderr as the reason.
+With --persistent the checker starts once. It reads one JSON object per line ({\"dir\", \"acks\", \"pending\"}) and \
+answers each with one line ({\"ok\": true} or {\"ok\": false, \"reason\": \"..\"}). It must close the state's files \
+before it answers.
+With --expect, --check runs your program itself, and a built-in check judges the result. files: renamed files are \
+complete, acknowledged lines survive, and the command, if given, succeeds. opens: it succeeds twice with the same \
+output. sqlite=PATH: SQLite's integrity check passes (takes no command). For the others, the output must match the \
+announced and acknowledged operations. log: one line per entry. kv: `KEY VALUE` lines, after `set KEY VALUE` and \
+`del KEY`. consensus: `vote TERM WHO` and `entry INDEX TERM DATA` lines, after `vote TERM WHO`, `append INDEX TERM \
+DATA` and `truncate INDEX`.
+Exit codes: 0 no state failed, or --ratchet lists every finding; 1 a finding; 2 usage error; 3 the harness is broken \
+(the checker cannot run or fails without a crash, or the operations cannot be parsed); 4 too little was checked for \
+a pass: the recording has gaps, or the first two search stages did not finish.";
 
 #[derive(Args, Debug)]
 pub(super) struct ExploreArgs {
     /// The recording; `-` is standard input
     #[arg(value_hint = values::FILE_OR_STDIN)]
     trace: PathBuf,
-    /// Where states are shown, for a recording that somebody else made
+    /// Mount the states over this directory; required for a recording from another user or machine
     #[arg(long, value_name = "DIR")]
     at: Option<PathBuf>,
     #[command(flatten)]
     checker: CheckArgs,
     #[command(flatten)]
     search: SearchArgs,
-    /// Skip so many states, which an earlier run with the same seed and reach has checked
+    /// Skip this many states, already checked by an earlier run with the same seed and bounds
     #[arg(long, default_value_t = 0, value_name = "STATES")]
     resume: u64,
 }
@@ -58,47 +58,47 @@ pub(super) struct ExploreArgs {
 /// Which states are tried, and where the verdict goes.
 #[derive(Args, Debug)]
 pub(super) struct SearchArgs {
-    /// What order the file system keeps: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs, btrfs
+    /// The ordering guarantees to assume: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs, btrfs
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
-    /// How many operations are lost at once, at most
+    /// Try combinations of up to this many lost operations
     #[arg(short, long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=4))]
     k: u8,
-    /// Whether disks tear a unit inside: 1 makes what fails then a finding as all others, 0 does not try it; without
-    /// this option it is tried and told apart
+    /// Torn writes within a sector: 1 counts their failures as findings, 0 skips them. By default they are reported
+    /// separately and do not affect the verdict
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=1))]
     tears: Option<u8>,
-    /// Lose units of 4096 bytes as a whole, not of 512
+    /// Treat 4096-byte blocks as atomic, instead of 512-byte sectors
     #[arg(long)]
     blocks: bool,
-    /// Stop after this time, such as 90 or 10m; random states fill it up, and if something failed, its explanation
+    /// Time budget, such as 90 or 10m, including the explanation of failures; spare time goes to random states
     #[arg(long, value_parser = budget)]
     seconds: Option<Duration>,
-    /// Stop after this many states; random states fill them up
+    /// Budget in states; what the systematic search leaves over goes to random states
     #[arg(long)]
     states: Option<u64>,
     /// Stop at the first state that fails, and explain it
     #[arg(long)]
     fail_fast: bool,
-    /// Crash within the checker's own recovery too, in so many states that passed and that it changes
+    /// Also crash during recovery, for this many passing states that the checker modifies
     #[arg(long, default_value_t = 0, value_name = "STATES", conflicts_with = "persistent")]
     nested: usize,
-    /// Names the random states
+    /// Seed for the random states
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Workers; one for each processor unless given
+    /// Number of worker processes; the default is one per CPU
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
-    /// Write a page that explains every finding: one file that needs nothing else
+    /// Write a self-contained HTML report
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// Write the verdict as a JUnit report as well
+    /// Write a JUnit XML report
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
-    /// The classes that are known: only new ones are findings; written if it is not there
+    /// Baseline of known findings: only new ones fail the run. Created if it does not exist
     #[arg(long, value_name = "FILE")]
     ratchet: Option<PathBuf>,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     pub(super) json: bool,
 }
@@ -188,7 +188,7 @@ pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
     let options = explore_options(&args.search, &trace, &recording, checker);
     let options = explore::Options { resume: args.resume, ..options };
     if options.nested > 0 && !options.checker.parts.is_empty() {
-        bail!(Usage("--nested takes one directory: show these as one, with --at DIR".into()));
+        bail!(Usage("--nested supports only one directory: combine them with --at DIR".into()));
     }
     namespaces::enter()?;
     guard_all(&options.at, &options.checker.parts)?;

@@ -24,13 +24,11 @@ use crate::trace::recording::Origin;
 use crashcheck_console::{names, values};
 use crashcheck_core::profile::Profile;
 
-/// What stands under `fault --help`.
 pub(super) const FAULT_HELP: &str = "\
-DIR is not touched: each run has a copy of it in memory, at its path. With --check, the crash states of each run \
-are explored: after a sync that failed, what it covered may be lost for good, whatever is synced later.
-
-Exit codes: 0 no state failed; 1 a finding; 2 usage; 3 it cannot be run here; 4 there is no such call, or a run was not \
-explored as far as a pass needs.";
+DIR is not modified: each run sees an in-memory copy at the same path. With --check, the crash states of each run \
+are explored. Data covered by a failed sync may be lost permanently, even if a later sync succeeds.
+Exit codes: 0 no state failed; 1 a finding; 2 usage error; 3 fault injection is not possible here; 4 the command \
+never makes that call, or a run was not explored far enough for a pass.";
 
 /// The arguments of `fault`.
 #[derive(Args, Debug)]
@@ -41,30 +39,30 @@ pub(super) struct FaultArgs {
     /// Which call fails: write, fsync, fdatasync, open, rename, unlink, truncate, fallocate, link, mkdir, ..
     #[arg(long)]
     call: String,
-    /// How: an error's name such as EIO, ENOSPC, EDQUOT, EINTR; or `short`, for half a write
+    /// The error to inject, such as EIO, ENOSPC, EDQUOT or EINTR; `short` writes only half of the data
     #[arg(long)]
     error: String,
-    /// Which of the calls: its number, or `all` of them in turn
+    /// Which occurrence of the call fails: a number from 1, or `all` for each in turn
     #[arg(long, default_value = "all")]
     nth: String,
-    /// At most so many runs
+    /// Maximum number of runs
     #[arg(long, default_value_t = 64)]
     most: u64,
     #[command(flatten)]
     checker: CheckArgs,
-    /// How many crash states of each run are checked
+    /// Number of crash states to check per run
     #[arg(long, default_value_t = 300)]
     states: u64,
-    /// What order the file system keeps
+    /// The file system whose ordering guarantees to assume
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
-    /// How long a run may take; a plain number is seconds
+    /// Time limit for one run; a plain number is seconds
     #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = values::seconds)]
     time_limit: std::time::Duration,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
-    /// The command
+    /// The command to run, with its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
@@ -77,7 +75,7 @@ pub(super) fn errno(name: &str) -> anyhow::Result<i32> {
     let found = (1..134).find(|raw| format!("{:?}", Errno::from_raw(*raw)).eq_ignore_ascii_case(name));
     match found {
         Some(raw) => Ok(raw),
-        None => bail!(Usage(format!("{name} is not an error's name, such as EIO"))),
+        None => bail!(Usage(format!("{name} is not an error name such as EIO"))),
     }
 }
 
@@ -131,7 +129,7 @@ pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
         done.runs.len()
     ))?;
     if done.runs.is_empty() {
-        print("NOT-MEASURED: no call failed; `crashcheck show --json` names the calls of a recording\n")?;
+        print("NOT-MEASURED: no call failed; `crashcheck show --json` lists the calls of a recording\n")?;
     }
     print_json(
         args.json,
@@ -152,7 +150,7 @@ pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
 
 fn run_text(run: &Run, args: &FaultArgs) -> String {
     let mut text =
-        format!("{} {} with {}: the program ended with {}", args.call, run.nth, args.error, run.exit);
+        format!("{} {} with {}: the program exited with code {}", args.call, run.nth, args.error, run.exit);
     if let Some(stopped) = &run.stopped {
         text.push_str(&format!(", not recorded: {stopped}"));
     }

@@ -37,58 +37,56 @@ use crashcheck_core::workload::{self, Plan, REOPEN, Searched, Tried, abridged, l
 /// How many MiB the recording of one program may have.
 const LIMIT_MIB: u64 = 256;
 
-/// What stands under `fuzz --help`.
 pub(super) const FUZZ_HELP: &str = "\
-`ADAPTER apply DIR OPERATION...` opens the store. For each operation it prints `durable-begin OPERATION`, does it, and \
-prints `durable-ack OPERATION`; for `reopen` it prints nothing, closes the store and opens it again. `ADAPTER dump DIR` \
-opens the store and prints what it holds. `explore --help` says what operations and dumps look like.
-
-Exit codes: 0 no program failed; 1 a finding; 2 usage; 3 it cannot be run here, or the adapter fails without a crash; \
-4 not all short programs were tried, or one program not as far as a pass needs.";
+`ADAPTER apply DIR OPERATION...` opens the store. For each operation it prints `durable-begin OPERATION`, performs \
+it, and prints `durable-ack OPERATION`. For `reopen` it closes and reopens the store, and prints nothing. `ADAPTER \
+dump DIR` opens the store and prints its contents. `explore --help` describes the operations and the dump format.
+Exit codes: 0 no program failed; 1 a finding; 2 usage error; 3 fuzzing is not possible here, or the adapter fails \
+without a crash; 4 not all short programs were tried, or one was not explored far enough for a pass.";
 
 #[derive(Args, Debug)]
 pub(super) struct FuzzArgs {
     /// An empty directory, or one with an empty store; each program gets a copy in memory, at its path
     #[arg(long)]
     dir: PathBuf,
-    /// What the store keeps: log, kv, consensus
+    /// The store's data model: log, kv, consensus
     #[arg(long, value_name = "WHAT", value_parser = Expect::parse)]
     expect: Expect,
-    /// Try all programs of up to so many operations
+    /// Try all programs of up to this many operations
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=8))]
     depth: u8,
-    /// Then so many random ones
+    /// Number of random programs to try afterwards
     #[arg(long, default_value_t = 100, value_name = "PROGRAMS")]
     random: u16,
     /// The lengths of values, such as 8,4K
     #[arg(long, default_value = "8,5000", value_name = "BYTES", value_delimiter = ',')]
     #[arg(value_parser = values::within(values::bytes::<u16>, 4..=50_000, "from 4 to 50000 bytes"))]
     sizes: Vec<u16>,
-    /// How many crash states are tried for each operation, at most
+    /// Maximum number of crash states per operation
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     states: u32,
     /// Stop after this time, such as 90 or 10m
     #[arg(long, default_value = "600", value_parser = super::explore::budget)]
     seconds: Duration,
-    /// How long one run of the adapter may take; a plain number is milliseconds
+    /// Time limit for one run of the adapter; a plain number is milliseconds
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = values::whole_millis)]
     check_limit: u64,
-    /// What order the file system keeps
+    /// The file system whose ordering guarantees to assume
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
-    /// Names the random programs
+    /// Seed for the random programs
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Run the adapter as this user, without root's rights
+    /// Run the adapter as this unprivileged user
     #[arg(long, value_name = "NAME", value_parser = Rights::of)]
     user: Option<Rights>,
     /// Keep the recording of the minimal program, for explore, replay and show
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
-    /// The adapter
+    /// The adapter command, with its arguments
     #[arg(last = true, required = true)]
     adapter: Vec<String>,
 }
@@ -176,12 +174,12 @@ impl Adapter<'_> {
             _ if self.left().is_none() => return Ok(None),
             (End::Ended, 0) => {}
             (End::Ended, exit) => {
-                bail!("the adapter ended with {exit}: make its `apply` work without a crash first")
+                bail!("the adapter exited with code {exit}: make its `apply` work without a crash first")
             }
             (End::Full, _) => {
                 bail!("the adapter wrote more than {LIMIT_MIB} MiB: give the store smaller files")
             }
-            _ => bail!("the adapter did not end in time: raise --check-limit, if it is only slow"),
+            _ => bail!("the adapter timed out: raise --check-limit if it is just slow"),
         }
         let due = changes(program).flat_map(|one| [Note::Begin(one.clone()), Note::Ack(one.clone())]);
         ensure!(

@@ -16,9 +16,9 @@ use crate::escape;
 
 #[derive(Args, Debug)]
 pub(super) struct InitArgs {
-    /// What for
+    /// Which template to write
     kind: Kind,
-    /// Where: a directory that is not there yet
+    /// The directory to create
     dir: PathBuf,
 }
 

@@ -38,57 +38,55 @@ use crate::trace::{file, location};
 use crashcheck_console::{names, values};
 use crashcheck_core::profile::Profile;
 
-/// What stands under `mount --help`.
 pub(super) const MOUNT_HELP: &str = "\
-The power fails after --after calls, at SIGUSR1, when DIR/.crashcheck/power-loss is looked up, or when the command \
-ends. All its processes are killed, some of what was not synced is lost, the checker is asked (see `explore --help`), \
-and the command is started again on what is left. Give each node of a cluster a DIR: all lose their power at one \
-instant. No DIR is touched: the command has a copy of each in memory, at its path.
-
-Exit codes: 0 nothing failed; 1 the checker failed after a power loss, or the command did; 2 usage; 3 it cannot be run \
-here, or the checker never passes; 4 the command failed at its first start or changed nothing, a limit was reached, \
-or it was interrupted.";
+The power fails after --after calls, on SIGUSR1, on a lookup of DIR/.crashcheck/power-loss, or when the command \
+exits. Its processes are killed, some unsynced changes are dropped, the checker runs (see `explore --help`), and the \
+command restarts on the result. For a cluster, give one DIR per node: all lose power at the same instant. No DIR is \
+modified: the command sees an in-memory copy at the same path.
+Exit codes: 0 nothing failed; 1 the checker or the command failed after a power loss; 2 usage error; 3 mounting is \
+not possible here, or the checker never passes; 4 the command failed on its first start or changed nothing, a limit \
+was reached, or the run was interrupted.";
 
 #[derive(Args, Debug)]
 pub(super) struct MountArgs {
-    /// The directories that the command writes to; what is in them is durable before
+    /// The directories that the command writes to; their initial contents count as durable
     #[arg(value_name = "DIR", required = true)]
     dirs: Vec<PathBuf>,
-    /// How often the power fails
+    /// Number of power losses
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     losses: u64,
-    /// After how many changes and syncs of a boot: a number, or FROM..TO to draw one from
+    /// Cut the power after this many changes and syncs in each boot: a number, or FROM..TO for a random one
     #[arg(long, value_name = "CALLS", value_parser = calls)]
     after: Option<RangeInclusive<u32>>,
-    /// Names the moments, and what is lost
+    /// Seed for when the power fails and what is lost
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// What order the file system keeps
+    /// The file system whose ordering guarantees to assume
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
-    /// Lose all that was not synced, not a random part of it
+    /// Lose every unsynced change, instead of a random subset
     #[arg(long)]
     lose_all: bool,
-    /// Whether a sector is torn inside as well: 1 or 0
+    /// 1 also tears a write within a sector
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=1), conflicts_with = "lose_all")]
     tears: u8,
-    /// Answer with EIO for this long before the command is killed; a plain number is milliseconds
+    /// Fail calls with EIO for this long before the command is killed; a plain number is milliseconds
     #[arg(long, value_name = "DURATION", value_parser = values::millis)]
     eio: Option<Duration>,
-    /// Let one call of the run fail, such as fsync:EIO:3 (see `fault --help`)
+    /// Make one call of the run fail, such as fsync:EIO:3 (see `fault --help`)
     #[arg(long, value_name = "CALL:ERROR:NTH", value_parser = fault)]
     fail: Option<Fault>,
-    /// Let one sync of each boot hang, such as 3:5s, while other calls go on; a plain number is milliseconds
+    /// Make one sync of each boot hang, such as 3:5s, while other calls proceed; a plain number is milliseconds
     #[arg(long, value_name = "NTH:DURATION", value_parser = hang)]
     hang: Option<(u64, Duration)>,
-    /// Flip so many bits in the files of the first DIR, before each boot but the first
+    /// Flip this many bits in the files of the first DIR, before each boot but the first
     #[arg(long, default_value_t = 0, value_name = "BITS")]
     flip: u8,
-    /// How much the disk holds before it is full; a plain number is MiB
+    /// Capacity of the simulated disk; a plain number is MiB
     #[arg(long, value_name = "SIZE")]
     #[arg(value_parser = values::within(values::mib_as_bytes, 1..=u64::MAX, "more than 0"))]
     disk: Option<u64>,
-    /// Plant a bug, to see that it is found: syncs of directories do nothing
+    /// Ignore directory syncs: an injected bug, to confirm that the test detects it
     #[arg(long)]
     drop_dir_syncs: bool,
     #[command(flatten)]
@@ -96,19 +94,19 @@ pub(super) struct MountArgs {
     /// Keep the recording that led to the last power loss, for explore, replay and show
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// How large the recording of a boot may be; a plain number is MiB
+    /// Size limit of one boot's recording; a plain number is MiB
     #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes)]
     limit: u64,
-    /// How long a boot may last; a plain number is seconds
+    /// Time limit for one boot; a plain number is seconds
     #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
     time_limit: Option<Duration>,
-    /// Keep the command's output to itself, and tell only of a power loss that fails
+    /// Hide the command's output, and report only a power loss that causes a failure
     #[arg(long)]
     quiet: bool,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
-    /// The command
+    /// The command to run, with its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
@@ -124,7 +122,7 @@ fn calls(text: &str) -> Result<RangeInclusive<u32>, &'static str> {
 fn hang(text: &str) -> Result<(u64, Duration), &'static str> {
     match text.split_once(':').map(|(nth, time)| (nth.parse(), values::millis(time))) {
         Some((Ok(nth @ 1..), Ok(time))) => Ok((nth, time)),
-        _ => Err("give which sync, from 1, and for how long, such as 3:5s"),
+        _ => Err("give the sync's number (from 1) and a duration, such as 3:5s"),
     }
 }
 
@@ -243,10 +241,10 @@ fn run(
         if exit != 0 && !met_fault {
             if summary.losses == 0 {
                 bail!(Missing(format!(
-                    "the command ended with {exit} before any power loss: make it run first"
+                    "the command exited with code {exit} before any power loss: make it run first"
                 )));
             }
-            summary.reason = Some(format!("the command ended with {exit} on what was left"));
+            summary.reason = Some(format!("the command exited with code {exit} after its restart"));
             break;
         }
         (summary.state, summary.lost) = (machine.state(), machine.lost());
@@ -266,7 +264,7 @@ fn run(
         if let Some(Finding { reason, classes }) =
             checker.map_or(Ok(None), |checker| machine.check(checker))?
         {
-            let more = if classes.is_empty() { " (the checker fails with nothing lost, too)" } else { "" };
+            let more = if classes.is_empty() { " (the checker also fails with nothing lost)" } else { "" };
             (summary.reason, summary.classes) = (Some(reason + more), classes);
         }
     }
@@ -278,10 +276,13 @@ fn run(
         ));
     } else if is_to_fail() {
         bail!(Missing(
-            "the call of --fail never came: `crashcheck show` names the calls of a recording".into()
+            "the call given to --fail was never made: `crashcheck show` lists the calls of a recording"
+                .into()
         ));
     } else if args.hang.is_some() && summary.hung == 0 {
-        bail!(Missing("the sync of --hang never came: name an earlier one, or raise --after".into()));
+        bail!(Missing(
+            "the sync given to --hang was never made: name an earlier one, or raise --after".into()
+        ));
     } else if args.flip > 0 && summary.flipped == 0 {
         bail!(Missing("no later boot found data for --flip: raise --losses, or --after".into()));
     }
@@ -293,12 +294,14 @@ fn text(args: &MountArgs, summary: &Summary) -> String {
     let mut text: String = (1..).zip(classes).map(|(number, class)| class_text(number, class)).collect();
     text.extend(reason.iter().map(|reason| format!("after power loss {losses}: {}\n", escape::word(reason))));
     match args.output.as_deref().map(escape::path) {
-        Some(path) => text += &format!("what it left: crashcheck replay {state} {path} --into state\n"),
+        Some(path) => {
+            text += &format!("to inspect the state: crashcheck replay {state} {path} --into state\n")
+        }
         None if reason.is_some() => text += "to replay and explore it, keep the recording with -o FILE\n",
         None => {}
     }
     if summary.gave_up > 0 {
-        text += &format!("the command gave up at a fault in {}\n", count(summary.gave_up, "boot"));
+        text += &format!("the command exited on an injected fault in {}\n", count(summary.gave_up, "boot"));
     }
     let (losses, acks) = (count(losses, "power loss"), count(acks, "acknowledgement"));
     text + &format!("{verdict}: {losses} by --seed {seed}, of which {lossy} lost something; {acks}\n")

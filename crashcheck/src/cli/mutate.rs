@@ -15,12 +15,11 @@ use crate::escape;
 use crate::sandbox::namespaces;
 use crashcheck_core::profile::Profile;
 
-/// What stands under `mutate-syncs --help`.
 pub(super) const MUTATE_HELP: &str = "\
-A sync that nothing misses is redundant, or the workload and its checker do not test what it is for.
-
-Exit codes: 0 every sync is missed; 1 some are not; 2 usage; 3 the harness is broken; 4 there is no sync, or some were \
-not tried far enough.";
+If no state fails without a sync, either the sync is redundant or the workload and checker do not test what it \
+protects.
+Exit codes: 0 every removal was detected; 1 some were not; 2 usage error; 3 the harness is broken; 4 the recording \
+has no sync, or some removals were not explored far enough.";
 
 /// The arguments of `mutate-syncs`.
 #[derive(Args, Debug)]
@@ -28,18 +27,18 @@ pub(super) struct MutateArgs {
     /// The recording; `-` is standard input
     #[arg(value_hint = values::FILE_OR_STDIN)]
     trace: PathBuf,
-    /// Where states are shown, for a recording that somebody else made
+    /// Mount the states over this directory; required for a recording from another user or machine
     #[arg(long, value_name = "DIR")]
     at: Option<PathBuf>,
     #[command(flatten)]
     checker: CheckArgs,
-    /// What order the file system keeps
+    /// The file system whose ordering guarantees to assume
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
-    /// How many states are tried without each sync
+    /// Maximum number of states to try for each removed sync
     #[arg(long, default_value_t = 500)]
     states: u64,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
 }
@@ -65,11 +64,11 @@ pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
     // An interrupt leaves the last ones out.
     let unmeasured = recording.syncs_that_returned() - killed - survivors;
     let rows: String = all.iter().map(row).collect();
-    print(&format!("{rows}{killed} of {} syncs are missed when they are dropped\n", all.len()))?;
+    print(&format!("{rows}{killed} of {} sync removals were detected\n", all.len()))?;
     if unmeasured > 0 {
         print(&format!("NOT-MEASURED: {unmeasured} syncs were not tried far enough\n"))?;
     } else if all.is_empty() {
-        print("NOT-MEASURED: no sync was recorded; `crashcheck explore` says which are missing\n")?;
+        print("NOT-MEASURED: no sync was recorded; `crashcheck explore` finds missing syncs\n")?;
     }
     print_json(
         args.json,
@@ -87,11 +86,11 @@ fn row(dropped: &Dropped) -> String {
     let sync = escape::word(sync);
     match (symptom, state) {
         (Some(symptom), Some(state)) => {
-            format!("{step:6} missed    {sync}: {} ({state})\n", escape::word(symptom))
+            format!("{step:6} detected  {sync}: {} ({state})\n", escape::word(symptom))
         }
         _ if *cut_short => {
             format!(
-                "{step:6} NOT-MEASURED {sync}: nothing fails in {states} states, and there are more: --states\n"
+                "{step:6} NOT-MEASURED {sync}: nothing fails in {states} states, but more remain: raise --states\n"
             )
         }
         _ => {

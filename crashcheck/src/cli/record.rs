@@ -21,28 +21,26 @@ use crate::sandbox::privileges::Rights;
 use crate::trace::recording::Recording;
 use crate::trace::{file, location};
 
-/// What stands under `record --help`.
 pub(super) const RECORD_HELP: &str = "\
-The command is recorded by a file system over DIR that passes everything on (FUSE; run it as root, or where user \
-namespaces are allowed), and stopped at sync and syncfs, of which no file system is told (ptrace). With --by ptrace \
-it is stopped at every call that changes DIR instead: that takes no right but to trace a child, and longer. It says \
-what it holds for durable by a line `durable-ack TEXT` on its standard output or error, or by looking up \
-DIR/.crashcheck/ack/TEXT; and what it is about to do, for the oracles of explore, by a line `durable-begin TEXT`.
-
-Exit codes: 0 recorded; 1 recorded, and the command failed; 2 usage; 3 it cannot be recorded here; \
-4 the recording is not complete (its limit was reached, or it was interrupted) and was not written.";
+By default a pass-through FUSE file system over DIR records the command, which needs root or user namespaces. ptrace \
+catches sync and syncfs, which FUSE does not see. With --by ptrace the command is stopped at every system call that \
+changes DIR instead, which is slower but needs only permission to trace a child.
+The command acknowledges a write as durable by printing `durable-ack TEXT` to stdout or stderr, or by looking up \
+DIR/.crashcheck/ack/TEXT. For --expect, it announces a write beforehand by printing `durable-begin TEXT`.
+Exit codes: 0 recorded; 1 recorded, but the command failed; 2 usage error; 3 recording is not possible here; 4 the \
+recording reached a limit or was interrupted, and was not written.";
 
 #[derive(Args, Debug)]
 pub(super) struct RecordArgs {
-    /// Where the recording goes
+    /// Write the recording to this file
     #[arg(short, long, value_name = "FILE")]
     output: PathBuf,
     #[command(flatten)]
     workload: WorkloadArgs,
-    /// Run the command as this user, without root's rights
+    /// Run the command as this unprivileged user
     #[arg(long, value_name = "NAME", value_parser = Rights::of)]
     user: Option<Rights>,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
 }
@@ -50,31 +48,31 @@ pub(super) struct RecordArgs {
 /// What is recorded, and how.
 #[derive(Args, Debug)]
 pub(super) struct WorkloadArgs {
-    /// The directory that the command writes to; what is in it is durable before
+    /// The directory that the command writes to; its initial contents count as durable
     #[arg(long)]
     pub(super) dir: PathBuf,
-    /// How large a recording may be: what DIR held and what was written, without holes; a plain number is MiB
+    /// Size limit of the recording: DIR's initial data plus all writes, excluding holes; a plain number is MiB
     #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes)]
     limit: u64,
-    /// How long the command may run; a plain number is seconds
+    /// Time limit for the command; a plain number is seconds
     #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
     time_limit: Option<Duration>,
-    /// Who sees what the command does: a file system over DIR, or a tracer alone
+    /// How to record: with a FUSE file system over DIR, or with ptrace alone
     #[arg(long, value_enum, default_value = "fuse")]
     by: Recorder,
-    /// Do not trace the command: it runs as without us, and its sync and syncfs are not seen
+    /// Do not attach ptrace to the command; its sync and syncfs calls are then not recorded
     #[arg(long)]
     no_ptrace: bool,
-    /// With --by ptrace: let the command have an io_uring, whose writes are not seen; nothing is measured then
+    /// With --by ptrace: allow io_uring; its writes are not recorded, so a run that uses it cannot pass
     #[arg(long)]
     allow_rings: bool,
-    /// Do not look where in the command a call is made: each takes a few microseconds less
+    /// Do not capture stack traces, which saves a few microseconds per call
     #[arg(long)]
     no_stacks: bool,
-    /// Keep the command's output to itself, and show no progress
+    /// Hide the command's output and the progress bar
     #[arg(long)]
     quiet: bool,
-    /// The command
+    /// The command to run, with its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
@@ -90,8 +88,8 @@ impl WorkloadArgs {
     /// Whether the options go with who records.
     pub(super) fn fits(&self) -> Result<(), Usage> {
         match self.by {
-            Recorder::Ptrace if self.no_ptrace => Err(Usage("--no-ptrace goes with --by fuse".into())),
-            Recorder::Fuse if self.allow_rings => Err(Usage("--allow-rings goes with --by ptrace".into())),
+            Recorder::Ptrace if self.no_ptrace => Err(Usage("--no-ptrace requires --by fuse".into())),
+            Recorder::Fuse if self.allow_rings => Err(Usage("--allow-rings requires --by ptrace".into())),
             _ => Ok(()),
         }
     }
@@ -153,7 +151,7 @@ pub(super) fn run(
     stop: &AtomicBool,
 ) -> anyhow::Result<Option<Recording>> {
     if args.by == Recorder::Ptrace && !ptrace::is_supported() {
-        bail!("--by ptrace needs x86_64 or aarch64: record with the file system");
+        bail!("--by ptrace needs x86_64 or aarch64: use --by fuse");
     }
     let _claim = location::claim(&session::directory(&args.dir)?)?;
     let recorded = session::record(&options(args, user), stop)?;
@@ -174,7 +172,7 @@ pub(super) fn recorded(recording: &Recording) -> String {
 
 /// How a command ended, if that is worth a word.
 pub(super) fn ended(exit: i32) -> String {
-    if exit == 0 { String::new() } else { format!("; the command ended with {exit}") }
+    if exit == 0 { String::new() } else { format!("; the command exited with code {exit}") }
 }
 
 /// Why a recording is not whole.
@@ -186,9 +184,8 @@ fn incomplete(recorded: &Recorded, args: &WorkloadArgs) -> Option<String> {
             args.limit as f64 / f64::from(1 << 20)
         )),
         End::TooLong => Some(
-            "the command ran longer than --time-limit says and was ended: raise that, or record less"
-                .to_owned(),
+            "the command exceeded --time-limit and was killed: raise that limit, or record less".to_owned(),
         ),
-        End::Interrupted => Some("interrupted, and the command was ended".to_owned()),
+        End::Interrupted => Some("interrupted, and the command was killed".to_owned()),
     }
 }

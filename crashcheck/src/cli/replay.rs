@@ -16,21 +16,21 @@ use crashcheck_core::profile::Profile;
 
 #[derive(Args, Debug)]
 pub(super) struct ReplayArgs {
-    /// The state, as a finding names it
+    /// The state's ID, as printed in a finding
     id: String,
     /// The recording; `-` is standard input
     #[arg(value_hint = values::FILE_OR_STDIN)]
     trace: PathBuf,
-    /// Where: a directory that is not there yet
+    /// The directory to create
     #[arg(long, value_name = "DIR")]
     into: PathBuf,
-    /// The profile under which a crash leaves it
+    /// A profile that allows the state
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
-    /// Lose units of 4096 bytes as a whole, as `explore --blocks` does
+    /// Treat 4096-byte blocks as atomic, as `explore --blocks` does
     #[arg(long)]
     blocks: bool,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
 }
@@ -45,7 +45,7 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
     let loss = loss.and_then(|loss| named.translate(&loss, &micro)).filter(|loss| micro.allows(loss));
     let Some(loss) = loss else {
         let (id, trace, profile) = (&args.id, args.trace.display(), args.profile.name());
-        let next = "copy the name and a profile from a finding, with --blocks if its search had that";
+        let next = "copy the name and a profile from a finding, and add --blocks if that search used it";
         bail!(Usage(format!("{id} names no state of {trace} under {profile}: {next}")));
     };
     let mut point = CrashPoint::at(&micro, loss.cut);

@@ -18,7 +18,7 @@ pub(super) struct ShowArgs {
     /// The recording; `-` is standard input
     #[arg(value_hint = values::FILE_OR_STDIN)]
     trace: PathBuf,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
 }

@@ -19,13 +19,11 @@ use crate::subjects::table::{self, Expected, Row, Subject};
 use crashcheck_core::profile::Profile;
 use crashcheck_core::workload::listing;
 
-/// What stands under `subjects --help`.
 pub(super) const HELP: &str = "\
-Each subject is a workload on a storage library and a checker that asks for what the library's documentation \
-promises, or else that it keeps what it held. Packages are installed in fixed versions from npm, PyPI and crates.io into the cache.
-
-Exit codes: 0 every verdict is the expected one; 1 one is the other, or has another cause; 2 usage; 3 the harness is broken; 4 \
-something was not measured: an interpreter or a package is missing, or the time was too short.";
+A subject is a workload for a storage library, with a checker for the guarantees that the library documents, or else \
+for keeping existing data. Pinned package versions from npm, PyPI and crates.io are installed into the cache.
+Exit codes: 0 every verdict is as expected; 1 a verdict or a cause differs; 2 usage error; 3 the harness is broken; \
+4 something was not measured, because an interpreter or package is missing or time ran out.";
 
 /// Where the subjects are in this project.
 const SUBJECTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/subjects");
@@ -37,26 +35,26 @@ const NOBODY: &str = "nobody";
 
 #[derive(Args, Debug)]
 pub(super) struct SubjectsArgs {
-    /// Only this subject; may be given more than once
+    /// Test only this subject; may be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Only the short table
+    /// Test only the quick subset
     #[arg(long, conflicts_with = "only")]
     quick: bool,
-    /// Only those that must pass, and each under every profile
+    /// Test only the subjects that must pass, under every profile
     #[arg(long, conflicts_with = "generated")]
     controls: bool,
     /// Generate the workloads, for the subjects that have an adapter
     #[arg(long)]
     generated: bool,
-    /// How long the states of one subject are tried at most, such as 15 or 2m
+    /// Time budget for exploring one subject, such as 15 or 2m
     #[arg(long, default_value = "15")]
     #[arg(value_parser = values::within(values::whole_seconds, 1..=u64::MAX, "more than 0"))]
     seconds: u64,
-    /// Run them as this user; nobody, unless this is not root
+    /// Run the subjects as this user; the default for root is nobody
     #[arg(long, value_name = "NAME", value_parser = Rights::of)]
     user: Option<Rights>,
-    /// Run them with the rights of who starts this, as root too
+    /// Run the subjects as the current user, even if that is root
     #[arg(long, conflicts_with = "user")]
     own_rights: bool,
     /// The directory with subjects.json, the workloads and the checkers
@@ -65,7 +63,7 @@ pub(super) struct SubjectsArgs {
     /// Where packages, programs and recordings are kept
     #[arg(long, value_name = "DIR", default_value = CACHE)]
     cache: PathBuf,
-    /// End with one line of JSON
+    /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
 }
@@ -121,7 +119,7 @@ fn measure(subjects: &[Subject], args: &SubjectsArgs) -> anyhow::Result<Vec<Row>
     let user = if args.own_rights || args.user.is_some() || !nix::unistd::geteuid().is_root() {
         args.user
     } else {
-        Some(Rights::of(NOBODY).context("--user names another")?)
+        Some(Rights::of(NOBODY).context("choose another user with --user")?)
     };
     if let Some(user) = user {
         let program = std::env::current_exe()?;

@@ -26,15 +26,13 @@ use crate::trace::{file, location};
 /// How long states are tried unless said otherwise.
 const TIME: Duration = Duration::from_secs(60);
 
-/// What stands under `test --help`.
 pub(super) const TEST_HELP: &str = "\
-Without --check and --expect two things must hold after each crash: a file that was written beside its place and renamed \
-there is whole, and a line that the command acknowledged (`durable-ack LINE` on its standard output) is still in a \
-file if it was; and the command itself must run again. See `record --help` and `explore --help` for the rest.
-
-Exit codes: 0 no state failed, or with --ratchet only in known ways; 1 a finding; 2 usage; 3 it cannot be recorded here, \
-or the checker fails on the complete state; 4 not enough was measured for a pass: the command failed or changed nothing, \
-or too few states were tried.";
+Without --check or --expect, three things must hold after each crash: a file that was written under a temporary name \
+and renamed is complete; a line that the command wrote to a file and acknowledged (`durable-ack LINE` on stdout) is \
+still in a file; and the command succeeds when run again. See also `record --help` and `explore --help`.
+Exit codes: 0 no state failed, or --ratchet lists every finding; 1 a finding; 2 usage error; 3 recording is not \
+possible here, or the checker fails without a crash; 4 too little was checked for a pass: the command failed or \
+changed nothing, or too few states were tried.";
 
 #[derive(Args, Debug)]
 pub(super) struct TestArgs {
@@ -83,17 +81,22 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     let mut options = options(again(args, &recording)?);
     let mut explored = search(&options, &stop)?;
     let asked = match explored.broken.take() {
-        None => "the command has to run again",
+        None => "the command must succeed when run again",
         Some(reason) => {
             options.checker.command.clear();
             let spent = Duration::from_secs_f64(explored.seconds);
             options.time = options.time.map(|time| time.saturating_sub(spent));
             explored = search(&options, &stop)?;
-            complain(&format!("the command does not run again on what it left: {}", escape::word(&reason)))?;
-            "nothing is run"
+            complain(&format!(
+                "the command fails when run again, even without a crash: {}",
+                escape::word(&reason)
+            ))?;
+            "the command is not run again"
         }
     };
-    complain(&format!("no --check: files have to be whole, acknowledged lines to stay; {asked}"))?;
+    complain(&format!(
+        "no --check: renamed files must be complete and acknowledged lines must survive; {asked}"
+    ))?;
     tell(&args.search, &explored, &options)
 }
 

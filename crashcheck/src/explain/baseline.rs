@@ -39,12 +39,12 @@ enum AnyFormat {
 fn parse(text: &str, path: &Path, found: &[Class]) -> anyhow::Result<Known> {
     let path = path.display();
     let json: serde_json::Value = serde_json::from_str(text)
-        .with_context(|| format!("{path} is no list of known classes (remove it, and it is written anew)"))?;
+        .with_context(|| format!("{path} is not a baseline file (remove it to create a new one)"))?;
     match AnyFormat::deserialize(json) {
         Ok(AnyFormat::ByCause(stored)) => Ok(stored.classes),
         Ok(AnyFormat::BySymptom { classes }) => Ok(by_symptom::by_cause(&classes, found)),
         Err(_) => bail!(
-            "{path} is no list of known classes in a format that this program reads: if a newer crashcheck wrote it, \
+            "{path} is not a baseline file in a format that this program reads: if a newer crashcheck wrote it, \
              use that one; otherwise name another file"
         ),
     }
@@ -118,7 +118,7 @@ pub fn text(compared: &Compared, path: &Path) -> String {
         format!("ratchet: {what}: {} ({})\n", escape::word(symptom), escape::word(cause))
     };
     let new = compared.new.iter().map(|known| line("new", known));
-    let gone = compared.gone.iter().map(|known| line(&format!("gone, take it out of {path}"), known));
+    let gone = compared.gone.iter().map(|known| line(&format!("gone, remove it from {path}"), known));
     let unseen = compared.unseen.iter().map(|known| line("not seen, but the search was cut short", known));
     let counts = format!(
         "ratchet: {} known, {} new, {} gone, {} not seen\n",

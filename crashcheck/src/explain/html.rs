@@ -26,13 +26,13 @@ const STYLE: &str = include_str!("html/style.css");
 
 /// What becomes of a step, whose word is its class in the style, and what that means.
 const FATES: [(Fate, &str); 8] = [
-    (Fate::Durable, "a sync made it safe"),
+    (Fate::Durable, "a sync made it durable"),
     (Fate::Kept, "it reached the disk, although nothing made sure that it would"),
     (Fate::Partly, "some of it reached the disk"),
-    (Fate::Lost, "it was done, and the disk has nothing of it"),
-    (Fate::Sync, "a sync, where it returned"),
-    (Fate::Ack, "the program said that something is durable"),
-    (Fate::Begin, "the program said what it was about to do"),
+    (Fate::Lost, "it completed, but none of it reached the disk"),
+    (Fate::Sync, "a sync, shown where it returned"),
+    (Fate::Ack, "the program acknowledged a write as durable"),
+    (Fate::Begin, "the program announced a write"),
     (Fate::After, "it comes after the crash"),
 ];
 
@@ -87,7 +87,7 @@ fn head(explored: &Explored, options: &Options, verdict: Verdict) -> Markup {
                 div { dt { "failed" } dd { (explored.failed) } }
                 div { dt { "classes" } dd { (explored.classes.len()) } }
                 div { dt { "first failure after" } dd { (first) } }
-                div { dt { "states a second" } dd { (rate) } }
+                div { dt { "states per second" } dd { (rate) } }
                 div { dt { "profile" } dd { (options.profile.name()) } }
             }
         }
@@ -203,7 +203,7 @@ fn cure(class: &Class) -> Markup {
                 p { (sync) @if more > 0 { ", and at " (more) " more places" } "." }
                 @if let Some(site) = &class.call_site { p.why { "That call is made in " code { (site) } "." } }
                 @if !class.after.is_empty() {
-                    p.why { "With it put into this recording, no crash can leave any of these states." }
+                    p.why { "With this sync added to the recording, no crash can leave any of these states." }
                 }
             },
             None => div.cure.none {
@@ -297,7 +297,7 @@ fn origin(explored: &Explored, options: &Options) -> Markup {
     let operations = recording.trace.steps.len() - recording.notes.len() - syncs;
     html! {
         section {
-            h2 { "Where this is from" }
+            h2 { "About this run" }
             dl.origin {
                 dt { "command" } dd { code { (escape::shell_of_names(&origin.command)) } }
                 dt { "directory" } dd { code { (escape::word(&origin.dir)) } }
@@ -308,7 +308,7 @@ fn origin(explored: &Explored, options: &Options) -> Markup {
                 }
                 dt { "seed" } dd { (options.reach.seed) }
             }
-            h3 { "The words" }
+            h3 { "Legend" }
             dl.legend {
                 @for (fate, means) in FATES {
                     dt { span.fate.(fate.word()) { (fate.word()) } } dd { (means) }

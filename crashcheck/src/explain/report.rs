@@ -86,11 +86,11 @@ pub fn unmeasured(explored: &Explored) -> Option<String> {
         path => format!("{path}: {}", gap.reason),
     });
     let stage = unfinished(&explored.stages).map(|stage| {
-        format!("the search ended in the stage `{}`: give it more (--seconds, --states)", stage.name())
+        format!("the search did not finish the stage `{}`: raise --seconds or --states", stage.name())
     });
     let short = explored.nested_short;
     let nested = (short > 0)
-        .then(|| format!("{short} recoveries of the checker were not tried as far as a pass needs"));
+        .then(|| format!("{short} recoveries of the checker were not explored far enough for a pass"));
     let nothing = (explored.distinct == 0).then(|| "no state was checked".to_owned());
     gap.or(stage).or_else(|| explored.idle.clone()).or(nested).or(nothing)
 }
@@ -143,7 +143,7 @@ pub fn certificate(explored: &Explored, options: &Options) -> String {
     let steps = explored.recording.trace.steps.len();
     let unit = options.unit.pages() * PAGE;
     let mut text = format!(
-        "{} different states of {} cuts under {}, units of {unit} bytes, at most {} in doubt at once: ",
+        "{} distinct states at {} crash points under {}, units of {unit} bytes, at most {} unsynced at once: ",
         explored.distinct,
         steps + 1,
         options.profile.name(),
@@ -169,11 +169,11 @@ pub fn certificate(explored: &Explored, options: &Options) -> String {
     let more = [
         (*nested > 0)
             .then(|| format!("crashes within {nested} recoveries of the checker: {nested_states} states")),
-        (*put_off > 0).then(|| format!("{put_off} left out that have lost the same as others that failed")),
-        next.map(|next| format!("go on with --resume {next}")),
+        (*put_off > 0).then(|| format!("{put_off} skipped as similar to known failures")),
+        next.map(|next| format!("continue with --resume {next}")),
         (resume > 0).then(|| format!("the first {resume} states were left to an earlier run")),
         interrupted.then(|| "interrupted".to_owned()),
-        (exit != 0).then(|| format!("the recorded command ended with {exit}")),
+        (exit != 0).then(|| format!("the recorded command exited with code {exit}")),
     ];
     text.extend(more.into_iter().flatten().map(|more| format!("; {more}")));
     text
@@ -248,7 +248,7 @@ pub fn text(explored: &Explored, options: &Options) -> String {
         explored.first_failure.map_or(String::new(), |first| format!(", the first after {first:.1} s"));
     let _ = writeln!(
         text,
-        "{}: {} of {} states failed, in {}{first}; {:.1} s, {} states a second",
+        "{}: {} of {} states failed, in {}{first}; {:.1} s, {} states per second",
         verdict(explored).name(),
         explored.failed,
         explored.distinct,
@@ -257,8 +257,11 @@ pub fn text(explored: &Explored, options: &Options) -> String {
         per_second(explored)
     );
     if torn > 0 {
-        let _ =
-            writeln!(text, "{} {ONLY_TORN}: no part of the verdict without --tears 1", count(torn, "class"));
+        let _ = writeln!(
+            text,
+            "{} {ONLY_TORN}: not counted in the verdict without --tears 1",
+            count(torn, "class")
+        );
     }
     if verdict(explored) == Verdict::NotMeasured
         && let Some(why) = unmeasured(explored)

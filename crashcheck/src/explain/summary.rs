@@ -25,10 +25,10 @@ impl Progress {
     #[must_use]
     pub fn end(&self) -> String {
         match (self.stage, self.complete) {
-            (Stage::Random, true) => "nothing new came any more".to_owned(),
-            (Stage::Random, false) => format!("cut off after {}", self.checked),
+            (Stage::Random, true) => "no new states".to_owned(),
+            (Stage::Random, false) => format!("stopped after {}", self.checked),
             (_, true) => "complete".to_owned(),
-            (_, false) => format!("cut off after {}, at {} % of the crash points", self.checked, self.share),
+            (_, false) => format!("stopped after {}, at {} % of the crash points", self.checked, self.share),
         }
     }
 }
@@ -56,7 +56,7 @@ pub struct Explored {
     pub seconds: f64,
     /// The stages that were begun.
     pub stages: Vec<Progress>,
-    /// How many states were left out that have lost the same as others that failed.
+    /// How many states were skipped as similar to known failures.
     pub put_off: usize,
     /// The most micro-operations that one cut had in doubt.
     pub most_free: usize,

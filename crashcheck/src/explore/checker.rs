@@ -386,7 +386,7 @@ impl Process {
 /// An answer that cannot be told to be about any state.
 fn unasked(line: String) -> anyhow::Result<Result<String, Reason>> {
     bail!(
-        "the checker gave an answer that nobody asked for, {line:?}: it must answer each line with one line, \
+        "the checker gave an unsolicited answer, {line:?}: it must answer each line with one line, \
          and print nothing else on its standard output"
     )
 }

@@ -48,7 +48,7 @@ impl Expect {
             "consensus" => Ok(Self::Consensus),
             _ => match text.strip_prefix("sqlite=").filter(|path| !path.is_empty()) {
                 Some(path) => Ok(Self::Sqlite(path.to_owned())),
-                None => Err("it is one of files, opens, sqlite=PATH, log, kv, consensus".to_owned()),
+                None => Err("expected one of files, opens, sqlite=PATH, log, kv, consensus".to_owned()),
             },
         }
     }

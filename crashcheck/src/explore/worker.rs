@@ -98,10 +98,10 @@ impl<'w> Worker<'w> {
     fn new(options: &'w Options, recording: &'w Recording, tells: bool) -> anyhow::Result<Self> {
         let (dir, user, persistent) = (&options.at, options.checker.user, options.checker.persistent);
         namespaces::become_first()?;
-        temp_dirs::close_kernel().context("closing the kernel's settings")?;
-        set_no_new_privs().context("giving up what programs may gain")?;
+        temp_dirs::close_kernel().context("making /proc/sys and /sys read-only")?;
+        set_no_new_privs().context("setting no_new_privs")?;
         if user.is_some() {
-            setgroups(&[]).context("giving up groups")?;
+            setgroups(&[]).context("dropping supplementary groups")?;
         }
         umask(Mode::empty());
         let places = TempDirs::new(dir, multi_dir::above(&options.checker.parts));
@@ -109,7 +109,7 @@ impl<'w> Worker<'w> {
             let (place, why) = (escape::path(place), why.to_string());
             writeln!(
                 io::stderr(),
-                "crashcheck: checkers share {place} with one another and with all others: {}",
+                "crashcheck: checkers share {place} with each other and with the rest of the system: {}",
                 escape::word(&why)
             )?;
         }
@@ -142,14 +142,14 @@ impl<'w> Worker<'w> {
             }
             _ => Vec::new(),
         };
-        self.stage.show(&point.state(loss)).with_context(|| format!("presenting state {loss}"))?;
+        self.stage.show(&point.state(loss)).with_context(|| format!("materializing state {loss}"))?;
         still_shown(&options.at)?;
         multi_dir::show(&options.checker.parts, Path::new("."))?;
         let outcome = self.checker.check(&self.acks[..acks], &told, &loss.to_string());
         multi_dir::hide(&options.checker.parts);
         still_shown(&options.at)?;
         if let Some(places) = &mut self.places {
-            places.renew(&options.at).context("places for temporary files")?;
+            places.renew(&options.at).context("resetting the temporary directories")?;
         }
         outcome
     }
@@ -236,7 +236,7 @@ impl WorkerPool {
     /// If every worker has ended: what the first of them said.
     pub fn give(&mut self, loss: &Loss) -> anyhow::Result<u64> {
         let number = self.next;
-        let jobs = self.jobs.as_ref().context("the workers were sent home")?;
+        let jobs = self.jobs.as_ref().context("the worker pool was shut down")?;
         let job = Job { loss: loss.clone(), dropped: self.dropped };
         if jobs.send((number, job)).is_err() {
             // They said why before they ended, and nobody has taken it yet.
@@ -317,7 +317,7 @@ fn converse(input: &mut ChildStdin, output: &mut BufReader<ChildStdout>, job: &J
     let mut answer = String::new();
     output.read_line(&mut answer).context("a worker's answer")?;
     let reply: Result<Result<(), Reason>, String> =
-        serde_json::from_str(&answer).map_err(|_| anyhow!("a worker died over a state"))?;
+        serde_json::from_str(&answer).map_err(|_| anyhow!("a worker died while checking a state"))?;
     reply.map_err(anyhow::Error::msg)
 }
 
@@ -354,8 +354,8 @@ mod tests {
     #[test]
     fn who_finds_no_worker_learns_why() {
         let loss = Loss::default();
-        let mut workers = ended(vec![Ok(Ok(())), Err(anyhow!("an answer that nobody asked for"))]);
-        assert_eq!(workers.give(&loss).unwrap_err().to_string(), "an answer that nobody asked for");
+        let mut workers = ended(vec![Ok(Ok(())), Err(anyhow!("an unsolicited answer"))]);
+        assert_eq!(workers.give(&loss).unwrap_err().to_string(), "an unsolicited answer");
         let mut workers = ended(Vec::new());
         assert_eq!(workers.give(&loss).unwrap_err().to_string(), "the workers have died");
     }

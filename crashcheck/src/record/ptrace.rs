@@ -158,6 +158,6 @@ impl Registers {
     /// Always.
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     pub fn of(_pid: Pid) -> anyhow::Result<Self> {
-        bail!("the calls of this machine are not known")
+        bail!("ptrace recording is not supported on this architecture")
     }
 }

@@ -163,7 +163,7 @@ pub fn record_on(
     let laid_out = StateDir::new(&named(&states), recording.modes.clone())
         .and_then(|stage| stage.owned_by(owner, false).show(&CrashPoint::at(micro, loss.cut).state(loss)));
     let recorded = laid_out
-        .context("laying out what the directory held")
+        .context("materializing the initial state")
         .and_then(|()| record_in(&Options { own_temp_dirs: true, ..options }, dir.clone(), &states, stop));
     namespaces::unmount(&dir);
     recorded
@@ -175,7 +175,7 @@ pub fn record_on(
 /// If it is not there, or none.
 pub fn directory(dir: &Path) -> anyhow::Result<PathBuf> {
     let real = fs::canonicalize(dir).with_context(|| {
-        format!("{}: it must be there before the recording begins (make it with mkdir)", dir.display())
+        format!("{}: the directory must exist before recording (make it with mkdir)", dir.display())
     })?;
     if real.is_dir() {
         Ok(real)
@@ -249,7 +249,7 @@ pub(crate) fn mount(recorder: Recorder, dir: &Path, threads: usize) -> anyhow::R
 fn cannot_mount(dir: &Path, e: &io::Error) -> anyhow::Error {
     let fuse = Path::new("/dev/fuse");
     let why = if fuse.exists() {
-        "may this user open /dev/fuse and mount? Run it as root, or record with --by ptrace"
+        "this user may lack permission to open /dev/fuse or to mount: run as root, or record with --by ptrace"
     } else {
         "there is no /dev/fuse here: load the kernel's module `fuse`, give the device to the container, or \
          record with --by ptrace"
@@ -443,7 +443,7 @@ fn read_file(start: &mut Start, found: Found, limit: u64) -> anyhow::Result<()> 
                 content.write(at, bytes);
                 *held += bytes.len() as u64;
                 if *held > limit {
-                    let what = format!("here the directory holds more than the {limit} bytes of a recording");
+                    let what = format!("the directory exceeds the recording's size limit of {limit} bytes");
                     return Err(io::Error::other(what));
                 }
                 Ok(())

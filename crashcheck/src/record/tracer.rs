@@ -50,7 +50,7 @@ pub fn start(
                 "the program may not be traced here, so sync and syncfs are not seen: record with --no-ptrace if it \
                  uses neither",
             ),
-            _ => bail!("the program may not be traced here (ptrace): record it as root, or without --by ptrace"),
+            _ => bail!("ptrace is not permitted here: record it as root, or without --by ptrace"),
         }
         // What it leaves behind ends as well.
         while tracer.threads.kill() {

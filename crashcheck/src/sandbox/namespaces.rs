@@ -59,7 +59,7 @@ pub fn enter() -> anyhow::Result<()> {
 fn enter_as_user() -> anyhow::Result<()> {
     let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
     unshare(CloneFlags::CLONE_NEWUSER)
-        .context("this needs root, or user namespaces, which this system does not give to this user")?;
+        .context("this needs root, or user namespaces, which are disabled for this user")?;
     fs::write("/proc/self/setgroups", "deny").context("/proc/self/setgroups")?;
     fs::write("/proc/self/uid_map", format!("0 {uid} 1")).context("/proc/self/uid_map")?;
     fs::write("/proc/self/gid_map", format!("0 {gid} 1")).context("/proc/self/gid_map")
@@ -81,7 +81,7 @@ pub fn make_private() -> anyhow::Result<()> {
 pub fn mount_memory(dir: &Path, options: &str) -> anyhow::Result<()> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
     mount(Some("crashcheck"), dir, Some("tmpfs"), flags, Some(options))
-        .with_context(|| format!("mounting a file system in memory over {}", dir.display()))
+        .with_context(|| format!("mounting a tmpfs over {}", dir.display()))
 }
 
 /// Mounts a file system in memory that shows states, which are a user's. They are laid out through what is given
@@ -101,7 +101,7 @@ pub fn mount_states(dir: &Path, owner: Option<Rights>) -> anyhow::Result<File> {
 
 /// What is said when a directory's name does not lead to the states any more.
 pub(crate) fn replaced(dir: &Path) -> String {
-    format!("{} was removed or renamed while states were shown there: run it again", dir.display())
+    format!("{} was removed or renamed while states were mounted there: run it again", dir.display())
 }
 
 /// Lets a file system in memory hold so many bytes, or what it holds if that is more.
@@ -204,7 +204,7 @@ impl Supervised {
     pub fn wait(&self, limit: Duration) -> anyhow::Result<Option<i32>> {
         match self.ended.recv_timeout(limit) {
             Err(RecvTimeoutError::Timeout) => Ok(None),
-            ended => ended.context("the thread that attends to a program has died")?.map(Some),
+            ended => ended.context("the thread that supervises the program died")?.map(Some),
         }
     }
 
@@ -224,13 +224,13 @@ fn code(status: ExitStatus) -> i32 {
 /// # Errors
 /// If that one is dead already: the kernel would not tell.
 pub fn die_with_parent() -> anyhow::Result<()> {
-    set_pdeathsig(Signal::SIGKILL).context("dying with the one who started this")?;
+    set_pdeathsig(Signal::SIGKILL).context("setting the parent-death signal")?;
     // Its descriptors are closed before anybody is told of its end, so one of the two is seen here.
     let out = io::stdout();
     let mut polled = [PollFd::new(out.as_fd(), PollFlags::empty())];
-    poll(&mut polled, PollTimeout::ZERO).context("looking whether anybody listens")?;
+    poll(&mut polled, PollTimeout::ZERO).context("polling standard output")?;
     if polled[0].revents().is_some_and(|seen| seen.contains(PollFlags::POLLERR)) {
-        bail!("the one who started this is gone");
+        bail!("the parent process has exited");
     }
     Ok(())
 }
@@ -243,9 +243,9 @@ pub(crate) fn starter() -> anyhow::Result<OsString> {
 /// As [`die_with_parent`], where the output may lead to nobody, or to one who outlives the starter.
 pub(crate) fn die_with(starter: &OsString) -> anyhow::Result<()> {
     die_with_parent()?;
-    let status = fs::read_to_string("/proc/self/status").context("who started this")?;
+    let status = fs::read_to_string("/proc/self/status").context("reading the parent's process ID")?;
     if !status.lines().any(|line| line.strip_prefix("PPid:\t").is_some_and(|parent| starter == parent)) {
-        bail!("the one who started this is gone");
+        bail!("the parent process has exited");
     }
     Ok(())
 }
@@ -256,7 +256,7 @@ pub(crate) fn die_with(starter: &OsString) -> anyhow::Result<()> {
 /// If the namespace cannot be set up.
 pub fn become_first() -> anyhow::Result<()> {
     if std::process::id() != 1 {
-        bail!("this is for crashcheck itself");
+        bail!("this subcommand is internal to crashcheck");
     }
     unshare(CloneFlags::CLONE_NEWNS).context("a mount namespace")?;
     make_private()?;
@@ -286,7 +286,7 @@ pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     let acks = acks.as_ref().map(|acks| (privileges::ACKS, format!("/proc/1/fd/{}", acks.as_raw_fd())));
     let child = match Command::new(program).args(arguments).envs(acks).spawn() {
         Ok(child) => Pid::from_raw(child.id().cast_signed()),
-        Err(e) => bail!("{} does not start: {e}", Path::new(program).display()),
+        Err(e) => bail!("cannot start {}: {e}", Path::new(program).display()),
     };
     loop {
         match waitpid(None, None)? {

@@ -49,10 +49,10 @@ impl Rights {
         let user = User::from_name(name).with_context(|| format!("the user {name}"))?;
         let user = user.with_context(|| format!("there is no user {name}"))?;
         if !geteuid().is_root() {
-            bail!("--user is for root: you are without its rights already, so leave it out");
+            bail!("--user requires root: you are already unprivileged, so omit it");
         }
         if user.uid.is_root() {
-            bail!("--user {name}: that is root itself; name another, such as nobody");
+            bail!("--user {name}: that user is root; choose another, such as nobody");
         }
         Ok(Self { uid: user.uid.as_raw(), gid: user.gid.as_raw() })
     }
@@ -139,14 +139,14 @@ pub fn leave_machine() -> anyhow::Result<()> {
 }
 
 fn give_up(these: CapabilitySet) -> anyhow::Result<()> {
-    let had = capabilities(None).context("this process's capabilities")?;
+    let had = capabilities(None).context("reading capabilities")?;
     for one in these.iter() {
         match remove_capability_from_bounding_set(one) {
             // One that this kernel does not know.
             Ok(()) | Err(Errno::INVAL) => {}
             // Who may not do that has none of them to give on.
             Err(Errno::PERM) if !had.effective.contains(CapabilitySet::SETPCAP) => break,
-            Err(e) => return Err(e).context("giving up capabilities"),
+            Err(e) => return Err(e).context("dropping capabilities"),
         }
     }
     let left = CapabilitySets {
@@ -154,7 +154,7 @@ fn give_up(these: CapabilitySet) -> anyhow::Result<()> {
         permitted: had.permitted.difference(these),
         inheritable: had.inheritable.difference(these),
     };
-    set_capabilities(None, left).context("giving up capabilities")
+    set_capabilities(None, left).context("dropping capabilities")
 }
 
 /// The command alone, whoever runs it.
@@ -170,9 +170,9 @@ pub fn own<W: AsRef<OsStr>>(command: &[W]) -> &[W] {
 fn take_ids(uid: &OsStr, gid: &OsStr) -> anyhow::Result<()> {
     let number = |word: &OsStr| word.to_str().and_then(|word| word.parse().ok()).context("a user's number");
     let (uid, gid) = (number(uid)?, number(gid)?);
-    setgroups(&[]).context("giving up groups")?;
-    setgid(Gid::from_raw(gid)).context("giving up a group")?;
-    setuid(Uid::from_raw(uid)).context("giving up root")
+    setgroups(&[]).context("dropping supplementary groups")?;
+    setgid(Gid::from_raw(gid)).context("setting the group ID")?;
+    setuid(Uid::from_raw(uid)).context("setting the user ID")
 }
 
 /// Steps down and becomes a command.
@@ -189,7 +189,7 @@ pub fn step_down(arguments: &[OsString]) -> anyhow::Result<i32> {
         let copy = rustix::io::dup(&file)?.into_raw_fd();
         command.env(ACKS, format!("/proc/{}/fd/{copy}", std::process::id()));
     }
-    set_no_new_privs().context("giving up what programs may gain")?;
+    set_no_new_privs().context("setting no_new_privs")?;
     if uid == OWN {
         give_up(CapabilitySet::all().difference(CHECKER))?
     } else {

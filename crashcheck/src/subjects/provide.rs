@@ -175,7 +175,7 @@ fn python() -> Result<(String, Vec<PathBuf>), Missing> {
 }
 
 fn seawall() -> Result<PathBuf, Missing> {
-    let here = env::current_exe().map_err(|e| format!("this program does not know where it is: {e}"))?;
+    let here = env::current_exe().map_err(|e| format!("cannot find the path of this executable: {e}"))?;
     let seawall = here.with_file_name("seawall");
     if seawall.is_file() {
         return Ok(seawall);
@@ -202,7 +202,7 @@ pub fn last_line(text: &[u8]) -> Option<String> {
 }
 
 fn text(path: &Path) -> Result<String, Missing> {
-    path.to_str().map(str::to_owned).ok_or_else(|| format!("{} is no text", path.display()))
+    path.to_str().map(str::to_owned).ok_or_else(|| format!("{} is not valid UTF-8", path.display()))
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<Recording> {
     let path = path.display();
     ensure!(bytes.starts_with(&MAGIC), "{path} is not a crashcheck recording: `crashcheck record` makes one");
     let damaged = |what: anyhow::Error| anyhow!("{path} is damaged: {what}; record it again");
-    let version = version(bytes).ok_or_else(|| damaged(anyhow!("it ends in its header")))?;
+    let version = version(bytes).ok_or_else(|| damaged(anyhow!("its header is truncated")))?;
     let header_len = match version {
         VERSION => SEAL_AT.end,
         format_2::VERSION => HASH_AT.end,
@@ -88,7 +88,7 @@ pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<Recording> {
     let recording = if version == format_2::VERSION {
         ensure!(
             len <= most.max(format_2::MAX_UNPACKED_BYTES),
-            "{path} is a recording of format 2 that would unpack to too much: record it again"
+            "{path} is a recording of format 2 whose decompressed size exceeds the limit: record it again"
         );
         zstd::bulk::decompress(packed, len)
             .map_err(Into::into)
@@ -105,14 +105,14 @@ fn version(bytes: &[u8]) -> Option<u32> {
 
 /// The bytes after the header, if they match its hash.
 fn verified(bytes: &[u8], header_len: usize) -> anyhow::Result<&[u8]> {
-    let packed = bytes.get(header_len..).context("it ends in its header")?;
-    ensure!(blake3::hash(packed).as_bytes() == &bytes[HASH_AT], "its checksum does not fit");
+    let packed = bytes.get(header_len..).context("its header is truncated")?;
+    ensure!(blake3::hash(packed).as_bytes() == &bytes[HASH_AT], "its checksum does not match");
     Ok(packed)
 }
 
 /// Decodes the current format. `len` is its unpacked length, if that is within the limit.
 fn unpack(packed: &[u8], len: Option<usize>) -> anyhow::Result<Recording> {
-    let bytes = zstd::bulk::decompress(packed, len.context("it would unpack to too much")?)?;
+    let bytes = zstd::bulk::decompress(packed, len.context("its decompressed size exceeds the limit")?)?;
     Ok(postcard::from_bytes(&bytes)?)
 }
 
@@ -127,7 +127,10 @@ fn sanitized(mut recording: Recording) -> anyhow::Result<Recording> {
 /// What does not hold of a recording that a file may hold.
 fn check(recording: &Recording) -> anyhow::Result<()> {
     sound::check(&recording.trace, recording.notes.len()).map_err(anyhow::Error::msg)?;
-    ensure!(recording.metas.len() == recording.trace.steps.len(), "its parts do not belong together");
+    ensure!(
+        recording.metas.len() == recording.trace.steps.len(),
+        "its steps and their metadata differ in number"
+    );
     Ok(())
 }
 
@@ -156,7 +159,7 @@ pub fn write(recording: &Recording, path: &Path) -> anyhow::Result<u64> {
 }
 
 fn sealed(recording: &Recording, path: &Path) -> anyhow::Result<Vec<u8>> {
-    check(recording).with_context(|| format!("{}: this cannot be kept as a recording", path.display()))?;
+    check(recording).with_context(|| format!("{}: cannot save an invalid recording", path.display()))?;
     let mut bytes = encode(recording);
     if let Some(key) = location::key(true).filter(|_| recording.origin.here) {
         let seal = seal(&key, &bytes[HASH_AT]);

@@ -114,13 +114,12 @@ pub fn key(make: bool) -> Option<Key> {
 /// If the recording is somebody else's and none is named, or it is one of the system's.
 pub fn choose(recording: &Recording, trace: &Path, at: Option<&Path>) -> anyhow::Result<PathBuf> {
     let dir = match at {
-        Some(dir) => {
-            fs::canonicalize(dir).with_context(|| format!("--at {}: it must be there", dir.display()))?
-        }
+        Some(dir) => fs::canonicalize(dir)
+            .with_context(|| format!("--at {}: the directory must exist", dir.display()))?,
         None if recording.origin.here => PathBuf::from(names::name(&recording.origin.dir)),
         None => bail!(
             "{} was not recorded by this user on this machine, or is in format 2, which does not show who recorded it: \
-             name a directory of yours, in which its states are shown, with --at DIR",
+             name a directory of yours to mount its states over, with --at DIR",
             trace.display()
         ),
     };
@@ -134,11 +133,14 @@ pub fn choose(recording: &Recording, trace: &Path, at: Option<&Path>) -> anyhow:
 /// If it is not there (nothing is made to show states), or the system or this run needs what is in it.
 pub fn allow(dir: &Path) -> anyhow::Result<()> {
     let shown = dir.display();
-    let real = fs::canonicalize(dir).with_context(|| format!("{shown} is to show states, or --at DIR"))?;
+    let real = fs::canonicalize(dir)
+        .with_context(|| format!("cannot mount states over {shown} (for a recording, use --at DIR)"))?;
     let is_shared = real.starts_with("/dev/shm") && real.components().count() > 3;
     let is_systems = real.components().count() < 3 || SYSTEM.iter().any(|system| real.starts_with(system));
     if (is_systems && !is_shared) || !dir.is_absolute() || !real.is_dir() {
-        bail!("{shown} is no place for states: name a directory of yours (--dir; for a recording, --at DIR)");
+        bail!(
+            "cannot mount states over {shown}: name a directory of yours (--dir; for a recording, --at DIR)"
+        );
     }
     let searched = SEARCHED.iter().filter_map(std::env::var_os);
     let searched: Vec<PathBuf> =
@@ -146,7 +148,7 @@ pub fn allow(dir: &Path) -> anyhow::Result<()> {
     for needed in searched.into_iter().chain(std::env::current_exe()).filter(|path| path.is_absolute()) {
         if fs::canonicalize(&needed).is_ok_and(|needed| needed.starts_with(&real)) {
             bail!(
-                "{shown} is no place for states: it holds {}, which this run needs; name a directory for the data alone",
+                "cannot mount states over {shown}: it holds {}, which this run needs; name a directory for the data alone",
                 needed.display()
             );
         }

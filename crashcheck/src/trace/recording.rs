@@ -220,8 +220,8 @@ impl Recording {
         if self.origin.exit != 0 {
             let exit = self.origin.exit;
             return Some(format!(
-                "the recorded command failed (exit code {exit}), and what it left undone was not tried: record one that \
-                 ends with 0"
+                "the recorded command failed (exit code {exit}), so the rest of its work was not tested: record a run that \
+                 succeeds"
             ));
         }
         let idle = || {

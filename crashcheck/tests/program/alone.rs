@@ -183,7 +183,7 @@ pub(crate) fn ends() {
         assert!(!bench.home.path().join("no.trace").exists());
     }
     let ran = Bench::new().record_with(&["--by", "ptrace", "--no-ptrace"], "publish");
-    assert_eq!((ran.code, ran.err.contains("goes with --by fuse")), (2, true), "{}", ran.err);
+    assert_eq!((ran.code, ran.err.contains("requires --by fuse")), (2, true), "{}", ran.err);
 }
 
 /// Who may not trace is told so, and the program ends with its time although nobody traces it.
@@ -199,7 +199,7 @@ pub(crate) fn untraceable() {
         thread::scope(|scope| scope.spawn(run).join().unwrap())
     };
     let ran = record(&[], "true").ends(3);
-    assert!(ran.err.contains("may not be traced here"), "{}", ran.err);
+    assert!(ran.err.contains("ptrace is not permitted here"), "{}", ran.err);
     let begun = Instant::now();
     record(&["--time-limit", "1"], "exec sleep 600").ends(4);
     assert!(begun.elapsed() < Duration::from_secs(8), "{:?}", begun.elapsed());

@@ -79,7 +79,7 @@ pub(crate) fn another_directory() {
             "round {round}"
         );
         let ran = ran.ends(3);
-        assert!(ran.err.contains("was removed or renamed while states were shown there"), "{}", ran.err);
+        assert!(ran.err.contains("was removed or renamed while states were mounted there"), "{}", ran.err);
         assert_eq!(ran.out, "", "there is no verdict");
     }
     println!("  {rounds} times removed, renamed or replaced: nothing touched, no verdict");

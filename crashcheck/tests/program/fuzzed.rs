@@ -42,13 +42,13 @@ pub(crate) fn find_the_minimal_program() {
 pub(crate) fn blame_no_store_for_its_adapter() {
     let bench = Bench::new();
     for (options, adapter, code, says) in [
-        ("", "exit 7", 3, "ended with 7"),
+        ("", "exit 7", 3, "exited with code 7"),
         ("", "true", 3, "must print `durable-begin"),
         ("", "echo junk", 3, "was never announced, without a crash"),
         ("", &format!("said=$({LOG}); printf %s \"${{said:+$said\n}}\""), 3, "flush each line"),
         ("--check-limit 100", "sleep 600 & yes", 3, "raise --check-limit"),
         ("--seconds 0", LOG, 4, "raise --seconds"),
-        ("--depth 1 --random 0 --sizes 8 --states 1", LOG, 4, "give it more"),
+        ("--depth 1 --random 0 --sizes 8 --states 1", LOG, 4, "raise --seconds or --states"),
     ] {
         let ran = bench.run(&words(options, adapter)).ends(code);
         assert!(ran.json()["reason"].as_str().unwrap().contains(says), "{adapter}: {}", ran.out);

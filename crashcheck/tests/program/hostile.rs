@@ -29,7 +29,7 @@ pub(crate) fn places() {
     let home = bench.home.path().to_str().unwrap();
     let explore = ["explore", "run.trace", "--check", "/bin/true", "--at"];
     for place in ["/home", "/tmp", "/", "/dev", "/usr/local/bin"] {
-        refused(&bench.run(&[&explore[..], &[place]].concat()), "no place for states");
+        refused(&bench.run(&[&explore[..], &[place]].concat()), "cannot mount states over");
     }
     let ran = bench.command(&[&explore[..], &[home]].concat()).env("HOME", home).output();
     refused(&ran.unwrap().into(), "which this run needs");
@@ -85,7 +85,7 @@ pub(crate) fn small_files() {
     let bytes = [&whole[..12], blake3::hash(&packed).as_bytes(), &[0; 32], &packed].concat();
     assert!(bytes.len() < 50_000);
     fs::write(bench.trace(), bytes).unwrap();
-    refused(&show(), "it would unpack to too much");
+    refused(&show(), "decompressed size exceeds the limit");
 }
 
 /// What takes an hour to follow is refused in seconds: all directories of a directory that is moved for ever.
@@ -198,7 +198,7 @@ pub(crate) fn without_rights() {
     let explore = ["explore", "run.trace", "--json", "--user", "nobody", "--persistent", "--check"];
     let ran = run(&[&explore[..], &["./roles serve-without-rights data"]].concat()).ends(0);
     assert!(ran.json()["distinct_states"].as_u64().unwrap() > 10);
-    for (name, says) in [("root", "root itself"), ("no-such-user", "there is no user")] {
+    for (name, says) in [("root", "that user is root"), ("no-such-user", "there is no user")] {
         let ran = run(&["explore", "run.trace", "--user", name, "--check", "true"]);
         assert_eq!((ran.code, ran.err.contains(says)), (2, true), "{}", ran.err);
     }

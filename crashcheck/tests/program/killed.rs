@@ -165,7 +165,7 @@ fn await_a_child(parent: &Child) {
 /// Whoever adopted it would become its tracer, and never let it go on.
 pub(crate) fn orphan() {
     let ran = Bench::new().run(&["__traced", "0", r#""Calls""#, "true"]);
-    assert!(ran.code != 0 && ran.err.contains("the one who started this is gone"), "{}", ran.err);
+    assert!(ran.code != 0 && ran.err.contains("the parent process has exited"), "{}", ran.err);
 }
 
 pub(crate) fn any_moment() {

@@ -13,7 +13,7 @@ const MISTAKES: &[(&str, i32, &str)] = &[
     ("test --dir /etc -- true", 3, "name a directory of yours"),
     ("test --dir data -- true", 4, "give --dir"),
     ("test --dir data --time-limit 0 -- sleep 600", 4, "raise that"),
-    ("test --dir data --allow-rings -- true", 2, "goes with --by ptrace"),
+    ("test --dir data --allow-rings -- true", 2, "requires --by ptrace"),
     ("test --dir data --html no/page -- touch ran", 2, "make that directory"),
     ("record --dir data -o no/trace -- touch ran", 2, "make that directory"),
     ("explore junk --check true", 3, "`crashcheck record`"),

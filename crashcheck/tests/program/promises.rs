@@ -112,7 +112,7 @@ pub(crate) fn ratchet() {
     // Another recording of the same program: other steps, the same classes.
     bench.record("publish-file-sync");
     let mended = explore().ends(0);
-    assert!(mended.out.contains("gone, take it out of known.json: conf holds"), "{}", mended.out);
+    assert!(mended.out.contains("gone, remove it from known.json: conf holds"), "{}", mended.out);
     fs::write(bench.home.path().join("known.json"), "{\"classes\": {}}").unwrap();
     let new = explore().ends(1);
     assert!(new.out.contains("ratchet: new: acknowledged #"), "{}", new.out);
@@ -124,7 +124,7 @@ pub(crate) fn exhausted() {
     let bench = Bench::of("publish-synced");
     let ran = bench.explore("check-publish", &["--states", "100000"]).ends(0);
     let certificate = ran.json()["certificate"].as_str().unwrap().to_owned();
-    assert!(certificate.contains("then nothing new came any more"), "{certificate}");
+    assert!(certificate.contains("then no new states"), "{certificate}");
 }
 
 pub(crate) fn resumed() {
@@ -150,7 +150,7 @@ pub(crate) fn cut_short() {
         assert_eq!(ran.code, 4, "{limit:?}: {}{}", ran.out, ran.err);
         let json = ran.json();
         assert_eq!((&json["verdict"], &json["failed_states"]), (&"NOT-MEASURED".into(), &0.into()));
-        let why = "the search ended in the stage `boundary`: give it more";
+        let why = "the search did not finish the stage `boundary`: raise --seconds";
         assert!(json["reason"].as_str().unwrap().starts_with(why), "{json}");
         assert!(ran.out.contains(why) && !ran.out.contains("PASS"), "{}", ran.out);
         let (junit, page) = (bench.read("junit.xml"), bench.read("page.html"));

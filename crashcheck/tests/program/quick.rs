@@ -26,7 +26,7 @@ pub(crate) fn without_a_checker() {
         found[0].0 == "conf holds only zeros" && found[0].1.starts_with("fsync of tmp after step 1"),
         "{found:?}"
     );
-    assert!(ran.err.contains("the command has to run again"), "{}", ran.err);
+    assert!(ran.err.contains("the command must succeed when run again"), "{}", ran.err);
     // The program is what recovers, from where it ran before.
     let safe = "echo new > data/tmp && sync data/tmp && mv data/tmp data/conf && sync data";
     let ran = test(&bench, &["--nested", "2"], safe).ends(0);
@@ -46,7 +46,7 @@ pub(crate) fn without_a_checker() {
 pub(crate) fn of_a_command_that_runs_once() {
     let bench = Bench::new();
     let ran = test(&bench, &[], &format!("mkdir data/once && {REPLACE}")).ends(1);
-    assert!(ran.err.contains("does not run again on what it left") && ran.err.contains("nothing is run"));
+    assert!(ran.err.contains("fails when run again") && ran.err.contains("is not run again"));
     assert!(symptoms(&ran.json())[0].0 == "conf holds only zeros", "{}", ran.out);
 }
 

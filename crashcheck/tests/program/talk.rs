@@ -39,7 +39,7 @@ pub(crate) fn deaf() {
 /// A second answer would be taken for that of the next state.
 pub(crate) fn unasked() {
     let bench = Bench::of("publish");
-    let says = "an answer that nobody asked for";
+    let says = "an unsolicited answer";
     refused(&bench, &play("serve-twice"), &["--persistent"], says);
     refused(&bench, &play("serve-before"), &["--persistent"], says);
 }
@@ -50,7 +50,7 @@ pub(crate) fn endless() {
     let persistent = ["--persistent", "--check-limit", "2000"];
     refused(&bench, "read line; cat /dev/zero", &persistent, "the answer is longer than 1048576 bytes");
     refused(&bench, "read line; cat /dev/zero >&2", &persistent, "no answer within 2000 ms");
-    refused(&bench, "yes no answer", &persistent, "an answer that nobody asked for");
+    refused(&bench, "yes no answer", &persistent, "an unsolicited answer");
     refused(&bench, "yes", &["--expect", "log"], "it printed more than 67108864 bytes");
     refused(&bench, "yes >&2", &["--check-limit", "300"], "no answer within 300 ms");
 }
