@@ -1,11 +1,7 @@
-//! Whether the profiles are true of the file systems of this kernel.
+//! Tests the file system profiles against the running kernel.
 //!
-//! I own nothing but the order of the parts: a [`litmus`] is a few operations; [`interpret`] does them on a
-//! mounted file system; [`model`] asks the core which outcomes a crash may leave of them under a profile;
-//! an [`outcome`] is a tree in words; [`campaign`] records the operations in block mode, again and again
-//! with other things written back at other times, mounts the crash states, and shows that every outcome
-//! seen is one that the profile predicts; [`command`] is what a user types. A `certificate` does the like
-//! with `generated` programs, and has a `control`.
+//! [`campaign`] records each [`litmus`] test in block mode, forcing writeback at different moments, and checks that
+//! every crash [`outcome`] is one that the [`model`] predicts. `certificate` does the same with generated programs.
 
 pub mod campaign;
 mod certificate;

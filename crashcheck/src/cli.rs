@@ -1,6 +1,4 @@
-//! The `crashcheck` command: its subcommands and their arguments.
-//!
-//! I own what a user types. How a command talks and ends is in [`console`]. I check nothing myself.
+//! The `crashcheck` command: parses the arguments and dispatches to a subcommand.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -33,10 +31,11 @@ mod show;
 mod subjects;
 mod test;
 
-/// First arguments with which this program starts itself. A program that holds the checker hands them to [`main`].
+/// The first arguments with which crashcheck re-executes itself. A program that embeds crashcheck must pass them to
+/// [`main`].
 pub const INNER: [&str; 5] = [SUPERVISE, TRACED, AS, WORK, TIED];
 
-/// What this program says to who only gives its name.
+/// Printed when the command is run without arguments.
 const FIRST: &str = "\
 Finds crash-consistency bugs in an unmodified program.
 
@@ -167,7 +166,7 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// What this program does when it is started by itself.
+/// Handles the internal subcommands with which crashcheck re-executes itself.
 fn inner() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
     let what = arguments.next()?;

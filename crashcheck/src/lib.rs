@@ -1,7 +1,11 @@
-//! Finds what a crash does to the files of any program, and names the sync that is missing.
+//! Finds crash-consistency bugs in any program, and reports the missing sync.
 //!
-//! [`program`] records a program and explores what crashes leave of its files, [`block`] does so under a real file
-//! system. Which states there are is decided in `crashcheck_core`. The command is in [`cli`].
+//! [`program`] records a program's file operations and checks their crash states. [`block`] does the same at the block
+//! level, under a real file system, and [`calibrate`] tests the file system profiles against the kernel. The crash
+//! model is in `crashcheck_core`, and the command is in [`cli`].
+//!
+//! Behind [`program`] are six private stages, each depending only on earlier ones: `sandbox`, `trace`, `record`,
+//! `explore`, `explain` and `campaign`.
 #![deny(missing_docs)]
 
 pub mod block;

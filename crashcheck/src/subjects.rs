@@ -1,9 +1,7 @@
-//! Known libraries as subjects: what crashcheck must find, and what it must let pass.
+//! Tests well-known storage libraries ("subjects") whose verdicts are known, as a regression suite for crashcheck.
 //!
-//! I own nothing but the order of the parts. A manifest lists the subjects; [`provide`] gets the programs
-//! and packages that one needs; [`reach`] lets a user without rights get at them; [`run`] records and explores it
-//! through this program's own commands, as a user would; [`table`] holds the verdicts against what is expected. The
-//! workloads and checkers are files in `crashcheck/subjects`; none is known here by name.
+//! The manifest, workloads and checkers are in `crashcheck/subjects`. [`provide`] installs a subject, [`run`] tests it,
+//! and [`table`] compares the verdicts with the expected ones.
 
 pub mod provide;
 pub mod reach;

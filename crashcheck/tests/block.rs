@@ -1,6 +1,5 @@
-//! Block mode and calibration for real: as root, with loop devices and FUSE.
-//!
-//! Where that cannot be had each test says so in one line, `SKIPPED`, with the reason.
+//! Block mode and calibration, end to end. Without root, loop devices or FUSE, each test prints `SKIPPED` and the
+//! reason.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -1,5 +1,5 @@
-//! What programs do to a tree beyond bytes and names: links, moved directories, exchanges, zeroed ranges,
-//! files without names, and syncs that overlap with other operations.
+//! The crash states of less common operations: links, directory renames, exchanges, zeroed ranges, unnamed files, and
+//! syncs that overlap other operations.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

@@ -1,8 +1,7 @@
-//! Any program, end to end: this file is the harness, the recorded programs and the checkers at once.
+//! End-to-end tests of recording and exploring. This binary is the harness, the workloads and the checkers.
 //!
-//! I own the cases and one line that counts them. Started with a role in the environment, this program is
-//! a workload or a checker; else it runs each case against the real `crashcheck`, which needs root and
-//! /dev/fuse. Where these are not to be had the cases are counted as ignored, and the line says why.
+//! With a role in its environment it acts as a workload or checker. Otherwise it runs each case against the real
+//! `crashcheck`. Without root and `/dev/fuse` the cases are counted as ignored.
 
 use std::env;
 use std::panic::catch_unwind;

@@ -1,8 +1,7 @@
-//! A workload recorded on a real file system, and its crash states checked.
+//! Records a workload on a real file system, and checks its crash states.
 //!
-//! I own what can be set, and the order of work: record (or read a log), a control run on the complete state, then the
-//! states in the order of [`Timeline::passes`], each once by its bytes and its acknowledgements, on as many devices as
-//! there are jobs. I do not know how a result is printed.
+//! After recording or loading a log, a control run checks the final state. The states then follow in the order of
+//! [`Timeline::passes`], deduplicated by contents and acknowledgements, on one device per job.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
@@ -96,7 +95,7 @@ fn tears(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Options of mount that take nothing away from who looks at a stranger's file system.
+/// Rejects mount options that are unsafe for an untrusted image.
 fn mount_args(text: &str) -> Result<String, String> {
     match text.split(',').map(str::trim).find(|option| ["suid", "dev"].contains(option)) {
         Some(option) => Err(format!("{option}: everything is mounted with nosuid and nodev")),
@@ -105,7 +104,7 @@ fn mount_args(text: &str) -> Result<String, String> {
 }
 
 impl Settings {
-    /// What file systems are mounted with: of a log that was read nobody knows who made it.
+    /// The mount options. A loaded log is untrusted.
     fn options(&self) -> String {
         match self.load {
             Some(_) => self.fs.wary_options(&self.mount_args),
@@ -118,7 +117,7 @@ impl Settings {
         self.size_mib.map_or(self.fs.default_size(), |mib| mib << 20)
     }
 
-    /// Where writes are torn: at multiples of so many bytes.
+    /// The size at whose multiples writes are torn, if any.
     #[must_use]
     pub fn tear(&self) -> Option<usize> {
         self.tears.parse().ok()
@@ -139,17 +138,17 @@ pub struct Class {
     pub symptom: String,
     /// How many states.
     pub states: u64,
-    /// The one of them that lost the least: for `--replay`.
+    /// The ID of the state that lost the least, for `--replay`.
     pub state: String,
-    /// How many writes that one lost, of how many in doubt.
+    /// How many writes that state lost.
     pub lost: usize,
-    /// How many were in doubt.
+    /// How many were unflushed there.
     pub in_doubt: usize,
     /// How many acknowledgements came before the crash.
     pub acks: usize,
 }
 
-/// What came of it.
+/// The result of a block-mode run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Summary {
     /// Entries of the log.
@@ -160,27 +159,27 @@ pub struct Summary {
     pub flushes: usize,
     /// Acknowledgements.
     pub acks: usize,
-    /// Choices made.
+    /// States generated, including duplicates.
     pub generated: u64,
     /// States mounted and judged, each once.
     pub states: u64,
     /// How long that took.
     pub seconds: f64,
-    /// The most writes in doubt at once.
+    /// The largest number of unflushed writes at any point.
     pub most_in_doubt: usize,
     /// Whether every state within the bounds was judged.
     pub complete: bool,
-    /// Places with more writes in doubt than every subset of them is tried.
+    /// Crash points with too many unflushed writes to try every subset.
     pub wide_places: usize,
     /// What failed.
     pub classes: Vec<Class>,
-    /// States that were not looked at whole.
+    /// States that were not checked completely.
     pub unfinished: u64,
     /// Why the first of them was not.
     pub reason: Option<String>,
 }
 
-/// How it ended without a summary: broken, or not measured, and why.
+/// A run that ended without a summary, with its verdict and the reason.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{}: {}", .0.name(), .1)]
 pub struct Stopped(pub report::Verdict, String);
@@ -193,7 +192,7 @@ fn not_measured(why: String) -> anyhow::Error {
     Stopped(report::Verdict::NotMeasured, why).into()
 }
 
-/// A recorded run: where it began and what the device was told.
+/// A recorded run: the initial device and its log.
 #[derive(Debug)]
 pub struct Recorded {
     /// The device before.
@@ -250,7 +249,7 @@ fn record_in(mounts: &Mounts, settings: &Settings) -> anyhow::Result<Recorded> {
     }
 }
 
-/// The log with the device before it as its first writes: whole on a device of zeros.
+/// Saves the log, prefixed with the initial device as writes, so that it replays on a zeroed device.
 fn save(path: &Path, recorded: &Recorded) -> anyhow::Result<()> {
     let mut writer = LogWriter::new(BufWriter::new(File::create(path)?))?;
     for offset in recorded.base.blocks() {
@@ -310,7 +309,7 @@ pub fn explore(
             let receiver = Mutex::new(Some(receiver));
             within_each(jobs, |mounts| {
                 let judge = Judge::new(mounts, settings, &whole.disk, &timeline);
-                // If one fails, nobody takes states any more: the one who lists them must not wait for it.
+                // If a worker fails, drop the receiver so that the generator does not block.
                 work(judge, &receiver, &shared, progress).inspect_err(|_| drop(lock(&receiver).take()))
             })
         });
@@ -321,7 +320,7 @@ pub fn explore(
     Ok(Summary { generated, complete, seconds: started.elapsed().as_secs_f64(), ..summary })
 }
 
-/// Sends each state once; how many choices that were, and whether all of them.
+/// Sends each distinct state. Returns how many were generated, and whether that was all.
 fn generate(
     timeline: &Timeline,
     settings: &Settings,
@@ -384,7 +383,7 @@ fn work(
     Ok(())
 }
 
-/// Asks a state on one device after another.
+/// Mounts and checks states, and replaces its device if one gets stuck.
 struct Judge<'a> {
     mounts: &'a Mounts,
     settings: &'a Settings,
@@ -422,7 +421,7 @@ impl<'a> Judge<'a> {
 }
 
 impl Summary {
-    /// A failure is one, whatever was not looked at; a pass is none over what was not.
+    /// The verdict. A failure counts even if some states were not checked completely; a pass does not.
     #[must_use]
     pub fn verdict(&self) -> report::Verdict {
         if !self.classes.is_empty() {
@@ -464,7 +463,7 @@ impl Summary {
     }
 }
 
-/// One state of a recorded run, judged again by its name.
+/// Checks one state of a recorded run, given its ID.
 ///
 /// # Errors
 /// If there is no such state, or it cannot be mounted here.

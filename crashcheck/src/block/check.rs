@@ -1,9 +1,7 @@
-//! What is asked of one mounted crash state.
+//! Checks one mounted crash state, with the user's command or with the built-in probe.
 //!
-//! I own the two ways to ask: a command (exit 0 is a pass, anything else a failure whose reason is the last
-//! line of its standard error), and without one whether everything can be read and a write goes through.
-//! Of a command time's end and a signal are failures too. A look that ended at a bound or for want of time is neither
-//! a pass nor a failure. I do not know which state it is.
+//! For a command, a non-zero exit, a signal or a timeout is a failure. A probe that reaches a limit or times out is
+//! neither a pass nor a failure.
 
 use std::ffi::OsString;
 use std::fs;
@@ -36,7 +34,7 @@ pub struct Checker {
     check_seconds: Duration,
 }
 
-/// How much of a command's last words is kept.
+/// How much of the end of stderr is kept.
 const TAIL: usize = 8192;
 
 impl Checker {
@@ -78,7 +76,7 @@ fn with_local_program(command: &str) -> String {
     }
 }
 
-/// The last line that was said, or how it ended.
+/// The last line of stderr, or else the exit status.
 fn reason(status: ExitStatus, words: &[u8]) -> String {
     let said = String::from_utf8_lossy(words);
     let last = said.lines().rev().find(|line| !line.trim().is_empty());

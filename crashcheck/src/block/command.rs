@@ -1,6 +1,4 @@
-//! `crashcheck block`: arguments, report, exit codes.
-//!
-//! I own what a user types and reads. I check nothing myself.
+//! `crashcheck block`: its arguments, report and exit codes.
 
 use clap::Args;
 use indicatif::ProgressBar;

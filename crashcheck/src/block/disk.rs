@@ -1,7 +1,4 @@
-//! The bytes of a device, sparse, with their hash.
-//!
-//! I own the way between them and a file. Copies share their pages, and a page of zeros is the same whether it is
-//! stored or not. I do not know who wrote them.
+//! A sparse, copy-on-write device image with an incremental hash. A page of zeros is equivalent to a hole.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -55,7 +52,7 @@ impl Disk {
         self.sum
     }
 
-    /// The part of the sum that the pages make in which a range lies.
+    /// The hash terms of the pages that overlap a range.
     fn sum_of(&self, range: &Range<u64>) -> u128 {
         let first = usize::try_from(range.start).expect("an offset fits in memory") / PAGE;
         let pages =
@@ -70,12 +67,12 @@ impl Disk {
         self.sum = self.sum.wrapping_sub(before).wrapping_add(self.sum_of(range));
     }
 
-    /// Where there are blocks with something in them.
+    /// The offsets of the blocks that hold data.
     pub fn blocks(&self) -> BTreeSet<u64> {
         self.content.pages.from(0).map(|(page, _)| (page * PAGE / BLOCK * BLOCK) as u64).collect()
     }
 
-    /// The bytes of the block that begins there, or of what the device has of it.
+    /// The block at an offset, shortened at the end of the device.
     #[must_use]
     pub fn block(&self, at: u64) -> Vec<u8> {
         let mut bytes = vec![0; BLOCK];
@@ -100,7 +97,7 @@ impl Disk {
         self.change(&range, |content| empty(content, range.clone()));
     }
 
-    /// A file with these bytes, whatever was there before.
+    /// Writes the image to a file, replacing its contents.
     ///
     /// # Errors
     /// If it cannot be made or written.
@@ -129,7 +126,7 @@ impl Disk {
             }
             Ok(())
         })?;
-        // What is left is a hole of the file.
+        // The remaining blocks are holes in the file.
         blocks.iter().try_for_each(|at| file.write_all_at(&self.block(*at), *at))
     }
 }
@@ -141,7 +138,7 @@ mod tests {
 
     const SIZE: u64 = 64 << 10;
 
-    /// A log of a stranger may say so.
+    /// An untrusted log may contain such entries.
     #[test]
     fn what_lies_past_the_end_changes_nothing() {
         let mut disk = Disk::zeros(SIZE);

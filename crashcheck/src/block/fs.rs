@@ -1,7 +1,4 @@
-//! The file systems that block mode makes and mounts.
-//!
-//! I own what they are made with and how they are mounted: nobody gains rights by what is in one, and no device
-//! in one is opened. I do not know what they promise (see [`crashcheck_core::profile`]).
+//! Creates and mounts the file systems of block mode, always with `nosuid` and `nodev`.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -45,7 +42,7 @@ impl FileSystem {
         }
     }
 
-    /// Bytes of a device unless more are asked for: small, so that a state is quickly made.
+    /// The default device size in bytes, kept small so that states are quick to build.
     #[must_use]
     pub fn default_size(self) -> u64 {
         match self {
@@ -61,10 +58,10 @@ impl FileSystem {
         self != Self::Btrfs
     }
 
-    /// Makes it in a file, with more arguments of mkfs, and gives back the device's bytes.
+    /// Runs mkfs with extra arguments, and returns the image.
     ///
     /// # Errors
-    /// [`Missing`](crate::block::mounts::Missing) without its tool, or what the tool said.
+    /// [`Missing`](crate::block::mounts::Missing) if mkfs is not installed, or its error message.
     pub fn make(self, size: u64, args: &str) -> anyhow::Result<Disk> {
         let path = file("base.img");
         File::create(&path)?.set_len(size)?;
@@ -82,7 +79,7 @@ impl FileSystem {
         };
         let mut command = Command::new(tool(program, package)?);
         command.args(always).args(args.split_whitespace()).arg(&path);
-        // What mkfs.xfs wants to see before it makes one under 300 MB; it is what xfstests sets.
+        // mkfs.xfs requires these, which xfstests sets, for a file system under 300 MB.
         command.envs([("TEST_DIR", "1"), ("TEST_DEV", "1"), ("QA_CHECK_FS", "1")]);
         run(&mut command, AMPLE)?;
         let disk = Disk::read(&File::open(&path)?)?;
@@ -90,17 +87,17 @@ impl FileSystem {
         Ok(disk)
     }
 
-    /// All options for `mount -o`: its own, then the user's, then those that nobody takes away.
+    /// The options for `mount -o`: the file system's own, the user's, then the mandatory ones.
     #[must_use]
     pub fn options(self, users: &str) -> String {
-        // States of one image are mounted side by side.
+        // Several copies of one image are mounted at once.
         let own = if self == Self::Xfs { "nouuid" } else { "" };
         let all = [own, users.trim().trim_start_matches("-o").trim(), "nosuid,nodev"];
         all.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(",")
     }
 
-    /// The same for a device of a stranger: unless the user says so no program in it is run, and it does not say what
-    /// the kernel does about its errors (an ext4 may ask for a panic).
+    /// The options for an untrusted image. Unless the user overrides them, they add `noexec` and, for ext,
+    /// `errors=continue`, because an image can ask for a kernel panic on errors.
     #[must_use]
     pub fn wary_options(self, users: &str) -> String {
         let has = |name: &str| users.split(',').any(|option| option.trim().starts_with(name));
@@ -110,7 +107,7 @@ impl FileSystem {
         format!("{}{no_exec}{errors}", self.options(users))
     }
 
-    /// Repairs an image without a journal, as a boot after a crash does; what went wrong, if it cannot be.
+    /// Runs fsck on an image without a journal, as a reboot would. Returns the error if it cannot be repaired.
     pub(crate) fn repair(self, image: &Path, limit: Duration) -> anyhow::Result<Option<String>> {
         if self != Self::Ext2 {
             return Ok(None);
@@ -132,7 +129,7 @@ impl FileSystem {
     }
 }
 
-/// The options of `mount -o` as mount(2) wants them.
+/// Splits the options of `mount -o` into the flags and data of mount(2).
 #[must_use]
 pub fn flags(options: &str) -> (MsFlags, String) {
     let mut flags = MsFlags::empty();

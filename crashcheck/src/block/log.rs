@@ -1,14 +1,11 @@
-//! What a device was told, in order, and the format in which dm-log-writes keeps the same.
+//! The log of a device's requests, in the format of dm-log-writes (Linux, `drivers/md/dm-log-writes.c`).
 //!
-//! I own the bytes of a log file, as the kernel's Documentation/admin-guide/device-mapper/log-writes.rst
-//! and drivers/md/dm-log-writes.c describe them: a super block of one sector (magic, version, number of
-//! entries, bytes in a sector), then entries, each a header in a sector of its own (sector, number of
-//! sectors, flags, length of a text), followed by the data of a write; the text of a mark is in the
-//! header's sector. All numbers are 64 bits (the sector's size 32), little endian.
+//! A one-sector superblock holds the magic, version, entry count and sector size. Each entry is a one-sector header
+//! (sector, sector count, flags, text length) followed by any written data. A mark's text is in its header sector.
+//! Numbers are little-endian and 64 bits wide, except for the 32-bit sector size.
 //!
-//! A mark that begins [`ACK`] is an acknowledgement; one too long for a sector is written in pieces, of
-//! which all but the last begin [`ACK_PART`]. [`START`] stands where the workload began and [`END`] where
-//! it had ended. I do not know what a crash leaves (see `states`).
+//! A mark that starts with [`ACK`] is an acknowledgement. One that exceeds a sector is split, and all pieces but the
+//! last start with [`ACK_PART`]. [`START`] and [`END`] enclose the workload.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
@@ -48,31 +45,31 @@ const ENTRY_FLAGS: Range<usize> = ENTRY_COUNT.end..ENTRY_COUNT.end + 8;
 const ENTRY_TEXT: Range<usize> = ENTRY_FLAGS.end..ENTRY_FLAGS.end + 8;
 const HEADER: usize = ENTRY_TEXT.end;
 
-/// One thing that a device was told.
+/// A request to the device, or a mark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
     /// Bytes written.
     Write {
         /// Where, in bytes.
         offset: u64,
-        /// What.
+        /// The data.
         data: Arc<[u8]>,
     },
-    /// Bytes given up: zeros, or what was there.
+    /// A discarded range, which reads as zeros or as its old contents.
     Discard {
         /// Where, in bytes.
         offset: u64,
         /// How many.
         len: u64,
     },
-    /// What was written before is on the disk.
+    /// A cache flush: all earlier writes are durable.
     Flush,
-    /// A note in the order of things.
+    /// A text marker.
     Mark(String),
 }
 
 impl Entry {
-    /// Whether the device's bytes are others after it.
+    /// Whether it modifies the device.
     pub(crate) fn changes(&self) -> bool {
         matches!(self, Self::Write { .. } | Self::Discard { .. })
     }
@@ -120,7 +117,7 @@ impl<W: Write + Seek> LogWriter<W> {
         }
     }
 
-    /// A mark; of an acknowledgement as many as it needs.
+    /// Writes a mark, split into pieces if it is a long acknowledgement.
     fn mark(&mut self, text: &str) -> io::Result<()> {
         const ROOM: usize = SECTOR - HEADER;
         let Some(mut ack) = text.strip_prefix(ACK).filter(|_| text.len() > ROOM) else {
@@ -228,7 +225,7 @@ impl<R: Read> Reader<'_, R> {
         if flags & DISCARD != 0 {
             self.entries.push(Entry::Discard { offset, len });
         } else if len > 0 {
-            // Read as it comes, so that a length that lies costs no memory.
+            // Grow the buffer while reading, so that a bogus length cannot exhaust memory.
             let mut data = Vec::new();
             self.input.by_ref().take(len).read_to_end(&mut data)?;
             ensure!(data.len() as u64 == len, "the file ends in its data");

@@ -1,10 +1,8 @@
-//! The process that touches a state: it mounts, looks and unmounts.
+//! The helper process that mounts, probes and unmounts states, driven by one JSON line per task.
 //!
-//! I own one conversation with it, a line of JSON each way, and its time. (H1) No thread of the tool mounts a state or
-//! looks at it: whatever a file system does to who asks it something, it does to a process that can be ended. (H2) What
-//! takes longer than its time is ended with the process, and the next task gets a new one. A process that the kernel
-//! does not let go within [`GRACE`](crate::block::tools::GRACE) is an error. (H3) It is gone with the tool, whatever
-//! ends that. I do not know what a state is.
+//! A corrupt file system can hang its caller, so that caller is a process that can be killed. After a timeout it is
+//! killed and replaced; failing to exit within [`GRACE`](crate::block::tools::GRACE) is an error. It dies with its
+//! parent.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -23,7 +21,7 @@ use crate::block::tools::reap;
 use crate::sandbox::namespaces::die_with_parent;
 use crate::sandbox::pipes::{Capture, Keep, ready};
 
-/// The hidden subcommand that the process is.
+/// The hidden subcommand that runs the helper.
 pub const MOUNTER: &str = "block-mounter";
 
 /// The most bytes of an answer.
@@ -43,7 +41,7 @@ pub enum Task {
         /// Options of the file system.
         data: String,
     },
-    /// Look whether all can be read and a write goes through, so far.
+    /// Run the built-in probe within these bounds.
     Look(Bounds),
     /// Unmount a device; wait for those that use it, and detach it if they stay.
     Unmount(PathBuf),
@@ -55,7 +53,7 @@ pub struct Mounter {
     /// How long a task may take.
     pub limit: Duration,
     process: Option<Process>,
-    /// Whether a task was ended by its time: what it has done is not known.
+    /// Whether a task timed out, which leaves the mount in an unknown state.
     pub late: bool,
 }
 
@@ -67,16 +65,16 @@ struct Process {
 }
 
 impl Mounter {
-    /// For the mounts of this thread, which alone may use it.
+    /// Creates a helper for this thread's mounts. Only this thread may use it.
     #[must_use]
     pub fn new(_: &Mounts, limit: Duration) -> Self {
         Self { limit, process: None, late: false }
     }
 
-    /// Does a task, and gives what `work` says of it; nothing is known if its time was up.
+    /// Runs a task and returns its result, or `None` on a timeout.
     ///
     /// # Errors
-    /// If there is no process for it, or the kernel does not let it go.
+    /// If the helper cannot be started, dies, or cannot be killed.
     pub fn ask<T: DeserializeOwned>(&mut self, task: &Task) -> anyhow::Result<Option<T>> {
         let more = if matches!(task, Task::Unmount(_)) { 2 * PATIENCE } else { Duration::ZERO };
         let until = Instant::now() + self.limit + more;
@@ -84,7 +82,7 @@ impl Mounter {
             Some(process) => process,
             none => none.insert(Process::start()?),
         };
-        // It waits for a line, and a task is shorter than what a pipe holds.
+        // This cannot block: the helper is waiting for a line, which fits in the pipe.
         writeln!(process.input, "{}", serde_json::to_string(task)?).context("the mount helper process")?;
         loop {
             process.output.take()?;
@@ -129,7 +127,7 @@ impl Process {
     }
 }
 
-/// Does tasks until no more are told.
+/// The helper's main loop. It runs tasks until its input ends.
 ///
 /// # Errors
 /// If one cannot be understood or answered.
@@ -143,8 +141,7 @@ pub fn serve() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Does a task, and says what came of it: what was seen, or whether the kernel did as it was told; if not, the number of
-/// its error.
+/// Runs a task and returns its result as JSON. Kernel errors are sent as errno values.
 fn work(task: &Task) -> serde_json::Result<String> {
     match task {
         Task::Mount { device, kind, flags, data } => {

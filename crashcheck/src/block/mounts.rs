@@ -1,10 +1,8 @@
-//! The private mounts in which devices are made and file systems are tested.
+//! The per-thread mount namespaces of block mode.
 //!
-//! I own the mount namespace of a thread. (R1) Nothing that is mounted here is seen outside. (R2) When
-//! the last process in it is gone, by whatever signal, the kernel unmounts everything, and a loop device
-//! that was attached with autoclear goes with its last user. (R3) Every file of a run is in a tmpfs
-//! among them, so that nothing is left on a disk either. The one thing outside is an empty directory,
-//! [`ROOT`], which each thread mounts over. I do not know what is mounted.
+//! Their mounts are invisible outside. When the last process exits, by any signal, the kernel unmounts everything and
+//! releases the autoclear loop devices. All files live in a private tmpfs, so the only thing left is the empty
+//! [`ROOT`].
 
 use std::fs;
 use std::marker::PhantomData;
@@ -21,7 +19,7 @@ use rustix::fs::OFlags;
 
 use crate::sandbox::namespaces::make_private;
 
-/// Where they are, in each namespace.
+/// The mount point of the private tmpfs in each namespace.
 pub const ROOT: &str = "/run/crashcheck";
 
 /// Where the recording device is.
@@ -71,7 +69,7 @@ pub fn within<T: Send>(work: impl FnOnce(&Mounts) -> anyhow::Result<T> + Send) -
     })
 }
 
-/// Why there can be none here, if so.
+/// Why block mode cannot run here, if so.
 #[must_use]
 pub fn missing() -> Option<Missing> {
     if !rustix::process::geteuid().is_root() {
@@ -103,7 +101,7 @@ impl Mounts {
 
     fn leave(self) -> anyhow::Result<()> {
         for path in [MOUNTED, DEVICE] {
-            // What the work left mounted; nothing is the rule.
+            // Normally nothing is still mounted.
             while umount2(path, MntFlags::MNT_DETACH).is_ok() {}
         }
         umount2(ROOT, MntFlags::MNT_DETACH).context("the private tmpfs")
@@ -116,10 +114,10 @@ pub fn file(name: &str) -> PathBuf {
     Path::new(ROOT).join(name)
 }
 
-/// Unmounts; waits for those that still use it for a moment, and if they stay, detaches. `false` if it was detached.
+/// Unmounts, retrying briefly while the mount is busy. Returns `false` if it had to be detached instead.
 ///
 /// # Errors
-/// If it was not mounted, or the kernel says no.
+/// If it was not mounted, or the kernel refuses.
 pub fn unmount(path: &str) -> nix::Result<bool> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -131,15 +129,14 @@ pub fn unmount(path: &str) -> nix::Result<bool> {
     }
 }
 
-/// Whether nothing is mounted from a device, in any mount namespace; waits for that for a moment. An unmount counts the
-/// users of its own namespace's mount alone.
+/// Whether a device is unmounted in every namespace, waiting briefly for that. `umount` only sees its own namespace.
 ///
-/// To ask takes the device for a moment, and a child that another thread starts then keeps it until its exec. So of a
-/// device that is mounted again only a process of one thread may ask.
+/// The test opens the device exclusively, and a child forked by another thread would hold it until its exec. So only a
+/// single-threaded process may test a device that will be mounted again.
 #[must_use]
 pub fn is_free(device: &Path) -> bool {
     let deadline = Instant::now() + PATIENCE;
-    // A mounted file system has the device for itself.
+    // An exclusive open fails while the device is mounted.
     let mut alone = fs::File::options();
     alone.read(true).custom_flags(OFlags::EXCL.bits().cast_signed());
     loop {

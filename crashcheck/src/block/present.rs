@@ -1,9 +1,7 @@
-//! One loop device, and the file systems that are mounted from it.
+//! Mounts crash states, one after another, from a loop device.
 //!
-//! I own the loop device. (M1) It is attached by mount(8), with autoclear, and held open for as long as it
-//! is needed: it is gone with its last user, whatever ends that. (M2) Before each mount the device's bytes
-//! are those of the state, and nothing of an earlier one is left in a cache. (M3) Each step that a state may hold
-//! up has a limit. I do not know which states there are.
+//! The device is attached with autoclear and held open, so it disappears however the process ends. Before each mount
+//! its image is updated and its cache dropped. Every step that a state could hang has a timeout.
 
 use std::fs::{self, File};
 use std::io;
@@ -76,7 +74,7 @@ impl Presenter {
         limit: Duration,
     ) -> anyhow::Result<Self> {
         let path = file(IMAGE);
-        // A device that is in use still, though nobody should, keeps its own.
+        // Unlink the old image, in case a stuck device still uses it.
         let _ = fs::remove_file(&path);
         let image = base.store_at(&path)?;
         let on = Loop::mount(&path, fs, options, limit)?;
@@ -86,7 +84,7 @@ impl Presenter {
         Ok(made)
     }
 
-    /// Whether a step was ended by its time: this presenter must be dropped then.
+    /// Whether a step timed out. If so, this presenter must be dropped.
     #[must_use]
     pub fn was_late(&self) -> bool {
         self.mounter.late
@@ -99,7 +97,7 @@ impl Presenter {
     /// Whether everything in the mounted state can be read and a write goes through.
     ///
     /// # Errors
-    /// If there is nobody to look.
+    /// If the helper process fails.
     pub fn look(&mut self) -> anyhow::Result<Verdict> {
         let bounds = Bounds::of(self.image.metadata()?.len());
         let seen = self.mounter.ask(&Task::Look(bounds))?;
@@ -122,8 +120,7 @@ impl Presenter {
         self.fs.forget(&self.on.device)
     }
 
-    /// Mounts a state on the mount point; the kernel's words if it refuses. Of a mount for reading alone the
-    /// journal is replayed all the same.
+    /// Mounts a state, or returns why the kernel refused it. Even a read-only mount replays the journal.
     ///
     /// # Errors
     /// If the state cannot be written.
@@ -132,7 +129,7 @@ impl Presenter {
         if let Some(why) = self.fs.repair(&file(IMAGE), self.mounter.limit)? {
             return Ok(Err(why));
         }
-        // What is cached of the device is that of another state.
+        // The device's cache still holds the previous state.
         fadvise(&self.on.held, 0, None, Advice::DontNeed)?;
         let (flags, data) = flags(&self.options);
         let (device, kind) = (self.on.device.clone(), self.fs.name().to_owned());
@@ -152,7 +149,7 @@ impl Presenter {
     /// be dropped then.
     ///
     /// # Errors
-    /// If the kernel says no.
+    /// If a system call fails.
     pub fn unmount(&mut self) -> anyhow::Result<bool> {
         let free: Option<Result<bool, i32>> = self.mounter.ask(&Task::Unmount(self.on.device.clone()))?;
         let free = free.with_context(|| format!("unmounting a state: {}", self.too_long("it")))?;

@@ -1,10 +1,7 @@
-//! Looks at all of a mounted state, which a stranger may have made.
+//! The built-in check of block mode: reads every file of a possibly untrusted state, then writes a new one.
 //!
-//! I own what may be opened. (P1) A name is opened beneath the state's root alone, part by part, and no link is
-//! followed: what is a link is read as one. (P2) Only regular files are read, of those only what has bytes on the disk,
-//! and nothing that is opened is waited for. (P3) The file that is written is a new one, whatever names are taken.
-//! (P4) Entries, bytes and depth are bounded, and a look that ends at a bound says so. I do not know how long a look
-//! may take (see `mounter`), nor which state it is.
+//! Paths are opened one component at a time beneath the root, without following links or blocking. Only the data of
+//! regular files is read. The numbers of entries and bytes and the depth are bounded, and reaching a bound is reported.
 
 use std::collections::HashSet;
 use std::ffi::CStr;
@@ -29,26 +26,26 @@ const PROBE: &str = ".crashcheck-probe";
 /// How many names are tried for it.
 const NAMES: u32 = 1000;
 
-/// How far a look goes.
+/// The limits of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
     /// Names in directories.
     pub entries: u64,
     /// Bytes of files.
     pub bytes: u64,
-    /// Directories in one another; each is open while it is looked through.
+    /// The depth of directories, each of which holds a descriptor.
     pub depth: usize,
 }
 
 impl Bounds {
-    /// For a device of so many bytes, which may show its bytes under many names.
+    /// The limits for a device of this size. The same blocks may appear in many files.
     #[must_use]
     pub fn of(size: u64) -> Self {
         Self { entries: 1 << 20, bytes: size.saturating_mul(16), depth: 256 }
     }
 }
 
-/// Why a look ends before its end.
+/// Why a probe stopped early.
 enum Stop {
     Fails(String),
     Bound(String),
@@ -77,7 +74,7 @@ pub fn opens(root: &Path, bounds: &Bounds) -> Verdict {
     }
 }
 
-/// A name in a directory, opened with all that keeps the open beneath it and from waiting.
+/// Opens a directory entry without leaving the directory or blocking.
 fn beneath(dir: BorrowedFd<'_>, name: &CStr, how: OFlags) -> Result<OwnedFd, Errno> {
     let how = how | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     // The kernel allows a mode where a file may be made, and nowhere else.
@@ -87,7 +84,7 @@ fn beneath(dir: BorrowedFd<'_>, name: &CStr, how: OFlags) -> Result<OwnedFd, Err
         | ResolveFlags::NO_MAGICLINKS
         | ResolveFlags::NO_XDEV;
     match openat2(dir, name, how, mode, resolve) {
-        // A kernel before 5.6, or a filter that does not know the call: one part without a link is as safe.
+        // Before Linux 5.6, or under a filter that blocks `openat2`: a single component with `O_NOFOLLOW` is as safe.
         Err(Errno::NOSYS | Errno::PERM) if !name.to_bytes().contains(&b'/') => openat(dir, name, how, mode),
         opened => opened,
     }
@@ -131,7 +128,7 @@ impl Walk {
         Ok(())
     }
 
-    /// What a name stands for. A failure of a call has no words yet.
+    /// Reads one entry. The caller adds the path to an errno.
     fn entry(
         &mut self,
         dir: BorrowedFd<'_>,
@@ -162,7 +159,7 @@ impl Walk {
         }
     }
 
-    /// Reads what a file has on the disk. Its holes are none of it, however long.
+    /// Reads a file's data, skipping its holes.
     fn bytes(&mut self, file: &File) -> Result<(), Result<Stop, Errno>> {
         let most = self.bounds.bytes;
         let read = each_piece(file, &mut |_, piece| {
@@ -172,7 +169,7 @@ impl Walk {
         });
         read.map_err(|e| match e.raw_os_error() {
             Some(number) => Err(Errno::from_raw_os_error(number)),
-            // No error of the kernel's.
+            // The error came from the limit above.
             None => Ok(Stop::Bound(format!("no more than {most} bytes of files are read"))),
         })
     }
@@ -203,7 +200,7 @@ mod tests {
     use std::os::unix::fs::{FileExt, symlink};
     use std::path::PathBuf;
 
-    /// A tree with something of everything, and a file beside it that nobody may touch.
+    /// A tree with every kind of entry, and a file outside it that must stay untouched.
     fn tree() -> (tempfile::TempDir, PathBuf) {
         let home = tempfile::tempdir().unwrap();
         let root = home.path().join("state");

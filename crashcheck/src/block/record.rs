@@ -1,7 +1,4 @@
-//! One recorded run: a device that records, a real file system on it, and the end of both.
-//!
-//! I own the order of setting up and taking down: image, server, loop device, mount; then back. I do not
-//! know what is done between.
+//! Sets up and tears down one block-level recording: the image, the FUSE server, the loop device and the mount.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Write};
@@ -25,7 +22,7 @@ use crate::block::tools::AMPLE;
 pub struct Recording {
     fs: FileSystem,
     server: Child,
-    /// Its end is the server's end.
+    /// Closing this stops the server.
     _input: ChildStdin,
     on: Loop,
     marks: File,
@@ -61,7 +58,7 @@ impl Recording {
         Ok(Self { fs, server, _input: input, on, marks })
     }
 
-    /// Adds a mark before everything that the device is told from now on.
+    /// Adds a mark to the log, before all later requests.
     ///
     /// # Errors
     /// If the recording device is gone.

@@ -1,13 +1,11 @@
-//! The device that records: a FUSE file system with one file, under a loop device.
+//! The recording device: a FUSE file system with a single file, which backs a loop device.
 //!
-//! I own a process of its own and the order of things. (V1) A request is answered before the next is
-//! read, so what was answered before a flush was asked for is covered by it: the log's order is the
-//! device's. (V2) Before each write, discard and flush is stamped, the workload's output is read: an
-//! acknowledgement written before the request began stands before it in the log. (V3) I leave the tool's
-//! mount namespace at once: a process that must answer a file system's last writes must not be the one
-//! whose end unmounts it. (V4) I end when the file system is unmounted, or when the tool is gone.
+//! Requests are served one at a time, so the log has the device's order. The workload's output is drained before each
+//! request is logged, so an acknowledgement precedes every request that began after it.
 //!
-//! A process apart because the tool waits, uninterruptibly, for unmounts that need my answers.
+//! The server is a separate process, because the parent waits uninterruptibly for unmounts that need its replies. It
+//! leaves the parent's mount namespace at once, so that its own exit never triggers such an unmount. It exits when it
+//! is unmounted or the parent dies.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -32,7 +30,7 @@ use crate::record::fuse::nodes::attr;
 use crate::sandbox::namespaces::make_private;
 use crate::sandbox::pipes::{Lines, MOST_LINE, read_present};
 
-/// The hidden subcommand that the server is.
+/// The hidden subcommand that runs the server.
 pub const SERVER: &str = "block-server";
 
 /// The name of the one file.
@@ -46,11 +44,11 @@ pub const LOG: &str = "log";
 /// The FIFOs for marks, a line each, and for the workload's two outputs.
 pub const FIFOS: [&str; 3] = ["marks", "stdout", "stderr"];
 
-/// No mark: after this line the next write takes [`DELAY`] longer, so that others are begun while it is under way.
+/// A control line, not a mark: it delays the next write by [`DELAY`], so that other requests overlap with it.
 pub(super) const SLOW: &str = "crashcheck: slow";
 const DELAY: Duration = Duration::from_millis(20);
 
-/// What is remembered of names and attributes, by the kernel: nothing changes them.
+/// How long the kernel may cache names and attributes, which never change.
 const FOREVER: Duration = Duration::from_secs(3600);
 
 /// The most bytes of one write.
@@ -82,14 +80,14 @@ pub fn serve(max_log: u64) -> anyhow::Result<()> {
     out.write_all(b"!")?;
     out.flush()?;
     match session.run() {
-        // How an unmount ends what is being read at that moment.
+        // An unmount aborts the pending read with this error.
         Err(e) if e.kind() == io::ErrorKind::ConnectionAborted => {}
         done => done.context("serving")?,
     }
     lock(&recorder).finish()
 }
 
-/// Into a mount namespace of my own, without what I serve.
+/// Moves to a new mount namespace that does not contain the served mount.
 fn leave_mounts() -> anyhow::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS).context("a mount namespace of its own")?;
     make_private()?;
@@ -134,7 +132,7 @@ impl Fifo {
     }
 }
 
-/// The log and what is ordered in it.
+/// The log, and the FIFOs whose lines are merged into it.
 #[derive(Debug)]
 struct Recorder {
     log: Option<LogWriter<BufWriter<File>>>,
@@ -159,7 +157,7 @@ impl Recorder {
         })
     }
 
-    /// Notes what was said so far.
+    /// Logs the pending marks and acknowledgements.
     fn drain(&mut self) {
         for text in self.marks.take() {
             if text == SLOW {
@@ -177,7 +175,7 @@ impl Recorder {
         }
     }
 
-    /// Adds a change or a flush after what was said before it.
+    /// Logs a request, after any pending marks.
     fn stamp_now(&mut self, entry: &Entry) -> Result<(), Errno> {
         self.drain();
         if entry.changes() && std::mem::take(&mut self.is_slow) {
@@ -186,7 +184,7 @@ impl Recorder {
         self.stamp(entry)
     }
 
-    /// Adds to the log, which must not grow by more than there is room for.
+    /// Appends to the log, or fails with EIO once it is full.
     fn stamp(&mut self, entry: &Entry) -> Result<(), Errno> {
         let Some(log) = self.log.as_mut().filter(|_| !self.full) else { return Err(Errno::EIO) };
         let data = if let Entry::Write { data, .. } = entry { data.len() } else { 0 };
@@ -224,7 +222,7 @@ impl Device {
         Some(FileAttr { kind, perm, ..attr(ino, &self.image.metadata().ok()?) })
     }
 
-    /// A change: stamped, then done.
+    /// Logs a write, then applies it.
     fn change(&self, offset: u64, data: &[u8]) -> Result<(), Errno> {
         let within = offset.checked_add(data.len() as u64).is_some_and(|end| end <= self.size);
         if !within || !offset.is_multiple_of(SECTOR as u64) || !data.len().is_multiple_of(SECTOR) {

@@ -1,11 +1,8 @@
-//! The crash states of a device that was told what a log says.
+//! The crash states of a disk with a volatile write cache, derived from a log.
 //!
-//! I own what a disk with a volatile write cache may hold: at a place in the log all that was written
-//! before the last flush, and of the writes since then any subset, applied in their order (so that of two
-//! writes of one block the later wins if it is kept). With tears one write of a state is cut at a multiple
-//! of the tear unit, the first part new and the rest old, or the reverse. The choices are listed by
-//! [`choices`], each for the first place at which it is possible, and once more after each mark, which
-//! changes what may be asked of the state. I do not know what a file system makes of it.
+//! A state has every write before the last flush, and any subset of the later ones, applied in order. One write may be
+//! torn at a multiple of the tear size. Each choice is listed at the first position where it is possible, and again
+//! after each mark, which changes what the checker may require.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -15,7 +12,7 @@ use crate::block::log::{END, Entry, START};
 use crashcheck_core::choices::{self, Bounds, Order, Tears};
 use crashcheck_core::id::{Choice, MAX_FREE};
 
-/// A place in a log.
+/// A crash point in a log.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// How many entries are done.
@@ -25,11 +22,11 @@ pub struct Place {
     /// The first entry after the last flush.
     since: usize,
     durable: Arc<Disk>,
-    /// Whether the last entry is a write, so that a state without it belongs to an earlier place.
+    /// Whether the last entry is a write. If so, states without it belong to an earlier crash point.
     fresh: bool,
 }
 
-/// A log over the device on which it began.
+/// The crash points of a log.
 #[derive(Debug)]
 pub struct Timeline {
     entries: Vec<Entry>,
@@ -53,7 +50,7 @@ impl Timeline {
             let last = at.checked_sub(1).map(|last| &entries[last]);
             match last {
                 Some(Entry::Flush) => {
-                    // A disk is copied only where it becomes another.
+                    // Copy the image only if it changes.
                     for entry in entries[since..at].iter().filter(|entry| entry.changes()) {
                         apply(Arc::make_mut(&mut durable), entry);
                     }
@@ -76,13 +73,13 @@ impl Timeline {
         self.entries[of(self.places.first())..of(self.places.last())].iter()
     }
 
-    /// The writes and discards in doubt at a place.
+    /// The unflushed writes and discards at a crash point.
     fn pending(&self, place: &Place) -> impl Iterator<Item = &Entry> {
         let since = self.entries[place.since..place.at].iter();
         since.filter(|entry| entry.changes())
     }
 
-    /// How many writes and discards are in doubt at a place.
+    /// The number of unflushed writes and discards at a crash point.
     #[must_use]
     pub fn in_doubt(&self, place: &Place) -> usize {
         self.pending(place).count()
@@ -142,7 +139,7 @@ impl Timeline {
         choices::each(&order, bounds, fresh, &places.collect::<Vec<_>>(), visit)
     }
 
-    /// The bounds of each pass: what is likely to break first comes first.
+    /// The bounds of each pass, starting with the states most likely to fail.
     #[must_use]
     pub fn passes(&self, most: &Bounds) -> Vec<Bounds> {
         let pass =
@@ -196,7 +193,7 @@ mod tests {
         found
     }
 
-    /// The newest of more writes in doubt than a state can choose of are lost in each.
+    /// With more unflushed writes than a choice can represent, the newest are always lost.
     #[test]
     fn any_number_of_writes_may_be_in_doubt() {
         let log: Vec<Entry> = (0..700).map(|n| write(n % 4, u8::try_from(n % 250).unwrap(), 1)).collect();

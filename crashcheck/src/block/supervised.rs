@@ -1,8 +1,7 @@
-//! A command on what is mounted: a workload, a checker.
+//! Runs a workload or checker in the mount point, with a timeout.
 //!
-//! I own its time. (G1) It has a supervisor ([`sandbox`](crate::sandbox::namespaces)), with which all that it started ends,
-//! daemons and escaped groups too, and which ends with the tool. (G2) After a time limit all of them are killed. I do
-//! not know what it does.
+//! It runs under a supervisor in a PID namespace, so all of its processes, including daemons, die with it or with
+//! crashcheck.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -25,11 +24,11 @@ pub(super) fn local_program(word: &str) -> Option<PathBuf> {
     std::path::absolute(path).ok().filter(|_| is_local)
 }
 
-/// Runs a command at the mount point and takes what it says, for so long; it has no status if it took longer. `prepare`
-/// sets its streams.
+/// Runs a command in the mount point and captures its output. Returns `None` on a timeout. `prepare` sets up its
+/// streams.
 ///
 /// # Errors
-/// If it has no supervisor, or the kernel does not let it go.
+/// If the supervisor cannot be started or killed.
 pub fn run(
     command: &[OsString],
     limit: Duration,
@@ -48,7 +47,7 @@ pub fn run(
     let until = Instant::now() + limit;
     while Instant::now() < until {
         let ended = running.wait(Duration::from_millis(5))?;
-        // After its end: what it said last is there.
+        // Read after checking for exit, so that its last output is included.
         said.iter_mut().try_for_each(Capture::take)?;
         if let Some(code) = ended {
             // As a shell does, the supervisor ends with 128 more than the signal that ended the command.

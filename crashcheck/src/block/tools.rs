@@ -1,7 +1,4 @@
-//! The programs of others that make and attach file systems: mkfs, mount, btrfs.
-//!
-//! I own how they are found and run: a program that is missing is named with the Debian package that has it, and one
-//! that takes too long is ended with all that it started. I do not know what they are for.
+//! Finds and runs external tools such as mkfs and mount. A tool that times out is killed with its process group.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -15,16 +12,16 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::block::mounts::Missing;
 use crate::sandbox::pipes::{Capture, Keep, wait};
 
-/// How long a program may take that looks at nothing of a stranger's.
+/// The timeout for a tool that handles only trusted data.
 pub const AMPLE: Duration = Duration::from_secs(300);
 
-/// How long the kernel may take to let a killed process go.
+/// How long a killed process may take to exit.
 pub const GRACE: Duration = Duration::from_secs(10);
 
 /// How much of what a program prints is kept.
 const MOST: usize = 1 << 16;
 
-/// The path of a program, looked for where root's are too.
+/// Finds a program in `PATH`, `/usr/sbin` or `/sbin`.
 #[must_use]
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -32,7 +29,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
     places.map(|dir| dir.join(program)).find(|path| path.is_file())
 }
 
-/// The same of a program that is needed.
+/// Like [`find`], for a required program.
 ///
 /// # Errors
 /// [`Missing`], with the Debian package that has it.
@@ -55,7 +52,7 @@ pub fn run(command: &mut Command, limit: Duration) -> anyhow::Result<()> {
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(to_errors).process_group(0);
     let mut child = command.spawn().with_context(|| format!("cannot start {name}"))?;
     let Some(status) = wait(&mut child, &mut errors, limit)? else {
-        // Not waited for yet, so the number is still its own.
+        // It has not been reaped, so its PID cannot have been reused.
         let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
         reap(&mut child, &name)?;
         bail!("{name} took longer than {} s", limit.as_secs());

@@ -2,19 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What is said of a state.
+/// The result of checking a state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// All that was asked holds.
+    /// It passed.
     Holds,
-    /// Something does not, and what.
+    /// It failed, for this reason.
     Fails(String),
-    /// Not all was looked at, and why.
+    /// The check was incomplete, for this reason.
     Unfinished(String),
 }
 
 impl Verdict {
-    /// With at most so many bytes of reasons.
+    /// Truncates the reason to `most` bytes.
     #[must_use]
     pub fn shortened(mut self, most: usize) -> Self {
         if let Self::Fails(reason) | Self::Unfinished(reason) = &mut self {

@@ -1,9 +1,8 @@
-//! Litmus programs recorded on a real file system, their crash states mounted, the outcomes compared.
+//! Records the litmus tests on a real file system, and compares their crash outcomes with a profile.
 //!
-//! I own the comparison: (C1) each outcome seen is asked of what the profile allows when just as many
-//! operations had returned, not of all that it ever allows; so a profile that promises too early is caught
-//! as well as one that promises too much. (C2) A state that does not mount is outside every profile. (C3)
-//! What is predicted and was never seen is counted, not judged. I do not know what a profile is.
+//! Each outcome must be allowed after exactly the operations that had returned, which also catches a profile that
+//! promises durability too early. A state that does not mount violates every profile. Predicted outcomes that never
+//! occur are only counted.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -67,7 +66,7 @@ fn named(name: &str) -> Result<&'static Litmus, String> {
 }
 
 impl Settings {
-    /// What a file system is held against: unless another is named, its own with these options of mount.
+    /// The profile to compare with: the one given, or else the file system's own for these mount options.
     #[must_use]
     pub fn profile(&self, fs: FileSystem) -> Profile {
         let has = |option| self.mount_args.split(',').any(|one| one.trim() == option);
@@ -93,7 +92,7 @@ impl Settings {
 pub struct Violation {
     /// The litmus.
     pub litmus: &'static str,
-    /// What was pushed, and after how many operations.
+    /// Which writeback was forced, and after how many operations.
     pub pushed: String,
     /// How many operations had returned.
     pub returned: usize,
@@ -101,7 +100,7 @@ pub struct Violation {
     pub outcome: String,
 }
 
-/// What came of one litmus.
+/// The result of one litmus test.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Row {
     /// The litmus.
@@ -124,7 +123,7 @@ pub struct Row {
     pub violations: Vec<Violation>,
 }
 
-/// How many violations of a litmus are told.
+/// How many violations are reported per litmus test.
 const TOLD: usize = 5;
 
 /// The most bytes of the log of one run.
@@ -158,11 +157,11 @@ pub fn run(
     Ok(rows.into_inner().expect("no panic while it is held").into_values().collect())
 }
 
-/// What is pushed, after how many operations.
+/// Which writeback to force, and after how many operations.
 type Plan = Vec<(usize, Push)>;
 
-/// Every run of a litmus: nothing pushed; each push after each operation; and the pairs in which data and
-/// journal overtake each other, also with the data of two files.
+/// The runs of a litmus test: no forced writeback, each kind after each operation, and the combinations in which data
+/// and journal overtake each other, for one file or two.
 fn plans(litmus: &Litmus) -> Vec<Plan> {
     let n = litmus.acts.len();
     let mut plans: Vec<Plan> = vec![Vec::new()];
@@ -184,7 +183,7 @@ fn plans(litmus: &Litmus) -> Vec<Plan> {
     plans
 }
 
-/// A device for states.
+/// A device on which tests are recorded and their states mounted.
 pub(super) struct Bench<'a> {
     mounts: &'a Mounts,
     fs: FileSystem,
@@ -261,13 +260,13 @@ impl<'a> Bench<'a> {
         Ok(Timeline::new(before, entries, None))
     }
 
-    /// The words of a state, or why it has none.
+    /// Describes a state's tree, or why it cannot be read.
     fn outcome(&mut self, disk: &Disk) -> anyhow::Result<Result<String, String>> {
         let seen = self.look(disk, || read(MOUNTED.as_ref()))?;
         Ok(seen.and_then(|image| image.map(|image| words(&image)).map_err(|e| format!("{e:#}"))))
     }
 
-    /// What is seen while a state is mounted, or why it is not.
+    /// Mounts a state and calls `see`, or returns why it does not mount.
     pub(super) fn look<T>(
         &mut self,
         disk: &Disk,
@@ -281,9 +280,9 @@ impl<'a> Bench<'a> {
         Ok(Ok(seen))
     }
 
-    /// The states of a run that are tried: for each number of operations that had returned about as many,
-    /// first what a flush left, then those with nothing lost but the newest, then others in an order that the seed
-    /// names. A disk that is tried is tried wherever a crash can leave it.
+    /// Samples the states of a run, evenly over the number of returned operations. Those that a flush left come first,
+    /// then those that keep unflushed writes, in seeded order. A chosen image is checked at every crash point that can
+    /// produce it.
     fn chosen(&self, timeline: &Timeline) -> Vec<(usize, Choice)> {
         let listed = |max_subset_units, omissions| {
             let mut listed = listed(timeline, &Bounds { max_subset_units, omissions, ..Bounds::default() });
@@ -324,10 +323,10 @@ impl Row {
     }
 }
 
-/// Does the operations on what is mounted, and pushes where the plan says so.
+/// Performs the operations in the mount point, forcing writeback as planned.
 fn perform(litmus: &Litmus, plan: &Plan, recording: &mut Recording) -> anyhow::Result<()> {
     push(Push::All)?;
-    // Ends with a flush, so that nothing of before is in doubt.
+    // This ends with a flush, so that nothing from the setup is unflushed.
     push(Push::Journal)?;
     recording.mark(START)?;
     for (done, one) in (1..).zip(litmus.acts) {

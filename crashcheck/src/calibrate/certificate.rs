@@ -1,9 +1,8 @@
-//! The certificate of a kernel: generated programs on its file systems, each with a crash when its last sync has returned.
+//! Tests a kernel's file systems with generated programs, crashing each after its last sync has returned.
 //!
-//! I own the run and the verdict. (K1) Many programs share one recorded mount, each in its own directory. (K2) Each has a
-//! crash of its own unless asked otherwise: the sync of a later one would commit what its own forgot. (K3) An outcome is
-//! a finding if the profile forbids it; it is called *forgotten* only if something durable is gone.
-//! (K4) There is no verdict unless the [`control`] is caught. I do not know what a sync promises (see `model`).
+//! Many programs share one recorded mount, each in its own directory. By default each has its own crash, because a
+//! later program's sync could commit what an earlier sync missed. An outcome that the profile forbids is a finding, and
+//! is called *forgotten* if durable data is gone. There is no verdict unless the bug in the [`control`] is detected.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,7 +28,7 @@ use crashcheck_core::profile::Profile;
 
 /// How many programs share a recorded mount. With more, each state takes longer to lay out.
 const BATCH: u8 = 32;
-/// How many findings of a file system are told to people; JSON has all.
+/// How many findings per file system the text report shows. JSON has all.
 const TOLD: usize = 5;
 
 #[derive(Args, Debug)]
@@ -47,12 +46,12 @@ pub(super) struct CertificateArgs {
     together: u8,
 }
 
-/// How many programs differ in more than their syncs. Those that do not are neighbours.
+/// How many programs differ in more than their syncs. Those that do not are adjacent in the list.
 fn sequences(programs: &[Program]) -> usize {
     programs.chunk_by(|one, next| unsynced(&one.1) == unsynced(&next.1)).count()
 }
 
-/// Draws one of each run of so many neighbours. As many seeds in a row draw each program once.
+/// Samples one of every `every` adjacent programs. That many consecutive seeds cover each program once.
 fn is_drawn(number: usize, every: u32, seed: u64) -> bool {
     let (number, every) = (number as u64, u64::from(every));
     ((mix(0, number / every) >> 64) + u128::from(number) + u128::from(seed)).is_multiple_of(every.into())
@@ -109,7 +108,7 @@ pub(super) fn run(
     print_json(json, &machine).map(|()| exit)
 }
 
-/// One finding for each program that has any: what is forgotten first, and the shortest first.
+/// At most one finding per program, forgotten ones first and then the shortest.
 fn certify(
     fs: FileSystem,
     settings: &Settings,
@@ -148,7 +147,7 @@ fn crash(
     let timeline = bench.record(&before, |recording| {
         recording.mark(START)?;
         for group in batch.chunks(together) {
-            // What came before is committed, and is no part of these programs' transaction.
+            // Commit earlier work, so that it is not part of these programs' transaction.
             push(Push::All)?;
             group.iter().try_for_each(|(number, acts)| perform(*number, acts))?;
             recording.mark("returned")?;

@@ -1,6 +1,4 @@
-//! `crashcheck calibrate`: arguments, report, exit codes.
-//!
-//! I own what a user reads. I compare nothing myself.
+//! `crashcheck calibrate`: its arguments, report and exit codes.
 
 use std::time::Instant;
 
@@ -56,7 +54,7 @@ pub fn run(args: &CalibrateArgs) -> anyhow::Result<Exit> {
     Ok(if passed { Exit::Pass } else { Exit::Finding })
 }
 
-/// What came of a file system, for people and as JSON.
+/// The result for one file system, as text and as JSON.
 fn told(fs: FileSystem, profile: Profile, rows: &[Row], seconds: f64) -> (String, Value) {
     let sum = |of: fn(&Row) -> usize| rows.iter().map(of).sum::<usize>();
     let (litmus, contained) = (rows.len(), sum(|row| usize::from(row.contained)));

@@ -1,8 +1,7 @@
-//! The control of the certificate: a FUSE file system that forgets a synced rename.
+//! A positive control for the kernel test: a FUSE file system that loses a synced rename.
 //!
-//! I own the fault. The file system is the recorder, whose trace is its journal: a crash leaves what was synced. With the
-//! fault, a sync that follows a rename returns and commits nothing. The programs of one call run on it for real, and what
-//! is left is read and judged as on any other. It must pass without the fault, and be caught with it.
+//! The file system is the recorder, and a crash keeps what its trace shows as synced. The injected bug makes a sync
+//! after a rename commit nothing. The one-call programs must pass without the bug and detect it when it is present.
 
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
@@ -22,12 +21,13 @@ use crate::trace::state_dir::StateDir;
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::Op;
 
-/// Does the programs, in a process of its own: one that is killed while it waits for its own file system never ends.
+/// Runs the programs. This needs a separate process: one that is killed while waiting for its own FUSE mount never
+/// exits.
 pub(crate) fn work() -> anyhow::Result<()> {
     programs(1).iter().enumerate().try_for_each(|(number, acts)| perform(number, acts))
 }
 
-/// How many programs catch the fault.
+/// Returns how many programs detect the injected bug.
 pub(super) fn run() -> anyhow::Result<usize> {
     within(|_| {
         (0..programs(1).len()).try_for_each(set_up)?;

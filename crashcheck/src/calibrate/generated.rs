@@ -1,8 +1,8 @@
-//! Generated litmus programs: every short sequence of calls on one small tree, with syncs placed.
+//! Generates every short sequence of successful calls on one small tree, with syncs inserted.
 //!
-//! I own the list. (G1) A program has only calls that succeed. (G2) After each call but the last there is no sync, or an
-//! fsync of what it changed. (G3) It ends with a sync of something that it named, or of the directory of that: one program
-//! for each. (G4) Shorter ones come first, so a program has its number at any depth. I do not know what may come of one.
+//! Each call but the last is followed by no sync, or by an fsync of what it changed. A program ends by syncing one of
+//! the paths that it used, or their directories. Shorter programs come first, so a program's number does not depend on
+//! the depth.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::calibrate::model::perform;
 use crate::trace::recording::parent;
 use crashcheck_core::body::{Entry, Tree};
 
-/// What each program finds, durable, in a directory of its own.
+/// The durable initial contents of each program's directory.
 pub(super) const SETUP: &[Act] = &[
     Create("a"),
     Write("a", 0, b'A', 8192),
@@ -51,7 +51,7 @@ fn calls(letter: u8) -> [Act; 22] {
     ]
 }
 
-/// All programs of up to so many calls, syncs not counted.
+/// All programs of up to `depth` calls, not counting syncs.
 pub(super) fn programs(depth: u8) -> Vec<Vec<Act>> {
     let mut tree = Tree::default();
     SETUP.iter().for_each(|act| drop(perform(&mut tree, act)));
@@ -60,7 +60,7 @@ pub(super) fn programs(depth: u8) -> Vec<Vec<Act>> {
     all
 }
 
-/// Adds so many calls to beginnings, which differ in their syncs alone and have `named` some paths.
+/// Appends `left` calls to the prefixes in `begun`, which differ only in their syncs and use the paths in `named`.
 fn grow(tree: &Tree, begun: &[Vec<Act>], named: &[&'static str], left: u8, all: &mut Vec<Vec<Act>>) {
     for call in calls(b'Z' + 1 - left) {
         let Some([changed, other]) = paths(tree, call) else { continue };

@@ -1,7 +1,4 @@
-//! A litmus program done for real.
-//!
-//! I own how each operation is done, and how a file system is pushed to write things back when nobody asked
-//! for it: a crash state is only as varied as what reached the device. I do not know what is recorded.
+//! Performs litmus operations on a mounted file system, and forces writeback to vary what reaches the device.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -20,13 +17,12 @@ use crate::block::tools::tool;
 use crate::calibrate::litmus::Act;
 use crate::calibrate::outcome::BYSTANDER;
 
-/// What makes the file system write something back that no operation of the program asked for. The kernel
-/// may do each of these at any time by itself.
+/// A way to force writeback that the program did not request. The kernel may do any of these at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Push {
     /// All of it: syncfs.
     All,
-    /// The journal: an fsync of a file that nobody asks about.
+    /// The journal: an fsync of an unrelated file.
     Journal,
     /// The bytes of a range of a file (all of it if the length is zero), and then time for them to arrive.
     Data(&'static str, u64, u64),
@@ -47,7 +43,7 @@ fn write(path: &Path, offset: u64, data: &[u8], flags: OFlags) -> anyhow::Result
     Ok(file.write_all_at(data, offset)?)
 }
 
-/// Runs commands of xfs_io on a file: stores through a mapping without a mapping of our own.
+/// Runs `xfs_io` commands on a file, to store through a mapping without unsafe code.
 fn mapped(path: &Path, commands: &[String]) -> anyhow::Result<()> {
     let mut command = Command::new(tool("xfs_io", "xfsprogs")?);
     commands.iter().for_each(|words| {
@@ -110,7 +106,7 @@ fn do_act(dir: &Path, act: &Act) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Pushes. A file that is gone by now has nothing to write back.
+/// Forces writeback. A file that no longer exists is skipped.
 ///
 /// # Errors
 /// If it fails.
@@ -119,7 +115,7 @@ pub fn push(push: Push) -> anyhow::Result<()> {
         Push::All => syncfs(File::open(MOUNTED)?)?,
         Push::Journal => {
             let file = File::options().append(true).open(at(BYSTANDER))?;
-            // No data: the commit is to wait for none.
+            // Change only metadata, so that the commit waits for no data.
             file.set_len(file.metadata()?.len() + 4096)?;
             file.sync_all()?;
         }

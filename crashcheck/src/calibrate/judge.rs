@@ -17,7 +17,7 @@ use crashcheck_core::profile::Profile;
 /// A program and its number.
 pub(super) type Program = (usize, Vec<Act>);
 
-/// What a crash left and may not leave.
+/// An outcome that the profile forbids.
 #[derive(Debug, Serialize)]
 pub(super) struct Finding {
     pub(super) program: usize,
@@ -34,23 +34,23 @@ fn home(number: usize) -> PathBuf {
     Path::new(MOUNTED).join(number.to_string())
 }
 
-/// Does calls there.
+/// Performs calls in a program's directory.
 pub(super) fn perform(number: usize, acts: &[Act]) -> anyhow::Result<()> {
     acts.iter().try_for_each(|one| act(&home(number), one)).with_context(|| format!("program {number}"))
 }
 
-/// Makes what a program finds.
+/// Creates a program's directory and initial files.
 pub(super) fn set_up(number: usize) -> anyhow::Result<()> {
     std::fs::create_dir(home(number))?;
     perform(number, SETUP)
 }
 
-/// What the mounted state holds of a program, or why that cannot be read.
+/// Describes a program's directory in the mounted state, or why it cannot be read.
 pub(super) fn look(number: usize) -> String {
     read(&home(number)).map_or_else(|e| format!("{e:#}"), |image| words(&image))
 }
 
-/// Holds what was seen against what the program's syncs promised.
+/// Returns a finding if the profile forbids the observed outcome.
 pub(super) fn judge((program, acts): &Program, seen: String, profile: Profile) -> Option<Finding> {
     let allowed = Some(in_the_end(SETUP, acts, profile)).filter(|allowed| !allowed.contains(&seen))?;
     let lacks =

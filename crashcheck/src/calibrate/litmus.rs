@@ -1,7 +1,4 @@
-//! The litmus programs: what is done to a small tree.
-//!
-//! I own the list. Each is short enough that the core tries every set of what a crash keeps of it. I do not
-//! know how an operation is done (see `interpret`) nor what may come of it (see `model`).
+//! The litmus tests: operation sequences short enough for the model to enumerate all of their crash states.
 
 /// One operation. Paths are relative, the root is `""`; bytes are runs of one letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,7 +7,7 @@ pub enum Act {
     Create(&'static str),
     /// Bytes written: path, offset, letter, length.
     Write(&'static str, u64, u8, usize),
-    /// The same through a description opened with `O_DSYNC`.
+    /// The same, through a descriptor opened with `O_DSYNC`.
     WriteDsync(&'static str, u64, u8, usize),
     /// The same through a shared mapping.
     MapWrite(&'static str, u64, u8, usize),
@@ -47,7 +44,7 @@ pub enum Act {
 pub struct Litmus {
     /// Its name.
     pub name: &'static str,
-    /// What makes the tree that is there before, durable.
+    /// The operations that create the durable initial tree.
     pub setup: &'static [Act],
     /// What is done.
     pub acts: &'static [Act],
@@ -58,7 +55,7 @@ use Act::*;
 /// A block.
 const B: usize = 4096;
 
-/// What several begin with: nothing, a file of a block or of two, two files, a file in a directory.
+/// Shared initial trees.
 const NOTHING: &[Act] = &[];
 const FILE: &[Act] = &[Create("a"), Write("a", 0, b'A', B)];
 const LONG_FILE: &[Act] = &[Create("a"), Write("a", 0, b'A', 2 * B)];

@@ -1,7 +1,5 @@
-//! What the core says a crash may leave of a litmus program.
-//!
-//! I own the translation into a trace and the complete enumeration: every set of what is in doubt after each
-//! operation. I do not know what a file system did.
+//! Predicts the crash outcomes of a litmus test under a profile, by enumerating every subset of its unsynced
+//! operations.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -16,13 +14,13 @@ use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::state::View;
 use crashcheck_core::trace::{Ino, Op, Step};
 
-/// The most micro-operations in doubt at once of which every set is tried.
+/// The maximum number of unsynced micro-operations to enumerate.
 const MOST: usize = 16;
 
-/// What a crash may leave under a profile when so many operations have returned and the next may have begun.
+/// The allowed outcomes for each number of returned operations. The next operation may be in progress.
 ///
 /// # Panics
-/// If the litmus has too much in doubt for a complete enumeration, or makes no sense.
+/// If the test is invalid, or has too many unsynced operations to enumerate.
 #[must_use]
 pub fn predict(litmus: &Litmus, profile: Profile) -> Vec<BTreeSet<String>> {
     let mut now = Tree::default();
@@ -73,7 +71,7 @@ fn outcomes(doubt: &Doubt<'_>, acts: &[Act]) -> BTreeSet<String> {
     found
 }
 
-/// Does an operation to a tree, and says which steps that is.
+/// Applies an operation to a tree, and returns its steps.
 pub(super) fn perform(tree: &mut Tree, act: &Act) -> Vec<Step> {
     let steps: Vec<Step> = ops(tree, act).into_iter().map(Step::from).collect();
     *tree = split(tree, &steps, Profile::PosixStrict, Unit::Block).last;

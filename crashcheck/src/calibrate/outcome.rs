@@ -1,7 +1,4 @@
-//! A tree in words: what is compared.
-//!
-//! I own the words: each directory, each file with its length and its bytes as runs, each link. Equal words
-//! mean equal trees, of the core or of a mounted file system. I do not know what is allowed.
+//! A canonical text form of a tree, for comparing the model with a mounted file system.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -15,7 +12,7 @@ pub const BYSTANDER: &str = ".bystander";
 /// What mkfs.ext4 makes, and where e2fsck puts what has no name.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// A tree in words.
+/// Lists a tree's directories, links and files, with run-length encoded contents. Equal texts mean equal trees.
 #[must_use]
 pub fn words(image: &Image) -> String {
     let mut parts: Vec<String> = image.dirs.iter().map(|path| format!("{path}/")).collect();

@@ -1,10 +1,8 @@
-//! Explores a recording with a checker, and counts.
+//! Explores a recording: checks the final state, searches until the budget ends, and classifies the failures.
 //!
-//! I own the run: the control first, then the rounds of [`search`](crate::explore::search) until the budget ends, then
-//! the classes of what failed. (E1) If the checker does not pass the complete state, nothing it says means anything:
-//! the harness is broken. (E2) The budget decides how far the search goes, never in which order; the same budget in
-//! states gives the same states. (E3) The time is for all of it, classes and recoveries too. I print nothing, and how
-//! the budget is spent is known to `run`.
+//! If the checker fails on the final state with nothing lost, the harness is broken and nothing else is tried. The
+//! budget limits how far the search goes but not its order, so equal state budgets give equal states. The time budget
+//! also covers classification and nested crashes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -23,18 +21,18 @@ mod budget;
 
 use budget::Run;
 
-/// Explores a recording. This process must have entered its namespace
-/// ([`sandbox::enter`](crate::sandbox::namespaces::enter)). `watch` is told of progress.
+/// Explores a recording, and reports progress to `watch`. Call [`sandbox::enter`](crate::program::sandbox::enter)
+/// first.
 ///
 /// # Errors
-/// If the recording cannot be used, or the checker cannot be asked.
+/// If the recording cannot be used, or the checker cannot be run.
 pub fn explore(
     options: &Options,
     stop: &AtomicBool,
     watch: &mut dyn FnMut(&Explored),
 ) -> anyhow::Result<Explored> {
     let begun = Instant::now();
-    // Half of everything is for the recoveries, if they are explored.
+    // Nested crashes get half of each budget.
     let parts = if options.nested > 0 { 2 } else { 1 };
     let (time, states) = (options.time.map(|time| time / parts), options.states);
     let own = Options { time, states: states.map(|most| most.div_ceil(parts.into())), ..options.clone() };
@@ -64,7 +62,7 @@ pub fn explore(
     Ok(explored)
 }
 
-/// The most micro-operations that one cut has in doubt.
+/// The largest number of unsynced micro-operations at any crash point.
 fn most_free(micro: &MicroTrace) -> usize {
     let mut doubt = Doubt::new(micro.tree.clone(), &micro.steps, &micro.split);
     let mut free = 0;

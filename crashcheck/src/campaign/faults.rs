@@ -1,9 +1,8 @@
-//! Runs a program again and again, with one call failing each time, and looks at what it leaves.
+//! Fault injection: runs a program repeatedly, failing one system call each time.
 //!
-//! I own the loop. The directory is never touched: each run has a copy of it in memory, at its path, under
-//! the recording file system, which answers one call with an error instead of doing it. A sync that fails
-//! leaves what it covered in doubt for good, so the recording of such a run has crash states that no other
-//! has: with a checker they are explored, up to a budget, from the first to the last step.
+//! Each run gets an in-memory copy of the directory, under the FUSE recorder, which returns the error instead of
+//! performing the call. Data covered by a failed sync never becomes durable, so such a run has crash states that others
+//! lack. If there is a checker, they are explored.
 
 use std::fs;
 use std::path::PathBuf;
@@ -36,15 +35,15 @@ pub struct Options {
     pub errno: i32,
     /// Which of the calls, from 1; `None` is each in turn.
     pub nth: Option<u64>,
-    /// At most so many runs.
+    /// The maximum number of runs.
     pub most: u64,
     /// The checker of what is left, if there is one.
     pub check: Option<CheckerOptions>,
-    /// Whose the copy of the directory is, if not root's.
+    /// The owner of the directory's copy, if not root.
     pub user: Option<Rights>,
     /// How many crash states of each run are checked.
     pub states: u64,
-    /// What order the file system keeps.
+    /// The ordering guarantees to assume.
     pub profile: Profile,
 }
 
@@ -53,13 +52,13 @@ pub struct Options {
 pub struct Run {
     /// Which of the calls failed.
     pub nth: u64,
-    /// How the program ended.
+    /// The program's exit code.
     pub exit: i32,
     /// Why there is no recording, if there is none.
     pub stopped: Option<String>,
-    /// What became of the crash states.
+    /// The verdict on the crash states.
     pub verdict: Option<Verdict>,
-    /// Why that is no pass, if nothing failed and it is none.
+    /// Why the verdict is "not measured", if it is.
     pub reason: Option<String>,
     /// The classes of failures.
     pub classes: Vec<Class>,
@@ -69,7 +68,7 @@ pub struct Run {
     pub left: Option<String>,
 }
 
-/// What all runs gave.
+/// The results of all runs.
 #[derive(Clone, Debug, Serialize)]
 pub struct Faulted {
     /// How many such calls there are in a run without a fault.
@@ -78,11 +77,10 @@ pub struct Faulted {
     pub runs: Vec<Run>,
 }
 
-/// Runs a program with a fault. This process must have entered its namespace
-/// ([`sandbox::enter`](crate::sandbox::namespaces::enter)).
+/// Runs a program once for each fault. Call [`sandbox::enter`](crate::program::sandbox::enter) first.
 ///
 /// # Errors
-/// If it cannot be recorded here, or the checker cannot be asked.
+/// If recording is not possible, or the checker cannot be run.
 pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) -> anyhow::Result<Faulted> {
     let dir =
         fs::canonicalize(&options.record.dir).with_context(|| options.record.dir.display().to_string())?;
@@ -95,7 +93,7 @@ pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) 
         let how = session::Options { fault: Some(fault), ..options.record.clone() };
         session::record_on(how, &start, &micro, &Loss::default(), options.user, stop)
     };
-    // A call of the kind is counted whether it fails or not; this one never comes.
+    // Count the calls, in a run whose fault is never reached.
     let met = Arc::default();
     run(u64::MAX, &met)?;
     let calls = met.load(Ordering::Relaxed);
@@ -135,9 +133,9 @@ fn judge(options: &Options, nth: u64, recorded: Recorded, stop: &AtomicBool) -> 
         stop,
         &mut |_| (),
     )?;
-    // A program that gives up at an error does right.
+    // Exiting on an injected error is correct behaviour.
     explored.idle = None;
-    // The checker may well object to what is left after an error: that is a finding, not a broken harness.
+    // A final state that fails after an injected error is a finding, not a broken harness.
     done.verdict = Some(if explored.broken.is_some() { Verdict::Fail } else { report::verdict(&explored) });
     done.reason = report::unmeasured(&explored).filter(|_| done.verdict == Some(Verdict::NotMeasured));
     (done.states, done.classes, done.left) = (explored.distinct, explored.classes, explored.broken);

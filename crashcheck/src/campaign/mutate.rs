@@ -1,8 +1,6 @@
-//! Drops each recorded sync in turn, and looks whether the checker notices.
+//! Mutation testing: removes each sync in turn, and checks whether the checker notices.
 //!
-//! I own the loop. A sync that is dropped covers nothing; what a crash may then leave and could not before
-//! is tried, stage after stage, until a state fails or the budget of the sync is spent. A sync without which
-//! nothing fails is redundant, or the workload and its checker do not test what it is for.
+//! Only states that the removal makes possible are tried, until one fails or the budget for that sync is spent.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,32 +17,31 @@ use crate::trace::recording::is_sync;
 use crashcheck_core::replay::Paths;
 use crashcheck_core::trace::Trace;
 
-/// What is tried without a sync: that everything is lost, and then the other stages in which something is.
+/// The stages to search: first losing everything unsynced, then the finer ones.
 const STAGES: [&[Stage]; 2] =
     [&[Stage::Unsynced], &[Stage::Operation, Stage::File, Stage::Part, Stage::Unit, Stage::Kept]];
 
-/// A sync that was dropped.
+/// The result of removing one sync.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Dropped {
     /// Its step.
     pub step: usize,
-    /// What it is.
+    /// A description of the sync.
     pub sync: String,
     /// What failed without it, if something did.
     pub symptom: Option<String>,
-    /// The state that failed. It is one of the recording without the sync.
+    /// The ID of the failing state, in the recording without the sync.
     pub state: Option<String>,
     /// How many states were tried.
     pub states: u64,
-    /// Whether the budget ended before everything that the sync covers was lost at each cut: then it says nothing that
-    /// nothing failed.
+    /// Whether the budget ended during the first stage, in which case the absence of failures means nothing.
     pub cut_short: bool,
 }
 
 /// Drops each sync of a recording in turn; at most `budget` states are tried for each.
 ///
 /// # Errors
-/// If the recording cannot be used, the checker cannot be asked, or it fails on the complete state.
+/// If the recording cannot be used, or the checker cannot be run or fails with nothing lost.
 pub fn mutate(
     options: &Options,
     budget: u64,
@@ -81,7 +78,7 @@ fn micro(trace: &Trace, options: &Options) -> MicroTrace {
     MicroTrace::new(trace, options.profile, options.unit)
 }
 
-/// Looks for a state that fails without a sync and that no crash leaves with it, in `whole`.
+/// Looks for a failing state that `whole`, the trace with the sync, does not allow.
 fn hunt(
     dropped: &mut Dropped,
     mut search: Search<'_>,

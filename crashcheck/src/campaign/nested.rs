@@ -1,11 +1,8 @@
-//! Crashes within the recovery that the checker itself performs.
+//! Explores crashes during the recovery that the checker itself performs.
 //!
-//! I own the second level. A state that passed is laid out again, the checker is recorded over it as a
-//! program of its own, and what it did becomes a recording with crash states: after each of them the checker
-//! must pass as well, with the acknowledgements of the first crash. A checker that changes nothing has no
-//! second level. (N1) What is left of the budget is shared by the recoveries that are still to come, and one that it
-//! does not reach is one that was not tried far enough. (N2) The stages take turns, first those that leave a write half
-//! done: a program repairs those. What follows from a torn unit is told apart if torn units are.
+//! The checker is recorded while it runs on a state that passed. If it changes anything, the crash states of that
+//! recording must pass too, with the acknowledgements of the first crash. The remaining budget is divided among the
+//! remaining recoveries, and one that it does not reach counts as not measured.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -30,12 +27,12 @@ const STATES: u64 = 300;
 /// How many bytes a recovery may write.
 const LIMIT: u64 = 256 << 20;
 
-/// Of how many states the recovery is recorded, to find those that change something.
+/// How many states are candidates: only some recoveries change anything.
 pub(super) fn most_starts(options: &Options) -> usize {
     options.nested.saturating_mul(4)
 }
 
-/// The states to start from, in order (N2).
+/// The states to recover from. Stages alternate, starting with those that leave a partial write for recovery to repair.
 fn starts<'t>(options: &Options, tally: &'t Tally) -> Vec<&'t Loss> {
     let mut all = Vec::new();
     for (stage, passed) in &tally.passed {
@@ -99,7 +96,7 @@ pub(super) fn descend(
         }
         add(explored, outer, found);
     }
-    // What fails without a torn unit too is one class.
+    // Drop a torn-sector class if the same cause also fails without tearing.
     let torn: Vec<String> =
         explored.classes.iter().map(|class| format!("{}, {ONLY_TORN}", class.cause)).collect();
     explored.classes.retain(|class| !torn.contains(&class.cause));
@@ -107,7 +104,7 @@ pub(super) fn descend(
     Ok(())
 }
 
-/// What the checker does to a state; `None` if it did not end.
+/// Records the checker on a state. Returns `None` if it did not finish.
 fn recover(
     options: &Options,
     recording: &Recording,
@@ -125,7 +122,7 @@ fn recover(
         command: options.checker.command.iter().map(Into::into).collect(),
         limit: LIMIT,
         patience: Some(patience),
-        // A leak checker in the command would refuse to be traced.
+        // `LeakSanitizer` refuses to run under ptrace.
         stops: None,
         stacks: true,
         env: vec![

@@ -1,11 +1,8 @@
-//! A machine that loses its power again and again, under a program that goes on from what is left.
+//! A simulated machine that loses power repeatedly, for `crashcheck mount`.
 //!
-//! I own the boots. (M1) A boot is one recording, of all processes and all of the directory, so its end is one instant
-//! for every node of a cluster. (M2) The next boot begins on a crash state of that end which the profile allows: the
-//! very state that the checker judged, without what the checker did to it. (M3) What was acknowledged in a boot counts in
-//! all later ones, and in their recordings. (M4) The directory is never changed: each boot has a copy in memory, at its
-//! path. (M5) Bits are flipped after the checker was asked and before the next boot, whose recording begins with them.
-//! I print nothing, and the instant is known to [`power`](super::power).
+//! Each boot is one recording of all processes and directories, so all nodes of a cluster fail at the same instant. The
+//! next boot starts from an in-memory copy of the state that the checker saw, without the checker's changes but with
+//! any flipped bits. Acknowledgements carry over to all later boots.
 
 use std::fs::File;
 use std::ops::RangeInclusive;
@@ -43,7 +40,7 @@ use crashcheck_core::micro::tear_places;
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::Ino;
 
-/// How long the checker is asked to explain a failure.
+/// The time budget for classifying a failure.
 const EXPLAINING: Duration = Duration::from_secs(60);
 
 /// What is run, and what a power loss does to it.
@@ -56,7 +53,7 @@ pub(crate) struct Options {
     pub(crate) after: Option<RangeInclusive<u32>>,
     pub(crate) seed: u64,
     pub(crate) profile: Profile,
-    /// Whether all is lost that was not synced.
+    /// Whether every unsynced change is lost.
     pub(crate) lose_all: bool,
     /// Whether a sector may be torn inside.
     pub(crate) tears: bool,
@@ -64,11 +61,11 @@ pub(crate) struct Options {
     pub(crate) flips: u8,
     /// How many bytes the disk holds.
     pub(crate) disk: u64,
-    /// Whose the copy of the directory is, if not root's.
+    /// The owner of the directory's copy, if not root.
     pub(crate) user: Option<Rights>,
 }
 
-/// What a checker objects to.
+/// A state that failed the checker.
 #[derive(Debug)]
 pub(crate) struct Finding {
     pub(crate) reason: Reason,
@@ -87,14 +84,14 @@ pub(crate) struct Machine<'m> {
     pub(crate) recording: Recording,
     micro: MicroTrace,
     loss: Loss,
-    /// The bits that were flipped before it, in words.
+    /// Descriptions of the bits flipped before the last boot.
     pub(crate) flipped: Vec<String>,
     /// Whether a sync hung in it.
     pub(crate) has_hung: bool,
 }
 
 impl<'m> Machine<'m> {
-    /// One whose disk holds what the directory does. This process must have entered its namespace.
+    /// A machine whose disk starts as a copy of the directory. Call `namespaces::enter` first.
     pub(crate) fn new(options: &'m Options, stop: &'m AtomicBool) -> anyhow::Result<Self> {
         let dir = session::directory(&options.record.dir)?;
         let recording = match &options.record.parts[..] {
@@ -106,8 +103,8 @@ impl<'m> Machine<'m> {
         Ok(Self { options, dir, stop, boots: 0, recording, micro, loss, flipped, has_hung: false })
     }
 
-    /// Runs the command until the power fails, which it does at the command's end at the latest. Gives the exit code of
-    /// a command that ended before, else 0.
+    /// Runs the command until the power fails, at the latest when it exits. Returns its exit code, or 0 if it was
+    /// killed.
     pub(crate) fn boot(&mut self) -> anyhow::Result<i32> {
         let options = self.options;
         self.boots += 1;
@@ -130,7 +127,7 @@ impl<'m> Machine<'m> {
         self.micro = MicroTrace::of(&self.recording, options.profile, Unit::Sector);
         self.loss = self.draw_loss(&mut draw);
         self.has_hung = power.has_hung();
-        // To be killed, or to give up at an error, takes nothing from what `explore` can say.
+        // A killed or failed command must not stop `explore` from reaching a verdict on the recording.
         let exit = std::mem::take(&mut self.recording.origin.exit);
         Ok(if power.has_failed() { 0 } else { exit })
     }
@@ -153,7 +150,7 @@ impl<'m> Machine<'m> {
         namespaces::resize(disk, self.options.disk)
     }
 
-    /// A little, a half or all is lost, of all that is in doubt or of the newer part of it.
+    /// Randomly loses few, half or all of the unsynced micro-operations, or of a suffix of them.
     fn draw_loss(&self, draw: &mut Draw) -> Loss {
         let cut = self.micro.steps.len();
         let point = CrashPoint::at(&self.micro, cut);
@@ -167,7 +164,7 @@ impl<'m> Machine<'m> {
         if !self.options.tears {
             return loss;
         }
-        // The newest sector that would be kept: all that it needs is there.
+        // Tear the newest sector that would be kept, since everything that it depends on is present.
         let torn = free.iter().rev().filter(|op| loss.lost.binary_search(op).is_err()).find_map(|&op| {
             let places = tear_places(&self.micro.op(op).effect);
             let at = *places.get(draw.below(places.len().max(1)))?;
@@ -177,7 +174,7 @@ impl<'m> Machine<'m> {
         torn.unwrap_or(loss)
     }
 
-    /// The name of the state that was left, as `replay` takes it.
+    /// The ID of the current state, for `replay`.
     pub(crate) fn state(&self) -> String {
         if self.options.profile == Profile::PosixStrict {
             return self.loss.to_string();
@@ -186,12 +183,12 @@ impl<'m> Machine<'m> {
         self.micro.translate(&self.loss, &named).expect("posix-strict has every state").to_string()
     }
 
-    /// The steps that were lost, whole or in part, in words.
+    /// Describes the steps that were lost, wholly or in part.
     pub(crate) fn lost(&self) -> Vec<String> {
         classes::lost(&self.recording, &self.micro, &self.loss)
     }
 
-    /// Asks a checker about the state that was left.
+    /// Runs the checker on the current state.
     pub(crate) fn check(&self, checker: &CheckerOptions) -> anyhow::Result<Option<Finding>> {
         let held = file::held(&self.recording)?;
         let options = explore::Options::new(held.path(), self.dir.clone(), checker.clone());
@@ -200,7 +197,7 @@ impl<'m> Machine<'m> {
         let begun = Instant::now();
         let mut ask = |loss: &Loss| {
             let answer = workers.ask(loss);
-            // An interrupt from the terminal ends the checker too, which is no finding.
+            // Ctrl-C also kills the checker, which must not count as a finding.
             self.go_on().and(answer)
         };
         let Some(Err(reason)) = ask(&self.loss)? else { return Ok(None) };
@@ -227,7 +224,7 @@ impl<'m> Machine<'m> {
     }
 }
 
-/// What several directories hold, as the beginning of a recording.
+/// Reads several directories into the initial state of one recording.
 fn read_parts(parts: &[Part], mut limit: u64) -> anyhow::Result<Recording> {
     let mut all = Recording::default();
     for part in parts {
@@ -246,8 +243,8 @@ fn read_parts(parts: &[Part], mut limit: u64) -> anyhow::Result<Recording> {
     Ok(all)
 }
 
-/// Flips bits of a state that is laid out, each in another sector that is not all zeros. Only in the first of several
-/// directories: a cluster is to survive that.
+/// Flips bits of a materialized state, each in a different non-zero sector. Only the first directory is affected,
+/// because a cluster should survive corruption of one node.
 fn flip(options: &Options, state: &State<'_>, disk: &Path, draw: &mut Draw) -> anyhow::Result<Vec<String>> {
     let within = options.record.parts.first().map_or(String::new(), |part| format!("{}/", part.name));
     let mut sectors = Vec::new();
@@ -268,7 +265,7 @@ fn flip(options: &Options, state: &State<'_>, disk: &Path, draw: &mut Draw) -> a
     Ok(flipped)
 }
 
-/// A recording that has all that was done: from any other a state would follow that no crash leaves.
+/// Rejects an incomplete recording, which could lead to a state that no real crash produces.
 fn whole(Recorded { recording, end }: Recorded) -> Result<Recording, Missing> {
     Err(Missing(match (end, recording.gaps.first()) {
         (End::Ended, None) => return Ok(recording),

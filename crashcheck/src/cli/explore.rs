@@ -55,7 +55,7 @@ pub(super) struct ExploreArgs {
     resume: u64,
 }
 
-/// Which states are tried, and where the verdict goes.
+/// The bounds of the search, and the reports to write.
 #[derive(Args, Debug)]
 pub(super) struct SearchArgs {
     /// The ordering guarantees to assume: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs, btrfs
@@ -104,7 +104,7 @@ pub(super) struct SearchArgs {
 }
 
 impl SearchArgs {
-    /// Whether the reports have places.
+    /// Checks that the reports can be written.
     pub(super) fn fits(&self) -> Result<(), Usage> {
         have_places([&self.html, &self.junit, &self.ratchet].map(Option::as_ref))
     }
@@ -116,12 +116,12 @@ fn write(path: Option<&PathBuf>, text: impl FnOnce() -> String) -> anyhow::Resul
     std::fs::write(path, text()).with_context(|| path.display().to_string())
 }
 
-/// A recording, with the directory in which its states are shown as its own.
+/// Reads a recording and points it at the directory where its states will be mounted.
 pub(super) fn read_at(trace: &Path, at: Option<&Path>) -> anyhow::Result<Recording> {
     let mut recording = file::read(trace)?;
     let dir = location::choose(&recording, trace, at)?;
     recording.origin.dir = names::text(dir.as_os_str());
-    // The paths in a stranger's recording are not believed.
+    // The paths in a recording from elsewhere are not trusted.
     recording.origin.parts.retain(|_| at.is_none());
     recording.origin.parts.iter().try_for_each(|part| location::allow(&part.dir()))?;
     Ok(recording)
@@ -140,7 +140,6 @@ pub(super) fn place_of(recording: &Recording) -> PathBuf {
     PathBuf::from(names::name(&recording.origin.dir))
 }
 
-/// A search through a recording in a file.
 pub(super) fn explore_options(
     args: &SearchArgs,
     trace: &Path,
@@ -179,7 +178,6 @@ fn tears(asked: Option<u8>) -> Tears {
     }
 }
 
-/// Explores a recording.
 pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
     args.search.fits()?;
     let recording = read_at(&args.trace, args.at.as_deref())?;
@@ -197,7 +195,7 @@ pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
     tell(&args.search, &explored, &options)
 }
 
-/// Explores with a bar.
+/// Explores with a progress bar.
 pub(super) fn search(options: &explore::Options, stop: &AtomicBool) -> anyhow::Result<explore::Explored> {
     let bar = bar(0);
     let explored = explore::explore(options, stop, &mut |explored| {
@@ -208,7 +206,7 @@ pub(super) fn search(options: &explore::Options, stop: &AtomicBool) -> anyhow::R
     Ok(explored)
 }
 
-/// Tells what was found, wherever that was asked for.
+/// Prints the result, writes the requested reports and returns the exit code.
 pub(super) fn tell(
     args: &SearchArgs,
     explored: &explore::Explored,
@@ -230,7 +228,7 @@ pub(super) fn tell(
     })
 }
 
-/// What was found beside what is known, if that is asked for and anything was measured.
+/// Compares the findings with the baseline, if there is one and the run reached a verdict.
 fn ratchet(
     args: &SearchArgs,
     explored: &explore::Explored,

@@ -1,6 +1,4 @@
-//! The commands that ask how strong a program or its checker is: dropped syncs and failing calls.
-//!
-//! I own their arguments and tables. See [`crate::campaign::mutate`] and [`crate::campaign::faults`].
+//! `crashcheck fault`: injects an error into one system call per run, and checks what each run leaves behind.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -30,7 +28,6 @@ are explored. Data covered by a failed sync may be lost permanently, even if a l
 Exit codes: 0 no state failed; 1 a finding; 2 usage error; 3 fault injection is not possible here; 4 the command \
 never makes that call, or a run was not explored far enough for a pass.";
 
-/// The arguments of `fault`.
 #[derive(Args, Debug)]
 pub(super) struct FaultArgs {
     /// The directory that the command writes to
@@ -67,7 +64,7 @@ pub(super) struct FaultArgs {
     command: Vec<OsString>,
 }
 
-/// The number of an error's name; 0 for a short write.
+/// The errno with this name, or 0 for a short write.
 pub(super) fn errno(name: &str) -> anyhow::Result<i32> {
     if name.eq_ignore_ascii_case("short") {
         return Ok(0);
@@ -111,7 +108,6 @@ fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
     })
 }
 
-/// Runs a program with a fault.
 pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
     let options = fault_options(args)?;
     namespaces::enter()?;
@@ -135,7 +131,7 @@ pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
         args.json,
         &json!({ "calls": done.calls, "runs": done.runs, "findings": failed, "call": args.call, "error": args.error }),
     )?;
-    // With a checker, a run that gave no verdict says nothing.
+    // With a checker, a run without a verdict counts as not measured.
     let short = |run: &Run| match run.verdict {
         Some(verdict) => verdict == Verdict::NotMeasured,
         None => options.check.is_some(),

@@ -1,8 +1,7 @@
-//! `crashcheck fuzz`: generated programs, each recorded through the user's adapter and explored.
+//! `crashcheck fuzz`: records each generated program through the user's adapter, and explores it.
 //!
-//! I own what an adapter must do, and the verdict. (F1) An adapter that fails, or says anything but its operations, is a
-//! broken harness and no finding. (F2) A pass needs all short programs, and each program that was tried as far as a pass of
-//! `explore` needs. (F3) The directory is not touched. Which programs there are is known to [`workload`].
+//! An adapter that fails or prints the wrong acknowledgements is a broken harness, not a finding. A pass requires that
+//! all short programs were tried, each as far as `explore` needs for a pass. The directory is never modified.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -34,7 +33,7 @@ use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::Op;
 use crashcheck_core::workload::{self, Plan, REOPEN, Searched, Tried, abridged, listing};
 
-/// How many MiB the recording of one program may have.
+/// The size limit of one program's recording.
 const LIMIT_MIB: u64 = 256;
 
 pub(super) const FUZZ_HELP: &str = "\
@@ -130,18 +129,18 @@ impl fmt::Display for Finding {
 struct Adapter<'a> {
     args: &'a FuzzArgs,
     dir: &'a str,
-    /// What the directory holds.
+    /// The initial contents of the directory.
     start: Recording,
     begun: Instant,
     stop: &'a AtomicBool,
     states: u64,
     first_failure: Option<f64>,
-    /// Why a program that did not fail is no pass.
+    /// Why a program without failures still does not count as a pass.
     unmeasured: Option<String>,
 }
 
 impl Adapter<'_> {
-    /// The time that is left, unless it is over.
+    /// The remaining time, or `None` after the deadline or an interrupt.
     fn left(&self) -> Option<Duration> {
         let left = self.args.seconds.checked_sub(self.begun.elapsed());
         left.filter(|_| !self.stop.load(Ordering::Relaxed))
@@ -152,7 +151,7 @@ impl Adapter<'_> {
         privileges::confined(self.args.user, &words)
     }
 
-    /// The recording of a program, if there is time for it.
+    /// Records a program. Returns `None` if time ran out.
     fn record(&self, program: &[String]) -> anyhow::Result<Option<Recording>> {
         let Some(left) = self.left() else { return Ok(None) };
         let options = session::Options {
@@ -163,7 +162,7 @@ impl Adapter<'_> {
             stops: Some(Stops::Syncs),
             stacks: true,
             output: [Onward::Nowhere, Onward::Stderr],
-            // By its name: if it is within the directory, ours is under the mount.
+            // Pass it by path: if it is inside the directory, the inherited one is hidden under the mount.
             cwd: Some(std::env::current_dir().context("the working directory")?),
             ..session::Options::default()
         };
@@ -187,7 +186,7 @@ impl Adapter<'_> {
             "the adapter must print `durable-begin OPERATION` before each operation but `{REOPEN}`, and \
              `durable-ack OPERATION` after it"
         );
-        // Else it writes elsewhere, or its words wait in a buffer: nothing would be asked of any state.
+        // Otherwise the adapter writes elsewhere or buffers its output, and every state would pass trivially.
         let between = done.recording.trace.steps.split(|step| matches!(step.op, Op::Mark(_)));
         let is_late = between.skip(1).all(<[_]>::is_empty) && !done.recording.notes.is_empty();
         ensure!(
@@ -197,7 +196,7 @@ impl Adapter<'_> {
         Ok(Some(done.recording))
     }
 
-    /// Tries the crashes of a program that come after so many of its operations.
+    /// Explores the crashes after the first `known` operations of a program.
     fn run(&mut self, program: &[String], known: usize) -> anyhow::Result<Tried<Finding>> {
         let (Some(recording), Some(left)) = (self.record(program)?, self.left()) else {
             return Ok(Tried::Over);
@@ -217,14 +216,14 @@ impl Adapter<'_> {
             profile: args.profile,
             from: marks.take(2 * changes(&program[..known]).count()).last().map_or(0, |(cut, _)| cut),
             time: Some(left),
-            // To open and to close count as one more.
+            // Opening and closing the store count as one more operation.
             states: Some(u64::from(args.states) * (program.len() - known + 1) as u64),
             fail_fast: true,
             jobs: std::thread::available_parallelism().map_or(1, usize::from),
             ..explore::Options::new(held.path(), self.dir.into(), checker)
         };
         let explored = explore::explore(&options, self.stop, &mut |_| ());
-        // An interrupt from a terminal ends the adapter too, which is not its failure.
+        // Ctrl-C also kills the adapter, which must not count as a failure.
         if self.stop.load(Ordering::Relaxed) {
             return Ok(Tried::Over);
         }
@@ -283,7 +282,7 @@ fn changes(program: &[String]) -> impl Iterator<Item = &String> {
     program.iter().filter(|operation| *operation != REOPEN)
 }
 
-/// For each step a number of its call and its stack, which is the same in every recording.
+/// For each step, a hash of its call and stack that is stable across recordings.
 fn sites(recording: &Recording) -> Vec<u64> {
     let place = |frame: &Frame| Some((&recording.modules.get(frame.module as usize)?.path, frame.at));
     let site = |step| (recording.call(step), recording.frames(step).iter().map(place).collect::<Vec<_>>());

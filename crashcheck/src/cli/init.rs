@@ -1,7 +1,4 @@
-//! `crashcheck init`: files to start from.
-//!
-//! I own which files of `starts/` each kind has, and how they are run. They go into a new directory, so nothing is
-//! written over.
+//! `crashcheck init`: copies templates from `starts/` into a new directory, so that nothing is overwritten.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -82,7 +79,7 @@ impl Kind {
     }
 }
 
-/// Writes the files, and says what to type.
+/// Writes the templates and prints the commands that run them.
 pub(super) fn init(args: &InitArgs) -> anyhow::Result<Exit> {
     let Start { files, package, command } = args.kind.start();
     fs::create_dir(&args.dir).with_context(|| args.dir.display().to_string())?;

@@ -1,7 +1,7 @@
-//! `crashcheck mount`: power losses under a program that is started again after each.
+//! `crashcheck mount`: restarts a program after each simulated power loss.
 //!
-//! I own the arguments, the words and the verdict. The first finding ends the run. There is no pass without a checker,
-//! nor if nothing was changed or a fault that was asked for never came.
+//! The first finding ends the run. It cannot pass without a checker, if the program changed nothing, or if a requested
+//! fault was never injected.
 
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
@@ -134,20 +134,20 @@ fn fault(text: &str) -> anyhow::Result<Fault> {
     Ok(Fault { call: call.to_owned(), errno: errno(error)?, nth, met: Arc::default() })
 }
 
-/// What a run came to; the fields of its JSON.
+/// The result of a run, as printed by `--json`.
 #[derive(Default, Serialize)]
 struct Summary {
     verdict: &'static str,
     seed: u64,
     losses: u64,
-    /// How many of them lost something.
+    /// How many power losses dropped at least one operation.
     lossy: u64,
     acks: usize,
     hung: u64,
     flipped: u64,
-    /// In how many boots the command gave up at a fault.
+    /// In how many boots the command exited on an injected fault.
     gave_up: u64,
-    /// The state that the last one left, and what it lost.
+    /// The ID of the state after the last power loss; `lost` lists what it dropped.
     state: String,
     lost: Vec<String>,
     reason: Option<String>,
@@ -185,7 +185,7 @@ fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
     if !ptrace::is_supported() {
         bail!("this needs x86_64 or aarch64: use `crashcheck test`");
     }
-    // These oracles take all for done that was announced before an acknowledgement, in an earlier boot too.
+    // These oracles assume that everything announced before an acknowledgement completed, which is false across boots.
     if args.losses > 1 && matches!(args.checker.expect, Some(Expect::Kv | Expect::Consensus)) {
         bail!(Usage("--expect kv and consensus judge one power loss: for more, use --check alone".into()));
     }
@@ -202,7 +202,7 @@ fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
             fault: args.fail.clone(),
             drop_dir_syncs: args.drop_dir_syncs,
             output: if args.quiet { [Onward::Nowhere; 2] } else { [Onward::Stdout, Onward::Stderr] },
-            // By its name: if it is within the directory, ours is under the mount.
+            // Pass it by path: if it is inside the directory, the inherited one is hidden under the mount.
             cwd: Some(std::env::current_dir().context("the working directory")?),
             ..session::Options::default()
         },
@@ -213,7 +213,7 @@ fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
         lose_all: args.lose_all,
         tears: args.tears == 1,
         flips: args.flip,
-        // Allocated space costs memory, and nothing of the limit.
+        // Preallocated space uses memory but does not count against the recording's limit.
         disk: args.disk.unwrap_or(limit.saturating_mul(4)),
         user,
     })
@@ -235,7 +235,7 @@ fn run(
         }
         summary.flipped += machine.flipped.len() as u64;
         summary.hung += u64::from(machine.has_hung);
-        // A program that gives up at a fault does right.
+        // Exiting on an injected fault is correct behaviour.
         let met_fault =
             args.disk.is_some() || machine.has_hung || summary.flipped > 0 || was_to_fail != is_to_fail();
         if exit != 0 && !met_fault {

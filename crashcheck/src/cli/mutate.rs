@@ -21,7 +21,6 @@ protects.
 Exit codes: 0 every removal was detected; 1 some were not; 2 usage error; 3 the harness is broken; 4 the recording \
 has no sync, or some removals were not explored far enough.";
 
-/// The arguments of `mutate-syncs`.
 #[derive(Args, Debug)]
 pub(super) struct MutateArgs {
     /// The recording; `-` is standard input
@@ -43,7 +42,6 @@ pub(super) struct MutateArgs {
     json: bool,
 }
 
-/// Drops each sync in turn.
 pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
     let recording = read_at(&args.trace, args.at.as_deref())?;
     let checker = checker_options(&args.checker, &recording.origin)?;
@@ -61,7 +59,7 @@ pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
     let count = |is: fn(&Dropped) -> bool| all.iter().filter(|dropped| is(dropped)).count();
     let killed = count(|dropped| dropped.symptom.is_some());
     let survivors = count(|dropped| dropped.symptom.is_none() && !dropped.cut_short);
-    // An interrupt leaves the last ones out.
+    // After an interrupt, the last syncs have no result.
     let unmeasured = recording.syncs_that_returned() - killed - survivors;
     let rows: String = all.iter().map(row).collect();
     print(&format!("{rows}{killed} of {} sync removals were detected\n", all.len()))?;

@@ -45,7 +45,7 @@ pub(super) struct RecordArgs {
     json: bool,
 }
 
-/// What is recorded, and how.
+/// The workload to record, and how to record it.
 #[derive(Args, Debug)]
 pub(super) struct WorkloadArgs {
     /// The directory that the command writes to; its initial contents count as durable
@@ -77,7 +77,6 @@ pub(super) struct WorkloadArgs {
     command: Vec<OsString>,
 }
 
-/// Who records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Recorder {
     Fuse,
@@ -85,7 +84,7 @@ enum Recorder {
 }
 
 impl WorkloadArgs {
-    /// Whether the options go with who records.
+    /// Rejects options that do not apply to the chosen recorder.
     pub(super) fn fits(&self) -> Result<(), Usage> {
         match self.by {
             Recorder::Ptrace if self.no_ptrace => Err(Usage("--no-ptrace requires --by fuse".into())),
@@ -113,7 +112,6 @@ fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
     }
 }
 
-/// Records a command.
 pub(super) fn record(args: &RecordArgs) -> anyhow::Result<Exit> {
     args.workload.fits()?;
     have_places([Some(&args.output)])?;
@@ -143,7 +141,7 @@ pub(super) fn record(args: &RecordArgs) -> anyhow::Result<Exit> {
     Ok(if exit == 0 { Exit::Pass } else { Exit::Finding })
 }
 
-/// Runs a command to its end and gives its recording, or says why there is none.
+/// Records the command. If the recording is incomplete, prints why and returns `None`.
 pub(super) fn run(
     args: &WorkloadArgs,
     user: Option<Rights>,
@@ -161,7 +159,7 @@ pub(super) fn run(
     Ok(None)
 }
 
-/// What was recorded, in words.
+/// A one-line summary of a recording.
 pub(super) fn recorded(recording: &Recording) -> String {
     let (syncs, acks) = (recording.syncs(), recording.acks().count());
     let operations = recording.trace.steps.len() - recording.notes.len() - syncs;
@@ -170,12 +168,12 @@ pub(super) fn recorded(recording: &Recording) -> String {
     format!("recorded {operations}, {syncs} and {acks}")
 }
 
-/// How a command ended, if that is worth a word.
+/// A note on the exit code, unless it is 0.
 pub(super) fn ended(exit: i32) -> String {
     if exit == 0 { String::new() } else { format!("; the command exited with code {exit}") }
 }
 
-/// Why a recording is not whole.
+/// Why a recording is incomplete, if it is.
 fn incomplete(recorded: &Recorded, args: &WorkloadArgs) -> Option<String> {
     match recorded.end {
         End::Ended => None,

@@ -35,11 +35,10 @@ pub(super) struct ReplayArgs {
     json: bool,
 }
 
-/// Lays out a state.
 pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
     let recording = file::read(&args.trace)?;
     let micro = |profile| MicroTrace::new(&recording.trace, profile, unit(args.blocks));
-    // A state has one name under all profiles.
+    // State IDs always use the numbering of posix-strict, whatever the profile.
     let (named, micro) = (micro(Profile::PosixStrict), micro(args.profile));
     let loss = Loss::parse(&args.id).filter(|loss| named.allows(loss));
     let loss = loss.and_then(|loss| named.translate(&loss, &micro)).filter(|loss| micro.allows(loss));

@@ -14,11 +14,11 @@ use crate::sandbox::multi_dir::Part;
 use crate::sandbox::namespaces;
 use crate::trace::location;
 
-/// A flag that is raised when we are told to stop.
+/// A flag that SIGINT, SIGTERM and SIGHUP set, so that a command can stop cleanly.
 pub(super) fn stop_flag() -> anyhow::Result<Arc<AtomicBool>> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
-        // The second of its kind ends the program at once.
+        // A second signal terminates the process at once. The kernel then removes its mounts.
         flag::register_conditional_default(signal, Arc::clone(&stop))
             .and_then(|_| flag::register(signal, Arc::clone(&stop)))
             .context("handling signals")?;
@@ -26,7 +26,7 @@ pub(super) fn stop_flag() -> anyhow::Result<Arc<AtomicBool>> {
     Ok(stop)
 }
 
-/// Whether the directories are there of files that are written in the end: no work is to be done in vain.
+/// Checks before any work is done that the directory of each output file exists.
 pub(super) fn have_places<const N: usize>(files: [Option<&PathBuf>; N]) -> Result<(), Usage> {
     let mut dirs = files.into_iter().flatten().filter_map(|file| file.parent());
     match dirs.find(|dir| !Path::new(".").join(dir).is_dir()) {
@@ -35,7 +35,7 @@ pub(super) fn have_places<const N: usize>(files: [Option<&PathBuf>; N]) -> Resul
     }
 }
 
-/// Ends this process when the directory in which states are shown is another one.
+/// Exits the process if the state directory is removed or renamed.
 pub(super) fn guard(dir: &Path) -> anyhow::Result<()> {
     let words = namespaces::replaced(dir);
     location::guard(dir, move || {
@@ -44,7 +44,7 @@ pub(super) fn guard(dir: &Path) -> anyhow::Result<()> {
     })
 }
 
-/// The same where there may be several.
+/// Like [`guard`], for several directories.
 pub(super) fn guard_all(first: &Path, parts: &[Part]) -> anyhow::Result<()> {
     guard(first)?;
     parts.iter().skip(1).try_for_each(|part| guard(&part.dir()))

@@ -23,7 +23,6 @@ pub(super) struct ShowArgs {
     json: bool,
 }
 
-/// Prints a recording's steps.
 pub(super) fn show(args: &ShowArgs) -> anyhow::Result<Exit> {
     let recording = file::read(&args.trace)?;
     let (text, steps) = listing(&recording, &args.trace, args.json);
@@ -32,7 +31,7 @@ pub(super) fn show(args: &ShowArgs) -> anyhow::Result<Exit> {
     Ok(Exit::Pass)
 }
 
-/// The steps for people, and as JSON if that is wanted.
+/// The steps as text, and as JSON if `json` is set.
 fn listing(recording: &Recording, path: &Path, json: bool) -> (String, Vec<serde_json::Value>) {
     let mut steps = Vec::new();
     let origin = &recording.origin;

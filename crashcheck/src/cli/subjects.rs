@@ -1,7 +1,6 @@
-//! The command `subjects`: the table of known libraries.
+//! `crashcheck subjects`: tests well-known libraries and prints a table of verdicts.
 //!
-//! I own its arguments, what is printed, and the exit code. All packages are provided before the first
-//! subject is recorded, so that a missing one is seen at once and no time of a row is an installation's.
+//! All packages are installed before the first recording, so that installation does not count towards a row's time.
 
 use std::path::{Path, PathBuf};
 
@@ -25,12 +24,12 @@ for keeping existing data. Pinned package versions from npm, PyPI and crates.io 
 Exit codes: 0 every verdict is as expected; 1 a verdict or a cause differs; 2 usage error; 3 the harness is broken; \
 4 something was not measured, because an interpreter or package is missing or time ran out.";
 
-/// Where the subjects are in this project.
+/// The default for `--from`.
 const SUBJECTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/subjects");
-/// Where what they need goes.
+/// The default for `--cache`.
 const CACHE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/subjects");
 
-/// Whose rights subjects have that root starts.
+/// The user that runs the subjects when root starts the command.
 const NOBODY: &str = "nobody";
 
 #[derive(Args, Debug)]

@@ -1,8 +1,7 @@
-//! `crashcheck test`: records a command and explores it, without a file between the two.
+//! `crashcheck test`: records a command and explores the recording in one step.
 //!
-//! I own what is checked when no checker is given. (T1) The files are held against what the program's own calls promise
-//! ([`Expect::Files`]), and the command itself has to run again on what a crash leaves. (T2) A command that does not
-//! even run again on what it left whole is not asked.
+//! Without a checker, states must satisfy [`Expect::Files`] and the command must succeed when run on them. The second
+//! check is dropped if the command cannot be rerun even without a crash.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,7 +22,7 @@ use crate::sandbox::{namespaces, privileges};
 use crate::trace::recording::{Origin, Recording};
 use crate::trace::{file, location};
 
-/// How long states are tried unless said otherwise.
+/// The default time budget.
 const TIME: Duration = Duration::from_secs(60);
 
 pub(super) const TEST_HELP: &str = "\
@@ -47,12 +46,11 @@ pub(super) struct TestArgs {
     output: Option<PathBuf>,
 }
 
-/// Records a command and explores what a crash leaves of its files.
 pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     args.workload.fits()?;
     args.search.fits()?;
     have_places([args.output.as_ref()])?;
-    // What is wrong with the arguments is told before anything is run.
+    // Report bad arguments before running anything.
     location::allow(&session::directory(&args.workload.dir)?)?;
     let is_told = args.checker.check.is_some() || args.checker.expect.is_some();
     if is_told {
@@ -100,7 +98,7 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     tell(&args.search, &explored, &options)
 }
 
-/// The command itself as a checker, where it ran before.
+/// Uses the recorded command as the checker, in its original working directory.
 fn again(args: &TestArgs, recording: &Recording) -> anyhow::Result<CheckerOptions> {
     let files = CheckArgs { expect: Some(Expect::Files), ..args.checker.clone() };
     let command = privileges::confined(args.checker.user, &recording.origin.command);

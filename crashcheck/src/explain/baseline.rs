@@ -1,9 +1,8 @@
-//! The findings that are known, in a file that is kept with a program's source.
+//! The baseline of known findings (`--ratchet`): a JSON file kept with a program's source.
 //!
-//! I own the file: JSON with an object of classes, each by its cause, which is the same in every recording of a
-//! program, with what the checker said of it for people. A class that is not in it is new, one that is in it and was
-//! not found is gone. It is written once, when it is not there, and never changed after that: who mends a finding takes
-//! it out, so that it cannot come back. Files of release 948f855 hold a list instead of the object (see `by_symptom`).
+//! It maps each cause, which is stable across recordings, to the checker's message. It is created if missing and never
+//! updated: whoever fixes a finding removes its entry, so that a regression fails. Files of release 948f855 hold a list
+//! instead (see `by_symptom`).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +18,7 @@ use crate::explain::plural::count;
 
 mod by_symptom;
 
-/// Classes by their cause, each with what the checker says.
+/// The checker's message for each cause.
 pub type Known = BTreeMap<String, String>;
 
 #[derive(Serialize, Deserialize)]
@@ -50,10 +49,10 @@ fn parse(text: &str, path: &Path, found: &[Class]) -> anyhow::Result<Known> {
     }
 }
 
-/// What was found beside what was known.
+/// The findings of a run, compared with the baseline.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Compared {
-    /// Whether the file was not there, and is now.
+    /// Whether this run created the file.
     pub written: bool,
     /// How many of the classes found were known.
     pub known: usize,
@@ -61,7 +60,7 @@ pub struct Compared {
     pub new: Known,
     /// Known, and not found.
     pub gone: Known,
-    /// Known, and not found by a search that did not go from its beginning to its end.
+    /// Known, and not found by a search that was incomplete.
     pub unseen: Known,
 }
 
@@ -73,14 +72,14 @@ impl Compared {
     }
 }
 
-/// Those of some classes that others do not have.
+/// The entries of `classes` that are not in `others`.
 fn without(classes: &Known, others: &Known) -> Known {
     let own = classes.iter().filter(|(cause, _)| !others.contains_key(*cause));
     own.map(|(cause, symptom)| (cause.clone(), symptom.clone())).collect()
 }
 
-/// Compares what was found with a file, and writes it if there is none. `whole` says that the search went from
-/// its beginning to its end: only then is what it did not find gone.
+/// Compares findings with a baseline file, or creates it. A known finding counts as gone only if the search was
+/// `whole`.
 ///
 /// # Errors
 /// If the file cannot be read or written, or is not such a file.
@@ -104,7 +103,7 @@ pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Co
     }
 }
 
-/// The comparison for people.
+/// The comparison as text.
 #[must_use]
 pub fn text(compared: &Compared, path: &Path) -> String {
     let path = escape::path(path);

@@ -1,10 +1,9 @@
-//! Makes few explained findings of many failures.
+//! Groups failing states into classes, one per cause, regardless of the checker's message.
 //!
-//! I own the grouping: one cause is one class, whatever the checker says of it. (C1) The smallest failures come first,
-//! and are made smaller by asking the checker; what each has lost names its cause (`cause`). (C2) Every other failure
-//! that has lost something by a known cause belongs to it. (C3) A failure in which nothing is lost, or only a part of
-//! the last step, is due to a change that is not one step (`halfway`). (C4) A class whose failures the syncs of another
-//! rule out as well is part of that one. A class that needs a torn unit says so, and is a finding of another kind.
+//! The smallest failures are minimized first, and what each still loses identifies its cause. Any other failure that
+//! loses an operation with a known cause joins that class. A failure that loses nothing, or only part of the last step,
+//! is due to a non-atomic update. Finally, a class is merged into another if that one's syncs prevent all of its
+//! failures.
 
 use std::cmp::Reverse;
 
@@ -33,49 +32,49 @@ use cause::{Causes, STORE};
 use spans::Span;
 use timeline::{Timeline, words_of};
 
-/// How many classes are told apart; what comes after that is counted with the last.
+/// The maximum number of classes. Further failures are counted with the last one.
 const MOST_CLASSES: usize = 24;
-/// How often the checker is asked to make one state smaller.
+/// The maximum number of checker runs to minimize one state.
 const PATIENCE: usize = 200;
-/// Why no sync helps.
+/// The advice for a non-atomic update.
 const NOT_ONE: &str = "may be there in part: write what is new beside the old and rename it, or let the reader tell a \
                        part from the whole";
-/// What is said of a class that needs a torn unit.
+/// The label of a class that only fails with a torn sector.
 pub const ONLY_TORN: &str = "only where a sector can be torn";
-/// How many other things that the checker says are told of a class.
+/// How many additional checker messages a class lists.
 const MOST_SAID: usize = 3;
 
-/// A class of failures.
+/// Failing states that have the same cause.
 #[derive(Clone, Debug, Serialize)]
 pub struct Class {
-    /// The name of its smallest state, for `replay`.
+    /// The ID of its smallest state, for `replay`.
     pub id: String,
-    /// What the checker said of it.
+    /// The checker's message for that state.
     pub symptom: String,
-    /// Some of what it said of other states of the class.
+    /// Some different messages for other states of the class.
     pub also: Vec<String>,
-    /// The cause, without what differs from recording to recording.
+    /// The cause, normalized so that it is the same in every recording.
     pub cause: String,
     /// The sync that rules out every failure of the class.
     pub missing_sync: Option<String>,
-    /// Where no sync does: what has to be otherwise.
+    /// What to change if no sync helps.
     pub instead: Option<String>,
-    /// Whether it fails only where a unit can be torn inside, and that was not asked for.
+    /// Whether it needs a torn sector, and so does not count towards the verdict.
     pub only_torn: bool,
-    /// Where in the program the call is that it belongs after; where no sync helps, the last before the crash.
+    /// The call site after which the sync belongs. If no sync helps, that of the last call before the crash.
     pub call_site: Option<String>,
-    /// The steps after which it belongs, the first of them in the smallest state; none if it belongs between two
-    /// stores that the recording has as one step.
+    /// The steps after which a sync is missing, starting with the one in the smallest state. Empty if the sync belongs
+    /// between two stores that were recorded as one step.
     pub after: Vec<usize>,
     /// The profiles under which a crash can leave its smallest state.
     pub profiles: Vec<&'static str>,
     /// How many failures belong to it.
     pub states: u64,
-    /// What the smallest state has lost, in words.
+    /// The steps that the smallest state lost.
     pub lost: Vec<String>,
-    /// What survived it, although it came later.
+    /// Later steps that survived.
     pub survived: Vec<String>,
-    /// The steps around it.
+    /// The steps around the crash.
     pub timeline: Vec<Line>,
     /// The smallest state.
     #[serde(skip)]
@@ -83,7 +82,7 @@ pub struct Class {
 }
 
 impl Class {
-    /// The class as a person reads it: every text of it within a line.
+    /// A copy with every text escaped for display on one line.
     #[must_use]
     pub fn shown(&self) -> Self {
         let mut class = self.clone();
@@ -100,7 +99,7 @@ impl Class {
         class
     }
 
-    /// What is to be done about it.
+    /// The suggested fix.
     #[must_use]
     pub fn cure(&self) -> String {
         match (&self.missing_sync, &self.instead) {
@@ -115,33 +114,33 @@ impl Class {
 pub struct Line {
     /// The step.
     pub step: usize,
-    /// What became of it.
+    /// Whether it survived the crash.
     pub fate: Fate,
-    /// The file that it is about, or the directory whose names change.
+    /// The affected file, or the directory whose entries change.
     pub about: String,
     /// The call.
     pub call: String,
     /// The process and thread.
     pub task: String,
-    /// What it did.
+    /// A description of the operation.
     pub text: String,
-    /// Where in the program, if that is known.
+    /// The call site, if known.
     pub site: Option<String>,
     /// The stack there, the innermost function first.
     pub stack: Vec<String>,
 }
 
-/// What became of a step.
+/// What a crash did to a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Fate {
-    /// It is all there, and no crash loses it.
+    /// A sync made it durable.
     Durable,
-    /// It is there.
+    /// It survived, but was not synced.
     Kept,
-    /// Some of it is there.
+    /// Part of it survived.
     Partly,
-    /// It is not there.
+    /// It was lost.
     Lost,
     /// It is a sync.
     Sync,
@@ -154,17 +153,17 @@ pub enum Fate {
 }
 
 impl Fate {
-    /// Its word, as in JSON.
+    /// Its name in JSON.
     #[must_use]
     pub fn word(self) -> String {
         format!("{self:?}").to_lowercase()
     }
 }
 
-/// Asks the checker about a state, if there is time for that.
+/// Runs the checker on a state. Returns `None` when time has run out.
 pub type Ask<'a> = dyn FnMut(&Loss) -> Answer + 'a;
 
-/// The reason without what differs from state to state: numbers, and what is between double quotes.
+/// Removes numbers and quoted text from a message, since these differ between states.
 #[must_use]
 pub fn normalised(reason: &str) -> String {
     let quotes = reason.matches('"').count();
@@ -185,10 +184,10 @@ pub fn normalised(reason: &str) -> String {
     out
 }
 
-/// Makes classes of failures: those that matter first in front.
+/// Groups failures into classes, the most important first.
 ///
 /// # Errors
-/// If the checker cannot be asked.
+/// If the checker cannot be run.
 pub fn classify(
     recording: &Recording,
     micro: &MicroTrace,
@@ -200,7 +199,7 @@ pub fn classify(
         return Ok(Vec::new());
     }
     let mut failures: Vec<&Failure> = tally.failures.iter().collect();
-    // Which worker was faster decides nothing.
+    // Sort, so that the result does not depend on the timing of the workers.
     failures.sort_by_key(|failure| {
         let Loss { cut, lost, torn } = &failure.loss;
         (torn.is_some(), lost.len(), *cut, lost, *torn)
@@ -217,17 +216,17 @@ pub fn classify(
     Ok(sorter.classes())
 }
 
-/// What is to be done where no sync that the recording has a place for is missing.
+/// The fix for a cause that is not a sync missing after a step.
 enum Cure {
     Sync(String),
     Other(String),
 }
 
-/// A cause that was met.
+/// A class under construction.
 struct Found<'f> {
     /// Its name, which is the same in every recording.
     name: String,
-    /// Its smallest state, and what the checker says of that.
+    /// Its smallest state; `symptom` is the checker's message for it.
     state: Loss,
     symptom: Reason,
     cure: Option<Cure>,
@@ -241,7 +240,7 @@ struct Sorter<'s, 'f, 'a> {
     micro: &'s MicroTrace,
     options: &'s Options,
     ask: &'s mut Ask<'a>,
-    /// The recording under the profiles that keep the most order, the most first.
+    /// The recording split under the strictest profiles, the strictest first.
     journals: [MicroTrace; 2],
     causes: Causes<'s>,
     spans: Vec<Span>,
@@ -249,11 +248,11 @@ struct Sorter<'s, 'f, 'a> {
 }
 
 impl<'f> Sorter<'_, 'f, '_> {
-    /// Puts a failure to its cause.
+    /// Assigns a failure to a class.
     fn take(&mut self, failure: &'f Failure) -> anyhow::Result<()> {
         let names = self.names(failure);
         let is_full = self.found.len() >= MOST_CLASSES;
-        // Of several the one of which the checker says the same.
+        // If several classes fit, prefer one with the same message.
         let says = normalised(&failure.reason);
         let known = (0..self.found.len()).filter(|at| names.contains(&self.found[*at].name));
         let known = known.min_by_key(|at| normalised(&self.found[*at].symptom) != says);
@@ -262,7 +261,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             return Ok(());
         }
         let found = self.explain(failure)?;
-        // What is left of it when it is smaller may be known.
+        // Minimizing may have reduced it to a known cause.
         match self.found.iter_mut().find(|known| known.name == found.name) {
             Some(known) => known.failures.push(failure),
             None => self.found.push(found),
@@ -270,13 +269,13 @@ impl<'f> Sorter<'_, 'f, '_> {
         Ok(())
     }
 
-    /// The span that a failure follows from.
+    /// The non-atomic update that explains a failure, if any.
     fn span(&self, failure: &Failure) -> Option<&Span> {
         let near = Span::near(&self.spans, failure.loss.cut);
         near.filter(|span| span.holds(failure, self.micro, &self.causes))
     }
 
-    /// The names of what may have caused a failure.
+    /// The candidate causes of a failure.
     fn names(&self, failure: &Failure) -> Vec<String> {
         if let Some(span) = self.span(failure) {
             return vec![self.causes.between(span.ends())];
@@ -298,7 +297,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         }
     }
 
-    /// The cause of a failure, with its smallest state.
+    /// Minimizes a failure and names its cause.
     fn explain(&mut self, failure: &'f Failure) -> anyhow::Result<Found<'f>> {
         let micro = self.micro;
         let span = self.span(failure).cloned();
@@ -306,7 +305,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             Some(span) => (Loss { cut: span.from, ..Loss::default() }, span.symptom.clone()),
             None => self.smallest(failure)?,
         };
-        // An earlier run may have met that one.
+        // The span may be unknown because a resumed search skipped it.
         let is_whole = state.lost.is_empty();
         let span = span.or_else(|| is_whole.then(|| Span::at(micro, state.cut, &symptom)));
         let lost = self.causes.lost(&state);
@@ -326,10 +325,10 @@ impl<'f> Sorter<'_, 'f, '_> {
         Ok(Found { name, state, symptom, cure, failures: vec![failure], after: Vec::new() })
     }
 
-    /// A state of the same cut that fails and has lost as little as can be, and what the checker says of it.
+    /// Minimizes what a failing state loses, at the same crash point. Returns the state and the checker's message.
     fn smallest(&mut self, failure: &Failure) -> anyhow::Result<(Loss, Reason)> {
         let cut = failure.loss.cut;
-        // Where the checker fails though nothing is lost, a smaller state has to say the same.
+        // If the checker fails here even with nothing lost, a smaller state must fail with the same message.
         let is_within = Span::near(&self.spans, cut).is_some_and(|span| cut < span.to);
         let says = is_within.then(|| normalised(&failure.reason));
         let point = CrashPoint::at(self.micro, cut);
@@ -360,7 +359,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         broken.map_or(Ok(smallest), Err)
     }
 
-    /// A state that has lost what file systems with a journal lose with it, if the checker fails for that as well.
+    /// Widens a state to one that a journaling file system can produce, if that fails too.
     fn likely(&mut self, state: Loss, symptom: Reason) -> anyhow::Result<(Loss, Reason)> {
         for journal in &self.journals {
             let least = self.micro.translate(&state, journal);
@@ -377,7 +376,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         Ok((state, symptom))
     }
 
-    /// What is to be done about a change that is not one step.
+    /// The fix for an update that spans several steps.
     fn order(&mut self, span: &Span) -> anyhow::Result<Cure> {
         let (begin, end) = span.ends();
         let last = self.told(end);
@@ -394,7 +393,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         if matches!(self.micro.steps[begin].op, Op::Mark(_)) {
             return Ok(Cure::Other(format!("{last} must come before {first}, and be synced")));
         }
-        // With the first undone and all others there, the order is all that was wrong.
+        // If the state with only the first step undone passes, the steps are just in the wrong order.
         let other = CrashPoint::at(self.micro, span.to).losing(self.micro.ops(begin));
         let other = other.filter(|loss| {
             !self.causes.begins(begin, end) && loss.lost.iter().copied().eq(self.micro.ops(begin))
@@ -407,7 +406,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         }))
     }
 
-    /// What is to be done about a step of which a part is lost.
+    /// The fix for a step that is partly lost.
     fn whole(&self, step: usize) -> Cure {
         let told = self.told(step);
         if self.recording.call(step) == STORE {
@@ -428,7 +427,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         self.causes.sync(step, &self.recording.trace, self.recording.call(step))
     }
 
-    /// Finds the fewest syncs for each cause, and joins a class to one whose syncs rule out all of it.
+    /// Finds the fewest syncs for each cause, then merges each class into one whose syncs prevent all of its failures.
     fn join(&mut self) {
         for found in self.found.iter_mut().filter(|found| found.cure.is_none()) {
             let losses =
@@ -466,7 +465,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             for class in &mut classes {
                 let state = self.micro.translate(&class.state, &micro).filter(|state| micro.allows(state));
                 class.profiles.extend(state.is_some().then(|| profile.name()));
-                // A state has one name under all profiles: that under the one which leaves the most.
+                // State IDs always use the numbering of posix-strict, which allows the most states.
                 if let Some(state) = state.filter(|_| profile == Profile::PosixStrict) {
                     class.id = state.to_string();
                 }
@@ -521,12 +520,12 @@ impl<'f> Sorter<'_, 'f, '_> {
     }
 }
 
-/// The steps that a state has lost, in words.
+/// Describes the steps that a state lost.
 pub(crate) fn lost(recording: &Recording, micro: &MicroTrace, state: &Loss) -> Vec<String> {
     Timeline::new(recording, micro, state).losses().0
 }
 
-/// A step in words, with its call.
+/// Describes a step, with its system call.
 #[must_use]
 pub fn words(recording: &Recording, op: &Op, at: usize, paths: &Paths) -> String {
     let step = &recording.trace.steps[at];

@@ -1,10 +1,6 @@
-//! A page that explains what was found: one file that needs nothing else.
+//! The HTML report: one self-contained file with a chart, a timeline and a fix for each class.
 //!
-//! I own the document. Every class is on it, with its chart (see `chart`), its timeline, what it takes to
-//! see the state again and the sync that is missing. (P1) Nothing is fetched: no script, no font, no image;
-//! style and drawings are in the file. (P2) All text is escaped
-//! ([`escape`](mod@escape)), whatever a program calls its files. (P3)
-//! Colour is never the only sign: each fate has a word. Nothing here decides anything (see [`report`]).
+//! It loads no scripts, fonts or images. All text is escaped, and colour is never the only signal.
 
 use std::ffi::OsStr;
 
@@ -24,7 +20,7 @@ mod chart;
 
 const STYLE: &str = include_str!("html/style.css");
 
-/// What becomes of a step, whose word is its class in the style, and what that means.
+/// The legend. Each fate's name is also its CSS class.
 const FATES: [(Fate, &str); 8] = [
     (Fate::Durable, "a sync made it durable"),
     (Fate::Kept, "it reached the disk, although nothing made sure that it would"),
@@ -36,7 +32,7 @@ const FATES: [(Fate, &str); 8] = [
     (Fate::After, "it comes after the crash"),
 ];
 
-/// The page.
+/// Renders the report.
 #[must_use]
 pub fn html(explored: &Explored, options: &Options, compared: Option<&Compared>) -> String {
     let verdict = report::verdict(explored);
@@ -151,7 +147,7 @@ fn overview(explored: &Explored) -> Markup {
 }
 
 fn finding(number: usize, class: &Class, options: &Options, is_known: bool) -> Markup {
-    // A crash within the checker's recovery begins in the state that it recovered from.
+    // A nested crash is replayed from the state in which the recovery started.
     let (id, is_nested) = class.id.split_once('/').map_or((&*class.id, false), |(outer, _)| (outer, true));
     let replay = replay(id, options);
     html! {
@@ -182,7 +178,7 @@ fn finding(number: usize, class: &Class, options: &Options, is_known: bool) -> M
     }
 }
 
-/// The command that lays a state out.
+/// The `replay` command for a state.
 fn replay(id: &str, options: &Options) -> String {
     let trace = options.trace.as_os_str();
     let mut words = ["crashcheck", "replay", id].map(OsStr::new).to_vec();

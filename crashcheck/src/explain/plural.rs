@@ -1,6 +1,6 @@
 //! Counts with their noun, for messages.
 
-/// So many of something, whose name is given for one.
+/// A number with its noun, which is given in the singular.
 #[must_use]
 pub fn count(number: impl ToString, one: &str) -> String {
     let number = number.to_string();

@@ -1,8 +1,7 @@
-//! What an exploration says, to people and to machines.
+//! The verdict of an exploration, and its text, JSON and JUnit reports.
 //!
-//! I own the words, the JSON's fields and the verdict, which is one of four. (V1) A pass is none unless the first
-//! [`STAGES_OF_A_PASS`] stages came to their end, in the recoveries of the checker too, and everything was
-//! recorded. A certificate says what was covered and what each bound cut.
+//! A pass requires a recording without gaps, and that the first [`STAGES_OF_A_PASS`] stages finished, in nested
+//! recoveries too. The certificate states what was covered and where each stage stopped.
 
 use std::fmt::Write;
 
@@ -22,10 +21,10 @@ use crate::sandbox::privileges;
 use crate::trace::recording::Gap;
 use crashcheck_core::image::PAGE;
 
-/// How many classes are told to people in full; the rest have a line each.
+/// How many classes the text report shows in full. The rest are abbreviated.
 const MOST_SHOWN: usize = 10;
 
-/// What an exploration comes to.
+/// The outcome of an exploration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING-KEBAB-CASE")]
 pub enum Verdict {
@@ -33,7 +32,7 @@ pub enum Verdict {
     Pass,
     /// Some did.
     Fail,
-    /// There is nothing to speak of, a part was not recorded, or the search ended before a pass is one.
+    /// Nothing failed, but too little was recorded or checked for a pass.
     #[default]
     NotMeasured,
     /// The checker fails where nothing is lost.
@@ -64,7 +63,7 @@ impl From<Verdict> for Exit {
     }
 }
 
-/// The verdict. A failure is one, whatever was not recorded; a pass is none over what was not.
+/// The verdict. A failure counts even if the recording has gaps; a pass does not.
 #[must_use]
 pub fn verdict(explored: &Explored) -> Verdict {
     if explored.broken.is_some() {
@@ -78,7 +77,7 @@ pub fn verdict(explored: &Explored) -> Verdict {
     }
 }
 
-/// Why this is no pass although nothing failed; `None` if it is one.
+/// Why the run cannot count as a pass, regardless of failures. `None` if it can.
 #[must_use]
 pub fn unmeasured(explored: &Explored) -> Option<String> {
     let gap = explored.recording.gaps.first().map(|gap| match &*gap.path {
@@ -95,7 +94,7 @@ pub fn unmeasured(explored: &Explored) -> Option<String> {
     gap.or(stage).or_else(|| explored.idle.clone()).or(nested).or(nothing)
 }
 
-/// What was not recorded, in a line.
+/// Describes a gap in one line.
 #[must_use]
 pub fn gap(gap: &Gap) -> String {
     format!("not measured: {}: {}", escape::word(&gap.path), escape::word(&gap.reason))
@@ -107,7 +106,7 @@ fn unfinished(stages: &[Progress]) -> Option<Stage> {
     STAGES[..STAGES_OF_A_PASS].iter().copied().find(|stage| !is_done(stage))
 }
 
-/// The whole as JSON.
+/// The JSON report.
 #[must_use]
 pub fn machine(explored: &Explored, options: &Options) -> Value {
     json!({
@@ -131,7 +130,7 @@ pub fn machine(explored: &Explored, options: &Options) -> Value {
     })
 }
 
-/// Different states a second, rounded.
+/// Distinct states per second, rounded.
 #[must_use]
 pub fn per_second(explored: &Explored) -> f64 {
     if explored.seconds > 0.0 { (explored.distinct as f64 / explored.seconds).round() } else { 0.0 }
@@ -179,8 +178,7 @@ pub fn certificate(explored: &Explored, options: &Options) -> String {
     text
 }
 
-/// The whole as a JUnit report: a test for each class, and one for all the rest. What the ratchet knows, and what needs
-/// a torn sector, is skipped.
+/// The JUnit report: one test case per class, and one for the run. Known and torn-sector classes are marked as skipped.
 #[must_use]
 pub fn junit(explored: &Explored, compared: Option<&Compared>) -> String {
     let skipped = |class: &Class| match compared.is_some_and(|compared| compared.knows(class)) {
@@ -188,7 +186,7 @@ pub fn junit(explored: &Explored, compared: Option<&Compared>) -> String {
         false => class.only_torn.then_some(ONLY_TORN),
     };
     let known = explored.classes.iter().filter(|class| skipped(class).is_some()).count();
-    // What is known is skipped, and hides nothing of what was not tried.
+    // An incomplete run is an error even if all of its findings are known.
     let why = explored
         .broken
         .clone()
@@ -217,7 +215,7 @@ pub fn junit(explored: &Explored, compared: Option<&Compared>) -> String {
     text
 }
 
-/// The whole for people.
+/// The text report.
 #[must_use]
 pub fn text(explored: &Explored, options: &Options) -> String {
     let mut text = String::new();

@@ -7,16 +7,16 @@ use crate::explore::checker::Reason;
 use crate::explore::search::Stage;
 use crate::trace::recording::Recording;
 
-/// How far a stage came.
+/// The progress of a search stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Progress {
     /// The stage.
     pub stage: Stage,
     /// States checked in it.
     pub checked: u64,
-    /// The cuts at which all of its states were tried, in a hundred.
+    /// The percentage of crash points at which all of its states were tried.
     pub share: usize,
-    /// Whether all of its states were; of random ones, whether nothing new came any more.
+    /// Whether it finished. The random stage finishes when it stops finding new states.
     pub complete: bool,
 }
 
@@ -33,22 +33,22 @@ impl Progress {
     }
 }
 
-/// What an exploration gave.
+/// The result of an exploration.
 #[derive(Clone, Debug, Default)]
 pub struct Explored {
     /// The recording.
     pub recording: Recording,
-    /// Why the control failed, if it did.
+    /// Why the checker failed on the final state with nothing lost, if it did.
     pub broken: Option<Reason>,
-    /// Why the recording says too little of the program for a pass, if it does.
+    /// Why the recording cannot support a pass, if so.
     pub idle: Option<String>,
     /// States made, with repetitions.
     pub states: u64,
-    /// Different states, by bytes and acknowledgements; each was checked once.
+    /// Distinct states, by contents and acknowledgements. Each was checked once.
     pub distinct: u64,
     /// How many of them failed.
     pub failed: u64,
-    /// How many more failed in which a unit is torn inside, if these are told apart.
+    /// How many more failed with a torn sector, if those are counted separately.
     pub torn: u64,
     /// When the first failed, in seconds from the start.
     pub first_failure: Option<f64>,
@@ -58,18 +58,18 @@ pub struct Explored {
     pub stages: Vec<Progress>,
     /// How many states were skipped as similar to known failures.
     pub put_off: usize,
-    /// The most micro-operations that one cut had in doubt.
+    /// The largest number of unsynced micro-operations at any crash point.
     pub most_free: usize,
     /// The classes of what failed.
     pub classes: Vec<Class>,
-    /// How many states this run and those before it have checked, if it ended before the search did.
+    /// The value of `resume` that continues the search, if it did not finish.
     pub next: Option<u64>,
-    /// Whether we were told to stop.
+    /// Whether a signal stopped the run.
     pub interrupted: bool,
     /// How many recoveries changed something and were explored too.
     pub nested: u64,
     /// How many of the states are states of such a recovery.
     pub nested_states: u64,
-    /// How many of those recoveries were not tried as far as a pass needs.
+    /// How many of those recoveries were not explored far enough for a pass.
     pub nested_short: u64,
 }

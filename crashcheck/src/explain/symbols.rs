@@ -1,9 +1,8 @@
-//! The names of call sites, when a report is written.
+//! Resolves call sites to functions and lines for reports.
 //!
-//! I own the way from a frame to words: the function and the line, by the debug information or the symbols
-//! of the file that the frame is in, if it is still the file that was recorded; else the file and the
-//! address. Which frame of a stack stands for it is the innermost that is the program's own: not the
-//! system's library, not a language's. A script's frames come first, and were named when they were recorded.
+//! Debug information or symbols are used if the file is still the recorded one; otherwise a frame is shown as file and
+//! address. A stack is represented by its innermost frame outside system and standard libraries. Script frames were
+//! already resolved during recording.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
@@ -16,11 +15,11 @@ use object::read::ReadCache;
 
 use crate::trace::recording::{Frame, Module, Recording};
 
-/// What begins the name of a file that is the system's own.
+/// File name prefixes of system libraries.
 const SYSTEM_FILES: [&str; 6] = ["libc.so", "libc-", "ld-linux", "ld-musl", "libpthread", "libuv.so"];
-/// What is in the path of a source that is a language's own, or only makes its calls.
+/// Source path fragments of standard libraries and system call wrappers.
 const LANGUAGE_SOURCES: [&str; 4] = ["/rustc/", "/rustlib/src/", "/rustix-", "/library/std/src/"];
-/// What begins the name of a function that is a language's own.
+/// Function name prefixes of standard libraries.
 const LANGUAGE: [&str; 13] = [
     "std::",
     "core::",
@@ -45,7 +44,7 @@ pub struct Symbols<'r> {
     known: RefCell<HashMap<Frame, Vec<Place>>>,
 }
 
-/// A place in a program: a function, or what was put into it by its compiler.
+/// A resolved function, possibly inlined.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Place {
     text: String,
@@ -66,7 +65,7 @@ impl<'r> Symbols<'r> {
         Self { recording, files, known: RefCell::default() }
     }
 
-    /// The place that stands for the call of a step, if its site is known.
+    /// The frame that best represents a step's call site, if that is known.
     #[must_use]
     pub fn place(&self, step: usize) -> Option<String> {
         let places = self.places(step);
@@ -85,7 +84,7 @@ impl<'r> Symbols<'r> {
         frames.flat_map(|frame| known.entry(*frame).or_insert_with(|| self.resolve(*frame)).clone()).collect()
     }
 
-    /// What is at a frame: the innermost of what was inlined there first.
+    /// The functions at a frame, innermost inlined one first.
     fn resolve(&self, frame: Frame) -> Vec<Place> {
         let Some(module) = self.recording.modules.get(frame.module as usize) else {
             return vec![Place { text: format!("{:#x}", frame.at), is_own: false }];
@@ -122,7 +121,7 @@ impl<'r> Symbols<'r> {
                 format!("{}{}", file.to_string_lossy(), line.map_or(String::new(), |line| format!(":{line}")))
             });
             let name = frame.function.and_then(|name| name.demangle().ok().map(|name| short(&name)));
-            // Without either, the table of symbols knows more.
+            // With neither, fall back to the symbol table.
             if name.is_some() || line.is_some() {
                 places.push(place(name.or_else(symbol), source, line));
             }
@@ -139,7 +138,7 @@ fn demangled(symbol: &str) -> String {
     short(&addr2line::demangle_auto(symbol.into(), None))
 }
 
-/// A name without the hash that a compiler ends it with, and without a symbol's version.
+/// Strips the compiler's hash and the symbol version from a name.
 fn short(name: &str) -> String {
     let name = name.split_once("@@").map_or(name, |(name, _)| name);
     let hash = name

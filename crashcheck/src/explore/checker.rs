@@ -1,13 +1,10 @@
-//! Asks the user's command about a directory.
+//! Runs the user's checker on a state.
 //!
-//! I own the conversation. One-shot: the command is run for each state; exit 0 is a pass, anything else a
-//! failure whose reason is the last line of its standard error. Persistent: it is started once, gets one
-//! JSON line for each state and answers with one; it is started again after it died. A signal, a
-//! sanitizer's report and silence beyond the time limit are failures. What a command may say is bounded
-//! ([`stream`](super::stream)), and an answer that nobody asked for ends the run: it cannot be told which state it is
-//! about. With an [`Expect`] the command is the program's own, run for each state, and what it prints is judged here.
-//! Nothing that a one-shot command started outlives its answer. I run as the first process of a namespace
-//! ([`super::sandbox`]).
+//! A one-shot checker runs once per state, and everything that it started is killed afterwards. Exit code 0 passes;
+//! otherwise the last line of stderr is the reason. A persistent checker exchanges one JSON line per state, and is
+//! restarted if it dies. An unsolicited answer ends the run, because it cannot be matched to a state. Signals,
+//! sanitizer reports and timeouts are failures. With an [`Expect`], the command's output is judged here. This code must
+//! run as PID 1 of a namespace.
 
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -34,13 +31,13 @@ mod forked;
 
 use forked::Forked;
 
-/// How much of a command's last words is kept.
+/// How much of the end of stderr is kept.
 const TAIL: usize = 8192;
-/// How much a command may print of which the output is judged.
+/// The limit on output that an oracle judges.
 const MOST_OUTPUT: usize = 64 << 20;
 /// How long an answer may be.
 const MOST_ANSWER: usize = 1 << 20;
-/// What a sanitizer writes before it goes on or exits with 0.
+/// Markers of a sanitizer report, which may come with exit code 0.
 const SANITIZERS: [&str; 4] = [
     "SUMMARY: AddressSanitizer",
     "SUMMARY: UndefinedBehaviorSanitizer",
@@ -53,25 +50,25 @@ const SANITIZERS: [&str; 4] = [
 pub struct CheckerOptions {
     /// The command and its arguments.
     pub command: Vec<String>,
-    /// What its output must be, if its exit code does not say all.
+    /// The built-in check to apply, if any.
     pub expect: Option<Expect>,
-    /// What must succeed after it.
+    /// A second command that must succeed afterwards.
     pub then: Option<Vec<String>>,
-    /// Where its commands run, as the text of a name; in the directory unless given.
+    /// The working directory of the commands, as an encoded name. The default is the state directory.
     pub cwd: Option<String>,
-    /// What of a state it finds at paths of their own.
+    /// The directories to mount at their own paths, if several were recorded.
     pub parts: Vec<Part>,
     /// Whether it is started once for all states.
     pub persistent: bool,
     /// How long it may take for one state, in milliseconds.
     pub limit_millis: u64,
-    /// Whose rights its commands have (they are [`confined`](privileges::confined) already), and whose the states are.
+    /// The user that owns the states. The commands must already be [`confined`](privileges::confined) to that user.
     pub user: Option<Rights>,
 }
 
-/// A command as a list of words: as the shell takes it, or without a shell if it has no need of one.
-/// `given` is the directory as the user wrote it when recording, `dir` its absolute path, which replaces
-/// it; a program that is named by a relative path is looked for in `cwd`, and so is an interpreter's script.
+/// Splits a checker command into arguments, and wraps it in `sh -c` if it needs a shell. An argument equal to `given`,
+/// the directory as typed when recording, is replaced by its absolute path `dir`. A relative program or script is
+/// looked up in `cwd`.
 #[must_use]
 pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || " _-./:=,+@%".contains(c) || !c.is_ascii();
@@ -93,7 +90,7 @@ pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
     for (i, word) in words.iter_mut().enumerate().take(1 + usize::from(interprets)) {
         let is_run = if i == 0 { word.contains('/') } else { is_script(word) };
         if is_run && !word.starts_with('/') && cwd.join(&*word).exists() {
-            // In a line for the shell it is a word, whatever is in it.
+            // Quote the path if the command goes to a shell.
             let path = cwd.join(&*word).display().to_string();
             let is_word = text.chars().all(plain) || path.chars().all(|c| c != ' ' && plain(c));
             *word = if is_word { path } else { format!("'{}'", path.replace('\'', "'\\''")) };
@@ -103,17 +100,17 @@ pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
         words.retain(|word| !word.is_empty());
         return words;
     }
-    // The shell sees the directory's name as the word that it is.
+    // Quote the directory for the shell.
     for i in shown.into_iter().filter(|_| !dir.display().to_string().chars().all(plain)) {
         words[i] = format!("'{}'", words[i].replace('\'', "'\\''"));
     }
     vec!["/bin/sh".to_owned(), "-c".to_owned(), words.join(" ")]
 }
 
-/// A command that prints `ok` if the SQLite file at a path is whole, by whichever program is here.
+/// A command that runs SQLite's integrity check on a file, with `sqlite3` or else `python3`.
 ///
 /// # Errors
-/// If there is none.
+/// If neither is installed.
 pub fn sqlite(path: &str) -> anyhow::Result<Vec<String>> {
     const PYTHON: &str = "import sqlite3, sys\n\
         for row in sqlite3.connect(sys.argv[1]).execute('PRAGMA integrity_check'): print(row[0])";
@@ -132,12 +129,12 @@ pub fn sqlite(path: &str) -> anyhow::Result<Vec<String>> {
     bail!("there is neither the sqlite3 command nor a python3 with its sqlite3 module: install one")
 }
 
-/// A command that answers.
+/// Runs the checker command.
 #[derive(Debug)]
 pub struct Checker {
     options: CheckerOptions,
     dir: PathBuf,
-    /// The file with the acknowledgements that it is told of, and how many there are.
+    /// The acknowledgements file for the checker, and the number of lines in it.
     acks: (MemoryFile, usize),
     process: Option<Process>,
     forked: Option<Forked>,
@@ -161,7 +158,7 @@ struct Answer {
 }
 
 impl Checker {
-    /// A checker of states that are shown at `dir`.
+    /// Creates a checker for the states mounted at `dir`.
     ///
     /// # Errors
     /// If there is no memory for its file.
@@ -170,8 +167,8 @@ impl Checker {
         Ok(Self { options, dir: dir.to_owned(), acks, process: None, forked: None, runs: 0 })
     }
 
-    /// Asks about the state that is shown. `acks` were seen before its cut, an oracle is `told` the history,
-    /// `pending` says what is lost.
+    /// Checks the mounted state. `acks` are the acknowledgements before the crash, `told` is the history for an oracle,
+    /// and `pending` is the state's ID.
     ///
     /// # Errors
     /// If the command cannot be run at all, or the oracle does not understand the history.
@@ -181,7 +178,7 @@ impl Checker {
         told: &[Note],
         pending: &str,
     ) -> anyhow::Result<Result<(), Reason>> {
-        // Those of another cut are a beginning of the same list.
+        // Every crash point has a prefix of the same list, so the length identifies it.
         if self.acks.1 != acks.len() {
             let text: String = acks.iter().flat_map(|ack| [ack.as_str(), "\n"]).collect();
             self.acks.0.set(text.as_bytes())?;
@@ -203,7 +200,7 @@ impl Checker {
         }
     }
 
-    /// Whether the program's own command says what is expected.
+    /// Runs the command and applies the built-in check.
     fn expected(
         &mut self,
         expect: &Expect,
@@ -213,7 +210,7 @@ impl Checker {
         if let Expect::Sqlite(path) = expect
             && !self.dir.join(path).exists()
         {
-            // To open it would make it.
+            // Opening it would create it.
             return Ok(if acked { Err(format!("{path} is not there")) } else { Ok(()) });
         }
         if *expect == Expect::Files {
@@ -238,11 +235,11 @@ impl Checker {
         let (program, arguments) = words.split_first().context("the checker has no command")?;
         let mut command = Command::new(program);
         let cwd = self.options.cwd.as_deref().map(|cwd| names::name(cwd).into());
-        // The tree of several directories has no path, and a program may ask for that of its working directory.
+        // With several directories the combined tree has no path, so `getcwd` would fail in it.
         let cwd = cwd.or_else(|| multi_dir::top(&self.options.parts));
-        // Its `kill 0` reaches nobody else.
+        // Its own process group keeps `kill 0` from reaching other processes.
         command.args(arguments).process_group(0);
-        // Without another it runs where this process is, which is where the states are.
+        // By default it inherits our working directory, which is the state.
         cwd.map(|cwd| command.current_dir(cwd));
         command.env("CRASHCHECK_DIR", &self.dir);
         command.env(privileges::ACKS, self.acks.0.path());
@@ -254,10 +251,10 @@ impl Checker {
         Duration::from_millis(self.options.limit_millis)
     }
 
-    /// Runs the checker's own command: the first time as it is, then forked if it can be.
+    /// Runs the checker command: directly the first time, then through a fork server if possible.
     fn run_own(&mut self, keep: Keep) -> anyhow::Result<Result<String, Reason>> {
         self.runs += 1;
-        // After any other command all processes are ended.
+        // A `--then` command is followed by killing all processes, which would include the fork server.
         if self.runs == 2 && self.options.then.is_none() {
             self.forked = Forked::start(self)?;
         }
@@ -271,7 +268,7 @@ impl Checker {
         Ok(self.outcome(ended, streams))
     }
 
-    /// Runs a command to its end; what it printed, as much of that as is to be kept.
+    /// Runs a command to completion and returns the kept part of its output.
     fn run(&self, words: &[String], keep: Keep) -> anyhow::Result<Result<String, Reason>> {
         let ((errors, errors_end), (output, output_end)) = (io::pipe()?, io::pipe()?);
         let mut streams = [Capture::new(errors, Keep::Last(TAIL))?, Capture::new(output, keep)?];
@@ -279,7 +276,7 @@ impl Checker {
             command.stdin(Stdio::null()).stdout(output_end).stderr(errors_end);
         })?;
         let ended = wait(&mut child, &mut streams, self.limit()).context("watching the checker")?;
-        // What it left running would disturb the next state.
+        // Leftover processes would disturb the next state.
         namespaces::end_all_others();
         Ok(self.outcome(ended, streams))
     }
@@ -321,7 +318,7 @@ impl Checker {
         Ok(Err(reason))
     }
 
-    /// Starts the command that is asked about every state.
+    /// Starts the persistent checker.
     fn begin(&self) -> anyhow::Result<Process> {
         let (errors, writer) = io::pipe()?;
         let mut child = self.start(&self.options.command, |command| {
@@ -338,8 +335,7 @@ impl Checker {
 }
 
 impl Process {
-    /// Asks, and gives the next line of its output; or why there is none, which is `silence` if it says nothing in
-    /// time.
+    /// Sends a request and returns the answer, or why there is none. `silence` is the reason for a timeout.
     fn answer(
         &mut self,
         line: &str,
@@ -383,7 +379,7 @@ impl Process {
     }
 }
 
-/// An answer that cannot be told to be about any state.
+/// The error for an answer that matches no request.
 fn unasked(line: String) -> anyhow::Result<Result<String, Reason>> {
     bail!(
         "the checker gave an unsolicited answer, {line:?}: it must answer each line with one line, \

@@ -1,8 +1,4 @@
-//! What is expected of a program without a script of its user's.
-//!
-//! I own the promises that need no knowledge of the program: that its files are whole, that it opens, that an SQLite
-//! file is whole, and that its dump is what an [`Oracle`] makes of what it said while it was recorded. I run nothing (see
-//! `checker`).
+//! The built-in checks of `--expect`, for programs without a checker of their own.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,31 +10,31 @@ pub mod files;
 /// Why a state failed.
 pub type Reason = String;
 
-/// What is expected.
+/// A built-in check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expect {
-    /// The files are what the program's calls promise (see [`files`]), and the command, if there is one, succeeds.
+    /// The files satisfy the rules of [`files`], and the command, if there is one, succeeds.
     Files,
-    /// The command succeeds, twice, and says the same.
+    /// The command succeeds twice, with the same output.
     Opens,
-    /// The SQLite file at this path in the directory is whole.
+    /// The SQLite file at this path passes the integrity check.
     Sqlite(String),
-    /// The command prints a log, a line each.
+    /// The command prints a log, one entry per line.
     Log,
-    /// The command prints a map, a pair in each line.
+    /// The command prints a map, one pair per line.
     Kv,
     /// The command prints the votes and entries of a consensus log.
     Consensus,
 }
 
-/// What an oracle says: nothing of a history that it cannot read.
+/// An oracle's verdict. The outer error means that the history cannot be parsed.
 pub type Verdict = anyhow::Result<Result<(), Reason>>;
 
 impl Expect {
-    /// Reads what stands on the command line.
+    /// Parses the value of `--expect`.
     ///
     /// # Errors
-    /// If it is none of them: which there are.
+    /// A list of the valid values.
     pub fn parse(text: &str) -> Result<Self, String> {
         match text {
             "files" => Ok(Self::Files),
@@ -53,13 +49,13 @@ impl Expect {
         }
     }
 
-    /// Whether it is judged by what the program said.
+    /// Whether the check needs the program's announcements and acknowledgements.
     #[must_use]
     pub fn needs_history(&self) -> bool {
         self.oracle().is_some()
     }
 
-    /// Who judges it so.
+    /// The oracle that judges that history.
     pub(crate) fn oracle(&self) -> Option<Oracle> {
         match self {
             Self::Log => Some(Oracle::Log),
@@ -69,7 +65,7 @@ impl Expect {
         }
     }
 
-    /// Holds what a command printed against a history.
+    /// Checks a command's output against a history.
     ///
     /// # Errors
     /// If the history is not one of this kind of program.

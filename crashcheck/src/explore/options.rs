@@ -12,7 +12,7 @@ use crate::trace::crash_states::Loss;
 use crashcheck_console::names;
 use crashcheck_core::profile::{Profile, Unit};
 
-/// How much longer than its time a run may wait for answers.
+/// How long past its time budget a run may wait for checkers to finish.
 pub const GRACE: Duration = Duration::from_secs(1);
 
 /// What is explored, and how far.
@@ -21,24 +21,24 @@ pub struct Options {
     /// The recording's file.
     #[serde(with = "names::as_text")]
     pub trace: PathBuf,
-    /// Where states are shown.
+    /// The directory over which states are mounted.
     #[serde(with = "names::as_text")]
     pub at: PathBuf,
     /// How states are checked.
     pub checker: CheckerOptions,
-    /// What order the file system keeps.
+    /// The ordering guarantees to assume.
     pub profile: Profile,
-    /// How big a unit is that is lost as a whole.
+    /// The size of an atomic write.
     pub unit: Unit,
     /// How far the search goes.
     pub reach: Reach,
-    /// The first cut: crashes before it are not tried.
+    /// The first crash point to try.
     pub from: usize,
-    /// How long all of it may take; without it and without `states`, until the stages are done.
+    /// The total time budget. With neither this nor `states`, the run ends after the systematic stages.
     pub time: Option<Duration>,
     /// How many states are checked.
     pub states: Option<u64>,
-    /// How many of the states an earlier run has checked, in the same order.
+    /// How many states to skip, because an earlier run checked them.
     pub resume: u64,
     /// Whether the first failure ends it.
     pub fail_fast: bool,
@@ -49,7 +49,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// All states in which one operation is lost, and no bound: what else is wanted is set after that.
+    /// Options that lose one operation at a time, without a budget.
     #[must_use]
     pub fn new(trace: PathBuf, at: PathBuf, checker: CheckerOptions) -> Self {
         Self {
@@ -75,21 +75,21 @@ impl Options {
 pub struct Failure {
     /// The state.
     pub loss: Loss,
-    /// What the checker said.
+    /// The checker's message.
     pub reason: Reason,
     /// The state's hash, as in [`Met`](crate::explore::search::Met).
     pub state: u128,
 }
 
-/// What is kept of the states that were checked.
+/// The raw results of a search.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// The first failures.
     pub failures: Vec<Failure>,
-    /// The states in which nothing is lost, by cut.
+    /// The hash of the lossless state at each crash point.
     pub boundaries: BTreeMap<usize, u128>,
     /// How many were checked of each stage.
     pub stages: BTreeMap<Stage, u64>,
-    /// The first of each stage that passed, by number; kept only if their recoveries are to be explored.
+    /// The first passing states of each stage, by number. Only kept for nested crashes.
     pub passed: BTreeMap<Stage, BTreeMap<u64, Loss>>,
 }

@@ -1,9 +1,8 @@
-//! Which crash states are tried, and in which order.
+//! Decides which crash states are tried, and in which order.
 //!
-//! I own the stages, from what fails most often to what fails rarely. (S1) They go side by side, each with its share
-//! (`Stage::pause`). (S2) Each goes over the cuts in the order of `order`, and takes a few of its states at each before
-//! it takes more: a cut with a million of them holds up nobody. (S3) A state counts once by its bytes and the
-//! acknowledgements before it. I judge nothing.
+//! The stages, listed from most to least likely to fail, are interleaved with fixed weights. Each takes a few states at
+//! every crash point before it takes more, so a point with a million states cannot starve the rest. States are
+//! deduplicated by their contents and the acknowledgements before them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
@@ -22,22 +21,22 @@ pub(crate) mod picks;
 
 use picks::{Here, Picks};
 
-/// So many random states in a row that were met before: there is nothing more to find.
+/// The random stage ends after this many duplicates in a row.
 const EXHAUSTED: usize = 5000;
 
-/// A part of the search.
+/// A strategy for choosing what a crash loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
     /// Nothing is lost: the program was killed.
     Boundary,
-    /// Everything is lost that can be.
+    /// Everything unsynced is lost.
     Unsynced,
     /// One operation is lost.
     Operation,
-    /// Of one file all is lost, or its data; or all data of all files, or all names.
+    /// One file loses all changes or only its data; or all data, or all directory changes, are lost.
     File,
-    /// The last write is kept in part: a first part of its units, or all but one.
+    /// The last write is partial: a prefix, a suffix, or all but one of its units is kept.
     Part,
     /// One micro-operation is lost.
     Unit,
@@ -45,21 +44,21 @@ pub enum Stage {
     Kept,
     /// Two operations are lost, then three and so on, up to the bound.
     Several,
-    /// All that one call site did is lost, or kept alone, and all that two did is lost.
+    /// The operations of one call site are lost or kept alone, or those of two call sites are lost.
     Site,
     /// A unit of the last write is torn inside.
     Torn,
-    /// Any set is lost, without an end.
+    /// Random subsets are lost.
     Random,
 }
 
-/// All but the last, which has no end.
+/// The systematic stages: all but `Random`.
 pub const STAGES: [Stage; 10] = {
     use Stage::*;
     [Boundary, Unsynced, Operation, File, Part, Unit, Kept, Several, Site, Torn]
 };
 
-/// How many stages of the search a pass must have finished: every operation's end, and everything unsynced lost.
+/// How many stages a pass must finish: a crash at every point with nothing lost, and with everything unsynced lost.
 pub const STAGES_OF_A_PASS: usize = 2;
 
 impl Stage {
@@ -69,8 +68,7 @@ impl Stage {
         format!("{self:?}").to_lowercase()
     }
 
-    /// How long it waits between two of its states. A pass needs the first two stages whole: half of all states are
-    /// theirs.
+    /// The inverse of its weight. A pass must finish the first two stages, so they get half of all turns.
     fn pause(self) -> usize {
         match self {
             Self::Boundary => 2,
@@ -81,14 +79,14 @@ impl Stage {
     }
 }
 
-/// What becomes of the states in which a unit is torn inside: part new, part old.
+/// How to treat states with a torn unit, which is part new and part old.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tears {
     /// They are not tried.
     None,
-    /// They are tried, and what fails in them alone is told apart: the disks that people have write a unit whole.
+    /// They are tried, but their failures are reported separately, because common disks write a sector atomically.
     Apart,
-    /// They are states as all others.
+    /// They count like any other state.
     Count,
 }
 
@@ -99,41 +97,41 @@ pub struct Reach {
     pub omissions: usize,
     /// Whether a unit is torn inside.
     pub tears: Tears,
-    /// Names the random part.
+    /// The seed of the random stage.
     pub seed: u64,
 }
 
-/// A state that a stage came to.
+/// A state produced by the search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Met {
     /// The state.
     pub loss: Loss,
     /// The stage.
     pub stage: Stage,
-    /// How many others were met before it was for the first time.
+    /// Its position among the distinct states, in order of discovery.
     pub number: u64,
     /// Whether this is the first time.
     pub is_new: bool,
-    /// The hash of its bytes, and of how much was said before.
+    /// A hash of its contents and the number of notes before it.
     pub state: u128,
 }
 
-/// All that a search goes over.
+/// The search space of a recording.
 #[derive(Debug)]
 pub struct Space<'s> {
     micro: &'s MicroTrace,
-    /// What each step does, as a number; steps that do the like have the same.
+    /// The kind of each step. Similar steps have the same number.
     kinds: &'s [u32],
     reach: Reach,
     /// The first cut.
     from: usize,
     groups: Vec<Vec<usize>>,
-    /// How much the program had said before each cut.
+    /// The number of notes before each crash point.
     said: Vec<u64>,
 }
 
 impl<'s> Space<'s> {
-    /// The states of the cuts from one on.
+    /// The states of all crash points starting at `from`.
     #[must_use]
     pub fn new(micro: &'s MicroTrace, kinds: &'s [u32], from: usize, reach: Reach) -> Self {
         let mut said = vec![0];
@@ -148,8 +146,8 @@ impl<'s> Space<'s> {
         self.micro.steps.len() + 1 - self.from
     }
 
-    /// The cuts at which a stage has the same states as at one: only a sync and what is said change what is left when
-    /// all is lost.
+    /// The crash points at which a stage has the same states as at `cut`. When everything unsynced is lost, only syncs
+    /// and notes make a difference.
     fn alike(&self, stage: Stage, cut: usize) -> RangeInclusive<usize> {
         if stage != Stage::Unsynced {
             return cut..=cut;
@@ -162,14 +160,14 @@ impl<'s> Space<'s> {
     }
 }
 
-/// A search through a space. It gives nothing where there is nothing to try, so that whoever goes through it may look
-/// at the time.
+/// An iterator over crash states. It yields `Some(None)` for a turn without a state, so that the caller can check its
+/// deadline.
 pub struct Search<'s> {
     space: &'s Space<'s>,
     streams: Vec<Stream<'s>>,
     /// The states, with their numbers.
     met: FastMap<u128, u64>,
-    /// The states in which nothing is lost, by cut.
+    /// The hash of the lossless state at each crash point.
     pub boundaries: BTreeMap<usize, u128>,
     /// How many losses were made, with repetitions.
     pub made: u64,
@@ -182,18 +180,18 @@ impl<'s> Search<'s> {
         Self { space, streams: Vec::new(), met: FastMap::default(), boundaries: BTreeMap::new(), made: 0 }
     }
 
-    /// Adds stages to those that are done.
+    /// Adds stages to the search.
     pub fn add(&mut self, stages: &[Stage]) {
         self.streams.extend(stages.iter().map(|stage| Stream::new(*stage, self.space)));
     }
 
-    /// How many states were met.
+    /// The number of distinct states so far.
     #[must_use]
     pub fn met(&self) -> u64 {
         self.met.len() as u64
     }
 
-    /// Of each stage, the cuts at which all of it was tried, in a hundred; less than that if one is missing.
+    /// For each stage, the percentage of crash points that it has finished. Only a finished stage has 100.
     #[must_use]
     pub fn shares(&self) -> Vec<(Stage, usize)> {
         let share = |stream: &Stream<'_>| match stream.is_whole(self.space) {
@@ -203,14 +201,15 @@ impl<'s> Search<'s> {
         self.streams.iter().map(|stream| (stream.stage, share(stream))).collect()
     }
 
-    /// What a state has lost, by kind: states that have the same fail for the same reason, if they do.
+    /// A hash of the kinds of steps that a state loses. States with equal hashes are expected to fail for the same
+    /// reason.
     #[must_use]
     pub fn kind(&self, loss: &Loss) -> u128 {
         let Space { micro, kinds, .. } = self.space;
         let mut lost: Vec<u32> = loss.lost.iter().map(|op| kinds[micro.op(*op).step]).collect();
         lost.sort_unstable();
         lost.dedup();
-        // Where nothing is lost, or a part of the last step, it is that step that matters.
+        // With nothing lost, or a torn unit, the last step is what matters.
         let last = loss.cut.checked_sub(1).filter(|_| lost.is_empty() || loss.torn.is_some());
         let last = last.map_or(0, |last| u64::from(kinds[last]) + 1);
         lost.into_iter().fold(mix(0, last), |kind, lost| mix(kind, u64::from(lost)))
@@ -223,7 +222,7 @@ impl Iterator for Search<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         let left = self.streams.iter_mut().filter(|stream| !stream.is_whole(self.space));
         let stream = left.min_by_key(|stream| stream.due)?;
-        // What gives nothing takes its time as well.
+        // A turn without a state counts too.
         stream.due += stream.stage.pause();
         let Some(loss) = stream.next(self.space) else { return Some(None) };
         self.made += 1;
@@ -239,20 +238,20 @@ impl Iterator for Search<'_> {
     }
 }
 
-/// One stage on its way over the cuts.
+/// The progress of one stage through the crash points.
 struct Stream<'s> {
     stage: Stage,
     /// When its next turn is.
     due: usize,
     point: CrashPoint<'s>,
     visits: Box<dyn Iterator<Item = (usize, usize)> + 's>,
-    /// The cut where it is, what is to be tried there, and how much of that on this visit.
+    /// The current crash point. `picks` are its remaining states, and `left` of them belong to this visit.
     cut: usize,
     picks: Peekable<Picks<'s>>,
     left: usize,
     /// The cuts at which all was tried.
     whole: BTreeSet<usize>,
-    /// How many states in a row were met before.
+    /// The number of duplicates in a row.
     old: usize,
 }
 
@@ -282,7 +281,7 @@ impl<'s> Stream<'s> {
         if self.left == 0 {
             let (cut, visit) = self.visits.find(|(cut, _)| !self.whole.contains(cut))?;
             self.point.go(cut);
-            // One state on the first visit, and on each later one twice as many as on that before it.
+            // The first visit takes one state, and each later visit twice as many as the last.
             (self.cut, self.left) = (cut, 1 << visit);
             let picks = Here::new(space, cut, &self.point).picks(self.stage).skip(self.left - 1);
             self.picks = (Box::new(picks) as Picks<'s>).peekable();
@@ -369,7 +368,7 @@ mod tests {
         assert!(large.contains(&2101) && large.contains(&2111) && large.len() < 40, "{large:?}");
     }
 
-    /// Many operations, and a fault that only the loss of one file's data shows, after something was said.
+    /// A long recording, with a bug that only shows when one file's data is lost after an acknowledgement.
     #[test]
     fn a_long_recording_starves_no_stage() {
         let value = |n: u32| [create(n), write(n, 0), write(0, n), Op::Mark(0)];
@@ -383,7 +382,7 @@ mod tests {
         let mut search = Search::new(&space);
         search.add(&STAGES);
         assert!(new_ones(&mut search).take(64).any(|met| shows_it(&met)), "it is among the first");
-        // One stage after another, there were two states for each cut before that.
+        // The first two stages alone produce hundreds of states and miss it.
         let mut search = Search::new(&space);
         search.add(&STAGES[..2]);
         let first: Vec<Met> = new_ones(&mut search).collect();

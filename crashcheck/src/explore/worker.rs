@@ -1,10 +1,8 @@
-//! A process that shows states and asks the checker about them.
+//! Worker processes, which materialize states and run the checker.
 //!
-//! I own both ends of its pipe: [`WorkerPool`] in the exploring process, [`serve`] in the worker. A worker is the
-//! first process of a namespace, with a directory in memory mounted over the recorded one, and places for temporary
-//! files that no other checker sees, new for each state ([`super::temp_dirs`]); it reads the recording itself, and is
-//! told a state by its name, a line each way. What goes wrong with the harness is told apart from what is wrong
-//! with a state.
+//! [`WorkerPool`] runs in the exploring process and [`serve`] in each worker. They exchange one JSON line per state. A
+//! worker is PID 1 of a namespace, with a tmpfs over the recorded directory and private temporary directories. It reads
+//! the recording itself. Harness errors are kept separate from failing states.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
@@ -33,24 +31,24 @@ use crate::trace::file;
 use crate::trace::recording::{Note, Recording};
 use crate::trace::state_dir::StateDir;
 
-/// What asks this program to be a worker.
+/// The internal subcommand that runs a worker.
 pub const WORK: &str = "__work";
 
 /// A state to check.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Job {
     loss: Loss,
-    /// A sync of the recording that is taken to have covered nothing.
+    /// The step of a sync to treat as removed.
     dropped: Option<usize>,
 }
 
-/// What a checker said of a state.
+/// The checker's result for a state. The outer error is a harness failure.
 pub type Outcome = anyhow::Result<Result<(), Reason>>;
 
-/// The same, if it came in time.
+/// Like [`Outcome`], with `None` if time ran out.
 pub type Answer = anyhow::Result<Option<Result<(), Reason>>>;
 
-/// The worker: answers until its input ends.
+/// The worker's main loop. It checks states until its input ends.
 ///
 /// # Errors
 /// If it cannot be set up.
@@ -58,7 +56,7 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     namespaces::die_with_parent()?;
     let given = arguments.first().context("a worker has options")?.as_encoded_bytes();
     let (options, tells): (Options, bool) = serde_json::from_slice(given).context("a worker's options")?;
-    // It may be below what is mounted next, or a file of whoever started this.
+    // Read it first: the mounts made next may hide it, and so may the new `/proc`.
     let recording = file::read(&options.trace)?;
     let mut worker = Worker::new(&options, &recording, tells)?;
     let lines = io::stdin().lock().lines();
@@ -89,12 +87,12 @@ struct Worker<'w> {
     acks: Vec<String>,
     stage: StateDir,
     checker: Checker,
-    /// Those that are renewed after each state.
+    /// The temporary directories to reset after each state.
     places: Option<TempDirs>,
 }
 
 impl<'w> Worker<'w> {
-    /// Sets up the namespace; one of all workers `tells` what is so for all.
+    /// Sets up the namespace. Only the worker with `tells` set prints warnings.
     fn new(options: &'w Options, recording: &'w Recording, tells: bool) -> anyhow::Result<Self> {
         let (dir, user, persistent) = (&options.at, options.checker.user, options.checker.persistent);
         namespaces::become_first()?;
@@ -114,7 +112,7 @@ impl<'w> Worker<'w> {
             )?;
         }
         let states = namespaces::mount_states(dir, user)?;
-        // From here on states are reached without the directory's name, which may become that of another.
+        // From here on, use the working directory: the path could be redirected.
         std::env::set_current_dir(temp_dirs::named(&states)).with_context(|| dir.display().to_string())?;
         let acks = recording.before.iter().chain(&recording.notes).filter_map(Note::ack);
         Ok(Self {
@@ -123,7 +121,7 @@ impl<'w> Worker<'w> {
             acks: acks.map(str::to_owned).collect(),
             stage: StateDir::new(Path::new("."), recording.modes.clone())?.owned_by(user, persistent),
             checker: Checker::new(options.checker.clone(), dir)?,
-            // A checker that is started once may keep files there.
+            // A persistent checker may keep files there.
             places: (!persistent).then_some(places),
         })
     }
@@ -155,14 +153,14 @@ impl<'w> Worker<'w> {
     }
 }
 
-/// Whether a name still leads to the states. If not, a checker would look at something else, or has.
+/// Fails if the path no longer leads to the states, since the checker would then see other files.
 fn still_shown(dir: &Path) -> anyhow::Result<()> {
     let own = rustix::fs::stat(".")?.st_dev;
     ensure!(rustix::fs::stat(dir).is_ok_and(|named| named.st_dev == own), namespaces::replaced(dir));
     Ok(())
 }
 
-/// Workers, and the jobs that they were given.
+/// A pool of worker processes with a bounded job queue.
 #[derive(Debug)]
 pub struct WorkerPool {
     jobs: Option<SyncSender<(u64, Job)>>,
@@ -214,32 +212,32 @@ impl WorkerPool {
         Self { jobs: Some(jobs), done, processes, waiting: 0, next: 0, most, dropped: None, end }
     }
 
-    /// Whether another job may be given before an answer is taken.
+    /// Whether another job can be submitted before a result is taken.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.waiting < self.most
     }
 
-    /// No answer is waited for after this.
+    /// Sets the deadline for results.
     pub fn until(&mut self, end: Option<Instant>) {
         self.end = end;
     }
 
-    /// From now on a sync of the recording is taken to have covered nothing, or none is.
+    /// Treats the sync at this step as removed in all further jobs.
     pub fn drop_sync(&mut self, at: Option<usize>) {
         self.dropped = at;
     }
 
-    /// Gives a job; its number.
+    /// Submits a state, and returns its job number.
     ///
     /// # Errors
-    /// If every worker has ended: what the first of them said.
+    /// If every worker has exited: the first error that one reported.
     pub fn give(&mut self, loss: &Loss) -> anyhow::Result<u64> {
         let number = self.next;
         let jobs = self.jobs.as_ref().context("the worker pool was shut down")?;
         let job = Job { loss: loss.clone(), dropped: self.dropped };
         if jobs.send((number, job)).is_err() {
-            // They said why before they ended, and nobody has taken it yet.
+            // The error that stopped them may still be queued.
             let why = self.done.try_iter().find_map(|(_, outcome)| outcome.err());
             return Err(why.unwrap_or_else(|| anyhow!("the workers have died")));
         }
@@ -248,7 +246,7 @@ impl WorkerPool {
         Ok(number)
     }
 
-    /// Takes the next answer, if one is to come and comes in time.
+    /// Takes the next result. Returns `None` if no job is pending, or at the deadline.
     ///
     /// # Errors
     /// If the harness is broken.
@@ -268,13 +266,13 @@ impl WorkerPool {
         Ok(Some((number, outcome?)))
     }
 
-    /// Asks about one state, while no other is asked about; `None` if there is no time for that.
+    /// Checks one state synchronously. Returns `None` at the deadline.
     ///
     /// # Errors
     /// If the harness is broken.
     ///
     /// # Panics
-    /// If other answers are to come.
+    /// If other jobs are pending.
     pub fn ask(&mut self, loss: &Loss) -> Answer {
         if self.end.is_some_and(|end| Instant::now() >= end) {
             return Ok(None);
@@ -323,7 +321,7 @@ fn converse(input: &mut ChildStdin, output: &mut BufReader<ChildStdout>, job: &J
 
 #[cfg(test)]
 impl WorkerPool {
-    /// Workers that take a few jobs and answer none, as long as what comes with them is kept.
+    /// A pool that accepts a few jobs and never answers, while the second value is kept.
     pub(crate) fn idle() -> (Self, impl Sized) {
         tests::workers()
     }
@@ -335,7 +333,7 @@ mod tests {
 
     type Ends = (Receiver<(u64, Job)>, Sender<(u64, Outcome)>);
 
-    /// Workers whose time is over, and the other ends of their channels.
+    /// A pool whose deadline has passed, and the other ends of its channels.
     pub(super) fn workers() -> (WorkerPool, Ends) {
         let ((jobs, given), (tell, done)) = (sync_channel(4), channel());
         let mut workers = WorkerPool::new(jobs, done, 4);
@@ -343,7 +341,7 @@ mod tests {
         (workers, (given, tell))
     }
 
-    /// Workers that have ended, and what they had said.
+    /// A pool whose workers have exited after sending these results.
     fn ended(said: Vec<Outcome>) -> WorkerPool {
         let (mut workers, (_, tell)) = workers();
         (workers.waiting, workers.next) = (said.len(), said.len() as u64);

@@ -1,16 +1,13 @@
-//! A file system that does everything to a directory underneath, and notes it on a trace.
+//! The FUSE recorder: a pass-through file system that records every change as a step.
 //!
-//! I own the way from the kernel's requests to steps. (F1) A change is done and noted under the trace's
-//! lock, so the trace has the order of the disk. (F2) A sync is really done, outside the lock, and noted
-//! when it returned; what others did meanwhile it does not cover. (F3) Stores into a shared mapping come
-//! as writes from the page cache, at the latest before the sync that covers them. (F4) A write through a
-//! descriptor or a call that asks for `O_DSYNC` is a write and a sync: the kernel asks for both, one by one. (F5) A
-//! lookup of a name in `.crashcheck/ack` is an acknowledgement; the name is never there. (F6) After a lookup in
-//! `.crashcheck` itself a thread of mine waits for whoever holds the silence (see `stalling`). Sockets, pipes and devices,
-//! modes, owners, times and extended attributes are passed on and are not part of the trace. What the kernel does
-//! without me is not either: `sync` and `syncfs` do not reach a FUSE mount (see `tracer`). `copy_file_range` and locks
-//! are the kernel's own work, on my reads and writes. (F7) With a [`Power`], each change and sync asks it first, and a
-//! lookup of `.crashcheck/power-loss` makes it fail.
+//! - A change is applied and recorded under the trace lock, so the trace has the real order.
+//! - A sync runs outside the lock and is recorded when it returns. It does not cover concurrent changes.
+//! - Stores into shared mappings arrive as page-cache writeback, at the latest before the sync that covers them.
+//! - The kernel sends an `O_DSYNC` write as a write followed by a sync. It implements `copy_file_range` and locks
+//!   itself.
+//! - A lookup in `.crashcheck/ack` is an acknowledgement, and one of `.crashcheck/power-loss` cuts the [`Power`].
+//! - Special files, owners, times and extended attributes are passed through without being recorded.
+//! - `sync` and `syncfs` never reach FUSE; ptrace catches them.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -41,14 +38,14 @@ pub(crate) mod nodes;
 
 use nodes::{Handle, Node, Nodes};
 
-/// Nobody but the mount changes the directory, so what the kernel knows stays true.
+/// Only this mount changes the directory, so the kernel's caches stay valid.
 const TTL: Duration = Duration::from_secs(3600);
-/// The numbers of the directories `.crashcheck` and `.crashcheck/ack`, which are in no other. Each further root has the
-/// next two below.
+/// The inode numbers of the virtual directories `.crashcheck` and `.crashcheck/ack`. Each further root uses the next
+/// two lower numbers.
 const TALK: u64 = u64::MAX - 2;
 const ACKS: u64 = u64::MAX - 3;
 
-/// Answers with what a function gave.
+/// Replies with a result or its error.
 macro_rules! answer {
     ($reply:ident, $done:expr, $value:ident => $good:expr) => {
         let done: io::Result<_> = $done;
@@ -59,16 +56,16 @@ macro_rules! answer {
     };
 }
 
-/// An error to put in the place of a call's result.
+/// An error to inject into a call.
 #[derive(Clone, Debug)]
 pub struct Fault {
     /// The call: `write`, `fsync`, `fdatasync`, `rename` and so on, as in a report.
     pub call: String,
-    /// The error's number; 0 is no error but a write of which only a half is done.
+    /// The errno, or 0 for a short write of half the data.
     pub errno: i32,
     /// Which call, from 1.
     pub nth: u64,
-    /// How many calls there were of the kind.
+    /// Counts the calls of this kind.
     pub met: Arc<AtomicU64>,
 }
 
@@ -102,17 +99,17 @@ impl Recorder {
         })
     }
 
-    /// Who holds this gets no answer from a thread that looks something up in `.crashcheck`, nor does anybody else.
+    /// While this mutex is held, a lookup in `.crashcheck` blocks the thread that serves it (see `stalling`).
     pub(crate) fn silence(&self) -> Arc<Mutex<()>> {
         self.silence.clone()
     }
 
-    /// Lets a change or a sync begin. Not for who holds the trace's lock: it may wait.
+    /// Checks that the power is on before a change or sync. May block, so the trace lock must not be held.
     fn admit(&self) -> io::Result<()> {
         self.power.as_deref().map_or(Ok(()), Power::admit)
     }
 
-    /// The error that is to be put in this call's place.
+    /// Returns the injected error, if this call is the one to fail.
     fn fail(&self, call: &str) -> io::Result<()> {
         match self.meet(call) {
             Some(errno) if errno != 0 => Err(io::Error::from_raw_os_error(errno)),
@@ -120,7 +117,7 @@ impl Recorder {
         }
     }
 
-    /// The fault of this call, if it is the one that has a fault.
+    /// Counts a call, and returns the errno to inject if it is the chosen one.
     fn meet(&self, call: &str) -> Option<i32> {
         let fault = self.fault.as_ref().filter(|fault| fault.call == call)?;
         let nth = fault.met.fetch_add(1, Ordering::Relaxed) + 1;
@@ -216,7 +213,7 @@ impl Recorder {
         Ok(())
     }
 
-    /// Answers with what `get` gives of a node that it finds at a path; without room for it, with how much that is.
+    /// Replies with the result of `get` on the node's path, or only with its length if `size` is 0.
     fn answer_xattr(
         &self,
         ino: INodeNo,
@@ -237,14 +234,14 @@ fn is_virtual(ino: INodeNo) -> bool {
     (ACKS - 2 * multi_dir::MOST as u64..=TALK).contains(&ino.0)
 }
 
-/// Answers with the attributes of what has a name now.
+/// Replies with a directory entry.
 fn entry(reply: ReplyEntry, done: io::Result<FileAttr>) {
     answer!(reply, done, attr => reply.entry(&TTL, &attr, Generation(0)));
 }
 
 impl Filesystem for Recorder {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // What the kernel does not offer is done without.
+        // Both capabilities are optional.
         let _ = config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2);
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
         Ok(())

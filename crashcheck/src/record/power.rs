@@ -1,9 +1,8 @@
-//! The power supply of a recording file system.
+//! The simulated power supply of the FUSE recorder.
 //!
-//! I own the instant of a power loss. (W1) From that instant no change and no sync begins, of any process. Those that
-//! had begun end, and are recorded. (W2) Unless the program is to be told, a later call waits until the program was
-//! killed: it sees no error on which it could act. (W3) A sync that hangs has not begun: if the power fails meanwhile, or
-//! its caller is killed, it covers nothing. I do not know what is lost (see `mount`), and kill nobody (see `record`).
+//! Once the power fails, no new change or sync starts; those in progress finish and are recorded. Later calls block
+//! until the program is killed, so that it cannot react to an error, unless the plan asks for EIO. A hanging sync has
+//! not started yet, and covers nothing if the power fails or its caller is killed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -16,9 +15,9 @@ use rustix::io::Errno;
 /// When and how the power fails.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Plan {
-    /// After so many changes and syncs.
+    /// Fail after this many changes and syncs.
     pub(crate) after: Option<u64>,
-    /// When this is raised, which is then lowered.
+    /// Fail when this flag is set. It is then cleared.
     pub(crate) switch: Arc<AtomicBool>,
     /// For how long calls are answered with EIO before the program is killed.
     pub(crate) eio: Option<Duration>,
@@ -38,7 +37,7 @@ pub struct Power {
 struct State {
     calls: u64,
     syncs: u64,
-    /// Whether the program has come to its directory.
+    /// Whether the program has accessed its directory.
     is_up: bool,
     failed: Option<Instant>,
     is_killed: bool,
@@ -53,7 +52,7 @@ impl Power {
         self.state.lock().expect("no thread panics here")
     }
 
-    /// The program has come to its directory: from now on the switch counts.
+    /// Called when the program first accesses its directory. The switch is ignored until then.
     pub(crate) fn booted(&self) {
         self.state().is_up = true;
     }
@@ -63,7 +62,7 @@ impl Power {
         if self.count() { Ok(()) } else { Err(self.fail()) }
     }
 
-    /// The same for who cannot wait: whether there is.
+    /// Counts a call without blocking, and returns whether the power is still on.
     pub(crate) fn count(&self) -> bool {
         let mut state = self.state();
         if Some(state.calls) == self.plan.after {
@@ -93,7 +92,7 @@ impl Power {
         self.plan.hang.is_some_and(|(nth, _)| nth <= self.state().syncs)
     }
 
-    /// The power fails within a call; gives the answer to that call.
+    /// Cuts the power during a call, and returns the error for that call.
     pub(crate) fn fail(&self) -> io::Error {
         let mut state = self.state();
         state.failed.get_or_insert_with(Instant::now);
@@ -101,7 +100,7 @@ impl Power {
         Errno::IO.into()
     }
 
-    /// Looks at the switch; whether the program is to be killed now.
+    /// Polls the switch, and returns whether the program should be killed now.
     pub(crate) fn is_due(&self) -> bool {
         let mut state = self.state();
         if state.is_up && state.failed.is_none() && self.plan.switch.swap(false, Ordering::Relaxed) {
@@ -110,7 +109,7 @@ impl Power {
         state.failed.is_some_and(|failed| failed.elapsed() >= self.plan.eio.unwrap_or_default())
     }
 
-    /// The program was killed. It cannot end before its calls are answered.
+    /// Unblocks the pending calls after the kill. The program cannot exit until they are answered.
     pub(crate) fn release(&self) {
         self.state().is_killed = true;
         self.killed.notify_all();
@@ -121,7 +120,7 @@ impl Power {
     }
 }
 
-/// Whether a thread was killed, and waits for nothing but our answer.
+/// Whether a thread has a pending SIGKILL.
 fn is_dying(tid: u32) -> bool {
     let status = fs::read(format!("/proc/{tid}/status")).unwrap_or_default();
     let pending = |line: &str| u128::from_str_radix(line.strip_prefix("SigPnd:\t")?, 16).ok();

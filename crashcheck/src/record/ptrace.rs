@@ -1,12 +1,8 @@
-//! Stops a program at the calls that matter, and nowhere else.
+//! The seccomp filters that stop a traced program at selected system calls, and access to its registers.
 //!
-//! I own the traced program and its stops: a seccomp filter stops a thread at those calls, [`calls`] is told when one
-//! begins and when it returned, and the thread goes on when that is noted. Beside a recording file system those are the
-//! calls that no file system is told of, `sync` and `syncfs`; without one, all that change a directory. (T1) Forks,
-//! threads and new programs are followed. (T2) `sync_file_range` promises nothing that outlives a crash, so it is no
-//! sync and is not looked at. (T3) Where tracing is not permitted the program runs without, and I say that it does. What
-//! being traced costs a program: it cannot trace another, set-user-id programs gain nothing, job control does not stop
-//! it, and a real-time signal cannot be passed on. Programs of another word size than ours are let through unseen.
+//! `sync_file_range` guarantees no durability, so it is ignored. If ptrace is not permitted, the program runs untraced
+//! and the caller reports that. A traced program cannot trace others, gain privileges through setuid, be stopped by job
+//! control or receive real-time signals. Calls from another ABI, such as 32-bit programs, are not seen.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -24,15 +20,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::sandbox::namespaces::die_with;
 
-/// What asks this program to become a traced one.
+/// The internal subcommand that installs the filters and executes a traced command.
 pub const TRACED: &str = "__traced";
 
-/// The numbers of some calls.
+/// A list of system call numbers.
 macro_rules! numbers {
     ($($call:ident)*) => { &[$(libc::$call),*] };
 }
 
-/// The calls at which a program stops.
+/// The system calls at which the ptrace recorder stops a program.
 pub const SEEN: &[i64] = numbers!(
     SYS_openat SYS_openat2 SYS_write SYS_pwrite64 SYS_writev SYS_pwritev SYS_pwritev2
     SYS_sendfile SYS_splice SYS_copy_file_range SYS_ftruncate SYS_truncate SYS_fallocate
@@ -40,19 +36,19 @@ pub const SEEN: &[i64] = numbers!(
     SYS_fsync SYS_fdatasync SYS_sync SYS_syncfs SYS_msync SYS_mmap SYS_ioctl
     SYS_newfstatat SYS_statx SYS_faccessat SYS_faccessat2
 );
-/// Older forms of them, which new machines do not have.
+/// Legacy forms of [`SEEN`], which newer architectures lack.
 #[cfg(target_arch = "x86_64")]
 pub const OLDER: &[i64] = numbers!(
     SYS_open SYS_creat SYS_mkdir SYS_mknod SYS_unlink SYS_rmdir SYS_link SYS_symlink SYS_rename SYS_chmod
     SYS_stat SYS_lstat SYS_access
 );
-/// Older forms of them, of which there are none here.
+/// Legacy forms of [`SEEN`]: none on this architecture.
 #[cfg(not(target_arch = "x86_64"))]
 pub const OLDER: &[i64] = &[];
-/// The calls that set up a ring, through which writes go that no call tells of.
+/// The calls that set up `io_uring` or AIO, whose writes ptrace cannot see.
 pub const RINGS: &[i64] = numbers!(SYS_io_uring_setup SYS_io_setup);
 
-/// Whether this machine's calls are known.
+/// Whether ptrace recording supports this architecture.
 #[must_use]
 pub fn is_supported() -> bool {
     cfg!(any(target_arch = "x86_64", target_arch = "aarch64"))
@@ -61,16 +57,16 @@ pub fn is_supported() -> bool {
 /// Which calls a program is stopped at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stops {
-    /// Those that sync everything.
+    /// Only `sync` and `syncfs`.
     Syncs,
-    /// All that change a directory; rings are refused, as by a kernel that has none.
+    /// Every call that changes a directory. Setting up `io_uring` or AIO fails with `ENOSYS`.
     Calls,
-    /// The same, and those that set up a ring.
+    /// The same, but `io_uring` and AIO are allowed, and recorded as a gap.
     CallsAndRings,
 }
 
 impl Stops {
-    /// One filter for each thing that is done with a call.
+    /// One filter per seccomp action.
     fn filters(self) -> anyhow::Result<Vec<BpfProgram>> {
         let refused = SeccompAction::Errno(libc::ENOSYS.cast_unsigned());
         let trace = |calls: &[i64]| filter(calls, SeccompAction::Trace(0));
@@ -83,7 +79,7 @@ impl Stops {
     }
 }
 
-/// Does something with some calls, and lets everything else through.
+/// A seccomp filter that applies `action` to `calls`, and allows everything else.
 ///
 /// # Errors
 /// If there are no filters for this processor.
@@ -91,7 +87,7 @@ pub fn filter(calls: &[i64], action: SeccompAction) -> anyhow::Result<BpfProgram
     let calls: BTreeMap<i64, Vec<SeccompRule>> = calls.iter().map(|call| (*call, Vec::new())).collect();
     let arch = TargetArch::try_from(std::env::consts::ARCH)?;
     let mut program = BpfProgram::try_from(SeccompFilter::new(calls, SeccompAction::Allow, action, arch)?)?;
-    // The library kills programs of another word size; ours are to run as they did.
+    // seccompiler kills programs of another ABI. Let them run instead.
     let kill = u32::from(SeccompAction::KillProcess);
     for instruction in program.iter_mut().filter(|instruction| instruction.k == kill) {
         instruction.k = u32::from(SeccompAction::Allow);
@@ -99,14 +95,14 @@ pub fn filter(calls: &[i64], action: SeccompAction) -> anyhow::Result<BpfProgram
     Ok(program)
 }
 
-/// Becomes a command that its parent traces.
+/// Executes a command under the parent's ptrace.
 ///
 /// # Errors
 /// If it cannot be run.
 pub fn traced(arguments: &[OsString]) -> anyhow::Result<i32> {
     let [starter, stops, program, arguments @ ..] = arguments else { bail!("no command") };
     let stops: Stops = serde_json::from_slice(stops.as_encoded_bytes()).context("no such stops")?;
-    // Until the tracer has set its options, its end would leave this stopped for good.
+    // If the tracer died before setting its options, this process would stay stopped forever.
     die_with(starter)?;
     if ptrace::traceme().is_ok() {
         // The tracer sets its options while this is stopped: without them a filtered call would fail.
@@ -119,18 +115,18 @@ pub fn traced(arguments: &[OsString]) -> anyhow::Result<i32> {
     bail!("{}: {e}", Path::new(program).display())
 }
 
-/// What the registers of a stopped thread say of its call.
+/// The system call registers of a stopped thread.
 pub struct Registers {
-    /// Its number.
+    /// The call's number.
     pub call: i64,
     /// Its arguments, until it returned.
     pub arguments: [u64; 6],
-    /// What it gave, once it returned.
+    /// Its return value, once it has returned.
     pub result: i64,
 }
 
 impl Registers {
-    /// Those of a thread.
+    /// Reads a thread's registers.
     ///
     /// # Errors
     /// If it is gone.
@@ -141,7 +137,7 @@ impl Registers {
         Ok(Self { call: regs.orig_rax.cast_signed(), arguments, result: regs.rax.cast_signed() })
     }
 
-    /// Those of a thread.
+    /// Reads a thread's registers.
     ///
     /// # Errors
     /// If it is gone.
@@ -152,7 +148,7 @@ impl Registers {
         Ok(Self { call: regs[8].cast_signed(), arguments, result: regs[0].cast_signed() })
     }
 
-    /// None: such a machine is not supported, and nothing is traced there.
+    /// This architecture is not supported.
     ///
     /// # Errors
     /// Always.

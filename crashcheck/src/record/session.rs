@@ -1,10 +1,8 @@
-//! Records a program from its start to its end: by a recording file system over its directory, or by its
-//! calls alone.
+//! Records one run of a program, through FUSE or through ptrace alone.
 //!
-//! I own the run. (R1) What the directory holds before is read and becomes durable. (R2) At the end the
-//! directory is read again and compared with what the steps make of it: a recording that does not lead
-//! there says so, file by file, and no verdict speaks of such a file. (R3) However it ends, with a limit
-//! reached or a signal too, the program is ended, the directory is unmounted and what it holds stays.
+//! The directory's initial contents count as durable. At the end the directory is compared with the result of replaying
+//! the steps, and each file that differs becomes a gap. However the run ends, the program is killed, the directory is
+//! unmounted, and its contents stay.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -50,7 +48,7 @@ use crashcheck_core::trace::{Ino, Step, Trace};
 pub struct Options {
     /// The directory.
     pub dir: PathBuf,
-    /// What of it the command finds at paths of their own; for a file system alone.
+    /// The directories to mount at their own paths, if there are several. FUSE only.
     pub parts: Vec<Part>,
     /// The command and its arguments.
     pub command: Vec<OsString>,
@@ -58,29 +56,28 @@ pub struct Options {
     pub limit: u64,
     /// How long the command may run.
     pub patience: Option<Duration>,
-    /// The calls at which the command is stopped. Unless they tell all that it does, a file system over the directory
-    /// does.
+    /// The calls that ptrace intercepts. FUSE is used as well, unless these cover all changes.
     pub stops: Option<Stops>,
     /// Whether the stacks of its calls are kept.
     pub stacks: bool,
-    /// An error to put in the place of a call's result; for a file system alone.
+    /// An error to inject. FUSE only.
     pub fault: Option<Fault>,
-    /// When this fails, the command is killed; for a file system alone.
+    /// A power supply whose failure kills the command. FUSE only.
     pub power: Option<Arc<Power>>,
-    /// Whether syncs of directories do nothing; for a file system alone.
+    /// Whether directory syncs are ignored. FUSE only.
     pub drop_dir_syncs: bool,
     /// Where the command's output goes.
     pub output: [Onward; 2],
     /// What is added to its environment.
     pub env: Vec<(OsString, OsString)>,
-    /// Its working directory on a file system of ours; the one that we are in unless given.
+    /// The command's working directory, if not ours. FUSE only.
     pub cwd: Option<PathBuf>,
-    /// Whether what it puts into places for temporary files is forgotten; for a file system alone.
+    /// Whether the command gets private temporary directories, which are then discarded. FUSE only.
     pub own_temp_dirs: bool,
 }
 
 impl Options {
-    /// The calls at which the command is stopped, if they tell all that it does.
+    /// The calls to intercept, if ptrace alone records.
     fn calls(&self) -> Option<Stops> {
         self.stops.filter(|stops| *stops != Stops::Syncs)
     }
@@ -95,7 +92,7 @@ pub enum End {
     Full,
     /// The command ran longer than it may.
     TooLong,
-    /// We were told to stop.
+    /// A signal stopped the recording.
     Interrupted,
 }
 
@@ -108,8 +105,7 @@ pub struct Recorded {
     pub end: End,
 }
 
-/// Records a command. For a file system this process must have entered its namespace
-/// ([`namespaces::enter`]).
+/// Records a command. For FUSE, call [`sandbox::enter`](crate::program::sandbox::enter) first.
 ///
 /// # Errors
 /// If it cannot be recorded here.
@@ -119,7 +115,7 @@ pub fn record(options: &Options, stop: &AtomicBool) -> anyhow::Result<Recorded> 
     record_in(options, dir, &under, stop)
 }
 
-/// `under` is what the command writes to, whatever is mounted over its path or has that path by then.
+/// `under` is the backing directory, which stays reachable whatever happens to its path.
 pub(crate) fn record_in(
     options: &Options,
     dir: PathBuf,
@@ -146,7 +142,7 @@ pub(crate) fn record_in(
     Ok(Recorded { recording, end })
 }
 
-/// Records a command on a state of another recording: in memory, in the place of the directory, which is not touched.
+/// Records a command on an in-memory copy of a state of another recording. The real directory is not modified.
 ///
 /// # Errors
 /// If the state cannot be laid out, or the command not be recorded.
@@ -169,10 +165,10 @@ pub fn record_on(
     recorded
 }
 
-/// A directory that can be recorded, by its one path.
+/// The canonical path of a directory to record.
 ///
 /// # Errors
-/// If it is not there, or none.
+/// If it does not exist or is not a directory.
 pub fn directory(dir: &Path) -> anyhow::Result<PathBuf> {
     let real = fs::canonicalize(dir).with_context(|| {
         format!("{}: the directory must exist before recording (make it with mkdir)", dir.display())
@@ -204,7 +200,7 @@ fn on_file_system(
     for part in &options.parts {
         recorder.roots.push(fs::metadata(dir.join(names::name(&part.name)))?.ino());
     }
-    // A sync takes its time while other threads of the program go on.
+    // Several threads, so that a slow sync does not block the program's other calls.
     let session = mount(recorder, dir, 4)?;
     let awake = stay_awake();
     let ended = run(options, trace, stop, |prepare| match options.stops.filter(|_| ptrace::is_supported()) {
@@ -214,24 +210,23 @@ fn on_file_system(
         }
         None => Supervised::start(arguments, prepare, |_| ()),
     });
-    // Nothing of the command is left: the mount is not in use.
+    // All of the command's processes are gone, so the mount is unused.
     namespaces::unmount(dir);
-    // Somebody outside may still wait for an answer.
+    // A process outside the namespace may still be waiting for a reply.
     options.power.iter().for_each(|power| power.release());
     drop((session, awake));
     ended
 }
 
-/// Keeps idle processors polling while the file is open: each call of the command wakes a thread here and is
-/// woken by it, and from a processor that sleeps that takes longer than all else. Where it may not be asked
-/// for, recording is slower. (Documentation/power/pm_qos_interface.rst of Linux.)
+/// Keeps CPUs out of deep idle states while the file is open (Linux's PM QoS interface). Every FUSE call involves two
+/// wakeups, whose latency otherwise dominates recording time. This is best effort.
 fn stay_awake() -> Option<File> {
     let mut file = File::options().write(true).open("/dev/cpu_dma_latency").ok()?;
     file.write_all(&0_i32.to_ne_bytes()).ok()?;
     Some(file)
 }
 
-/// Mounts a recording file system over a directory, served by so many threads.
+/// Mounts the recorder over a directory.
 pub(crate) fn mount(recorder: Recorder, dir: &Path, threads: usize) -> anyhow::Result<BackgroundSession> {
     let mut config = Config::default();
     config.mount_options = vec![
@@ -257,7 +252,7 @@ fn cannot_mount(dir: &Path, e: &io::Error) -> anyhow::Error {
     anyhow::anyhow!("cannot mount a recording file system over {}: {e}; {why}", dir.display())
 }
 
-/// Each file of the directory stays open while it is known.
+/// The recorder keeps a descriptor open for every file that it knows.
 fn raise_file_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
@@ -269,7 +264,7 @@ fn raise_file_limit() {
 /// Sets a command's streams.
 type Prepare = Box<dyn FnOnce(&mut Command) + Send>;
 
-/// Runs the command to its end, or to ours.
+/// Runs the command until it exits or must be stopped.
 fn run(
     options: &Options,
     trace: &Arc<SharedTrace>,
@@ -291,7 +286,7 @@ fn run(
         scope.spawn(|| pump(trace, &watched, &done));
         let ended = wait(options, trace, &running, stop);
         if !matches!(ended, Ok((End::Ended, _))) {
-            // It may start more while it is being ended.
+            // It may fork while it is being killed.
             for _ in 0..100 {
                 kill(options, &running);
                 if !matches!(running.wait(Duration::from_millis(100)), Ok(None)) {
@@ -304,7 +299,7 @@ fn run(
     })
 }
 
-/// Passes the command's output on while it does nothing else, and prepares the trace.
+/// Forwards the command's output while it makes no file system calls, and preallocates trace memory.
 fn pump(trace: &SharedTrace, streams: &[io::PipeReader; 2], done: &AtomicBool) {
     while !done.load(Ordering::Relaxed) && !trace.is_silent() {
         let mut polled = streams.each_ref().map(|stream| PollFd::new(stream.as_fd(), PollFlags::POLLIN));
@@ -314,7 +309,7 @@ fn pump(trace: &SharedTrace, streams: &[io::PipeReader; 2], done: &AtomicBool) {
                 polled.iter().any(|fd| fd.revents().is_some_and(|e| e.contains(PollFlags::POLLHUP)));
             drop(trace.lock());
             if hung_up {
-                // One stream has ended and the other has not: its end is not to be polled for.
+                // A closed stream is always ready, so avoid spinning while the other is open.
                 thread::sleep(Duration::from_millis(1));
             }
         }
@@ -343,7 +338,7 @@ fn wait(
             return Ok((End::Interrupted, 0));
         }
         if options.power.as_deref().is_some_and(Power::is_due) {
-            // Processes die one by one, and one may take the end of another for a success.
+            // Processes die one by one, and a survivor may mistake another's exit for success and acknowledge it.
             trace.lock().stop_listening();
             kill(options, running);
         }
@@ -373,7 +368,7 @@ fn origin(options: &Options, dir: &Path, exit: i32) -> Origin {
     }
 }
 
-/// A trace's beginning: the directory as it is, all of it durable.
+/// Reads a directory as the initial, durable state of a trace.
 ///
 /// # Errors
 /// If it cannot be read, or holds more than a recording may.
@@ -395,19 +390,19 @@ pub fn read_start(dir: &Path, limit: u64) -> anyhow::Result<Start> {
     Ok(start)
 }
 
-/// Something in a directory.
+/// An entry found by [`walk`].
 struct Found {
-    /// Its path there.
+    /// Its path relative to the root.
     path: String,
     name: String,
     /// The inode number of the directory that it is in.
     above: u64,
-    /// Where we find it.
+    /// Its real path.
     at: PathBuf,
     meta: fs::Metadata,
 }
 
-/// Gives on all that is in a directory.
+/// Calls `each` for every entry below a directory.
 fn walk(dir: &Path, each: &mut dyn FnMut(Found) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let root = fs::metadata(dir)?.ino();
     let mut waiting = vec![(dir.to_owned(), String::new(), root)];
@@ -459,7 +454,7 @@ fn read_file(start: &mut Start, found: Found, limit: u64) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// The tree after the last step of a trace; of the pages that there were before, few are kept at once.
+/// The tree after the last step. Steps are applied in chunks, to bound memory.
 fn last_tree(trace: &Trace) -> Tree {
     trace.steps.chunks(1 << 10).fold(Tree::initial(trace), |tree, steps| {
         let steps: Vec<Step> = steps.iter().map(|step| step.op.clone().into()).collect();
@@ -467,7 +462,7 @@ fn last_tree(trace: &Trace) -> Tree {
     })
 }
 
-/// Where a directory is not what the recording says.
+/// A gap for each path at which the real directory differs from the replayed trace.
 fn differences(trace: &Trace, real: &Path) -> anyhow::Result<Vec<Gap>> {
     let tree = last_tree(trace);
     let told = tree.list().into_iter().filter(|listed| !matches!(listed.entry, Entry::Link(_)));
@@ -489,7 +484,7 @@ fn differences(trace: &Trace, real: &Path) -> anyhow::Result<Vec<Gap>> {
     Ok(differ.into_iter().map(|path| Gap { path, reason: reason.to_owned() }).collect())
 }
 
-/// Whether a file holds the same as a body, by the hash of its pages: nothing is kept of it.
+/// Compares a file with a body by their page hashes, without keeping its contents in memory.
 fn holds(found: &Found, body: &Body) -> anyhow::Result<bool> {
     let mut sum = 0_u128;
     let mut take = |at, bytes: &[u8]| {

@@ -1,11 +1,9 @@
-//! Where in a program a call is made: the stack of the thread that makes it.
+//! Captures the call site of a system call: the stack of the thread that is blocked in it.
 //!
-//! I own the walk and the names of its ends. (A1) The thread waits in its call: the kernel tells its stack
-//! pointer and program counter (`/proc/TID/syscall`), its stack is read as it is, and walked by the call
-//! frame information of the files that are mapped, or by frame pointers where a file has none (on x86_64;
-//! elsewhere a site is the place of the call alone). (A2) A frame is a place in a file, so that equal calls
-//! of two runs have equal sites. (A3) A walk that cannot go on ends there; who may not be looked at has no
-//! site. Nothing fails for want of one. (A4) Where the thread runs a `script`, the frames of that come first.
+//! `/proc/TID/syscall` gives the stack pointer and program counter. On x86-64 the stack is unwound with call frame
+//! information, or with frame pointers where that is missing; elsewhere only the innermost frame is kept. Frames are
+//! relative to their module, so sites are stable across runs, and script frames come first. This is best effort: a
+//! failure gives a shorter stack or none, never an error.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -32,15 +30,15 @@ use script::Memory;
 const STACK: usize = 16 << 10;
 /// The most frames of a site.
 const MOST_FRAMES: usize = 48;
-/// How many threads are kept known.
+/// The size of the thread cache.
 const MOST_THREADS: usize = 256;
-/// How often a thread's mappings are read again for a return address that is in none.
+/// How often a thread's mappings are reread because of an unknown return address.
 const MOST_STRAYS: usize = 64;
-/// How often a thread that has not come to rest in its call is asked again, at first, and after how long.
+/// The initial number of polls for a thread that is still running, and the pause between them.
 const TRIES: u32 = 2048;
 const PAUSE: Duration = Duration::from_micros(50);
 
-/// The sites that were met.
+/// The distinct call sites seen so far.
 #[derive(Debug)]
 pub struct Sites {
     met: HashMap<Vec<Frame>, u32>,
@@ -50,12 +48,12 @@ pub struct Sites {
     tries: u32,
 }
 
-/// A thread that was looked at before.
+/// What is cached about a thread.
 #[derive(Debug)]
 struct Thread {
-    /// Its `/proc/TID/syscall`; once open, it is never another thread's.
+    /// Its `/proc/TID/syscall`. The descriptor stays with this thread even if the ID is reused.
     syscall: File,
-    /// Its `/proc/TID/mem`: that of the program which it ran when this was opened.
+    /// Its `/proc/TID/mem`, which goes stale on exec.
     memory: File,
     process: Process,
     last: Option<Walked>,
@@ -63,20 +61,19 @@ struct Thread {
     strays: Vec<u64>,
 }
 
-/// A walk that was done: done again from the same registers over the same return addresses, it leads to the
-/// same site.
+/// A cached unwind. The same registers and return addresses give the same site.
 #[derive(Debug)]
 struct Walked {
     registers: Registers,
     /// How much of the stack it needed.
     len: usize,
-    /// The return addresses, and where they stand in it.
+    /// The stack offset and value of each return address.
     returns: Vec<(usize, u64)>,
     site: u32,
 }
 
 impl Thread {
-    /// Reads where its code is now.
+    /// Rereads its mappings.
     fn map(&mut self, tid: u32, modules: &mut Modules) {
         let maps = fs::read_to_string(format!("/proc/{tid}/maps")).unwrap_or_default();
         self.process = Process::new(tid, &maps, &self.memory, modules);
@@ -105,8 +102,8 @@ pub struct Registers {
 }
 
 impl Sites {
-    /// With the site that is not known, which is the first. `recorded` has each recorded directory, and its place
-    /// beneath what is mounted over it.
+    /// Creates the table, in which site 0 means unknown. `recorded` pairs each recorded directory with a descriptor
+    /// that bypasses the mount over it.
     #[must_use]
     pub fn new(recorded: Vec<(PathBuf, File)>) -> Self {
         Self {
@@ -118,7 +115,7 @@ impl Sites {
         }
     }
 
-    /// The site of the call that a thread waits in; 0 if it is not known. May wait for the recorder.
+    /// The site of the call that a thread is blocked in, or 0. May block on the recorder.
     fn of(&mut self, tid: u32) -> u32 {
         if !cfg!(any(target_arch = "x86_64", target_arch = "aarch64")) {
             return 0;
@@ -161,7 +158,7 @@ impl Sites {
         }
         let mut read = thread.read(registers.sp, &mut self.stack);
         if read == 0 || !thread.process.knows(registers.pc) {
-            // It is new, or runs another program by now, or has loaded a library.
+            // The thread is new, has executed another program, or has loaded a library.
             let Ok(memory) = File::open(format!("/proc/{tid}/mem")) else { return 0 };
             thread.memory = memory;
             thread.map(tid, &mut self.modules);
@@ -189,7 +186,7 @@ impl Sites {
             (self.stack[..read].get(at..at.checked_add(8)?)? == address.to_ne_bytes())
                 .then_some((at, address))
         };
-        // What was not read where it is looked for again says nothing the next time.
+        // Cache the unwind only if every return address can be verified on the stack next time.
         let returns: Option<Vec<(usize, u64)>> = walked.returns.into_iter().map(place).collect();
         thread.last = returns.filter(|returns| !returns.is_empty()).map(|returns| {
             let len = returns.iter().map(|(at, _)| at + 8).max().unwrap_or(0);
@@ -199,12 +196,12 @@ impl Sites {
     }
 }
 
-/// What `/proc/TID/syscall` says: the call, six arguments, the stack pointer and the program counter.
+/// Parses `/proc/TID/syscall`: the call, six arguments, the stack pointer and the program counter.
 fn registers(syscall: &File, tries: &mut u32) -> Option<Registers> {
     let mut text = [0; 256];
     let mut read = syscall.read_at(&mut text, 0).ok()?;
-    // The recorder that a thread wakes may take its processor before it sleeps. One whose call is asynchronous may
-    // never sleep, so each wait in vain halves the next.
+    // The recorder may preempt the thread that woke it before that thread sleeps. A thread whose call is asynchronous
+    // may never sleep, so each timeout halves the next wait.
     let mut left = *tries;
     while text.starts_with(b"running") {
         if left == 0 {

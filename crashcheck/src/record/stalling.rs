@@ -1,7 +1,7 @@
-//! A directory on a file system that stops answering when it is told to, as a disk does that hangs.
+//! A directory whose file system can be made to hang, for testing stalled disks.
 //!
-//! I own the silence. One thread serves the mount: what was asked before is answered, and what is asked for meanwhile
-//! waits in the kernel. A process that waits so can be ended, which one that waits for a disk cannot always be.
+//! A single FUSE thread serves it, so while that is blocked, all requests queue in the kernel. Unlike one that waits
+//! for a real disk, a process that waits here can always be killed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,28 +24,28 @@ pub struct StallingDir {
 }
 
 impl StallingDir {
-    /// Mounts a file system over a directory, which does there all that it is asked for. This process must have entered
-    /// its namespace ([`namespaces::enter`]).
+    /// Mounts a pass-through file system over a directory. Call [`sandbox::enter`](crate::program::sandbox::enter)
+    /// first.
     ///
     /// # Errors
     /// If it cannot be mounted.
     pub fn mount(dir: &Path) -> anyhow::Result<Self> {
-        // A trace that knows no directory takes nothing.
+        // A trace without directories records nothing.
         let trace = Arc::new(SharedTrace::new(Start::default(), 0, None));
         let recorder = Recorder::new(at(dir)?, trace, None)?;
         let silence = recorder.silence();
         Ok(Self { dir: dir.to_owned(), silence, _session: mount(recorder, dir, 1)? })
     }
 
-    /// Nothing is answered any more until the guard is dropped.
+    /// Blocks all requests until the guard is dropped.
     ///
     /// # Panics
     /// If a thread panicked while it held the guard.
     pub fn stall(&self) -> MutexGuard<'_, ()> {
-        // Answered once the thread has left an earlier silence; else it would wait for this guard with that question.
+        // Wait until the serving thread has left any earlier stall. Otherwise the lookup below would deadlock.
         let _ = rustix::fs::statfs(&self.dir);
         let guard = self.silence.lock().expect("nobody panics under the silence");
-        // No such file; but the thread that says so then waits for the guard.
+        // The lookup fails, and the thread that answered it then blocks on the guard.
         drop(fs::metadata(self.dir.join(".crashcheck/stall")));
         guard
     }

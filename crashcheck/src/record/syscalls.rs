@@ -1,14 +1,9 @@
-//! Records a program by its system calls: beside a recording file system those that it is not told of, or all, and then
-//! no file system of ours, no root and no namespace is needed.
+//! Turns traced system calls into steps: only `sync` and `syncfs` alongside FUSE, or all changes without it.
 //!
-//! I own the recorder. A thread stops at each call that changes a directory ([`SEEN`]); what the call did is
-//! read back from the directory when it has returned, and noted. (C1) One change at a time: while one is
-//! being made, a thread that is about to make another waits, so the steps are in the order of the disk.
-//! Syncs go on beside, and cover what was noted before they began. (C2) What was stored into a shared
-//! mapping is found by comparing the file with what it held (see `mapped`). (C3) What these calls cannot
-//! tell is a gap: a ring that the user lets through, a range that was cloned, collapsed or inserted, a file
-//! that cannot be read back. (C4) However it ends, all that the program has started ends with it, and with
-//! us.
+//! The effect of a call is read back from the directory when it returns. Changes are serialized, so that steps are in
+//! the order in which they happened. Syncs run concurrently, and cover the steps recorded before they began. Effects
+//! that cannot be observed are recorded as gaps: `io_uring` writes, cloned, collapsed or inserted ranges, and
+//! unreadable files.
 
 use std::collections::{HashMap, VecDeque};
 use std::fs;
@@ -31,34 +26,34 @@ pub(super) use changes::Change;
 use mapped::Mappings;
 use thread::Thread;
 
-/// The device that a file is on. Its file system is not asked: it may be ours, and a process that is killed while it waits
-/// for its own answer never ends.
+/// The device of a file, without a request to its file system. That may be our own FUSE mount, and a process that is
+/// killed while waiting for its own reply never exits.
 fn device(path: &Path) -> rustix::io::Result<u64> {
     let stat = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
     Ok(makedev(stat.stx_dev_major, stat.stx_dev_minor))
 }
 
-/// Watches a program's calls, and notes what they did.
+/// The state of the ptrace recorder.
 pub(super) struct Calls {
     trace: Arc<SharedTrace>,
     power: Option<Arc<Power>>,
     stops: Stops,
     dir: PathBuf,
     device: u64,
-    /// The thread that makes a change.
+    /// The thread whose change is in progress.
     changing: Option<Pid>,
-    /// Those that are about to make one, in order.
+    /// The threads waiting to make a change, in order.
     waiting: VecDeque<Pid>,
-    /// The files that were written, by the host's inode numbers, to read them back.
+    /// Open handles for reading written data back, by host inode number.
     files: HashMap<u64, Arc<fs::File>>,
     mappings: Mappings,
 }
 
-/// What becomes of a thread that is about to make a call.
+/// How to resume a thread that is entering a call.
 pub(super) enum Go {
-    /// It goes on, and is not looked at when the call returns.
+    /// Resume, and ignore the call's return.
     On,
-    /// It goes on, and stops again when the call returns; this is known of it until then.
+    /// Resume, and stop again on return to record this change.
     ToReturn(Change),
     /// It waits until it is [`next`](Calls::next).
     Wait,
@@ -94,7 +89,7 @@ impl Calls {
     pub(super) fn begins(&mut self, pid: Pid) -> anyhow::Result<Go> {
         let Some(change) = self.change(Thread::stopped(pid)?) else { return Ok(Go::On) };
         if self.power.as_ref().is_some_and(|power| !power.count()) {
-            // Until it is killed.
+            // The power is off: the thread stays stopped until it is killed.
             return Ok(Go::Wait);
         }
         if change.is_exclusive {
@@ -119,18 +114,18 @@ impl Calls {
         self.changing.take_if(|changing| *changing == pid);
     }
 
-    /// A thread that waited and may begin its call now.
+    /// The next waiting thread, if no change is in progress.
     pub(super) fn next(&mut self) -> Option<Pid> {
         if self.changing.is_some() { None } else { self.waiting.pop_front() }
     }
 
-    /// A signal was not passed on.
+    /// Records a gap for a signal that could not be delivered.
     pub(super) fn lost(&self, signal: i32) {
         let instead = if self.stops == Stops::Syncs { "with --no-ptrace" } else { "without --by ptrace" };
         self.miss(&format!("real-time signal {signal} was not passed on: record {instead}"));
     }
 
-    /// Notes why it is not known what the program did.
+    /// Records a gap that affects all files.
     pub(super) fn miss(&self, reason: &str) {
         self.trace.lock().gap(String::new(), reason);
     }

@@ -1,11 +1,9 @@
-//! Where a recorder writes what happened, as it happens.
+//! Builds the trace while a program runs. Both recorders write to it.
 //!
-//! I own the order. Whoever holds the trace's lock does an operation and notes it, so the steps are in the
-//! order in which the file system did them. (T1) What the program said before an
-//! operation began is noted before it: the pipes are drained whenever the lock is taken. (T2) A sync is
-//! noted where it returned, with the number of steps when it began. (T3) Files go by the host's inode
-//! numbers, which become [`Ino`]s that are never used twice. (T4) A trace that is full says so and takes
-//! nothing more. (T5) No stack is read under the lock: who holds a program's memory may wait for it.
+//! An operation is performed and recorded under one lock, so steps are in their real order. Taking the lock first
+//! drains the program's output, so an acknowledgement precedes every operation that began after it. A sync is recorded
+//! where it returned, with the step count at its start. Host inode numbers map to [`Ino`]s, which are never reused.
+//! Stacks are never read under the lock, because a thread that holds the program's mmap lock may be waiting for it.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -29,7 +27,7 @@ pub const ACK: &str = "durable-ack ";
 /// What begins a line that announces what is about to be done.
 pub const BEGIN: &str = "durable-begin ";
 
-/// What a step takes of the limit, beside its names and bytes: about what it takes in memory.
+/// What a step counts against the size limit, besides its names and data: roughly its size in memory.
 pub(crate) const STEP: u64 = 128;
 
 /// A trace, shared by the threads of a recorder.
@@ -46,7 +44,7 @@ pub struct TraceWriter {
     recording: Recording,
     /// The file of each of the host's inode numbers.
     inos: HashMap<u64, Ino>,
-    /// Each directory's own directory and name there, by the host's inode numbers.
+    /// The parent and name of each directory, by host inode number.
     dirs: HashMap<u64, (u64, String)>,
     root: u64,
     next: u32,
@@ -60,20 +58,20 @@ pub struct TraceWriter {
     started: Instant,
 }
 
-/// Who does something.
+/// The caller of an operation.
 #[derive(Clone, Copy, Debug)]
 pub struct Who {
     /// The call's name.
     pub call: &'static str,
-    /// The thread, or 0 if the kernel does it for nobody.
+    /// The thread, or 0 if the kernel acts on its own.
     pub tid: u32,
     /// How many steps there were when the call began.
     pub entered: usize,
-    /// Where it is made: what [`SharedTrace::site`] said, or 0.
+    /// The call site from [`SharedTrace::site`], or 0.
     pub site: u32,
 }
 
-/// A stream of the program's output: passed on, and read for what the program says of itself.
+/// An output stream of the program, which is forwarded and scanned for notes.
 #[derive(Debug)]
 pub struct Pipe {
     from: File,
@@ -82,7 +80,7 @@ pub struct Pipe {
     closed: bool,
 }
 
-/// Where a stream goes on to.
+/// Where a stream is forwarded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Onward {
     /// Our standard output.
@@ -103,8 +101,8 @@ impl Pipe {
         Ok(Self { from: unwaiting(from)?, to, lines: Lines::default(), closed: false })
     }
 
-    /// Passes on what is there, and gives what is said in it, and whether there was more of that. A stream that cannot
-    /// be read has ended.
+    /// Forwards the available output and collects its notes, each with whether it was truncated. A read error ends the
+    /// stream.
     fn drain(&mut self, said: &mut Vec<(Note, bool)>) {
         let Self { from, to, lines, closed } = self;
         *closed = *closed
@@ -117,7 +115,7 @@ impl Pipe {
 }
 
 impl Onward {
-    /// What the program prints is its own: if nobody takes it, the recording goes on.
+    /// Write errors are ignored, so that a closed output does not stop the recording.
     fn pass_on(self, bytes: &[u8]) {
         let _ = match self {
             Self::Stdout => io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()),
@@ -127,15 +125,14 @@ impl Onward {
     }
 }
 
-/// What a line says.
+/// Parses an acknowledgement or announcement.
 fn says(line: &str) -> Option<Note> {
     let ack = line.strip_prefix(ACK).map(|text| Note::Ack(text.to_owned()));
     ack.or_else(|| line.strip_prefix(BEGIN).map(|text| Note::Begin(text.to_owned())))
 }
 
 impl SharedTrace {
-    /// A trace that begins with a recording's initial tree, and takes so many bytes. Without a walker no call has a
-    /// site.
+    /// A trace with an initial tree and a size limit in bytes. Without a walker, no call sites are captured.
     #[must_use]
     pub fn new(start: Start, limit: u64, walker: Option<Walker>) -> Self {
         let Start { recording, inos, dirs, root, bytes } = start;
@@ -157,22 +154,22 @@ impl SharedTrace {
         Self { inner: Mutex::new(writer), pipes: Mutex::default(), walker }
     }
 
-    /// The site of the call that a thread waits in; 0 if it is not known. Not for who holds the lock (T5).
+    /// The site of the call that a thread is blocked in, or 0. The trace lock must not be held.
     pub fn site(&self, tid: u32) -> u32 {
         self.walker.as_ref().filter(|_| tid != 0).map_or(0, |walker| walker.site(tid))
     }
 
-    /// Whether the trace is seen to be full, without waiting for who writes it.
+    /// Whether the trace is full. Returns `false` instead of waiting for the lock.
     pub fn looks_full(&self) -> bool {
         self.inner.try_lock().is_ok_and(|writer| writer.full)
     }
 
-    /// Adds a stream to read for what the program says.
+    /// Adds a stream to scan for notes.
     pub fn listen(&self, pipe: Pipe) {
         lock(&self.pipes).push(pipe);
     }
 
-    /// The trace's lock, with everything noted that the program said before.
+    /// Locks the trace, and records all notes that the program has printed so far.
     pub fn lock(&self) -> MutexGuard<'_, TraceWriter> {
         let mut writer = lock(&self.inner);
         let mut said = Vec::new();
@@ -189,7 +186,7 @@ impl SharedTrace {
         writer
     }
 
-    /// Does beforehand what a recorder would have to wait for.
+    /// Preallocates memory for written data, off the recorder's critical path.
     pub fn prepare(&self) {
         if lock(&self.inner).written.wants_piece() {
             let piece = arena::piece();
@@ -216,14 +213,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no thread panics while it holds the trace")
 }
 
-/// What a trace begins with.
+/// The initial state of a trace.
 #[derive(Debug, Default)]
 pub struct Start {
     /// A recording without steps.
     pub recording: Recording,
     /// The file of each of the host's inode numbers.
     pub inos: HashMap<u64, Ino>,
-    /// Each directory but the root: its own directory and its name there.
+    /// The parent and name of each directory but the root.
     pub dirs: HashMap<u64, (u64, String)>,
     /// The root's inode number.
     pub root: u64,
@@ -250,12 +247,12 @@ impl TraceWriter {
         Who { call, tid, entered: self.steps(), site: 0 }
     }
 
-    /// Notes an operation that was done, other than a write.
+    /// Records a completed operation other than a write.
     pub fn note(&mut self, who: Who, op: Op) {
         self.push(who, op.into());
     }
 
-    /// Notes what was written to a file.
+    /// Records a write.
     pub fn note_write(&mut self, who: Who, ino: Ino, offset: u64, bytes: &[u8]) {
         self.bytes += bytes.len() as u64;
         let step = self.steps();
@@ -265,16 +262,16 @@ impl TraceWriter {
         }
     }
 
-    /// Notes a piece of what a file holds.
+    /// Records a write that is part of a larger copy.
     ///
     /// # Errors
-    /// If the trace is full, so that nobody reads on.
+    /// If the trace is full, so that the caller stops reading.
     pub fn note_piece(&mut self, who: Who, ino: Ino, at: u64, bytes: &[u8]) -> io::Result<()> {
         self.note_write(who, ino, at, bytes);
         if self.full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
-    /// Notes a sync that returned; it began when there were `who.entered` steps.
+    /// Records a sync that returned. It began when there were `who.entered` steps.
     pub fn note_sync(&mut self, who: Who, op: Op, failed: bool) {
         let since = (who.entered < self.steps()).then_some(who.entered);
         self.push(who, Step { op, failed, since });
@@ -292,12 +289,12 @@ impl TraceWriter {
         self.recording.trace.steps.push(step);
     }
 
-    /// What the program says from now on is not noted.
+    /// Ignores all further notes.
     pub(super) fn stop_listening(&mut self) {
         self.is_deaf = true;
     }
 
-    /// Notes what the program says of itself.
+    /// Records an acknowledgement or announcement.
     pub fn say(&mut self, note: Note) {
         if self.is_deaf {
             return;
@@ -312,7 +309,7 @@ impl TraceWriter {
         }
     }
 
-    /// Notes what could not be recorded, once for each file and reason.
+    /// Records a gap, once for each file and reason.
     pub fn gap(&mut self, path: String, reason: &str) {
         let gap = Gap { path, reason: reason.to_owned() };
         if !self.recording.gaps.contains(&gap) {
@@ -336,7 +333,7 @@ impl TraceWriter {
         })
     }
 
-    /// A new file with the host's inode number, whatever had it before.
+    /// Assigns a fresh [`Ino`] to a host inode number, which may have been reused.
     pub fn new_ino(&mut self, host: u64, mode: u32) -> Ino {
         let ino = Ino(self.next);
         self.next += 1;
@@ -390,7 +387,7 @@ fn names_of(op: &Op) -> usize {
     names(op).iter().map(|name| name.len()).sum::<usize>() + more
 }
 
-/// What is known of a thread. Neither file takes the lock of its memory.
+/// Reads a thread's name and process ID. Neither file takes its mmap lock.
 fn task(tid: u32) -> Task {
     if tid == 0 {
         return Task::default();

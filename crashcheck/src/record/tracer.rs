@@ -22,8 +22,8 @@ use crate::record::syscalls::{Calls, Change, Go};
 use crate::record::trace_writer::SharedTrace;
 use crate::sandbox::namespaces::{ProcessSet, Supervised, starter};
 
-/// Starts a command; `prepare` sets its streams. What it does to `dir` at these stops goes to `trace`. One of which only
-/// syncs are seen is the first process of a process namespace.
+/// Starts a traced command and records its changes to `dir` in `trace`. `prepare` sets up its streams. With
+/// [`Stops::Syncs`] the command becomes PID 1 of a new PID namespace.
 ///
 /// # Errors
 /// If it cannot be started.
@@ -37,7 +37,7 @@ pub fn start(
 ) -> anyhow::Result<Supervised> {
     let calls = Calls::new(trace, power, stops, dir)?;
     let (command, threads) = (command.to_vec(), ProcessSet::default());
-    // A program is traced by the thread that starts it.
+    // Only the thread that spawns a program can trace it.
     Supervised::by(threads.clone(), move || {
         if stops == Stops::Syncs {
             unshare(CloneFlags::CLONE_NEWPID).context("a process namespace")?;
@@ -52,7 +52,7 @@ pub fn start(
             ),
             _ => bail!("ptrace is not permitted here: record it as root, or without --by ptrace"),
         }
-        // What it leaves behind ends as well.
+        // Kill the processes that it left behind.
         while tracer.threads.kill() {
             tracer.step()?;
         }
@@ -66,7 +66,7 @@ struct Tracer {
     child: Pid,
     /// Whether the program was ever traced.
     is_met: bool,
-    /// The threads that have not ended; the first of them is known before it may be traced, if it ever is.
+    /// The live threads. The first is added at spawn, before it is traced.
     threads: ProcessSet,
     begun: HashMap<Pid, Change>,
     /// What its calls do.
@@ -74,7 +74,7 @@ struct Tracer {
 }
 
 impl Tracer {
-    /// Starts a program, which this thread alone can attend to; `prepare` sets its streams.
+    /// Starts a program, which only this thread can trace. `prepare` sets up its streams.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -93,7 +93,7 @@ impl Tracer {
         Ok(Self { child, is_met: false, threads, begun: HashMap::new(), calls })
     }
 
-    /// Attends to the program until it ends, and gives its exit code; what it has started may go on.
+    /// Traces the program until it exits, and returns its exit code. Its children may still be running.
     ///
     /// # Errors
     /// If it cannot be waited for or watched.
@@ -108,7 +108,7 @@ impl Tracer {
         }
     }
 
-    /// Attends to one stop or end; gives it, if it was an end.
+    /// Handles one ptrace stop or exit, and returns it if it was an exit.
     ///
     /// # Errors
     /// As [`run`](Self::run).
@@ -141,7 +141,7 @@ impl Tracer {
             return self.begins(pid);
         }
         if event == libc::PTRACE_EVENT_EXEC.cast_unsigned() {
-            // Whichever thread has called it goes by its process's number from now on.
+            // The thread that called exec takes over the process ID.
             let former = Pid::from_raw(i32::try_from(ptrace::getevent(pid)?)?);
             if former != pid {
                 self.forget(former);
@@ -159,7 +159,7 @@ impl Tracer {
         if (self.threads.lock().insert(pid) || !self.is_met) && signal == libc::SIGSTOP {
             return self.begin_tracing(pid);
         }
-        // A stop of job control has no signal's particulars; it ends here.
+        // A group-stop has no siginfo. Resume it, which disables job control.
         match (ptrace::getsiginfo(pid), Signal::try_from(signal)) {
             (Err(Errno::EINVAL), _) => Ok(ptrace::cont(pid, None)?),
             (_, Ok(signal)) => Ok(ptrace::cont(pid, signal)?),
@@ -197,7 +197,7 @@ impl Tracer {
     }
 }
 
-/// A thread that was killed while it was stopped is gone already; its end is yet to come.
+/// Ignores `ESRCH` from a thread that was killed while stopped. Its exit is reported later.
 fn unless_gone(done: anyhow::Result<()>) -> anyhow::Result<()> {
     match done {
         Err(e) if e.downcast_ref::<Errno>() == Some(&Errno::ESRCH) => Ok(()),

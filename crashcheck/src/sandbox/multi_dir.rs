@@ -1,8 +1,8 @@
-//! Several directories as one tree, so that one recording has them all.
+//! Combines several directories into one tree, so that one recording covers them all.
 //!
-//! I own the way between the two. (D1) In the tree each has its path below the directory that holds them all; nothing else
-//! of that directory is there. (D2) The tree is mounted over the first of them, and each part is then mounted at its own
-//! path. So no name is moved or linked from one to another. One directory alone is the tree, and has no parts.
+//! Each directory, or part, keeps its path relative to their common ancestor. The tree is mounted over the first part,
+//! and each part is then bind-mounted at its own path, so files cannot be renamed or linked between parts. A single
+//! directory has no parts.
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use crate::console::Usage;
 use crate::sandbox::temp_dirs::named;
 use crashcheck_console::names;
 
-/// How many there may be.
+/// The maximum number of parts.
 pub(crate) const MOST: usize = 64;
 
-/// One of several directories. Both paths are texts of names.
+/// One of several recorded directories. Both paths are encoded names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     /// Its path in the tree.
@@ -28,13 +28,13 @@ pub struct Part {
 }
 
 impl Part {
-    /// Where programs find it.
+    /// Its real path.
     pub(crate) fn dir(&self) -> PathBuf {
         names::name(&self.dir).into()
     }
 }
 
-/// The parts of directories, which go by their real paths.
+/// The parts for these canonical paths.
 pub(crate) fn of(dirs: &[PathBuf]) -> anyhow::Result<Vec<Part>> {
     let [first, _, ..] = dirs else { return Ok(Vec::new()) };
     let within = |above: &Path| dirs.iter().filter(|dir| dir.starts_with(above)).count();
@@ -47,7 +47,7 @@ pub(crate) fn of(dirs: &[PathBuf]) -> anyhow::Result<Vec<Part>> {
     dirs.iter().map(|dir| Ok(Part { name: text(dir.strip_prefix(top)?), dir: text(dir) })).collect()
 }
 
-/// The directory that holds them all, unless that is the root.
+/// The common ancestor of the parts, unless that is the root.
 pub(crate) fn top(parts: &[Part]) -> Option<PathBuf> {
     let part = parts.first()?;
     part.dir()
@@ -57,16 +57,16 @@ pub(crate) fn top(parts: &[Part]) -> Option<PathBuf> {
         .map(Path::to_owned)
 }
 
-/// That, and the directory above each.
+/// The common ancestor, and the parent of each part.
 pub(crate) fn above(parts: &[Part]) -> Vec<PathBuf> {
     parts.iter().filter_map(|part| part.dir().parent().map(Path::to_owned)).chain(top(parts)).collect()
 }
 
 /// Mounts each part of a tree at its own path, in the namespace of this process.
 pub(crate) fn show(parts: &[Part], tree: &Path) -> anyhow::Result<()> {
-    // The first one hides the tree.
+    // Mount the first part last, because it hides the tree.
     for part in parts.iter().rev() {
-        // A checker that goes on from state to state may have put a link in the way.
+        // A persistent checker may have replaced a directory with a symbolic link.
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let down = |dir: OwnedFd, name| openat(dir, names::name(name), flags, Mode::empty());
         let from = part.name.split('/').try_fold(openat(CWD, tree, flags, Mode::empty())?, down)?.into();
@@ -76,7 +76,7 @@ pub(crate) fn show(parts: &[Part], tree: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Takes them away again.
+/// Unmounts the parts.
 pub(crate) fn hide(parts: &[Part]) {
     parts.iter().for_each(|part| _ = umount2(&part.dir(), MntFlags::MNT_DETACH));
 }

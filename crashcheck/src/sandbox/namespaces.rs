@@ -1,10 +1,7 @@
-//! Namespaces that keep what we do to ourselves, and end it with us.
+//! Mount and PID namespaces, which ensure that nothing outlives crashcheck, even after SIGKILL.
 //!
-//! I own what is left behind: nothing. (S1) Everything is mounted in a mount namespace of this process,
-//! so that it is gone when the last process in there is, however that ends. (S2) A program that is run
-//! has a process namespace of its own whose first process is this program again, as a [`supervise`]r: it
-//! dies when the one that started it dies, and with it all that the program started. (S3) Who may not make
-//! namespaces is told what is missing.
+//! All mounts are made in a private mount namespace, which disappears with its last process. Each program runs in its
+//! own PID namespace under a [`supervise`] process, which dies with its parent and takes the whole namespace with it.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -36,13 +33,13 @@ use crate::sandbox::privileges::{self, Rights};
 use crate::sandbox::temp_dirs::{TempDirs, at};
 use crashcheck_console::names;
 
-/// What asks this program to be a supervisor.
+/// The internal subcommand that runs a supervisor.
 pub const SUPERVISE: &str = "__supervise";
 
-/// Before a subcommand: it ends with the one who started it, and reads its output.
+/// Placed before a subcommand, makes it die with the parent that reads its output.
 pub const TIED: &str = "__tied";
 
-/// Gives this process a mount namespace of its own. To be called before any thread is made.
+/// Moves this process into a private mount namespace. Call it before starting any thread.
 ///
 /// # Errors
 /// If this process may not do that.
@@ -55,7 +52,7 @@ pub fn enter() -> anyhow::Result<()> {
     make_private()
 }
 
-/// Becomes root of a user namespace in which nobody else is.
+/// Becomes root of a new user namespace.
 fn enter_as_user() -> anyhow::Result<()> {
     let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
     unshare(CloneFlags::CLONE_NEWUSER)
@@ -65,16 +62,16 @@ fn enter_as_user() -> anyhow::Result<()> {
     fs::write("/proc/self/gid_map", format!("0 {gid} 1")).context("/proc/self/gid_map")
 }
 
-/// Keeps what is mounted here to this mount namespace.
+/// Stops mounts from propagating out of this namespace.
 ///
 /// # Errors
-/// If the kernel says no.
+/// If a system call fails.
 pub fn make_private() -> anyhow::Result<()> {
     let none: Option<&str> = None;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).context("making mounts private")
 }
 
-/// Mounts a file system in memory over a directory.
+/// Mounts a tmpfs over a directory.
 ///
 /// # Errors
 /// If it cannot be mounted.
@@ -84,8 +81,8 @@ pub fn mount_memory(dir: &Path, options: &str) -> anyhow::Result<()> {
         .with_context(|| format!("mounting a tmpfs over {}", dir.display()))
 }
 
-/// Mounts a file system in memory that shows states, which are a user's. They are laid out through what is given
-/// back: the name may become another directory's at any time.
+/// Mounts a tmpfs for states, owned by `owner`. Write them through the returned descriptor, because the path can be
+/// redirected at any time.
 ///
 /// # Errors
 /// As [`mount_memory`].
@@ -99,23 +96,23 @@ pub fn mount_states(dir: &Path, owner: Option<Rights>) -> anyhow::Result<File> {
     Ok(states)
 }
 
-/// What is said when a directory's name does not lead to the states any more.
+/// The error message for a path that no longer leads to the states.
 pub(crate) fn replaced(dir: &Path) -> String {
     format!("{} was removed or renamed while states were mounted there: run it again", dir.display())
 }
 
-/// Lets a file system in memory hold so many bytes, or what it holds if that is more.
+/// Limits a tmpfs to `bytes`, or to its current usage if that is more.
 pub(crate) fn resize(dir: &Path, bytes: u64) -> anyhow::Result<()> {
     let stat = rustix::fs::statvfs(dir)?;
-    // A size of 0 is no bound.
+    // A size of 0 would mean unlimited.
     let size = format!("size={}", bytes.max((stat.f_blocks - stat.f_bfree) * stat.f_frsize).max(1));
     let (none, flags) = (None::<&str>, MsFlags::MS_REMOUNT | MsFlags::MS_NODEV | MsFlags::MS_NOATIME);
     mount(none, dir, none, flags, Some(&*size)).context("setting the size of the disk")
 }
 
-/// Takes a mount away, also while it is in use.
+/// Detaches a mount, even if it is in use.
 pub fn unmount(dir: &Path) {
-    // It may be gone already; the namespace takes it along in any case.
+    // It may be gone already, and it goes with the namespace anyway.
     let _ = umount2(dir, MntFlags::MNT_DETACH);
 }
 
@@ -124,12 +121,12 @@ pub fn unmount(dir: &Path) {
 pub struct ProcessSet(Arc<Mutex<HashSet<Pid>>>);
 
 impl ProcessSet {
-    /// Those that are known and have not ended.
+    /// The members that are still alive.
     pub fn lock(&self) -> MutexGuard<'_, HashSet<Pid>> {
         self.0.lock().expect("no thread panics while it holds this")
     }
 
-    /// Ends them; whether there were any.
+    /// Kills them, and returns whether there were any.
     pub fn kill(&self) -> bool {
         let all = self.lock();
         for pid in &*all {
@@ -140,7 +137,7 @@ impl ProcessSet {
     }
 }
 
-/// A program that a thread of its own attends to.
+/// A program that a dedicated thread waits for.
 #[derive(Debug)]
 pub struct Supervised {
     processes: ProcessSet,
@@ -148,8 +145,8 @@ pub struct Supervised {
 }
 
 impl Supervised {
-    /// A program that `attend` starts and waits for: it gives the exit code. Who is in `processes` ends with the
-    /// program.
+    /// Runs `attend` on a new thread. It starts the program and returns its exit code. Killing the program kills
+    /// `processes`.
     ///
     /// # Errors
     /// If there is no thread for it.
@@ -162,9 +159,8 @@ impl Supervised {
         Ok(Self { processes, ended })
     }
 
-    /// Starts this program again as the first process of a process namespace; `arguments` say what it is to do
-    /// there, `prepare` sets its streams, and `attend` looks after it until it is to be waited for. It
-    /// cannot make threads: the namespace is not theirs.
+    /// Re-executes crashcheck with `arguments` as PID 1 of a new namespace. `prepare` sets up its streams, and `attend`
+    /// runs before it is waited for. `attend` cannot start threads, because its thread has unshared the PID namespace.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -176,7 +172,7 @@ impl Supervised {
         let (tell, started) = channel();
         let processes = ProcessSet::default();
         let first = processes.clone();
-        // The namespace is for the children of one thread, and they are told of that thread's end.
+        // Both the namespace and the parent-death signal belong to the spawning thread.
         let program = Self::by(processes, move || {
             let spawn = || {
                 unshare(CloneFlags::CLONE_NEWPID)?;
@@ -197,7 +193,7 @@ impl Supervised {
         Ok(program)
     }
 
-    /// Its exit code, if it ended within a time.
+    /// Its exit code, or `None` if it is still running after `limit`.
     ///
     /// # Errors
     /// If it could not be attended to.
@@ -219,13 +215,14 @@ fn code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
 }
 
-/// Makes this process die with the one that started it, which reads its standard output by a pipe.
+/// Makes this process die with its parent, which must be reading its stdout through a pipe.
 ///
 /// # Errors
-/// If that one is dead already: the kernel would not tell.
+/// If the parent is already dead, in which case the kernel would send no signal.
 pub fn die_with_parent() -> anyhow::Result<()> {
     set_pdeathsig(Signal::SIGKILL).context("setting the parent-death signal")?;
-    // Its descriptors are closed before anybody is told of its end, so one of the two is seen here.
+    // The parent's descriptors close before the signal is sent, so either the signal or the broken pipe shows its
+    // death.
     let out = io::stdout();
     let mut polled = [PollFd::new(out.as_fd(), PollFlags::empty())];
     poll(&mut polled, PollTimeout::ZERO).context("polling standard output")?;
@@ -235,12 +232,12 @@ pub fn die_with_parent() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// This process, as its child must name it to [`die_with`]. The child may have another number for it, but sees the same /proc.
+/// This process's ID for a child's [`die_with`]. The child may be in another PID namespace, but sees the same `/proc`.
 pub(crate) fn starter() -> anyhow::Result<OsString> {
     Ok(fs::read_link("/proc/self").context("/proc/self")?.into())
 }
 
-/// As [`die_with_parent`], where the output may lead to nobody, or to one who outlives the starter.
+/// Like [`die_with_parent`], for when stdout is not a pipe to the parent.
 pub(crate) fn die_with(starter: &OsString) -> anyhow::Result<()> {
     die_with_parent()?;
     let status = fs::read_to_string("/proc/self/status").context("reading the parent's process ID")?;
@@ -250,7 +247,7 @@ pub(crate) fn die_with(starter: &OsString) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes this process, which dies with its parent already, see its own processes alone.
+/// Gives PID 1 of a new namespace its own mount namespace and `/proc`. It must already be set to die with its parent.
 ///
 /// # Errors
 /// If the namespace cannot be set up.
@@ -266,14 +263,14 @@ pub fn become_first() -> anyhow::Result<()> {
         .context("mounting /proc, which a container must not mask (podman: --security-opt unmask=/proc/*)")
 }
 
-/// The supervisor: runs a command as the first process of its namespace, and ends with its exit code.
+/// Runs a command under PID 1 of a new namespace, and returns its exit code.
 ///
 /// # Errors
 /// If it cannot be run.
 pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     let [starter, how, command @ ..] = arguments else { bail!("no command") };
     die_with(starter)?;
-    // It may be named among the processes of whoever started this, who are not seen from the next line on.
+    // Open it now: its path may be in the parent's `/proc`, which the next line hides.
     let acks = std::env::var_os(privileges::ACKS).and_then(|acks| File::open(acks).ok());
     become_first()?;
     let how: Supervision = serde_json::from_slice(how.as_encoded_bytes()).context("how to supervise")?;
@@ -297,7 +294,7 @@ pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     }
 }
 
-/// Ends every other process of this namespace; only for its first process. Gives how many there were.
+/// Kills every other process in this namespace, and returns how many were reaped. Only for PID 1.
 pub fn end_all_others() -> usize {
     let mut ended = 0;
     loop {
@@ -312,18 +309,18 @@ pub fn end_all_others() -> usize {
     }
 }
 
-/// What a supervisor needs to know beside the command.
+/// The settings of a supervisor.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Supervision {
     /// The recorded directory.
     #[serde(with = "names::as_text")]
     pub dir: PathBuf,
-    /// What of it the command finds at paths of their own.
+    /// The directories to mount at their own paths, if there are several.
     pub parts: Vec<Part>,
-    /// Whether its places for temporary files are its own.
+    /// Whether the command gets private temporary directories.
     pub own_temp_dirs: bool,
-    /// Its working directory, as the text of a name; ours unless given. The supervisor goes there: whoever is forked
-    /// here has our files until it runs another program, and must not ask a file system that we serve.
+    /// The working directory, as an encoded name, if not ours. The supervisor changes into it, because a forked child
+    /// holds our FUSE descriptor until it executes, and must not access that file system.
     pub cwd: Option<String>,
 }
 

@@ -1,9 +1,7 @@
-//! Streams between us and a program of a stranger, bounded in bytes and in time.
+//! Non-blocking pipes to untrusted programs, bounded in memory and time.
 //!
-//! I own our end of a pipe. (S1) It is read and written without waiting; [`ready`] waits, until a moment that is
-//! told. (S2) A [`Capture`] keeps a bounded part of what comes, and says when it was more. (S3) One look takes no more
-//! than what was there when it began, so that a program that writes for ever holds nobody up. I do not know what is
-//! said, nor what becomes of a program that says too much.
+//! Only [`ready`] and [`wait`] block, and both have a deadline. One read takes only the bytes that were available when
+//! it began, so a program that writes endlessly cannot stall the reader.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -19,12 +17,12 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 /// How much of a line is kept.
 pub const MOST_LINE: usize = 1 << 16;
 
-/// Which part of what comes is kept.
+/// Which part of a stream is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// So many bytes from the beginning.
+    /// The first bytes, up to this many.
     First(usize),
-    /// So many bytes to the end.
+    /// The last bytes, up to this many.
     Last(usize),
 }
 
@@ -45,10 +43,10 @@ pub struct Feed {
     rest: Vec<u8>,
 }
 
-/// Our end of a pipe, which is never waited for.
+/// Makes a pipe end non-blocking.
 ///
 /// # Errors
-/// If the kernel says no.
+/// If a system call fails.
 pub fn unwaiting(end: impl Into<OwnedFd>) -> io::Result<File> {
     let end = File::from(end.into());
     let flags = OFlag::from_bits_retain(fcntl(end.as_fd(), FcntlArg::F_GETFL)?);
@@ -56,13 +54,13 @@ pub fn unwaiting(end: impl Into<OwnedFd>) -> io::Result<File> {
     Ok(end)
 }
 
-/// Reads what is in a pipe now and gives it on piece by piece; says whether the stream has ended.
+/// Passes the available bytes of a pipe to `take`, and returns whether the stream has ended.
 ///
 /// # Errors
 /// If it cannot be read.
 pub fn read_present(from: &mut File, take: &mut dyn FnMut(&[u8])) -> io::Result<bool> {
     let mut buffer = [0; 1 << 14];
-    // An empty pipe is asked once, whether its other end is closed.
+    // Read an empty pipe once, to detect end of file.
     let mut left = usize::try_from(ioctl_fionread(&*from)?).unwrap_or(usize::MAX).max(1);
     while left > 0 {
         let most = left.min(buffer.len());
@@ -84,12 +82,12 @@ impl Capture {
     /// A stream of which a part is kept.
     ///
     /// # Errors
-    /// If the kernel says no.
+    /// If a system call fails.
     pub fn new(from: impl Into<OwnedFd>, keep: Keep) -> io::Result<Self> {
         Ok(Self { from: unwaiting(from)?, keep, bytes: Vec::new(), over: false, closed: false })
     }
 
-    /// Takes what is there.
+    /// Reads the available bytes.
     ///
     /// # Errors
     /// If it cannot be read.
@@ -118,7 +116,7 @@ impl Capture {
         &self.bytes
     }
 
-    /// Takes the first line of what is kept that has something in it.
+    /// Removes and returns the first complete line that is not blank.
     pub fn line(&mut self) -> Option<String> {
         let blank = self.bytes.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
         self.bytes.drain(..blank);
@@ -127,13 +125,13 @@ impl Capture {
         Some(String::from_utf8_lossy(&line).trim_end().to_owned())
     }
 
-    /// Whether something but blanks is kept.
+    /// Whether anything other than whitespace is buffered.
     #[must_use]
     pub fn has_words(&self) -> bool {
         !self.bytes.iter().all(u8::is_ascii_whitespace)
     }
 
-    /// Whether more came than is kept from the beginning.
+    /// Whether the stream exceeded a [`Keep::First`] limit.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.over
@@ -145,7 +143,7 @@ impl Capture {
         self.closed
     }
 
-    /// To wait for more; nothing once it has ended.
+    /// The descriptor to poll for input, unless the stream has ended.
     #[must_use]
     pub fn wanted(&self) -> Option<(BorrowedFd<'_>, PollFlags)> {
         (!self.closed).then(|| (self.from.as_fd(), PollFlags::POLLIN))
@@ -156,12 +154,12 @@ impl Feed {
     /// A stream to write to.
     ///
     /// # Errors
-    /// If the kernel says no.
+    /// If a system call fails.
     pub fn new(to: impl Into<OwnedFd>) -> io::Result<Self> {
         Ok(Self { to: unwaiting(to)?, rest: Vec::new() })
     }
 
-    /// What is to be written next.
+    /// Queues bytes for writing.
     pub fn give(&mut self, bytes: &[u8]) {
         self.rest.extend_from_slice(bytes);
     }
@@ -188,14 +186,14 @@ impl Feed {
         self.rest.is_empty()
     }
 
-    /// To wait for room; nothing if all was written.
+    /// The descriptor to poll for space, unless everything is written.
     #[must_use]
     pub fn wanted(&self) -> Option<(BorrowedFd<'_>, PollFlags)> {
         (!self.is_done()).then(|| (self.to.as_fd(), PollFlags::POLLOUT))
     }
 }
 
-/// Makes lines of pieces; of each its first [`MOST_LINE`] bytes.
+/// Splits a stream into lines, truncated to [`MOST_LINE`] bytes.
 #[derive(Debug, Default)]
 pub struct Lines {
     begun: Vec<u8>,
@@ -203,7 +201,7 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// Takes a piece, and gives on each line that ends in it, and whether it was longer than what is kept.
+    /// Calls `each` for every line that ends in `piece`, with whether it was truncated.
     pub fn take(&mut self, piece: &[u8], each: &mut dyn FnMut(&str, bool)) {
         let mut parts = piece.split(|byte| *byte == b'\n').peekable();
         while let Some(part) = parts.next() {
@@ -219,10 +217,10 @@ impl Lines {
     }
 }
 
-/// Waits until one of the ends has something for us; `false` if none has until then.
+/// Waits until a descriptor is ready. Returns `false` at the deadline.
 ///
 /// # Errors
-/// If the kernel says no.
+/// If a system call fails.
 pub fn ready(ends: &[Option<(BorrowedFd<'_>, PollFlags)>], until: Instant) -> io::Result<bool> {
     let mut polled: Vec<PollFd<'_>> =
         ends.iter().flatten().map(|(end, what)| PollFd::new(*end, *what)).collect();
@@ -238,14 +236,13 @@ pub fn ready(ends: &[Option<(BorrowedFd<'_>, PollFlags)>], until: Instant) -> io
     }
 }
 
-/// Waits for a process, and takes what it says, to its end or for so long; no status if the time is up, or one of the
-/// streams has more than is kept.
+/// Waits for a process while capturing its output. Returns `None` on a timeout, or if a stream exceeds its limit.
 ///
 /// # Errors
-/// If the kernel says no.
+/// If a system call fails.
 pub fn wait(child: &mut Child, said: &mut [Capture], limit: Duration) -> io::Result<Option<ExitStatus>> {
     if let Some(status) = child.try_wait()? {
-        // It has no number any more by which to watch it.
+        // It has been reaped, so there is no PID left to watch.
         said.iter_mut().try_for_each(Capture::take)?;
         return Ok(Some(status));
     }
@@ -259,7 +256,7 @@ pub fn wait(child: &mut Child, said: &mut [Capture], limit: Duration) -> io::Res
         }
         drop(wanted);
         let has_ended = ready(&[end], Instant::now())?;
-        // After its end: what it said last is there.
+        // Read after checking for exit, so that its last output is included.
         said.iter_mut().try_for_each(Capture::take)?;
         if said.iter().any(Capture::is_over) {
             return Ok(None);
@@ -267,7 +264,7 @@ pub fn wait(child: &mut Child, said: &mut [Capture], limit: Duration) -> io::Res
         if has_ended {
             return child.wait().map(Some);
         }
-        // Who talks for ever is always ready.
+        // A process that writes endlessly is always ready, so check the deadline here too.
         if Instant::now() >= until {
             return Ok(None);
         }

@@ -1,11 +1,9 @@
-//! Runs what is not ours without root's rights.
+//! Drops privileges before running other people's code.
 //!
-//! I own the step down. A command that is to be another user's is started as this program again ([`AS`]), which
-//! gives up groups, ids and with them every capability, for good (no program that it runs gains any), and
-//! becomes the command. So whoever starts, traces or checks a command need not know of it. The file with the
-//! acknowledgements is opened before: it is in a directory of root's processes. Nobody who is run here, as root too,
-//! has the rights that act on the machine as a whole ([`leave_machine`]), and a checker that stays root has those over
-//! files and its own processes alone: what it is shown it cannot take away, nor look at what is beneath.
+//! A command is prefixed with this executable and [`AS`]. That step permanently drops groups, IDs and capabilities and
+//! then executes the command, so callers need no special handling. No process keeps the capabilities that affect the
+//! whole machine ([`leave_machine`]). A checker that stays root keeps only those over files and its own processes, so
+//! it cannot unmount its state or see what is beneath.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -24,24 +22,24 @@ use rustix::thread::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What asks this program to become another user's command.
+/// The internal subcommand that drops privileges and executes a command.
 pub const AS: &str = "__as";
-/// Stands for the ids that a command has already.
+/// In place of an ID: keep the current one.
 const OWN: &str = "own";
-/// Names the file with the acknowledgements.
+/// The environment variable with the path of the acknowledgements file.
 pub const ACKS: &str = "CRASHCHECK_ACKS";
 
-/// A user without root's rights.
+/// An unprivileged user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rights {
     /// The user.
     pub uid: u32,
-    /// Its first group; it has no other.
+    /// Its primary group. Supplementary groups are dropped.
     pub gid: u32,
 }
 
 impl Rights {
-    /// The rights of a user by name.
+    /// Looks up a user by name.
     ///
     /// # Errors
     /// If there is no such user, or this process may not become it.
@@ -66,14 +64,14 @@ impl Rights {
         Ok(user.with_context(|| format!("the user {} has no name", self.uid))?.name)
     }
 
-    /// A command that becomes another's, with these rights.
+    /// Wraps a command so that it runs as this user.
     #[must_use]
     pub fn lent<W: From<String> + Clone>(self, command: &[W]) -> Vec<W> {
         by_way_of_us([self.uid, self.gid].map(|id| id.to_string()), command)
     }
 }
 
-/// A checker's command, with the rights of a user or with what is left of ours.
+/// Wraps a checker's command so that it runs as `user`, or else as the current user with reduced capabilities.
 #[must_use]
 pub fn confined<W: From<String> + Clone>(user: Option<Rights>, command: &[W]) -> Vec<W> {
     user.map_or_else(|| by_way_of_us([OWN, OWN].map(str::to_owned), command), |user| user.lent(command))
@@ -89,26 +87,26 @@ macro_rules! capabilities {
     ($($name:ident)*) => { CapabilitySet::empty()$(.union(CapabilitySet::$name))* };
 }
 
-/// What acts on the machine as a whole and on no file or process: its kernel's code and log, its clock, its end, its
-/// ports, who is watched and what the rules are. Nothing that this program does needs any of it.
+/// The capabilities that affect the whole machine: kernel modules and log, clock, reboot, raw I/O, auditing and
+/// security policy. crashcheck needs none of them.
 const MACHINE: CapabilitySet = capabilities!(
     SYS_MODULE SYS_RAWIO SYS_BOOT SYS_TIME SYS_PACCT SYS_TTY_CONFIG SYSLOG WAKE_ALARM BLOCK_SUSPEND
     AUDIT_CONTROL AUDIT_READ MAC_ADMIN MAC_OVERRIDE
 );
 
-/// What root may do with files, with processes that it sees, and with its own limits: enough for any check. Nothing
-/// here mounts, traces, makes devices, or loads programs into the kernel.
+/// The capabilities that a root checker keeps. None allows mounting, tracing, creating devices or loading code into the
+/// kernel.
 const CHECKER: CapabilitySet = capabilities!(
     CHOWN DAC_OVERRIDE FOWNER FSETID SETFCAP LEASE KILL SETGID SETUID SETPCAP NET_BIND_SERVICE SYS_CHROOT
     IPC_LOCK IPC_OWNER SYS_NICE SYS_RESOURCE
 );
 
-/// Files are reached with a user's rights until this is dropped, by this thread.
+/// While this guard lives, the current thread accesses files as another user.
 #[derive(Debug)]
 pub struct Acting(());
 
 impl Acting {
-    /// Takes a user's rights on files. Root's other groups have to be given up before.
+    /// Switches the thread's file system user and group. Supplementary groups must be dropped beforehand.
     ///
     /// # Errors
     /// If this thread may not.
@@ -117,7 +115,7 @@ impl Acting {
         setfsgid(gid);
         setfsuid(uid);
         let acting = Self(());
-        // They say what was so before, and not whether it was changed.
+        // These calls return the previous ID instead of an error, so repeat them to verify.
         if setfsuid(uid) == uid && setfsgid(gid) == gid { Ok(acting) } else { Err(Errno::PERM.into()) }
     }
 }
@@ -129,11 +127,11 @@ impl Drop for Acting {
     }
 }
 
-/// Gives up what acts on the machine, for good, for this process and all that it starts. To be called before any thread
-/// is made.
+/// Permanently drops the machine-wide capabilities of this process and its children. Call it before starting any
+/// thread.
 ///
 /// # Errors
-/// If the kernel says no.
+/// If a system call fails.
 pub fn leave_machine() -> anyhow::Result<()> {
     give_up(MACHINE)
 }
@@ -142,9 +140,9 @@ fn give_up(these: CapabilitySet) -> anyhow::Result<()> {
     let had = capabilities(None).context("reading capabilities")?;
     for one in these.iter() {
         match remove_capability_from_bounding_set(one) {
-            // One that this kernel does not know.
+            // `EINVAL`: this kernel does not know the capability.
             Ok(()) | Err(Errno::INVAL) => {}
-            // Who may not do that has none of them to give on.
+            // A process without `CAP_SETPCAP` has none of them to pass on.
             Err(Errno::PERM) if !had.effective.contains(CapabilitySet::SETPCAP) => break,
             Err(e) => return Err(e).context("dropping capabilities"),
         }
@@ -157,7 +155,7 @@ fn give_up(these: CapabilitySet) -> anyhow::Result<()> {
     set_capabilities(None, left).context("dropping capabilities")
 }
 
-/// The command alone, whoever runs it.
+/// A command without the wrapper that drops privileges.
 #[must_use]
 pub fn own<W: AsRef<OsStr>>(command: &[W]) -> &[W] {
     match command {
@@ -166,7 +164,7 @@ pub fn own<W: AsRef<OsStr>>(command: &[W]) -> &[W] {
     }
 }
 
-/// Becomes another user, in its group alone.
+/// Switches to another user and group, without supplementary groups.
 fn take_ids(uid: &OsStr, gid: &OsStr) -> anyhow::Result<()> {
     let number = |word: &OsStr| word.to_str().and_then(|word| word.parse().ok()).context("a user's number");
     let (uid, gid) = (number(uid)?, number(gid)?);
@@ -175,7 +173,7 @@ fn take_ids(uid: &OsStr, gid: &OsStr) -> anyhow::Result<()> {
     setuid(Uid::from_raw(uid)).context("setting the user ID")
 }
 
-/// Steps down and becomes a command.
+/// Drops privileges and executes a command. The acknowledgements file is opened first, while it is still accessible.
 ///
 /// # Errors
 /// If it cannot; nothing was run then.
@@ -185,7 +183,7 @@ pub fn step_down(arguments: &[OsString]) -> anyhow::Result<i32> {
     command.args(arguments);
     if let Some(acks) = std::env::var_os(ACKS) {
         let file = File::open(acks).context("the file of acknowledgements")?;
-        // A copy that outlives the next step.
+        // `dup` clears close-on-exec.
         let copy = rustix::io::dup(&file)?.into_raw_fd();
         command.env(ACKS, format!("/proc/{}/fd/{copy}", std::process::id()));
     }

@@ -1,12 +1,9 @@
-//! Directories for temporary files that are a checker's own.
+//! Gives a checker private temporary directories.
 //!
-//! I own `/tmp` and its like in the mount namespace of this process. (O1) What is there already can be read; what is
-//! made or changed goes to a layer in memory above it, which nobody else sees and which is gone with the namespace,
-//! or when it is [`renew`](TempDirs::renew)ed. (O2) What is mounted below such a place is mounted there as before. (O3)
-//! A place over which the kernel mounts no layer stays as it is, shared, and is told. System V's shared memory,
-//! semaphores and queues are one's own too. (O4) The directory above the states is such a place. To remove a mount
-//! point takes its mounts away in all namespaces, but nobody outside can remove one that is in a layer. I do not know
-//! what is put there.
+//! `/tmp` and similar directories get an in-memory overlay in this mount namespace. Existing files and submounts stay
+//! visible, while changes are private and are discarded by [`renew`](TempDirs::renew). A directory that cannot be
+//! overlaid stays shared, and is reported. System V IPC is private too. The parent of the state directory is also
+//! overlaid, so that no outside process can detach the states by removing their mount point.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
@@ -20,10 +17,10 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::OFlags;
 
-/// Where programs put what is for the moment, wherever `TMPDIR` points.
+/// The directories that programs use regardless of `TMPDIR`.
 const USUAL: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 
-/// The places of this process.
+/// The overlaid directories of this process.
 #[derive(Debug)]
 pub struct TempDirs {
     layers: Vec<Layer>,
@@ -31,27 +28,27 @@ pub struct TempDirs {
     pub shared: Vec<(PathBuf, io::Error)>,
 }
 
-/// A place with a layer over it. Between the two is a file system in memory that holds what the layer holds.
+/// An overlaid directory. A tmpfs between the original and the overlay holds the upper layer.
 #[derive(Debug)]
 struct Layer {
     place: PathBuf,
-    /// What was there before.
+    /// The original directory.
     below: File,
-    /// What is mounted further below.
+    /// Its submounts.
     inner: Vec<(PathBuf, File)>,
-    /// Where what is shown waits while the layer is renewed.
+    /// Where the state mount is parked while the overlay is renewed.
     aside: File,
-    /// What the layer holds; the number makes its name new.
+    /// The upper directory. `number` makes its name unique.
     upper: File,
     number: u32,
 }
 
 impl TempDirs {
-    /// Makes the usual places, and `more`, this process's own: it must have a mount namespace of its own. What shows states, or is to,
-    /// is left out.
+    /// Overlays the usual temporary directories and `more`, except inside `shown`, the state directory. This process
+    /// must have its own mount namespace.
     #[must_use]
     pub fn new(shown: &Path, more: Vec<PathBuf>) -> Self {
-        // A kernel without them shares what few programs use.
+        // Best effort: few programs use System V IPC.
         let _ = unshare(CloneFlags::CLONE_NEWIPC);
         let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
         let wanted = USUAL.iter().map(PathBuf::from).chain(named).chain(shown.parent().map(Path::to_owned));
@@ -69,7 +66,7 @@ impl TempDirs {
                 Err(e) => places.shared.push((place, e)),
             }
         }
-        // The working directory is still what is below a layer.
+        // The working directory still refers to the directory under the overlay.
         if let Ok(here) = std::env::current_dir().and_then(fs::canonicalize)
             && places.layers.iter().any(|layer| here.starts_with(&layer.place))
         {
@@ -78,10 +75,10 @@ impl TempDirs {
         places
     }
 
-    /// Forgets what was put there. No process may use the places, but `shown` may be a mount within.
+    /// Discards all changes. No process may be using the directories, but `shown` may be a mount inside one.
     ///
     /// # Errors
-    /// If the kernel refuses what it gave before.
+    /// If an overlay cannot be remounted.
     pub fn renew(&mut self, shown: &Path) -> io::Result<()> {
         self.layers.iter_mut().try_for_each(|layer| layer.renew(shown))
     }
@@ -98,27 +95,27 @@ impl Layer {
             layer.lay().map(|()| layer)
         });
         if made.is_err() {
-            // Whatever was mounted: the place itself is below.
+            // Remove the tmpfs, which uncovers the original directory.
             let _ = umount2(place, MntFlags::MNT_DETACH);
         }
         made
     }
 
-    /// Mounts an empty layer; the file system in memory is what is seen at the place.
+    /// Mounts an empty overlay. The tmpfs must be the topmost mount at the path.
     fn lay(&mut self) -> io::Result<()> {
         self.number += 1;
         let [upper, work] = self.parts();
         fs::create_dir(&upper)?;
         fs::create_dir(&work)?;
         let like = fs::metadata(named(&self.below))?;
-        // One who has no number in this namespace owns nothing that is made in it.
+        // This fails if the owner is not mapped in this user namespace.
         let _ = chown(&upper, Some(like.uid()), Some(like.gid()));
         fs::set_permissions(&upper, Permissions::from_mode(like.mode() & 0o7777))?;
         self.upper = at(&upper)?;
         let work = at(&work)?;
         let [lower, above, work] =
             [&self.below, &self.upper, &work].map(|file| named(file).display().to_string());
-        // Whoever is not root of all may not use the attributes that root uses.
+        // Only real root may use the `trusted.*` extended attributes.
         let whose = if is_root_of_all() { ",redirect_dir=on" } else { ",userxattr" };
         let options = format!("lowerdir={lower},upperdir={above},workdir={work}{whose}");
         let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
@@ -130,7 +127,7 @@ impl Layer {
         Ok(())
     }
 
-    /// The directories of the layer that is or will be.
+    /// The upper and work directories of the current overlay.
     fn parts(&self) -> [PathBuf; 2] {
         ["upper", "work"].map(|part| self.place.join(format!("{part}{}", self.number)))
     }
@@ -156,13 +153,13 @@ fn move_mount(from: &Path, to: &Path) -> io::Result<()> {
     Ok(mount(Some(from), to, none, MsFlags::MS_MOVE, none)?)
 }
 
-/// A file system in memory, for this process's eyes.
+/// Mounts a tmpfs that only its owner can access.
 fn memory(place: &Path) -> io::Result<()> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
     Ok(mount(Some("crashcheck"), place, Some("tmpfs"), flags, Some("mode=700"))?)
 }
 
-/// A place in the tree, whatever is mounted over it later.
+/// Opens an `O_PATH` descriptor, which keeps referring to the same file whatever is mounted over it later.
 ///
 /// # Errors
 /// If it is not there.
@@ -170,7 +167,7 @@ pub fn at(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(OFlags::PATH.bits().cast_signed()).open(path)
 }
 
-/// Where such a place is named.
+/// The path of a descriptor in `/proc/self/fd`.
 #[must_use]
 pub fn named(file: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
@@ -181,11 +178,11 @@ fn is_root_of_all() -> bool {
     map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-/// Lets who is run here read the kernel's settings and not change them: some name a program that it runs as root of
-/// all, others end or stop whoever they name. Elsewhere than for that root they are closed already.
+/// Makes `/proc/sys`, `/proc/sysrq-trigger` and `/sys` read-only, because writing there can run programs as root or
+/// kill processes. Only real root needs this.
 ///
 /// # Errors
-/// If the kernel says no.
+/// If a system call fails.
 pub fn close_kernel() -> io::Result<()> {
     if !is_root_of_all() {
         return Ok(());
@@ -213,7 +210,7 @@ fn mount_points() -> io::Result<Vec<PathBuf>> {
     Ok(table.split(|byte| *byte == b'\n').filter_map(field).collect())
 }
 
-/// What is mounted below a place and not below one that is.
+/// The outermost mounts below a directory.
 fn mounts_below(place: &Path) -> io::Result<Vec<(PathBuf, File)>> {
     let mut points = mount_points()?;
     points.retain(|point| point != place && point.starts_with(place));
@@ -222,7 +219,7 @@ fn mounts_below(place: &Path) -> io::Result<Vec<(PathBuf, File)>> {
     points.into_iter().map(|point| Ok((point.clone(), at(&point)?))).collect()
 }
 
-/// A path of the kernel's table of mounts, in which a few bytes are written in octal digits.
+/// Decodes the octal escapes in a path from `mountinfo`.
 fn plain(text: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;

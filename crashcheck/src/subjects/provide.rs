@@ -1,10 +1,8 @@
-//! Finds what a subject needs on this machine, and installs what is missing into a cache.
+//! Finds what a subject needs on this machine, and installs its pinned packages into a cache, one directory each.
 //!
-//! I own the words in braces of the manifest: `{dir}` the recorded directory, `{subjects}` the directory of
-//! the workloads, `{node}` and `{python}` the interpreters, `{crates}` the programs built of the Rust
-//! subjects, `{seawall}` this project's command. (P1) A package is installed in the version that the
-//! manifest names, into a directory of its own, once. (P2) What cannot be had is named with the package to
-//! install; it is never guessed at.
+//! Commands in the manifest may use these placeholders: `{dir}` for the recorded directory, `{subjects}` for the
+//! workloads' directory, `{node}` and `{python}` for the interpreters, `{crates}` for the built Rust subjects, and
+//! `{seawall}` for the `seawall` command.
 
 use std::env;
 use std::fs;
@@ -23,8 +21,7 @@ pub struct Places {
     pub cache: PathBuf,
 }
 
-/// How many states of a control are checked, and of a subject in which a failure is known, where the classes take
-/// further states.
+/// How many states to check for a subject that must pass, and for one that must fail, whose classification costs extra.
 const STATES: [u64; 2] = [1500, 400];
 
 /// Why a subject cannot be run here.
@@ -48,7 +45,7 @@ pub struct Ready {
 }
 
 impl Places {
-    /// Gets what a subject needs.
+    /// Installs what a subject needs, and fills in its placeholders.
     ///
     /// # Errors
     /// What is missing.
@@ -123,7 +120,7 @@ impl Places {
         let into = self.cache.join("packages").join(&subject.name);
         let done = into.join("installed");
         if !done.exists() {
-            // What is there was cut short.
+            // Remove any interrupted installation.
             let _ = fs::remove_dir_all(&into);
             fs::create_dir_all(&into).map_err(|e| format!("{}: {e}", into.display()))?;
             run(&mut install(&into)).map_err(|e| format!("cannot install it: {e}"))?;
@@ -144,7 +141,7 @@ impl Places {
     }
 }
 
-/// The words of a command with what is known in the place of what is in braces.
+/// Replaces the placeholders in a command.
 fn filled(words: &[String], known: &[(&str, String)]) -> Vec<String> {
     let fill =
         |word: &String| known.iter().fold(word.clone(), |word, (name, value)| word.replace(name, value));
@@ -156,14 +153,14 @@ fn program(name: &str, package: &str) -> Result<PathBuf, Missing> {
     find(name).ok_or_else(|| format!("there is no {name} here: install the package {package}"))
 }
 
-/// Where a program and what it comes with are.
+/// The installation prefix of a program.
 fn tree(program: &Path) -> Option<PathBuf> {
     let real = fs::canonicalize(program).ok()?;
     let dir = real.parent()?;
     Some(if dir.ends_with("bin") { dir.parent()?.to_owned() } else { dir.to_owned() })
 }
 
-/// The interpreter itself (what the search path names may be a script that chooses one), and where its library is.
+/// The real interpreter, since `PATH` may lead to a shim, and its library directories.
 fn python() -> Result<(String, Vec<PathBuf>), Missing> {
     const ASK: &str = "import sys; print(sys.executable, sys.prefix, sys.base_prefix, sep='\\n')";
     let mut command = Command::new(program("python3", "python3")?);
@@ -184,7 +181,7 @@ fn seawall() -> Result<PathBuf, Missing> {
     Err(format!("there is no {where_}: build it with `cargo build -p seawall-tools`, in the same profile"))
 }
 
-/// Runs a command to its end and gives what it printed, or the last line of what it complained about.
+/// Runs a command and returns its stdout, or on failure the last line of its stderr.
 fn run(command: &mut Command) -> Result<String, String> {
     let name = command.get_program().display().to_string();
     let done = command.stdin(Stdio::null()).output().map_err(|e| format!("{name}: {e}"))?;
@@ -194,7 +191,7 @@ fn run(command: &mut Command) -> Result<String, String> {
     Err(last_line(&done.stderr).unwrap_or_else(|| format!("{name} ended with {}", done.status)))
 }
 
-/// The last line with something on it.
+/// The last line that is not blank.
 #[must_use]
 pub fn last_line(text: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(text);

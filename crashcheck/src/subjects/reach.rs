@@ -1,8 +1,7 @@
-//! Lets a user without rights reach what a subject needs, and nothing else of what is closed.
+//! Lets an unprivileged user reach what a subject needs below a closed directory, such as root's home.
 //!
-//! I own a mount namespace. A checkout, an interpreter or a cache may lie below a directory that others may not search,
-//! such as the home of root. Over such a directory one in memory is mounted, with the way to what is needed and nothing
-//! beside it. Nobody outside sees that, and it is gone with this process. I do not know what a subject is.
+//! In a private mount namespace, a tmpfs replaces the closed directory, and only the needed paths are bind-mounted into
+//! it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -53,14 +52,14 @@ fn wall(user: Rights, dir: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Mounts a way through one of them.
+/// Replaces a closed directory with a tmpfs that holds only the needed paths.
 fn pass(wall: &Path, needed: &[(PathBuf, File)]) -> anyhow::Result<()> {
     namespaces::mount_memory(wall, "mode=755")?;
     for (dir, held) in needed {
         let within: Vec<&Path> = dir.ancestors().take_while(|above| *above != wall).collect();
         for above in within.into_iter().rev() {
             match fs::create_dir(above) {
-                // Whatever mask this process has.
+                // Override the umask.
                 Ok(()) => fs::set_permissions(above, Permissions::from_mode(0o755))?,
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(e) => return Err(e).with_context(|| above.display().to_string()),

@@ -1,9 +1,7 @@
-//! Records and explores one subject.
+//! Tests one subject through crashcheck's own `record` and `explore`, or `fuzz`, as a user would.
 //!
-//! I own the commands that are run: this program's own `record` and `explore`, or `fuzz`, so that a subject is
-//! treated as a user's program is. (R1) Whatever happens gives a row. (R2) Each run begins with an empty
-//! directory and leaves its recording in the cache. (R3) A subject is other people's code: where a user is given, its
-//! preparation, workload and checker have that user's rights.
+//! Every outcome yields a table row. Each run starts with an empty directory and leaves its recording in the cache. If
+//! a user is given, all of the subject's code runs as that user.
 
 use std::fs;
 use std::os::unix::fs::chown;
@@ -22,12 +20,12 @@ use crate::subjects::table::{Expected, Row};
 const WORKLOAD_SECONDS: &str = "60";
 /// How many milliseconds a checker may take for one state.
 const CHECK_MILLIS: &str = "30000";
-/// How long an adapter may be: that one is quickly written is a part of the claim.
+/// The maximum length of an adapter, which backs the claim that they are quick to write.
 const ADAPTER_LINES: usize = 40;
-/// What says that a checker is started once, to `explore` and to the checker.
+/// The flag that tells both `explore` and the checker to run persistently.
 const PERSISTENT: &str = "--persistent";
 
-/// Records and explores a subject: its states for so many seconds at most, and with a user's rights if one is given.
+/// Records a subject and explores it for at most `seconds`, as `user` if given.
 #[must_use]
 pub fn run(ready: &Ready, seconds: u64, user: Option<Rights>) -> Row {
     let started = Instant::now();
@@ -38,12 +36,12 @@ pub fn run(ready: &Ready, seconds: u64, user: Option<Rights>) -> Row {
     }
 }
 
-/// The same with generated programs, through its adapter, on an empty store that is durable.
+/// Fuzzes a subject through its adapter, starting from an empty, durable store.
 #[must_use]
 pub fn generated(ready: &Ready, seconds: u64, user: Option<Rights>) -> Row {
     let started = Instant::now();
     let mut ready = ready.clone();
-    // They are those of the written workload.
+    // The expected causes apply only to the fixed workload.
     ready.subject.causes.clear();
     let create = ["apply".to_owned(), ready.dir.display().to_string()];
     ready.subject.prepare = [&ready.subject.adapter[..], &create].concat();

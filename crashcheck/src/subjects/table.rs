@@ -1,8 +1,6 @@
-//! The table of verdicts: what is expected of each subject, what came out, and what that comes to.
+//! The manifest of subjects, and the table that compares their verdicts with the expected ones.
 //!
-//! I own the manifest's shape and the table's. (T1) The whole is as expected only if every row is. (T2) A
-//! pass is one only if the first two stages of the search were finished: a store that was hardly looked at
-//! is not measured. (T3) A failure is as expected only if each cause that the manifest names was found. I run nothing.
+//! The table passes only if every row is as expected. An expected failure must show each cause that the manifest lists.
 
 use std::fmt::Write;
 
@@ -12,9 +10,9 @@ use serde_json::{Value, json};
 use crate::escape;
 use crate::explain::report::{Verdict, count};
 
-/// How many classes of a subject are named to people; JSON has all.
+/// How many classes per subject the text table shows. JSON has all.
 const SHOWN_FINDINGS: usize = 3;
-/// How long the name of a state may be there: one that there was no time to minimise has thousands of bytes.
+/// The longest state ID in the text table. One that was not minimized can have thousands of bytes.
 const SHOWN_ID_BYTES: usize = 40;
 
 /// What is expected of a subject.
@@ -37,7 +35,7 @@ impl Expected {
     }
 }
 
-/// A subject, as the manifest has it. Words in braces stand for what [`provide`](super::provide) finds.
+/// A manifest entry. [`provide`](super::provide) fills in the placeholders in braces.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Subject {
@@ -45,7 +43,7 @@ pub struct Subject {
     pub name: String,
     /// What is expected.
     pub expected: Expected,
-    /// The causes that must be found: each is a part of the cause of a class.
+    /// The causes that must be found, each as a substring of a class's cause.
     #[serde(default)]
     pub causes: Vec<String>,
     /// Profiles under which it must pass, each in a row of its own.
@@ -68,7 +66,7 @@ pub struct Subject {
     pub pip: Option<String>,
     /// The feature of the Rust subjects' package that it needs.
     pub feature: Option<String>,
-    /// A file in `stores`, which stands for the next three and is persistent.
+    /// A file in `stores` that provides `prepare`, `workload` and a persistent `check`.
     pub store: Option<String>,
     /// What fills the directory before the recording.
     #[serde(default)]
@@ -79,7 +77,7 @@ pub struct Subject {
     /// What checks a state.
     #[serde(default)]
     pub check: Vec<String>,
-    /// What takes generated programs of a map, if anything does; the last word is its source.
+    /// The command of its key-value fuzzing adapter, if any. The last argument is the adapter's source file.
     #[serde(default)]
     pub adapter: Vec<String>,
 }
@@ -100,7 +98,7 @@ impl Subject {
 /// Reads a manifest.
 ///
 /// # Errors
-/// If it is none.
+/// If it is invalid.
 pub fn manifest(text: &str) -> serde_json::Result<Vec<Subject>> {
     let mut subjects: Vec<Subject> = serde_json::from_str(text)?;
     for subject in &mut subjects {
@@ -119,7 +117,7 @@ pub fn manifest(text: &str) -> serde_json::Result<Vec<Subject>> {
     Ok(subjects)
 }
 
-/// What came out for a subject.
+/// The result for one subject.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Row {
     /// Its name.
@@ -128,7 +126,7 @@ pub struct Row {
     pub under: Option<String>,
     /// What was expected.
     pub expected: Expected,
-    /// What came out.
+    /// The actual verdict.
     pub verdict: Verdict,
     /// The profiles under which a state failed.
     pub profiles: Vec<String>,
@@ -156,7 +154,7 @@ pub struct Row {
 /// A class of failures, in short.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// What the checker said.
+    /// The checker's message.
     pub symptom: String,
     /// The cause, as it is named in every recording.
     pub cause: String,
@@ -240,7 +238,7 @@ impl Row {
     }
 }
 
-/// What a table comes to. `Pass` is: every verdict is the expected one; `Fail`: one is the other, or has another cause.
+/// The table's verdict: `Pass` if every row is as expected, `Fail` if a verdict or a cause differs.
 #[must_use]
 pub fn verdict(rows: &[Row]) -> Verdict {
     let wrong = |verdict: Verdict| rows.iter().any(|row| !row.is_as_expected() && row.verdict == verdict);
@@ -270,7 +268,7 @@ fn profiles(row: &Row) -> String {
     }
 }
 
-/// The table for people.
+/// The table as text.
 #[must_use]
 pub fn text(rows: &[Row]) -> String {
     let mut text = format!(

@@ -1,9 +1,8 @@
-//! The crash states of a recording: which there are, and what is in each.
+//! Identifies and builds the crash states of a recording.
 //!
-//! I own the arithmetic for any program, where a cut may have thousands of micro-operations in doubt. A
-//! state is named by its [`Loss`]: where the crash falls, which of the micro-operations before it are
-//! lost, and which of the lost is torn, that is kept in part. What cannot be kept without something lost
-//! is lost too; what a sync made durable cannot be. I do not know which states are tried (see `search`).
+//! A profile splits each step into micro-operations, which a crash keeps or loses individually. A [`Loss`] identifies a
+//! state by its crash point (the "cut"), its lost micro-operations and at most one torn one. Whatever depends on a lost
+//! micro-operation is lost too, and synced ones cannot be lost. A crash point may have thousands of unsynced ones.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -18,14 +17,14 @@ use crashcheck_core::micro::{Micro, MicroOp, split, tear_places};
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::{Ino, Step, Trace};
 
-/// The name of a crash state.
+/// Identifies a crash state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Loss {
-    /// After how many steps the crash falls.
+    /// The crash point: how many steps ran before the crash.
     pub cut: usize,
     /// The micro-operations that are lost, ascending.
     pub lost: Vec<u32>,
-    /// Which of them is kept in part.
+    /// The lost micro-operation that is partly kept, if any.
     pub torn: Option<Torn>,
 }
 
@@ -60,7 +59,7 @@ impl fmt::Display for Loss {
 }
 
 impl Loss {
-    /// Reads what `Display` wrote.
+    /// Parses the `Display` form.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
@@ -83,13 +82,13 @@ impl Loss {
 /// A trace and the micro-operations that a profile splits it into.
 #[derive(Clone, Debug)]
 pub struct MicroTrace {
-    /// The tree on which it begins.
+    /// The initial tree.
     pub tree: Tree,
     /// Its steps.
     pub steps: Vec<Step>,
-    /// Its micro-operations; a profile may make one of what another makes two of.
+    /// Its micro-operations, whose number depends on the profile.
     pub split: Micro,
-    /// The call site of each step, as a number; 0, or none at all, where it is not known.
+    /// The call site of each step. 0, or an empty list, means unknown.
     pub sites: Vec<u32>,
 }
 
@@ -102,7 +101,7 @@ impl MicroTrace {
         Self { tree, steps: trace.steps.clone(), split, sites: Vec::new() }
     }
 
-    /// Splits a recording, and keeps where its steps were called.
+    /// Splits a recording, and keeps its call sites.
     #[must_use]
     pub fn of(recording: &Recording, profile: Profile, unit: Unit) -> Self {
         let sites = recording.metas.iter().map(|meta| meta.site).collect();
@@ -116,8 +115,8 @@ impl MicroTrace {
         number(step)..number(step + 1)
     }
 
-    /// A loss by the numbers of another trace of the same steps; `None` if it loses a part of
-    /// a step that the other loses or keeps as a whole.
+    /// Renumbers a loss for the same steps under another profile. Returns `None` if it loses part of a step that the
+    /// other profile splits differently.
     #[must_use]
     pub fn translate(&self, loss: &Loss, other: &Self) -> Option<Loss> {
         let mut translated = Loss { cut: loss.cut, ..Loss::default() };
@@ -157,7 +156,7 @@ impl MicroTrace {
     }
 }
 
-/// A cut of a trace, from which its states are made.
+/// A cursor over the crash points of a trace, which builds their states.
 #[derive(Debug)]
 pub struct CrashPoint<'a> {
     micro: &'a MicroTrace,
@@ -169,7 +168,7 @@ pub struct CrashPoint<'a> {
 /// One crash state.
 #[derive(Debug)]
 pub struct State<'s> {
-    /// What has a path, parents first.
+    /// The directory entries, parents first.
     pub list: Arc<Vec<Listed>>,
     touched: BTreeMap<Ino, Body>,
     base: &'s BTreeMap<Ino, Body>,
@@ -191,14 +190,14 @@ impl State<'_> {
 }
 
 impl<'a> CrashPoint<'a> {
-    /// The place before the first step.
+    /// The crash point before the first step.
     #[must_use]
     pub fn new(micro: &'a MicroTrace) -> Self {
         let doubt = Doubt::new(micro.tree.clone(), &micro.steps, &micro.split);
         Self { micro, doubt, at: 0, lists: HashMap::new() }
     }
 
-    /// The place at a cut.
+    /// The crash point after `cut` steps.
     #[must_use]
     pub fn at(micro: &'a MicroTrace, cut: usize) -> Self {
         let mut point = Self::new(micro);
@@ -206,7 +205,7 @@ impl<'a> CrashPoint<'a> {
         point
     }
 
-    /// Goes to a cut; backwards means from the start again.
+    /// Moves to a crash point. Moving backwards replays the trace from the start.
     ///
     /// # Panics
     /// If the trace is shorter.
@@ -229,8 +228,7 @@ impl<'a> CrashPoint<'a> {
         self.doubt.pending.iter().filter(|p| !p.forced).map(number).collect()
     }
 
-    /// What is lost when at least `lost` is, which ascends: everything that cannot be kept without it. `None` if a sync
-    /// made some of it durable.
+    /// Extends the sorted `lost` by everything that depends on it. Returns `None` if any of that is durable.
     fn close(&self, lost: &[u32]) -> Option<Vec<u32>> {
         let mut closed: Vec<u32> = Vec::new();
         let mut given = lost.iter().peekable();
@@ -250,7 +248,7 @@ impl<'a> CrashPoint<'a> {
         given.next().is_none().then_some(closed)
     }
 
-    /// The loss of at least `lost` here, if a crash may lose that.
+    /// The smallest valid loss here that includes `lost`, if there is one.
     #[must_use]
     pub fn losing(&self, lost: impl IntoIterator<Item = u32>) -> Option<Loss> {
         let mut lost: Vec<u32> = lost.into_iter().collect();
@@ -270,13 +268,13 @@ impl<'a> CrashPoint<'a> {
         torn && loss.cut == self.at && self.close(&loss.lost).is_some_and(|closed| closed == loss.lost)
     }
 
-    /// The state of a loss, which a crash here may leave.
+    /// Builds the state of a loss, which must be valid at this crash point.
     pub fn state(&mut self, loss: &Loss) -> State<'_> {
         let list = self.list(loss);
         let mut touched: BTreeMap<Ino, Body> = BTreeMap::new();
         let mut lost = loss.lost.iter().copied().peekable();
         let file = |pending: &Pending| self.doubt.op(pending).effect.file();
-        // What follows one another is mostly of one file.
+        // Consecutive micro-operations mostly affect the same file.
         for run in self.doubt.pending.chunk_by(|one, next| file(one) == file(next)) {
             let mut body = file(&run[0]).map(|ino| {
                 let base = || self.doubt.base.bodies.get(&ino).cloned().unwrap_or_default();
@@ -297,7 +295,7 @@ impl<'a> CrashPoint<'a> {
         State { list, touched, base: &self.doubt.base.bodies }
     }
 
-    /// The names of a loss's state.
+    /// The directory entries of a state.
     fn list(&mut self, loss: &Loss) -> Arc<Vec<Listed>> {
         let lost: Vec<u32> =
             loss.lost.iter().copied().filter(|op| self.micro.op(*op).effect.file().is_none()).collect();

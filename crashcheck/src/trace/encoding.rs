@@ -16,11 +16,11 @@ struct Stored {
     steps: Vec<Step>,
 }
 
-/// What a file begins with, as stored.
+/// The initial contents of a file, as stored.
 #[derive(Serialize, Deserialize)]
 struct Held {
     len: u64,
-    /// Runs of pages that are no holes, with their places.
+    /// The offset and bytes of each run of pages between holes.
     runs: Vec<(u64, Vec<u8>)>,
 }
 

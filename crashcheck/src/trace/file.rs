@@ -1,12 +1,12 @@
-//! Recordings as files.
+//! The file format of recordings.
 //!
-//! Format 6 is little-endian: eight bytes of magic, a version of 4 bytes, the BLAKE3 hash of the rest (32 bytes), a seal
-//! (32 bytes: the hash again, keyed with the user's key, or zeros), then one zstd frame with the recording in postcard's
-//! encoding. Every released format is read (see `format_2`). A file of any other format is refused as such, never as
-//! damaged. A file is written under a temporary name, synced and renamed. A trace that no recorder can have produced is
-//! neither read nor written.
-//! (F1) A file unpacks to at most 4 MiB, and so many bytes for each of its own; its writer fills up one that would
-//! unpack to more with a zstd frame that says nothing.
+//! Format 6 is little-endian: 8 bytes of magic, a 4-byte version, the BLAKE3 hash of the payload (32 bytes), a seal (32
+//! bytes: a keyed hash of that hash under the user's key, or zeros), then the payload, a zstd frame with the recording
+//! in postcard encoding. Every released format can be read (see `format_2`); any other is reported as unsupported, not
+//! as damaged. Invalid traces are neither read nor written.
+//!
+//! To stop decompression bombs, a payload may expand to at most 4 MiB plus 64 times its size. The writer pads one that
+//! compresses better with a skippable zstd frame.
 
 use std::io::Read;
 use std::ops::Range;
@@ -25,14 +25,14 @@ const VERSION: u32 = 6;
 const VERSION_AT: Range<usize> = MAGIC.len()..MAGIC.len() + 4;
 const HASH_AT: Range<usize> = VERSION_AT.end..VERSION_AT.end + 32;
 const SEAL_AT: Range<usize> = HASH_AT.end..HASH_AT.end + 32;
-/// The compression that costs little time.
+/// A fast zstd level.
 const LEVEL: i32 = 3;
-/// The most bytes that one byte of a file may unpack to, beyond the first few MiB.
+/// The maximum expansion ratio, beyond the first `FREE` bytes.
 const UNPACKS: usize = 64;
 const FREE: usize = 4 << 20;
-/// What a zstd frame that says nothing begins with, before the four bytes of its length.
+/// The magic number of a skippable zstd frame.
 const SILENT: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
-/// The most that a file may unpack to.
+/// The absolute limit on the decompressed size.
 const MOST: usize = 8 << 30;
 
 /// The bytes of a recording's file.
@@ -57,7 +57,7 @@ pub fn encode(recording: &Recording) -> Vec<u8> {
     out
 }
 
-/// What only who has the key can say of a file's hash.
+/// Authenticates a file's hash with the user's key.
 fn seal(key: &Key, hash: &[u8]) -> [u8; 32] {
     *blake3::keyed_hash(key, hash).as_bytes()
 }
@@ -118,13 +118,13 @@ fn unpack(packed: &[u8], len: Option<usize>) -> anyhow::Result<Recording> {
 
 /// A decoded recording, once it is safe to lay out its states.
 fn sanitized(mut recording: Recording) -> anyhow::Result<Recording> {
-    // A state that is laid out gives nobody another's rights.
+    // Strip setuid, setgid and sticky bits, so that a state cannot grant privileges.
     recording.modes.values_mut().for_each(|mode| *mode &= 0o777);
     check(&recording)?;
     Ok(recording)
 }
 
-/// What does not hold of a recording that a file may hold.
+/// Rejects a recording that no recorder can have produced.
 fn check(recording: &Recording) -> anyhow::Result<()> {
     sound::check(&recording.trace, recording.notes.len()).map_err(anyhow::Error::msg)?;
     ensure!(
@@ -148,7 +148,7 @@ pub fn read(path: &Path) -> anyhow::Result<Recording> {
     Ok(recording)
 }
 
-/// Writes a recording, over an older one, with this user's seal if it was made here.
+/// Writes a recording, replacing any existing file, and seals it if it was recorded here. Returns the file's size.
 ///
 /// # Errors
 /// If it cannot be written.
@@ -168,7 +168,7 @@ fn sealed(recording: &Recording, path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A recording in memory that is gone with this process: what it starts reads it while it lives.
+/// Writes a recording to an in-memory file, which child processes can read while this process lives.
 ///
 /// # Errors
 /// If there is no memory.

@@ -1,11 +1,9 @@
-//! Where states are shown, and whose word that is.
+//! Chooses and protects the directory over which states are mounted.
 //!
-//! I own the choice of the directory. (L1) A recording names one, and is believed only if it was made by this user
-//! on this machine: it bears a seal made with a key that lies in the user's own state directory and is in no
-//! recording. (L2) Otherwise the user names the directory with `--at`. (L3) It is there already, and never one that the
-//! system or this run lives on. (L4) When it is removed or renamed, the kernel takes away what is mounted over it, in
-//! all namespaces, and its name may become that of a stranger's directory: whoever started this run is told at once. I
-//! do not show anything (see present).
+//! The directory named in a recording is trusted only if the recording is sealed with this user's key, which is kept in
+//! their state directory. Otherwise the user must pass `--at`. The directory must exist, and must not be one that the
+//! system or this run depends on. Removing or renaming it detaches its mounts in every namespace and frees its name for
+//! anyone, so [`guard`] watches for that.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
@@ -24,18 +22,17 @@ use rustix::io::Errno;
 use crate::trace::recording::Recording;
 use crashcheck_console::names;
 
-/// What seals the recordings of a user.
+/// The key that seals a user's recordings.
 pub type Key = [u8; 32];
 
-/// Where nothing is shown: a program that runs beside would take it for the system's.
+/// System directories, which must never be mounted over.
 const SYSTEM: [&str; 11] =
     ["/bin", "/boot", "/dev", "/etc", "/lib", "/lib32", "/lib64", "/proc", "/sbin", "/sys", "/usr"];
 
-/// The variables that name where programs and their parts are looked for.
+/// The environment variables that list where programs and libraries are found.
 const SEARCHED: [&str; 6] = ["PATH", "LD_LIBRARY_PATH", "PYTHONPATH", "NODE_PATH", "PERL5LIB", "HOME"];
 
-/// Calls `gone` when a directory is removed or renamed, or one that it is in. A process that then ends takes along all
-/// that it started.
+/// Calls `gone` when the directory or one of its ancestors is removed or renamed.
 ///
 /// # Errors
 /// If that cannot be watched.
@@ -43,7 +40,7 @@ pub fn guard(dir: &Path, gone: impl Fn() + Send + 'static) -> anyhow::Result<()>
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC).context("watching the directory")?;
     let what = AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE;
     let watched = dir.ancestors().filter_map(|dir| {
-        // Who may not read a directory is told nothing of it.
+        // An unreadable directory cannot be watched.
         let watch = inotify.add_watch(dir.parent()?, what).ok()?;
         Some((watch, dir.file_name()?.to_owned()))
     });
@@ -61,11 +58,11 @@ pub fn guard(dir: &Path, gone: impl Fn() + Send + 'static) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Keeps other recorders from a directory while it is held. It is a socket's name and no lock of the directory, which
-/// the recorded program may want.
+/// Excludes other recorders from a directory while the result is held. This binds an abstract socket instead of locking
+/// the directory, because the recorded program may want that lock.
 ///
 /// # Errors
-/// If another has it.
+/// If the directory is already being recorded.
 pub(crate) fn claim(dir: &Path) -> anyhow::Result<Option<UnixDatagram>> {
     let meta = fs::metadata(dir)?;
     let name = SocketAddr::from_abstract_name(format!("crashcheck/{}/{}", meta.dev(), meta.ino()))?;
@@ -77,7 +74,7 @@ pub(crate) fn claim(dir: &Path) -> anyhow::Result<Option<UnixDatagram>> {
     }
 }
 
-/// The key of this user; `None` if there is none, or none can be made.
+/// This user's key, created first if `make` is set. Returns `None` if no usable key exists.
 #[must_use]
 pub fn key(make: bool) -> Option<Key> {
     let home = || nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten().map(|user| user.dir);
@@ -90,7 +87,7 @@ pub fn key(make: bool) -> Option<Key> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     if let Ok(file) = rustix::fs::open(&path, flags, Mode::empty()) {
         let mut file = File::from(file);
-        // Whoever else may read or write it could seal too: root may have been given another's home.
+        // Anyone with access to the key could forge a seal, and root may be running with another user's home.
         let is_own = file.metadata().is_ok_and(|meta| {
             meta.is_file() && meta.uid() == nix::unistd::geteuid().as_raw() && meta.mode() & 0o077 == 0
         });
@@ -108,10 +105,10 @@ pub fn key(make: bool) -> Option<Key> {
     }
 }
 
-/// The directory in which the states of a recording are shown.
+/// Chooses the directory over which the states of a recording are mounted.
 ///
 /// # Errors
-/// If the recording is somebody else's and none is named, or it is one of the system's.
+/// If the recording is untrusted and `at` is `None`, or [`allow`] rejects the directory.
 pub fn choose(recording: &Recording, trace: &Path, at: Option<&Path>) -> anyhow::Result<PathBuf> {
     let dir = match at {
         Some(dir) => fs::canonicalize(dir)
@@ -130,7 +127,7 @@ pub fn choose(recording: &Recording, trace: &Path, at: Option<&Path>) -> anyhow:
 /// Whether a directory may be mounted over.
 ///
 /// # Errors
-/// If it is not there (nothing is made to show states), or the system or this run needs what is in it.
+/// If it does not exist, or the system or this run needs its contents.
 pub fn allow(dir: &Path) -> anyhow::Result<()> {
     let shown = dir.display();
     let real = fs::canonicalize(dir)
@@ -156,8 +153,8 @@ pub fn allow(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes a new file that only its owner reads, of which a part is never seen: it replaces what had the name. Killed
-/// meanwhile, it leaves nothing else behind, but maybe neither of the two under the name.
+/// Writes a file that only its owner can read, replacing any existing one. A partial file is never visible, but a kill
+/// can leave neither the old nor the new file.
 ///
 /// # Errors
 /// If it cannot be written.
@@ -169,7 +166,7 @@ fn make_whole(path: &Path, bytes: &[u8], replace: bool) -> io::Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     let Ok(file) = rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR) else {
-        // A file system on which every file has a name.
+        // This file system lacks `O_TMPFILE`.
         let mut partial = tempfile::NamedTempFile::new_in(dir)?;
         partial.write_all(bytes)?;
         partial.as_file().sync_all()?;
@@ -190,12 +187,12 @@ fn make_whole(path: &Path, bytes: &[u8], replace: bool) -> io::Result<()> {
     }
 }
 
-/// Bytes that are in no directory and are gone with this process.
+/// An anonymous in-memory file (memfd).
 #[derive(Debug)]
 pub struct MemoryFile(File);
 
 impl MemoryFile {
-    /// Holds some bytes.
+    /// Creates the file with these contents.
     ///
     /// # Errors
     /// If there is no memory.
@@ -206,7 +203,7 @@ impl MemoryFile {
         Ok(held)
     }
 
-    /// Holds others in their place.
+    /// Replaces the contents.
     ///
     /// # Errors
     /// If there is no memory.
@@ -215,13 +212,13 @@ impl MemoryFile {
         self.0.write_all_at(bytes, 0)
     }
 
-    /// Whether a path is that of such bytes, which nobody finds later.
+    /// Whether a path refers to such a file, and so will be gone after this run.
     #[must_use]
     pub fn is_one(path: &Path) -> bool {
         path.starts_with("/proc")
     }
 
-    /// Where whoever sees this process finds them.
+    /// The file's path in `/proc`.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd()))

@@ -1,9 +1,7 @@
-//! What a recorder hands over: a trace, and for each of its steps who did it and how.
+//! A recording: a trace of file operations, with the caller and call site of each step.
 //!
-//! I own the shape. The trace alone decides which crash states there are; the rest is for people and for
-//! presenting a state: who called, what was acknowledged, what modes the files had. A file's mode is the
-//! last that was seen, at every cut. What could not be recorded is a [`Gap`]: no verdict speaks of that
-//! file. I do not know how a recording is stored (see `file`) nor who made it.
+//! The trace alone determines the crash states; the rest serves reports and checkers. Every state uses each file's last
+//! recorded mode. What could not be recorded is a [`Gap`], which rules out a pass.
 
 use std::collections::BTreeMap;
 
@@ -15,21 +13,20 @@ use crashcheck_core::trace::{Ino, Op, Trace};
 /// A recorded run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recording {
-    /// What was done; a [`Op::Mark`] of `n` is what the program said in `notes[n]`.
+    /// The operations. [`Op::Mark`] with value `n` refers to `notes[n]`.
     #[serde(with = "super::encoding")]
     pub trace: Trace,
-    /// Who did each step, and how; as many as there are steps.
+    /// The details of each step.
     pub metas: Vec<Meta>,
-    /// What the program said of itself, in order.
+    /// The program's announcements and acknowledgements, in order.
     pub notes: Vec<Note>,
-    /// What it had said before the recording began: that holds at every cut.
+    /// Notes from before the recording began, which apply at every crash point.
     pub before: Vec<Note>,
     /// The names of the calls that `metas` refers to.
     pub calls: Vec<String>,
     /// The threads that `metas` refers to.
     pub tasks: Vec<Task>,
-    /// Where calls were made: the frames of each, the innermost first, those of a script before all others. The
-    /// first has none: it is not known.
+    /// The call stacks, innermost frame first and script frames before native ones. Entry 0 is empty and means unknown.
     pub sites: Vec<Vec<Frame>>,
     /// The files that frames are in.
     pub modules: Vec<Module>,
@@ -41,17 +38,17 @@ pub struct Recording {
     pub origin: Origin,
 }
 
-/// Something that the program said of what it does.
+/// A message from the program about its writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Note {
-    /// It is about to do this, and promises nothing.
+    /// An announcement: this write is about to start.
     Begin(String),
-    /// This is durable.
+    /// An acknowledgement: this write is durable.
     Ack(String),
 }
 
 impl Note {
-    /// What is about to be done, or durable.
+    /// The message's text.
     #[must_use]
     pub fn text(&self) -> &str {
         match self {
@@ -59,7 +56,7 @@ impl Note {
         }
     }
 
-    /// What is durable.
+    /// The text, if this is an acknowledgement.
     #[must_use]
     pub fn ack(&self) -> Option<&str> {
         match self {
@@ -72,29 +69,29 @@ impl Note {
 /// How a step came about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// The call, as a place in [`Recording::calls`].
+    /// An index into [`Recording::calls`].
     pub call: u32,
-    /// The thread, as a place in [`Recording::tasks`].
+    /// An index into [`Recording::tasks`].
     pub task: u32,
     /// How many steps there were when the call began.
     pub entered: u64,
-    /// When it ended, in microseconds from the start of the recording; for people alone.
+    /// When it returned, in microseconds from the start of the recording. Informational only.
     pub micros: u64,
-    /// Where the call was made, as a place in [`Recording::sites`].
+    /// An index into [`Recording::sites`].
     pub site: u32,
 }
 
-/// A place in a program.
+/// A stack frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Frame {
-    /// The file, as a place in [`Recording::modules`], or [`ANONYMOUS`].
+    /// An index into [`Recording::modules`], or [`ANONYMOUS`].
     pub module: u32,
-    /// The address that the file states for it; in memory without a file, the address itself; in a script, the line,
-    /// or 0.
+    /// The address within the module, or the absolute address for anonymous code. In a script, the line, or 0 if
+    /// unknown.
     pub at: u64,
 }
 
-/// Stands for code that is in no file: what a compiler made at run time, and the kernel's own page.
+/// The module of code without a file: JIT output and the vDSO.
 pub const ANONYMOUS: u32 = u32::MAX;
 
 /// A file with code, or a function of a script.
@@ -102,20 +99,20 @@ pub const ANONYMOUS: u32 = u32::MAX;
 pub struct Module {
     /// Its path.
     pub path: String,
-    /// Its build's name, if it has one.
+    /// Its build ID, if it has one.
     pub id: Vec<u8>,
     /// Its length in bytes.
     pub len: u64,
-    /// The function, if it is one of a script. Of that file only the path is known.
+    /// The function's name, for a script. `id` and `len` are then unset.
     pub function: Option<String>,
 }
 
 /// A thread that did something.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
-    /// Its number.
+    /// The thread ID.
     pub tid: u32,
-    /// Its process's number.
+    /// The process ID.
     pub pid: u32,
     /// Its name.
     pub name: String,
@@ -135,7 +132,7 @@ pub struct Gap {
 pub struct Origin {
     /// Which recorder: `fuse`, `ptrace`, `block`.
     pub recorder: String,
-    /// The directory's absolute path: where its states are presented.
+    /// The directory's absolute path, over which states are mounted.
     pub dir: String,
     /// The directory as the user wrote it.
     pub given: String,
@@ -151,7 +148,7 @@ pub struct Origin {
     pub filesystem: String,
     /// How the command ended: its exit code, or 128 and a signal's number.
     pub exit: i32,
-    /// Whether this user made it on this machine: of a file, whether its seal says so.
+    /// Whether this user recorded it on this machine. For a file, its seal decides.
     #[serde(skip)]
     pub here: bool,
 }
@@ -164,8 +161,7 @@ impl Recording {
         name.map_or("", String::as_str)
     }
 
-    /// Who made a step: the thread's name, its process, and its own number if that is another. Empty if the
-    /// kernel did it for nobody.
+    /// The thread of a step, as `name[pid]` or `name[pid/tid]`. Empty if the kernel acted on its own.
     #[must_use]
     pub fn who(&self, step: usize) -> String {
         let task = self.metas.get(step).and_then(|meta| self.tasks.get(meta.task as usize));
@@ -183,15 +179,15 @@ impl Recording {
         site.map_or(&[], Vec::as_slice)
     }
 
-    /// What the program had said before a cut.
+    /// The notes recorded before a crash point.
     #[must_use]
     pub fn said_before(&self, cut: usize) -> &[Note] {
         let said = self.trace.steps[..cut].iter().filter(|step| matches!(step.op, Op::Mark(_))).count();
         &self.notes[..said]
     }
 
-    /// What an oracle is told at a cut. A program that announces nothing is taken to do one thing after the
-    /// other, and to be about to do all that it acknowledges later.
+    /// The history for an oracle at a crash point. A program that announces nothing is assumed to write sequentially,
+    /// and everything that it acknowledges later counts as announced.
     #[must_use]
     pub fn told_before(&self, cut: usize) -> Vec<Note> {
         let said = self.said_before(cut);
@@ -214,7 +210,7 @@ impl Recording {
         self.said_before(cut).iter().filter(|note| note.ack().is_some()).count()
     }
 
-    /// Why this says too little of the program for a pass, if it does.
+    /// Why this recording cannot support a pass, if so: the command failed or changed nothing.
     #[must_use]
     pub fn idle(&self) -> Option<String> {
         if self.origin.exit != 0 {
@@ -245,7 +241,7 @@ impl Recording {
         self.trace.steps.iter().filter(|step| is_sync(&step.op)).count()
     }
 
-    /// How many of them did not fail.
+    /// How many syncs succeeded.
     #[must_use]
     pub fn syncs_that_returned(&self) -> usize {
         self.trace.steps.iter().filter(|step| is_sync(&step.op) && !step.failed).count()

@@ -1,7 +1,6 @@
-//! What a file holds, without its holes.
+//! Reads sparse files in time and memory proportional to their data.
 //!
-//! I own the reading, a piece at a time: a file of a terabyte that holds a page costs a page. Where data is says the
-//! file system (`SEEK_DATA`); one that knows of no holes has data everywhere, which costs time and no memory.
+//! Holes are skipped with `SEEK_DATA`. Where that is unsupported the whole file is read, which costs only time.
 
 use std::fs::File;
 use std::io;
@@ -15,13 +14,13 @@ use crashcheck_core::image::{self, Content};
 
 /// Pieces begin at a multiple of this.
 pub const PAGE: usize = 4096;
-/// The most that a piece has.
+/// The maximum size of a piece.
 const PIECE: u64 = 1 << 20;
 
-/// Gives on each piece of data with its place, in order. A piece is whole pages, but for the file's end.
+/// Calls `take` with the offset and bytes of each piece of data, in order. Pieces are whole pages, except at the end.
 ///
 /// # Errors
-/// If the file cannot be read, or what takes a piece says no.
+/// If the file cannot be read, or `take` fails.
 pub fn each_piece(file: &File, take: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
     let mut buffer = Vec::new();
     let mut at = 0;
@@ -48,7 +47,7 @@ pub fn each_piece(file: &File, take: &mut dyn FnMut(u64, &[u8]) -> io::Result<()
     }
 }
 
-/// Reads until the buffer is full or the file ends; how much that is.
+/// Reads until the buffer is full or the file ends, and returns the number of bytes.
 ///
 /// # Errors
 /// If it cannot be read.
@@ -65,7 +64,7 @@ pub fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize>
     Ok(have)
 }
 
-/// Makes a range of some bytes zeros. What is a hole stays one, and costs no time.
+/// Zeroes a range. Holes stay holes and cost no time.
 ///
 /// # Panics
 /// If an offset does not fit in memory.

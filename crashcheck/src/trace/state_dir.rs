@@ -1,12 +1,9 @@
-//! Lays a crash state out as a real directory.
+//! Materializes crash states in a real directory, rewriting only the names and pages that differ from the last state.
 //!
-//! I own a directory in memory and what is known to be in it. A state is laid out by changing what differs
-//! from the one before: whole names, and pages of files that stay. (P1) What a checker opened for writing,
-//! or otherwise changed, is thrown away and made anew; the kernel tells of every such thing (inotify), and
-//! if it may have missed one, all is made anew. So a checker must not keep files of the directory open
-//! from one state to the next. (P2) Names of one file are names of one file. (P3) Where a checker that is another
-//! user's goes on from one state to the next, the directory is made with that user's rights: whatever it puts in the
-//! way meanwhile, nothing is reached that it could not reach itself.
+//! inotify reports what the checker changed, which is then rebuilt; if events may have been lost, everything is. A
+//! checker must therefore not keep files open between states. Hard links are preserved. If a persistent checker runs as
+//! another user, the directory is updated with that user's permissions, so that a symbolic link cannot lead anywhere
+//! that the checker could not reach itself.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, OpenOptions};
@@ -29,19 +26,19 @@ use crashcheck_core::trace::Ino;
 /// How many pages are written at once.
 const MOST_PAGES: usize = 2048;
 
-/// A directory that shows states.
+/// A directory that holds one crash state at a time.
 #[derive(Debug)]
 pub struct StateDir {
     root: PathBuf,
     modes: BTreeMap<Ino, u32>,
     owner: Option<Rights>,
-    /// Whether that user's programs may be at it while a state is laid out.
+    /// Whether the owner's processes may be running while a state is written.
     is_watched: bool,
     shown: BTreeMap<Arc<str>, Entry>,
     held: HashMap<Ino, Held>,
     inotify: Inotify,
     watches: HashMap<WatchDescriptor, String>,
-    /// Whether the kernel may have more to tell than was read.
+    /// Whether inotify events may have been lost, so that everything must be rebuilt.
     reset: bool,
 }
 
@@ -54,13 +51,13 @@ struct Held {
     path: Arc<str>,
 }
 
-/// What is at a path: a directory is one, whatever its number.
+/// An entry for comparison, with all directories equal.
 fn shown(entry: &Entry) -> Entry {
     if matches!(entry, Entry::Dir(_)) { Entry::Dir(Dir::ROOT) } else { entry.clone() }
 }
 
 impl StateDir {
-    /// An empty directory as a stage; files get the given modes.
+    /// Uses the empty directory `root`. Files get the given modes.
     ///
     /// # Errors
     /// If it cannot be watched.
@@ -81,7 +78,7 @@ impl StateDir {
         Ok(stage)
     }
 
-    /// What is shown belongs to a user, whose programs may go on while a state is laid out.
+    /// Sets the owner of the files, and whether that user's processes may run while a state is written.
     #[must_use]
     pub fn owned_by(mut self, owner: Option<Rights>, is_watched: bool) -> Self {
         (self.owner, self.is_watched) = (owner, is_watched);
@@ -106,7 +103,7 @@ impl StateDir {
         Ok(())
     }
 
-    /// Makes the directory what a state is.
+    /// Updates the directory to match a state.
     ///
     /// # Errors
     /// If it cannot be made.
@@ -140,7 +137,7 @@ impl StateDir {
             }
             self.shown.entry(Arc::clone(&listed.path)).or_insert_with(|| shown(&listed.entry));
         }
-        // What we did ourselves is no news, even if there was too much of it to be told.
+        // Discard the events of our own changes, including an overflow.
         self.events()?;
         self.reset = false;
         Ok(())
@@ -177,7 +174,7 @@ impl StateDir {
                     if let Some(Rights { uid, gid }) = self.owner {
                         fchown(&file, Some(uid), Some(gid))?;
                     }
-                    // Whatever mask this process has.
+                    // Override the umask.
                     file.set_permissions(fs::Permissions::from_mode(mode))?;
                     let held = Held { len: 0, sum: 0, terms: Sparse::default(), path: Arc::clone(path) };
                     self.held.insert(ino, held);
@@ -188,7 +185,7 @@ impl StateDir {
         self.fill(ino, body.unwrap_or(&empty))
     }
 
-    /// Writes what of a file is not there yet.
+    /// Writes the pages of a file that differ.
     fn fill(&mut self, ino: Ino, body: &Body) -> io::Result<()> {
         let held = self.held.get_mut(&ino).expect("a file that is shown is held");
         if (held.sum, held.len) == (body.sum, body.len) {
@@ -197,7 +194,7 @@ impl StateDir {
         let path = self.root.join(names::name(&held.path));
         let open = || OpenOptions::new().write(true).open(&path);
         let file = match open() {
-            // Who made it without a right to write it may give that to itself.
+            // The file is read-only, but its owner can make it writable.
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
                 let mode = self.modes.get(&ino).copied().unwrap_or(0o644) & 0o777;
                 fs::set_permissions(&path, fs::Permissions::from_mode(mode | 0o200))?;
@@ -208,8 +205,7 @@ impl StateDir {
             opened => opened?,
         };
         if body.len < held.len {
-            // A shorter length leaves a part of a page: it goes as a whole, or it would stay where the page is to be
-            // empty.
+            // Truncate to a page boundary, or a partial page would keep old data where the new state has zeros.
             let within = usize::try_from(body.len).expect("a file fits in memory") / PAGE;
             file.set_len((within * PAGE) as u64)?;
             held.terms.truncate(within);
@@ -233,7 +229,7 @@ impl StateDir {
                     let name = names::text(name);
                     self.undo(&if dir.is_empty() { name } else { format!("{dir}/{name}") });
                 }
-                // A watch that ended with its directory says nothing.
+                // The watch ended with its directory.
                 _ if event.mask.contains(AddWatchFlags::IN_IGNORED) => {}
                 _ => self.reset = true,
             }
@@ -259,7 +255,7 @@ impl StateDir {
             if let Some(Entry::File(ino)) = self.shown.remove(&path)
                 && self.held.remove(&ino).is_some()
             {
-                // The file's other names go with it: they show the same bytes.
+                // Remove the file's other hard links too, since they share the changed data.
                 let others: Vec<Arc<str>> = self
                     .shown
                     .iter()
@@ -274,7 +270,7 @@ impl StateDir {
         }
     }
 
-    /// What the kernel has to tell; watches that ended are forgotten by the next [`Self::watch`].
+    /// Reads all pending inotify events.
     fn events(&mut self) -> io::Result<Vec<InotifyEvent>> {
         let mut all = Vec::new();
         loop {
@@ -290,7 +286,7 @@ impl StateDir {
     }
 }
 
-/// Writes the pages that differ, those that follow one another at once.
+/// Writes the pages that differ, coalescing adjacent ones.
 fn write_pages(file: &File, held: &Sparse<u128>, body: &Body) -> io::Result<()> {
     let len = usize::try_from(body.len).expect("a file fits in memory");
     let pages = held.differing(&body.terms);

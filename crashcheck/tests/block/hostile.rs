@@ -1,7 +1,4 @@
-//! What a stranger's image may not do to who looks at it as root.
-//!
-//! I own the images, which are recorded here, and how long a look at one may take. Each case is an attack that worked
-//! once.
+//! An untrusted disk image must not harm or hang a user who checks it as root.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

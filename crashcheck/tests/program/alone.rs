@@ -1,4 +1,4 @@
-//! Recording by calls alone, held against recording by a file system, and call sites by either.
+//! The ptrace recorder compared with the FUSE recorder, and the call sites of both.
 
 use std::fs;
 use std::os::unix::fs::chown;

@@ -1,4 +1,4 @@
-//! Checkers that run side by side, each as if it were alone.
+//! Concurrent checkers must be isolated from each other.
 
 use std::fs;
 use std::path::Path;

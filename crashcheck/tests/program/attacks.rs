@@ -1,4 +1,4 @@
-//! Recordings that were made to attack who explores them, and files that others may not read.
+//! Malicious recordings, and files that other users must not be able to read.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

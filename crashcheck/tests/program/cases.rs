@@ -1,6 +1,4 @@
-//! The cases: what is recorded, and what the tool must say of it.
-//!
-//! I own the expectations. Each case has a directory of its own and leaves nothing.
+//! The list of all test cases, and the basic ones. Each runs in its own directory and leaves nothing behind.
 
 use std::fs;
 use std::process::{Command, Stdio};

@@ -1,7 +1,4 @@
-//! Programs with one fault each, of which a checker has many words: the fault is one finding.
-//!
-//! I own the stores and the cases. Each checker names what it stumbles over first, with numbers, names and positions in
-//! its words, as real ones do.
+//! One bug must give one class, even if the checker's messages vary in numbers, names and positions.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,6 +1,6 @@
-//! Stores that are right on a disk that writes a sector whole, and must not be accused.
+//! Stores that are correct if sector writes are atomic, and so must pass.
 //!
-//! I own the stores and the cases. Each has a twin that lacks one sync and must fail, so a pass is not its checker's.
+//! Each has a variant without one sync that must fail, which shows that its checker can detect a bug.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,6 +1,4 @@
-//! The cases of `crashcheck fuzz`: stores that are right and wrong, and adapters that misbehave.
-//!
-//! I own the expectations; the adapters are lines of the shell.
+//! `crashcheck fuzz` with correct stores, buggy stores and misbehaving adapters.
 
 use std::fs;
 use std::process::Stdio;

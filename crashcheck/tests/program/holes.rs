@@ -1,6 +1,4 @@
-//! Files that are mostly holes, and programs that write more than a recording may have.
-//!
-//! I own a program that writes a few bytes far from one another, its checker, and the memory that they may cost.
+//! Memory use with sparse files, and programs that exceed the size limit of a recording.
 
 use std::fs::{self, File};
 use std::io;

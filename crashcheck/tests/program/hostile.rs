@@ -1,6 +1,4 @@
-//! What a stranger's recording, name, program or call may not do to who meets it as root.
-//!
-//! I own the expectations. Each case is an attack that worked once.
+//! Untrusted recordings, names and programs must not harm a user who runs crashcheck as root.
 
 use std::fs;
 use std::io;

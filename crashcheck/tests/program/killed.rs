@@ -1,7 +1,7 @@
-//! The tool is killed at any moment, whatever it does, and nothing of it stays.
+//! Killing crashcheck at any moment must leave no processes, mounts, loop devices or temporary files.
 //!
-//! I own the moments and the marks by which what stays is known: a word in the environment of every process, paths in
-//! mounts, the size of loop devices, and a place for temporary files that nobody else has.
+//! Leftovers are recognized by a marker in the environment, by mount paths, by device size and by a private temporary
+//! directory.
 
 use std::env;
 use std::fs;

@@ -1,6 +1,4 @@
-//! How the command treats a person and a script: errors, JSON, progress, colours.
-//!
-//! I own a table of mistakes, each with its exit code and the next step that it is told.
+//! The command-line interface: exit codes, error messages that suggest a fix, JSON, progress bars and colours.
 
 use std::fs;
 use std::process::{Command, Stdio};

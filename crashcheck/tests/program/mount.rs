@@ -1,7 +1,5 @@
-//! The cases of `crashcheck mount`.
-//!
-//! I own the expectations; the programs are lines of the shell. Where a finding is expected, one process at a time
-//! writes, so the seed decides all.
+//! `crashcheck mount`. Where a finding is expected, only one process writes at a time, so the seed determines the
+//! result.
 
 use std::fs;
 use std::process::Stdio;

@@ -1,6 +1,4 @@
-//! Subjects are other people's code: what rights it has where root starts it.
-//!
-//! I own a subject that looks at its own rights, and what it must find.
+//! Subjects must run without privileges when root starts them.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

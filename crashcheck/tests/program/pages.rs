@@ -1,6 +1,4 @@
-//! The page and the JUnit report of an exploration, and the syncs that are seen by tracing.
-//!
-//! I own these cases; the list of all is in `cases`.
+//! The HTML and JUnit reports, and the syncs that only ptrace can see.
 
 use super::tool::{Bench, Ran};
 

@@ -1,6 +1,4 @@
-//! The cases of what is expected without a checker of the user's.
-//!
-//! I own the expectations; the commands that open and dump are those of the system.
+//! The built-in checks of `--expect`, baselines and search budgets.
 
 use std::fs;
 use std::process::Command;

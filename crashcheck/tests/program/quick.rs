@@ -1,6 +1,4 @@
-//! The cases of `crashcheck test`: one command from a program to a verdict.
-//!
-//! I own the expectations; the programs are lines of the shell.
+//! `crashcheck test`, with shell one-liners as the programs.
 
 use std::fs;
 

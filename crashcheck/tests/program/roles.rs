@@ -1,7 +1,6 @@
-//! What is recorded, and what checks it: small stores with known faults.
+//! The workloads and checkers of the tests: small stores with known bugs.
 //!
-//! I own the stores. Each writes values under a directory and says `durable-ack` for what it holds for
-//! durable; its checker reads them back as a program would after a crash.
+//! Each store prints `durable-ack` for what it considers durable, and its checker reads that back after a crash.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};

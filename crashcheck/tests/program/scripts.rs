@@ -1,6 +1,4 @@
-//! Programs and checkers in the user's own language.
-//!
-//! I own the sources. `CRASHCHECK_PYTHON` and `CRASHCHECK_NODE` name other interpreters.
+//! Programs and checkers in scripting languages. `CRASHCHECK_PYTHON` and `CRASHCHECK_NODE` select other interpreters.
 
 use std::process::Command;
 use std::{env, fs};

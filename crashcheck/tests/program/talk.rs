@@ -1,6 +1,4 @@
-//! Checkers and programs that say too much, too little, or what nobody asked.
-//!
-//! I own these cases: each ends, in a time that the tool's own limits set and in bounded memory.
+//! Checkers and programs with excessive, missing or unsolicited output must be handled in bounded time and memory.
 
 use super::tool::{Bench, Ran, play};
 

@@ -1,6 +1,4 @@
-//! The real command on a directory of a case's own.
-//!
-//! I own where it runs and what it printed. I do not know what is right.
+//! Runs the real `crashcheck` command in a temporary directory, and captures its output.
 
 use std::env;
 use std::fs;

@@ -1,7 +1,6 @@
-//! Threads that hold the lock of their memory while they wait for the recorder, beside threads that make calls.
+//! The recorder must not deadlock when threads hold the mmap lock while they wait for it.
 //!
-//! I own that program. It has more threads than the recorder, and they share a file: one that unmaps waits for one
-//! that writes or truncates.
+//! The program has more threads than the recorder. They share a file, so one that unmaps waits for one that writes.
 
 use std::fs::File;
 use std::io;

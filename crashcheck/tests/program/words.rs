@@ -1,6 +1,4 @@
-//! Words from outside that a terminal would obey, a report could not hold, or a line would be forged with.
-//!
-//! I own a program and a checker that use them wherever they can, and the case that looks at all that is printed.
+//! Untrusted text must be escaped, so that it cannot control a terminal, break a report or forge a line of output.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

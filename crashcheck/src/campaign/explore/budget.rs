@@ -1,9 +1,8 @@
-//! Goes through the states of a search until the budget ends, and counts.
+//! Feeds states from the search to the workers until the budget is spent.
 //!
-//! I own how the budget is spent. (R1) When something failed, the last quarter of the time is left to explain it. If
-//! the checker's recoveries are explored, half of everything is theirs. (R2) A state that has lost the same as several
-//! that failed is put off until all stages were gone through, unless a pass needs it. (R3) What is put off depends on
-//! no worker's speed: only failures count that are so long past that the answers of all states before them are in.
+//! After a failure, the last quarter of the time is reserved for classification. A state that loses the same kinds of
+//! operations as several known failures is deferred until all stages are done, unless a pass requires it. Only failures
+//! at least `LAG` states old count for this, so that the timing of the workers cannot change what is deferred.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,13 +18,13 @@ use crate::explore::worker::WorkerPool;
 use crate::trace::crash_states::Loss;
 use crashcheck_core::state::FastMap;
 
-/// How many failures are kept to be explained, and as many that are told apart; all are counted.
+/// How many failures are kept for classification, and as many again with torn sectors. All are counted.
 const KEPT_FAILURES: u64 = 5000;
-/// After so many failures of states that have lost the same, others that have are put off.
+/// After this many failures of one kind, further states of that kind are deferred.
 const ENOUGH: usize = 4;
-/// How many states are given after one before its failure counts for that.
+/// How many states must be submitted after a failure before it counts towards `ENOUGH`.
 const LAG: u64 = 128;
-/// How many micro-operations are remembered, about, for the states that are put off.
+/// An approximate limit on the micro-operations stored for deferred states.
 const MOST_PUT_OFF: usize = 1 << 22;
 
 pub(super) struct Run<'r> {
@@ -38,13 +37,13 @@ pub(super) struct Run<'r> {
     search: Search<'r>,
     /// How many states were given to the workers.
     given: u64,
-    /// Those that are not answered yet, by the workers' numbers.
+    /// The states in flight, by job number.
     asked: BTreeMap<u64, Met>,
-    /// Of each kind of loss the first states that failed, by the same numbers.
+    /// For each kind of loss, the job numbers of its first failures.
     failed: FastMap<u128, Vec<u64>>,
-    /// Those that are put off, by the search's numbers.
+    /// The deferred states, by search number.
     put_off: BTreeMap<u64, Met>,
-    /// What a pass needs of that which another stage met, by the same numbers.
+    /// States that a stage required for a pass shares with another stage, by search number.
     needed: BTreeMap<u64, Stage>,
     tally: Tally,
 }
@@ -76,7 +75,7 @@ impl<'r> Run<'r> {
         }
     }
 
-    /// Searches, and says how far it came.
+    /// Runs the search and records its progress.
     pub(super) fn run(mut self) -> anyhow::Result<(WorkerPool, Tally)> {
         self.search.add(&STAGES);
         let mut is_done = self.go_on()? && self.make_up()?;
@@ -107,7 +106,7 @@ impl<'r> Run<'r> {
         self.search.shares().into_iter().map(progress).collect()
     }
 
-    /// Goes through the states; whether they came to their end.
+    /// Checks states until the budget ends. Returns whether the search finished.
     fn go_on(&mut self) -> anyhow::Result<bool> {
         while !self.is_over() {
             match self.search.next() {
@@ -135,8 +134,8 @@ impl<'r> Run<'r> {
         self.give(met)
     }
 
-    /// A pass needs a state that another stage met before: it is put off no longer, and missing there if it is not
-    /// answered.
+    /// A required stage reached a state that another stage found first. The state is no longer deferred, and the
+    /// required stage stays incomplete until it is checked.
     fn need(&mut self, met: Met) -> anyhow::Result<()> {
         if self.put_off.remove(&met.number).is_some() {
             return self.give(met);
@@ -145,7 +144,7 @@ impl<'r> Run<'r> {
         Ok(())
     }
 
-    /// Whether several states failed that have lost the same.
+    /// Whether several states with the same kind of loss have already failed.
     fn is_known(&mut self, loss: &Loss) -> anyhow::Result<bool> {
         let past = self.given.saturating_sub(LAG);
         while self.asked.first_key_value().is_some_and(|(number, _)| *number < past) && self.take()? {}
@@ -153,7 +152,7 @@ impl<'r> Run<'r> {
         Ok(failed.and_then(|failed| failed.get(ENOUGH - 1)).is_some_and(|number| *number < past))
     }
 
-    /// Tries what was put off; whether all of it was tried.
+    /// Checks the deferred states. Returns whether all were submitted.
     fn make_up(&mut self) -> anyhow::Result<bool> {
         while !self.is_over()
             && let Some((_, met)) = self.put_off.pop_first()
@@ -189,7 +188,7 @@ impl<'r> Run<'r> {
         *self.tally.stages.entry(stage).or_default() += 1;
         match outcome {
             Ok(()) => {
-                // Which worker was faster decides nothing.
+                // Keep the lowest numbers, so that the timing of the workers does not matter.
                 let passed = self.tally.passed.entry(stage).or_default();
                 passed.insert(number, loss);
                 if passed.len() > nested::most_starts(self.options) {
@@ -241,7 +240,7 @@ mod tests {
         let met = |number, stage, is_new| Met { loss: Loss::default(), stage, number, is_new, state: 0 };
         run.put_off.insert(7, met(7, Stage::File, true));
         run.give(met(8, Stage::File, true)).unwrap();
-        // Two stages that a pass does not need, and then two that it does, come to the same states.
+        // First optional stages, then required ones, reach the same two states.
         run.meet(met(7, Stage::Kept, false)).unwrap();
         run.meet(met(8, Stage::Kept, false)).unwrap();
         assert_eq!((run.put_off.len(), run.given), (1, 1));

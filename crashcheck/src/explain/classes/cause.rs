@@ -1,9 +1,8 @@
-//! What a failure is due to: which sync would have ruled it out, and what it is called.
+//! Determines which sync would have prevented a state, without running the checker.
 //!
-//! I own the arithmetic; no checker is asked. (C1) A sync rules a state out if it covers something that the state has
-//! lost, for what cannot be kept without that is lost as well. It has to return before the crash, and to come before a
-//! sync of the same that failed. (C2) A cause is named by what is to be synced and what was done to it, so that it has
-//! one name wherever the program does the same, and in every recording of the program.
+//! A sync prevents a state if it covers a lost operation, returns before the crash, and precedes any failed sync of the
+//! same object. A cause is named after the object to sync and the operation on it, so its name is stable across
+//! recordings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +13,7 @@ use crate::trace::recording::{Recording, names, parent};
 use crashcheck_core::replay::Paths;
 use crashcheck_core::trace::{Ino, Op, Trace};
 
-/// The call that a recorder names for stores into a mapping.
+/// The call name recorded for stores into a mapping.
 pub(super) const STORE: &str = "store";
 
 /// Something that can be synced.
@@ -26,23 +25,23 @@ pub(super) enum Object {
     Dirs(Vec<String>),
 }
 
-/// A change that a sync can save.
+/// A change that a sync can make durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Change {
-    /// What it changes, as a place in [`Causes::objects`].
+    /// An index into [`Causes::objects`].
     object: usize,
-    /// Its cause, if it is lost, as a place in [`Causes::names`].
+    /// An index into [`Causes::names`].
     pub(super) cause: usize,
 }
 
-/// What a step does, and which sync is missing if that is lost, without what differs from run to run.
+/// Normalized descriptions of a step and of the sync that is missing if it is lost.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Name {
     deed: String,
     sync: String,
 }
 
-/// What a state has lost of one thing, by one cause.
+/// The lost operations of a state that share an object and a cause.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lost {
     pub(super) change: Change,
@@ -60,7 +59,7 @@ pub(super) struct Causes<'s> {
     objects: Vec<Object>,
     /// What a step does, and the name of the cause if that is lost.
     names: Vec<Name>,
-    /// Syncs that failed, with what they are of.
+    /// The step and the object of each failed sync.
     failed: Vec<(usize, Object)>,
 }
 
@@ -90,7 +89,7 @@ impl<'s> Causes<'s> {
         &self.names[cause].sync
     }
 
-    /// What a state has lost and a sync would have saved.
+    /// The losses of a state that a sync would have prevented.
     pub(super) fn lost(&self, loss: &Loss) -> Vec<Lost> {
         let mut all: Vec<Lost> = Vec::new();
         let (mut last, mut met) = (None, BTreeSet::new());
@@ -108,14 +107,14 @@ impl<'s> Causes<'s> {
         all
     }
 
-    /// The step before which a sync of a thing has to be called, so that it saves what an earlier step did.
+    /// The step before which `object` must be synced to protect `step`.
     fn end(&self, object: usize, step: usize, cut: usize) -> usize {
         let is_of = |of: &Object| covers(of, &self.objects[object]);
         let failed = self.failed.iter().find(|(at, of)| *at > step && *at < cut && is_of(of));
         failed.map_or(cut.saturating_sub(1), |(at, _)| *at)
     }
 
-    /// Whether a sync after a step, of what the step changes, saves some of what is lost.
+    /// Whether syncing the object of step `after`, right after it, prevents any of these losses.
     pub(super) fn saves(&self, after: usize, all: &[Lost]) -> bool {
         let Some(change) = self.changes[after] else { return false };
         let saves = |lost: &Lost| {
@@ -126,7 +125,7 @@ impl<'s> Causes<'s> {
         all.iter().any(saves)
     }
 
-    /// The last step after which a sync saves what is lost, and that does what the first lost one did.
+    /// The last step of the same kind as the first lost one after which a sync still prevents the loss.
     pub(super) fn latest(&self, lost: &Lost) -> usize {
         let mut steps = (lost.first..lost.end).rev();
         steps.find(|step| self.changes[*step] == Some(lost.change)).expect("the first is one")
@@ -159,7 +158,7 @@ impl<'s> Causes<'s> {
         })
     }
 
-    /// The name of a cause that is a part of a step, and no sync.
+    /// The name of the cause when a step is only partly applied.
     pub(super) fn part(&self, step: usize) -> String {
         match self.changes[step].map(|change| (&self.names[change.cause], &self.objects[change.object])) {
             Some((name, _)) if name.deed.starts_with(STORE) => name.sync.clone(),
@@ -169,7 +168,7 @@ impl<'s> Causes<'s> {
         }
     }
 
-    /// The name of a cause that lies between two steps.
+    /// The name of the cause when an update from `begin` to `end` is not atomic.
     pub(super) fn between(&self, (begin, end): (Option<usize>, usize)) -> String {
         let deed =
             |step: usize| self.changes[step].map_or("what the program says", |of| &self.names[of.cause].deed);
@@ -182,7 +181,7 @@ impl<'s> Causes<'s> {
     }
 }
 
-/// What each step does, as a number: the same where the same call site does the same to the like.
+/// A number for each step, equal for steps that make the same kind of change from the same call site.
 #[must_use]
 pub fn kinds(recording: &Recording, micro: &MicroTrace) -> Vec<u32> {
     let causes = Causes::new(recording, micro);
@@ -227,7 +226,7 @@ fn object(op: &Op) -> Option<Object> {
     (!dirs.is_empty()).then_some(Object::Dirs(dirs))
 }
 
-/// The sync of a thing, in words; `named` says what its names are.
+/// Describes the sync of an object. `named` gives the object's paths.
 pub(super) fn sync_text(object: &Object, call: &str, named: &dyn Fn(&Object) -> Vec<String>) -> String {
     let names = named(object).into_iter().map(|name| match (object, name.is_empty()) {
         (Object::File(_), _) => name,
@@ -249,7 +248,7 @@ fn name(object: &Object, op: &Op, call: &str, paths: &Paths, alike: &Alike) -> N
         names = named(object);
     }
     let (deed, sync) = (format!("{call} of {}", names.join(" to ")), sync_text(object, call, &named));
-    // Stores are seen when they are written back: which of them it was means nothing.
+    // Stores are only seen at writeback, so it is meaningless to name a particular one.
     let sync = if call == STORE { sync } else { format!("{sync} after {deed}") };
     Name { deed: normalised(&deed), sync: normalised(&sync) }
 }

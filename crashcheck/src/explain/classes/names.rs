@@ -1,9 +1,8 @@
-//! Names without what differs from run to run.
+//! Normalizes file names that differ between runs, so that causes are stable.
 //!
-//! I own what stands for them. (N1) A name that is made in the recording and renamed or linked to another is that one
-//! with a star, if it may hold something random. (N2) One that is removed again keeps its short parts alone. (N3) What
-//! looks like a hash, a UUID or a name of `mktemp` is a star wherever it stands, and so are the directories of two or
-//! three hexadecimal digits in which hashes are kept. Numbers are left to [`normalised`](super::normalised).
+//! A long name that is created and then renamed or linked becomes the final name plus `*`. One that is created and
+//! removed keeps only its short parts. Hashes, UUIDs, `mktemp` names and the hexadecimal fan-out directories above
+//! hashes become `*`. Numbers are left to [`normalised`](super::normalised).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +15,7 @@ const RANDOM: usize = 6;
 /// The names of a recording.
 #[derive(Debug)]
 pub(super) struct Alike {
-    /// What temporary names become; nothing if they are removed.
+    /// The final name of each temporary name, or `None` if it is removed.
     temporary: BTreeMap<String, Option<String>>,
     /// Directories that are named by the first digits of hashes.
     shelves: BTreeSet<String>,
@@ -57,13 +56,13 @@ impl Alike {
         Self { temporary, shelves }
     }
 
-    /// A path with what stands for its names.
+    /// Normalizes a path.
     pub(super) fn path(&self, path: &str) -> String {
         let ends = path.match_indices('/').map(|(end, _)| end).chain([path.len()]);
         ends.map(|end| self.name(&path[..end])).collect::<Vec<_>>().join("/")
     }
 
-    /// What stands for the last name of a path.
+    /// Normalizes the last component of a path.
     fn name(&self, path: &str) -> String {
         match self.temporary.get(path) {
             Some(Some(new)) if !self.temporary.contains_key(new) => self.name(new) + "*",
@@ -108,7 +107,7 @@ fn is_companion(part: &str) -> bool {
         && words.next().is_none_or(|first| first.len() < RANDOM)
 }
 
-/// A name with a star for each part that is one.
+/// Replaces each part of a name for which `is_star` holds with `*`.
 fn parts(name: &str, is_star: impl Fn(&str) -> bool) -> String {
     let starred = name.split_inclusive(|c| !is_of_part(c)).map(|piece| {
         let part = piece.trim_end_matches(|c| !is_of_part(c));

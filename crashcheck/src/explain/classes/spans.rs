@@ -1,8 +1,7 @@
-//! Where a program is when nothing is lost and its checker fails all the same: halfway through a change.
+//! Finds non-atomic updates: spans of crash points at which the checker fails although nothing is lost.
 //!
-//! I own the spans: from the step after which the checker fails to the one that ends it. (H1) A state within a span, or
-//! one that lost a part of the change, follows from it, and is no finding of its own, unless the checker says something
-//! else of it and it lost none of the things that the span changes.
+//! A failure within a span, or one that loses part of its update, is attributed to the span. The exception is a failure
+//! with a different message that loses nothing of the objects that the span changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,32 +12,32 @@ use crate::explore::options::Failure;
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crashcheck_core::state::FastMap;
 
-/// How often the checker is asked where spans end.
+/// The maximum number of checker runs to find the ends of spans.
 const MOST_ASKED: usize = 64;
 
-/// A run of cuts at which the checker fails though nothing is lost.
+/// Consecutive crash points at which the checker fails although nothing is lost.
 #[derive(Clone, Debug)]
 pub(super) struct Span {
     /// The first of them.
     pub(super) from: usize,
     /// The first one after it that passes.
     pub(super) to: usize,
-    /// What the checker says at the first.
+    /// The checker's message at the first.
     pub(super) symptom: Reason,
-    /// What it says at all of them.
+    /// Its normalized messages at all of them.
     says: BTreeSet<String>,
 }
 
 impl Span {
-    /// The spans of a recording, by what is known to fail; `boundaries` are the states in which nothing is lost, by
-    /// cut. Where the search did not come to all of them, the checker is asked for the ends.
+    /// The spans of a recording. `boundaries` holds the hash of the lossless state at each crash point that the search
+    /// reached. The checker is run to find ends that the search did not reach.
     pub(super) fn all(
         micro: &MicroTrace,
         boundaries: &BTreeMap<usize, u128>,
         failures: &[&Failure],
         ask: &mut Ask<'_>,
     ) -> anyhow::Result<Vec<Self>> {
-        // The same bytes may have been met with something lost.
+        // The same contents may have been checked as a state with losses.
         let failing: FastMap<u128, &Reason> =
             failures.iter().rev().map(|failure| (failure.state, &failure.reason)).collect();
         let passes = |(_, state): &(&usize, &u128)| !failing.contains_key(*state);
@@ -68,23 +67,23 @@ impl Span {
         Ok(spans)
     }
 
-    /// One cut. After the last there is none: a checker that fails there now did not before.
+    /// A span of one crash point. It is empty at the end of the recording, which only a flaky checker fails.
     pub(super) fn at(micro: &MicroTrace, cut: usize, symptom: &str) -> Self {
         let to = (cut + 1).min(micro.steps.len());
         Self { from: cut, to, symptom: symptom.to_owned(), says: BTreeSet::new() }
     }
 
-    /// The one at a cut, if there is one, or else the last before it.
+    /// The span that contains a crash point, or else the last one before it.
     pub(super) fn near(spans: &[Self], cut: usize) -> Option<&Self> {
         spans[..spans.partition_point(|span| span.from <= cut)].last()
     }
 
-    /// The steps that begin and end the change; nothing begins it if the program found it like that.
+    /// The first and last step of the update. There is no first if the initial state already fails.
     pub(super) fn ends(&self) -> (Option<usize>, usize) {
         (self.from.checked_sub(1), self.to - 1)
     }
 
-    /// Whether a failure follows from it.
+    /// Whether this span explains a failure.
     pub(super) fn holds(&self, failure: &Failure, micro: &MicroTrace, causes: &Causes<'_>) -> bool {
         let (begin, end) = self.ends();
         let step = |op: &u32| micro.op(*op).step;
@@ -100,8 +99,7 @@ impl Span {
     }
 }
 
-/// How far the checker goes on to fail from a place where it does, and what it says there; `fails` is asked by the
-/// distance.
+/// Finds by exponential search the greatest distance at which `fails` still fails, and the message there.
 fn stretch(
     says: &str,
     mut fails: impl FnMut(usize) -> anyhow::Result<Option<Reason>>,

@@ -1,7 +1,4 @@
-//! What led to a state, step by step, for people.
-//!
-//! I own the lines: each step with its fate and what it is about, so that they can be read file by file, and what was
-//! lost and what survived. I explain nothing (see `cause`).
+//! The timeline of a finding: the steps before the crash, and whether each survived.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +10,10 @@ use crate::trace::recording::{Recording, is_sync, names};
 use crashcheck_core::replay::{Paths, step_text};
 use crashcheck_core::trace::Op;
 
-/// How many steps are told as lost, and as kept.
+/// How many lost steps, and how many surviving ones, are listed.
 const MOST_TOLD: usize = 16;
 
-/// A state to be told.
+/// Describes one crash state.
 pub(super) struct Timeline<'s> {
     recording: &'s Recording,
     micro: &'s MicroTrace,
@@ -30,7 +27,7 @@ impl<'s> Timeline<'s> {
         Self { recording, micro, state, free }
     }
 
-    /// What the state has lost, and what of the later steps it has not.
+    /// The lost steps, and the later steps that survived.
     pub(super) fn losses(&self) -> (Vec<String>, Vec<String>) {
         let steps = |ops: Vec<u32>| ops.iter().map(|op| self.micro.op(*op).step).collect::<BTreeSet<usize>>();
         let lost = steps(self.state.lost.clone());
@@ -48,7 +45,7 @@ impl<'s> Timeline<'s> {
         told.chain((more > 0).then(|| format!("and {}", count(more, "more step")))).collect()
     }
 
-    /// The steps around the losses, up to the one after the cut.
+    /// The steps from just before the first loss to just after the crash.
     pub(super) fn timeline(&self, symbols: &Symbols<'_>) -> Vec<Line> {
         const BEFORE: usize = 3;
         const MOST: usize = 40;
@@ -99,7 +96,7 @@ impl<'s> Timeline<'s> {
     }
 }
 
-/// Steps in words, ascending, with the names that their files had then.
+/// Describes steps, given in ascending order, with the file names of their time.
 pub(super) fn words_of(recording: &Recording, steps: impl IntoIterator<Item = usize>) -> Vec<String> {
     let mut paths = Paths::new(&recording.trace);
     let (trace, mut passed) = (&recording.trace.steps, 0);

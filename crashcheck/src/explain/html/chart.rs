@@ -1,14 +1,12 @@
-//! The drawing of a class: time from left to right, a lane for each file, directory and acknowledgement.
+//! The SVG chart of a class: one column per step, and one lane per file or directory, plus one for acknowledgements.
 //!
-//! I own where things stand. Each step of the timeline has a column; the crash is a line between two of
-//! them, and the missing sync an open ring where it belongs. A drawing that would have too many columns
-//! shows those around the loss; the table under it has them all.
+//! A line marks the crash and a ring marks the missing sync. Only the last `MOST_COLUMNS` steps are drawn.
 
 use maud::{Markup, html};
 
 use crate::explain::classes::{Class, Fate, Line};
 
-/// How wide a column is, at least and at most; a drawing fills the page if it can.
+/// The minimum and maximum width of a column.
 const COLUMN: [usize; 2] = [68, 130];
 const WIDTH: usize = 930;
 const LANE: usize = 34;
@@ -34,7 +32,6 @@ fn middle(lane: usize) -> usize {
     TOP + lane * LANE + LANE / 2
 }
 
-/// The drawing.
 pub(super) fn chart(class: &Class) -> Markup {
     let shown = &class.timeline[class.timeline.len().saturating_sub(MOST_COLUMNS)..];
     let mut lanes: Vec<&str> = Vec::new();
@@ -76,7 +73,7 @@ pub(super) fn chart(class: &Class) -> Markup {
     }
 }
 
-/// A step: a box, a bar for a sync, a disc for an acknowledgement; what it was, where the mouse rests.
+/// Draws a step with a tooltip: a bar for a sync, a disc for an acknowledgement, and otherwise a box.
 fn draw(line: &Line, x: usize, y: usize, class: &Class) -> Markup {
     let fate = line.fate;
     let about = format!("step {}, {}: {} {}", line.step, fate.word(), line.call, line.text);

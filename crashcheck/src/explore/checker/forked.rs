@@ -1,7 +1,7 @@
-//! A checker in Python whose interpreter is started once, and forked for each state.
+//! A fork server for Python checkers (`forked.py`), which saves starting an interpreter for every state.
 //!
-//! I own our end of `forked.py`. (F1) No line of the checker or of its packages runs before the fork, so no state is
-//! seen by the check of another. (F2) An interpreter is used again only if its child ended in time and left no process.
+//! No code of the checker or its packages runs before the fork, so checks cannot influence each other. The server is
+//! reused only if its child finished in time and left no processes.
 
 use std::io::{self, PipeReader, Write};
 use std::os::fd::OwnedFd;
@@ -20,7 +20,7 @@ pub(super) struct Forked {
     control: UnixStream,
     errors: PipeReader,
     output: PipeReader,
-    /// Whether it may be asked again (F2).
+    /// Whether it can be reused.
     pub(super) is_fit: bool,
 }
 
@@ -49,7 +49,7 @@ impl Forked {
         Ok(None)
     }
 
-    /// Runs the script: how it ended if it did, its standard error and its output.
+    /// Runs the script. Returns its exit status, unless it timed out, and its stderr and stdout.
     pub(super) fn run(
         &mut self,
         keep: Keep,
@@ -70,7 +70,7 @@ impl Forked {
         let mut output = Capture::new(self.output.try_clone()?, keep)?;
         loop {
             ready(&[said.wanted(), errors.wanted(), output.wanted()], until)?;
-            // In this order: once the line is there, so is all that the child printed.
+            // The order matters: once the status line has arrived, so has all of the child's output.
             [&mut said, &mut errors, &mut output].into_iter().try_for_each(Capture::take)?;
             let line = said.line().filter(|_| !output.is_over());
             if line.is_some() || said.is_closed() || output.is_over() || Instant::now() >= until {

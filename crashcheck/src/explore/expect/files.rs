@@ -1,8 +1,8 @@
-//! What a program's files promise without a word about the program.
+//! Two rules that hold for any program's files, checked without running a command.
 //!
-//! I own two rules; no command is run. (F1) A file that was made, filled and renamed in one go is whole under its new
-//! name: nobody was to see a part of it. (F2) An acknowledged text that is a line of a file is one after a crash too.
-//! What is changed after its rename, and lines that the program itself took away, are no matter of mine.
+//! A file that is created, written and renamed in one sequence, and not changed later, must be complete under its new
+//! name. An acknowledged text that is a line of some file must still be one after a crash, unless the program itself
+//! removed it.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,23 +18,23 @@ const LONGEST: u64 = 16 << 20;
 /// How many files' lines are remembered.
 const REMEMBERED: usize = 4096;
 
-/// What a body's bytes are known by.
+/// The hash and length of a file's contents.
 type Bytes = (u128, u64);
 
-/// What the files of a recording promise.
+/// Checks the states of one recording.
 #[derive(Debug)]
 pub struct Files<'r> {
     recording: &'r Recording,
-    /// What a file holds that was renamed whole, by its name and number.
+    /// The expected contents of each renamed file, by name and inode.
     whole: HashMap<(&'r str, Ino), Bytes>,
-    /// The acknowledged texts, and how many acknowledgements there were with the first of each.
+    /// Each acknowledged text, with the number of its first acknowledgement, from 1.
     texts: HashMap<&'r [u8], usize>,
-    /// Which of them are lines of a file.
+    /// A cache of the acknowledged lines in each file's contents.
     lines: HashMap<Bytes, Vec<usize>>,
 }
 
 impl<'r> Files<'r> {
-    /// The promises of a recording, which are split here.
+    /// Derives the rules from a recording and its micro-operations.
     #[must_use]
     pub fn new(recording: &'r Recording, micro: &'r MicroTrace) -> Self {
         let mut texts = HashMap::new();
@@ -44,10 +44,10 @@ impl<'r> Files<'r> {
         Self { recording, whole: whole(recording, micro), texts, lines: HashMap::new() }
     }
 
-    /// Holds a state against them.
+    /// Checks a state.
     ///
     /// # Errors
-    /// What does not hold.
+    /// The rule that it violates.
     pub fn judge(&mut self, point: &mut CrashPoint<'_>, loss: &Loss) -> Result<(), Reason> {
         let state = point.state(loss);
         for (path, ino, body) in files(&state) {
@@ -108,9 +108,9 @@ fn lines(body: &Body, texts: &HashMap<&[u8], usize>) -> Vec<usize> {
     all.split(|byte| *byte == b'\n').filter_map(|line| texts.get(line).copied()).collect()
 }
 
-/// What was made, filled and renamed in one go, and not changed after that.
+/// The files that were created, written and renamed in one sequence, and not changed later.
 fn whole<'r>(recording: &Recording, micro: &'r MicroTrace) -> HashMap<(&'r str, Ino), Bytes> {
-    // The names of what was made last, as long as nothing else is done.
+    // The file created last, until an unrelated operation intervenes.
     let mut made: Option<(&str, Ino)> = None;
     let mut renamed: BTreeMap<Ino, (usize, &str)> = BTreeMap::new();
     for (at, step) in micro.steps.iter().enumerate() {
@@ -163,7 +163,7 @@ mod tests {
         Op::Rename { from: from.to_owned(), to: to.to_owned() }
     }
 
-    /// What is said after the last step with all data lost.
+    /// The result of a crash after the last step that loses all data.
     fn without_data(ops: Vec<Op>, notes: Vec<Note>) -> Result<(), Reason> {
         let trace = Trace { steps: ops.into_iter().map(Step::from).collect(), ..Trace::default() };
         let recording = Recording { trace, notes, ..Recording::default() };
@@ -184,7 +184,7 @@ mod tests {
         };
         let published = || vec![create("tmp", FILE), write(0, "new"), rename("tmp", "conf")];
         check(published(), Err("conf is empty"));
-        // A log that is put aside, and a file that goes on to be written.
+        // A rotated log, and a file that is written after its rename.
         let log = vec![create("log", FILE), write(0, "a"), create("other", Ino(1)), rename("log", "log.1")];
         check(log, Ok(()));
         check([published(), vec![write(3, "er")]].concat(), Ok(()));

@@ -1,9 +1,8 @@
-//! In which order the cuts of a recording are tried.
+//! The order in which crash points are visited.
 //!
-//! I own the order. (O1) A cut is like another if the program did the like just before it and just after it; the first
-//! of each kind come first, then the second of each. (O2) The end, and those after something was said and before a sync
-//! go before their equals: there the most is promised, and the most is in doubt. (O3) Otherwise each part of the
-//! recording is halved, and halved again, from its end on: wherever a budget ends, all parts had their share.
+//! Crash points are of one kind if the steps before and after them are, and the kinds take turns. Within a kind, the
+//! end of the recording and the points after a note or before a sync come first: there the most is promised or
+//! unsynced. The rest follow by repeated bisection from the end, so that any budget covers the recording evenly.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -12,7 +11,7 @@ use crate::trace::crash_states::MicroTrace;
 use crate::trace::recording::is_sync;
 use crashcheck_core::trace::Op;
 
-/// The cuts from one on, in groups of 1, 2, 4 and so on that are tried one after another; each group ascends.
+/// The crash points starting at `from`, in sorted groups of size 1, 2, 4 and so on.
 pub(super) fn groups(micro: &MicroTrace, kinds: &[u32], from: usize) -> Vec<Vec<usize>> {
     let (mut cuts, mut groups) = (cuts(micro, kinds, from), Vec::new());
     while !cuts.is_empty() {
@@ -23,8 +22,8 @@ pub(super) fn groups(micro: &MicroTrace, kinds: &[u32], from: usize) -> Vec<Vec<
     groups
 }
 
-/// The cuts as a stage comes to them, each with how often it was there before: on its first turn it is at the first
-/// group, and on each later one at a group more, and at those before it again.
+/// Yields each crash point with the number of its earlier visits. Every round adds one group and revisits the earlier
+/// ones.
 pub(super) fn visits(groups: &[Vec<usize>]) -> impl Iterator<Item = (usize, usize)> {
     (0..).flat_map(move |turn| {
         let begun = groups.iter().enumerate().take(turn + 1).rev();
@@ -37,7 +36,7 @@ fn cuts(micro: &MicroTrace, kinds: &[u32], from: usize) -> Vec<usize> {
     let mut cuts: Vec<usize> = (from..=steps.len()).collect();
     cuts.sort_by_key(|cut| {
         let is_said = *cut > 0 && matches!(steps[cut - 1].op, Op::Mark(_));
-        // The end is like a sync: there may be one that is missing.
+        // Treat the end like a sync, since one may be missing there.
         let is_before_sync = steps.get(*cut).is_none_or(|step| is_sync(&step.op));
         (!(is_said || is_before_sync), (steps.len() - cut).reverse_bits())
     });

@@ -1,8 +1,6 @@
-//! What is tried at one cut.
+//! The candidate states of each stage at one crash point, generated lazily because there may be too many to list.
 //!
-//! I own the picks of each stage, which may be more than anybody can try: they are made as they are asked for. (P1) Of
-//! what the program did, the newest of each kind comes first, then the second newest of each. What cannot be kept
-//! without something lost is left to [`CrashPoint`].
+//! The newest step of each kind comes first, then the second newest of each. [`CrashPoint`] adds dependent losses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
@@ -18,19 +16,19 @@ use crashcheck_core::micro::{Effect, tear_places};
 /// A write that can be torn in at most so many places is small.
 const SMALL: usize = 512;
 
-/// What is asked of a state.
+/// A request for a state.
 pub(super) enum Pick {
-    /// That at least this is lost.
+    /// Lose at least these micro-operations.
     Lose(Vec<u32>),
-    /// That this is kept and all is lost that it can be without.
+    /// Keep these and their dependencies, and lose the rest.
     Keep(Vec<u32>),
-    /// That a unit is torn.
+    /// Tear this unit.
     Tear(Torn),
 }
 
 pub(super) type Picks<'s> = Box<dyn Iterator<Item = Pick> + 's>;
 
-/// A cut, with what a crash there may lose.
+/// A crash point, with its unsynced micro-operations.
 pub(super) struct Here<'s> {
     space: &'s Space<'s>,
     micro: &'s MicroTrace,
@@ -67,7 +65,7 @@ impl<'s> Here<'s> {
         }
     }
 
-    /// The free micro-operations by step, those steps first that stand for others.
+    /// The unsynced micro-operations grouped by step, with one step of each kind first.
     fn by_step(&self) -> Vec<Vec<u32>> {
         let mut steps: BTreeMap<usize, Vec<u32>> = BTreeMap::new();
         for op in &self.free {
@@ -77,7 +75,7 @@ impl<'s> Here<'s> {
         steps.into_iter().map(|(_, ops)| ops).collect()
     }
 
-    /// All data and all names; of one file all, or its data, the newest of each kind first.
+    /// The sets for [`Stage::File`]: all data, all directory changes, then each file's changes and each file's data.
     fn files(&self) -> Vec<Vec<u32>> {
         let (mut whole, mut data): (BTreeMap<_, Vec<u32>>, BTreeMap<_, Vec<u32>>) = Default::default();
         let (mut all, mut names) = (Vec::new(), Vec::new());
@@ -100,7 +98,7 @@ impl<'s> Here<'s> {
         [all, names].into_iter().filter(|set| !set.is_empty()).chain(files).collect()
     }
 
-    /// What is free of the step before the cut.
+    /// The unsynced micro-operations of the last step before the crash.
     fn last(&self) -> Vec<u32> {
         let is_last = |op: &u32| self.micro.op(*op).step + 1 == self.cut;
         self.free.iter().copied().filter(is_last).collect()
@@ -114,8 +112,9 @@ impl<'s> Here<'s> {
         halves.chain(some(parts.len() + 1).map(|part| parts[part - 1..part].to_vec())).collect()
     }
 
-    /// A few places in the first and the last units of the last write. Where tears count, more follow in each unit: all
-    /// of a small write, and of a large one those at both ends of each run of changed bytes, which is a field.
+    /// A few tear positions in the first and last units of the last write. If tears count, more follow in every unit:
+    /// all positions of a small write, and in a large one both ends of each run of changed bytes, which is likely a
+    /// field.
     fn torn(&self) -> impl Iterator<Item = Torn> + use<'s> {
         let micro = self.micro;
         let places = move |op: u32| tear_places(&micro.op(op).effect);
@@ -151,7 +150,7 @@ impl<'s> Here<'s> {
         Box::new(alone.collect::<Vec<_>>().into_iter().chain(both))
     }
 
-    /// Any sets, without an end: a few lost, a half, or nearly all.
+    /// An endless stream of random sets, each losing few, half or nearly all.
     fn random(self) -> Picks<'s> {
         if self.free.len() < 2 {
             return Box::new(std::iter::empty());
@@ -165,7 +164,7 @@ impl<'s> Here<'s> {
     }
 }
 
-/// Every set of so many of the first groups, those of the very first in front.
+/// The union of every combination of `count` among the `first` groups, earliest groups first.
 fn sets(groups: &Rc<[Vec<u32>]>, count: usize, first: usize) -> Box<dyn Iterator<Item = Vec<u32>>> {
     if count == 0 {
         return Box::new(once(Vec::new()));
@@ -177,7 +176,7 @@ fn sets(groups: &Rc<[Vec<u32>]>, count: usize, first: usize) -> Box<dyn Iterator
     }))
 }
 
-/// A stream of numbers from a seed.
+/// A seeded pseudo-random generator.
 pub(crate) struct Draw(pub(crate) u128);
 
 impl Draw {

@@ -1,7 +1,7 @@
-//! The requests that change the tree: done underneath and noted, under the trace's lock.
+//! The FUSE requests that change the tree. Each is applied to the backing directory and recorded under the trace lock.
 //!
-//! I own one function for each kind of change. What fails is not noted, except that what a short write
-//! did write is. A fault that is injected comes before the change, which is then not done.
+//! Failed requests are not recorded, except for the written part of a short write. An injected error replaces the
+//! change.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
@@ -23,7 +23,7 @@ use crate::record::trace_writer::{TraceWriter, Who};
 use crashcheck_console::names;
 
 impl Recorder {
-    /// The trace, for a change that is made now; the error, if it is to fail.
+    /// Locks the trace for a change, or returns the injected error.
     fn begin(&self, req: &Request, call: &'static str) -> io::Result<(MutexGuard<'_, TraceWriter>, Who)> {
         self.admit()?;
         let begun = self.lock_for(call, req.pid());
@@ -50,7 +50,7 @@ impl Recorder {
         let handle = self.nodes.handle(fh)?;
         let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
         self.admit()?;
-        // Who has a page written back did not store into it.
+        // The thread that triggers writeback need not be the one that stored into the page.
         let (mut writer, who) = self.lock_for(call, if call == "store" { 0 } else { req.pid() });
         let bytes = match self.meet(call) {
             None => bytes,
@@ -99,8 +99,7 @@ impl Recorder {
         Ok(())
     }
 
-    /// Makes something in a directory: it is given to the caller, with the permission bits that the caller's own mask
-    /// left. The mask of this process is its own.
+    /// Creates a directory entry. It gets the caller's ownership and the requested mode, regardless of our own umask.
     pub(super) fn make(
         &self,
         req: &Request,
@@ -176,7 +175,7 @@ impl Recorder {
     }
 }
 
-/// What has a name.
+/// The metadata of a directory entry.
 fn look(dir: &Node, name: &OsStr) -> io::Result<Metadata> {
     fs::symlink_metadata(Path::new(&dir.proc_path()).join(name))
 }

@@ -1,8 +1,7 @@
-//! The files and directories of a mount by number, and what is open.
+//! The inode and file handle tables of the FUSE recorder.
 //!
-//! I own the tables. A node's number is its inode's on the file system underneath, the root's is 1. A
-//! node keeps its inode open, so that the number stays its own until the kernel has forgotten the node
-//! and the inode has no name.
+//! A node has the inode number of its backing file, except that the root is 1. It keeps that inode open, so the number
+//! cannot be reused before the kernel forgets the node.
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -21,9 +20,9 @@ use rustix::io::Errno;
 /// A file, directory or link of the mount.
 #[derive(Debug)]
 pub(super) struct Node {
-    /// The inode, opened for nothing but its place.
+    /// An `O_PATH` descriptor of the inode.
     pub(super) fd: File,
-    /// The inode's number underneath.
+    /// The inode number on the backing file system.
     pub(super) host: u64,
 }
 
@@ -38,7 +37,7 @@ pub(super) enum Handle {
 /// All nodes and handles.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    /// Each with how often the kernel looked it up.
+    /// Each node, with its lookup count.
     nodes: RwLock<HashMap<u64, (Arc<Node>, u64)>>,
     handles: RwLock<HashMap<u64, Arc<Handle>>>,
     next_handle: AtomicU64,
@@ -47,12 +46,12 @@ pub(super) struct Nodes {
 }
 
 impl Node {
-    /// The node's way in through the process's own descriptors.
+    /// The node's path in `/proc/self/fd`.
     pub(super) fn proc_path(&self) -> String {
         format!("/proc/self/fd/{}", self.fd.as_raw_fd())
     }
 
-    /// Opens the inode for reading or writing; flags that the recorder does itself are left out.
+    /// Opens the inode with the access mode of `flags`. The other flags are ignored.
     pub(super) fn open(&self, flags: i32) -> io::Result<File> {
         let access = OFlags::from_bits_retain(flags.cast_unsigned()) & OFlags::ACCMODE;
         let (read, write) = (access != OFlags::WRONLY, access != OFlags::RDONLY);
@@ -90,7 +89,7 @@ impl Nodes {
         })
     }
 
-    /// The node's number of an inode's.
+    /// Maps a backing inode number to a node number.
     fn number(&self, host: u64) -> u64 {
         if host == self.root { 1 } else { host }
     }
@@ -105,7 +104,7 @@ impl Nodes {
         self.get(ino).map_err(|_| Errno::ACCESS.into())
     }
 
-    /// Looks a name up and counts it.
+    /// Looks up a name and increments its lookup count.
     pub(super) fn find(&self, parent: &Node, name: &OsStr) -> io::Result<(Arc<Node>, Metadata)> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = File::from(rustix::fs::openat(&parent.fd, name, flags, Mode::empty())?);
@@ -149,7 +148,7 @@ impl Nodes {
     }
 }
 
-/// What the kernel is told of a file underneath, under a number.
+/// The FUSE attributes of a backing file, under the inode number `ino`.
 pub(crate) fn attr(ino: INodeNo, meta: &Metadata) -> FileAttr {
     let nanos = u32::try_from(meta.ctime_nsec()).unwrap_or(0);
     let changed = Duration::new(u64::try_from(meta.ctime()).unwrap_or(0), nanos);

@@ -6,20 +6,20 @@ use super::python::Python;
 use super::script::{Call, Memory};
 use super::v8::V8;
 
-/// What runs a thread's script.
+/// The interpreter that a thread runs.
 pub(super) enum Interpreter {
     Python(Python),
     V8(V8),
 }
 
 impl Interpreter {
-    /// The one that has these symbols at these addresses.
+    /// Identifies the interpreter by its exported symbols.
     pub(super) fn find(tid: u32, symbols: &HashMap<&str, u64>, memory: &Memory<'_>) -> Option<Self> {
         let python = Python::new(tid, symbols, memory).map(Self::Python);
         python.or_else(|| V8::new(symbols, memory).map(Self::V8))
     }
 
-    /// The thread's calls, the innermost first. `generated` has the frame pointers of code that was made at run time.
+    /// The script frames, innermost first. `generated` holds the frame pointers of JIT-generated code.
     pub(super) fn calls(&mut self, generated: &[u64], memory: &Memory<'_>) -> Vec<Call> {
         match self {
             Self::Python(python) => python.calls(memory),

@@ -1,6 +1,4 @@
-//! The files that programs run: what is needed to walk through them, read once.
-//!
-//! I own their numbers and what of an ELF file a walk needs.
+//! A cache of the executables and libraries that programs map, with the ELF sections needed for unwinding.
 
 use std::collections::HashMap;
 use std::ffi::CStr;
@@ -20,13 +18,13 @@ use super::script::{self, Call};
 use crate::sandbox::temp_dirs::named;
 use crate::trace::recording::{Frame, Module};
 
-/// How many functions of scripts are named: a program can make ever new ones.
+/// The limit on script functions, which a program can generate endlessly.
 const MOST_FUNCTIONS: usize = 1 << 14;
 
-/// The files that were met.
+/// The modules seen so far.
 #[derive(Debug)]
 pub(super) struct Modules {
-    /// The recorded directory, and its place beneath what is mounted over it.
+    /// Each recorded directory, with a descriptor that bypasses the mount over it.
     recorded: Vec<(PathBuf, File)>,
     list: Vec<Module>,
     /// Each by its device, inode number and length.
@@ -44,21 +42,21 @@ pub(super) struct Code {
     segments: Vec<(Range<u64>, u64)>,
     /// Its call frame information.
     pub(super) frames: ExplicitModuleSectionInfo<Arc<[u8]>>,
-    /// If it is an interpreter: the symbols by which that describes itself.
+    /// For an interpreter, the symbols that describe its internals.
     pub(super) symbols: Vec<(String, u64)>,
 }
 
 impl Code {
-    /// The address, as stated in the file, of what is at an offset of it.
+    /// The virtual address of a file offset.
     pub(super) fn address(&self, offset: u64) -> Option<u64> {
-        // A mapping begins with a page; a segment may begin within it, where another one ends.
+        // A mapping is page-aligned, but a segment may start mid-page, where another ends.
         let begins = self.segments.iter().find(|(file, _)| file.start & !0xfff == offset);
         let holds = || self.segments.iter().find(|(file, _)| file.contains(&offset));
         let (file, address) = begins.or_else(holds)?;
         Some(address.wrapping_add(offset).wrapping_sub(file.start))
     }
 
-    /// Where the function begins that an address is in.
+    /// The start of the function that contains an address.
     pub(super) fn function(&self, address: u64) -> Option<u64> {
         let ExplicitModuleSectionInfo { eh_frame_svma, eh_frame, eh_frame_hdr_svma, eh_frame_hdr, .. } =
             &self.frames;
@@ -77,8 +75,7 @@ impl Modules {
         Self { recorded, list: Vec::new(), known: HashMap::new(), functions: HashMap::new() }
     }
 
-    /// Where a file of the recorded directory can be opened without the mount over it: all who serve that may wait for
-    /// this walk.
+    /// A path to a recorded file that bypasses the FUSE mount, all of whose threads may be waiting for this unwind.
     pub(super) fn beneath(&self, path: &str) -> Option<PathBuf> {
         self.recorded
             .iter()
@@ -101,9 +98,9 @@ impl Modules {
         Some(Frame { module: *self.functions.get(&key)?, at: call.line })
     }
 
-    /// What a mapped file holds; `path` is its name there, `at` where it can be opened.
+    /// Loads a mapped file. `path` is its name in the process, and `at` is where we can open it.
     pub(super) fn get(&mut self, path: &str, at: &Path) -> Option<Arc<Code>> {
-        // A pipe may have the name by now.
+        // The path may be a FIFO by now.
         let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(at).ok()?;
         let meta = file.metadata().ok()?;
         let key = (meta.dev(), meta.ino(), meta.len());
@@ -122,7 +119,7 @@ impl Modules {
     }
 }
 
-/// What a walk needs of a file, and its build's name.
+/// Reads a file's unwind information and build ID.
 fn read<'f>(file: impl ReadRef<'f>, module: u32) -> Option<(Code, Vec<u8>)> {
     let elf = object::File::parse(file).ok()?;
     let segments = elf.segments().map(|segment| {
@@ -149,7 +146,7 @@ fn read<'f>(file: impl ReadRef<'f>, module: u32) -> Option<(Code, Vec<u8>)> {
 }
 
 fn symbols<'f>(elf: &ElfFile64<'f, Endianness, impl ReadRef<'f>>) -> Option<Vec<(String, u64)>> {
-    // One read for all names: to ask a symbol for its own is a read each.
+    // Read the string table once, instead of once per symbol.
     let names = elf.section_by_name(".dynstr")?.data().ok()?;
     let data =
         elf.dynamic_symbols().filter(|symbol| symbol.kind() == SymbolKind::Data && symbol.is_definition());

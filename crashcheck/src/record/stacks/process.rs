@@ -1,10 +1,8 @@
-//! A process's memory as a walk sees it: where its code is.
+//! Unwinds a native stack with framehop.
 //!
-//! I own the walk itself (framehop's) and the guess that it needs: of a thread that waits in a call the
-//! frame pointer is not told. Most functions do not need it, or have called one that saved it. For one that
-//! does, it is where the stack holds a word with a return address after it, from a call of that very
-//! function if the call says what it calls. It is not within what the function's prologue takes of the stack, where
-//! frames of earlier calls still lie.
+//! `/proc` does not report the frame pointer of a blocked thread. Most functions do not need it, or have a callee that
+//! saved it. For the rest it is guessed: a stack slot followed by a return address, preferably from a call to that
+//! function. The function's own locals are skipped, because they may hold stale frames.
 
 use std::fs::File;
 use std::ops::Range;
@@ -20,7 +18,7 @@ use super::script::Memory;
 use super::{MOST_FRAMES, Registers};
 use crate::trace::recording::{ANONYMOUS, Frame};
 
-/// A frame pointer that is not known: nothing can be read there.
+/// Stands for an unknown frame pointer. Nothing can be read at this address.
 const UNKNOWN: u64 = u64::MAX - 0xffff;
 
 /// Where a process's code is.
@@ -33,7 +31,7 @@ pub(super) struct Process {
     pub(super) interpreter: Option<Interpreter>,
 }
 
-/// A walk over a stack.
+/// The result of an unwind.
 pub(super) struct Walk {
     /// The innermost first.
     pub(super) frames: Vec<Frame>,
@@ -49,7 +47,7 @@ pub(super) struct Walk {
 #[derive(Debug)]
 struct Mapped {
     at: Range<u64>,
-    /// What is added to the addresses that the file states.
+    /// The load bias: what is added to the file's addresses.
     bias: u64,
     code: Option<Arc<Code>>,
 }
@@ -61,7 +59,7 @@ impl std::fmt::Debug for Process {
 }
 
 impl Process {
-    /// What `/proc/TID/maps` says of a process.
+    /// Parses `/proc/TID/maps`.
     pub(super) fn new(tid: u32, maps: &str, memory: &File, modules: &mut Modules) -> Self {
         let mut process = Self::default();
         for line in maps.lines() {
@@ -100,13 +98,13 @@ impl Process {
         self.code.get(after).filter(|mapped| mapped.at.start <= address)
     }
 
-    /// Walks a thread's stack; `stack` is its memory from the stack pointer on, `memory` all of it.
+    /// Unwinds a stack. `stack` is a copy starting at the stack pointer, and `memory` is the process's memory.
     pub(super) fn walk(&mut self, registers: Registers, stack: &[u8], memory: &File) -> Walk {
         let (mut returns, mut generated, mut stray) = (Vec::new(), Vec::new(), None);
         let mut frames: Vec<Frame> = self.frame(registers.pc).into_iter().collect();
         let mut at = FrameAddress::from_instruction_pointer(registers.pc);
         let mut regs = UnwindRegsX86_64::new(registers.pc, registers.sp, UNKNOWN);
-        // What is walked is a machine's own.
+        // Only x86-64 is unwound.
         while cfg!(target_arch = "x86_64") && frames.len() < MOST_FRAMES {
             let mut read = |address| word(registers.sp, stack, address).ok_or(());
             let mut next = regs;
@@ -147,13 +145,13 @@ impl Process {
         Some(Frame { module, at: address.wrapping_sub(mapped.bias) })
     }
 
-    /// Where the function begins that an address is in.
+    /// The start of the function that contains an address.
     fn function(&self, address: u64) -> Option<u64> {
         let Mapped { code, bias, .. } = self.mapped(address)?;
         Some(code.as_ref()?.function(address.wrapping_sub(*bias))?.wrapping_add(*bias))
     }
 
-    /// The frame pointer in a function that needs it, where none of those that it has called has saved it.
+    /// Guesses the frame pointer of a function when no callee has saved it.
     fn frame_pointer(
         &self,
         address: u64,
@@ -194,7 +192,7 @@ impl Process {
     }
 }
 
-/// How well a place on the stack fits what a function pushes first.
+/// How well a stack slot fits as a function's saved frame pointer, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fit {
     /// The call before the return address is one of this function.
@@ -207,7 +205,7 @@ enum Fit {
     Possible,
 }
 
-/// How many bytes a function takes below its frame pointer, if it begins in the usual way.
+/// The size of a function's frame below its frame pointer, if it has a standard prologue.
 fn prologue(code: &[u8]) -> Option<u64> {
     // ENDBR64; PUSH RBP and MOV RBP, RSP; any other PUSH; SUB RSP.
     let code = code.strip_prefix(&[0xf3, 0x0f, 0x1e, 0xfa]).unwrap_or(code);
@@ -237,7 +235,7 @@ fn called(memory: &File, back: u64) -> Option<Called> {
     if code[2] == 0xe8 {
         return Some(Called::At(stub(memory, target).unwrap_or(target)));
     }
-    // FF /2, with what its operand needs; that of a call through a table of addresses is one.
+    // FF /2, an indirect call. Only a RIP-relative one has a known target.
     if code[1..3] == [0xff, 0x15] {
         return Some(number(memory, target).map_or(Called::Somewhere, Called::At));
     }
@@ -245,7 +243,7 @@ fn called(memory: &File, back: u64) -> Option<Called> {
     [2, 3, 4, 6, 7].into_iter().any(is_call).then_some(Called::Somewhere)
 }
 
-/// Where the jump of a linker's stub leads.
+/// The target of a PLT stub.
 fn stub(memory: &File, at: u64) -> Option<u64> {
     let mut code = [0; 11];
     memory.read_exact_at(&mut code, at).ok()?;
@@ -276,20 +274,19 @@ pub(in crate::record) struct Mapping<'l> {
     rights: &'l str,
     /// Where in the file.
     offset: u64,
-    /// The file's number.
+    /// The file's inode number.
     pub(in crate::record) inode: u64,
     path: &'l str,
 }
 
 impl<'l> Mapping<'l> {
-    /// Which bytes of its file it shares at some addresses, if any.
+    /// The file range behind `addresses`, if this is a shared mapping that overlaps them.
     pub(in crate::record) fn shared(&self, addresses: &Range<u64>) -> Option<Range<u64>> {
         let both = self.at.start.max(addresses.start)..self.at.end.min(addresses.end);
         let in_file = |address: u64| self.offset.saturating_add(address - self.at.start);
         (self.rights.ends_with('s') && !both.is_empty()).then(|| in_file(both.start)..in_file(both.end))
     }
 
-    /// Reads such a line.
     pub(in crate::record) fn parse(line: &'l str) -> Option<Self> {
         let mut words = line.splitn(6, ' ');
         let (from, to) = words.next()?.split_once('-')?;

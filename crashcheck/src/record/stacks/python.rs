@@ -1,8 +1,7 @@
-//! The frames of CPython 3.11 to 3.14, found as py-spy finds them.
+//! Reads the frames of CPython 3.11 to 3.14 from process memory, in the manner of py-spy.
 //!
-//! I own the layouts. The runtime lists its threads, a thread its frames; a frame has a code object and an instruction
-//! in it. The numbers are `offsetof` in each version's headers. From 3.13 on the runtime begins with a table of offsets
-//! (`_Py_DebugOffsets`), and the numbers are places in that.
+//! The runtime lists its threads, and each thread its frames. The constants are `offsetof` values from each version's
+//! headers. From 3.13 on they are positions in `_Py_DebugOffsets`, the table of offsets at the start of the runtime.
 
 use std::collections::HashMap;
 
@@ -23,7 +22,7 @@ pub(super) struct Python {
     runtime: u64,
     code_type: u64,
     minor: u64,
-    /// As the thread itself knows it, in its own namespace.
+    /// The thread ID in its own PID namespace.
     tid: u64,
     /// `interpreters.head`, `threads.head`, and of a thread `next`, `native_thread_id` and `current_frame`.
     thread: [u64; 5],
@@ -63,7 +62,7 @@ impl Python {
     fn innermost(&self, memory: &Memory<'_>) -> Option<u64> {
         let [interpreters, threads, next, tid, frame] = self.thread;
         let first = memory.word(memory.word(self.runtime, interpreters)?, threads);
-        // A thread that has not begun yet has its maker's number, and no frame.
+        // A thread that has not started yet has its creator's ID, and no frame.
         let mut own = memory.list(first, next).filter(|thread| memory.word(*thread, tid) == Some(self.tid));
         own.find_map(|thread| {
             let holder = if self.minor < 13 { memory.word(thread, CFRAME)? } else { thread };
@@ -73,7 +72,7 @@ impl Python {
 
     fn call(&self, frame: u64, memory: &Memory<'_>) -> Option<Call> {
         let ([_, code, instruction], [file, function, table, first, instructions]) = (self.frame, self.code);
-        // The lowest bits are a tag. A frame by which C enters has no code, or one without a file.
+        // The low bits are a tag. Entry frames from C have no code object, or one without a file.
         let code = memory.word(frame, code)? & !3;
         memory.word(code, TYPE).filter(|of| *of == self.code_type)?;
         let file = self.text(memory.word(code, file)?, memory).filter(|file| file != "<shim>")?;

@@ -1,8 +1,7 @@
-//! The frames of a script, read from the memory of its interpreter.
+//! What the readers of script frames share.
 //!
-//! I own what the languages share. (I1) Nothing is put into the program and nothing runs in it. (I2) Its memory may hold
-//! anything: a walk has a budget of reads, a length has a bound, and no sum overflows. (I3) What is not understood gives
-//! no frame, and the native ones stand.
+//! Nothing is injected into the program. Its memory is untrusted, so reads have a budget, lengths are bounded and
+//! arithmetic cannot panic. Anything unexpected yields no script frame, and the native frames remain.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -23,7 +22,7 @@ pub(super) struct Call {
     pub(super) line: u64,
 }
 
-/// Whether an exported symbol is one by which an interpreter describes itself.
+/// Whether an exported symbol describes an interpreter's internals.
 pub(super) fn is_wanted(symbol: &[u8]) -> bool {
     symbol.starts_with(b"v8dbg_") || matches!(symbol, b"_PyRuntime" | b"Py_Version" | b"PyCode_Type")
 }
@@ -54,7 +53,7 @@ impl<'m> Memory<'m> {
         self.bytes(base, offset, 4).map(|bytes| number(&bytes))
     }
 
-    /// So many characters of `width` bytes each.
+    /// Reads `len` characters of `width` bytes each.
     pub(super) fn text(&self, base: u64, offset: u64, len: u64, width: u8) -> Option<String> {
         let bytes = self.bytes(base, offset, len.checked_mul(width.into())?)?;
         let letter = |unit| char::from_u32(u32::try_from(number(unit)).ok()?);
@@ -66,7 +65,7 @@ impl<'m> Memory<'m> {
         )
     }
 
-    /// A linked list; the budget ends one that is a ring.
+    /// Follows a linked list. The budget ends a cyclic one.
     pub(super) fn list(&self, first: Option<u64>, next: u64) -> impl Iterator<Item = u64> {
         std::iter::successors(first, move |at| self.word(*at, next)).take_while(|at| *at != 0)
     }
@@ -76,8 +75,7 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// A signed number in bytes of so many bits, the lowest first, as its magnitude and its sign. The bit above them says
-/// that more follow.
+/// Decodes a signed little-endian varint with `bits` payload bits per byte, as its magnitude and sign.
 pub(super) fn varint(bytes: &mut impl Iterator<Item = u8>, bits: usize) -> Option<(u64, bool)> {
     let mut number = 0;
     for (shift, byte) in (0..64).step_by(bits).zip(bytes) {

@@ -1,8 +1,8 @@
-//! The frames of Node.js, by the constants that V8 exports for debuggers (`v8dbg_*`).
+//! Reads the frames of Node.js 18 to 24, using the constants that V8 exports for debuggers (`v8dbg_*`).
 //!
-//! I own the way from a frame to its function, script and line. What differs from Node.js 18 to 24 is asked of those
-//! constants; what does not is written here, and held against them. The thread waits in its call, so no object moves.
-//! A function that V8 has compiled has no line. A call that a thread of the pool makes has no frame at all.
+//! Offsets that vary between versions are read from those constants; the fixed ones are verified against them. No
+//! object moves while the thread is blocked. Compiled functions have no line, and calls from the thread pool have no
+//! script frame.
 
 use std::collections::HashMap;
 
@@ -23,7 +23,7 @@ const SOURCE: u64 = 8;
 const FILE: u64 = 16;
 /// The types of strings are below this.
 const NO_STRING: u64 = 128;
-/// What V8 calls them.
+/// V8's names for the fixed offsets.
 const FIXED: [(&str, u64); 11] = [
     ("TaggedSizeLog2", 3),
     ("off_fp_function", FUNCTION),
@@ -37,14 +37,14 @@ const FIXED: [(&str, u64); 11] = [
     ("class_Script__name__", FILE),
     ("FirstNonstringType", NO_STRING),
 ];
-/// How deep strings may lie in one another.
+/// The maximum nesting of composite strings.
 const DEPTH: u8 = 16;
-/// How many lines are kept known.
+/// The size of the line cache.
 const MOST_LINES: usize = 1024;
 
 /// A thread of V8.
 pub(super) struct V8 {
-    /// Where a function has what its closures share; the type of that, and where it has name and script.
+    /// The offset of a function's `SharedFunctionInfo`. The next fields are that object's type and its own offsets.
     shared: u64,
     shared_type: u64,
     name: u64,
@@ -82,7 +82,7 @@ impl V8 {
 
     /// The call in a frame, unless that is V8's or Node's own.
     pub(super) fn call(&mut self, frame: u64, memory: &Memory<'_>) -> Option<Call> {
-        // Other frames have a number where a function has its context.
+        // Other kinds of frame have a small integer in the context slot.
         object(frame, FUNCTION + 8, memory)?;
         let shared = object(object(frame, FUNCTION, memory)?, self.shared, memory)?;
         type_of(shared, memory).filter(|of| *of == self.shared_type)?;
@@ -95,7 +95,7 @@ impl V8 {
 
     /// After its variables, two words each, a scope has its function's name, a number, and the name that was inferred.
     fn function(&self, shared: u64, memory: &Memory<'_>) -> Option<String> {
-        // From so many on, their names are one table.
+        // From this many variables on, their names are in a separate table.
         const INLINE: u64 = 75;
         let scope = object(shared, self.name, memory)?;
         let count = small(scope, 24, memory)?;
@@ -159,7 +159,7 @@ fn name(base: u64, offset: u64, memory: &Memory<'_>) -> Option<String> {
     text(string, 0, len, DEPTH, memory)
 }
 
-/// A part of a string, which is flat, made of two, a slice of another, or stands for another.
+/// A substring of a sequential, cons, sliced or thin string.
 fn text(string: u64, from: u64, to: u64, depth: u8, memory: &Memory<'_>) -> Option<String> {
     let of = type_of(string, memory).filter(|of| *of < NO_STRING)?;
     memory.int(string, LEN).filter(|len| to <= *len)?;

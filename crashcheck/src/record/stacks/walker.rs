@@ -1,9 +1,8 @@
-//! A thread that walks stacks, so that nobody else waits for a program's memory.
+//! Unwinds stacks on a separate thread, with a timeout, to avoid deadlocks.
 //!
-//! I own how long a walk is waited for. To read a process's memory takes its mmap lock. Any of its threads may hold
-//! that lock while it waits for the recorder: in munmap(2), or in a page fault. It may even wait for the very call
-//! whose stack is wanted, which has locked a page or holds back a file's write-back. So no order of our locks and no
-//! number of serving threads is safe. A walk that takes too long is given up, and its call has no site.
+//! Reading a process's memory takes its mmap lock. One of its threads may hold that lock while it waits for the
+//! recorder, in munmap or a page fault, possibly for the very call being unwound. No lock order or number of serving
+//! threads prevents this, so a slow unwind is abandoned and its call gets no site.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,11 +14,11 @@ use std::time::{Duration, Instant};
 use super::Sites;
 use crate::trace::recording::{Frame, Module};
 
-/// How long a walk is waited for at first: a busy machine loses no site.
+/// The initial timeout, long enough for a busy machine.
 const FIRST_MICROS: u64 = 1_000_000;
-/// The wait is halved whenever it was in vain, down to this: a program that is often in its own way gets on.
+/// Each timeout halves the next, down to this, so that a program that often blocks the unwinder still makes progress.
 const LEAST_MICROS: u64 = 2_000;
-/// How many walks may be asked for at once; more than a recorder has threads.
+/// The queue length, which exceeds the number of recorder threads.
 const MOST_ASKED: usize = 16;
 
 /// Gives the sites of calls, each within a bounded time.
@@ -48,7 +47,7 @@ impl Walker {
         thread::Builder::new().name("stacks".to_owned()).spawn(move || {
             for ask in asked.iter().filter(|ask| Instant::now() < ask.until) {
                 let site = shared.lock().expect("no walk panics").of(ask.tid);
-                // Who gave up has let the thread go on: this may be another call's site.
+                // After a timeout the thread has moved on, so the result is rightly discarded.
                 let _ = ask.answer.send(site);
             }
         })?;

@@ -1,8 +1,7 @@
-//! What a call is about, before it is made, and what it did, after it returned.
+//! Decodes each system call into a [`Change`].
 //!
-//! I own a [`Change`] for each kind of call. Before the call it is found out whether it is about the recorded
-//! directory, and what stands there; after it, the directory itself says what was done: bytes are read back from the
-//! file, new names are looked up. A call that failed did nothing, except that a failed sync is noted as one.
+//! On entry, the arguments show whether the call affects the recorded directory. On exit, the effect is read from the
+//! directory itself. Failed calls are ignored, except for syncs.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -28,26 +27,26 @@ use crashcheck_console::names;
 const PIECE: u64 = 1 << 20;
 /// `FICLONE` and `FICLONERANGE` (linux/fs.h): a file gets another's bytes without a write.
 const CLONES: [u64; 2] = [0x4004_9409, 0x4020_940d];
-/// Modes of `fallocate` that move what follows a range.
+/// The `fallocate` modes that shift the data after the range.
 const MOVING: FallocateFlags = FallocateFlags::COLLAPSE_RANGE.union(FallocateFlags::INSERT_RANGE);
 
-/// Notes what a call did, by its result.
+/// Records a call's effect, given its return value.
 type Effect = dyn FnOnce(&mut Calls, &mut TraceWriter, Who, i64) + Send;
 
 /// A call that has not returned.
 pub(in crate::record) struct Change {
-    /// What it is called in a report.
+    /// The call's name in reports.
     call: &'static str,
     /// How many steps there were when it began.
     entered: usize,
-    /// Whether no other change may be made meanwhile. A sync may take long; so may a write that waits for what it
-    /// writes.
+    /// Whether other changes must wait for this one. False for calls that may block for long: syncs, and copies from a
+    /// pipe.
     pub(super) is_exclusive: bool,
     note: Box<Effect>,
 }
 
 impl Change {
-    /// A call that does nothing if it fails; `note` is given what it returned.
+    /// A call that has no effect if it fails. `note` receives its return value.
     fn new(
         call: &'static str,
         note: impl FnOnce(&mut Calls, &mut TraceWriter, Who, u64) + Send + 'static,
@@ -60,9 +59,9 @@ impl Change {
         Self { call, entered: 0, is_exclusive: true, note: Box::new(note) }
     }
 
-    /// A sync; `note` is told whether it failed.
+    /// A sync. `note` receives whether it failed.
     fn sync(call: &'static str, note: impl FnOnce(&mut TraceWriter, Who, bool) + Send + 'static) -> Self {
-        // Beyond these the call begins anew, and nobody is told.
+        // At or below this value the kernel restarts the call, unseen by the program.
         const RESTARTS: i64 = -512;
         let note = move |_: &mut Calls, writer: &mut TraceWriter, who: Who, result: i64| {
             if result > RESTARTS {
@@ -94,9 +93,9 @@ impl Change {
 #[derive(Clone, Copy, Debug)]
 enum Place {
     Offset(u64),
-    /// Where the file's position is, and was moved from.
+    /// At the file position, which the call advances.
     Position,
-    /// What a number in the thread's memory says, and was moved from.
+    /// At an offset in the thread's memory, which the call advances.
     Pointer(u64),
 }
 
@@ -105,7 +104,7 @@ enum Place {
 struct Name {
     dir: u64,
     name: String,
-    /// Where we find it.
+    /// The path under which the tracer can open it.
     path: PathBuf,
 }
 
@@ -120,7 +119,7 @@ impl Name {
 }
 
 impl Calls {
-    /// What a thread is about to change; `None` if it is not the recorded directory.
+    /// The change that a thread is about to make, or `None` if it is outside the recorded directory.
     pub(super) fn change(&mut self, thread: Thread) -> Option<Change> {
         let change = self.before(thread)?;
         let trace = Arc::clone(&self.trace);
@@ -129,7 +128,7 @@ impl Calls {
         Some(Change { entered: writer.steps(), ..change })
     }
 
-    /// Notes what a call did that gave `result`.
+    /// Records the effect of a call that returned `result`.
     pub(super) fn note(&mut self, pid: Pid, change: Change, result: i64) {
         let trace = Arc::clone(&self.trace);
         let tid = pid.as_raw().cast_unsigned();
@@ -234,7 +233,7 @@ impl Calls {
         }
     }
 
-    /// The inode number of a file that is recorded, or would be if it had a name.
+    /// The inode number of a recorded file, which may be unlinked.
     fn file(&self, stat: &Metadata) -> Option<u64> {
         let is_file = stat.is_file() && stat.dev() == self.device;
         (is_file && self.trace.lock().ino(stat.ino()).is_some()).then_some(stat.ino())
@@ -276,7 +275,7 @@ impl Calls {
         let was = fs::metadata(&path).ok();
         let above = || fs::metadata(path.parent()?).ok();
         let near = was.clone().or_else(above).filter(|near| near.dev() == self.device)?;
-        // What is neither a file nor to become one may keep the thread waiting.
+        // Opening a FIFO or a device may block, and would hold up all other changes.
         (near.is_file() || near.is_dir()).then(|| {
             Change::new("open", move |calls, writer, who, fd| {
                 let at = descriptor(thread.pid, i32::try_from(fd).expect("a descriptor"));
@@ -285,7 +284,7 @@ impl Calls {
                     return;
                 }
                 if is_unnamed {
-                    // It may get a name in the recorded directory; whoever else it belongs to does not matter then.
+                    // It may be linked into the recorded directory later.
                     let dir = fs::metadata(&path).ok();
                     if dir.is_some_and(|dir| writer.dir_path(dir.ino()).is_some()) {
                         calls.forget(file.ino());
@@ -301,7 +300,7 @@ impl Calls {
         })
     }
 
-    /// An open made a file, which has its name where its descriptor leads.
+    /// Records a file created by `open`. Its descriptor gives its path.
     fn created(&mut self, writer: &mut TraceWriter, who: Who, at: &Path, file: &Metadata) {
         if let Ok(path) = fs::read_link(at)
             && let (Some(dir), Some(name)) = (path.parent(), path.file_name())
@@ -313,7 +312,7 @@ impl Calls {
         }
     }
 
-    /// A write to the file that an argument is; `asked` are the flags of the call.
+    /// A write to the descriptor in argument `number`. `asked` holds the call's `RWF_*` flags.
     fn writing(
         &mut self,
         thread: Thread,
@@ -324,7 +323,7 @@ impl Calls {
     ) -> Option<Change> {
         let (pid, fd) = (thread.pid, thread.int(number));
         let Some(stat) = thread.stat(number) else {
-            // A write to a closed descriptor says something.
+            // A write to a closed descriptor may carry an acknowledgement.
             if thread.call == libc::SYS_write {
                 let len = usize::try_from(thread.arguments[2]).unwrap_or(0).min(4096);
                 let text = thread.memory(thread.arguments[1], len)?;
@@ -337,7 +336,7 @@ impl Calls {
         let host = self.file(&stat)?;
         let flags = Open::of(pid, fd)?.flags;
         let appends = flags & libc::O_APPEND != 0 || asked & libc::RWF_APPEND != 0;
-        // The offset of a call is not looked at then (pwrite(2), "BUGS"), and the position may stay.
+        // An append ignores the call's offset (pwrite(2), "BUGS"), and may not move the file position.
         let place = if appends { Place::Offset(stat.len()) } else { place };
         let has = |flag: i32| flags & flag == flag;
         let syncs_all = has(libc::O_SYNC) || asked & libc::RWF_SYNC != 0;
@@ -378,7 +377,7 @@ impl Calls {
         }))
     }
 
-    /// Something gets a new name: one of the two may be outside.
+    /// A rename. Either path may be outside the recorded directory.
     fn renaming(&self, thread: Thread) -> Option<Change> {
         let (from, to) = (thread.path(0, 1)?, thread.path(2, 3)?);
         let moved = fs::symlink_metadata(&from).ok()?;
@@ -391,7 +390,7 @@ impl Calls {
                 if let (Some(from), Some(to)) = (&from, &to) {
                     return writer.renamed(who, [from.at(), to.at()], &moved, was.as_ref(), exchanged);
                 }
-                // It left the directory, or came into it; so did the other one, if they were exchanged.
+                // The file moved out of the directory or into it. An exchange does both.
                 if let Some(name) = &from {
                     writer.removed(who, name.at(), &moved);
                 }
@@ -444,7 +443,7 @@ impl Calls {
         writer.made_file(who, name.at(), file);
     }
 
-    /// Something has a new name: a file that is known, or one that comes from outside.
+    /// Records a new name, for a known file or for one that comes from outside.
     fn linked(&mut self, writer: &mut TraceWriter, who: Who, name: &Name) {
         let Some(stat) = name.stat() else { return };
         if stat.is_symlink() {
@@ -463,7 +462,7 @@ impl Calls {
         }
     }
 
-    /// Notes what a range of a file holds since it was written.
+    /// Reads back and records a range that was just written.
     fn wrote(&mut self, writer: &mut TraceWriter, who: Who, host: u64, file: &File, range: Range<u64>) {
         let Some(ino) = writer.ino(host) else { return };
         let mut from = range.start;
@@ -480,7 +479,7 @@ impl Calls {
         }
     }
 
-    /// A file of a thread, opened by us where its descriptor leads.
+    /// Opens a traced thread's file for reading, through `/proc`.
     fn readable(&mut self, writer: &mut TraceWriter, path: &Path, host: u64) -> Option<Arc<File>> {
         if let Some(file) = self.files.get(&host) {
             return Some(Arc::clone(file));
@@ -498,7 +497,7 @@ impl Calls {
         }
     }
 
-    /// An inode number has another file by now.
+    /// Drops what is cached for an inode number that was reused.
     fn forget(&mut self, host: u64) {
         self.files.remove(&host);
         self.mappings.remove(host);
@@ -509,13 +508,13 @@ fn at_here() -> u64 {
     i64::from(libc::AT_FDCWD).cast_unsigned()
 }
 
-/// Notes that something about a file, which we find under a path, is not known.
+/// Records a gap for the file at `path`.
 fn gap(writer: &mut TraceWriter, dir: &Path, path: &Path, reason: &str) {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     writer.gap(names::text(real.strip_prefix(dir).unwrap_or(&real).as_os_str()), reason);
 }
 
-/// Notes what a file holds that came from outside.
+/// Records the contents of a file that came from outside.
 fn came(writer: &mut TraceWriter, who: Who, file: &Metadata, path: &Path) -> io::Result<()> {
     let Some(ino) = writer.ino(file.ino()) else { return Ok(()) };
     let (mut end, len) = (0, file.len());

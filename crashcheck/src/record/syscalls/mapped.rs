@@ -1,12 +1,9 @@
-//! Stores into shared mappings, of which no call tells.
+//! Detects stores into shared mappings, which involve no system call.
 //!
-//! I own the comparison. A store is in the file's own pages at once, so that reading the file shows it: at
-//! each recorded call, each file that was mapped shared and writable is compared with what it held, page by
-//! page, and what differs is noted as a store that happened just before. Where it happened since the call
-//! before is not known, nor what a page held in between: both are as free on a disk, because no sync stands
-//! between the two. This needs nothing of the kernel (userfaultfd, soft-dirty bits) and takes the time of
-//! reading what the file holds without its holes; a file that holds too much for that is a gap. Data that becomes a
-//! hole without a call (`MADV_REMOVE`) is missed here, and found when the recording ends.
+//! At every recorded call, each file mapped shared and writable is compared page by page with its last known contents.
+//! Differences are recorded as stores just before the call. Their order and intermediate values are unknown, but no
+//! sync separates them. The comparison needs no kernel support and costs one read of the file's data, so a file that is
+//! too large becomes a gap. Holes made by `MADV_REMOVE` are only noticed when the recording ends.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,7 +15,7 @@ use crate::record::trace_writer::TraceWriter;
 use crate::trace::sparse::{PAGE, each_piece, empty};
 use crashcheck_core::image::{self, Content, bytes_of};
 
-/// How many bytes all mapped files may hold when another one is mapped.
+/// The limit on the total data of all mapped files, checked when another is mapped.
 const MOST: usize = 256 << 20;
 
 /// The files that were mapped, by the host's inode numbers.
@@ -30,7 +27,7 @@ pub(super) struct Mappings {
 #[derive(Debug)]
 struct Mapped {
     file: Arc<File>,
-    /// What it held.
+    /// Its contents at the last comparison.
     held: Content,
 }
 
@@ -40,7 +37,7 @@ impl Mappings {
         self.files.contains_key(&host)
     }
 
-    /// A file is mapped. `false` if it cannot be compared.
+    /// Starts tracking a file. Returns `false` if it is too large or unreadable.
     pub(super) fn add(&mut self, host: u64, file: Arc<File>) -> bool {
         if self.has(host) {
             return true;
@@ -58,7 +55,7 @@ impl Mappings {
         read.is_ok()
     }
 
-    /// A file is no longer what the inode number stands for.
+    /// Stops tracking an inode number that was reused.
     pub(super) fn remove(&mut self, host: u64) {
         self.files.remove(&host);
     }
@@ -70,25 +67,25 @@ impl Mappings {
         }
     }
 
-    /// A range of a file holds nothing any more.
+    /// A range was truncated away or zeroed.
     pub(super) fn emptied(&mut self, host: u64, range: Range<u64>) {
         if let Some(mapped) = self.files.get_mut(&host) {
             empty(&mut mapped.held, range);
         }
     }
 
-    /// Notes what was stored since the last time.
+    /// Records the stores since the last scan.
     pub(super) fn scan(&mut self, writer: &mut TraceWriter) {
         for (host, mapped) in &mut self.files {
             let Some(ino) = writer.ino(*host) else { continue };
-            // What cannot be read now is missed, and found when the recording ends.
+            // A read error leaves a difference, which the final comparison reports as a gap.
             let _ = mapped.stores(&mut |at, bytes| writer.note_piece(writer.who("store", 0), ino, at, bytes));
         }
     }
 }
 
 impl Mapped {
-    /// Gives on runs of pages that hold something else by now; what they hold is kept.
+    /// Calls `each` for every run of changed pages, and remembers their new contents.
     fn stores(&mut self, each: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
         let Self { file, held } = self;
         each_piece(file, &mut |from, now| {
@@ -117,7 +114,7 @@ mod tests {
 
     use super::*;
 
-    /// What was stored: places and lengths.
+    /// The offset and length of each store.
     fn stores(mapped: &mut Mapped) -> Vec<(u64, usize)> {
         let mut found = Vec::new();
         let each = &mut |at, bytes: &[u8]| {
@@ -137,7 +134,7 @@ mod tests {
         assert_eq!(stores(&mut mapped), [(FAR, 3 * PAGE + 7)]);
         assert_eq!(stores(&mut mapped), []);
         let write = |at: usize| mapped.file.write_all_at(b"x", FAR + at as u64).unwrap();
-        // The end of the file is short.
+        // The last page is partial.
         [5, PAGE - 1, 2 * PAGE, 3 * PAGE + 6].into_iter().for_each(write);
         mapped.file.write_all_at(b"x", 0).unwrap();
         assert_eq!(stores(&mut mapped), [(0, PAGE), (FAR, PAGE), (FAR + 2 * PAGE as u64, PAGE + 7)]);

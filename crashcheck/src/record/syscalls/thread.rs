@@ -1,7 +1,7 @@
-//! A stopped thread: its call, and what its arguments name.
+//! Reads the system call and the arguments of a stopped thread.
 //!
-//! I own the way from numbers to files. Paths are given as we can open them, through `/proc/TID`: its root,
-//! its working directory, its descriptors. Calls of an older form are turned into the newer one.
+//! Paths are resolved through `/proc/TID`, so that the tracer can open them. Legacy calls are converted to their `*at`
+//! forms.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
@@ -33,7 +33,7 @@ pub(super) struct Open {
     pub(super) flags: i32,
 }
 
-/// A call in its newer form, that names a directory to begin at.
+/// Converts a legacy call to its `*at` form.
 #[cfg(target_arch = "x86_64")]
 fn newer(call: i64, [a, b, c, d, e, f]: [u64; 6]) -> (i64, [u64; 6]) {
     let here = i64::from(libc::AT_FDCWD).cast_unsigned();
@@ -66,7 +66,7 @@ fn newer(call: i64, [a, b, c, d, e, f]: [u64; 6]) -> (i64, [u64; 6]) {
     }
 }
 
-/// The path under which we find an open file of a thread.
+/// The `/proc` path of a thread's file descriptor.
 pub(super) fn descriptor(pid: Pid, fd: i32) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}/fd/{fd}"))
 }
@@ -85,7 +85,7 @@ impl Thread {
         u32::try_from(low).expect("32 bits").cast_signed()
     }
 
-    /// What a descriptor in an argument leads to.
+    /// The metadata of the descriptor in argument `number`.
     pub(super) fn stat(&self, number: usize) -> Option<Metadata> {
         fs::metadata(descriptor(self.pid, self.int(number))).ok()
     }
@@ -105,7 +105,7 @@ impl Thread {
     }
 
     fn text(&self, from: u64) -> Option<OsString> {
-        // It may end just before memory that is not there.
+        // The string may end just before an unmapped page.
         let to_page = usize::try_from(4096 - from % 4096).ok()?;
         let mut bytes = self.memory(from, to_page)?;
         if !bytes.contains(&0) {
@@ -121,7 +121,7 @@ impl Thread {
         self.text(self.arguments[number])
     }
 
-    /// The path that an argument is, from the directory that another one is.
+    /// The path in argument `number`, relative to the directory descriptor in argument `dir`.
     pub(super) fn path(&self, dir: usize, number: usize) -> Option<PathBuf> {
         let text = self.string(number)?;
         let pid = self.pid;
@@ -129,7 +129,7 @@ impl Thread {
             return Some(descriptor(pid, self.int(dir)));
         }
         if text.as_bytes().first() == Some(&b'/') {
-            // What is the thread's own must not become ours.
+            // `/proc/self` must refer to the traced thread, not to the tracer.
             let own = ["/proc/self/", "/proc/thread-self/"];
             let rest = own.iter().find_map(|own| text.as_bytes().strip_prefix(own.as_bytes()));
             return Some(match rest {
@@ -148,7 +148,7 @@ impl Thread {
 }
 
 impl Open {
-    /// What the kernel tells of a descriptor.
+    /// Reads `/proc/PID/fdinfo/FD`.
     pub(super) fn of(pid: Pid, fd: i32) -> Option<Self> {
         let text = fs::read_to_string(format!("/proc/{pid}/fdinfo/{fd}")).ok()?;
         let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);

@@ -1,8 +1,7 @@
-//! The bytes of writes while a recording goes on.
+//! An arena for written data during a recording.
 //!
-//! I own where they are: one after the other in large pieces of memory. To ask for memory for each write,
-//! in a thread that is not the first, took a third of the time of recording it, and to meet each page for the
-//! first time a tenth: whoever has time prepares the next piece.
+//! Allocating for each write took a third of the recording time, and first-touch page faults a tenth. So data is
+//! appended to large pieces, and another thread prefaults the next one.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ const PIECE: usize = 4 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Arena {
     pieces: Vec<Piece>,
-    /// The next piece, whose pages are there.
+    /// The next piece, already prefaulted.
     prepared: Option<Vec<u8>>,
 }
 
@@ -28,7 +27,7 @@ struct Piece {
 }
 
 impl Arena {
-    /// Takes what a step has written.
+    /// Stores the data of a step.
     pub(super) fn take(&mut self, step: usize, bytes: &[u8]) {
         let has_room = |piece: &Piece| piece.bytes.capacity() - piece.bytes.len() >= bytes.len();
         if !self.pieces.last().is_some_and(has_room) {
@@ -53,7 +52,7 @@ impl Arena {
         self.prepared = Some(piece);
     }
 
-    /// Gives each step what it has written.
+    /// Moves the data into the steps.
     pub(super) fn give_to(&mut self, steps: &mut [Step]) {
         for piece in self.pieces.drain(..) {
             for (step, range) in piece.steps {
@@ -65,7 +64,7 @@ impl Arena {
     }
 }
 
-/// An empty piece whose pages are there.
+/// An empty, prefaulted piece.
 pub(super) fn piece() -> Vec<u8> {
     let mut piece = vec![0; PIECE];
     piece.iter_mut().step_by(4096).for_each(|byte| *byte = 1);

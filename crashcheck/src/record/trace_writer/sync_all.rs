@@ -1,7 +1,6 @@
-//! Syncs of everything at once.
+//! Records `sync` and `syncfs` as one sync of each file and directory that has unsynced changes.
 //!
-//! I own what such a sync means on a trace: a sync of each file and of each directory that was changed since
-//! it was last synced. While it goes on, some of them may be on disk and others not, as in life.
+//! A crash can fall between those steps, as it can during a real `sync`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +10,7 @@ use crashcheck_core::replay::take_out;
 use crashcheck_core::trace::{Ino, Op, Step};
 
 impl TraceWriter {
-    /// Notes a sync of everything that returned; it began when there were `who.entered` steps.
+    /// Records a `sync` or `syncfs` that returned. It began when there were `who.entered` steps.
     pub fn note_whole_sync(&mut self, who: Who, failed: bool) {
         let unsynced = Unsynced::after(&self.recording.trace.steps);
         for op in unsynced.syncs() {
@@ -76,7 +75,7 @@ impl Unsynced {
             }
             _ => {}
         }
-        // A name was changed: its directory was.
+        // Changing a name dirties its directory.
         self.dirs.extend(names(&step.op).into_iter().map(|name| (parent(name).to_owned(), at)));
     }
 

@@ -1,8 +1,6 @@
-//! How a change of the tree becomes steps, whoever saw it.
+//! Records completed changes to names and lengths as steps, for both recorders.
 //!
-//! I own the meaning of each call on names and lengths, once it was done. What is no file, directory or
-//! symbolic link is not part of a trace: its names come and go unseen. A directory that has lost its name
-//! has no more steps.
+//! Only files, directories and symbolic links are recorded. Operations in a removed directory are ignored.
 
 use std::fs::Metadata;
 use std::ops::Range;
@@ -13,7 +11,7 @@ use rustix::fs::FallocateFlags;
 use super::{TraceWriter, Who};
 use crashcheck_core::trace::Op;
 
-/// A name in a directory, which goes by the host's inode number.
+/// A name in a directory, which is identified by its host inode number.
 #[derive(Clone, Copy, Debug)]
 pub struct At<'n> {
     /// The directory.
@@ -74,8 +72,7 @@ impl TraceWriter {
         }
     }
 
-    /// Something has another name; `was` is what had that before, and has the old one now if they were
-    /// exchanged.
+    /// A rename. `was` is what the new name referred to before; after an exchange it has the old name.
     pub fn renamed(
         &mut self,
         who: Who,
