@@ -15,7 +15,7 @@ use serde_json::Value;
 #[path = "block/hostile.rs"]
 mod hostile;
 
-/// Whether there is all that a test needs; if not, it says why.
+/// Whether the test's requirements are met. If not, prints why.
 fn ready(tools: &[&str]) -> bool {
     let absent = |tool: &&&str| {
         !["/usr/sbin", "/sbin", "/usr/bin"].iter().any(|dir| Path::new(dir).join(tool).exists())
@@ -144,7 +144,7 @@ fn without_root_it_says_so() {
     assert!(words.contains("needs root"), "{words}");
 }
 
-/// A size that no other test has, so that its loop devices can be told.
+/// A device size that no other test uses, which identifies this test's loop devices.
 const ODD_MIB: u64 = 19;
 
 /// The loop devices of that size.
@@ -183,7 +183,7 @@ fn nothing_is_left_whatever_ends_the_tool() {
     for (signal, wait) in [("KILL", 400), ("INT", 400), ("TERM", 400), ("KILL", 40), ("KILL", 130)] {
         let mut child = start(&nap);
         if wait == 400 {
-            // Not before it has come to the workload.
+            // Wait until the workload has started.
             let begun = Instant::now();
             while !commands().any(|command| command == sleeping) && begun.elapsed() < Duration::from_secs(60)
             {
@@ -216,7 +216,7 @@ fn a_checker_ends_with_the_tool_from_its_first_moment() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_crashcheck"));
         command.args(["block", "--check", &nap, "--", "true"]).stdout(Stdio::null()).stderr(Stdio::null());
         let mut child = command.spawn().expect("the program starts");
-        // The supervisor may not have asked yet to be told of the tool's end.
+        // The supervisor may not have set its parent-death signal yet.
         while !commands().any(|command| command.contains("__supervise") && command.ends_with(&nap)) {
             assert_eq!(child.try_wait().expect("its status"), None, "no checker was seen");
         }
@@ -244,7 +244,7 @@ fn a_device_is_not_free_while_another_namespace_has_it_mounted() {
         let mut other =
             other.args(["--mount", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut input = other.stdin.take().expect("it is piped");
-        // Once it answers it has its copy of the mounts.
+        // Once it answers, it has its own copy of the mounts.
         input.write_all(b"\n")?;
         other.stdout.as_mut().expect("it is piped").read_exact(&mut [0])?;
         assert!(unmount(MOUNTED)?, "nobody uses it here");
@@ -257,7 +257,7 @@ fn a_device_is_not_free_while_another_namespace_has_it_mounted() {
     done.expect("a device");
 }
 
-/// Each child is slow to exec, so it keeps for long what the other threads had open when it was started.
+/// Each child is slow to exec, so it holds on to the descriptors that other threads had open when it was forked.
 #[test]
 fn a_child_of_one_job_keeps_no_device_of_another_busy() {
     if !ready(&["mkfs.ext4", "xfs_io", "strace"]) {
@@ -298,7 +298,7 @@ fn a_true_profile_holds_and_a_wrong_one_is_caught() {
     for key in ["excess", "seconds"] {
         assert!(row[key].is_number(), "{key}: {row}");
     }
-    // XFS keeps a growth only with its data; ext4 does not, and that must be seen.
+    // XFS persists a size increase only with its data. ext4 does not, and calibration must detect that.
     let wrong = json(&[&one[..], &["--profile", "xfs"]].concat(), 1);
     assert_eq!(wrong["verdict"], "FAIL");
     assert_eq!(wrong["fs"][0]["contained"], 0);

@@ -33,7 +33,7 @@ fn trace(ops: &[Op]) -> Trace {
     Trace { initial, inos, steps: ops.iter().cloned().map(Step::from).collect() }
 }
 
-/// A state in words: paths with the first byte and the length of each file.
+/// Describes a state: each path, with the first byte and the length of each file.
 fn words(image: &Image) -> String {
     let mut words: Vec<String> = image.dirs.iter().map(|path| format!("{path}/")).collect();
     for (path, content) in &image.files {
@@ -241,8 +241,8 @@ fn whole(trace: &Trace) -> Image {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Names in directories that come, move and go: the two ways to a state agree, every state of ext4 is
-    /// one of posix-strict, nothing lost is the plain replay, and every directory synced is no doubt.
+    /// For random directory operations: both ways to build a state agree, posix-strict allows every ext4 state, losing
+    /// nothing equals a plain replay, and nothing can be lost once every directory is synced.
     #[test]
     fn names_are_exact(
         picks in proptest::collection::vec((0u8..8, 0usize..6, 0usize..6).prop_map(|(a, b, c)| Pick(a, b, c)), 1..9)

@@ -38,7 +38,7 @@ mod program {
 
 use program::{cases, roles};
 
-/// Names the role in the environment.
+/// The environment variable that selects a role.
 pub(crate) const ROLE: &str = "CRASHCHECK_TEST_ROLE";
 
 /// Cases that could not be run.
@@ -86,7 +86,7 @@ fn main() -> ExitCode {
     if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// What the cases need and is not here.
+/// The missing requirement, if any.
 fn missing() -> Option<&'static str> {
     if !Path::new("/dev/fuse").exists() {
         return Some("there is no /dev/fuse");

@@ -35,7 +35,7 @@ pub const PATIENCE: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Mounts(PhantomData<*const ()>);
 
-/// Runs `work` so many times at once, each time as [`within`] does.
+/// Runs `work` on `jobs` threads at once, each as in [`within`].
 ///
 /// # Errors
 /// As [`within`].

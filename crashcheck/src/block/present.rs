@@ -37,7 +37,7 @@ impl Loop {
     /// Attaches a file and mounts it on the mount point.
     ///
     /// # Errors
-    /// What mount(8) said, or that it took too long.
+    /// If mount(8) fails or times out.
     pub fn mount(image: &Path, fs: FileSystem, options: &str, limit: Duration) -> anyhow::Result<Self> {
         let mut command = Command::new(tool("mount", "mount")?);
         command.args(["-t", fs.name(), "-o", &format!("loop,{options}")]);

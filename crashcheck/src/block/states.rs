@@ -34,7 +34,7 @@ pub struct Timeline {
     pub places: Vec<Place>,
     /// The marks of the workload, in order.
     pub marks: Vec<String>,
-    /// Writes are torn at multiples of so many bytes.
+    /// Writes are torn at multiples of this many bytes.
     tear: Option<usize>,
 }
 
@@ -67,7 +67,7 @@ impl Timeline {
         Self { entries, places, marks, tear }
     }
 
-    /// The entries between the first place and the last.
+    /// The entries between the first crash point and the last.
     pub(crate) fn entries_between(&self) -> impl Iterator<Item = &Entry> {
         let of = |place: Option<&Place>| place.map_or(0, |place| place.at);
         self.entries[of(self.places.first())..of(self.places.last())].iter()
@@ -122,7 +122,7 @@ impl Timeline {
         disk
     }
 
-    /// Calls `visit` with every choice at a place under the bounds that no earlier place has.
+    /// Calls `visit` with every choice within the bounds that is new at this crash point.
     pub fn each(
         &self,
         place: &Place,

@@ -42,7 +42,7 @@ pub fn tool(program: &str, package: &str) -> Result<PathBuf, Missing> {
 /// Runs a program to its end. What it prints is dropped.
 ///
 /// # Errors
-/// If it cannot be started, fails (with what it said), or takes longer than `limit`.
+/// If it cannot be started, fails, or takes longer than `limit`.
 pub fn run(command: &mut Command, limit: Duration) -> anyhow::Result<()> {
     let name = command.get_program().display().to_string();
     let name = name.rsplit('/').next().unwrap_or_default().to_owned();

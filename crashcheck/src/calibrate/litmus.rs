@@ -11,11 +11,11 @@ pub enum Act {
     WriteDsync(&'static str, u64, u8, usize),
     /// The same through a shared mapping.
     MapWrite(&'static str, u64, u8, usize),
-    /// msync with `MS_SYNC` of so many bytes from the start.
+    /// msync with `MS_SYNC` of this many bytes from the start.
     MapSync(&'static str, u64),
     /// ftruncate.
     SetLen(&'static str, u64),
-    /// fallocate of so many bytes from the start.
+    /// fallocate of this many bytes from the start.
     Allocate(&'static str, u64),
     /// A hole punched: path, offset, length.
     Punch(&'static str, u64, u64),

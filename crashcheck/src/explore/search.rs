@@ -123,7 +123,7 @@ pub struct Space<'s> {
     /// The kind of each step. Similar steps have the same number.
     kinds: &'s [u32],
     reach: Reach,
-    /// The first cut.
+    /// The first crash point.
     from: usize,
     groups: Vec<Vec<usize>>,
     /// The number of notes before each crash point.
@@ -276,7 +276,7 @@ impl<'s> Stream<'s> {
         is_exhausted || self.whole.len() == space.cuts()
     }
 
-    /// The next loss; none if there is nothing to try at a cut.
+    /// The next loss, or `None` if this crash point has nothing to try.
     fn next(&mut self, space: &'s Space<'s>) -> Option<Loss> {
         if self.left == 0 {
             let (cut, visit) = self.visits.find(|(cut, _)| !self.whole.contains(cut))?;

@@ -145,7 +145,7 @@ pub(crate) fn record_in(
 /// Records a command on an in-memory copy of a state of another recording. The real directory is not modified.
 ///
 /// # Errors
-/// If the state cannot be laid out, or the command not be recorded.
+/// If the state cannot be materialized, or the command cannot be recorded.
 pub fn record_on(
     options: Options,
     recording: &Recording,

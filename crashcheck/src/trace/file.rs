@@ -116,7 +116,7 @@ fn unpack(packed: &[u8], len: Option<usize>) -> anyhow::Result<Recording> {
     Ok(postcard::from_bytes(&bytes)?)
 }
 
-/// A decoded recording, once it is safe to lay out its states.
+/// Makes a decoded recording safe to materialize, or rejects it.
 fn sanitized(mut recording: Recording) -> anyhow::Result<Recording> {
     // Strip setuid, setgid and sticky bits, so that a state cannot grant privileges.
     recording.modes.values_mut().for_each(|mode| *mode &= 0o777);

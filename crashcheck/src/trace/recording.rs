@@ -204,7 +204,7 @@ impl Recording {
         self.notes.iter().filter_map(Note::ack)
     }
 
-    /// How many acknowledgements were seen before a cut.
+    /// The number of acknowledgements before a crash point.
     #[must_use]
     pub fn acks_before(&self, cut: usize) -> usize {
         self.said_before(cut).iter().filter(|note| note.ack().is_some()).count()

@@ -219,7 +219,7 @@ impl StateDir {
         Ok(())
     }
 
-    /// Throws away what others changed since the last state was shown.
+    /// Removes whatever the checker changed since the last state was written.
     fn undo_foreign(&mut self) -> io::Result<()> {
         let events = self.events()?;
         for event in &events {

@@ -18,7 +18,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
     })
 }
 
-/// A log of a device on which a script ran, and a place for what it may point at.
+/// The log of a script's run, and a host directory for its links to point at.
 struct Image {
     home: tempfile::TempDir,
     fs: &'static str,
@@ -41,8 +41,7 @@ impl Image {
         image
     }
 
-    /// Sets what the kernel is to do about errors in every superblock of the log, as `tune2fs -e panic` does to a
-    /// device that is not mounted.
+    /// Sets the error behaviour in every superblock of the log, like `tune2fs -e panic`.
     fn panic_on_errors(&self) {
         const MAGIC: usize = 0x38;
         const ERRORS: usize = 0x3c;
@@ -70,7 +69,7 @@ impl Image {
         self.home.path().join("log").to_str().expect("UTF-8").to_owned()
     }
 
-    /// Looks at it, in time; what was said.
+    /// Checks the image within the time limit, and returns the output.
     #[track_caller]
     fn look(&self, more: &[&str], code: i32) -> String {
         let log = self.log();
@@ -155,13 +154,13 @@ fn nothing_in_a_strangers_image_is_run_or_opened_as_a_device() {
     }
     let image = Image::new("ext4", "echo '#!/bin/sh' > program; chmod 755 program; mknod zero c 1 5; sync");
     image.panic_on_errors();
-    // The complete state has both; `exec` gives one back, the other nobody.
+    // The final state has both. `exec` re-enables one; nothing re-enables the other.
     let asks = |program: &str| format!("[ ! -e zero ] || {{ {program} ./program && ! head -c 1 zero; }}");
     image.look(&["--check", &asks("!")], 0);
     image.look(&["--check", &asks(""), "--mount-args", "exec"], 0);
     let flags = "grep -q ' /run/crashcheck/mnt ext4 rw,nosuid,nodev,noexec' /proc/self/mounts";
     image.look(&["--check", flags], 0);
-    // What the image would have the kernel do about its errors.
+    // The image's own error behaviour must be overridden.
     image.look(&["--check", "cat /proc/fs/ext4/loop*/options | grep -q errors=continue"], 0);
     let log = image.log();
     let refused = check(&["block", "--load", &log, "--mount-args", "noatime,suid"], 2);

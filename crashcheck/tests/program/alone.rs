@@ -23,7 +23,7 @@ fn read(bench: &Bench) -> Recording {
     file::read(&bench.trace()).unwrap()
 }
 
-/// Records a role by its calls alone; it is to end well, and the recording to be whole.
+/// Records a role with ptrace. It must succeed, and the recording must have no gaps.
 #[track_caller]
 fn record(bench: &Bench, role: &str) -> Recording {
     let ran = bench.record_with(&ALONE, role).ends(0);
@@ -31,7 +31,7 @@ fn record(bench: &Bench, role: &str) -> Recording {
     read(bench)
 }
 
-/// What one thread does is told the same by both, step by step.
+/// Both recorders give the same steps for a single thread.
 pub(crate) fn same_steps() {
     for role in ["publish", "publish-synced", "everything", "many", "dsync", "map-synced", "lookup", "pairs"]
     {
@@ -40,7 +40,7 @@ pub(crate) fn same_steps() {
         let bench = Bench::new();
         let mut alone = record(&bench, role);
         for step in &mut alone.trace.steps {
-            // FUSE does not tell the range of the one msync that has one.
+            // FUSE does not see the range of an msync.
             if let Op::SyncRange { ino, offset: 4096, len: 4096 } = step.op {
                 step.op = Op::SyncData { ino };
             }
@@ -55,11 +55,11 @@ pub(crate) fn same_steps() {
     }
 }
 
-/// Threads that write and sync side by side.
+/// Threads that write and sync concurrently.
 pub(crate) fn threads() {
     let states = ["--states", "600"];
     let mut bench = Bench::new();
-    // Whether a write falls into a sync is up to the scheduler: it does in some of many.
+    // Whether a write overlaps a sync depends on the scheduler, so try many.
     let overlaps =
         |bench: &Bench| record(bench, "group-commit").trace.steps.iter().any(|step| step.since.is_some());
     let found = (0..20).any(|_| {
@@ -73,7 +73,7 @@ pub(crate) fn threads() {
     bench.explore("check-slots", &states).ends(1);
 }
 
-/// Stores into a mapping that no sync separates are found out by comparison.
+/// Stores into a mapping are detected by comparison, even without a sync between them.
 pub(crate) fn stores() {
     let bench = Bench::new();
     let recording = record(&bench, "map");
@@ -86,7 +86,7 @@ pub(crate) fn stores() {
     assert!(symptoms(&ran.json())[0].0.contains("the value is not"), "{}", ran.out);
 }
 
-/// A ring is refused, or nothing is measured.
+/// `io_uring` is refused, or else the run is not measured.
 pub(crate) fn rings() {
     let bench = Bench::new();
     let ran = bench.record_with(&ALONE, "ring");
@@ -98,7 +98,7 @@ pub(crate) fn rings() {
     assert_eq!((ran.code, ran.json()["verdict"].as_str()), (4, Some("NOT-MEASURED")), "{}", ran.out);
 }
 
-/// A write to a closed descriptor says something.
+/// A write to a closed descriptor can carry an acknowledgement.
 pub(crate) fn closed_descriptors() {
     if !has_python() {
         return crate::skip("there is no python3");
@@ -114,7 +114,7 @@ pub(crate) fn closed_descriptors() {
     assert!(matches!(steps[2].op, Op::Mark(0)) && matches!(steps[3].op, Op::Rename { .. }), "{steps:?}");
 }
 
-/// A thread that is not a process's first becomes another program: the process lives on, the thread does not.
+/// A secondary thread calls exec: the process survives, but the thread does not.
 pub(crate) fn threads_that_exec() {
     if !has_python() {
         return crate::skip("there is no python3");
@@ -132,7 +132,7 @@ fn has_python() -> bool {
     Command::new("python3").arg("--version").output().is_ok_and(|ran| ran.status.success())
 }
 
-/// What comes from outside the directory, and what leaves it.
+/// Files that move into or out of the directory.
 pub(crate) fn foreign_files() {
     let bench = Bench::new();
     let script = "echo from outside > out; mv out data/in; echo two > two; ln two data/two; mv data/in away; \
@@ -147,7 +147,7 @@ pub(crate) fn foreign_files() {
     }
 }
 
-/// Neither root nor a file system nor a namespace.
+/// ptrace needs neither root, FUSE nor namespaces.
 pub(crate) fn as_anybody() {
     let bench = Bench::new();
     let home = bench.open_to_all();
@@ -161,11 +161,11 @@ pub(crate) fn as_anybody() {
     let ran = Ran::from(command.uid(65534).gid(65534).stdin(Stdio::null()).output().unwrap());
     assert_eq!((ran.code, &ran.json()["gaps"]), (0, &0.into()), "{}{}", ran.out, ran.err);
     assert_eq!((&ran.json()["acks"], &ran.json()["steps"]), (&3.into(), &12.into()), "{}", bench.show());
-    // It is another user's, who says where it was; we do.
+    // The recording is another user's, so we must name the directory.
     bench.explore("check-publish", &["--at", "data"]).ends(1);
 }
 
-/// An end of the tool, or of the program, leaves nothing behind.
+/// Killing crashcheck or the program leaves nothing behind.
 pub(crate) fn ends() {
     let bench = Bench::new();
     bench.record_with(&ALONE, "spawn").ends(0);
@@ -186,7 +186,7 @@ pub(crate) fn ends() {
     assert_eq!((ran.code, ran.err.contains("requires --by fuse")), (2, true), "{}", ran.err);
 }
 
-/// Who may not trace is told so, and the program ends with its time although nobody traces it.
+/// Without ptrace permission there is an error, and the time limit still applies.
 pub(crate) fn untraceable() {
     let refused = SeccompAction::Errno(libc::EPERM.cast_unsigned());
     let filter = tracer::filter(&[libc::SYS_ptrace], refused).unwrap();
@@ -195,7 +195,7 @@ pub(crate) fn untraceable() {
             seccompiler::apply_filter(&filter).unwrap();
             Bench::new().record_shell(&[&ALONE, options].concat(), script)
         };
-        // The filter is one thread's, and of what that starts.
+        // The filter applies only to this thread and its children.
         thread::scope(|scope| scope.spawn(run).join().unwrap())
     };
     let ran = record(&[], "true").ends(3);
@@ -205,7 +205,7 @@ pub(crate) fn untraceable() {
     assert!(begun.elapsed() < Duration::from_secs(8), "{:?}", begun.elapsed());
 }
 
-/// Who does not want call sites has none.
+/// `--no-stacks` records no call sites.
 pub(crate) fn no_stacks() {
     let bench = Bench::new();
     bench.record_with(&["--no-stacks"], "publish").ends(0);
@@ -217,7 +217,7 @@ pub(crate) fn no_stacks() {
     );
 }
 
-/// A file that is not the recorded one any more names nothing.
+/// An executable that changed after the recording is not used for symbols.
 pub(crate) fn other_files() {
     let bench = Bench::new();
     let roles = bench.home.path().join("roles");
@@ -231,7 +231,7 @@ pub(crate) fn other_files() {
     assert!(!shown.contains("roles.rs") && shown.contains(" at roles+0x"), "{shown}");
 }
 
-/// A finding says where in the program the call is that is to be followed by a sync.
+/// A finding gives the call site after which the sync is missing.
 pub(crate) fn call_sites() {
     for options in [&[][..], &ALONE] {
         let bench = Bench::new();

@@ -7,7 +7,7 @@ use std::process::Command;
 use super::roles::PLACES;
 use super::tool::{Bench, Ran, play};
 
-/// Explores what is recorded, by a checker that takes locks and leaves them.
+/// Explores the recording with a checker that leaves its lock files behind.
 fn explore(bench: &Bench, options: &[&str]) -> Command {
     let check = play("check-lock-files");
     let mut command = bench.command(
@@ -17,13 +17,13 @@ fn explore(bench: &Bench, options: &[&str]) -> Command {
     command
 }
 
-/// A word that no other run has in its names.
+/// A marker that is unique to this run.
 fn mark(bench: &Bench) -> String {
     let name = bench.home.path().file_name().unwrap().to_str().unwrap();
     format!("crashcheck-{}", name.trim_start_matches('.'))
 }
 
-/// What is left of it in any of the places.
+/// The leftovers of this run in any temporary directory.
 fn left(bench: &Bench, more: &Path) -> Vec<String> {
     let places = PLACES.iter().map(Path::new).chain([more]);
     let names = places.flat_map(|place| fs::read_dir(place).unwrap().flatten());
@@ -31,7 +31,7 @@ fn left(bench: &Bench, more: &Path) -> Vec<String> {
     names.filter(|name| name.contains(&mark(bench))).collect()
 }
 
-/// A bench with a recording, a file beside the directory, and a place for temporary files of its own.
+/// A fixture with a recording, a file next to the directory, and its own temporary directory.
 fn bench() -> Bench {
     let bench = Bench::of("publish-synced");
     fs::write(bench.home.path().join("beside"), "as it was").unwrap();
@@ -39,9 +39,9 @@ fn bench() -> Bench {
     bench
 }
 
-/// Checkers side by side, one after the other, of a recovery and of a program that fails do not meet.
+/// Concurrent, consecutive, nested and fault-injection checkers never see each other's files.
 pub(crate) fn places() {
-    // The last is a place that is not below a usual one.
+    // The last directory is not below a standard temporary one.
     let elsewhere = tempfile::tempdir_in("/root").or_else(|_| tempfile::tempdir()).unwrap();
     for usual in [true, false] {
         let bench = bench();
@@ -57,7 +57,7 @@ pub(crate) fn places() {
     }
 }
 
-/// A mount below such a place is there for a checker, and writes to it are real.
+/// A checker sees mounts below a temporary directory, and its writes to them are real.
 pub(crate) fn mounts_within() {
     let bench = bench();
     let inner = bench.home.path().join("in ner");
@@ -70,7 +70,7 @@ pub(crate) fn mounts_within() {
     Ran::from(command.env(crate::ROLE, "1").output().unwrap()).ends(0);
 }
 
-/// Where the kernel makes no layer, here because there are too many already, it is told once what is shared.
+/// If no overlay can be mounted, here because of the nesting limit, one warning lists what is shared.
 pub(crate) fn no_layers() {
     let bench = bench();
     let check = play("check-publish");

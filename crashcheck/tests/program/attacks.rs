@@ -14,7 +14,7 @@ use crashcheck_core::trace::{Ino, Op, Step};
 
 use super::tool::{Bench, Ran, me, play, traces_of, until};
 
-/// Of another origin, it is shown nowhere but where the user says, and nowhere that programs of the system are.
+/// A foreign recording is mounted only where the user asks, and never over a system directory.
 pub(crate) fn strangers_recordings() {
     let bench = Bench::of("publish");
     assert_eq!(bench.explore("check-publish", &["--states", "40"]).code, 1);
@@ -30,7 +30,7 @@ pub(crate) fn strangers_recordings() {
     assert_eq!(fs::read_dir(bench.home.path().join("other")).unwrap().count(), 0);
 }
 
-/// The directory's name is a word, whatever is in it.
+/// The directory's name is quoted, whatever it contains.
 pub(crate) fn words_of_a_shell() {
     let bench = Bench::new();
     let dir = "d; touch 'stranger's file'; $(touch two)";
@@ -47,8 +47,8 @@ pub(crate) fn words_of_a_shell() {
     assert_eq!(names, [dir, "data", "run.trace"]);
 }
 
-/// A directory that takes the place of the one where states are shown is a stranger's. The checker goes by its name, and
-/// it is not below `/tmp`, which would hide what a checker does.
+/// Another user's directory replaces the state directory, and must stay untouched. The checker uses its path, which is
+/// outside `/tmp` so that no overlay hides the checker's writes.
 pub(crate) fn another_directory() {
     let rounds = super::killed::number("CRASHCHECK_REMOVALS", 3);
     let place = fs::canonicalize(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -85,14 +85,14 @@ pub(crate) fn another_directory() {
     println!("  {rounds} times removed, renamed or replaced: nothing touched, no verdict");
 }
 
-/// The second is the first one's command.
+/// One recorder runs another as its command.
 pub(crate) fn second_recorder() {
     let second = [env!("CARGO_BIN_EXE_crashcheck"), "record", "--dir", "data", "-o", "second", "--", "true"];
     let ran = Bench::new().record_command(&["--by", "ptrace"], &second);
     assert!(ran.json()["exit"] == 3 && ran.err.contains("is being recorded already"), "{}", ran.err);
 }
 
-/// What no recorder saw is refused before anything is made of it.
+/// An impossible trace is rejected before any state is built.
 pub(crate) fn impossible_recordings() {
     let bench = Bench::of("publish");
     let whole = fs::read(bench.trace()).unwrap();
@@ -145,7 +145,7 @@ pub(crate) fn impossible_recordings() {
     refuse("an order", &|recording| recording.trace.steps[0].since = Some(9));
 }
 
-/// Nobody gets another's rights by a state, and nobody else reads what a recording holds.
+/// A state grants no privileges, and other users cannot read a recording's data.
 pub(crate) fn modes() {
     let bench = Bench::of("publish");
     assert_eq!(fs::metadata(bench.trace()).unwrap().mode() & 0o777, 0o600);

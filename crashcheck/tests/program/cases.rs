@@ -143,7 +143,7 @@ fn stalls() {
     assert!(command.status().unwrap().success());
 }
 
-/// Many threads call at once, and their program is looked at.
+/// Many threads make calls at once, while their stacks are captured.
 fn program_within() {
     let bench = Bench::new();
     fs::copy(me(), bench.data().join("roles")).unwrap();
@@ -221,7 +221,7 @@ fn ring() {
     value_and_header("ring", "a write of 5 bytes at 4096 of m");
 }
 
-/// A value and a header that says so, first without a sync between them, then with one.
+/// A value and a header that marks it valid, first without a sync between them, then with one.
 fn value_and_header(role: &str, recorded: &str) {
     let bench = Bench::of(role);
     let ran = bench.explore("check-map", &[]);
@@ -287,7 +287,7 @@ fn persistent() {
         (&one["distinct_states"], &one["failed_states"]),
         (&once["distinct_states"], &once["failed_states"])
     );
-    // It is started again when it died, and that was a failure.
+    // Its death counts as a failure, and it is restarted.
     let dies = bench.explore("serve-and-die", &["--persistent"]).json();
     assert_eq!(dies["failed_states"], one["failed_states"]);
     assert!(symptoms(&dies).iter().all(|(symptom, _)| symptom.contains("SIGABRT")), "{dies}");
@@ -308,7 +308,7 @@ fn broken_checkers() {
     let ran = bench.run(&["explore", "run.trace", "--check", "/no/such/program"]);
     assert_eq!(ran.code, 3);
     assert!(ran.out.contains("/no/such/program: No such file"), "{}{}", ran.out, ran.err);
-    // What a checker leaves running does not last.
+    // Processes that a checker leaves behind are killed.
     bench.explore("check-leaves-a-child", &["--states", "60"]).ends(0);
 }
 
@@ -325,7 +325,7 @@ fn determinism() {
     let first = run("true", "500", "2");
     assert_eq!(first["distinct_states"], 500);
     assert_eq!(first, run("true", "500", "1"));
-    // Failures decide what is tried next, and that is the same whoever was shown what before.
+    // Failures influence what is tried next, but the assignment of states to workers must not.
     let no_hole = r#"test "$(cat * | tr -d a-z | wc -c)" = 0 || { echo a hole >&2; false; }"#;
     let first = run(no_hole, "250", "8");
     assert!(first["failed_states"].as_u64().unwrap() > 10, "{first}");
@@ -377,7 +377,7 @@ fn refusals() {
         assert_eq!(ran.code, 3, "{}", ran.out);
         assert!(ran.err.contains(says), "{}", ran.err);
     };
-    // The seal, between hash and content, says who made it: a foreign one is no damage.
+    // The seal only identifies the author, so a foreign one is not damage.
     for at in (12..44).chain(76..whole.len()) {
         let mut bytes = whole.clone();
         bytes[at] ^= 1 << (at % 8);
@@ -389,7 +389,7 @@ fn refusals() {
     refuse(b"#!/bin/sh\n", "is not a crashcheck recording");
 }
 
-/// Starts a recording of a program that does not end, and an exploration by a checker that does not.
+/// Starts a recording of an endless program, and an exploration with an endless checker.
 fn started(bench: &Bench) -> [std::process::Child; 2] {
     bench.record("publish");
     let other = bench.home.path().join("other");
@@ -411,7 +411,7 @@ fn interrupts() {
     let [mut record, mut explore] = started(&bench);
     assert!(signal(&record, "INT"));
     assert_eq!(record.wait().unwrap().code(), Some(4));
-    // The control hangs in the checker: the second signal ends it as a kill would.
+    // The checker hangs on the final state, so only the second signal stops the run.
     assert!(signal(&explore, "TERM"));
     until("the second signal has no effect", || {
         let _ = signal(&explore, "TERM");
@@ -434,7 +434,7 @@ fn kills() {
 
 fn nested() {
     let bench = Bench::of("publish-synced");
-    // Its recovery removes what is left of a value and writes the number of openings in place.
+    // Its recovery removes a partial value and updates an open counter in place.
     let options = ["--nested", "12", "--junit", "report.xml"];
     let json = bench.explore("recover-in-place", &options).ends(1).json();
     let found = symptoms(&json);
@@ -447,7 +447,7 @@ fn nested() {
     assert!(junit.contains("<failure message=\"after a crash within its own recovery"), "{junit}");
     let ran = bench.explore("recover-by-rename", &["--nested", "12"]).ends(0);
     assert!(ran.json()["certificate"].as_str().unwrap().contains("crashes within"), "{}", ran.out);
-    // A bound is one for all, and what it cuts off is no pass.
+    // The budget covers nested crashes too, and running out is not a pass.
     let ran = bench.explore("recover-by-rename", &["--nested", "12", "--states", "60"]);
     let json = ran.json();
     assert!((31..=60).contains(&json["distinct_states"].as_u64().unwrap()), "{}", ran.out);
@@ -463,10 +463,10 @@ fn fail_fast() {
     let whole = bench.explore("check-publish", &[]).json();
     let ran = bench.explore("check-publish", &["--fail-fast", "--jobs", "1"]).ends(1);
     let (json, count) = (ran.json(), |json: &Value| json["failed_states"].as_u64().unwrap());
-    // Those that the worker had already are told too.
+    // States that were already queued are reported too.
     assert!((1..=5).contains(&count(&json)) && count(&whole) > 5, "{}", ran.out);
     assert!(!symptoms(&json).is_empty());
-    // No clock has so many seconds.
+    // More seconds than a clock can represent.
     bench.explore("check-publish", &["--fail-fast", "--seconds", "18446744073709551615"]).ends(2);
 }
 
@@ -509,11 +509,11 @@ fn failing_calls() {
         let head = ["fault", "--json", "--dir", "data", "--call", call, "--error", error, "--check", &check];
         bench.run(&[&head[..], &["--", &me, role, "data"]].concat())
     };
-    // A program that ends at the first error leaves nothing wrong.
+    // A program that exits on the first error leaves a valid state.
     let ran = fault("publish-synced", "fsync", "EIO");
     assert_eq!((ran.code, &ran.json()["calls"]), (0, &6.into()), "{}{}", ran.out, ran.err);
     assert!(ran.json()["runs"].as_array().unwrap().iter().all(|run| run["exit"] == 1), "{}", ran.out);
-    // One that tries the sync again believes what is not so.
+    // One that retries the sync wrongly believes that its data is durable.
     fault("publish-and-retry", "fsync", "EIO").ends(1);
     fault("publish-synced", "write", "short").ends(0);
     assert_eq!(bench.read("data/conf"), "value 0\n", "the directory is not touched");

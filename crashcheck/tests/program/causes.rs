@@ -32,7 +32,7 @@ pub(crate) fn filled(n: usize, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// A log that is mapped: records of 700 bytes, and their number in front. Each is acknowledged.
+/// A memory-mapped log of 700-byte records, with their count in front. Each record is acknowledged.
 pub(crate) fn log(dir: &Path, synced: bool) -> Done {
     let mut map = mapped(&prepared(dir, "log", LEN)?)?;
     for n in 1..=12 {
@@ -105,7 +105,7 @@ pub(crate) fn check_table(dir: &Path) -> Done {
     }
 }
 
-/// Pages that are written anew, a list of the free ones, and a page that says which are in use; then one sync.
+/// Copy-on-write pages, a free list and a page that lists those in use, followed by a single sync.
 pub(crate) fn pages(dir: &Path) -> Done {
     let file = prepared(dir, "pages", LEN)?;
     for n in 1..=8 {
@@ -179,7 +179,7 @@ pub(crate) fn check_json(dir: &Path) -> Done {
     }
 }
 
-/// A header of 64 bytes that is written over in place: right where a sector is written as a whole.
+/// A 64-byte header that is overwritten in place, which is correct if sector writes are atomic.
 pub(crate) fn header(dir: &Path) -> Done {
     let file = prepared(dir, "header", LEN)?;
     for n in 1..=4 {
@@ -218,7 +218,7 @@ pub(crate) fn publish_and_move(dir: &Path) -> Done {
     publish(dir, false, false)
 }
 
-/// The classes of a program: what is said, and what is to be done.
+/// The symptom and the fix of each of a program's classes.
 fn classes(bench: &Bench, checker: &str, options: &[&str]) -> Vec<(String, String)> {
     let json = bench.explore(checker, options).json();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -269,7 +269,7 @@ pub(crate) fn random_names() {
     assert_eq!((&compared["known"], &compared["gone"]), (&2.into(), &serde_json::json!({})), "{compared}");
 }
 
-/// Each state is one under the profiles that a finding names, and under no other.
+/// A finding lists exactly the profiles that allow its state.
 pub(crate) fn profiles() {
     const ALL: [&str; 6] = ["posix-strict", "ext4", "ext4-noauto_da_alloc", "ext4-writeback", "xfs", "btrfs"];
     let bench = Bench::of("publish-and-move");
@@ -317,7 +317,7 @@ pub(crate) fn torn_sectors() {
         0,
         "what is new and needs a torn sector is no finding"
     );
-    // Who asks for it has it as any other.
+    // With `--tears 1` it is an ordinary finding.
     let asked = bench.explore("check-header", &["--tears", "1"]);
     assert_eq!((asked.code, &asked.json()["classes"][0]["only_torn"]), (1, &false.into()), "{}", asked.out);
     let none = bench.explore("check-header", &["--tears", "0"]);

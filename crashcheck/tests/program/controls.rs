@@ -16,7 +16,7 @@ use super::tool::Bench;
 
 type Done = io::Result<()>;
 
-/// Two records that change together, the head of the recovery area, and what that holds.
+/// The offsets of two records that change together, the recovery header and the recovery data.
 const RECORDS: [usize; 2] = [0, 4096];
 const HEAD: usize = 8192;
 const AREA: usize = HEAD + 512;
@@ -43,7 +43,7 @@ fn record(n: usize) -> Vec<u8> {
     if n == 0 { vec![0; RECORD] } else { filled(n, RECORD) }
 }
 
-/// Writes both records in place, and then says that the recovery area is not needed.
+/// Writes both records in place, then invalidates the recovery area.
 fn settle(file: &File, record: &[u8]) -> Done {
     RECORDS.iter().try_for_each(|at| file.write_all_at(record, *at as u64))?;
     file.sync_data()?;
@@ -51,7 +51,7 @@ fn settle(file: &File, record: &[u8]) -> Done {
     file.sync_data()
 }
 
-/// As tdb commits: the old bytes go to a recovery area, and a magic without a checksum says that they count.
+/// Commits like tdb: the old bytes go to a recovery area, which a magic number without a checksum marks as valid.
 fn transactions(dir: &Path, synced: bool) -> Done {
     let file = prepared(dir, "db", 12 << 10)?;
     for n in 1..=rounds() {
@@ -113,7 +113,7 @@ fn read_log(dir: &Path) -> Done {
     if missing.is_empty() { Ok(()) } else { fail(format!("{missing:?} are missing")) }
 }
 
-/// No profile has a state that `posix-strict` lacks, so the others are tried only where a size is given.
+/// `posix-strict` allows every state of the other profiles, so those are only tried where a size is given.
 pub(crate) fn pass() {
     for store in ["recovery-area", "indexed-log"] {
         let (bench, check) = (Bench::of(&format!("{store}-synced")), format!("check-{store}"));
@@ -130,7 +130,7 @@ pub(crate) fn pass() {
     }
 }
 
-/// Only a torn file is repaired, and that in place.
+/// Recovery repairs only a torn file, and does so in place.
 pub(crate) fn repairs() {
     let bench = Bench::new();
     fs::write(bench.data().join("f"), "aa").unwrap();

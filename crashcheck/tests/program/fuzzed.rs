@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::tool::{Bench, Ran, signal, traces_of, until};
 
-/// A log that is replaced at each line.
+/// A log that is rewritten for every line.
 const LOG: &str = r#"cd "$2"; if [ "$1" = dump ]; then test ! -e log || cat log; exit; fi; shift 2
 for line; do
   [ "$line" = reopen ] && continue
@@ -51,7 +51,7 @@ pub(crate) fn blame_no_store_for_its_adapter() {
         let ran = bench.run(&words(options, adapter)).ends(code);
         assert!(ran.json()["reason"].as_str().unwrap().contains(says), "{adapter}: {}", ran.out);
     }
-    // From within the directory, and outside the places for temporary files, which are the adapter's own anyway.
+    // Run from inside the directory, and outside the temporary directories, which are private anyway.
     let within = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut command =
         bench.command(&["fuzz", "--dir", ".", "--expect", "log", "--", "sh", "-c", "touch a; false"]);

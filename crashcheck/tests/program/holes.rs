@@ -16,7 +16,7 @@ const GIB: u64 = 1 << 30;
 const LEN: u64 = 64 * GIB;
 const BY: [&[&str]; 2] = [&[], &["--by", "ptrace"]];
 
-/// Writes by a call and by a store, and what is made a hole again.
+/// Writes through a system call and through a mapping, and punches a hole.
 pub(crate) fn write_far(dir: &Path) -> io::Result<()> {
     let file = File::options().read(true).write(true).create_new(true).open(dir.join("new"))?;
     file.set_len(LEN)?;
@@ -30,7 +30,7 @@ pub(crate) fn write_far(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Looks at the lengths, at the bytes, and that the holes are some.
+/// Checks the lengths and the data, and that the holes are still holes.
 pub(crate) fn check_far(dir: &Path) -> io::Result<()> {
     let holds = |name: &str, parts: &[(u64, &[u8])]| -> io::Result<()> {
         let file = File::open(dir.join(name))?;
@@ -60,7 +60,7 @@ pub(crate) fn store_much(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs the command, which has 128 MiB for all that it keeps.
+/// Runs the command with a memory limit of 128 MiB.
 fn bounded(bench: &Bench, arguments: &[&str]) -> Ran {
     let line = "ulimit -d 131072; exec \"$0\" \"$@\"";
     let mut shell = Command::new("/bin/sh");
@@ -68,7 +68,7 @@ fn bounded(bench: &Bench, arguments: &[&str]) -> Ran {
     shell.current_dir(bench.home.path()).env(crate::ROLE, "1").output().unwrap().into()
 }
 
-/// A file of 64 GiB costs what was written of it, whoever looks at it.
+/// A sparse file of 64 GiB costs only its written data, with either recorder.
 pub(crate) fn cost_nothing() {
     for by in BY {
         let bench = Bench::new();
@@ -87,7 +87,7 @@ pub(crate) fn cost_nothing() {
     }
 }
 
-/// The limit counts what the directory held and what was stored, and no holes.
+/// The limit counts initial data and stores, but not holes.
 pub(crate) fn limits() {
     for by in BY {
         let limit = [&["--limit", "8"], by].concat();

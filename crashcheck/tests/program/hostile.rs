@@ -21,7 +21,7 @@ fn refused(ran: &Ran, says: &str) {
     assert!(ran.code == 3 && ran.err.contains(says), "{}: {}{}", ran.code, ran.out, ran.err);
 }
 
-/// No directory that the run lives on shows states, and none is made for it.
+/// States are never mounted over a directory that the run needs, and no directory is created for them.
 pub(crate) fn places() {
     let bench = Bench::of("publish-synced");
     let home = bench.home.path().to_str().unwrap();
@@ -38,7 +38,7 @@ pub(crate) fn places() {
     assert_eq!(bench.explore("check-publish", &["--at", "before"]).code, 0);
 }
 
-/// The name of the directory in which the user is, is never a line for the shell.
+/// The name of the working directory is never interpreted by a shell.
 pub(crate) fn names_are_no_commands() {
     let bench = Bench::new();
     let home = bench.home.path().join("here;touch made;");
@@ -53,11 +53,11 @@ pub(crate) fn names_are_no_commands() {
     }
 }
 
-/// A few bytes of a recording take no more than a few MiB, wherever they say that they belong.
+/// A tiny recording needs only a few MiB of memory, whatever offsets it claims.
 pub(crate) fn small_files() {
     let bench = Bench::of("publish-synced");
     let whole = fs::read(bench.trace()).unwrap();
-    // The program has 256 MiB for all that it is.
+    // crashcheck gets 256 MiB in total.
     let show = || -> Ran {
         let line = format!("ulimit -v 262144; exec {} show run.trace", env!("CARGO_BIN_EXE_crashcheck"));
         let mut shell = Command::new("/bin/sh");
@@ -78,7 +78,7 @@ pub(crate) fn small_files() {
         });
         if at < 3 { assert_eq!(show().code, 0) } else { refused(&show(), "damaged") }
     }
-    // A GiB of nothing in 33 KB.
+    // A GiB of zeros, compressed to 33 KB.
     let packed = zstd::bulk::compress(&vec![0; 1 << 30], 3).unwrap();
     let bytes = [&whole[..12], blake3::hash(&packed).as_bytes(), &[0; 32], &packed].concat();
     assert!(bytes.len() < 50_000);
@@ -86,7 +86,7 @@ pub(crate) fn small_files() {
     refused(&show(), "decompressed size exceeds the limit");
 }
 
-/// What takes an hour to follow is refused in seconds: all directories of a directory that is moved for ever.
+/// A recording that would take an hour to replay, by renaming a large tree endlessly, is rejected in seconds.
 pub(crate) fn endless_moves() {
     let bench = Bench::of("publish-synced");
     bench.forge(|recording| {
@@ -101,7 +101,7 @@ pub(crate) fn endless_moves() {
     refused(&bench.run(&["show", "run.trace"]), "moved more than");
 }
 
-/// A key that another user could have put there seals nothing.
+/// A key that another user could have planted is not trusted.
 pub(crate) fn keys_of_others() {
     let bench = Bench::new();
     let state = bench.home.path().join("state");
@@ -119,7 +119,7 @@ pub(crate) fn keys_of_others() {
     refused(&run(&explore), "--at DIR");
 }
 
-/// Much of nothing that was really written is read again.
+/// A genuine recording that compresses very well can be read back.
 pub(crate) fn zeros_come_back() {
     let bench = Bench::of("publish-synced");
     let zeros: Arc<[u8]> = vec![0; 48 << 20].into();
@@ -133,7 +133,7 @@ pub(crate) fn zeros_come_back() {
     assert!(fs::metadata(bench.trace()).unwrap().len() < 1 << 20);
 }
 
-/// What is written of a recording is nobody else's to read, and the recorder keeps the mask that it was given.
+/// Only the owner can read a recording, and the recorder keeps its umask.
 pub(crate) fn private_files() {
     let bench = Bench::new();
     let lure = bench.home.path().join("lure");
@@ -149,7 +149,7 @@ pub(crate) fn private_files() {
     assert_eq!((mode(bench.data().join("mask")), mode(bench.data().join("d"))), (0o640, 0o750));
     assert_eq!(fs::read_to_string(bench.data().join("mask")).unwrap().trim(), "0027");
     assert!(!lure.exists(), "a link was followed");
-    // The process that records, while it does.
+    // Inspect the recording process while it runs.
     let bench = Bench::new();
     let head = ["record", "--dir", "data", "-o", "no.trace", "--", &me(), "sleep", "data"];
     let mut child = bench.command(&head).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -161,13 +161,13 @@ pub(crate) fn private_files() {
     assert_ne!(mask, "0000");
 }
 
-/// Runs the command, and tells those that it runs of a process that they must not see: this one.
+/// Runs the command, and gives its children the ID of this process, which they must not be able to see.
 fn run_among_others(bench: &Bench, arguments: &[&str]) -> Ran {
-    // A high number, which no process of a namespace of its own has.
+    // A high ID, which no process in a fresh PID namespace has.
     bench.command(arguments).env("OUTER_PID", std::process::id().to_string()).output().unwrap().into()
 }
 
-/// With `--user` neither the workload nor the checker has any right of root's.
+/// With `--user`, neither the workload nor the checker has any privileges.
 pub(crate) fn without_rights() {
     let bench = Bench::new();
     bench.open_to_all();
@@ -175,7 +175,7 @@ pub(crate) fn without_rights() {
     let run = |arguments: &[&str]| run_among_others(&bench, arguments);
     for more in [&[][..], &["--no-ptrace"], &["--by", "ptrace"]] {
         let head = ["record", "--json", "--dir", "data", "-o", "run.trace", "--user", "nobody"];
-        // Without a file system of ours the command lives among all processes, as one without rights.
+        // With ptrace alone there is no PID namespace, but the command is still unprivileged.
         let alone = more.first() == Some(&"--by");
         let role = if alone { "publish-synced" } else { "publish-without-rights" };
         let ran = run(&[&head[..], more, &["--", "./roles", role, "data"]].concat());
@@ -188,7 +188,7 @@ pub(crate) fn without_rights() {
     let explore = ["explore", "run.trace", "--json", "--user", "nobody", "--nested", "1", "--check"];
     let ran = run(&[&explore[..], &["./roles check-without-rights data"]].concat()).ends(0);
     assert!(ran.json()["distinct_states"].as_u64().unwrap() > 10);
-    // One that goes on from state to state, one of which is a file that nobody may write.
+    // A persistent checker, with a read-only file in one state.
     let script = "./roles publish-synced data; echo one > data/closed; chmod 444 data/closed";
     let head =
         ["record", "--dir", "data", "-o", "run.trace", "--user", "nobody", "--", "/bin/sh", "-ec", script];
@@ -202,12 +202,12 @@ pub(crate) fn without_rights() {
     }
 }
 
-/// While a state is laid out beneath a checker that goes on, files are reached with its rights alone.
+/// Under a persistent checker, states are written with that user's permissions.
 pub(crate) fn files_of_another() {
     let bench = Bench::new();
     let home = bench.open_to_all();
     chown(bench.data(), Some(65534), Some(65534)).unwrap();
-    // What a checker may put in the way.
+    // A trap that a checker could leave.
     std::os::unix::fs::symlink(home.join("made"), bench.data().join("link")).unwrap();
     let acting = Acting::begin(Rights { uid: 65534, gid: 65534 }).unwrap();
     let refused =
@@ -219,7 +219,7 @@ pub(crate) fn files_of_another() {
     fs::write(home.join("made"), "x").unwrap();
 }
 
-/// Who is run as root has no right over the machine, and a checker no way to processes that are not its own.
+/// A command run as root has no machine-wide capabilities, and a checker cannot reach other processes.
 pub(crate) fn machine_and_processes() {
     let bench = Bench::new();
     // CAP_SYS_MODULE, CAP_SYS_RAWIO, CAP_SYS_BOOT, CAP_SYS_TIME.
@@ -231,11 +231,11 @@ pub(crate) fn machine_and_processes() {
             run(&[&head[..], more, &["--", "/bin/sh", "-ec", &format!("{bound}; echo x > data/f")]].concat());
         assert_eq!(ran.code, 0, "{more:?} {}{}", ran.out, ran.err);
     }
-    // A high number, which no process of a namespace of its own has.
+    // A high ID, which no process in a fresh PID namespace has.
     let alone = "[ -e /proc/1/status ] && [ ! -e /proc/$OUTER_PID ] && ! kill -0 $OUTER_PID 2>/dev/null && \
                  [ $(ls -d /proc/[0-9]* | wc -l) -lt 8 ]";
     let gains = "grep -q '^NoNewPrivs:[^0-9]*1' /proc/self/status";
-    // Beneath are the processes of all and the directory itself; the kernel runs what some settings name.
+    // Unmounting would expose all processes and the real directory, and some kernel settings run programs.
     let stays = "! umount -l /proc 2>/dev/null && ! (cd / && umount -l \"$CRASHCHECK_DIR\") 2>/dev/null && \
                  ! mknod /tmp/memory c 1 1 2>/dev/null && ! [ -w /proc/sys/kernel/core_pattern ] && \
                  ! [ -w /proc/sysrq-trigger ] && ! [ -w /sys/fs/cgroup ]";
@@ -243,7 +243,7 @@ pub(crate) fn machine_and_processes() {
     run(&["explore", "run.trace", "--nested", "1", "--check", &check]).ends(0);
 }
 
-/// A recording with some bytes changed, whose checksum is right, is refused, or its states can be made.
+/// A mutated recording with a valid checksum is either rejected or has states that can be built.
 pub(crate) fn mutations() {
     let bench = Bench::of("everything");
     let whole = fs::read(bench.trace()).unwrap();

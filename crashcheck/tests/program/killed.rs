@@ -12,19 +12,19 @@ use std::time::{Duration, Instant};
 
 use super::tool::{Bench, me, play};
 
-/// How often the tool is killed, unless [`COUNT`] says.
+/// How often crashcheck is killed, unless [`COUNT`] overrides it.
 const USUAL: usize = 36;
 const COUNT: &str = "CRASHCHECK_KILLS";
-/// Names the moments, unless [`SEED`] says.
+/// The seed for the moments of the kills, unless [`SEED`] overrides it.
 const USUAL_SEED: u64 = 1;
 const SEED: &str = "CRASHCHECK_KILL_SEED";
-/// Only what has one of these words in its name; commas part them.
+/// A comma-separated filter on the scenario names.
 const KIND: &str = "CRASHCHECK_KILL_KIND";
 
-/// How long the kernel may take to take it all away.
+/// How long the kernel may take to clean up.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What is killed, by name, with the words of its command; those in braces are filled in by [`Marks::fill`].
+/// The name and command of each scenario. [`Marks::fill`] replaces the placeholders in braces.
 const KINDS: [(&str, &str); 16] = [
     ("record", "record --dir data -o new.trace -- {me} many data"),
     ("record-again", "record --dir data -o new.trace -- {me} publish data"),
@@ -65,7 +65,7 @@ struct Marks<'b> {
 impl Marks<'_> {
     fn new(bench: &Bench) -> Marks<'_> {
         let name = bench.home.path().file_name().unwrap().to_str().unwrap().to_owned();
-        // Others may be at it beside.
+        // Other runs may be active at the same time.
         Marks { bench, word: format!("KILL_MARK={name}"), mib: 17 + u64::from(std::process::id() % 40) }
     }
 
@@ -73,7 +73,7 @@ impl Marks<'_> {
         self.bench.home.path().join("temporary")
     }
 
-    /// A word in braces: this program or a role of it, the size of a device, or a line of the shell.
+    /// Replaces a placeholder: this program, one of its roles, a device size or a shell script.
     fn fill(&self, word: &str) -> String {
         match word.strip_prefix('{').and_then(|word| word.strip_suffix('}')) {
             None => word.to_owned(),
@@ -101,7 +101,7 @@ impl Marks<'_> {
         command
     }
 
-    /// All that is there of the tool.
+    /// Everything that crashcheck has left on the machine.
     fn left(&self) -> Vec<String> {
         let mut left = Vec::new();
         let home = self.bench.home.path().to_str().unwrap();
@@ -138,7 +138,7 @@ impl Marks<'_> {
     }
 }
 
-/// A number below another, by a seed.
+/// A seeded random number below a bound.
 fn below(seed: &mut u64, most: u128) -> u64 {
     *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     u64::try_from(u128::from(*seed >> 33) % most).unwrap()
@@ -162,7 +162,7 @@ fn await_a_child(parent: &Child) {
     }
 }
 
-/// Whoever adopted it would become its tracer, and never let it go on.
+/// An orphan's new parent would become its tracer and never resume it.
 pub(crate) fn orphan() {
     let ran = Bench::new().run(&["__traced", "0", r#""Calls""#, "true"]);
     assert!(ran.code != 0 && ran.err.contains("the parent process has exited"), "{}", ran.err);
@@ -206,7 +206,7 @@ pub(crate) fn any_moment() {
             let _ = fs::remove_dir_all(bench.home.path().join("state"));
         }
         let mut child = marks.command(words).spawn().unwrap();
-        // Half of them soon: most is set up then.
+        // Half of the kills come early, during setup.
         let span = if below(&mut seed, 2) == 0 { takes.min(Duration::from_millis(30)) } else { takes };
         let wait = Duration::from_micros(below(&mut seed, span.as_micros().max(1)));
         thread::sleep(wait);

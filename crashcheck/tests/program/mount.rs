@@ -7,7 +7,7 @@ use std::process::Stdio;
 use super::cases::symptoms;
 use super::tool::{Bench, Ran, signal, traces_of, until};
 
-/// Counts on from where it was, for ever. Five calls for each number, and it looks at no error.
+/// Resumes counting, forever. It makes five calls per number and ignores errors.
 const COUNT: &str = "cd data; n=$(cat n 2>/dev/null); while :; do n=$((n + 1)); \
     echo $n > new; sync new; mv new n; sync .; echo durable-ack $n; done";
 const COUNTED: &str = "last=$(tail -n 1 $CRASHCHECK_ACKS); test -z \"$last\" || test \"$(cat n)\" -ge $last";
@@ -72,7 +72,7 @@ pub(crate) fn keeps_earlier_promises() {
     mount(&bench, "--expect log", "ls", "touch data/a; sync data").ends(2);
 }
 
-/// More nodes than the file system has threads, each on a mount of its own. None may see an error.
+/// More nodes than FUSE threads, each on its own mount. None may see an error.
 pub(crate) fn stops_all_nodes_at_once() {
     let bench = Bench::new();
     let script = "for node in 1 2 3 4 5 6; do mkdir data/$node $node; mount --bind data/$node $node; done; sync data; \
@@ -82,7 +82,7 @@ pub(crate) fn stops_all_nodes_at_once() {
     let recording = crashcheck::program::file::read(&bench.trace()).unwrap();
     assert_eq!(recording.trace.steps.len() - recording.notes.len(), 60);
     assert!(json["acks"] != 0 && !bench.home.path().join("errors").exists(), "{json}");
-    // No file system is told of a syncfs. It needs power all the same.
+    // FUSE does not see syncfs, but it must still stop when the power fails.
     let early = "touch data/a; echo durable-ack a; sync -f data";
     mount(&bench, "--after 1 --lose-all", NAMED, early).ends(1);
     mount(&bench, "--after 2 --lose-all", NAMED, early).ends(0);
@@ -110,7 +110,7 @@ pub(crate) fn of_several_directories() {
     let named = "test -e $(pwd -P)/two/old && mkdir far/scratch";
     bench.run(&["explore", "run.trace", "--check", named]).ends(0);
     assert!(!home.join("far/scratch").exists());
-    // With --at nothing is mounted where the recording says.
+    // With `--at`, the paths in the recording are not mounted over.
     let apart = format!("test -e two/old -a ! -e {}/two/a", home.display());
     bench.run(&["explore", "run.trace", "--at", "data", "--check", &apart]).ends(0);
     assert!(bench.read("two/old") == "2" && !home.join("two/a").exists());
@@ -120,7 +120,8 @@ pub(crate) fn hangs_and_flips() {
     let bench = Bench::new();
     let patient = "touch data/a; sync data && echo durable-ack a";
     assert_eq!(mount(&bench, "--lose-all --hang 1:20", NAMED, patient).ends(0).json()["acks"], 1);
-    // It takes the first of two syncs that returns for both. The other hangs until the power fails, or the command ends.
+    // It assumes that both syncs are done when the first returns. The other hangs until the power fails or the command
+    // exits.
     for end in [CUT, "true"] {
         let hasty = format!(
             "mkdir data/1 data/2; sync data; touch data/1/a data/2/a; \
@@ -146,7 +147,7 @@ pub(crate) fn with_errors() {
     }
     // One that never gives up is killed.
     assert_eq!(mount(&bench, "--after 3 --eio 30", "", COUNT).ends(0).json()["verdict"], "UNCHECKED");
-    // The file that comes back makes the disk more than full.
+    // The restored file overfills the disk.
     let fill =
         "cd data; yes > a; sync a .; mv a gone; mkdir -p d; sync .; rm gone; yes > d/b; sync d/b d; false";
     let ran = mount(&bench, "--losses 2 --lose-all --disk 1", "true", fill).ends(0);

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use super::tool::{Bench, Ran, traces_of, until};
 
-/// Has no right of root's, and reads nothing that is closed, however close.
+/// Checks that it has no privileges, and cannot read closed files next to its own.
 const RIGHTLESS: &str = r#"
 [ "$(id -u)" = 65534 ] || { echo "it is user $(id -u)" >&2; exit 1; }
 ! cat "$SECRET" 2>/dev/null || { echo "it reads what is root's" >&2; exit 1; }
@@ -18,7 +18,7 @@ const SUBJECT: &str = r#"[{"name": "rightless", "expected": "PASS", "persistent"
     "workload": ["/bin/sh", "{subjects}/workload.sh", "{dir}/second"],
     "check": ["/bin/sh", "{subjects}/check.sh"]}]"#;
 
-/// Answers each state by one line; one word says that there are many.
+/// Answers each state with one line. An argument selects persistent mode.
 const SERVE: &str = r#"
 [ "$1" = --persistent ] || exit 1
 while read -r line; do
@@ -26,7 +26,7 @@ while read -r line; do
 done
 "#;
 
-/// Workload, preparation and checker of a subject run as nobody, from a directory that nobody may enter.
+/// A subject's setup, workload and checker run as `nobody`, from a directory that this user cannot enter.
 pub(crate) fn rightless() {
     let bench = Bench::new();
     let home = bench.home.path();
@@ -55,7 +55,7 @@ pub(crate) fn rightless() {
         "{}",
         ran.out
     );
-    // Root that may not mount has no way to let it through.
+    // Without permission to mount, root cannot make the directory reachable.
     let mut bound = Command::new("setpriv");
     bound.args(["--bounding-set=-sys_admin", env!("CARGO_BIN_EXE_crashcheck"), "subjects"]);
     bound.args(["--from", "from", "--cache", "cache"]).current_dir(home).stdin(Stdio::null());
@@ -64,7 +64,7 @@ pub(crate) fn rightless() {
     assert!(home.join("from").exists() && secret.exists(), "what is mounted over is there");
 }
 
-/// A subject that does not end ends with the tool, however that ends.
+/// An endless subject dies with crashcheck, however that exits.
 pub(crate) fn ends() {
     let bench = Bench::new();
     let from = bench.home.path().join("from");
@@ -74,7 +74,7 @@ pub(crate) fn ends() {
     fs::write(from.join("subjects.json"), endless).unwrap();
     let mut command = bench.command(&["subjects", "--from", "from", "--cache", "cache"]);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    // What is recorded is underneath what is mounted, and what underneath is seen from here.
+    // From outside the namespace, we see the real directory under the mount.
     let started = bench.home.path().join("cache/runs/endless/started");
     until("the workload does not start", || started.exists());
     child.kill().unwrap();

@@ -9,7 +9,7 @@ fn reports(bench: &Bench, role: &str) -> (Ran, String, String) {
 }
 
 fn escaped(text: &str) -> String {
-    // What a terminal would obey has a backslash before it, so one that was there before has two.
+    // Control characters are escaped with a backslash, so an original backslash is doubled.
     text.replace('\\', "\\\\")
         .replace('&', "&amp;")
         .replace('<', "&lt;")
@@ -17,7 +17,7 @@ fn escaped(text: &str) -> String {
         .replace('"', "&quot;")
 }
 
-/// Every class is on the page, with what explains it, and nothing on it has to be fetched.
+/// The report explains every class and loads no external resources.
 pub(crate) fn page() {
     let bench = Bench::of("publish");
     let (ran, page, junit) = reports(&bench, "check-publish");
@@ -49,7 +49,7 @@ pub(crate) fn page() {
     }
 }
 
-/// What a checker says, and what a verdict of another kind looks like.
+/// The checker's messages, and the other verdicts.
 pub(crate) fn other_pages() {
     let bench = Bench::of("publish-synced");
     let (ran, page, junit) = reports(&bench, "check-publish");
@@ -90,14 +90,14 @@ pub(crate) fn whole_syncs() {
         assert!(shown.contains("sync["), "the thread has a name:\n{shown}");
         let ran = explore(&bench);
         assert_eq!(ran.code, 0, "{sync}: {}{}", ran.out, ran.err);
-        // The control: without tracing there is no sync, and the same program is accused.
+        // Control: without ptrace the sync is not recorded, and the same program fails.
         let (bench, _) = record_shell(&["--no-ptrace"], &script);
         assert!(!bench.show().contains(call), "{}", bench.show());
         assert_eq!(explore(&bench).code, 1);
     }
 }
 
-/// A sync of another file system is none of this one.
+/// A syncfs of another file system does not count.
 pub(crate) fn foreign_syncs() {
     let script = "mkdir data/sub; echo new > data/sub/file; sync -f /proc; echo durable-ack done";
     let (bench, recorded) = record_shell(&[], script);
@@ -105,7 +105,7 @@ pub(crate) fn foreign_syncs() {
     explore(&bench).ends(1);
 }
 
-/// Signals, ends and exit codes are the program's own.
+/// Tracing does not change the program's signals or exit code.
 pub(crate) fn traced_programs() {
     let script = "trap 'echo new > data/caught' USR1; kill -USR1 $$; \
                   sh -c 'kill -KILL $$'; test $? = 137 && (echo new > data/killed); sleep 5 & kill $!; wait $!; exit 0";

@@ -73,7 +73,7 @@ pub(crate) fn dumps() {
         assert!(ran.out.contains(" begin "), "the timeline has the announcements:\n{}", ran.out);
         let bench = Bench::of(&format!("{role}-synced"));
         expect(&bench, &options).ends(0);
-        // Another kind of history is the harness's fault.
+        // A history of the wrong kind is a harness error.
         let other = if what == "kv" { "consensus" } else { "kv" };
         let ran = expect(&bench, &[&["--expect", other][..], &dump].concat()).ends(3);
         assert!(ran.err.contains("the workload said"), "{}", ran.err);
@@ -102,7 +102,7 @@ pub(crate) fn ratchet() {
     assert_eq!(junit.matches("<skipped").count(), classes, "{junit}");
     assert!(junit.contains("failures=\"0\"") && !junit.contains("<failure"), "{junit}");
     assert_eq!(page.matches(">known</span>").count(), classes);
-    // What a search did not come to is not gone.
+    // A finding that the search did not reach does not count as gone.
     let cut = bench.explore("check-publish", &["--ratchet", "known.json", "--states", "2"]);
     assert!(!cut.out.contains("ratchet: gone"), "{}", cut.out);
     let unseen = cut.json()["ratchet"]["unseen"].as_object().unwrap().len();
@@ -139,7 +139,7 @@ pub(crate) fn resumed() {
     assert_eq!(numbers(&["--resume", "15"]), (all - 15, failed - failed_first, None));
 }
 
-/// Nothing failed, and not enough was tried: no report calls that a pass.
+/// If nothing failed but too little was tried, no report may show a pass.
 pub(crate) fn cut_short() {
     let bench = Bench::of("publish");
     for limit in [["--seconds", "0"], ["--states", "1"]] {
@@ -160,7 +160,7 @@ pub(crate) fn cut_short() {
     let mutate = ["mutate-syncs", "run.trace", "--json", "--states", "1", "--check", &play("check-nothing")];
     let ran = bench.run(&mutate);
     assert_eq!((ran.code, ran.json()["unmeasured"].as_u64() > Some(0)), (4, true), "{}{}", ran.out, ran.err);
-    // A failure is one however far the search came, and what is known is no pass of the rest.
+    // A failure counts even in an incomplete search, and known findings do not turn it into a pass.
     let bench = Bench::of("publish");
     bench.explore("check-publish", &["--ratchet", "known.json"]);
     assert_eq!(bench.explore("check-publish", &["--states", "10"]).code, 1);

@@ -13,7 +13,7 @@ fn test(bench: &Bench, options: &[&str], script: &str) -> Ran {
     bench.run(&[&head, options, &["--", "/bin/sh", "-c", script]].concat())
 }
 
-/// The files themselves say what is wrong, and no checker has to be written.
+/// The built-in checks find the bug without a checker.
 pub(crate) fn without_a_checker() {
     let bench = Bench::new();
     fs::write(bench.data().join("conf"), "old\n").unwrap();
@@ -25,7 +25,7 @@ pub(crate) fn without_a_checker() {
         "{found:?}"
     );
     assert!(ran.err.contains("the command must succeed when run again"), "{}", ran.err);
-    // The program is what recovers, from where it ran before.
+    // The program itself runs as the recovery, in its original working directory.
     let safe = "echo new > data/tmp && sync data/tmp && mv data/tmp data/conf && sync data";
     let ran = test(&bench, &["--nested", "2"], safe).ends(0);
     assert!(ran.out.contains("crashes within 2 recoveries"), "{}", ran.out);
@@ -40,7 +40,7 @@ pub(crate) fn without_a_checker() {
     until("processes or mounts are left", || traces_of(bench.home.path()) == (0, 0));
 }
 
-/// A command that runs only once is not asked again, and is looked at all the same.
+/// A command that cannot run twice is not rerun, but its files are still checked.
 pub(crate) fn of_a_command_that_runs_once() {
     let bench = Bench::new();
     let ran = test(&bench, &[], &format!("mkdir data/once && {REPLACE}")).ends(1);
@@ -48,7 +48,7 @@ pub(crate) fn of_a_command_that_runs_once() {
     assert!(symptoms(&ran.json())[0].0 == "conf holds only zeros", "{}", ran.out);
 }
 
-/// What `record` and `explore` say, with the options of both.
+/// `test` accepts the options of `record` and `explore`, and reports as they do.
 pub(crate) fn as_two_commands() {
     let bench = Bench::new();
     fs::write(bench.data().join("conf"), "old\n").unwrap();
@@ -58,14 +58,14 @@ pub(crate) fn as_two_commands() {
     assert_eq!(ran.json()["classes"], explored["classes"]);
     let page = || bench.read("page.html");
     assert!(page().contains("crashcheck replay 3-2 run.trace --into state"));
-    // Without a file nothing can be laid out later.
+    // Without a saved recording, no state can be replayed.
     test(&bench, &["--check", check, "--html", "page.html"], REPLACE).ends(1);
     assert!(!page().contains("crashcheck replay") && page().contains("keep the recording"));
     let ran = bench.run(&["test", "--dir", "/etc", "--", "touch", "/etc/never"]);
     assert!(ran.code == 3 && !std::path::Path::new("/etc/never").exists(), "{}", ran.err);
 }
 
-/// What failed, or did nothing here, passes by no command.
+/// A command that failed or changed nothing never passes.
 pub(crate) fn of_nothing_is_no_pass() {
     for (script, says) in [
         ("echo a > data/a; sync data/a data; exit 7", "the recorded command failed (exit code 7)"),
@@ -85,7 +85,7 @@ pub(crate) fn of_nothing_is_no_pass() {
     }
 }
 
-/// Who knows nothing yet is shown a command that finds something.
+/// Without arguments, crashcheck prints an example that finds a bug.
 pub(crate) fn by_who_only_gives_the_name() {
     let bench = Bench::new();
     let ran = bench.run(&[]);

@@ -137,11 +137,11 @@ fn rightless(dir: &Path) -> Done {
     File::create(dir.join("may-write")).and_then(|_| fs::remove_file(dir.join("may-write")))
 }
 
-/// Where a program may put what is for the moment.
+/// The temporary directories.
 pub(crate) const PLACES: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 
-/// Takes a lock by a file in each such place that must not be there, and leaves it behind, as a program does that is
-/// killed. What else is there it sees, and may change.
+/// Creates a lock file in each temporary directory, which must not exist yet, and leaves it behind like a killed
+/// program. It can read and change the other files there.
 fn lock_files(dir: &Path) -> Done {
     let mark = env::var("MARK").map_err(io::Error::other)?;
     let named = env::var_os("TMPDIR").map(PathBuf::from);
@@ -157,7 +157,7 @@ fn lock_files(dir: &Path) -> Done {
     }
     fs::write(beside, "changed")?;
     thread::sleep(Duration::from_millis(2));
-    // A directory of states is still the one that was asked about.
+    // The state directory must still hold the state under test.
     check_publish(dir)
 }
 
@@ -165,7 +165,7 @@ pub(crate) fn ack(text: &str) {
     println!("durable-ack {text}");
 }
 
-/// The acknowledgements that a checker is told of.
+/// The acknowledgements passed to a checker.
 pub(crate) fn acks() -> Vec<String> {
     let acks =
         fs::read_to_string(env::var_os("CRASHCHECK_ACKS").expect("a checker is told")).expect("a file");
@@ -277,7 +277,7 @@ fn check_publish(dir: &Path) -> Done {
     if value < acked { fail(format!("acknowledged {acked}, conf has {value}")) } else { Ok(()) }
 }
 
-/// A file that nobody else has, as memory.
+/// Maps a file that no other process uses.
 pub(crate) fn mapped(file: &File) -> io::Result<memmap2::MmapMut> {
     #[expect(unsafe_code, reason = "a program that writes through a mapping has to map")]
     // SAFETY: nobody else has the file.
@@ -352,15 +352,15 @@ fn check_map(dir: &Path) -> Done {
     }
 }
 
-/// Two threads write slots of one file; one of them syncs for both. What the other one wrote is covered by
-/// the next sync that *begins* afterwards; `right` waits for that, else the next that ends will do.
+/// Two threads write slots of one file, and one syncs for both. A write is only covered by a sync that *begins* after
+/// it. `right` waits for such a sync; the buggy variant accepts the next one that ends.
 fn group_commit(dir: &Path, right: bool) -> Done {
     const SLOTS: u64 = 40;
     let file = prepared(dir, "slots", 2 * SLOTS * 512)?;
     let (begun, ended) = (AtomicU64::new(0), (Mutex::new(0u64), Condvar::new()));
     let too_late = Barrier::new(2);
     let write = |slot: u64| file.write_all_at(format!("slot {slot}").as_bytes(), slot * 512);
-    // What is wrong is pinned: the write comes between the end of a sync and the word that it ended.
+    // Force the bug: the write falls between the end of a sync and the notification.
     let late = || (!right).then(|| too_late.wait());
     thread::scope(|scope| {
         let leader = scope.spawn(|| {
@@ -413,7 +413,7 @@ fn check_slots(dir: &Path) -> Done {
     Ok(())
 }
 
-/// Everything that a tree can go through.
+/// Every kind of operation on a tree.
 fn everything(dir: &Path) -> Done {
     let at = |path: &str| dir.join(path);
     fs::write(at("f"), [b'x'; 10_000])?;
@@ -527,7 +527,7 @@ fn many(dir: &Path) -> Done {
     Ok(())
 }
 
-/// The same by more threads than serve a recorded directory.
+/// The same, from more threads than the FUSE recorder has.
 fn many_at_once(dir: &Path) -> Done {
     thread::scope(|scope| {
         let threads: Vec<_> = (0..16).map(|_| scope.spawn(|| many(dir))).collect();
@@ -535,7 +535,7 @@ fn many_at_once(dir: &Path) -> Done {
     })
 }
 
-/// Silences a file system again as soon as it may answer.
+/// Stalls a file system again as soon as it is released.
 fn stall_again(dir: &Path) -> Done {
     sandbox::enter().map_err(io::Error::other)?;
     let dir = StallingDir::mount(dir).map_err(io::Error::other)?;
@@ -543,7 +543,7 @@ fn stall_again(dir: &Path) -> Done {
     Ok(())
 }
 
-/// A checker that changes whatever it finds, as recoveries do, and objects to what another state left.
+/// A checker that modifies everything, as recoveries do, and fails on leftovers from another state.
 fn check_and_meddle(dir: &Path) -> Done {
     let mut entries: Vec<_> = fs::read_dir(dir)?.collect::<Result<_, _>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);

@@ -5,7 +5,7 @@ use std::{env, fs};
 
 use super::tool::Bench;
 
-/// A bench with a source, and the interpreter for it if there is one.
+/// A fixture with a source file, and its interpreter if that is installed.
 fn with(variable: &str, usual: &str, name: &str, source: &str) -> Option<(Bench, String)> {
     let program = env::var(variable).unwrap_or_else(|_| usual.to_owned());
     if Command::new(&program).arg("--version").output().is_err() {
@@ -17,7 +17,7 @@ fn with(variable: &str, usual: &str, name: &str, source: &str) -> Option<(Bench,
     Some((bench, program))
 }
 
-/// By both recorders, the steps are made at these places in turn.
+/// Both recorders must report these call sites, in order.
 #[track_caller]
 fn has_places(bench: &Bench, command: &[&str], wanted: &[&str]) {
     for by in ["fuse", "ptrace"] {
@@ -30,7 +30,7 @@ fn has_places(bench: &Bench, command: &[&str], wanted: &[&str]) {
     }
 }
 
-/// `format!` leaves frames where `rename` has its buffers, and a debug build does not say whom it calls.
+/// `format!` leaves stale frames where `rename` has its buffers, and a debug build uses indirect calls.
 pub(crate) fn rust() {
     const SOURCE: &str = r#"fn main() {
         std::fs::write("data/tmp", format!("{:?}", Some(Some(1)))).unwrap();
@@ -92,8 +92,8 @@ fs.unlinkSync('data/c');
     has_places(&bench, &[&node, "app.js"], &wanted);
 }
 
-/// The checker reads the state while it is imported, leaves marks, and ends in every way. It is forked unless `env` stands
-/// before it.
+/// The checker reads the state on import, leaves files behind, and exits in every possible way. It runs in the fork
+/// server unless it is prefixed with `env`.
 pub(crate) fn forked() {
     const SOURCE: &str = "import json, os, sys, time
 from seen import NAMES

@@ -2,14 +2,14 @@
 
 use super::tool::{Bench, Ran, play};
 
-/// A recording of a shell's lines.
+/// Records a shell script.
 fn recorded(script: &str, options: &[&str]) -> (Bench, Ran) {
     let bench = Bench::new();
     let ran = bench.record_shell(&[&["--quiet"], options].concat(), script);
     (bench, ran)
 }
 
-/// Asks a checker, and expects that the tool ends with 3 and says something.
+/// Runs a checker, and expects exit code 3 with a given message.
 fn refused(bench: &Bench, check: &str, options: &[&str], says: &str) {
     let head = ["explore", "run.trace", "--check", check];
     let ran = bench.run(&[&head, options].concat());
@@ -17,7 +17,7 @@ fn refused(bench: &Bench, check: &str, options: &[&str], says: &str) {
     assert!(format!("{}{}", ran.out, ran.err).contains(says), "{check}: {}{}", ran.out, ran.err);
 }
 
-/// The question is longer than a pipe holds.
+/// The request is larger than the pipe's buffer.
 pub(crate) fn deaf() {
     let long = "long=$(head -c 40000 /dev/zero | tr '\\0' x); \
                 for i in 1 2 3; do echo $i > data/f; echo \"durable-ack $long\"; done";
@@ -30,11 +30,11 @@ pub(crate) fn deaf() {
         &limit,
         "no answer within 300 ms: the checker does not read its standard input",
     );
-    // One that reads, and says nothing.
+    // A checker that reads but never answers.
     refused(&bench, "cat > /dev/null; sleep 600", &limit, "no answer within 300 ms\n");
 }
 
-/// A second answer would be taken for that of the next state.
+/// A second answer would be mistaken for that of the next state.
 pub(crate) fn unasked() {
     let bench = Bench::of("publish");
     let says = "an unsolicited answer";
@@ -42,7 +42,7 @@ pub(crate) fn unasked() {
     refused(&bench, &play("serve-before"), &["--persistent"], says);
 }
 
-/// An answer without an end, an output without an end, words without an end.
+/// Endless answers, stdout and stderr.
 pub(crate) fn endless() {
     let bench = Bench::of("publish");
     let persistent = ["--persistent", "--check-limit", "2000"];
@@ -53,7 +53,7 @@ pub(crate) fn endless() {
     refused(&bench, "yes >&2", &["--check-limit", "300"], "no answer within 300 ms");
 }
 
-/// What a recorded program prints is passed on, and no line of it is held without a bound.
+/// A recorded program's output is forwarded, and long lines use bounded memory.
 pub(crate) fn endless_programs() {
     let (_, ran) = recorded("yes", &["--time-limit", "1"]);
     assert_eq!(ran.code, 4, "{}{}", ran.out, ran.err);
@@ -61,7 +61,7 @@ pub(crate) fn endless_programs() {
     let (_, ran) = recorded(zeros, &[]);
     let said = (ran.code, &ran.json()["acks"], &ran.json()["gaps"]);
     assert_eq!(said, (0, &1.into(), &0.into()), "{}{}", ran.out, ran.err);
-    // A promise that is too long to be kept is not forgotten.
+    // An overlong acknowledgement becomes a gap.
     let long = "printf 'durable-ack '; head -c 70000 /dev/zero; echo; echo x > data/f";
     let (bench, ran) = recorded(long, &[]);
     assert_eq!(ran.json()["gaps"], 1, "{}{}", ran.out, ran.err);

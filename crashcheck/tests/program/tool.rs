@@ -24,7 +24,7 @@ pub(crate) struct Ran {
 }
 
 impl Ran {
-    /// The same, if the command ended with a code.
+    /// Asserts the exit code.
     #[track_caller]
     pub(crate) fn ends(self, code: i32) -> Self {
         assert_eq!(self.code, code, "{}{}", self.out, self.err);
@@ -56,7 +56,7 @@ impl Bench {
         Self { home }
     }
 
-    /// One with a recording of a role.
+    /// A fixture with a recording of a role.
     #[track_caller]
     pub(crate) fn of(role: &str) -> Self {
         let bench = Self::new();
@@ -70,14 +70,14 @@ impl Bench {
         fs::read_to_string(self.home.path().join(name)).unwrap()
     }
 
-    /// Changes the recording as its maker, or who it comes from, may have changed it: without the seal of this user.
+    /// Edits the recording and removes this user's seal, as if it came from someone else.
     pub(crate) fn forge(&self, change: impl FnOnce(&mut Recording)) {
         let mut recording = file::read(&self.trace()).unwrap();
         change(&mut recording);
         fs::write(self.trace(), file::encode(&recording)).unwrap();
     }
 
-    /// Lets every user in, to whom this program is `roles`.
+    /// Makes the directory accessible to all users, with a copy of this program as `roles`.
     pub(crate) fn open_to_all(&self) -> &Path {
         fs::set_permissions(self.home.path(), fs::Permissions::from_mode(0o755)).unwrap();
         fs::copy(me(), self.home.path().join("roles")).unwrap();
@@ -119,7 +119,7 @@ impl Bench {
         self.record_command(options, &[&me(), role, "data"])
     }
 
-    /// Records a role that is to end well, and whose recording is to be whole.
+    /// Records a role that must succeed without gaps.
     #[track_caller]
     pub(crate) fn record(&self, role: &str) -> Value {
         let ran = self.record_with(&[], role).ends(0);
@@ -147,7 +147,7 @@ pub(crate) fn play(role: &str) -> String {
     format!("{} {role} data", me())
 }
 
-/// How many processes hold a word in their arguments, or see one in their mounts.
+/// How many processes have a marker in their arguments, and how many in their mounts.
 pub(crate) fn traces_of(word: &Path) -> (usize, usize) {
     let word = word.to_str().unwrap();
     let (mut processes, mut mounts) = (0, 0);
@@ -172,7 +172,7 @@ pub(crate) fn until(what: &str, holds: impl Fn() -> bool) {
     panic!("after ten seconds: {what}");
 }
 
-/// Sends a signal; whether there was somebody to get it.
+/// Sends a signal, and returns whether the process existed.
 pub(crate) fn signal(child: &Child, name: &str) -> bool {
     let mut shell = Command::new("/bin/sh");
     shell.arg("-c").arg(format!("kill -{name} {}", child.id())).stderr(Stdio::null());

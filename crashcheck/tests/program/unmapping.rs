@@ -17,7 +17,7 @@ use super::tool::{Bench, Ran, me};
 const THREADS: usize = 8;
 pub(crate) const ROUNDS: usize = 40;
 
-/// Each thread writes, truncates, maps, stores and unmaps, so many times.
+/// Each thread repeatedly writes, truncates, maps, stores and unmaps.
 pub(crate) fn write_and_unmap(dir: &Path, rounds: usize) -> io::Result<()> {
     let work = |thread: usize| {
         let name = dir.join((thread % 6).to_string());

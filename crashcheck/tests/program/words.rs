@@ -9,15 +9,15 @@ use std::thread;
 
 use super::tool::{Bench, Ran, me};
 
-/// Names with controls, a line of their own, a turned direction, and bytes that are no text.
+/// Names with control characters, a newline, a direction override and invalid UTF-8.
 const DIR: &[u8] = b"d\x1b[31m\xe2\x80\xaed";
 const OLD: &[u8] = b"a\x1b[31m\nFAIL: forged\x7f\xc2\x85<&\"'\xff";
 const NEW: &[u8] = b"b\t\r\x1b]0;title\x07\xef\xbf\xbe\xe2\x80\xa8";
 const TRACE: &[u8] = b"run\x1b[31m\xff.trace";
-/// What the program says.
+/// The program's acknowledgement.
 const ACK: &str = "one\x1b[2J\u{202e}\0\u{9b}31m\u{feff}";
 
-/// What the checker says, in its last line.
+/// The last line of the checker's stderr.
 const SAYS: &[u8] = b"lost\0\x1b[31m \xe2\x80\xae<&> ]]> \xef\xbf\xbe\xef\xbf\xbf\x7f\\ \xff";
 
 /// A thread with such a name makes such files.
@@ -50,7 +50,7 @@ pub(crate) fn check_odd(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Fails at a character that a terminal obeys: a control that is no new line, or one that has no width of its own.
+/// Fails on any control character other than a newline, and on zero-width characters.
 #[track_caller]
 fn harmless(what: &str, bytes: &[u8]) {
     let text = std::str::from_utf8(bytes).unwrap_or_else(|e| panic!("{what}: {e}"));
@@ -114,7 +114,7 @@ pub(crate) fn odd_words() {
         harmless(name, &read(name));
     }
     let junit = String::from_utf8(read("junit.xml")).unwrap();
-    // What makes it well-formed with any text is tested where texts are escaped.
+    // Well-formedness for arbitrary text is tested with the escaping code.
     assert!(junit.contains("<failure "), "{junit}");
     // The second time, all of it is known.
     assert_eq!(run(&bench, &[&explore[..], &reports].concat()).code, 0);
@@ -130,7 +130,7 @@ pub(crate) fn odd_words() {
     assert_eq!(run(&bench, &words(&["explore", "--\x1b[31m\u{202e}", "--check", "true"])).code, 2);
 }
 
-/// The page's command lays the state out, as a shell takes it.
+/// The report's replay command works when pasted into a shell.
 fn shown_again(bench: &Bench, id: &str, trace: &OsStr, page: &str) {
     let ran =
         run(bench, &[&words(&["replay", id])[..], &[trace], &words(&["--into", "laid\x1b[31m"])].concat());

@@ -125,7 +125,7 @@ mod tests {
     use crashcheck_core::profile::{Profile, Unit};
     use crashcheck_core::trace::{Ino, Op, Step, Trace};
 
-    /// A checker that fails from one cut to another, and a search that came to some cuts.
+    /// The checker fails for a range of crash points, of which the search reached only some.
     #[test]
     fn a_span_has_its_ends_wherever_the_search_ended() {
         let check = |came_to: &[usize], most: usize| {

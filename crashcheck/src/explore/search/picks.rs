@@ -13,7 +13,7 @@ use crashcheck_core::choices::few_places;
 use crashcheck_core::image::mix;
 use crashcheck_core::micro::{Effect, tear_places};
 
-/// A write that can be torn in at most so many places is small.
+/// A write with at most this many tear positions counts as small.
 const SMALL: usize = 512;
 
 /// A request for a state.
