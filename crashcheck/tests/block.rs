@@ -116,7 +116,7 @@ fn what_goes_wrong_has_its_words_and_its_code() {
     let killed = check(&["block", "--check", "kill -SEGV $$", "--", "true"], 3);
     assert!(killed.contains("killed by signal 11"), "{killed}");
     let nothing = check(&["block", "--", "./no-such-program"], 3);
-    assert!(nothing.contains("cannot start no-such-program"), "{nothing}");
+    assert!(nothing.contains("cannot start ./no-such-program"), "{nothing}");
     let full =
         check(&["block", "--max-log-mib", "1", "--", "sh", "-c", "head -c 4000000 /dev/zero > f; sync"], 4);
     assert!(full.contains("NOT-MEASURED") && full.contains("--max-log-mib"), "{full}");

@@ -37,8 +37,8 @@ const MOST_CLASSES: usize = 24;
 /// The maximum number of checker runs to minimize one state.
 const PATIENCE: usize = 200;
 /// The advice for a non-atomic update.
-const NOT_ONE: &str = "may be there in part: write what is new beside the old and rename it, or let the reader tell a \
-                       part from the whole";
+const NOT_ATOMIC: &str =
+    "is not atomic: write a temporary file and rename it, or make the reader detect a partial update";
 /// The label of a class that only fails with a torn sector.
 pub const ONLY_TORN: &str = "only where a sector can be torn";
 /// How many additional checker messages a class lists.
@@ -402,7 +402,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         let is_order = answer.is_some_and(|outcome| outcome.is_ok());
         Ok(Cure::Other(match is_order {
             true => format!("{last} must come before {first}, with a sync between them"),
-            false => format!("{first} and what follows it up to {last} {NOT_ONE}"),
+            false => format!("the update from {first} to {last} {NOT_ATOMIC}"),
         }))
     }
 
@@ -415,7 +415,7 @@ impl<'f> Sorter<'_, 'f, '_> {
                 self.sync(step)
             ));
         }
-        Cure::Other(format!("{told} {NOT_ONE}"))
+        Cure::Other(format!("{told} {NOT_ATOMIC}"))
     }
 
     fn told(&self, step: usize) -> String {

@@ -246,7 +246,7 @@ pub(crate) fn few_classes() {
     for (role, most, cure) in [
         ("mapped-table", 1, "msync of table"),
         ("pages", 1, "fsync of pages after step"),
-        ("json", 1, "write what is new beside the old"),
+        ("json", 1, "write a temporary file and rename it"),
     ] {
         let bench = Bench::of(role);
         let found = classes(&bench, &format!("check-{role}"), &[]);
