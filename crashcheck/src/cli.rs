@@ -1,6 +1,4 @@
-//! The `crashcheck` command: its subcommands and their arguments.
-//!
-//! I own what a user types. How a command talks and ends is in [`console`]. I check nothing myself.
+//! The `crashcheck` command: parses the arguments and dispatches to a subcommand.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -12,40 +10,51 @@ use crate::block::command::BlockArgs;
 use crate::calibrate;
 use crate::calibrate::command::CalibrateArgs;
 pub use crate::console::Exit;
-use crate::console::{self, EXIT_CODES};
-use crate::program::rights::{AS, leave_machine};
-use crate::program::sandbox::{SUPERVISE, TIED, die_with_parent};
-use crate::program::tracer::TRACED;
-use crate::program::worker::WORK;
+use crate::console::{self, EXIT_CODES, complain, escape};
+use crate::explore::worker::{self, WORK};
+use crate::record::ptrace::{self, TRACED};
+use crate::sandbox::namespaces::{self, SUPERVISE, TIED, die_with_parent};
+use crate::sandbox::privileges::{self, AS, leave_machine};
 
+mod checker;
+mod explore;
+mod fault;
+mod fuzz;
 mod init;
+mod mount;
 mod moved;
-mod program;
+mod mutate;
+mod record;
+mod replay;
+mod setup;
+mod show;
 mod subjects;
+mod test;
 
-/// First arguments with which this program starts itself. A program that holds the checker hands them to [`main`].
+/// The first arguments with which crashcheck re-executes itself. A program that embeds crashcheck must pass them to
+/// [`main`].
 pub const INNER: [&str; 5] = [SUPERVISE, TRACED, AS, WORK, TIED];
 
-/// What this program says to who only gives its name.
+/// Printed when the command is run without arguments.
 const FIRST: &str = "\
-Shows what a crash does to the files of your program. The program is not changed.
+Finds crash-consistency bugs in an unmodified program.
 
   crashcheck test --dir DIR -- COMMAND
 
-runs COMMAND, which keeps its files in DIR, tries what a power failure can leave of them, and names the sync that is
-missing. Here is one to begin with:
+runs COMMAND, which keeps its files in DIR, checks the states that a power failure can leave there, and reports
+each missing fsync. For example:
 
   mkdir data && echo old > data/conf
   crashcheck test --dir data -- sh -c 'echo new > data/tmp && mv data/tmp data/conf'
 
-With --check CHECKER it is your own command that says whether the files are right; crashcheck init writes one to
-start from. More: crashcheck test --help, and crashcheck --help for everything else.
+With --check CHECKER, your own command decides whether a state is correct; crashcheck init writes a template.
+See crashcheck test --help for the options, and crashcheck --help for the other commands.
 ";
 
 const EXAMPLES: &str = include_str!("cli/examples.txt");
 
 #[derive(Parser, Debug)]
-#[command(version, about = "Shows what a crash does to the files of your program", after_help = EXIT_CODES)]
+#[command(version, about = "Find crash-consistency bugs in an unmodified program", after_help = EXIT_CODES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -53,47 +62,47 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Records a program and tries what a crash can leave of its files, in one go
-    #[command(after_help = program::TEST_HELP)]
-    Test(program::TestArgs),
-    /// Writes a workload and a checker to start from, or a helper for your tests
+    /// Record a program and check its crash states, in one step
+    #[command(after_help = test::TEST_HELP)]
+    Test(test::TestArgs),
+    /// Write a template workload and checker, or a helper for your test framework
     #[command(after_help = EXIT_CODES)]
     Init(init::InitArgs),
-    /// Records what a program does to a directory
-    #[command(after_help = program::RECORD_HELP)]
-    Record(program::RecordArgs),
-    /// Tries the crash states of a recording with a checker, and explains what fails
-    #[command(after_help = program::EXPLORE_HELP)]
-    Explore(program::ExploreArgs),
-    /// Generates workloads for an adapter of your store, and prints the shortest that loses data
-    #[command(after_help = program::FUZZ_HELP)]
-    Fuzz(program::FuzzArgs),
-    /// Drops each sync of a recording in turn, and says which of them the checker misses
-    #[command(after_help = program::MUTATE_HELP)]
-    MutateSyncs(program::MutateArgs),
-    /// Runs a program with one call failing, again and again
-    #[command(after_help = program::FAULT_HELP)]
-    Fault(program::FaultArgs),
-    /// Cuts the power under a program or a cluster that runs, and starts it again on what is left
-    #[command(after_help = program::MOUNT_HELP)]
-    Mount(program::MountArgs),
-    /// Lays out one state of a recording as a directory
+    /// Record a program's file operations in a directory
+    #[command(after_help = record::RECORD_HELP)]
+    Record(record::RecordArgs),
+    /// Check the crash states of a recording, and explain the failures
+    #[command(after_help = explore::EXPLORE_HELP)]
+    Explore(explore::ExploreArgs),
+    /// Generate workloads for your store, and print the shortest that loses data
+    #[command(after_help = fuzz::FUZZ_HELP)]
+    Fuzz(fuzz::FuzzArgs),
+    /// Remove each sync in turn, and report the removals that your checker does not detect
+    #[command(after_help = mutate::MUTATE_HELP)]
+    MutateSyncs(mutate::MutateArgs),
+    /// Run a program repeatedly, injecting an error into one system call each time
+    #[command(after_help = fault::FAULT_HELP)]
+    Fault(fault::FaultArgs),
+    /// Simulate power losses under a running program or cluster, restarting it after each
+    #[command(after_help = mount::MOUNT_HELP)]
+    Mount(mount::MountArgs),
+    /// Write one crash state of a recording to a directory
     #[command(after_help = EXIT_CODES)]
-    Replay(program::ReplayArgs),
-    /// Prints what a recording holds
+    Replay(replay::ReplayArgs),
+    /// Print the steps of a recording
     #[command(after_help = EXIT_CODES)]
-    Show(program::ShowArgs),
-    /// Records and explores known libraries, and compares the verdicts with what is expected
+    Show(show::ShowArgs),
+    /// Test well-known storage libraries, and compare the verdicts with the expected ones
     #[command(after_help = subjects::HELP)]
     Subjects(subjects::SubjectsArgs),
-    /// Runs a program on a real file system over a device that records, and checks what crashes leave
+    /// Record a program at the block level under a real file system, and check its crash states
     #[command(after_help = EXIT_CODES)]
     Block(BlockArgs),
-    /// Shows on this kernel's file systems that the profiles predict every outcome seen
+    /// Check that the profiles predict every crash outcome of this kernel's file systems
     #[command(after_help = EXIT_CODES)]
     Calibrate(CalibrateArgs),
     Generate(console::manual::Generate),
-    /// Runs `seawall-check`, whose help describes the options
+    /// Run `seawall-check`, whose help describes the options
     #[command(hide = true, after_help = EXIT_CODES)]
     Engine(moved::EngineArgs),
     #[command(hide = true)]
@@ -111,7 +120,7 @@ enum Command {
 /// Runs the command.
 #[must_use]
 pub fn main() -> ExitCode {
-    if let Some(exit) = program::inner() {
+    if let Some(exit) = inner() {
         return exit;
     }
     let mut words: Vec<OsString> = std::env::args_os().collect();
@@ -132,16 +141,16 @@ pub fn main() -> ExitCode {
         return console::end(Err(e));
     }
     console::end(match cli.command {
-        Command::Test(args) => program::test(&args),
+        Command::Test(args) => test::test(&args),
         Command::Init(args) => init::init(&args),
-        Command::Record(args) => program::record(&args),
-        Command::Explore(args) => program::explore(&args),
-        Command::Fuzz(args) => program::fuzz(&args),
-        Command::MutateSyncs(args) => program::mutate(&args),
-        Command::Fault(args) => program::fault(&args),
-        Command::Mount(args) => program::mount(&args),
-        Command::Replay(args) => program::replay(&args),
-        Command::Show(args) => program::show(&args),
+        Command::Record(args) => record::record(&args),
+        Command::Explore(args) => explore::explore(&args),
+        Command::Fuzz(args) => fuzz::fuzz(&args),
+        Command::MutateSyncs(args) => mutate::mutate(&args),
+        Command::Fault(args) => fault::fault(&args),
+        Command::Mount(args) => mount::mount(&args),
+        Command::Replay(args) => replay::replay(&args),
+        Command::Show(args) => show::show(&args),
         Command::Subjects(args) => subjects::subjects(&args),
         Command::Block(args) => block::command::run(&args),
         Command::Calibrate(args) => calibrate::command::run(&args),
@@ -154,5 +163,26 @@ pub fn main() -> ExitCode {
         Command::CalibrateControl => calibrate::control::work().map(|()| Exit::Pass),
         Command::BlockMounter => block::mounter::serve().map(|()| Exit::Pass),
         Command::BlockServer { max_log } => block::server::serve(max_log).map(|()| Exit::Pass),
+    })
+}
+
+/// Handles the internal subcommands with which crashcheck re-executes itself.
+fn inner() -> Option<ExitCode> {
+    let mut arguments = std::env::args_os().skip(1);
+    let what = arguments.next()?;
+    let rest = arguments.collect::<Vec<OsString>>();
+    let done = match what.to_str()? {
+        namespaces::SUPERVISE => namespaces::supervise(&rest),
+        ptrace::TRACED => ptrace::traced(&rest),
+        privileges::AS => privileges::step_down(&rest),
+        WORK => worker::serve(&rest).map(|()| 0),
+        _ => return None,
+    };
+    Some(match done {
+        Ok(code) => ExitCode::from(u8::try_from(code).unwrap_or(255)),
+        Err(e) => {
+            let _ = complain(&escape::word(&format!("{e:#}")));
+            ExitCode::from(127)
+        }
     })
 }

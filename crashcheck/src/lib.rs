@@ -1,16 +1,26 @@
-//! Finds what a crash does to the files of any program, and names the sync that is missing.
+//! Finds crash-consistency bugs in any program, and reports the missing sync.
 //!
-//! [`program`] records a program and explores what crashes leave of its files, [`block`] does so under a real file
-//! system. Which states there are is decided in `crashcheck_core`. The command is in [`cli`].
+//! [`program`] records a program's file operations and checks their crash states. [`block`] does the same at the block
+//! level, under a real file system, and [`calibrate`] tests the file system profiles against the kernel. The crash
+//! model is in `crashcheck_core`, and the command is in [`cli`].
+//!
+//! Behind [`program`] are six private stages, each depending only on earlier ones: `sandbox`, `trace`, `record`,
+//! `explore`, `explain` and `campaign`.
 #![deny(missing_docs)]
 
 pub mod block;
 pub mod calibrate;
+mod campaign;
 pub mod cli;
 #[deprecated(note = "use `crashcheck_core::disk`")]
 pub mod disk;
+mod explain;
+mod explore;
 pub mod program;
+mod record;
+mod sandbox;
 pub mod subjects;
+mod trace;
 
 /// The former path of [`crashcheck_core`].
 #[deprecated(note = "use the crate `crashcheck_core`")]

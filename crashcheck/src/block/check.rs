@@ -1,9 +1,7 @@
-//! What is asked of one mounted crash state.
+//! Checks one mounted crash state, with the user's command or with the built-in probe.
 //!
-//! I own the two ways to ask: a command (exit 0 is a pass, anything else a failure whose reason is the last
-//! line of its standard error), and without one whether everything can be read and a write goes through.
-//! Of a command time's end and a signal are failures too. A look that ended at a bound or for want of time is neither
-//! a pass nor a failure. I do not know which state it is.
+//! For a command, a non-zero exit, a signal or a timeout is a failure. A probe that reaches a limit or times out is
+//! neither a pass nor a failure.
 
 use std::ffi::OsString;
 use std::fs;
@@ -12,55 +10,31 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+pub use crate::block::verdict::Verdict;
 use clap::Args;
 use crashcheck_console::values;
-use serde::{Deserialize, Serialize};
 
 use crate::block::mounts::file;
 use crate::block::present::Presenter;
 use crate::block::supervised;
-use crate::program::rights;
-use crate::program::stream::{Capture, Keep};
+use crate::sandbox::pipes::{Capture, Keep};
+use crate::sandbox::privileges;
 
 /// How states are judged.
 #[derive(Args, Clone, Debug)]
 pub struct Checker {
-    /// A command for sh that judges a state: it runs in the mounted state; exit 0 is a pass, anything else a
-    /// failure whose reason is the last line of its standard error. CRASHCHECK_DIR names the directory,
-    /// CRASHCHECK_ACKS a file with the acknowledgements seen before the crash, one a line. Without it, all
-    /// files must be readable and a write must go through; no link is followed, and of many or large files a
-    /// part is read, which is no pass
+    /// A shell command that checks a state, run in the mount point (CRASHCHECK_DIR). Exit code 0 passes; otherwise the
+    /// last line of stderr is the reason. CRASHCHECK_ACKS is a file with the acknowledgements made before the crash, one
+    /// per line. By default, every file must be readable and a write must succeed; symbolic links are not followed, and
+    /// a state too large to read completely counts as not measured
     #[arg(long)]
     check: Option<String>,
-    /// How long each step of a state may take, such as 20 or 2m: to mount it, to judge it, to unmount it
+    /// Time limit for each of mounting, checking and unmounting a state, such as 20 or 2m
     #[arg(long, default_value = "20", value_parser = values::seconds)]
     check_seconds: Duration,
 }
 
-/// What is said of a state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
-    /// All that was asked holds.
-    Holds,
-    /// Something does not, and what.
-    Fails(String),
-    /// Not all was looked at, and why.
-    Unfinished(String),
-}
-
-impl Verdict {
-    /// With at most so many bytes of reasons.
-    #[must_use]
-    pub fn shortened(mut self, most: usize) -> Self {
-        if let Self::Fails(reason) | Self::Unfinished(reason) = &mut self {
-            let cut = (0..=most.min(reason.len())).rev().find(|at| reason.is_char_boundary(*at));
-            reason.truncate(cut.expect("zero is a boundary"));
-        }
-        self
-    }
-}
-
-/// How much of a command's last words is kept.
+/// How much of the end of stderr is kept.
 const TAIL: usize = 8192;
 
 impl Checker {
@@ -81,9 +55,9 @@ impl Checker {
         let (words, writer) = io::pipe()?;
         let mut words = [Capture::new(words, Keep::Last(TAIL))?];
         let command = with_local_program(command);
-        let shell = rights::confined(None, &["/bin/sh", "-c", command.as_str()].map(OsString::from));
+        let shell = privileges::confined(None, &["/bin/sh", "-c", command.as_str()].map(OsString::from));
         let ended = supervised::run(&shell, self.limit(), &mut words, |command| {
-            command.env(rights::ACKS, file).stdout(Stdio::null()).stderr(writer);
+            command.env(privileges::ACKS, file).stdout(Stdio::null()).stderr(writer);
         });
         Ok(match ended? {
             Some(status) if status.success() => Verdict::Holds,
@@ -102,7 +76,7 @@ fn with_local_program(command: &str) -> String {
     }
 }
 
-/// The last line that was said, or how it ended.
+/// The last line of stderr, or else the exit status.
 fn reason(status: ExitStatus, words: &[u8]) -> String {
     let said = String::from_utf8_lossy(words);
     let last = said.lines().rev().find(|line| !line.trim().is_empty());

@@ -1,7 +1,4 @@
-//! The programs of others that make and attach file systems: mkfs, mount, btrfs.
-//!
-//! I own how they are found and run: a program that is missing is named with the Debian package that has it, and one
-//! that takes too long is ended with all that it started. I do not know what they are for.
+//! Finds and runs external tools such as mkfs and mount. A tool that times out is killed with its process group.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -13,18 +10,18 @@ use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::block::mounts::Missing;
-use crate::program::stream::{Capture, Keep, wait};
+use crate::sandbox::pipes::{Capture, Keep, wait};
 
-/// How long a program may take that looks at nothing of a stranger's.
+/// The timeout for a tool that handles only trusted data.
 pub const AMPLE: Duration = Duration::from_secs(300);
 
-/// How long the kernel may take to let a killed process go.
+/// How long a killed process may take to exit.
 pub const GRACE: Duration = Duration::from_secs(10);
 
 /// How much of what a program prints is kept.
 const MOST: usize = 1 << 16;
 
-/// The path of a program, looked for where root's are too.
+/// Finds a program in `PATH`, `/usr/sbin` or `/sbin`.
 #[must_use]
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -32,7 +29,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
     places.map(|dir| dir.join(program)).find(|path| path.is_file())
 }
 
-/// The same of a program that is needed.
+/// Like [`find`], for a required program.
 ///
 /// # Errors
 /// [`Missing`], with the Debian package that has it.
@@ -45,7 +42,7 @@ pub fn tool(program: &str, package: &str) -> Result<PathBuf, Missing> {
 /// Runs a program to its end. What it prints is dropped.
 ///
 /// # Errors
-/// If it cannot be started, fails (with what it said), or takes longer than `limit`.
+/// If it cannot be started, fails, or takes longer than `limit`.
 pub fn run(command: &mut Command, limit: Duration) -> anyhow::Result<()> {
     let name = command.get_program().display().to_string();
     let name = name.rsplit('/').next().unwrap_or_default().to_owned();
@@ -53,9 +50,9 @@ pub fn run(command: &mut Command, limit: Duration) -> anyhow::Result<()> {
     let mut errors = [Capture::new(errors, Keep::Last(MOST))?];
     // A group of its own, to be ended with it.
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(to_errors).process_group(0);
-    let mut child = command.spawn().with_context(|| format!("{name} does not start"))?;
+    let mut child = command.spawn().with_context(|| format!("cannot start {name}"))?;
     let Some(status) = wait(&mut child, &mut errors, limit)? else {
-        // Not waited for yet, so the number is still its own.
+        // It has not been reaped, so its PID cannot have been reused.
         let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
         reap(&mut child, &name)?;
         bail!("{name} took longer than {} s", limit.as_secs());
@@ -72,7 +69,7 @@ pub fn reap(child: &mut Child, who: &str) -> anyhow::Result<()> {
     let ended = wait(child, &mut [], GRACE)?;
     ended
         .map(drop)
-        .with_context(|| format!("{who} was killed and does not end: the kernel holds it in a call"))
+        .with_context(|| format!("{who} was killed but has not exited: it is stuck in a system call"))
 }
 
 #[cfg(test)]

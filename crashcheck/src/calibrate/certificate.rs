@@ -1,31 +1,25 @@
-//! The certificate of a kernel: generated programs on its file systems, each with a crash when its last sync has returned.
+//! Tests a kernel's file systems with generated programs, crashing each after its last sync has returned.
 //!
-//! I own the run and the verdict. (K1) Many programs share one recorded mount, each in its own directory. (K2) Each has a
-//! crash of its own unless asked otherwise: the sync of a later one would commit what its own forgot. (K3) An outcome is
-//! a finding if the profile forbids it; it is called *forgotten* only if something durable is gone.
-//! (K4) There is no verdict unless the [`control`] is caught. I do not know what a sync promises (see `model`).
+//! Many programs share one recorded mount, each in its own directory. By default each has its own crash, because a
+//! later program's sync could commit what an earlier sync missed. An outcome that the profile forbids is a finding, and
+//! is called *forgotten* if durable data is gone. There is no verdict unless the bug in the [`control`] is detected.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use serde::Serialize;
 use serde_json::json;
 
 use crate::block::fs::FileSystem;
 use crate::block::log::{END, START};
-use crate::block::mounts::{MOUNTED, within_each};
+use crate::block::mounts::within_each;
 use crate::calibrate::campaign::{Bench, Settings};
 use crate::calibrate::control;
-use crate::calibrate::generated::{SETUP, programs};
-use crate::calibrate::interpret::{Push, act, push};
-use crate::calibrate::litmus::Act;
-use crate::calibrate::model::in_the_end;
-use crate::calibrate::outcome::{read, words};
+use crate::calibrate::generated::programs;
+use crate::calibrate::interpret::{Push, push};
+use crate::calibrate::judge::{Finding, Program, judge, look, perform, set_up, unsynced};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
 use crashcheck_core::id::{Choice, MAX_FREE, Mask};
@@ -34,104 +28,30 @@ use crashcheck_core::profile::Profile;
 
 /// How many programs share a recorded mount. With more, each state takes longer to lay out.
 const BATCH: u8 = 32;
-/// How many findings of a file system are told to people; JSON has all.
+/// How many findings per file system the text report shows. JSON has all.
 const TOLD: usize = 5;
 
 #[derive(Args, Debug)]
 pub(super) struct CertificateArgs {
-    /// Certify this kernel instead: all programs of up to so many calls, with syncs placed; --every takes a sample
+    /// Test the kernel instead, with all generated programs of up to this many calls plus syncs; --every takes a sample
     #[arg(long, value_name = "CALLS", value_parser = clap::value_parser!(u8).range(1..=3))]
     #[arg(conflicts_with_all = ["litmus", "states"])]
     pub(super) generated: Option<u8>,
-    /// Of the generated programs, this one
+    /// Run only this generated program
     #[arg(long, value_name = "NUMBER", requires = "generated", conflicts_with = "every")]
     program: Option<usize>,
-    /// One crash for so many generated programs: faster, but the sync of one can hide what that of another forgot
+    /// Share one crash among this many programs: faster, but one program's sync can mask a bug in another's
     #[arg(long, default_value_t = 1, value_name = "PROGRAMS", requires = "generated")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(BATCH)))]
     together: u8,
 }
 
-/// A program and its number.
-type Program = (usize, Vec<Act>);
-
-/// What a crash left and may not leave.
-#[derive(Debug, Serialize)]
-pub(super) struct Finding {
-    program: usize,
-    calls: String,
-    /// Whether something durable is gone.
-    forgotten: bool,
-    seen: String,
-    /// The allowed outcome that is most like it.
-    nearest: String,
-}
-
-/// Where a program runs.
-fn home(number: usize) -> PathBuf {
-    Path::new(MOUNTED).join(number.to_string())
-}
-
-/// Does calls there.
-pub(super) fn perform(number: usize, acts: &[Act]) -> anyhow::Result<()> {
-    acts.iter().try_for_each(|one| act(&home(number), one)).with_context(|| format!("program {number}"))
-}
-
-/// Makes what a program finds.
-pub(super) fn set_up(number: usize) -> anyhow::Result<()> {
-    std::fs::create_dir(home(number))?;
-    perform(number, SETUP)
-}
-
-/// What the mounted state holds of a program, or why that cannot be read.
-pub(super) fn look(number: usize) -> String {
-    read(&home(number)).map_or_else(|e| format!("{e:#}"), |image| words(&image))
-}
-
-/// Holds what was seen against what the program's syncs promised.
-pub(super) fn judge((program, acts): &Program, seen: String, profile: Profile) -> Option<Finding> {
-    let allowed = Some(in_the_end(SETUP, acts, profile)).filter(|allowed| !allowed.contains(&seen))?;
-    let lacks =
-        |one: &str, other: &str| one.split(' ').filter(|word| other.split(' ').all(|it| it != *word)).count();
-    let nearest = allowed.into_iter().min_by_key(|one| lacks(one, &seen) + lacks(&seen, one));
-    Some(Finding {
-        program: *program,
-        calls: acts
-            .iter()
-            .map(|one| format!("{one:?}"))
-            .collect::<Vec<_>>()
-            .join("; ")
-            .replace("\"\"", ".")
-            .replace('"', ""),
-        forgotten: is_forgotten(acts, &seen),
-        nearest: nearest.expect("a crash leaves something"),
-        seen,
-    })
-}
-
-/// Whether the syncs alone rule an outcome out, or it lacks a name that is there whatever a crash keeps.
-fn is_forgotten(acts: &[Act], seen: &str) -> bool {
-    fn names(outcome: &str) -> BTreeSet<&str> {
-        outcome.split(' ').filter_map(|word| word.split('=').next()).collect()
-    }
-    let [with, without] = [acts, &unsynced(acts)].map(|acts| in_the_end(SETUP, acts, Profile::PosixStrict));
-    let always = with.iter().map(|outcome| names(outcome)).reduce(|one, other| &one & &other);
-    (without.contains(seen) && !with.contains(seen)) || !always.unwrap_or_default().is_subset(&names(seen))
-}
-
-fn unsynced(acts: &[Act]) -> Vec<Act> {
-    acts.iter()
-        .copied()
-        .filter(|one| !matches!(one, Act::Sync(_) | Act::SyncData(_) | Act::SyncDir(_)))
-        .collect()
-}
-
-/// How many programs differ in more than their syncs. Those that do not are neighbours.
+/// How many programs differ in more than their syncs. Those that do not are adjacent in the list.
 fn sequences(programs: &[Program]) -> usize {
     programs.chunk_by(|one, next| unsynced(&one.1) == unsynced(&next.1)).count()
 }
 
-/// Draws one of each run of so many neighbours. As many seeds in a row draw each program once.
+/// Samples one of every `every` adjacent programs. That many consecutive seeds cover each program once.
 fn is_drawn(number: usize, every: u32, seed: u64) -> bool {
     let (number, every) = (number as u64, u64::from(every));
     ((mix(0, number / every) >> 64) + u128::from(number) + u128::from(seed)).is_multiple_of(every.into())
@@ -188,7 +108,7 @@ pub(super) fn run(
     print_json(json, &machine).map(|()| exit)
 }
 
-/// One finding for each program that has any: what is forgotten first, and the shortest first.
+/// At most one finding per program, forgotten ones first and then the shortest.
 fn certify(
     fs: FileSystem,
     settings: &Settings,
@@ -227,7 +147,7 @@ fn crash(
     let timeline = bench.record(&before, |recording| {
         recording.mark(START)?;
         for group in batch.chunks(together) {
-            // What came before is committed, and is no part of these programs' transaction.
+            // Commit earlier work, so that it is not part of these programs' transaction.
             push(Push::All)?;
             group.iter().try_for_each(|(number, acts)| perform(*number, acts))?;
             recording.mark("returned")?;
@@ -259,23 +179,5 @@ mod tests {
             assert_eq!((1..=4).filter(|seed| is_drawn(number, 4, *seed)).count(), 1);
             assert_eq!((0..4).filter(|at| is_drawn(4 * number + at, 4, 1)).count(), 1);
         }
-    }
-
-    #[test]
-    fn only_the_loss_of_something_durable_is_called_forgotten() {
-        let program = (0, vec![Act::Rename("d/c", "a"), Act::Rename("a", "n"), Act::SyncDir("")]);
-        for (seen, forgotten) in [
-            ("d/ e/ b=4096xB n=4096xC", None),
-            ("d/ e/ a=4096xC b=4096xB", Some(true)),
-            ("d/ e/ n=4096xC", Some(true)),
-            ("the file system is not mounted", Some(true)),
-            // Btrfs leaves this: an old name, in a directory that nobody synced.
-            ("d/ e/ b=4096xB d/c=4096xC n=4096xC", Some(false)),
-        ] {
-            let finding = judge(&program, seen.to_owned(), Profile::PosixStrict);
-            assert_eq!(finding.map(|finding| finding.forgotten), forgotten, "{seen}");
-        }
-        let before = "d/ e/ a=8192xA b=4096xB d/c=4096xC";
-        assert!(is_forgotten(&[Act::Write("a", 0, b'Z', 4096), Act::SyncData("a")], before));
     }
 }

@@ -1,6 +1,4 @@
-//! The cases of `crashcheck fuzz`: stores that are right and wrong, and adapters that misbehave.
-//!
-//! I own the expectations; the adapters are lines of the shell.
+//! `crashcheck fuzz` with correct stores, buggy stores and misbehaving adapters.
 
 use std::fs;
 use std::process::Stdio;
@@ -9,7 +7,7 @@ use serde_json::json;
 
 use super::tool::{Bench, Ran, signal, traces_of, until};
 
-/// A log that is replaced at each line.
+/// A log that is rewritten for every line.
 const LOG: &str = r#"cd "$2"; if [ "$1" = dump ]; then test ! -e log || cat log; exit; fi; shift 2
 for line; do
   [ "$line" = reopen ] && continue
@@ -42,18 +40,18 @@ pub(crate) fn find_the_minimal_program() {
 pub(crate) fn blame_no_store_for_its_adapter() {
     let bench = Bench::new();
     for (options, adapter, code, says) in [
-        ("", "exit 7", 3, "ended with 7"),
+        ("", "exit 7", 3, "exited with code 7"),
         ("", "true", 3, "must print `durable-begin"),
         ("", "echo junk", 3, "was never announced, without a crash"),
         ("", &format!("said=$({LOG}); printf %s \"${{said:+$said\n}}\""), 3, "flush each line"),
         ("--check-limit 100", "sleep 600 & yes", 3, "raise --check-limit"),
         ("--seconds 0", LOG, 4, "raise --seconds"),
-        ("--depth 1 --random 0 --sizes 8 --states 1", LOG, 4, "give it more"),
+        ("--depth 1 --random 0 --sizes 8 --states 1", LOG, 4, "raise --seconds or --states"),
     ] {
         let ran = bench.run(&words(options, adapter)).ends(code);
         assert!(ran.json()["reason"].as_str().unwrap().contains(says), "{adapter}: {}", ran.out);
     }
-    // From within the directory, and outside the places for temporary files, which are the adapter's own anyway.
+    // Run from inside the directory, and outside the temporary directories, which are private anyway.
     let within = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut command =
         bench.command(&["fuzz", "--dir", ".", "--expect", "log", "--", "sh", "-c", "touch a; false"]);

@@ -1,6 +1,4 @@
-//! The cases of what is expected without a checker of the user's.
-//!
-//! I own the expectations; the commands that open and dump are those of the system.
+//! The built-in checks of `--expect`, baselines and search budgets.
 
 use std::fs;
 use std::process::Command;
@@ -75,7 +73,7 @@ pub(crate) fn dumps() {
         assert!(ran.out.contains(" begin "), "the timeline has the announcements:\n{}", ran.out);
         let bench = Bench::of(&format!("{role}-synced"));
         expect(&bench, &options).ends(0);
-        // Another kind of history is the harness's fault.
+        // A history of the wrong kind is a harness error.
         let other = if what == "kv" { "consensus" } else { "kv" };
         let ran = expect(&bench, &[&["--expect", other][..], &dump].concat()).ends(3);
         assert!(ran.err.contains("the workload said"), "{}", ran.err);
@@ -104,7 +102,7 @@ pub(crate) fn ratchet() {
     assert_eq!(junit.matches("<skipped").count(), classes, "{junit}");
     assert!(junit.contains("failures=\"0\"") && !junit.contains("<failure"), "{junit}");
     assert_eq!(page.matches(">known</span>").count(), classes);
-    // What a search did not come to is not gone.
+    // A finding that the search did not reach does not count as gone.
     let cut = bench.explore("check-publish", &["--ratchet", "known.json", "--states", "2"]);
     assert!(!cut.out.contains("ratchet: gone"), "{}", cut.out);
     let unseen = cut.json()["ratchet"]["unseen"].as_object().unwrap().len();
@@ -112,7 +110,7 @@ pub(crate) fn ratchet() {
     // Another recording of the same program: other steps, the same classes.
     bench.record("publish-file-sync");
     let mended = explore().ends(0);
-    assert!(mended.out.contains("gone, take it out of known.json: conf holds"), "{}", mended.out);
+    assert!(mended.out.contains("gone, remove it from known.json: conf holds"), "{}", mended.out);
     fs::write(bench.home.path().join("known.json"), "{\"classes\": {}}").unwrap();
     let new = explore().ends(1);
     assert!(new.out.contains("ratchet: new: acknowledged #"), "{}", new.out);
@@ -124,7 +122,7 @@ pub(crate) fn exhausted() {
     let bench = Bench::of("publish-synced");
     let ran = bench.explore("check-publish", &["--states", "100000"]).ends(0);
     let certificate = ran.json()["certificate"].as_str().unwrap().to_owned();
-    assert!(certificate.contains("then nothing new came any more"), "{certificate}");
+    assert!(certificate.contains("then no new states"), "{certificate}");
 }
 
 pub(crate) fn resumed() {
@@ -141,7 +139,7 @@ pub(crate) fn resumed() {
     assert_eq!(numbers(&["--resume", "15"]), (all - 15, failed - failed_first, None));
 }
 
-/// Nothing failed, and not enough was tried: no report calls that a pass.
+/// If nothing failed but too little was tried, no report may show a pass.
 pub(crate) fn cut_short() {
     let bench = Bench::of("publish");
     for limit in [["--seconds", "0"], ["--states", "1"]] {
@@ -150,7 +148,7 @@ pub(crate) fn cut_short() {
         assert_eq!(ran.code, 4, "{limit:?}: {}{}", ran.out, ran.err);
         let json = ran.json();
         assert_eq!((&json["verdict"], &json["failed_states"]), (&"NOT-MEASURED".into(), &0.into()));
-        let why = "the search ended in the stage `boundary`: give it more";
+        let why = "the search did not finish the stage `boundary`: raise --seconds";
         assert!(json["reason"].as_str().unwrap().starts_with(why), "{json}");
         assert!(ran.out.contains(why) && !ran.out.contains("PASS"), "{}", ran.out);
         let (junit, page) = (bench.read("junit.xml"), bench.read("page.html"));
@@ -162,7 +160,7 @@ pub(crate) fn cut_short() {
     let mutate = ["mutate-syncs", "run.trace", "--json", "--states", "1", "--check", &play("check-nothing")];
     let ran = bench.run(&mutate);
     assert_eq!((ran.code, ran.json()["unmeasured"].as_u64() > Some(0)), (4, true), "{}{}", ran.out, ran.err);
-    // A failure is one however far the search came, and what is known is no pass of the rest.
+    // A failure counts even in an incomplete search, and known findings do not turn it into a pass.
     let bench = Bench::of("publish");
     bench.explore("check-publish", &["--ratchet", "known.json"]);
     assert_eq!(bench.explore("check-publish", &["--states", "10"]).code, 1);

@@ -1,7 +1,6 @@
-//! Threads that hold the lock of their memory while they wait for the recorder, beside threads that make calls.
+//! The recorder must not deadlock when threads hold the mmap lock while they wait for it.
 //!
-//! I own that program. It has more threads than the recorder, and they share a file: one that unmaps waits for one
-//! that writes or truncates.
+//! The program has more threads than the recorder. They share a file, so one that unmaps waits for one that writes.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +17,7 @@ use super::tool::{Bench, Ran, me};
 const THREADS: usize = 8;
 pub(crate) const ROUNDS: usize = 40;
 
-/// Each thread writes, truncates, maps, stores and unmaps, so many times.
+/// Each thread repeatedly writes, truncates, maps, stores and unmaps.
 pub(crate) fn write_and_unmap(dir: &Path, rounds: usize) -> io::Result<()> {
     let work = |thread: usize| {
         let name = dir.join((thread % 6).to_string());

@@ -1,0 +1,243 @@
+//! `crashcheck explore`, and the search and report options that it shares with `crashcheck test`.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use serde_json::json;
+
+use super::checker::{CheckArgs, checker_options};
+use super::setup::{guard_all, have_places, stop_flag};
+use crate::campaign::explore;
+use crate::console::{Exit, Usage, bar, names, print, print_json, values};
+use crate::explain::{baseline, html, report};
+use crate::explore::checker::CheckerOptions;
+use crate::explore::search::{Reach, Tears};
+use crate::sandbox::namespaces;
+use crate::trace::recording::Recording;
+use crate::trace::{file, location};
+use crashcheck_core::profile::{Profile, Unit};
+
+pub(super) const EXPLORE_HELP: &str = "\
+The checker runs once per crash state. The state appears at the recorded directory's original path, which is also \
+the checker's working directory and the value of CRASHCHECK_DIR. CRASHCHECK_ACKS is a file with the acknowledgements \
+made before the crash, one per line. Exit code 0 passes the state. Any other code, a signal, a sanitizer report or a \
+timeout fails it, with the last line of stderr as the reason.
+With --persistent the checker starts once. It reads one JSON object per line ({\"dir\", \"acks\", \"pending\"}) and \
+answers each with one line ({\"ok\": true} or {\"ok\": false, \"reason\": \"..\"}). It must close the state's files \
+before it answers.
+With --expect, --check runs your program itself, and a built-in check judges the result. files: renamed files are \
+complete, acknowledged lines survive, and the command, if given, succeeds. opens: it succeeds twice with the same \
+output. sqlite=PATH: SQLite's integrity check passes (takes no command). For the others, the output must match the \
+announced and acknowledged operations. log: one line per entry. kv: `KEY VALUE` lines, after `set KEY VALUE` and \
+`del KEY`. consensus: `vote TERM WHO` and `entry INDEX TERM DATA` lines, after `vote TERM WHO`, `append INDEX TERM \
+DATA` and `truncate INDEX`.
+Exit codes: 0 no state failed, or --ratchet lists every finding; 1 a finding; 2 usage error; 3 the harness is broken \
+(the checker cannot run or fails without a crash, or the operations cannot be parsed); 4 too little was checked for \
+a pass: the recording has gaps, or the first two search stages did not finish.";
+
+#[derive(Args, Debug)]
+pub(super) struct ExploreArgs {
+    /// The recording; `-` is standard input
+    #[arg(value_hint = values::FILE_OR_STDIN)]
+    trace: PathBuf,
+    /// Mount the states over this directory; required for a recording from another user or machine
+    #[arg(long, value_name = "DIR")]
+    at: Option<PathBuf>,
+    #[command(flatten)]
+    checker: CheckArgs,
+    #[command(flatten)]
+    search: SearchArgs,
+    /// Skip this many states, already checked by an earlier run with the same seed and bounds
+    #[arg(long, default_value_t = 0, value_name = "STATES")]
+    resume: u64,
+}
+
+/// The bounds of the search, and the reports to write.
+#[derive(Args, Debug)]
+pub(super) struct SearchArgs {
+    /// The ordering guarantees to assume: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs, btrfs
+    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    profile: Profile,
+    /// Try combinations of up to this many lost operations
+    #[arg(short, long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=4))]
+    k: u8,
+    /// Torn writes within a sector: 1 counts their failures as findings, 0 skips them. By default they are reported
+    /// separately and do not affect the verdict
+    #[arg(long, value_parser = clap::value_parser!(u8).range(0..=1))]
+    tears: Option<u8>,
+    /// Treat 4096-byte blocks as atomic, instead of 512-byte sectors
+    #[arg(long)]
+    blocks: bool,
+    /// Time budget, such as 90 or 10m, including the explanation of failures; spare time goes to random states
+    #[arg(long, value_parser = budget)]
+    seconds: Option<Duration>,
+    /// Budget in states; what the systematic search leaves over goes to random states
+    #[arg(long)]
+    states: Option<u64>,
+    /// Stop at the first state that fails, and explain it
+    #[arg(long)]
+    fail_fast: bool,
+    /// Also crash during recovery, for this many passing states that the checker modifies
+    #[arg(long, default_value_t = 0, value_name = "STATES", conflicts_with = "persistent")]
+    nested: usize,
+    /// Seed for the random states
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Number of worker processes; the default is one per CPU
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
+    jobs: Option<u16>,
+    /// Write a self-contained HTML report
+    #[arg(long, value_name = "FILE")]
+    html: Option<PathBuf>,
+    /// Write a JUnit XML report
+    #[arg(long, value_name = "FILE")]
+    junit: Option<PathBuf>,
+    /// Baseline of known findings: only new ones fail the run. Created if it does not exist
+    #[arg(long, value_name = "FILE")]
+    ratchet: Option<PathBuf>,
+    /// Print a JSON summary as the last line
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+impl SearchArgs {
+    /// Checks that the reports can be written.
+    pub(super) fn fits(&self) -> Result<(), Usage> {
+        have_places([&self.html, &self.junit, &self.ratchet].map(Option::as_ref))
+    }
+}
+
+/// Writes a report, if it was asked for.
+fn write(path: Option<&PathBuf>, text: impl FnOnce() -> String) -> anyhow::Result<()> {
+    let Some(path) = path else { return Ok(()) };
+    std::fs::write(path, text()).with_context(|| path.display().to_string())
+}
+
+/// Reads a recording and points it at the directory where its states will be mounted.
+pub(super) fn read_at(trace: &Path, at: Option<&Path>) -> anyhow::Result<Recording> {
+    let mut recording = file::read(trace)?;
+    let dir = location::choose(&recording, trace, at)?;
+    recording.origin.dir = names::text(dir.as_os_str());
+    // The paths in a recording from elsewhere are not trusted.
+    recording.origin.parts.retain(|_| at.is_none());
+    recording.origin.parts.iter().try_for_each(|part| location::allow(&part.dir()))?;
+    Ok(recording)
+}
+
+/// A path at which workers can read the recording again. One from standard input is kept in the returned file.
+pub(super) fn rereadable(
+    trace: &Path,
+    recording: &Recording,
+) -> anyhow::Result<(PathBuf, Option<location::MemoryFile>)> {
+    let held = values::is_stdin(trace).then(|| file::held(recording)).transpose()?;
+    Ok((held.as_ref().map_or_else(|| trace.to_owned(), location::MemoryFile::path), held))
+}
+
+pub(super) fn place_of(recording: &Recording) -> PathBuf {
+    PathBuf::from(names::name(&recording.origin.dir))
+}
+
+pub(super) fn explore_options(
+    args: &SearchArgs,
+    trace: &Path,
+    recording: &Recording,
+    checker: CheckerOptions,
+) -> explore::Options {
+    let all = || std::thread::available_parallelism().map_or(1, usize::from);
+    explore::Options {
+        profile: args.profile,
+        unit: unit(args.blocks),
+        reach: Reach { omissions: usize::from(args.k), tears: tears(args.tears), seed: args.seed },
+        time: args.seconds,
+        states: args.states,
+        fail_fast: args.fail_fast,
+        jobs: args.jobs.map_or_else(all, usize::from),
+        nested: args.nested,
+        ..explore::Options::new(trace.to_owned(), place_of(recording), checker)
+    }
+}
+
+/// Parses the time that a search may take.
+pub(super) fn budget(text: &str) -> Result<Duration, String> {
+    let range = Duration::ZERO..=Duration::from_secs(u32::MAX.into());
+    values::within(values::seconds, range, "at most 136 years")(text)
+}
+
+pub(super) fn unit(blocks: bool) -> Unit {
+    if blocks { Unit::Block } else { Unit::Sector }
+}
+
+fn tears(asked: Option<u8>) -> Tears {
+    match asked {
+        None => Tears::Apart,
+        Some(0) => Tears::None,
+        Some(_) => Tears::Count,
+    }
+}
+
+pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
+    args.search.fits()?;
+    let recording = read_at(&args.trace, args.at.as_deref())?;
+    let checker = checker_options(&args.checker, &recording.origin)?;
+    let (trace, _held) = rereadable(&args.trace, &recording)?;
+    let options = explore_options(&args.search, &trace, &recording, checker);
+    let options = explore::Options { resume: args.resume, ..options };
+    if options.nested > 0 && !options.checker.parts.is_empty() {
+        bail!(Usage("--nested supports only one directory: combine them with --at DIR".into()));
+    }
+    namespaces::enter()?;
+    guard_all(&options.at, &options.checker.parts)?;
+    let stop = stop_flag()?;
+    let explored = search(&options, &stop)?;
+    tell(&args.search, &explored, &options)
+}
+
+/// Explores with a progress bar.
+pub(super) fn search(options: &explore::Options, stop: &AtomicBool) -> anyhow::Result<explore::Explored> {
+    let bar = bar(0);
+    let explored = explore::explore(options, stop, &mut |explored| {
+        bar.set_position(explored.distinct);
+        bar.set_message(format!("states, {} failed", explored.failed));
+    })?;
+    bar.finish_and_clear();
+    Ok(explored)
+}
+
+/// Prints the result, writes the requested reports and returns the exit code.
+pub(super) fn tell(
+    args: &SearchArgs,
+    explored: &explore::Explored,
+    options: &explore::Options,
+) -> anyhow::Result<Exit> {
+    print(&report::text(explored, options))?;
+    let compared = ratchet(args, explored, options)?;
+    write(args.html.as_ref(), || html::html(explored, options, compared.as_ref()))?;
+    write(args.junit.as_ref(), || report::junit(explored, compared.as_ref()))?;
+    let mut machine = report::machine(explored, options);
+    machine["ratchet"] = json!(compared);
+    print_json(args.json, &machine)?;
+    let mut counted = explored.classes.iter().filter(|class| !class.only_torn);
+    let is_known = compared.is_some_and(|compared| counted.all(|class| compared.knows(class)));
+    Ok(match report::verdict(explored) {
+        report::Verdict::Fail if is_known && report::unmeasured(explored).is_some() => Exit::NotMeasured,
+        report::Verdict::Fail if is_known => Exit::Pass,
+        verdict => verdict.into(),
+    })
+}
+
+/// Compares the findings with the baseline, if there is one and the run reached a verdict.
+fn ratchet(
+    args: &SearchArgs,
+    explored: &explore::Explored,
+    options: &explore::Options,
+) -> anyhow::Result<Option<baseline::Compared>> {
+    let is_measured = matches!(report::verdict(explored), report::Verdict::Pass | report::Verdict::Fail);
+    let Some(path) = args.ratchet.as_deref().filter(|_| is_measured) else { return Ok(None) };
+    let whole = options.resume == 0 && explored.next.is_none() && !explored.interrupted;
+    let compared = baseline::compare(path, &explored.classes, whole)?;
+    print(&baseline::text(&compared, path))?;
+    Ok(Some(compared))
+}

@@ -1,0 +1,308 @@
+//! `crashcheck mount`: restarts a program after each simulated power loss.
+//!
+//! The first finding ends the run. It cannot pass without a checker, if the program changed nothing, or if a requested
+//! fault was never injected.
+
+use std::ffi::OsString;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use serde::Serialize;
+use signal_hook::consts::SIGUSR1;
+
+use super::checker::{CheckArgs, checker_options};
+use super::fault::errno;
+use super::record::{ended, recorded};
+use super::setup::{guard_all, have_places, stop_flag};
+use crate::campaign::power_loss::{Finding, Machine, Options};
+use crate::console::{Exit, Missing, Usage, print, print_json};
+use crate::escape;
+use crate::explain::classes::Class;
+use crate::explain::report::{class_text, count};
+use crate::explore::checker::CheckerOptions;
+use crate::explore::expect::Expect;
+use crate::record::fuse::Fault;
+use crate::record::power::Plan;
+use crate::record::ptrace::{self, Stops};
+use crate::record::session;
+use crate::record::trace_writer::Onward;
+use crate::sandbox::multi_dir::{self, Part};
+use crate::sandbox::namespaces;
+use crate::trace::recording::Origin;
+use crate::trace::{file, location};
+use crashcheck_console::{names, values};
+use crashcheck_core::profile::Profile;
+
+pub(super) const MOUNT_HELP: &str = "\
+The power fails after --after calls, on SIGUSR1, on a lookup of DIR/.crashcheck/power-loss, or when the command \
+exits. Its processes are killed, some unsynced changes are dropped, the checker runs (see `explore --help`), and the \
+command restarts on the result. For a cluster, give one DIR per node: all lose power at the same instant. No DIR is \
+modified: the command sees an in-memory copy at the same path.
+Exit codes: 0 nothing failed; 1 the checker or the command failed after a power loss; 2 usage error; 3 mounting is \
+not possible here, or the checker never passes; 4 the command failed on its first start or changed nothing, a limit \
+was reached, or the run was interrupted.";
+
+#[derive(Args, Debug)]
+pub(super) struct MountArgs {
+    /// The directories that the command writes to; their initial contents count as durable
+    #[arg(value_name = "DIR", required = true)]
+    dirs: Vec<PathBuf>,
+    /// Number of power losses
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    losses: u64,
+    /// Cut the power after this many changes and syncs in each boot: a number, or FROM..TO for a random one
+    #[arg(long, value_name = "CALLS", value_parser = calls)]
+    after: Option<RangeInclusive<u32>>,
+    /// Seed for when the power fails and what is lost
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The file system whose ordering guarantees to assume
+    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    profile: Profile,
+    /// Lose every unsynced change, instead of a random subset
+    #[arg(long)]
+    lose_all: bool,
+    /// 1 also tears a write within a sector
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=1), conflicts_with = "lose_all")]
+    tears: u8,
+    /// Fail calls with EIO for this long before the command is killed; a plain number is milliseconds
+    #[arg(long, value_name = "DURATION", value_parser = values::millis)]
+    eio: Option<Duration>,
+    /// Make one call of the run fail, such as fsync:EIO:3 (see `fault --help`)
+    #[arg(long, value_name = "CALL:ERROR:NTH", value_parser = fault)]
+    fail: Option<Fault>,
+    /// Make one sync of each boot hang, such as 3:5s, while other calls proceed; a plain number is milliseconds
+    #[arg(long, value_name = "NTH:DURATION", value_parser = hang)]
+    hang: Option<(u64, Duration)>,
+    /// Flip this many bits in the files of the first DIR, before each boot but the first
+    #[arg(long, default_value_t = 0, value_name = "BITS")]
+    flip: u8,
+    /// Capacity of the simulated disk; a plain number is MiB
+    #[arg(long, value_name = "SIZE")]
+    #[arg(value_parser = values::within(values::mib_as_bytes, 1..=u64::MAX, "more than 0"))]
+    disk: Option<u64>,
+    /// Ignore directory syncs: an injected bug, to confirm that the test detects it
+    #[arg(long)]
+    drop_dir_syncs: bool,
+    #[command(flatten)]
+    checker: CheckArgs,
+    /// Keep the recording that led to the last power loss, for explore, replay and show
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Size limit of one boot's recording; a plain number is MiB
+    #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes)]
+    limit: u64,
+    /// Time limit for one boot; a plain number is seconds
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+    time_limit: Option<Duration>,
+    /// Hide the command's output, and report only a power loss that causes a failure
+    #[arg(long)]
+    quiet: bool,
+    /// Print a JSON summary as the last line
+    #[arg(long)]
+    json: bool,
+    /// The command to run, with its arguments
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+fn calls(text: &str) -> Result<RangeInclusive<u32>, &'static str> {
+    let (from, to) = text.split_once("..").unwrap_or((text, text));
+    match (from.parse(), to.parse()) {
+        (Ok(from), Ok(to)) if from <= to => Ok(from..=to),
+        _ => Err("give a number, or a range such as 10..500"),
+    }
+}
+
+fn hang(text: &str) -> Result<(u64, Duration), &'static str> {
+    match text.split_once(':').map(|(nth, time)| (nth.parse(), values::millis(time))) {
+        Some((Ok(nth @ 1..), Ok(time))) => Ok((nth, time)),
+        _ => Err("give the sync's number (from 1) and a duration, such as 3:5s"),
+    }
+}
+
+fn fault(text: &str) -> anyhow::Result<Fault> {
+    let [call, error, nth] = text.split(':').collect::<Vec<_>>()[..] else {
+        bail!("give three parts, such as fsync:EIO:3")
+    };
+    let nth = nth.parse().ok().filter(|nth| *nth > 0).context("calls are counted from 1")?;
+    Ok(Fault { call: call.to_owned(), errno: errno(error)?, nth, met: Arc::default() })
+}
+
+/// The result of a run, as printed by `--json`.
+#[derive(Default, Serialize)]
+struct Summary {
+    verdict: &'static str,
+    seed: u64,
+    losses: u64,
+    /// How many power losses dropped at least one operation.
+    lossy: u64,
+    acks: usize,
+    hung: u64,
+    flipped: u64,
+    /// In how many boots the command exited on an injected fault.
+    gave_up: u64,
+    /// The ID of the state after the last power loss; `lost` lists what it dropped.
+    state: String,
+    lost: Vec<String>,
+    reason: Option<String>,
+    classes: Vec<Class>,
+}
+
+/// Runs a command through power losses.
+pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
+    let dirs = args.dirs.iter().map(|dir| session::directory(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+    dirs.iter().try_for_each(|dir| location::allow(dir))?;
+    let options = options(args, multi_dir::of(&dirs)?)?;
+    signal_hook::flag::register(SIGUSR1, Arc::clone(&options.plan.switch)).context("handling signals")?;
+    have_places([args.output.as_ref()])?;
+    let [dir, given] = [&dirs[0], &args.dirs[0]].map(|dir| names::text(dir.as_os_str()));
+    let origin = Origin { dir, given, parts: options.record.parts.clone(), ..Origin::default() };
+    let is_checked =
+        args.checker.check.is_some() || args.checker.expect.is_some() || args.checker.then.is_some();
+    let checker = is_checked.then(|| checker_options(&args.checker, &origin)).transpose()?;
+    namespaces::enter()?;
+    guard_all(&dirs[0], &origin.parts)?;
+    let stop = stop_flag()?;
+    print(&format!("seed {}; `kill -USR1 {}` cuts the power\n", args.seed, std::process::id()))?;
+    let mut summary = run(args, Machine::new(&options, &stop)?, checker.as_ref())?;
+    summary.verdict = match (&summary.reason, is_checked) {
+        (Some(_), _) => "FAIL",
+        (None, true) => "PASS",
+        (None, false) => "UNCHECKED",
+    };
+    print(&text(args, &summary))?;
+    print_json(args.json, &serde_json::to_value(&summary)?)?;
+    Ok(if summary.reason.is_some() { Exit::Finding } else { Exit::Pass })
+}
+
+fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
+    if !ptrace::is_supported() {
+        bail!("this needs x86_64 or aarch64: use `crashcheck test`");
+    }
+    // These oracles assume that everything announced before an acknowledgement completed, which is false across boots.
+    if args.losses > 1 && matches!(args.checker.expect, Some(Expect::Kv | Expect::Consensus)) {
+        bail!(Usage("--expect kv and consensus judge one power loss: for more, use --check alone".into()));
+    }
+    let (user, limit) = (args.checker.user, args.limit);
+    Ok(Options {
+        record: session::Options {
+            dir: args.dirs[0].clone(),
+            parts,
+            command: user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
+            limit,
+            patience: args.time_limit,
+            stops: Some(Stops::Syncs),
+            stacks: true,
+            fault: args.fail.clone(),
+            drop_dir_syncs: args.drop_dir_syncs,
+            output: if args.quiet { [Onward::Nowhere; 2] } else { [Onward::Stdout, Onward::Stderr] },
+            // Pass it by path: if it is inside the directory, the inherited one is hidden under the mount.
+            cwd: Some(std::env::current_dir().context("the working directory")?),
+            ..session::Options::default()
+        },
+        plan: Plan { eio: args.eio, hang: args.hang, ..Plan::default() },
+        after: args.after.clone(),
+        seed: args.seed,
+        profile: args.profile,
+        lose_all: args.lose_all,
+        tears: args.tears == 1,
+        flips: args.flip,
+        // Preallocated space uses memory but does not count against the recording's limit.
+        disk: args.disk.unwrap_or(limit.saturating_mul(4)),
+        user,
+    })
+}
+
+fn run(
+    args: &MountArgs,
+    mut machine: Machine<'_>,
+    checker: Option<&CheckerOptions>,
+) -> anyhow::Result<Summary> {
+    let is_to_fail = || args.fail.as_ref().is_some_and(|fault| fault.met.load(Ordering::Relaxed) < fault.nth);
+    let (mut summary, mut has_changed) = (Summary { seed: args.seed, ..Summary::default() }, false);
+    let mut told = String::new();
+    while summary.losses < args.losses && summary.reason.is_none() {
+        let was_to_fail = is_to_fail();
+        let exit = machine.boot()?;
+        for bit in &machine.flipped {
+            print(&format!("flipped after power loss {}: {}\n", summary.losses, escape::word(bit)))?;
+        }
+        summary.flipped += machine.flipped.len() as u64;
+        summary.hung += u64::from(machine.has_hung);
+        // Exiting on an injected fault is correct behaviour.
+        let met_fault =
+            args.disk.is_some() || machine.has_hung || summary.flipped > 0 || was_to_fail != is_to_fail();
+        if exit != 0 && !met_fault {
+            if summary.losses == 0 {
+                bail!(Missing(format!(
+                    "the command exited with code {exit} before any power loss: make it run first"
+                )));
+            }
+            summary.reason = Some(format!("the command exited with code {exit} after its restart"));
+            break;
+        }
+        (summary.state, summary.lost) = (machine.state(), machine.lost());
+        summary.losses += 1;
+        summary.gave_up += u64::from(exit != 0);
+        summary.lossy += u64::from(!summary.lost.is_empty());
+        summary.acks += machine.recording.acks().count();
+        has_changed |= machine.recording.changes();
+        if let Some(path) = &args.output {
+            file::write(&machine.recording, path)?;
+        }
+        told = format!("power loss {}: {}{}\n", summary.losses, recorded(&machine.recording), ended(exit));
+        told.extend(summary.lost.iter().map(|lost| format!("  lost: {}\n", escape::word(lost))));
+        if !args.quiet {
+            print(&std::mem::take(&mut told))?;
+        }
+        if let Some(Finding { reason, classes }) =
+            checker.map_or(Ok(None), |checker| machine.check(checker))?
+        {
+            let more = if classes.is_empty() { " (the checker also fails with nothing lost)" } else { "" };
+            (summary.reason, summary.classes) = (Some(reason + more), classes);
+        }
+    }
+    if summary.reason.is_some() {
+        print(&told)?;
+    } else if !has_changed {
+        bail!(Missing(
+            "the command changed nothing: name the directory that it writes to, or raise --after".into()
+        ));
+    } else if is_to_fail() {
+        bail!(Missing(
+            "the call given to --fail was never made: `crashcheck show` lists the calls of a recording"
+                .into()
+        ));
+    } else if args.hang.is_some() && summary.hung == 0 {
+        bail!(Missing(
+            "the sync given to --hang was never made: name an earlier one, or raise --after".into()
+        ));
+    } else if args.flip > 0 && summary.flipped == 0 {
+        bail!(Missing("no later boot found data for --flip: raise --losses, or --after".into()));
+    }
+    Ok(summary)
+}
+
+fn text(args: &MountArgs, summary: &Summary) -> String {
+    let Summary { verdict, seed, losses, lossy, acks, state, reason, classes, .. } = summary;
+    let mut text: String = (1..).zip(classes).map(|(number, class)| class_text(number, class)).collect();
+    text.extend(reason.iter().map(|reason| format!("after power loss {losses}: {}\n", escape::word(reason))));
+    match args.output.as_deref().map(escape::path) {
+        Some(path) => {
+            text += &format!("to inspect the state: crashcheck replay {state} {path} --into state\n")
+        }
+        None if reason.is_some() => text += "to replay and explore it, keep the recording with -o FILE\n",
+        None => {}
+    }
+    if summary.gave_up > 0 {
+        text += &format!("the command exited on an injected fault in {}\n", count(summary.gave_up, "boot"));
+    }
+    let (losses, acks) = (count(losses, "power loss"), count(acks, "acknowledgement"));
+    text + &format!("{verdict}: {losses} by --seed {seed}, of which {lossy} lost something; {acks}\n")
+}

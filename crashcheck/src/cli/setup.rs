@@ -1,0 +1,51 @@
+//! Setup that several subcommands share: signal handling, output paths, and guarding the state directory.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use anyhow::Context;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::flag;
+
+use crate::console::{Exit, Usage, complain};
+use crate::escape;
+use crate::sandbox::multi_dir::Part;
+use crate::sandbox::namespaces;
+use crate::trace::location;
+
+/// A flag that SIGINT, SIGTERM and SIGHUP set, so that a command can stop cleanly.
+pub(super) fn stop_flag() -> anyhow::Result<Arc<AtomicBool>> {
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        // A second signal terminates the process at once. The kernel then removes its mounts.
+        flag::register_conditional_default(signal, Arc::clone(&stop))
+            .and_then(|_| flag::register(signal, Arc::clone(&stop)))
+            .context("handling signals")?;
+    }
+    Ok(stop)
+}
+
+/// Checks before any work is done that the directory of each output file exists.
+pub(super) fn have_places<const N: usize>(files: [Option<&PathBuf>; N]) -> Result<(), Usage> {
+    let mut dirs = files.into_iter().flatten().filter_map(|file| file.parent());
+    match dirs.find(|dir| !Path::new(".").join(dir).is_dir()) {
+        Some(dir) => Err(Usage(format!("{}: make that directory, or name a file elsewhere", dir.display()))),
+        None => Ok(()),
+    }
+}
+
+/// Exits the process if the state directory is removed or renamed.
+pub(super) fn guard(dir: &Path) -> anyhow::Result<()> {
+    let words = namespaces::replaced(dir);
+    location::guard(dir, move || {
+        let _ = complain(&escape::word(&words));
+        std::process::exit(Exit::HarnessBroken as i32);
+    })
+}
+
+/// Like [`guard`], for several directories.
+pub(super) fn guard_all(first: &Path, parts: &[Part]) -> anyhow::Result<()> {
+    guard(first)?;
+    parts.iter().skip(1).try_for_each(|part| guard(&part.dir()))
+}

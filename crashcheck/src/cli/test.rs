@@ -1,0 +1,110 @@
+//! `crashcheck test`: records a command and explores the recording in one step.
+//!
+//! Without a checker, states must satisfy [`Expect::Files`] and the command must succeed when run on them. The second
+//! check is dropped if the command cannot be rerun even without a crash.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::checker::{CheckArgs, checker_options};
+use super::explore::{SearchArgs, explore_options, place_of, search, tell};
+use super::record::{WorkloadArgs, ended, recorded, run};
+use super::setup::{guard, have_places, stop_flag};
+use crate::campaign::explore;
+use crate::console::{Exit, complain};
+use crate::escape;
+use crate::explore::checker::CheckerOptions;
+use crate::explore::expect::Expect;
+use crate::record::session;
+use crate::sandbox::{namespaces, privileges};
+use crate::trace::recording::{Origin, Recording};
+use crate::trace::{file, location};
+
+/// The default time budget.
+const TIME: Duration = Duration::from_secs(60);
+
+pub(super) const TEST_HELP: &str = "\
+Without --check or --expect, three things must hold after each crash: a file that was written under a temporary name \
+and renamed is complete; a line that the command wrote to a file and acknowledged (`durable-ack LINE` on stdout) is \
+still in a file; and the command succeeds when run again. See also `record --help` and `explore --help`.
+Exit codes: 0 no state failed, or --ratchet lists every finding; 1 a finding; 2 usage error; 3 recording is not \
+possible here, or the checker fails without a crash; 4 too little was checked for a pass: the command failed or \
+changed nothing, or too few states were tried.";
+
+#[derive(Args, Debug)]
+pub(super) struct TestArgs {
+    #[command(flatten)]
+    workload: WorkloadArgs,
+    #[command(flatten)]
+    checker: CheckArgs,
+    #[command(flatten)]
+    search: SearchArgs,
+    /// Keep the recording, for explore, replay and show
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+}
+
+pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
+    args.workload.fits()?;
+    args.search.fits()?;
+    have_places([args.output.as_ref()])?;
+    // Report bad arguments before running anything.
+    location::allow(&session::directory(&args.workload.dir)?)?;
+    let is_told = args.checker.check.is_some() || args.checker.expect.is_some();
+    if is_told {
+        checker_options(&args.checker, &Origin::default())?;
+    }
+    namespaces::enter()?;
+    let stop = stop_flag()?;
+    let Some(recording) = run(&args.workload, args.checker.user, args.search.json, &stop)? else {
+        return Ok(Exit::NotMeasured);
+    };
+    complain(&format!("{}{}", recorded(&recording), ended(recording.origin.exit)))?;
+    let mut held = None;
+    let trace = match &args.output {
+        Some(path) => file::write(&recording, path).map(|_| path.clone())?,
+        None => held.insert(file::held(&recording)?).path(),
+    };
+    guard(&place_of(&recording))?;
+    let options = |checker| {
+        let options = explore_options(&args.search, &trace, &recording, checker);
+        explore::Options { time: options.time.or(Some(TIME)), ..options }
+    };
+    if is_told {
+        let options = options(checker_options(&args.checker, &recording.origin)?);
+        return tell(&args.search, &search(&options, &stop)?, &options);
+    }
+    let mut options = options(again(args, &recording)?);
+    let mut explored = search(&options, &stop)?;
+    let asked = match explored.broken.take() {
+        None => "the command must succeed when run again",
+        Some(reason) => {
+            options.checker.command.clear();
+            let spent = Duration::from_secs_f64(explored.seconds);
+            options.time = options.time.map(|time| time.saturating_sub(spent));
+            explored = search(&options, &stop)?;
+            complain(&format!(
+                "the command fails when run again, even without a crash: {}",
+                escape::word(&reason)
+            ))?;
+            "the command is not run again"
+        }
+    };
+    complain(&format!(
+        "no --check: renamed files must be complete and acknowledged lines must survive; {asked}"
+    ))?;
+    tell(&args.search, &explored, &options)
+}
+
+/// Uses the recorded command as the checker, in its original working directory.
+fn again(args: &TestArgs, recording: &Recording) -> anyhow::Result<CheckerOptions> {
+    let files = CheckArgs { expect: Some(Expect::Files), ..args.checker.clone() };
+    let command = privileges::confined(args.checker.user, &recording.origin.command);
+    Ok(CheckerOptions {
+        command,
+        cwd: Some(recording.origin.cwd.clone()),
+        ..checker_options(&files, &recording.origin)?
+    })
+}

@@ -1,0 +1,130 @@
+//! The baseline of known findings (`--ratchet`): a JSON file kept with a program's source.
+//!
+//! It maps each cause, which is stable across recordings, to the checker's message. It is created if missing and never
+//! updated: whoever fixes a finding removes its entry, so that a regression fails. Files of release 948f855 hold a list
+//! instead (see `by_symptom`).
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use serde::{Deserialize, Serialize};
+
+use crate::escape;
+use crate::explain::classes::{Class, normalised};
+use crate::explain::plural::count;
+
+mod by_symptom;
+
+/// The checker's message for each cause.
+pub type Known = BTreeMap<String, String>;
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    classes: Known,
+}
+
+/// A baseline file in any format that a release has written.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum AnyFormat {
+    ByCause(Stored),
+    BySymptom { classes: Vec<by_symptom::Entry> },
+}
+
+/// The known classes in the text of a baseline file. `found` are the classes of this run.
+fn parse(text: &str, path: &Path, found: &[Class]) -> anyhow::Result<Known> {
+    let path = path.display();
+    let json: serde_json::Value = serde_json::from_str(text)
+        .with_context(|| format!("{path} is not a baseline file (remove it to create a new one)"))?;
+    match AnyFormat::deserialize(json) {
+        Ok(AnyFormat::ByCause(stored)) => Ok(stored.classes),
+        Ok(AnyFormat::BySymptom { classes }) => Ok(by_symptom::by_cause(&classes, found)),
+        Err(_) => bail!(
+            "{path} is not a baseline file in a format that this program reads: if a newer crashcheck wrote it, \
+             use that one; otherwise name another file"
+        ),
+    }
+}
+
+/// The findings of a run, compared with the baseline.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Compared {
+    /// Whether this run created the file.
+    pub written: bool,
+    /// How many of the classes found were known.
+    pub known: usize,
+    /// Found, and not known.
+    pub new: Known,
+    /// Known, and not found.
+    pub gone: Known,
+    /// Known, and not found by a search that was incomplete.
+    pub unseen: Known,
+}
+
+impl Compared {
+    /// Whether a class was in the file.
+    #[must_use]
+    pub fn knows(&self, class: &Class) -> bool {
+        !self.written && !self.new.contains_key(&class.cause)
+    }
+}
+
+/// The entries of `classes` that are not in `others`.
+fn without(classes: &Known, others: &Known) -> Known {
+    let own = classes.iter().filter(|(cause, _)| !others.contains_key(*cause));
+    own.map(|(cause, symptom)| (cause.clone(), symptom.clone())).collect()
+}
+
+/// Compares findings with a baseline file, or creates it. A known finding counts as gone only if the search was
+/// `whole`.
+///
+/// # Errors
+/// If the file cannot be read or written, or is not such a file.
+pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Compared> {
+    let found = classes.iter().map(|class| (class.cause.clone(), normalised(&class.symptom)));
+    let found: Known = found.collect();
+    match fs::read_to_string(path) {
+        Ok(text) => {
+            let classes = parse(&text, path, classes)?;
+            let (new, missed) = (without(&found, &classes), without(&classes, &found));
+            let (gone, unseen) = if whole { (missed, Known::new()) } else { (Known::new(), missed) };
+            Ok(Compared { written: false, known: found.len() - new.len(), new, gone, unseen })
+        }
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {
+            let stored = Stored { classes: found.clone() };
+            let text = escape::json_lines(&stored)? + "\n";
+            fs::write(path, text).with_context(|| path.display().to_string())?;
+            Ok(Compared { written: true, new: found, ..Compared::default() })
+        }
+        Err(e) => Err(e).with_context(|| path.display().to_string()),
+    }
+}
+
+/// The comparison as text.
+#[must_use]
+pub fn text(compared: &Compared, path: &Path) -> String {
+    let path = escape::path(path);
+    if compared.written {
+        return format!(
+            "ratchet: {} written to {path}; from now on they are known\n",
+            count(compared.new.len(), "class")
+        );
+    }
+    let line = |what: &str, (cause, symptom): (&String, &String)| {
+        format!("ratchet: {what}: {} ({})\n", escape::word(symptom), escape::word(cause))
+    };
+    let new = compared.new.iter().map(|known| line("new", known));
+    let gone = compared.gone.iter().map(|known| line(&format!("gone, remove it from {path}"), known));
+    let unseen = compared.unseen.iter().map(|known| line("not seen, but the search was cut short", known));
+    let counts = format!(
+        "ratchet: {} known, {} new, {} gone, {} not seen\n",
+        count(compared.known, "class"),
+        compared.new.len(),
+        compared.gone.len(),
+        compared.unseen.len()
+    );
+    new.chain(gone).chain(unseen).chain([counts]).collect()
+}

@@ -1,0 +1,405 @@
+//! Runs the user's checker on a state.
+//!
+//! A one-shot checker runs once per state, and everything that it started is killed afterwards. Exit code 0 passes;
+//! otherwise the last line of stderr is the reason. A persistent checker exchanges one JSON line per state, and is
+//! restarted if it dies. An unsolicited answer ends the run, because it cannot be matched to a state. Signals,
+//! sanitizer reports and timeouts are failures. With an [`Expect`], the command's output is judged here. This code must
+//! run as PID 1 of a namespace.
+
+use std::io;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::explore::expect::Expect;
+pub use crate::explore::expect::Reason;
+use crate::sandbox::multi_dir::{self, Part};
+use crate::sandbox::namespaces;
+use crate::sandbox::pipes::{Capture, Feed, Keep, ready, wait};
+use crate::sandbox::privileges::{self, Rights};
+use crate::trace::location::MemoryFile;
+use crate::trace::recording::Note;
+use crashcheck_console::names;
+
+mod forked;
+
+use forked::Forked;
+
+/// How much of the end of stderr is kept.
+const TAIL: usize = 8192;
+/// The limit on output that an oracle judges.
+const MOST_OUTPUT: usize = 64 << 20;
+/// How long an answer may be.
+const MOST_ANSWER: usize = 1 << 20;
+/// Markers of a sanitizer report, which may come with exit code 0.
+const SANITIZERS: [&str; 4] = [
+    "SUMMARY: AddressSanitizer",
+    "SUMMARY: UndefinedBehaviorSanitizer",
+    "SUMMARY: ThreadSanitizer",
+    "SUMMARY: MemorySanitizer",
+];
+
+/// How states are checked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckerOptions {
+    /// The command and its arguments.
+    pub command: Vec<String>,
+    /// The built-in check to apply, if any.
+    pub expect: Option<Expect>,
+    /// A second command that must succeed afterwards.
+    pub then: Option<Vec<String>>,
+    /// The working directory of the commands, as an encoded name. The default is the state directory.
+    pub cwd: Option<String>,
+    /// The directories to mount at their own paths, if several were recorded.
+    pub parts: Vec<Part>,
+    /// Whether it is started once for all states.
+    pub persistent: bool,
+    /// How long it may take for one state, in milliseconds.
+    pub limit_millis: u64,
+    /// The user that owns the states. The commands must already be [`confined`](privileges::confined) to that user.
+    pub user: Option<Rights>,
+}
+
+/// Splits a checker command into arguments, and wraps it in `sh -c` if it needs a shell. An argument equal to `given`,
+/// the directory as typed when recording, is replaced by its absolute path `dir`. A relative program or script is
+/// looked up in `cwd`.
+#[must_use]
+pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
+    let plain = |c: char| c.is_ascii_alphanumeric() || " _-./:=,+@%".contains(c) || !c.is_ascii();
+    let mut words: Vec<String> = text.split(' ').map(str::to_owned).collect();
+    let mut shown = Vec::new();
+    for (i, word) in words.iter_mut().enumerate() {
+        let is_dir =
+            word == given || (!given.is_empty() && word.trim_end_matches('/') == given.trim_end_matches('/'));
+        if i > 0 && is_dir {
+            *word = dir.display().to_string();
+            shown.push(i);
+        }
+    }
+    let is_script = |word: &str| {
+        [".py", ".js", ".mjs", ".sh"].iter().any(|end| word.ends_with(end)) && !dir.join(word).exists()
+    };
+    let program = words[0].rsplit('/').next().unwrap_or_default();
+    let interprets = program.starts_with("python") || matches!(program, "node" | "sh" | "bash");
+    for (i, word) in words.iter_mut().enumerate().take(1 + usize::from(interprets)) {
+        let is_run = if i == 0 { word.contains('/') } else { is_script(word) };
+        if is_run && !word.starts_with('/') && cwd.join(&*word).exists() {
+            // Quote the path if the command goes to a shell.
+            let path = cwd.join(&*word).display().to_string();
+            let is_word = text.chars().all(plain) || path.chars().all(|c| c != ' ' && plain(c));
+            *word = if is_word { path } else { format!("'{}'", path.replace('\'', "'\\''")) };
+        }
+    }
+    if text.chars().all(plain) && !words[0].contains('=') {
+        words.retain(|word| !word.is_empty());
+        return words;
+    }
+    // Quote the directory for the shell.
+    for i in shown.into_iter().filter(|_| !dir.display().to_string().chars().all(plain)) {
+        words[i] = format!("'{}'", words[i].replace('\'', "'\\''"));
+    }
+    vec!["/bin/sh".to_owned(), "-c".to_owned(), words.join(" ")]
+}
+
+/// A command that runs SQLite's integrity check on a file, with `sqlite3` or else `python3`.
+///
+/// # Errors
+/// If neither is installed.
+pub fn sqlite(path: &str) -> anyhow::Result<Vec<String>> {
+    const PYTHON: &str = "import sqlite3, sys\n\
+        for row in sqlite3.connect(sys.argv[1]).execute('PRAGMA integrity_check'): print(row[0])";
+    let runs = |words: &[&str]| {
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.status().is_ok_and(|status| status.success())
+    };
+    let own = |words: &[&str]| Ok(words.iter().map(|word| (*word).to_owned()).collect());
+    if runs(&["sqlite3", "-version"]) {
+        return own(&["sqlite3", "-batch", "-noheader", "-list", path, "PRAGMA integrity_check"]);
+    }
+    if runs(&["python3", "-c", "import sqlite3"]) {
+        return own(&["python3", "-c", PYTHON, path]);
+    }
+    bail!("there is neither the sqlite3 command nor a python3 with its sqlite3 module: install one")
+}
+
+/// Runs the checker command.
+#[derive(Debug)]
+pub struct Checker {
+    options: CheckerOptions,
+    dir: PathBuf,
+    /// The acknowledgements file for the checker, and the number of lines in it.
+    acks: (MemoryFile, usize),
+    process: Option<Process>,
+    forked: Option<Forked>,
+    /// How often the command was run.
+    runs: u64,
+}
+
+#[derive(Debug)]
+struct Process {
+    child: Child,
+    input: Feed,
+    output: Capture,
+    errors: Capture,
+}
+
+#[derive(Deserialize)]
+struct Answer {
+    ok: bool,
+    #[serde(default)]
+    reason: String,
+}
+
+impl Checker {
+    /// Creates a checker for the states mounted at `dir`.
+    ///
+    /// # Errors
+    /// If there is no memory for its file.
+    pub fn new(options: CheckerOptions, dir: &Path) -> anyhow::Result<Self> {
+        let acks = (MemoryFile::new(&[])?, 0);
+        Ok(Self { options, dir: dir.to_owned(), acks, process: None, forked: None, runs: 0 })
+    }
+
+    /// Checks the mounted state. `acks` are the acknowledgements before the crash, `told` is the history for an oracle,
+    /// and `pending` is the state's ID.
+    ///
+    /// # Errors
+    /// If the command cannot be run at all, or the oracle does not understand the history.
+    pub fn check(
+        &mut self,
+        acks: &[String],
+        told: &[Note],
+        pending: &str,
+    ) -> anyhow::Result<Result<(), Reason>> {
+        // Every crash point has a prefix of the same list, so the length identifies it.
+        if self.acks.1 != acks.len() {
+            let text: String = acks.iter().flat_map(|ack| [ack.as_str(), "\n"]).collect();
+            self.acks.0.set(text.as_bytes())?;
+            self.acks.1 = acks.len();
+        }
+        if self.options.persistent {
+            return self.ask(acks, pending);
+        }
+        let first = match self.options.expect.clone() {
+            None => self.run_own(Keep::Last(0))?.map(drop),
+            Some(expect) => self.expected(&expect, !acks.is_empty(), told)?,
+        };
+        match (first, &self.options.then) {
+            (Ok(()), Some(then)) => Ok(self
+                .run(then, Keep::Last(0))?
+                .map(drop)
+                .map_err(|reason| format!("then {}: {reason}", privileges::own(then).join(" ")))),
+            (first, _) => Ok(first),
+        }
+    }
+
+    /// Runs the command and applies the built-in check.
+    fn expected(
+        &mut self,
+        expect: &Expect,
+        acked: bool,
+        told: &[Note],
+    ) -> anyhow::Result<Result<(), Reason>> {
+        if let Expect::Sqlite(path) = expect
+            && !self.dir.join(path).exists()
+        {
+            // Opening it would create it.
+            return Ok(if acked { Err(format!("{path} is not there")) } else { Ok(()) });
+        }
+        if *expect == Expect::Files {
+            let runs = !self.options.command.is_empty();
+            return if runs { Ok(self.run_own(Keep::Last(0))?.map(drop)) } else { Ok(Ok(())) };
+        }
+        let said = match self.run_own(Keep::First(MOST_OUTPUT))? {
+            Ok(said) => said,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        if *expect != Expect::Opens {
+            return expect.judge(told, &said);
+        }
+        Ok(match self.run_own(Keep::First(MOST_OUTPUT))? {
+            Err(reason) => Err(format!("opened once more: {reason}")),
+            Ok(again) if again != said => Err("opened once more, it prints something else".to_owned()),
+            Ok(_) => Ok(()),
+        })
+    }
+
+    fn start(&self, words: &[String], streams: impl FnOnce(&mut Command)) -> anyhow::Result<Child> {
+        let (program, arguments) = words.split_first().context("the checker has no command")?;
+        let mut command = Command::new(program);
+        let cwd = self.options.cwd.as_deref().map(|cwd| names::name(cwd).into());
+        // With several directories the combined tree has no path, so `getcwd` would fail in it.
+        let cwd = cwd.or_else(|| multi_dir::top(&self.options.parts));
+        // Its own process group keeps `kill 0` from reaching other processes.
+        command.args(arguments).process_group(0);
+        // By default it inherits our working directory, which is the state.
+        cwd.map(|cwd| command.current_dir(cwd));
+        command.env("CRASHCHECK_DIR", &self.dir);
+        command.env(privileges::ACKS, self.acks.0.path());
+        streams(&mut command);
+        command.spawn().with_context(|| format!("the checker {program}"))
+    }
+
+    fn limit(&self) -> Duration {
+        Duration::from_millis(self.options.limit_millis)
+    }
+
+    /// Runs the checker command: directly the first time, then through a fork server if possible.
+    fn run_own(&mut self, keep: Keep) -> anyhow::Result<Result<String, Reason>> {
+        self.runs += 1;
+        // A `--then` command is followed by killing all processes, which would include the fork server.
+        if self.runs == 2 && self.options.then.is_none() {
+            self.forked = Forked::start(self)?;
+        }
+        let limit = self.limit();
+        let Some(forked) = &mut self.forked else { return self.run(&self.options.command, keep) };
+        let (ended, streams) = forked.run(keep, limit).context("watching the checker")?;
+        if !forked.is_fit {
+            self.forked = None;
+            namespaces::end_all_others();
+        }
+        Ok(self.outcome(ended, streams))
+    }
+
+    /// Runs a command to completion and returns the kept part of its output.
+    fn run(&self, words: &[String], keep: Keep) -> anyhow::Result<Result<String, Reason>> {
+        let ((errors, errors_end), (output, output_end)) = (io::pipe()?, io::pipe()?);
+        let mut streams = [Capture::new(errors, Keep::Last(TAIL))?, Capture::new(output, keep)?];
+        let mut child = self.start(words, |command| {
+            command.stdin(Stdio::null()).stdout(output_end).stderr(errors_end);
+        })?;
+        let ended = wait(&mut child, &mut streams, self.limit()).context("watching the checker")?;
+        // Leftover processes would disturb the next state.
+        namespaces::end_all_others();
+        Ok(self.outcome(ended, streams))
+    }
+
+    fn outcome(&self, ended: Option<ExitStatus>, [errors, output]: [Capture; 2]) -> Result<String, Reason> {
+        match ended {
+            None if output.is_over() => Err(format!("it printed more than {MOST_OUTPUT} bytes: print less")),
+            None => Err(self.silence()),
+            Some(status) => {
+                judge(status, errors.bytes()).map(|()| String::from_utf8_lossy(output.bytes()).into_owned())
+            }
+        }
+    }
+
+    fn silence(&self) -> Reason {
+        format!("no answer within {} ms", self.options.limit_millis)
+    }
+
+    fn ask(&mut self, acks: &[String], pending: &str) -> anyhow::Result<Result<(), Reason>> {
+        if self.process.is_none() {
+            self.process = Some(self.begin()?);
+        }
+        let line =
+            json!({ "dir": self.dir.to_string_lossy(), "acks": acks, "pending": pending }).to_string() + "\n";
+        let (limit, silence) = (self.limit(), self.silence());
+        let process = self.process.as_mut().expect("it was started");
+        let reason = match process.answer(&line, limit, silence)? {
+            Ok(line) => {
+                return Ok(match serde_json::from_str::<Answer>(&line) {
+                    Ok(Answer { ok: true, .. }) => Ok(()),
+                    Ok(Answer { reason, .. }) => Err(reason),
+                    Err(_) => Err(format!("the checker answered with no JSON object with \"ok\": {line}")),
+                });
+            }
+            Err(reason) => reason,
+        };
+        self.process = None;
+        namespaces::end_all_others();
+        Ok(Err(reason))
+    }
+
+    /// Starts the persistent checker.
+    fn begin(&self) -> anyhow::Result<Process> {
+        let (errors, writer) = io::pipe()?;
+        let mut child = self.start(&self.options.command, |command| {
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::from(writer));
+        })?;
+        let (input, output) = (child.stdin.take(), child.stdout.take());
+        Ok(Process {
+            child,
+            input: Feed::new(input.context("its input")?)?,
+            output: Capture::new(output.context("its output")?, Keep::First(MOST_ANSWER))?,
+            errors: Capture::new(errors, Keep::Last(TAIL))?,
+        })
+    }
+}
+
+impl Process {
+    /// Sends a request and returns the answer, or why there is none. `silence` is the reason for a timeout.
+    fn answer(
+        &mut self,
+        line: &str,
+        limit: Duration,
+        silence: Reason,
+    ) -> anyhow::Result<Result<String, Reason>> {
+        let until = Instant::now() + limit;
+        self.output.take()?;
+        if self.output.has_words() {
+            let words = String::from_utf8_lossy(self.output.bytes()).trim().chars().take(80).collect();
+            return unasked(words);
+        }
+        self.input.give(line.as_bytes());
+        while self.input.push().is_ok() {
+            if !ready(&[self.output.wanted(), self.errors.wanted(), self.input.wanted()], until)? {
+                let is_deaf = !self.input.is_done();
+                let deaf = ": the checker does not read its standard input to the end of the line";
+                return Ok(Err(silence + if is_deaf { deaf } else { "" }));
+            }
+            self.errors.take()?;
+            self.output.take()?;
+            if let Some(line) = self.output.line() {
+                let is_unasked = self.output.has_words() || !self.input.is_done();
+                return if is_unasked { unasked(line) } else { Ok(Ok(line)) };
+            }
+            if self.output.is_over() {
+                let most = format!("the answer is longer than {MOST_ANSWER} bytes");
+                return Ok(Err(most + ": the checker must end it with a new line"));
+            }
+            if self.output.is_closed() {
+                break;
+            }
+        }
+        let ended = wait(&mut self.child, std::slice::from_mut(&mut self.errors), limit)?;
+        Ok(Err(match ended {
+            Some(status) => judge(status, self.errors.bytes())
+                .err()
+                .unwrap_or_else(|| "the checker ended without an answer".to_owned()),
+            None => "the checker closed its output without an answer".to_owned(),
+        }))
+    }
+}
+
+/// The error for an answer that matches no request.
+fn unasked(line: String) -> anyhow::Result<Result<String, Reason>> {
+    bail!(
+        "the checker gave an unsolicited answer, {line:?}: it must answer each line with one line, \
+         and print nothing else on its standard output"
+    )
+}
+
+fn judge(status: ExitStatus, tail: &[u8]) -> Result<(), Reason> {
+    let text = String::from_utf8_lossy(tail);
+    let report = text.lines().find(|line| SANITIZERS.iter().any(|mark| line.contains(mark)));
+    if let Some(report) = report {
+        return Err(report.to_owned());
+    }
+    let last = text.lines().rfind(|line| !line.trim().is_empty()).map(|line| line.trim().to_owned());
+    match (status.code(), status.signal()) {
+        (Some(0), _) => Ok(()),
+        (_, Some(signal)) => {
+            let name = Signal::try_from(signal).map_or("a signal", |s| s.as_str());
+            Err(last.map_or_else(|| format!("killed by {name}"), |last| format!("killed by {name}: {last}")))
+        }
+        (code, _) => Err(last.unwrap_or_else(|| format!("exit code {}", code.unwrap_or(-1)))),
+    }
+}

@@ -1,0 +1,373 @@
+//! Worker processes, which materialize states and run the checker.
+//!
+//! [`WorkerPool`] runs in the exploring process and [`serve`] in each worker. They exchange one JSON line per state. A
+//! worker is PID 1 of a namespace, with a tmpfs over the recorded directory and private temporary directories. It reads
+//! the recording itself. Harness errors are kept separate from failing states.
+
+use std::ffi::OsString;
+use std::io::{self, BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{ChildStdin, ChildStdout, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use anyhow::{Context, anyhow, ensure};
+use nix::sys::prctl::set_no_new_privs;
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::setgroups;
+use serde::{Deserialize, Serialize};
+
+use crate::escape;
+use crate::explore::checker::{Checker, Reason};
+use crate::explore::expect::Expect;
+use crate::explore::expect::files::Files;
+use crate::explore::options::Options;
+use crate::sandbox::multi_dir;
+use crate::sandbox::namespaces::{self, Supervised};
+use crate::sandbox::temp_dirs::{self, TempDirs};
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::file;
+use crate::trace::recording::{Note, Recording};
+use crate::trace::state_dir::StateDir;
+
+/// The internal subcommand that runs a worker.
+pub const WORK: &str = "__work";
+
+/// A state to check.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Job {
+    loss: Loss,
+    /// The step of a sync to treat as removed.
+    dropped: Option<usize>,
+}
+
+/// The checker's result for a state. The outer error is a harness failure.
+pub type Outcome = anyhow::Result<Result<(), Reason>>;
+
+/// Like [`Outcome`], with `None` if time ran out.
+pub type Answer = anyhow::Result<Option<Result<(), Reason>>>;
+
+/// The worker's main loop. It checks states until its input ends.
+///
+/// # Errors
+/// If it cannot be set up.
+pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
+    namespaces::die_with_parent()?;
+    let given = arguments.first().context("a worker has options")?.as_encoded_bytes();
+    let (options, tells): (Options, bool) = serde_json::from_slice(given).context("a worker's options")?;
+    // Read it first: the mounts made next may hide it, and so may the new `/proc`.
+    let recording = file::read(&options.trace)?;
+    let mut worker = Worker::new(&options, &recording, tells)?;
+    let lines = io::stdin().lock().lines();
+    let mut jobs = lines.map(|line| anyhow::Ok(serde_json::from_str::<Job>(&line?).context("a job")?));
+    let mut next = jobs.next().transpose()?;
+    while let Some(dropped) = next.as_ref().map(|job| job.dropped) {
+        let trace = dropped.map(|at| recording.trace.without_sync(at));
+        let micro =
+            MicroTrace::new(trace.as_ref().unwrap_or(&recording.trace), options.profile, options.unit);
+        let mut point = CrashPoint::new(&micro);
+        let asks_files = options.checker.expect == Some(Expect::Files);
+        let mut files = asks_files.then(|| Files::new(&recording, &micro));
+        while let Some(job) = next.take_if(|job| job.dropped == dropped) {
+            let outcome = worker.check(&mut point, files.as_mut(), &job.loss);
+            let mut out = io::stdout().lock();
+            writeln!(out, "{}", serde_json::to_string(&outcome.map_err(|e| format!("{e:#}")))?)?;
+            out.flush()?;
+            next = jobs.next().transpose()?;
+        }
+    }
+    Ok(())
+}
+
+struct Worker<'w> {
+    options: &'w Options,
+    recording: &'w Recording,
+    /// All acknowledgements, from before the recording too.
+    acks: Vec<String>,
+    stage: StateDir,
+    checker: Checker,
+    /// The temporary directories to reset after each state.
+    places: Option<TempDirs>,
+}
+
+impl<'w> Worker<'w> {
+    /// Sets up the namespace. Only the worker with `tells` set prints warnings.
+    fn new(options: &'w Options, recording: &'w Recording, tells: bool) -> anyhow::Result<Self> {
+        let (dir, user, persistent) = (&options.at, options.checker.user, options.checker.persistent);
+        namespaces::become_first()?;
+        temp_dirs::close_kernel().context("making /proc/sys and /sys read-only")?;
+        set_no_new_privs().context("setting no_new_privs")?;
+        if user.is_some() {
+            setgroups(&[]).context("dropping supplementary groups")?;
+        }
+        umask(Mode::empty());
+        let places = TempDirs::new(dir, multi_dir::above(&options.checker.parts));
+        for (place, why) in places.shared.iter().filter(|_| tells) {
+            let (place, why) = (escape::path(place), why.to_string());
+            writeln!(
+                io::stderr(),
+                "crashcheck: checkers share {place} with each other and with the rest of the system: {}",
+                escape::word(&why)
+            )?;
+        }
+        let states = namespaces::mount_states(dir, user)?;
+        // From here on, use the working directory: the path could be redirected.
+        std::env::set_current_dir(temp_dirs::named(&states)).with_context(|| dir.display().to_string())?;
+        let acks = recording.before.iter().chain(&recording.notes).filter_map(Note::ack);
+        Ok(Self {
+            options,
+            recording,
+            acks: acks.map(str::to_owned).collect(),
+            stage: StateDir::new(Path::new("."), recording.modes.clone())?.owned_by(user, persistent),
+            checker: Checker::new(options.checker.clone(), dir)?,
+            // A persistent checker may keep files there.
+            places: (!persistent).then_some(places),
+        })
+    }
+
+    fn check(&mut self, point: &mut CrashPoint<'_>, files: Option<&mut Files<'_>>, loss: &Loss) -> Outcome {
+        let Self { options, recording, .. } = self;
+        point.go(loss.cut);
+        if let Some(Err(reason)) = files.map(|files| files.judge(point, loss)) {
+            return Ok(Err(reason));
+        }
+        let said = recording.before.iter().chain(recording.said_before(loss.cut));
+        let acks = said.filter_map(Note::ack).count();
+        let told = match &options.checker.expect {
+            Some(expect) if expect.needs_history() => {
+                [&recording.before[..], &recording.told_before(loss.cut)].concat()
+            }
+            _ => Vec::new(),
+        };
+        self.stage.show(&point.state(loss)).with_context(|| format!("materializing state {loss}"))?;
+        still_shown(&options.at)?;
+        multi_dir::show(&options.checker.parts, Path::new("."))?;
+        let outcome = self.checker.check(&self.acks[..acks], &told, &loss.to_string());
+        multi_dir::hide(&options.checker.parts);
+        still_shown(&options.at)?;
+        if let Some(places) = &mut self.places {
+            places.renew(&options.at).context("resetting the temporary directories")?;
+        }
+        outcome
+    }
+}
+
+/// Fails if the path no longer leads to the states, since the checker would then see other files.
+fn still_shown(dir: &Path) -> anyhow::Result<()> {
+    let own = rustix::fs::stat(".")?.st_dev;
+    ensure!(rustix::fs::stat(dir).is_ok_and(|named| named.st_dev == own), namespaces::replaced(dir));
+    Ok(())
+}
+
+/// A pool of worker processes with a bounded job queue.
+#[derive(Debug)]
+pub struct WorkerPool {
+    jobs: Option<SyncSender<(u64, Job)>>,
+    done: Receiver<(u64, Outcome)>,
+    processes: Vec<Supervised>,
+    waiting: usize,
+    next: u64,
+    most: usize,
+    dropped: Option<usize>,
+    end: Option<Instant>,
+}
+
+impl WorkerPool {
+    /// Starts the workers that an exploration has.
+    ///
+    /// # Errors
+    /// If one cannot be started.
+    pub fn start(options: &Options) -> anyhow::Result<Self> {
+        let options = &Options { trace: std::path::absolute(&options.trace)?, ..options.clone() };
+        let most = options.jobs * 4;
+        let (jobs, source) = sync_channel(most);
+        let source = Arc::new(Mutex::new(source));
+        let (tell, done) = channel();
+        let mut processes = Vec::new();
+        for worker in 0..options.jobs {
+            let given = serde_json::to_string(&(options, worker == 0))?;
+            let arguments = vec![OsString::from(WORK), OsString::from(given)];
+            let (source, tell) = (Arc::clone(&source), tell.clone());
+            let program = Supervised::start(
+                arguments,
+                |command| {
+                    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+                },
+                move |child| {
+                    if let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) {
+                        attend(input, output, &source, &tell);
+                    }
+                },
+            )?;
+            processes.push(program);
+        }
+        let mut workers = Self::new(jobs, done, most);
+        workers.processes = processes;
+        Ok(workers)
+    }
+
+    fn new(jobs: SyncSender<(u64, Job)>, done: Receiver<(u64, Outcome)>, most: usize) -> Self {
+        let (processes, end) = (Vec::new(), None);
+        Self { jobs: Some(jobs), done, processes, waiting: 0, next: 0, most, dropped: None, end }
+    }
+
+    /// Whether another job can be submitted before a result is taken.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.waiting < self.most
+    }
+
+    /// Sets the deadline for results.
+    pub fn until(&mut self, end: Option<Instant>) {
+        self.end = end;
+    }
+
+    /// Treats the sync at this step as removed in all further jobs.
+    pub fn drop_sync(&mut self, at: Option<usize>) {
+        self.dropped = at;
+    }
+
+    /// Submits a state, and returns its job number.
+    ///
+    /// # Errors
+    /// If every worker has exited: the first error that one reported.
+    pub fn give(&mut self, loss: &Loss) -> anyhow::Result<u64> {
+        let number = self.next;
+        let jobs = self.jobs.as_ref().context("the worker pool was shut down")?;
+        let job = Job { loss: loss.clone(), dropped: self.dropped };
+        if jobs.send((number, job)).is_err() {
+            // The error that stopped them may still be queued.
+            let why = self.done.try_iter().find_map(|(_, outcome)| outcome.err());
+            return Err(why.unwrap_or_else(|| anyhow!("the workers have died")));
+        }
+        self.next += 1;
+        self.waiting += 1;
+        Ok(number)
+    }
+
+    /// Takes the next result. Returns `None` if no job is pending, or at the deadline.
+    ///
+    /// # Errors
+    /// If the harness is broken.
+    pub fn take(&mut self) -> anyhow::Result<Option<(u64, Result<(), Reason>)>> {
+        if self.waiting == 0 {
+            return Ok(None);
+        }
+        let answer = match self.end {
+            None => self.done.recv().map_err(RecvTimeoutError::from),
+            Some(end) => self.done.recv_timeout(end.saturating_duration_since(Instant::now())),
+        };
+        let (number, outcome) = match answer {
+            Err(RecvTimeoutError::Timeout) => return Ok(None),
+            answer => answer.context("the workers have died")?,
+        };
+        self.waiting -= 1;
+        Ok(Some((number, outcome?)))
+    }
+
+    /// Checks one state synchronously. Returns `None` at the deadline.
+    ///
+    /// # Errors
+    /// If the harness is broken.
+    ///
+    /// # Panics
+    /// If other jobs are pending.
+    pub fn ask(&mut self, loss: &Loss) -> Answer {
+        if self.end.is_some_and(|end| Instant::now() >= end) {
+            return Ok(None);
+        }
+        assert_eq!(self.waiting, 0, "answers would be mixed up");
+        self.give(loss)?;
+        Ok(self.take()?.map(|(_, outcome)| outcome))
+    }
+}
+
+impl Drop for WorkerPool {
+    fn drop(&mut self) {
+        self.jobs = None;
+        self.processes.iter().for_each(Supervised::kill);
+    }
+}
+
+/// Passes jobs to one worker and its answers back.
+fn attend(
+    mut input: ChildStdin,
+    output: ChildStdout,
+    source: &Mutex<Receiver<(u64, Job)>>,
+    tell: &Sender<(u64, Outcome)>,
+) {
+    let mut output = BufReader::new(output);
+    loop {
+        let job = source.lock().expect("no thread panics with it").recv();
+        let Ok((number, job)) = job else { return };
+        let outcome = converse(&mut input, &mut output, &job);
+        let broken = outcome.is_err();
+        if tell.send((number, outcome)).is_err() || broken {
+            return;
+        }
+    }
+}
+
+fn converse(input: &mut ChildStdin, output: &mut BufReader<ChildStdout>, job: &Job) -> Outcome {
+    let line = serde_json::to_string(job)? + "\n";
+    input.write_all(line.as_bytes()).context("a worker has died")?;
+    let mut answer = String::new();
+    output.read_line(&mut answer).context("a worker's answer")?;
+    let reply: Result<Result<(), Reason>, String> =
+        serde_json::from_str(&answer).map_err(|_| anyhow!("a worker died while checking a state"))?;
+    reply.map_err(anyhow::Error::msg)
+}
+
+#[cfg(test)]
+impl WorkerPool {
+    /// A pool that accepts a few jobs and never answers, while the second value is kept.
+    pub(crate) fn idle() -> (Self, impl Sized) {
+        tests::workers()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Ends = (Receiver<(u64, Job)>, Sender<(u64, Outcome)>);
+
+    /// A pool whose deadline has passed, and the other ends of its channels.
+    pub(super) fn workers() -> (WorkerPool, Ends) {
+        let ((jobs, given), (tell, done)) = (sync_channel(4), channel());
+        let mut workers = WorkerPool::new(jobs, done, 4);
+        workers.until(Some(Instant::now()));
+        (workers, (given, tell))
+    }
+
+    /// A pool whose workers have exited after sending these results.
+    fn ended(said: Vec<Outcome>) -> WorkerPool {
+        let (mut workers, (_, tell)) = workers();
+        (workers.waiting, workers.next) = (said.len(), said.len() as u64);
+        (0..).zip(said).for_each(|said| tell.send(said).unwrap());
+        workers
+    }
+
+    #[test]
+    fn who_finds_no_worker_learns_why() {
+        let loss = Loss::default();
+        let mut workers = ended(vec![Ok(Ok(())), Err(anyhow!("an unsolicited answer"))]);
+        assert_eq!(workers.give(&loss).unwrap_err().to_string(), "an unsolicited answer");
+        let mut workers = ended(Vec::new());
+        assert_eq!(workers.give(&loss).unwrap_err().to_string(), "the workers have died");
+    }
+
+    #[test]
+    fn nobody_is_waited_for_when_the_time_is_over() {
+        let loss = Loss::default();
+        let (mut workers, (given, tell)) = workers();
+        assert!(workers.ask(&loss).unwrap().is_none());
+        assert!(given.try_recv().is_err(), "nothing was asked");
+        workers.give(&loss).unwrap();
+        assert!(workers.take().unwrap().is_none(), "its worker still has it");
+        // An answer that is there is taken all the same.
+        tell.send((0, Ok(Ok(())))).unwrap();
+        assert_eq!(workers.take().unwrap(), Some((0, Ok(()))));
+    }
+}

@@ -1,0 +1,335 @@
+//! Mount and PID namespaces, which ensure that nothing outlives crashcheck, even after SIGKILL.
+//!
+//! All mounts are made in a private mount namespace, which disappears with its last process. Each program runs in its
+//! own PID namespace under a [`supervise`] process, which dies with its parent and takes the whole namespace with it.
+
+use std::collections::HashSet;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::prctl::set_pdeathsig;
+use nix::sys::signal::{Signal, kill};
+use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
+
+use crate::sandbox::multi_dir::{self, Part};
+use crate::sandbox::privileges::{self, Rights};
+use crate::sandbox::temp_dirs::{TempDirs, at};
+use crashcheck_console::names;
+
+/// The internal subcommand that runs a supervisor.
+pub const SUPERVISE: &str = "__supervise";
+
+/// Placed before a subcommand, makes it die with the parent that reads its output.
+pub const TIED: &str = "__tied";
+
+/// Moves this process into a private mount namespace. Call it before starting any thread.
+///
+/// # Errors
+/// If this process may not do that.
+pub fn enter() -> anyhow::Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        enter_as_user()?;
+    }
+    unshare(CloneFlags::CLONE_NEWNS)
+        .context("this needs a mount namespace of its own: run it as root, or allow user namespaces")?;
+    make_private()
+}
+
+/// Becomes root of a new user namespace.
+fn enter_as_user() -> anyhow::Result<()> {
+    let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
+    unshare(CloneFlags::CLONE_NEWUSER)
+        .context("this needs root, or user namespaces, which are disabled for this user")?;
+    fs::write("/proc/self/setgroups", "deny").context("/proc/self/setgroups")?;
+    fs::write("/proc/self/uid_map", format!("0 {uid} 1")).context("/proc/self/uid_map")?;
+    fs::write("/proc/self/gid_map", format!("0 {gid} 1")).context("/proc/self/gid_map")
+}
+
+/// Stops mounts from propagating out of this namespace.
+///
+/// # Errors
+/// If a system call fails.
+pub fn make_private() -> anyhow::Result<()> {
+    let none: Option<&str> = None;
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).context("making mounts private")
+}
+
+/// Mounts a tmpfs over a directory.
+///
+/// # Errors
+/// If it cannot be mounted.
+pub fn mount_memory(dir: &Path, options: &str) -> anyhow::Result<()> {
+    let flags = MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
+    mount(Some("crashcheck"), dir, Some("tmpfs"), flags, Some(options))
+        .with_context(|| format!("mounting a tmpfs over {}", dir.display()))
+}
+
+/// Mounts a tmpfs for states, owned by `owner`. Write them through the returned descriptor, because the path can be
+/// redirected at any time.
+///
+/// # Errors
+/// As [`mount_memory`].
+pub fn mount_states(dir: &Path, owner: Option<Rights>) -> anyhow::Result<File> {
+    let whose = owner.map_or(String::new(), |Rights { uid, gid }| format!(",uid={uid},gid={gid}"));
+    let below = fs::metadata(dir).with_context(|| replaced(dir))?.dev();
+    mount_memory(dir, &format!("mode=755{whose}"))?;
+    let states = at(dir).with_context(|| replaced(dir))?;
+    let is_memory = fstatfs(&states)?.filesystem_type() == TMPFS_MAGIC;
+    ensure!(is_memory && states.metadata()?.dev() != below, replaced(dir));
+    Ok(states)
+}
+
+/// The error message for a path that no longer leads to the states.
+pub(crate) fn replaced(dir: &Path) -> String {
+    format!("{} was removed or renamed while states were mounted there: run it again", dir.display())
+}
+
+/// Limits a tmpfs to `bytes`, or to its current usage if that is more.
+pub(crate) fn resize(dir: &Path, bytes: u64) -> anyhow::Result<()> {
+    let stat = rustix::fs::statvfs(dir)?;
+    // A size of 0 would mean unlimited.
+    let size = format!("size={}", bytes.max((stat.f_blocks - stat.f_bfree) * stat.f_frsize).max(1));
+    let (none, flags) = (None::<&str>, MsFlags::MS_REMOUNT | MsFlags::MS_NODEV | MsFlags::MS_NOATIME);
+    mount(none, dir, none, flags, Some(&*size)).context("setting the size of the disk")
+}
+
+/// Detaches a mount, even if it is in use.
+pub fn unmount(dir: &Path) {
+    // It may be gone already, and it goes with the namespace anyway.
+    let _ = umount2(dir, MntFlags::MNT_DETACH);
+}
+
+/// Processes and threads that end together.
+#[derive(Clone, Debug, Default)]
+pub struct ProcessSet(Arc<Mutex<HashSet<Pid>>>);
+
+impl ProcessSet {
+    /// The members that are still alive.
+    pub fn lock(&self) -> MutexGuard<'_, HashSet<Pid>> {
+        self.0.lock().expect("no thread panics while it holds this")
+    }
+
+    /// Kills them, and returns whether there were any.
+    pub fn kill(&self) -> bool {
+        let all = self.lock();
+        for pid in &*all {
+            // It may have ended already.
+            let _ = kill(*pid, Signal::SIGKILL);
+        }
+        !all.is_empty()
+    }
+}
+
+/// A program that a dedicated thread waits for.
+#[derive(Debug)]
+pub struct Supervised {
+    processes: ProcessSet,
+    ended: Receiver<anyhow::Result<i32>>,
+}
+
+impl Supervised {
+    /// Runs `attend` on a new thread. It starts the program and returns its exit code. Killing the program kills
+    /// `processes`.
+    ///
+    /// # Errors
+    /// If there is no thread for it.
+    pub fn by(
+        processes: ProcessSet,
+        attend: impl FnOnce() -> anyhow::Result<i32> + Send + 'static,
+    ) -> anyhow::Result<Self> {
+        let (tell, ended) = channel();
+        thread::Builder::new().name("program".to_owned()).spawn(move || tell.send(attend()))?;
+        Ok(Self { processes, ended })
+    }
+
+    /// Re-executes crashcheck with `arguments` as PID 1 of a new namespace. `prepare` sets up its streams, and `attend`
+    /// runs before it is waited for. `attend` cannot start threads, because its thread has unshared the PID namespace.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn start(
+        arguments: Vec<OsString>,
+        prepare: impl FnOnce(&mut Command) + Send + 'static,
+        attend: impl FnOnce(&mut Child) + Send + 'static,
+    ) -> anyhow::Result<Self> {
+        let (tell, started) = channel();
+        let processes = ProcessSet::default();
+        let first = processes.clone();
+        // Both the namespace and the parent-death signal belong to the spawning thread.
+        let program = Self::by(processes, move || {
+            let spawn = || {
+                unshare(CloneFlags::CLONE_NEWPID)?;
+                let mut command = Command::new("/proc/self/exe");
+                command.args(arguments);
+                prepare(&mut command);
+                command.spawn()
+            };
+            let mut child = spawn().context("starting a program")?;
+            first.lock().insert(Pid::from_raw(child.id().cast_signed()));
+            tell.send(())?;
+            attend(&mut child);
+            Ok(code(child.wait().context("waiting for the command")?))
+        })?;
+        if started.recv().is_err() {
+            program.ended.recv().context("the thread that starts a program")??;
+        }
+        Ok(program)
+    }
+
+    /// Its exit code, or `None` if it is still running after `limit`.
+    ///
+    /// # Errors
+    /// If it could not be attended to.
+    pub fn wait(&self, limit: Duration) -> anyhow::Result<Option<i32>> {
+        match self.ended.recv_timeout(limit) {
+            Err(RecvTimeoutError::Timeout) => Ok(None),
+            ended => ended.context("the thread that supervises the program died")?.map(Some),
+        }
+    }
+
+    /// Ends it and all that it started.
+    pub fn kill(&self) {
+        self.processes.kill();
+    }
+}
+
+/// The exit code of a status: its own, or 128 and the signal's number.
+fn code(status: ExitStatus) -> i32 {
+    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
+}
+
+/// Makes this process die with its parent, which must be reading its stdout through a pipe.
+///
+/// # Errors
+/// If the parent is already dead, in which case the kernel would send no signal.
+pub fn die_with_parent() -> anyhow::Result<()> {
+    set_pdeathsig(Signal::SIGKILL).context("setting the parent-death signal")?;
+    // The parent's descriptors close before the signal is sent, so either the signal or the broken pipe shows its
+    // death.
+    let out = io::stdout();
+    let mut polled = [PollFd::new(out.as_fd(), PollFlags::empty())];
+    poll(&mut polled, PollTimeout::ZERO).context("polling standard output")?;
+    if polled[0].revents().is_some_and(|seen| seen.contains(PollFlags::POLLERR)) {
+        bail!("the parent process has exited");
+    }
+    Ok(())
+}
+
+/// This process's ID for a child's [`die_with`]. The child may be in another PID namespace, but sees the same `/proc`.
+pub(crate) fn starter() -> anyhow::Result<OsString> {
+    Ok(fs::read_link("/proc/self").context("/proc/self")?.into())
+}
+
+/// Like [`die_with_parent`], for when stdout is not a pipe to the parent.
+pub(crate) fn die_with(starter: &OsString) -> anyhow::Result<()> {
+    die_with_parent()?;
+    let status = fs::read_to_string("/proc/self/status").context("reading the parent's process ID")?;
+    if !status.lines().any(|line| line.strip_prefix("PPid:\t").is_some_and(|parent| starter == parent)) {
+        bail!("the parent process has exited");
+    }
+    Ok(())
+}
+
+/// Gives PID 1 of a new namespace its own mount namespace and `/proc`. It must already be set to die with its parent.
+///
+/// # Errors
+/// If the namespace cannot be set up.
+pub fn become_first() -> anyhow::Result<()> {
+    if std::process::id() != 1 {
+        bail!("this subcommand is internal to crashcheck");
+    }
+    unshare(CloneFlags::CLONE_NEWNS).context("a mount namespace")?;
+    make_private()?;
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let none: Option<&str> = None;
+    mount(Some("proc"), "/proc", Some("proc"), flags, none)
+        .context("mounting /proc, which a container must not mask (podman: --security-opt unmask=/proc/*)")
+}
+
+/// Runs a command under PID 1 of a new namespace, and returns its exit code.
+///
+/// # Errors
+/// If it cannot be run.
+pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
+    let [starter, how, command @ ..] = arguments else { bail!("no command") };
+    die_with(starter)?;
+    // Open it now: its path may be in the parent's `/proc`, which the next line hides.
+    let acks = std::env::var_os(privileges::ACKS).and_then(|acks| File::open(acks).ok());
+    become_first()?;
+    let how: Supervision = serde_json::from_slice(how.as_encoded_bytes()).context("how to supervise")?;
+    let _places = how.own_temp_dirs.then(|| TempDirs::new(&how.dir, multi_dir::above(&how.parts)));
+    multi_dir::show(&how.parts, &how.dir)?;
+    if let Some(cwd) = how.cwd.as_deref().map(names::name) {
+        std::env::set_current_dir(&cwd).with_context(|| Path::new(&cwd).display().to_string())?;
+    }
+    let (program, arguments) = command.split_first().context("no command")?;
+    let acks = acks.as_ref().map(|acks| (privileges::ACKS, format!("/proc/1/fd/{}", acks.as_raw_fd())));
+    let child = match Command::new(program).args(arguments).envs(acks).spawn() {
+        Ok(child) => Pid::from_raw(child.id().cast_signed()),
+        Err(e) => bail!("cannot start {}: {e}", Path::new(program).display()),
+    };
+    loop {
+        match waitpid(None, None)? {
+            WaitStatus::Exited(pid, code) if pid == child => return Ok(code),
+            WaitStatus::Signaled(pid, signal, _) if pid == child => return Ok(128 + signal as i32),
+            _ => {}
+        }
+    }
+}
+
+/// Kills every other process in this namespace, and returns how many were reaped. Only for PID 1.
+pub fn end_all_others() -> usize {
+    let mut ended = 0;
+    loop {
+        match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+            Ok(WaitStatus::StillAlive) => {
+                let _ = kill(Pid::from_raw(-1), Signal::SIGKILL);
+                ended += usize::from(waitpid(None, None).is_ok());
+            }
+            Ok(_) => {}
+            Err(_) => return ended,
+        }
+    }
+}
+
+/// The settings of a supervisor.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Supervision {
+    /// The recorded directory.
+    #[serde(with = "names::as_text")]
+    pub dir: PathBuf,
+    /// The directories to mount at their own paths, if there are several.
+    pub parts: Vec<Part>,
+    /// Whether the command gets private temporary directories.
+    pub own_temp_dirs: bool,
+    /// The working directory, as an encoded name, if not ours. The supervisor changes into it, because a forked child
+    /// holds our FUSE descriptor until it executes, and must not access that file system.
+    pub cwd: Option<String>,
+}
+
+impl Supervision {
+    /// The arguments of a command's supervisor, which this process must start.
+    ///
+    /// # Errors
+    /// If there is no /proc, or this cannot be written as JSON.
+    pub fn of(&self, command: &[OsString]) -> anyhow::Result<Vec<OsString>> {
+        Ok([&[SUPERVISE.into(), starter()?, serde_json::to_string(self)?.into()], command].concat())
+    }
+}

@@ -1,0 +1,244 @@
+//! Gives a checker private temporary directories.
+//!
+//! `/tmp` and similar directories get an in-memory overlay in this mount namespace. Existing files and submounts stay
+//! visible, while changes are private and are discarded by [`renew`](TempDirs::renew). A directory that cannot be
+//! overlaid stays shared, and is reported. System V IPC is private too. The parent of the state directory is also
+//! overlaid, so that no outside process can detach the states by removing their mount point.
+
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
+use rustix::fs::OFlags;
+
+/// The directories that programs use regardless of `TMPDIR`.
+const USUAL: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
+
+/// The overlaid directories of this process.
+#[derive(Debug)]
+pub struct TempDirs {
+    layers: Vec<Layer>,
+    /// Those that stay shared, and why.
+    pub shared: Vec<(PathBuf, io::Error)>,
+}
+
+/// An overlaid directory. A tmpfs between the original and the overlay holds the upper layer.
+#[derive(Debug)]
+struct Layer {
+    place: PathBuf,
+    /// The original directory.
+    below: File,
+    /// Its submounts.
+    inner: Vec<(PathBuf, File)>,
+    /// Where the state mount is parked while the overlay is renewed.
+    aside: File,
+    /// The upper directory. `number` makes its name unique.
+    upper: File,
+    number: u32,
+}
+
+impl TempDirs {
+    /// Overlays the usual temporary directories and `more`, except inside `shown`, the state directory. This process
+    /// must have its own mount namespace.
+    #[must_use]
+    pub fn new(shown: &Path, more: Vec<PathBuf>) -> Self {
+        // Best effort: few programs use System V IPC.
+        let _ = unshare(CloneFlags::CLONE_NEWIPC);
+        let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
+        let wanted = USUAL.iter().map(PathBuf::from).chain(named).chain(shown.parent().map(Path::to_owned));
+        let mut wanted: Vec<PathBuf> =
+            wanted.chain(more).filter_map(|place| fs::canonicalize(place).ok()).collect();
+        wanted.sort();
+        let mut places = Self { layers: Vec::new(), shared: Vec::new() };
+        for place in wanted {
+            let is_within = places.layers.iter().any(|layer| place.starts_with(&layer.place));
+            if is_within || place.starts_with(shown) || place == Path::new("/") {
+                continue;
+            }
+            match Layer::new(&place) {
+                Ok(layer) => places.layers.push(layer),
+                Err(e) => places.shared.push((place, e)),
+            }
+        }
+        // The working directory still refers to the directory under the overlay.
+        if let Ok(here) = std::env::current_dir().and_then(fs::canonicalize)
+            && places.layers.iter().any(|layer| here.starts_with(&layer.place))
+        {
+            let _ = std::env::set_current_dir(here);
+        }
+        places
+    }
+
+    /// Discards all changes. No process may be using the directories, but `shown` may be a mount inside one.
+    ///
+    /// # Errors
+    /// If an overlay cannot be remounted.
+    pub fn renew(&mut self, shown: &Path) -> io::Result<()> {
+        self.layers.iter_mut().try_for_each(|layer| layer.renew(shown))
+    }
+}
+
+impl Layer {
+    fn new(place: &Path) -> io::Result<Self> {
+        let below = at(place)?;
+        let inner = mounts_below(place)?;
+        memory(place)?;
+        let made = fs::create_dir(place.join("aside")).and_then(|()| {
+            let (aside, upper) = (at(&place.join("aside"))?, at(place)?);
+            let mut layer = Self { place: place.to_owned(), below, inner, aside, upper, number: 0 };
+            layer.lay().map(|()| layer)
+        });
+        if made.is_err() {
+            // Remove the tmpfs, which uncovers the original directory.
+            let _ = umount2(place, MntFlags::MNT_DETACH);
+        }
+        made
+    }
+
+    /// Mounts an empty overlay. The tmpfs must be the topmost mount at the path.
+    fn lay(&mut self) -> io::Result<()> {
+        self.number += 1;
+        let [upper, work] = self.parts();
+        fs::create_dir(&upper)?;
+        fs::create_dir(&work)?;
+        let like = fs::metadata(named(&self.below))?;
+        // This fails if the owner is not mapped in this user namespace.
+        let _ = chown(&upper, Some(like.uid()), Some(like.gid()));
+        fs::set_permissions(&upper, Permissions::from_mode(like.mode() & 0o7777))?;
+        self.upper = at(&upper)?;
+        let work = at(&work)?;
+        let [lower, above, work] =
+            [&self.below, &self.upper, &work].map(|file| named(file).display().to_string());
+        // Only real root may use the `trusted.*` extended attributes.
+        let whose = if is_root_of_all() { ",redirect_dir=on" } else { ",userxattr" };
+        let options = format!("lowerdir={lower},upperdir={above},workdir={work}{whose}");
+        let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
+        mount(Some("crashcheck"), &self.place, Some("overlay"), flags, Some(&*options))?;
+        for (path, file) in &self.inner {
+            let none = None::<&str>;
+            mount(Some(&named(file)), path, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
+        }
+        Ok(())
+    }
+
+    /// The upper and work directories of the current overlay.
+    fn parts(&self) -> [PathBuf; 2] {
+        ["upper", "work"].map(|part| self.place.join(format!("{part}{}", self.number)))
+    }
+
+    fn renew(&mut self, shown: &Path) -> io::Result<()> {
+        if fs::read_dir(named(&self.upper))?.next().is_none() {
+            return Ok(());
+        }
+        let is_within = shown.starts_with(&self.place);
+        if is_within {
+            move_mount(shown, &named(&self.aside))?;
+        }
+        umount2(&self.place, MntFlags::MNT_DETACH)?;
+        let waiting = at(&self.place.join("aside"))?;
+        self.parts().iter().try_for_each(fs::remove_dir_all)?;
+        self.lay()?;
+        if is_within { move_mount(&named(&waiting), shown) } else { Ok(()) }
+    }
+}
+
+fn move_mount(from: &Path, to: &Path) -> io::Result<()> {
+    let none = None::<&str>;
+    Ok(mount(Some(from), to, none, MsFlags::MS_MOVE, none)?)
+}
+
+/// Mounts a tmpfs that only its owner can access.
+fn memory(place: &Path) -> io::Result<()> {
+    let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
+    Ok(mount(Some("crashcheck"), place, Some("tmpfs"), flags, Some("mode=700"))?)
+}
+
+/// Opens an `O_PATH` descriptor, which keeps referring to the same file whatever is mounted over it later.
+///
+/// # Errors
+/// If it is not there.
+pub fn at(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).custom_flags(OFlags::PATH.bits().cast_signed()).open(path)
+}
+
+/// The path of a descriptor in `/proc/self/fd`.
+#[must_use]
+pub fn named(file: &File) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+fn is_root_of_all() -> bool {
+    let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    map.split_whitespace().eq(["0", "0", "4294967295"])
+}
+
+/// Makes `/proc/sys`, `/proc/sysrq-trigger` and `/sys` read-only, because writing there can run programs as root or
+/// kill processes. Only real root needs this.
+///
+/// # Errors
+/// If a system call fails.
+pub fn close_kernel() -> io::Result<()> {
+    if !is_root_of_all() {
+        return Ok(());
+    }
+    let none = None::<&str>;
+    let settings = ["/proc/sys", "/proc/sysrq-trigger"].map(PathBuf::from);
+    for path in settings.iter().filter(|path| path.exists()) {
+        mount(Some(path), path, none, MsFlags::MS_BIND, none)?;
+    }
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_RDONLY;
+    for path in mount_points()?.iter().filter(|path| settings.contains(path) || path.starts_with("/sys")) {
+        match mount(none, path, none, MsFlags::MS_REMOUNT | MsFlags::MS_BIND | flags, none) {
+            // Something else is mounted over it.
+            Ok(()) | Err(Errno::ENOENT | Errno::EINVAL) => {}
+            Err(e) => return Err(e.into()),
+        }
+    }
+    Ok(())
+}
+
+/// Where something is mounted.
+fn mount_points() -> io::Result<Vec<PathBuf>> {
+    let table = fs::read("/proc/self/mountinfo")?;
+    let field = |line: &[u8]| line.split(|byte| *byte == b' ').nth(4).map(plain);
+    Ok(table.split(|byte| *byte == b'\n').filter_map(field).collect())
+}
+
+/// The outermost mounts below a directory.
+fn mounts_below(place: &Path) -> io::Result<Vec<(PathBuf, File)>> {
+    let mut points = mount_points()?;
+    points.retain(|point| point != place && point.starts_with(place));
+    points.sort();
+    points.dedup_by(|later, earlier| later.starts_with(earlier));
+    points.into_iter().map(|point| Ok((point.clone(), at(&point)?))).collect()
+}
+
+/// Decodes the octal escapes in a path from `mountinfo`.
+fn plain(text: &[u8]) -> PathBuf {
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((first, later)) = rest.split_first() {
+        let octal =
+            later.get(..3).filter(|_| *first == b'\\').and_then(|digits| std::str::from_utf8(digits).ok());
+        let code = octal.and_then(|digits| u8::from_str_radix(digits, 8).ok());
+        bytes.push(code.unwrap_or(*first));
+        rest = if code.is_some() { &later[3..] } else { later };
+    }
+    PathBuf::from(std::ffi::OsString::from_vec(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_of_the_table_is_read_as_it_was_written() {
+        assert_eq!(plain(b"/a\\040b/\\134x\\0"), PathBuf::from("/a b/\\x\\0"));
+    }
+}
