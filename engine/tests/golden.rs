@@ -1,4 +1,4 @@
-//! The format does not change by accident: golden files, and FORMAT.md against the layouts.
+//! The format does not change by accident: golden files, and format.md against the layouts.
 //!
 //! `BLESS=1 cargo test -p seawall --test golden` writes the golden files and the worked example
 //! again; only a new format version may need it.
@@ -202,5 +202,5 @@ fn the_worked_examples_are_the_golden_bytes() {
         std::fs::write(format_md(), &fresh).unwrap();
         return;
     }
-    assert!(text == fresh, "an example in FORMAT.md differs from the golden files");
+    assert!(text == fresh, "an example in format.md differs from the golden files");
 }

@@ -330,7 +330,7 @@ fn an_insertion_moves_no_later_boundary() {
             let word = |at: &usize| u32::from_le_bytes(rest[at - 4..*at].try_into().unwrap());
             let least = (4096..=16 << 10)
                 .min_by_key(|at| word(at).wrapping_mul(0x915f_77f5).wrapping_add(0x3463_6463));
-            assert_eq!(least, Some(*len as usize), "as FORMAT.md says, or versions share no chunks");
+            assert_eq!(least, Some(*len as usize), "as format.md says, or versions share no chunks");
             &rest[*len as usize..]
         });
         bytes.insert(30_000, 7);
