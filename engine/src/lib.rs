@@ -39,6 +39,8 @@ compile_error!("seawall needs fsync of directories and POSIX rename, which Windo
 // The bytes of the files, under the names that this library uses.
 use seawall_format::{checksum, frame, record, segment, space, state, types};
 
+mod admission;
+mod background;
 pub mod backup;
 mod by_group;
 mod commit;
@@ -65,6 +67,7 @@ mod scan;
 mod sides;
 mod snapshot;
 mod status;
+mod store_lock;
 mod submit;
 mod sync;
 mod transition;

@@ -32,6 +32,16 @@ macro_rules! bugs {
     };
 }
 
+/// Runs `$action` if the bug is switched on for the file system `V` that is in scope, and `$condition` holds.
+macro_rules! failpoint {
+    ($bug:ident $(if $condition:expr)?, $action:expr) => {
+        if V::planted($crate::planted::Bug::$bug) $(&& $condition)? {
+            $action;
+        }
+    };
+}
+pub(crate) use failpoint;
+
 bugs! {
     AckWithoutSync: "no sync before the acknowledgement",
     AckBeforeSync: "acknowledged before the sync returns",

@@ -1,7 +1,7 @@
-//! The commit queue under shuttle, which chooses the order of the threads at each lock, channel and call of the disk.
+//! Tests the commit queue under shuttle, which chooses the thread order at every lock, channel and file system call.
 //!
-//! `cargo test -p seawall --features shuttle --test schedules`; `SCHEDULES` says how many are tried of each host. The
-//! control: each place of it that wakes a thread loses its wake-ups in turn, and acknowledgements come too early.
+//! Run `cargo test -p seawall --features shuttle --test schedules`. `SCHEDULES` sets the number of schedules for each
+//! scenario. Two tests check the scenarios themselves: they must detect each lost wake-up, and early acknowledgements.
 
 use std::cell::Cell;
 use std::io;
@@ -23,10 +23,10 @@ use shuttle::{Config, FailurePersistence, Runner, thread};
 
 const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(1), GroupId(2)];
 const SMALL: usize = 100;
-/// A frame of so many bytes is synced beside another.
+/// A frame of this size is written during the fsync of the previous one.
 const LARGE: usize = 64 << 10;
 const FOR_EVER: Duration = Duration::MAX;
-/// Those of frames.
+/// The fsyncs of segments.
 const SYNCS: (CallKind, &str) = (CallKind::SyncData, ".seg");
 
 thread_local! {
@@ -69,7 +69,7 @@ impl Vfs for Disk {
     }
 }
 
-/// What a host heard of an entry, and what a power loss would have left then.
+/// The reported outcome of an entry, and what a power loss at that moment would have left on disk.
 struct Heard {
     position: Position,
     group: GroupId,
@@ -78,7 +78,7 @@ struct Heard {
     image: Image,
 }
 
-/// A store, and what was heard of it. The lock is the system's: to note something lets no other thread run.
+/// A store and the outcomes that it reported. The mutex is not shuttle's, so recording an outcome never switches threads.
 #[derive(Clone)]
 struct Node {
     engine: Arc<Engine<Disk>>,
@@ -114,7 +114,7 @@ impl Node {
         node
     }
 
-    /// Any other thread may run before each call of the disk. `fault` is asked at those of a kind, on files with this in their name.
+    /// Lets other threads run before every file system call. Consults `fault` for calls of `kind` on paths that contain `name`.
     fn at_each(
         &self,
         (kind, name): (CallKind, &'static str),
@@ -126,7 +126,7 @@ impl Node {
         })));
     }
 
-    /// Such calls hang from now on. Each sends what lets it go on when it is dropped.
+    /// Makes such calls hang. Each one sends a token, and continues when that token is dropped.
     fn hang(&self, calls: (CallKind, &'static str)) -> mpsc::Receiver<mpsc::Sender<()>> {
         let (tell, told) = mpsc::channel();
         self.at_each(calls, move || {
@@ -137,7 +137,7 @@ impl Node {
         told
     }
 
-    /// The next entry of a group, and what is to be called with its outcome; `None` once the store takes nothing.
+    /// Submits a group's next entry. Returns its ticket and a function to record its outcome, or `None` if the store is down.
     fn submit(&self, group: GroupId, bytes: usize) -> Option<(Ticket<Disk>, impl FnOnce(Outcome) + use<>)> {
         let index = self.engine.group(group).unwrap().last.index.next();
         let mut batch = WriteBatch::new();
@@ -159,7 +159,7 @@ impl Node {
         Some((ticket, hear))
     }
 
-    /// Appends entries, and hears of each in one of the four ways that there are.
+    /// Appends entries, and gets the outcome of each in one of four ways, chosen at random.
     fn call(&self, group: GroupId, sizes: &[usize]) {
         let (tell, told) = mpsc::channel::<()>();
         for (ticket, hear) in sizes.iter().map_while(|bytes| self.submit(group, *bytes)) {
@@ -175,7 +175,7 @@ impl Node {
         told.recv().unwrap_err();
     }
 
-    /// A caller for each group, each on a thread, and `beside` on this one.
+    /// Runs one writer thread for each group, and `beside` concurrently on this thread.
     fn call_all(&self, sizes: &'static [usize], beside: impl FnOnce()) {
         let callers = GROUPS.map(|group| (self.clone(), group));
         let callers = callers.map(|(node, group)| thread::spawn(move || node.call(group, sizes)));
@@ -183,7 +183,7 @@ impl Node {
         callers.into_iter().for_each(|caller| caller.join().unwrap());
     }
 
-    /// Drops the handle. Then: outcomes follow the order of the stream, and each was true when it was said.
+    /// Drops the engine, then checks that the outcomes are in log order and that each was true when it was reported.
     fn judge(self) {
         let Self { engine, disk, heard } = self;
         drop(engine);
@@ -216,10 +216,10 @@ fn sometimes_fails() -> Option<Fault> {
     thread_rng().gen_ratio(1, 3).then_some(Fault::FailSync(SyncFailure::KeptClean))
 }
 
-/// What a host does with a store, from its open to its end.
-type Host = fn(&Image);
+/// What an application does with a store, from open to drop.
+type Scenario = fn(&Image);
 
-const HOSTS: &[(&str, Host)] = &[
+const SCENARIOS: &[(&str, Scenario)] = &[
     ("callers share frames", |image| {
         let node = Node::open(image, Options { mark_when_idle: Some(FOR_EVER), ..Options::default() });
         node.call_all(&[SMALL; 2], || ());
@@ -266,11 +266,11 @@ const HOSTS: &[(&str, Host)] = &[
         };
         let first = waiting(GROUPS[0], SMALL);
         let hangs = syncs.recv().unwrap();
-        // Who leads the second frame may wait for company, until a batch makes it large.
+        // The leader of the second frame waits for more batches, until one makes the frame large.
         let callers = [first, waiting(GROUPS[1], SMALL), waiting(GROUPS[2], LARGE)];
         drop((syncs.recv().unwrap(), hangs));
         node.at_each(SYNCS, || None);
-        // It ends when no call can tell any more.
+        // This ends when the last sender is dropped.
         syncs.iter().for_each(drop);
         callers.into_iter().for_each(|caller| caller.join().unwrap());
         node.judge();
@@ -342,7 +342,7 @@ const HOSTS: &[(&str, Host)] = &[
     }),
 ];
 
-/// Tries so many schedules of each host, half at random and half by priorities (PCT); names the first host that fails.
+/// Runs each scenario under `schedules` schedules, half random and half PCT. Returns the first scenario that fails.
 fn failing(seed: u64, schedules: usize) -> Option<&'static str> {
     static IMAGE: OnceLock<Image> = OnceLock::new();
     let mut config = Config::new();
@@ -350,7 +350,7 @@ fn failing(seed: u64, schedules: usize) -> Option<&'static str> {
         (1 << 20, FailurePersistence::None, true);
     let (half, config) = (schedules.div_ceil(2), || config.clone());
     Runner::new(RandomScheduler::new_from_seed(0, 1), config()).run(|| _ = IMAGE.get_or_init(new_store));
-    let fails = |host: Host| {
+    let fails = |host: Scenario| {
         let run = move || host(IMAGE.wait());
         let both = || {
             Runner::new(RandomScheduler::new_from_seed(seed, half), config()).run(run);
@@ -358,7 +358,7 @@ fn failing(seed: u64, schedules: usize) -> Option<&'static str> {
         };
         catch_unwind(AssertUnwindSafe(both)).is_err()
     };
-    HOSTS.iter().find(|(_, host)| fails(*host)).map(|(name, _)| *name)
+    SCENARIOS.iter().find(|(_, host)| fails(*host)).map(|(name, _)| *name)
 }
 
 fn variable<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str, default: T) -> T {
@@ -380,11 +380,11 @@ fn an_early_acknowledgement_is_found() {
     }
 }
 
-/// Wake-ups that only begin or end a wait for a time, of which shuttle knows nothing.
+/// Wake-ups that only start or shorten a timed wait. Shuttle has no timeouts, so it cannot detect their loss.
 const OF_TIMERS: &[(&str, &str)] = &[
-    ("commit.rs complete", "an idle store is marked"),
-    ("commit/upkeep.rs defer", "a deferred batch is synced"),
-    ("commit/merging.rs note_quarter", "a merge begins within a second"),
+    ("commit/flush.rs complete", "an idle store is marked"),
+    ("commit/leader.rs defer", "a deferred batch is synced"),
+    ("commit/background.rs note_quarter", "a merge begins within a second"),
 ];
 
 #[test]

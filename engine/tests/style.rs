@@ -1,237 +1,89 @@
-//! The layering and the style of the whole workspace, as tables and one check.
+//! Checks the workspace's module layering, forbidden words, and the lengths of files and functions.
 //!
-//! I own the tables: which module may use which, which words may stand where, how long a file and a
-//! function may be. I read source text, comments left out, and know no Rust beyond what rustfmt
-//! guarantees. I skip myself, because my tables hold every word that they forbid.
+//! The checks work on source text and rely on rustfmt's layout. This file is skipped, because its tables contain every
+//! word that they forbid.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of the format package, which know no file: every module may name them.
+/// The modules of the format crate. They cannot open a file, so every module may use them.
 const FORMAT: &[&str] = &["checksum", "frame", "record", "segment", "space", "state", "types"];
 
-/// Which modules of the engine a module may name besides, each below it. A module that is not here fails.
-const LAYERS: &[(&str, &[&str])] = &[
+/// Each module of the engine, from the bottom up, with the other modules that it may use. Every module must be listed.
+const LAYERS: &[(&str, &str)] = &[
     // Leaves.
-    ("by_group", &[]),
-    ("planted", &[]),
-    ("sides", &[]),
-    ("report", &["sides"]),
-    ("sync", &[]),
+    ("by_group", ""),
+    ("planted", ""),
+    ("sides", ""),
+    ("report", "sides"),
+    ("sync", ""),
     // The only place that touches files.
-    ("vfs", &["planted", "sides", "sync"]),
-    // Files of snapshots; their faults are values, which the errors carry.
-    ("snapshot", &["planted", "sync", "vfs"]),
-    ("error", &["report", "sides", "snapshot", "vfs"]),
-    ("options", &["error", "sides"]),
-    ("status", &["report", "sides"]),
+    ("vfs", "planted sides sync"),
+    // Snapshot files. This is below `error`, because errors carry its faults.
+    ("snapshot", "planted sync vfs"),
+    ("error", "report sides snapshot vfs"),
+    ("options", "error sides"),
+    ("status", "report sides"),
     // Pure: no file is opened here.
-    ("transition", &["by_group"]),
-    ("index", &["by_group", "report"]),
-    ("submit", &["by_group", "error", "planted", "transition", "vfs"]),
-    // Readers of segments, and the files beside them.
-    ("footer", &["vfs"]),
-    ("scan", &["planted", "transition", "vfs"]),
-    ("highwater", &["error", "sync", "vfs"]),
-    ("evidence", &["error", "planted", "sync", "vfs"]),
-    ("identity", &["error", "planted", "vfs"]),
-    ("quarantine", &["error", "vfs"]),
+    ("transition", "by_group"),
+    ("index", "by_group report"),
+    ("submit", "by_group error planted transition vfs"),
+    // Segment readers and the small metadata files.
+    ("footer", "vfs"),
+    ("scan", "planted transition vfs"),
+    ("highwater", "error sync vfs"),
+    ("evidence", "error planted sync vfs"),
+    ("identity", "error planted vfs"),
+    ("quarantine", "error vfs"),
     // The only one that writes segments.
     (
         "log",
-        &[
-            "by_group",
-            "error",
-            "evidence",
-            "footer",
-            "highwater",
-            "index",
-            "options",
-            "planted",
-            "quarantine",
-            "scan",
-            "status",
-            "sync",
-            "transition",
-            "vfs",
-        ],
+        "by_group error evidence footer highwater index options planted quarantine scan status sync \
+         transition vfs",
     ),
-    // Looking, deciding, making it true.
-    (
-        "facts",
-        &[
-            "error",
-            "evidence",
-            "footer",
-            "highwater",
-            "identity",
-            "log",
-            "planted",
-            "quarantine",
-            "report",
-            "scan",
-            "snapshot",
-            "vfs",
-        ],
-    ),
+    // Recovery: scan, decide, apply.
+    ("facts", "error evidence footer highwater identity log planted quarantine report scan snapshot vfs"),
     (
         "recovery",
-        &[
-            "error",
-            "evidence",
-            "facts",
-            "footer",
-            "highwater",
-            "identity",
-            "index",
-            "log",
-            "options",
-            "planted",
-            "quarantine",
-            "report",
-            "scan",
-            "snapshot",
-            "transition",
-            "vfs",
-        ],
+        "error evidence facts footer highwater identity index log options planted quarantine report scan \
+         snapshot transition vfs",
     ),
-    (
-        "create",
-        &[
-            "error",
-            "evidence",
-            "facts",
-            "highwater",
-            "identity",
-            "log",
-            "options",
-            "planted",
-            "snapshot",
-            "vfs",
-        ],
-    ),
-    // Two directories: which counts, and how each is healed and brought back.
+    ("create", "error evidence facts highwater identity log options planted snapshot vfs"),
+    // Mirrors: choosing a member, repair and resync.
     (
         "mirror",
-        &[
-            "error",
-            "evidence",
-            "facts",
-            "highwater",
-            "identity",
-            "log",
-            "options",
-            "planted",
-            "quarantine",
-            "recovery",
-            "report",
-            "sides",
-            "snapshot",
-            "sync",
-            "vfs",
-        ],
+        "error evidence facts highwater identity log options planted quarantine recovery report sides \
+         snapshot sync vfs",
     ),
     // The read-only handle.
-    (
-        "inspect",
-        &[
-            "error", "evidence", "facts", "identity", "index", "log", "recovery", "report", "scan",
-            "snapshot", "status", "vfs",
-        ],
-    ),
-    // A store as of one position, and copies of it.
+    ("inspect", "error evidence facts identity index log recovery report scan snapshot status vfs"),
+    // Backups and checkpoints.
     (
         "backup",
-        &[
-            "error",
-            "evidence",
-            "facts",
-            "footer",
-            "highwater",
-            "identity",
-            "index",
-            "inspect",
-            "planted",
-            "recovery",
-            "report",
-            "scan",
-            "snapshot",
-            "sync",
-            "vfs",
-        ],
+        "error evidence facts footer highwater identity index inspect planted recovery report scan \
+         snapshot sync vfs",
     ),
-    // What a host calls.
-    (
-        "commit",
-        &[
-            "by_group",
-            "error",
-            "evidence",
-            "highwater",
-            "identity",
-            "log",
-            "options",
-            "planted",
-            "report",
-            "snapshot",
-            "submit",
-            "sync",
-            "vfs",
-        ],
-    ),
+    // The write path, from the bottom up.
+    ("store_lock", "error identity sync vfs"),
+    ("admission", "error log options planted report submit vfs"),
+    ("commit", "admission error log options planted store_lock submit sync vfs"),
+    ("background", "admission commit error evidence highwater log options planted snapshot status sync vfs"),
+    // The writable handle.
     (
         "engine",
-        &[
-            "backup",
-            "inspect",
-            "commit",
-            "create",
-            "error",
-            "evidence",
-            "facts",
-            "identity",
-            "index",
-            "log",
-            "mirror",
-            "options",
-            "planted",
-            "quarantine",
-            "recovery",
-            "report",
-            "sides",
-            "snapshot",
-            "status",
-            "submit",
-            "sync",
-            "vfs",
-        ],
+        "admission background backup inspect commit create error evidence facts identity index log mirror \
+         options planted quarantine recovery report sides snapshot status store_lock submit sync vfs",
     ),
-    // The door for checkers and fuzzers.
+    // The interface for checkers and fuzzers.
     (
         "internals",
-        &[
-            "engine",
-            "error",
-            "evidence",
-            "facts",
-            "footer",
-            "highwater",
-            "identity",
-            "inspect",
-            "log",
-            "options",
-            "planted",
-            "quarantine",
-            "scan",
-            "snapshot",
-            "sync",
-            "vfs",
-        ],
+        "engine error evidence facts footer highwater identity inspect log options planted quarantine \
+         scan snapshot sync vfs",
     ),
 ];
 
-/// Words that may stand only in some places.
+/// Words that are allowed only in some files.
 struct Rule {
     name: &'static str,
     words: &'static [&'static str],
@@ -291,7 +143,9 @@ const RULES: &[Rule] = &[
         // `write_timeout` waits, syncs and stalls are measured, the pool has a budget; no file and no decision
         // about one depends on it.
         except: &[
-            "engine/src/engine.rs",
+            "engine/src/background",
+            "engine/src/engine/throttle.rs",
+            "engine/src/engine/write.rs",
             "engine/src/commit",
             "engine/src/log/segments.rs",
             "crashcheck/core/src/pool.rs",
@@ -439,7 +293,8 @@ fn layering(source: &Source) -> Vec<String> {
     };
     edges(&source.code)
         .into_iter()
-        .filter(|used| *used != module && !allowed.contains(used) && !FORMAT.contains(used))
+        .filter(|used| *used != module && !FORMAT.contains(used))
+        .filter(|used| !allowed.split(' ').any(|allowed| allowed == *used))
         .map(|used| format!("{}: {module} may not use {used}", source.path))
         .collect()
 }
@@ -474,7 +329,7 @@ fn modules_use_what_is_below_them() {
 fn no_modules_use_one_another() {
     let mut below: Vec<&str> = Vec::new();
     for (module, uses) in LAYERS {
-        let above: Vec<_> = uses.iter().filter(|used| !below.contains(used)).collect();
+        let above: Vec<_> = uses.split_whitespace().filter(|used| !below.contains(used)).collect();
         assert!(above.is_empty(), "{module} stands above {above:?}");
         below.push(module);
     }

@@ -231,7 +231,7 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     entries.sort();
     for path in entries {
         let stem = path.file_stem().unwrap_or_default();
-        if stem == "tests" || stem == "vfs" && path.is_dir() {
+        if stem == "tests" || stem == "bugs" || stem == "vfs" && path.is_dir() {
             continue;
         } else if path.is_dir() {
             collect(&path, files)?;

@@ -1,8 +1,7 @@
-//! The callbacks of one frame.
+//! The callbacks of one frame, ordered by position and then by arrival.
 //!
-//! I own their order: by position, and then as they came. Those of one type that follow each other share their memory. A box
-//! for each is made on one thread and freed on another, which cost a host of small batches a tenth of its time. I do not
-//! know which thread calls them (see delivery).
+//! Consecutive callbacks of the same type share one allocation. A box for each would be allocated on one thread and freed
+//! on another, which costs an application with small batches about a tenth of its time.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,17 +10,17 @@ use smallvec::SmallVec;
 
 use crate::types::{Outcome, Position};
 
-/// What a host wants to be called with an outcome.
+/// An application's function that receives an outcome.
 pub(crate) trait Callback: FnOnce(Outcome) + Send + 'static {}
 
 impl<F: FnOnce(Outcome) + Send + 'static> Callback for F {}
 
-/// Callbacks of one type, by ascending positions.
+/// Callbacks of one type, in position order.
 type RunOf<F> = SmallVec<[(Position, F); 1]>;
 
-/// A [`RunOf`] any type.
+/// A [`RunOf`] with its type erased.
 trait Run: Any + Send {
-    /// Takes out those above a position; `None` if that is all of them.
+    /// Splits off the callbacks after `position`. Returns `None`, and changes nothing, if that would be all of them.
     fn split(&mut self, position: Position) -> Option<Box<dyn Run>>;
     fn call(self: Box<Self>, outcome: Outcome);
 }
@@ -42,7 +41,7 @@ impl<F: Callback> Run for RunOf<F> {
     }
 }
 
-/// Runs, each with a position that none of it is above, and none of the next is below.
+/// A list of runs. Each has a boundary: its own positions are at most that, and those of the next run at least that.
 #[derive(Default)]
 pub(super) struct Callbacks(Vec<(Position, Box<dyn Run>)>);
 
@@ -78,7 +77,7 @@ impl Callbacks {
         self.0.insert(at, (position, Box::new(RunOf::from_buf([(position, callback)]))));
     }
 
-    /// Calls each once. A panic is caught and counted.
+    /// Calls each callback once. A panic is caught and counted.
     pub(super) fn call(self, outcome: Outcome) {
         self.0.into_iter().for_each(|(_, run)| run.call(outcome));
     }
@@ -92,20 +91,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn they_are_called_by_position_and_then_as_they_came(
+        fn callbacks_run_in_position_order_and_then_in_arrival_order(
             given in proptest::collection::vec((0..8u64, proptest::bool::weighted(0.8)), 0..30),
         ) {
-            let (mut callbacks, (tell, told)) = (Callbacks::default(), std::sync::mpsc::channel());
+            let (mut callbacks, (sender, calls)) = (Callbacks::default(), std::sync::mpsc::channel());
             for (n, &(position, is_usual)) in given.iter().enumerate() {
-                let tell = tell.clone();
-                let callback = move |_| tell.send((position, n)).unwrap();
+                let sender = sender.clone();
+                let callback = move |_| sender.send((position, n)).unwrap();
                 match is_usual {
                     true => callbacks.insert(Position(position), callback),
                     false => callbacks.insert(Position(position), Box::new(callback)),
                 }
             }
             callbacks.call(Outcome::Durable);
-            let called: Vec<_> = told.try_iter().collect();
+            let called: Vec<_> = calls.try_iter().collect();
             prop_assert!(called.is_sorted() && called.len() == given.len(), "{:?}", called);
         }
     }

@@ -1,8 +1,7 @@
-//! Callbacks, on a thread of their own or on the thread at hand.
+//! Runs callbacks once each, in the order in which they were pushed, with no lock held.
 //!
-//! I own the order: callbacks are called once each, in the order in which they were handed over, under no lock.
-//! (C11) Where no thread can be started, whoever settles a frame calls them, one caller at a time. I do not know
-//! what an outcome means.
+//! A threaded delivery sends them to its own thread. An inline delivery, or one whose thread cannot be started, queues
+//! them. The pushing thread then runs the queue, unless another thread is already doing so and will reach them too.
 
 use std::collections::VecDeque;
 
@@ -10,35 +9,31 @@ use super::Callbacks;
 use crate::sync::{Mutex, Worker, lock, mpsc};
 use crate::types::Outcome;
 
-/// Callbacks that wait for the same outcome.
-type Told = (Callbacks, Outcome);
+/// Callbacks with the outcome to pass to them.
+type Ready = (Callbacks, Outcome);
 
-/// The way to a thread that calls back.
-type Thread = (mpsc::Sender<Told>, Worker);
+type Thread = (mpsc::Sender<Ready>, Worker);
 
-/// The thread that calls back, once there is something to call; or what waits for a thread at hand.
 pub(super) struct Delivery {
-    /// `None` if there is to be no thread.
+    /// Starts the thread when the first callback arrives. `None` for an inline delivery.
     start: Option<fn() -> std::io::Result<Thread>>,
     thread: Option<Thread>,
-    waiting: VecDeque<Told>,
-    /// Somebody calls what waits.
+    waiting: VecDeque<Ready>,
+    /// A thread is running callbacks, so others must only add to `waiting`.
     calling: bool,
 }
 
 impl Delivery {
-    /// For callbacks that may block.
-    pub(super) fn on_a_thread() -> Self {
-        Self { start: Some(start), ..Self::at_hand() }
+    pub(super) fn threaded() -> Self {
+        Self { start: Some(start), ..Self::inline() }
     }
 
-    /// For callbacks that whoever settles a frame calls.
-    pub(super) fn at_hand() -> Self {
+    pub(super) fn inline() -> Self {
         Self { start: None, thread: None, waiting: VecDeque::new(), calling: false }
     }
 
-    /// Takes callbacks over. Where this says so, [`call_waiting`] must follow under no lock.
-    pub(super) fn take(&mut self, callbacks: Callbacks, outcome: Outcome) -> bool {
+    /// Accepts callbacks. If this returns `true`, the caller must release all locks and call [`call_waiting`].
+    pub(super) fn push(&mut self, callbacks: Callbacks, outcome: Outcome) -> bool {
         if callbacks.is_empty() {
             return false;
         }
@@ -47,11 +42,12 @@ impl Delivery {
             && self.waiting.is_empty()
             && !self.calling
         {
-            self.thread = start().inspect_err(|e| tracing::warn!(%e, "no thread to call back on")).ok();
+            self.thread =
+                start().inspect_err(|e| tracing::warn!(%e, "cannot start the callback thread")).ok();
         }
         match &self.thread {
             Some((sender, _)) => {
-                assert!(self.waiting.is_empty(), "nobody is passed over");
+                assert!(self.waiting.is_empty(), "no callback is overtaken");
                 sender.send((callbacks, outcome)).expect("the thread outlives its sender");
                 false
             }
@@ -63,13 +59,13 @@ impl Delivery {
     }
 }
 
-/// Ends the thread when it has called all that it was given. What is handed over meanwhile is called after that.
+/// Lets the thread finish its callbacks and joins it. Callbacks that are pushed meanwhile run afterwards, on this thread.
 pub(super) fn end(delivery: &Mutex<Delivery>) {
     let mut held = lock(delivery);
     let Some((sender, thread)) = held.thread.take() else { return };
     held.calling = true;
     drop((held, sender));
-    // A callback may itself drop the last handle: a thread does not wait for itself.
+    // A callback may have dropped the engine, and a thread cannot join itself.
     if !thread.is_current() {
         drop(thread.join());
     }
@@ -78,29 +74,28 @@ pub(super) fn end(delivery: &Mutex<Delivery>) {
 }
 
 fn start() -> std::io::Result<Thread> {
-    let (sender, receiver) = mpsc::channel::<Told>();
+    let (sender, receiver) = mpsc::channel::<Ready>();
     let run = move || receiver.into_iter().for_each(|(callbacks, outcome)| callbacks.call(outcome));
     let thread = Worker::start("seawall-delivery", run)?;
     Ok((sender, thread))
 }
 
-/// Calls what waits, unless somebody does.
+/// Runs the queued callbacks, unless another thread is already running them.
 pub(super) fn call_waiting(delivery: &Mutex<Delivery>) {
     let next = |done: bool| {
         let mut delivery = lock(delivery);
         if delivery.calling && !done {
             return None;
         }
-        // (C11)
         assert_eq!(delivery.calling, done, "one thread calls at a time");
         let next = delivery.waiting.pop_front();
         delivery.calling = next.is_some();
         next
     };
-    let mut told = next(false);
-    while let Some((callbacks, outcome)) = told {
+    let mut ready = next(false);
+    while let Some((callbacks, outcome)) = ready {
         callbacks.call(outcome);
-        told = next(true);
+        ready = next(true);
     }
 }
 
@@ -111,26 +106,26 @@ mod tests {
     use super::*;
     use crate::types::Position;
 
-    /// Callbacks that are handed over while one of them runs are called after it, by who calls already.
+    /// Callbacks that are pushed from inside a callback run after it, on the thread that is already calling.
     #[test]
     fn without_a_thread_callbacks_are_called_once_each_in_order() {
         let delivery = Arc::new(Mutex::new(Delivery {
             start: Some(|| Err(std::io::ErrorKind::WouldBlock.into())),
-            ..Delivery::at_hand()
+            ..Delivery::inline()
         }));
-        let (told, calls) = mpsc::channel();
+        let (sender, calls) = mpsc::channel();
         let give = |n: u64, inner: Vec<u64>| {
-            let (told, again, more) = (told.clone(), delivery.clone(), told.clone());
+            let (sender, again, more) = (sender.clone(), delivery.clone(), sender.clone());
             let callback = move |outcome| {
-                told.send((n, outcome)).unwrap();
+                sender.send((n, outcome)).unwrap();
                 for n in inner {
                     let more = more.clone();
                     let callback = move |outcome| more.send((n, outcome)).unwrap();
-                    assert!(lock(&again).take(Callbacks::one(Position(n), callback), Outcome::Durable));
+                    assert!(lock(&again).push(Callbacks::one(Position(n), callback), Outcome::Durable));
                     call_waiting(&again);
                 }
             };
-            assert!(lock(&delivery).take(Callbacks::one(Position(n), callback), Outcome::Durable));
+            assert!(lock(&delivery).push(Callbacks::one(Position(n), callback), Outcome::Durable));
         };
         give(1, vec![4, 5]);
         give(2, vec![]);

@@ -1,81 +1,297 @@
-//! A frame between its write and its acknowledgement.
+//! The steps that make a frame durable: take it from the queue, write it, fsync it and acknowledge it.
 //!
-//! I own the sync of a frame, and that a frame which is dropped on the way poisons. I do not know who is told (see commit).
+//! The write and the fsync run with the queue's mutex released. Each fsync uses a file handle that no other fsync in
+//! progress uses, and that was opened before the frame was written. Linux reports a writeback error once per handle, so
+//! with a shared or newer handle an fsync could succeed although the frame was lost.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::Shared;
-use crate::error::Result;
-use crate::planted::Bug;
-use crate::sync::unwound;
-use crate::types::{Position, SegmentId};
+use super::frames::InFlight;
+use super::{CommitQueue, State, bugs};
+use crate::admission::Shortage;
+use crate::error::{Error, Result};
+use crate::frame::{self, FrameKind};
+use crate::log::{Log, LogTail};
+use crate::planted::{Bug, failpoint};
+use crate::record::{Kind, Record};
+use crate::segment::Seal;
+use crate::space::Content;
+use crate::sync::{MutexGuard, lock, unwound};
+use crate::types::{Outcome, Position, SegmentId};
 use crate::vfs::os::OsVfs;
 use crate::vfs::{File, Vfs};
 
-/// A frame that was written.
-pub(super) struct Written<V: Vfs> {
-    pub shared: Arc<Shared<V>>,
-    pub file: Arc<V::File>,
-    pub segment: SegmentId,
-    pub last: Position,
+/// What the writing thread needs to know about its frame once it has released the mutex.
+pub(super) struct WriteJob {
+    records: Arc<Vec<Record>>,
+    content: Content,
+    last: Position,
+    /// The durable watermark to store in the frame's header.
+    watermark: Position,
+    largest_state: u64,
 }
 
-/// A frame that was written and must be synced.
-#[must_use = "what it wrote is not durable until it is synced and acknowledged"]
-pub struct Flush<V: Vfs = OsVfs>(pub(super) Option<Written<V>>);
+/// The handle that a frame was written through, the frame's length in the segment, and the new end of the log.
+pub(super) type Appended<V> = (Arc<<V as Vfs>::File>, u64, LogTail);
+
+impl<V: Vfs> CommitQueue<V> {
+    /// Writes the first queued frame for the application to sync. Returns `None` if no frame may be written now.
+    pub(crate) fn begin_flush(self: &Arc<Self>) -> Result<Option<Flush<V>>> {
+        let mut state = self.lock();
+        state.check_poison()?;
+        let Some(job) = self.take(&mut state, true) else { return Ok(None) };
+        drop(state);
+        self.write(job)
+    }
+
+    /// Takes the first queued frame and the right to write it, if it may be written now.
+    pub(super) fn take(&self, state: &mut State, by_application: bool) -> Option<WriteJob> {
+        if !state.may_write(&self.options, by_application) {
+            return None;
+        }
+        let frames = &mut state.frames;
+        let frame = frames.queued.pop_front()?;
+        state.needs_driver &= !frames.queued.is_empty();
+        let watermark = if V::planted(Bug::MarkIsWritten) { frames.written } else { frames.durable };
+        let (records, last, content) = (frame.records.clone(), frame.last, frame.content);
+        assert!(!records.is_empty(), "a frame holds a batch");
+        assert!(watermark <= frames.written, "the watermark covers only earlier frames");
+        assert_eq!(frames.written.0 + records.len() as u64, last.0, "frames are written in position order");
+        frames.written = last;
+        frames.begin_writing();
+        frame.gate.try_lead();
+        let job = WriteJob { records, content, last, watermark, largest_state: frame.largest_state };
+        let started = Some(state.background.start_operation());
+        frames.in_flight.push_back(InFlight { frame, span: 0, is_synced: false, by_application, started });
+        Some(job)
+    }
+
+    /// Writes a frame, then gives up the right to write, so that the next frame can be written during this one's fsync.
+    pub(super) fn write(self: &Arc<Self>, job: WriteJob) -> Result<Option<Flush<V>>> {
+        let result = unwound(|| self.append(&job)).unwrap_or_else(|e| Err(Error::io("write", "the log")(e)));
+        let (mut state, last) = (self.lock(), job.last);
+        state.frames.is_writing = false;
+        let (file, span, tail) = match result {
+            Ok(appended) => appended,
+            Err(e) => {
+                failpoint!(WrittenTakenBack, state.frames.written = state.frames.durable);
+                state.frames.note_returned(last);
+                state.set_poison(&e.to_string());
+                self.publish(state);
+                return Err(Error::Poisoned { cause: e.to_string() });
+            }
+        };
+        let previous = state.admission.set_tail(tail, &job.content);
+        self.note_progress(&mut state, previous);
+        drop(job);
+        let sent = state.frames.in_flight.back_mut().expect("a frame is in flight until it is acknowledged");
+        assert_eq!((sent.frame.last, sent.span), (last, 0), "one thread writes a frame, once");
+        sent.span = span;
+        self.notify(state);
+        failpoint!(TruncateAckedEarly if bugs::holds_only(self, last, Kind::Truncate), return bugs::ack(self, last));
+        failpoint!(VoteAckedEarly if bugs::holds_only(self, last, Kind::Vote), return bugs::ack(self, last));
+        Ok(Some(Flush(Some(Unacknowledged { queue: self.clone(), file, segment: tail.segment, last }))))
+    }
+
+    /// Encodes a frame and appends it to the log, after a rotation if the active segment is too full.
+    fn append(&self, job: &WriteJob) -> Result<Appended<V>> {
+        let WriteJob { ref records, content, last, watermark, largest_state } = *job;
+        let mut log = self.log();
+        let mut encoded = log.encode(records, FrameKind::Batch, watermark);
+        let wrong_file = V::planted(Bug::SyncWrongFile).then(|| log.active.reader.clone());
+        log.active.largest_state = largest_state;
+        if !log.has_room(&encoded, records) {
+            log.rotate(content.is_control())?;
+            log.active.largest_state = largest_state;
+            encoded = log.encode(records, FrameKind::Batch, watermark);
+            assert!(log.has_room(&encoded, records), "an admitted frame fits a fresh segment");
+        }
+        let frame::Header { directory_len, payload_len, .. } = encoded.header;
+        assert_eq!(u64::from(payload_len), content.payload, "admission counted each byte");
+        assert!(u64::from(directory_len + payload_len) <= content.bytes(), "admission's bound holds");
+        let (file, span) = (log.description()?, u64::from(encoded.header.span()));
+        log.put(encoded, records, &file).map_err(|e| Error::io("write", &log.active.reader.path)(e))?;
+        assert_eq!(log.position, last, "the queue and the log agree on positions");
+        metrics::histogram!("seawall_frame_bytes").record(span as f64);
+        failpoint!(SyncWrongFile, return bugs::sync_previous_segment(self, log, wrong_file, file, span));
+        Ok((file, span, log.tail()))
+    }
+
+    /// Records the result of a frame's fsync and delivers the outcomes that follow from it.
+    pub(super) fn complete(&self, last: Position, mut synced: std::io::Result<()>) -> Result<()> {
+        let mut state = self.lock();
+        failpoint!(SyncErrorIgnored, synced = Ok(()));
+        if let Err(e) = synced {
+            failpoint!(NotPoisoned, return bugs::forget(self, state, last));
+            state.set_poison(&format!("a sync failed: {e}"));
+        }
+        if state.poison.is_some() {
+            state.frames.note_returned(last);
+        } else {
+            // If the stored watermark was up to date, the driver sleeps without a timeout. It now has to start its timer.
+            let starts_timer = !state.has_stale_watermark() && self.options.mark_when_idle.is_some();
+            state.frames.note_synced::<V>(last);
+            if starts_timer {
+                self.driver.notify_one();
+            }
+        }
+        let result = state.check_poison();
+        self.publish(state);
+        result
+    }
+
+    /// Returns a file handle to the pool of the active segment. A handle of an older segment is closed, with no lock held.
+    fn release_handle(&self, file: Arc<V::File>, segment: SegmentId) {
+        let mut catalog = self.segments.catalog();
+        if catalog.active == segment && !V::planted(Bug::SharedDescription) {
+            return catalog.free.push(file);
+        }
+        drop(catalog);
+        drop(file);
+    }
+
+    /// Ignores a panic of the previous holder, which has poisoned the queue.
+    pub(super) fn log(&self) -> MutexGuard<'_, Log<V>> {
+        lock(&self.log)
+    }
+
+    /// Waits for the right to write, for a change to the log that is not a frame.
+    fn exclude_writers(&self) -> Result<WriteExclusion<'_, V>> {
+        let mut state = self.lock();
+        // The current write may never return. The application then abandons the store, which poisons the queue.
+        while state.frames.is_writing && state.poison.is_none() {
+            state = self.sleep(state, None);
+        }
+        state.check_writable()?;
+        state.frames.begin_writing();
+        Ok(WriteExclusion(self))
+    }
+
+    /// Calls `read` with the log between two writes.
+    pub(crate) fn read_log<T>(&self, read: impl FnOnce(&Log<V>) -> T) -> Result<T> {
+        let (_exclusion, log) = (self.exclude_writers()?, self.log());
+        Ok(read(&log))
+    }
+
+    /// Rotates to a fresh segment unless the active one has no record, and returns the last sealed position. Queued frames
+    /// may be counting on the rest of the active segment: if they would not fit without it, returns the shortage to resolve first.
+    pub(crate) fn try_seal(&self) -> Result<ControlFlow<Position, Shortage>> {
+        let (exclusion, mut guard) = (self.exclude_writers()?, self.lock());
+        let state = &mut *guard;
+        if let Some(shortage) = state.admission.give_up_tail(&self.segments, &state.frames) {
+            return Ok(ControlFlow::Continue(shortage));
+        }
+        drop(guard);
+        let mut log = self.log();
+        let has_records = log.position > log.active.header.cut;
+        let rotated = unwound(|| if has_records { log.rotate(false) } else { Ok(()) });
+        let sealed = rotated.unwrap_or_else(|e| Err(Error::io("seal", "a segment")(e)));
+        let (last, tail) = (log.position, log.tail());
+        drop(log);
+        let mut state = self.lock();
+        state.admission.set_tail(tail, &Content::default());
+        // The files are in doubt, so poison the queue before another thread can write. Waiters are woken below.
+        if let Err(e @ Error::Io { .. }) = &sealed {
+            state.set_poison(&e.to_string());
+        }
+        drop((state, exclusion));
+        sealed.map(|()| ControlFlow::Break(last)).inspect_err(|e| self.poison_on(e))
+    }
+
+    /// The first step of a clean shutdown: makes all submitted batches durable.
+    pub(crate) fn drain(self: &Arc<Self>) -> Result<()> {
+        // While the engine exists, only `abandon` closes the queue.
+        let (last, is_abandoned) = self.read(|state| (state.frames.submitted, state.closed));
+        if is_abandoned || self.wait(last) != Outcome::Durable || self.log().in_doubt {
+            return Err(Error::Poisoned { cause: self.read(State::failure) });
+        }
+        Ok(())
+    }
+
+    /// The last step of a clean shutdown: stops all writes, seals the active segment and raises the high-water file.
+    pub(crate) fn seal_closed(&self) -> Result<()> {
+        self.lock().closed = true;
+        let mut log = self.log();
+        log.seal(Seal::Closed, SegmentId(0))?;
+        log.raise_high_water()
+    }
+}
+
+/// Holds the right to write. No frame is written until it is dropped.
+struct WriteExclusion<'a, V: Vfs>(&'a CommitQueue<V>);
+
+impl<V: Vfs> Drop for WriteExclusion<'_, V> {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.frames.is_writing = false;
+        self.0.notify(state);
+    }
+}
+
+struct Unacknowledged<V: Vfs> {
+    queue: Arc<CommitQueue<V>>,
+    file: Arc<V::File>,
+    segment: SegmentId,
+    last: Position,
+}
+
+/// A frame that has been written but not synced, as returned by [`Engine::begin_flush`](crate::Engine::begin_flush).
+///
+/// Call [`Flush::sync`] and then [`Synced::acknowledge`]. Dropping a `Flush` poisons the store.
+#[must_use = "the frame is not durable until it is synced and acknowledged"]
+pub struct Flush<V: Vfs = OsVfs>(Option<Unacknowledged<V>>);
 
 impl<V: Vfs> Flush<V> {
-    /// Makes the frame durable. Several flushes may be synced at once, in any order.
+    /// Blocks until the frame's fsync returns. Several flushes may be synced concurrently and in any order. An error is
+    /// reported by [`Synced::acknowledge`].
     pub fn sync(mut self) -> Synced<V> {
-        let mut written = self.0.take().expect("taken once");
-        if V::planted(Bug::AckBeforeSync) {
-            drop(written.shared.complete(written.last, Ok(())));
-        }
-        let begun = Instant::now();
-        if V::planted(Bug::DescriptionTooLate)
-            && let Ok(late) = written.shared.log().fresh_description()
-        {
-            written.file = late;
-        }
-        let sync = || unwound(|| written.file.sync_data()).flatten();
-        let mut result = if V::planted(Bug::AckWithoutSync) { Ok(()) } else { sync() };
-        if result.is_err() && V::planted(Bug::SyncRetried) {
-            result = sync();
-        }
-        metrics::histogram!("seawall_sync_seconds").record(begun.elapsed());
-        Synced(Some((written, result)))
+        let mut frame = self.0.take().expect("taken once");
+        failpoint!(AckBeforeSync, drop(frame.queue.complete(frame.last, Ok(()))));
+        failpoint!(AckWithoutSync, return Synced(Some((frame, Ok(())))));
+        failpoint!(DescriptionTooLate, bugs::reopen(&frame.queue, &mut frame.file));
+        let started = Instant::now();
+        let sync = || unwound(|| frame.file.sync_data()).flatten();
+        let mut result = sync();
+        failpoint!(SyncRetried if result.is_err(), result = sync());
+        metrics::histogram!("seawall_sync_seconds").record(started.elapsed());
+        Synced(Some((frame, result)))
     }
 }
 
 impl<V: Vfs> Drop for Flush<V> {
     fn drop(&mut self) {
-        if let Some(written) = self.0.take() {
-            let abandoned = std::io::Error::other("a flush was dropped before its sync");
-            drop(written.shared.complete(written.last, Err(abandoned)));
+        if let Some(frame) = self.0.take() {
+            let dropped = std::io::Error::other("a flush was dropped before its sync");
+            drop(frame.queue.complete(frame.last, Err(dropped)));
         }
     }
 }
 
-/// A frame whose sync has returned.
-#[must_use = "nobody is told until it is acknowledged"]
-pub struct Synced<V: Vfs = OsVfs>(Option<(Written<V>, std::io::Result<()>)>);
+/// A frame whose fsync has returned, successfully or not. Dropping it acknowledges the frame and discards any error.
+#[must_use = "the frame's tickets do not complete until it is acknowledged"]
+pub struct Synced<V: Vfs = OsVfs>(Option<(Unacknowledged<V>, std::io::Result<()>)>);
 
 impl<V: Vfs> Synced<V> {
-    /// Acknowledges it, and all that only waited for it; an error poisons the store.
+    /// Reports the result of the fsync to the store. The frame's tickets become `Durable` as soon as all earlier frames
+    /// are acknowledged too.
+    ///
+    /// # Errors
+    /// [`Error::Poisoned`] if the fsync failed or the store was already poisoned.
     pub fn acknowledge(mut self) -> Result<()> {
-        let (Written { shared, file, segment, last }, result) = self.0.take().expect("taken once");
+        let (Unacknowledged { queue, file, segment, last }, result) = self.0.take().expect("taken once");
         if result.is_ok() {
-            shared.give_back(file, segment);
+            queue.release_handle(file, segment);
         }
-        shared.complete(last, result)
+        queue.complete(last, result)
     }
 }
 
 impl<V: Vfs> Drop for Synced<V> {
     fn drop(&mut self) {
-        if let Some((written, result)) = self.0.take() {
-            drop(written.shared.complete(written.last, result));
+        if let Some((frame, result)) = self.0.take() {
+            drop(frame.queue.complete(frame.last, result));
         }
     }
 }

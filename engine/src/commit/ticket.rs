@@ -1,98 +1,167 @@
-//! What a host holds of a batch that it submitted.
-//!
-//! I own the ways to hear of an outcome: to ask, to wait, to be called back. I do not know what settles it (see commit).
+//! Tickets: the ways in which an application learns the outcome of a batch.
 
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::leading::Gate;
-use super::{Callback, Front, Shared};
+use super::leader::Gate;
+use super::{Callback, CommitQueue, Guard};
+use crate::sync::{Mutex, lock};
 use crate::types::{Outcome, Position};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
-/// A submitted batch. Dropping it cancels nothing.
-#[must_use = "the batch may be lost in a crash until the ticket says Durable"]
+/// A batch that has just been queued. The submission's critical section lasts until one of the two methods is called.
+pub(crate) struct Accepted<'a, V: Vfs> {
+    pub(super) queue: &'a Arc<CommitQueue<V>>,
+    pub(super) state: Guard<'a>,
+}
+
+impl<V: Vfs> Accepted<'_, V> {
+    #[inline]
+    pub(crate) fn ticket(mut self) -> Ticket<V> {
+        let position = self.state.frames.submitted;
+        Ticket { queue: self.queue.clone(), position, gate: self.state.gate(position) }
+    }
+
+    #[inline]
+    pub(crate) fn on_durable(self, callback: impl Callback) -> Position {
+        let position = self.state.frames.submitted;
+        self.queue.on_outcome(self.state, position, callback, false);
+        position
+    }
+}
+
+/// A receipt for a submitted batch, which yields its [`Outcome`].
+///
+/// The batch can be read at once, but a crash may lose it until the outcome is [`Outcome::Durable`]. To get the outcome,
+/// block with [`wait`](Ticket::wait), poll with [`outcome`](Ticket::outcome), register a callback with
+/// [`on_durable`](Ticket::on_durable), or `.await` the ticket.
+///
+/// Dropping a ticket does not cancel the batch: a background thread commits it. That thread does not exist with
+/// [`Driver::Caller`](crate::Driver::Caller), where the application has to wait for a ticket or call
+/// [`Engine::begin_flush`](crate::Engine::begin_flush).
+#[must_use = "a crash may lose the batch until the ticket's outcome is `Durable`"]
 pub struct Ticket<V: Vfs = OsVfs> {
-    pub(super) shared: Arc<Shared<V>>,
+    pub(super) queue: Arc<CommitQueue<V>>,
     position: Position,
-    /// `None` if it was settled from the start, or is attended.
+    /// `None` if the outcome was known from the start, or if dropping the ticket must not wake the driver.
     gate: Option<Arc<Gate>>,
 }
 
 impl<V: Vfs> Ticket<V> {
-    /// For what was submitted last.
-    pub(crate) fn new(shared: Arc<Shared<V>>, front: &mut Front) -> Self {
-        Self { shared, position: front.submitted, gate: front.gate(front.submitted) }
-    }
-
-    /// The last position that must be durable for this batch to be.
+    /// The log position of the batch's last record. The batch is durable once the log is durable up to here.
     #[must_use]
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// The outcome, or `None` while the batch is in flight. Never blocks on the disk. Polling makes a background thread
-    /// write and sync the batch; with [`Driver::Caller`](crate::Driver::Caller) the application must flush it.
+    /// Returns the outcome, or `None` while the batch is in flight. Never blocks on the disk. Polling makes a background
+    /// thread commit the batch; with [`Driver::Caller`](crate::Driver::Caller) the application must flush it.
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
-        let front = self.shared.front();
-        let outcome = front.outcome(self.position);
-        if self.position > front.written {
-            self.shared.attend_to(front);
+        let state = self.queue.lock();
+        let outcome = state.outcome(self.position);
+        if self.position > state.frames.written {
+            self.queue.wake_driver(state);
         }
         outcome
     }
 
-    /// Waits for the outcome. A lone caller writes and syncs on its own thread.
+    /// Blocks until the outcome is known. The calling thread may itself write and fsync the batch, together with those of
+    /// other threads (group commit).
     #[must_use]
     pub fn wait(&self) -> Outcome {
         match &self.gate {
-            Some(gate) => self.shared.follow(gate, self.position),
-            None => self.shared.wait(self.position),
+            Some(gate) => self.queue.wait_at(gate, self.position),
+            None => self.queue.wait(self.position),
         }
     }
 
-    /// As [`Ticket::wait`], but for so long at most, and never on this thread: `None` if the batch is not settled by
-    /// then. With [`Driver::Caller`](crate::Driver::Caller) somebody else has to write it.
+    /// Blocks until the outcome is known, or returns `None` after the timeout `most`. The batch may still become durable
+    /// after that. The calling thread does no I/O, so with [`Driver::Caller`](crate::Driver::Caller) another thread must
+    /// flush the batch.
     #[must_use]
     pub fn wait_for(&self, most: Duration) -> Option<Outcome> {
-        self.shared.wait_for(self.position, most)
+        self.queue.wait_for(self.position, most)
     }
 
-    /// Calls back once with the outcome: on the delivery thread, in position order, under no lock.
-    /// A panic in the callback is caught and counted.
+    /// Calls `callback` once with the outcome, whether or not that is `Durable`.
+    ///
+    /// Callbacks run on the store's delivery thread, in position order and with no lock held, so they may block or use the
+    /// engine. A panic is caught and counted. With [`Driver::Caller`](crate::Driver::Caller) this is [`Ticket::signal`].
     pub fn on_durable(self, callback: impl FnOnce(Outcome) + Send + 'static) {
-        self.call_back(callback, false);
+        self.register(callback, false);
     }
 
-    /// As [`Ticket::on_durable`], for a callback that never blocks, such as one that wakes a task or sends into a
-    /// channel. It is called at once, on the thread that made the batch durable, which saves waking another. While it
-    /// runs the store makes nothing else durable.
+    /// Like [`Ticket::on_durable`], but runs `callback` on the thread that completes the batch, which saves a thread switch.
+    /// It must not block, because that delays later batches. Use it to wake a task or to send on a channel.
     pub fn signal(self, callback: impl FnOnce(Outcome) + Send + 'static) {
-        self.call_back(callback, true);
+        self.register(callback, true);
     }
 
-    /// Lets the batch wait for the sync of a later one, where dropping the ticket begins a sync at once. For what is worth no
-    /// sync of its own, such as a commit index. If no later one is asked for, the store begins it within 20 ms; with
-    /// [`Driver::Caller`](crate::Driver::Caller) it never does.
+    /// Drops the ticket without starting an fsync, so that the batch can share the fsync of a later one. Use it for writes
+    /// that are not urgent, such as a commit index. If no other fsync is requested, the store starts one within 20 ms,
+    /// except with [`Driver::Caller`](crate::Driver::Caller).
     pub fn defer(mut self) {
         if self.gate.take().is_some() {
-            self.shared.defer();
+            self.queue.defer();
         }
     }
 
-    fn call_back(mut self, callback: impl Callback, at_once: bool) {
+    fn register(mut self, callback: impl Callback, inline: bool) {
         self.gate = None;
-        self.shared.on_durable(self.shared.front(), self.position, callback, at_once);
+        self.queue.on_outcome(self.queue.lock(), self.position, callback, inline);
     }
 }
 
 impl<V: Vfs> Drop for Ticket<V> {
     fn drop(&mut self) {
-        if self.gate.take().is_some_and(|gate| !gate.is_led()) {
-            self.shared.attend();
+        if self.gate.take().is_some_and(|gate| !gate.has_leader()) {
+            self.queue.wake_driver(self.queue.lock());
         }
+    }
+}
+
+/// Shared by a task and the thread that completes its batch. Whichever comes second finds what the other has left.
+enum Slot {
+    Pending(Option<Waker>),
+    Ready(Outcome),
+}
+
+/// The future of an awaited [`Ticket`]. It works on any executor. Dropping it does not cancel the batch.
+#[must_use = "a crash may lose the batch until this future yields `Durable`"]
+pub struct TicketFuture(Arc<Mutex<Slot>>);
+
+impl Future for TicketFuture {
+    type Output = Outcome;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
+        let mut slot = lock(&self.0);
+        if let Slot::Ready(outcome) = *slot {
+            return Poll::Ready(outcome);
+        }
+        *slot = Slot::Pending(Some(context.waker().clone()));
+        Poll::Pending
+    }
+}
+
+impl<V: Vfs> IntoFuture for Ticket<V> {
+    type Output = Outcome;
+    type IntoFuture = TicketFuture;
+
+    fn into_future(self) -> TicketFuture {
+        let slot = Arc::new(Mutex::new(Slot::Pending(None)));
+        let future = TicketFuture(slot.clone());
+        self.signal(move |outcome| {
+            let before = std::mem::replace(&mut *lock(&slot), Slot::Ready(outcome));
+            if let Slot::Pending(Some(waker)) = before {
+                waker.wake();
+            }
+        });
+        future
     }
 }
 
@@ -103,7 +172,7 @@ mod tests {
     use crate::{CreateOptions, Driver, Engine, GroupId, Options, WriteBatch};
 
     #[test]
-    fn what_is_deferred_becomes_durable_though_nobody_asks() {
+    fn a_deferred_batch_becomes_durable_without_a_waiter() {
         let vfs = MemVfs::default();
         Engine::create_in(&vfs, &CreateOptions::new(1, 1)).unwrap();
         let (engine, _) = Engine::open_in(vfs, Options::default()).unwrap();
@@ -111,17 +180,17 @@ mod tests {
             let mut batch = WriteBatch::new();
             batch.create_group(GroupId(group));
             let ticket = engine.write(batch).unwrap();
-            let (shared, position) = (ticket.shared.clone(), ticket.position);
+            let (queue, position) = (ticket.queue.clone(), ticket.position);
             ticket.defer();
-            let mut front = shared.front();
-            while front.durable < position {
-                front = shared.pause(front, None);
+            let mut state = queue.lock();
+            while state.frames.durable < position {
+                state = queue.sleep(state, None);
             }
         }
     }
 
     #[test]
-    fn who_waits_no_longer_leaves_nothing_in_the_queue() {
+    fn a_wait_that_times_out_leaves_no_callback_behind() {
         let vfs = MemVfs::default();
         Engine::create_in(&vfs, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) })
             .unwrap();
@@ -131,7 +200,7 @@ mod tests {
         batch.create_group(GroupId(1));
         let ticket = engine.write(batch).unwrap();
         assert_eq!(ticket.wait_for(Duration::from_millis(1)), None);
-        let frame = &ticket.shared.front().frames.queue[0].frame;
-        assert!(frame.signals.is_empty() && frame.callbacks.is_empty());
+        let frame = &ticket.queue.lock().frames.queued[0];
+        assert!(frame.inline_callbacks.is_empty() && frame.callbacks.is_empty());
     }
 }

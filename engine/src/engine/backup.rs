@@ -51,14 +51,15 @@ impl<V: Vfs> Engine<V> {
     /// the backup or the engine is dropped, or the disk fills up.
     pub fn backup(&self) -> Result<Backup> {
         let (shared, segments) = (&self.shared, &self.shared.segments);
-        let submitted = shared.front().submitted;
+        let submitted = shared.queue.read(|state| state.frames.submitted);
         self.await_position(submitted)?;
         let everything = segments.undisturbed(|| segments.catalog().pins.hold(SegmentId(u64::MAX)))?;
         let _snapshots = segments.catalog().pins.hold_snapshots();
-        let end = {
-            let (_turn, log) = (shared.turn()?, shared.log());
-            End { segment: log.active.header.segment, len: log.active.offset.into(), position: log.position }
-        };
+        let end = shared.queue.read_log(|log| End {
+            segment: log.active.header.segment,
+            len: log.active.offset.into(),
+            position: log.position,
+        })?;
         let pin = segments.catalog().pins.hold(end.segment);
         drop(everything);
         self.await_position(end.position)?;
@@ -90,7 +91,7 @@ impl<V: Vfs> Engine<V> {
     pub fn archived(&self, backup: &Bookmark) {
         let early = u64::from(V::planted(Bug::BackupUnpinsTooMuch));
         self.shared.segments.catalog().pins.archived(SegmentId(backup.segment + early));
-        self.shared.ask_for_upkeep();
+        self.shared.queue.request_maintenance();
     }
 
     /// Seals the active segment, unless it is empty, and starts a new one. Returns the last sealed position, which covers
@@ -99,14 +100,14 @@ impl<V: Vfs> Engine<V> {
     /// # Errors
     /// [`Error::NoSpace`], with nothing changed, if a new segment would have to come from the reserve.
     pub fn seal_now(&self) -> Result<Position> {
-        let submitted = self.shared.front().submitted;
+        let submitted = self.shared.queue.read(|state| state.frames.submitted);
         self.await_position(submitted)?;
         self.shared.seal()
     }
 
     fn await_position(&self, position: Position) -> Result<()> {
-        let outcome = self.shared.wait(position);
-        match self.shared.front().poison.clone() {
+        let outcome = self.shared.queue.wait(position);
+        match self.shared.queue.read(|state| state.poison.clone()) {
             Some(cause) => Err(Error::Poisoned { cause }),
             None if outcome == Outcome::Durable => Ok(()),
             None => Err(Error::Closed),

@@ -1,13 +1,8 @@
-//! Scrubbing, and the blocking of groups that have lost acknowledged data.
-//!
-//! A group with a loss accepts no votes and no entries. The loss is cleared when the data verifies again, or when an
-//! accepted operation makes the data unnecessary.
+//! Scrubbing, and the list of acknowledged data that is lost. `admission` blocks the groups on that list.
 
 use super::Engine;
-use crate::commit::Front;
+use crate::commit::State;
 use crate::error::{Error, Result};
-use crate::planted::Bug;
-use crate::record::Kind;
 use crate::report::Lost;
 use crate::sync::lock;
 use crate::types::{GroupId, Index};
@@ -37,7 +32,7 @@ impl<V: Vfs> Engine<V> {
     /// store.
     #[must_use]
     pub fn lost(&self) -> Vec<Lost> {
-        self.shared.front().blocked.clone()
+        self.shared.queue.read(|state| state.losses.all().to_vec())
     }
 
     /// Verifies the checksums of about `max_bytes` of entries, continuing where the previous call stopped.
@@ -89,8 +84,9 @@ impl<V: Vfs> Engine<V> {
             Scrub { groups, next: Index(0) }
         });
         while let Some(group) = groups.last().copied() {
-            let bounds = self.shared.front().groups.get(group).map(|l| (l.state.first(), l.state.last.index));
-            if let Some((first, last)) = bounds
+            let bounds =
+                |state: &State| state.groups.get(group).map(|g| (g.state.first(), g.state.last.index));
+            if let Some((first, last)) = self.shared.queue.read(bounds)
                 && first.max(*next) <= last
             {
                 let index = first.max(*next);
@@ -112,68 +108,11 @@ impl<V: Vfs> Engine<V> {
 
     /// Removes an entry that passed verification from the list of losses.
     pub(super) fn forget_lost_entry(&self, group: GroupId, index: Index) {
-        let mut front = self.shared.front();
-        if front.blocked.iter().any(|lost| lost.holds_entry(group, index)) {
-            front.blocked = front.blocked.iter().flat_map(|lost| without(lost, group, index)).collect();
-            lock(&self.found_by_reads).remove(&(group, index));
-        }
-    }
-}
-
-/// The parts of a loss that remain after one entry has been repaired.
-fn without(lost: &Lost, group: GroupId, index: Index) -> Vec<Lost> {
-    match lost {
-        Lost::Entries { from, to, term, .. } if lost.holds_entry(group, index) => {
-            let parts = [(*from, Index(index.0 - 1)), (index.next(), *to)];
-            let left = parts.into_iter().filter(|(from, to)| from <= to);
-            left.map(|(from, to)| Lost::Entries { group, from, to, term: *term }).collect()
-        }
-        other => vec![other.clone()],
-    }
-}
-
-/// Returns the losses that remain after the batch in `front.draft`. Rejects the batch if it has a vote or an entry for a
-/// group that would still be blocked.
-pub(super) fn still_lost<V: Vfs>(front: &Front) -> Result<Vec<Lost>> {
-    let left_of = |lost: &Lost| match left_of(front, lost) {
-        Some(_) if V::planted(Bug::LossKeptWhole) => Some(lost.clone()),
-        left => left,
-    };
-    let left: Vec<Lost> = front.blocked.iter().filter_map(left_of).collect();
-    if left.is_empty() || V::planted(Bug::BlockedVotes) {
-        return Ok(left);
-    }
-    for record in front.draft.records.iter().filter(|r| r.name.kind.is_entry() || r.name.kind == Kind::Vote) {
-        let group = record.name.group;
-        if let Some(lost) = left.iter().find(|lost| lost.group() == Some(group)) {
-            return Err(Error::Blocked { group, lost: lost.clone() });
-        }
-    }
-    Ok(left)
-}
-
-/// The part of a loss that remains after the batch in `front.draft`. Data that it removes or replaces is no longer lost.
-fn left_of(front: &Front, lost: &Lost) -> Option<Lost> {
-    let mut left = lost.clone();
-    for record in front.draft.records.iter().filter(|record| Some(record.name.group) == lost.group()) {
-        let (kind, index) = (record.name.kind, record.name.id.index);
-        match &mut left {
-            _ if kind == Kind::RemoveGroup => return None,
-            Lost::SnapshotPointer { .. } if matches!(kind, Kind::Snapshot | Kind::Install) => return None,
-            Lost::Entries { from, to, .. } => {
-                let keeps_suffix = record.pointer().is_some_and(|(_, keeps)| keeps);
-                match kind {
-                    Kind::Truncate => *to = Index(index.0 - 1).min(*to),
-                    Kind::Install if !keeps_suffix => return None,
-                    Kind::Install | Kind::Compact => *from = index.next().max(*from),
-                    _ => {}
-                }
-                if from > to {
-                    return None;
-                }
+        self.shared.queue.update_losses(|losses, _, _| {
+            if losses.holds_entry(group, index) {
+                losses.remove_entry(group, index);
+                lock(&self.found_by_reads).remove(&(group, index));
             }
-            _ => {}
-        }
+        });
     }
-    Some(left)
 }

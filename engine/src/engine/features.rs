@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Engine;
+use super::{Engine, Shared};
 use crate::error::Result;
 use crate::identity::Feature;
 use crate::vfs::Vfs;
@@ -32,7 +32,10 @@ impl<V: Vfs> Engine<V> {
     /// `NoSpace` and `OutOfDescriptors` leave the feature disabled. An I/O error poisons the handle.
     pub fn enable_feature(&self, feature: Feature) -> Result<()> {
         if !self.has_feature(feature) {
-            self.shared.add_feature(feature)?;
+            let Shared { queue, store_lock, segments, .. } = &*self.shared;
+            let _metadata = store_lock.guard_metadata();
+            queue.check_writable()?;
+            store_lock.add_feature(&segments.vfs, feature).inspect_err(|e| queue.poison_on(e))?;
             self.features.fetch_or(feature.bit(), Ordering::AcqRel);
         }
         Ok(())

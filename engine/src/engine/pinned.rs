@@ -24,7 +24,7 @@ impl<V: Vfs> Engine<V> {
     /// that is known to be too full, is reported in [`MergeStatus::held`] instead.
     pub fn merge(&self, policy: &MergePolicy) -> Result<MergeStatus> {
         policy.check()?;
-        while self.shared.merge(policy)? {}
-        Ok(self.shared.merger.status())
+        while self.shared.background.rewrite(policy)? {}
+        Ok(self.shared.background.merge_status())
     }
 }

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use super::Engine;
 use super::submitted::{Source, finder, read_found};
+use crate::commit::State;
 use crate::error::{Error, Result};
 use crate::log::readable::Ahead;
 use crate::planted::Bug;
@@ -45,7 +46,7 @@ impl<V: Vfs> Engine<V> {
         let mut first_cut = None;
         'view: while at < range.end {
             let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
-            let View { cut, runs, end } = self.view(group, at..to);
+            let View { cut, runs, end } = self.shared.queue.read(|state| self.view(state, group, at..to));
             if max_bytes == u64::MAX && cut != *first_cut.get_or_insert(cut) {
                 entries.clear();
                 (at, first_cut) = (range.start, None);
@@ -99,7 +100,7 @@ impl<V: Vfs> Engine<V> {
         let mut at = range.start;
         while at < range.end {
             let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
-            let View { runs, end, .. } = self.view(group, at..to);
+            let View { runs, end, .. } = self.shared.queue.read(|state| self.view(state, group, at..to));
             at = to;
             for (indexes, mut source) in runs {
                 for index in indexes.map(Index) {
@@ -135,10 +136,9 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    fn view(&self, group: GroupId, range: Range<Index>) -> View<V> {
-        let front = self.shared.front();
-        let mut find = finder(&self.shared, &front, group);
-        let cut = front.groups.get(group).map(|line| line.cut);
+    fn view(&self, state: &State, group: GroupId, range: Range<Index>) -> View<V> {
+        let mut find = finder(&self.shared, state, group);
+        let cut = state.groups.get(group).map(|line| line.cut);
         let (mut runs, mut at) = (SmallVec::new(), range.start);
         while at < range.end {
             match find(at) {
@@ -153,8 +153,8 @@ impl<V: Vfs> Engine<V> {
         View { cut, runs, end: Ok(()) }
     }
 
-    fn source(&self, group: GroupId, index: Index) -> Result<Source<V>> {
-        Ok(finder(&self.shared, &self.shared.front(), group)(index)?.0)
+    pub(super) fn source(&self, group: GroupId, index: Index) -> Result<Source<V>> {
+        Ok(self.shared.queue.read(|state| finder(&self.shared, state, group)(index))?.0)
     }
 
     /// Reads one entry, and records it as lost if it is corrupt.
@@ -175,12 +175,11 @@ impl<V: Vfs> Engine<V> {
 
     /// The term of an entry in the log, or of the last compacted entry.
     pub fn term(&self, group: GroupId, index: Index) -> Result<Term> {
-        let front = self.shared.front();
-        let g = &front.groups.get(group).ok_or(Error::UnknownGroup { group })?.state;
-        if index == g.purged.index {
-            return Ok(g.purged.term);
+        let purged = self.shared.queue.read(|state| state.groups.get(group).map(|g| g.state.purged));
+        let purged = purged.ok_or(Error::UnknownGroup { group })?;
+        if index == purged.index {
+            return Ok(purged.term);
         }
-        drop(front);
         self.name(group, index).map(|(id, _)| id.term)
     }
 

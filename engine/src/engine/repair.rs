@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::Engine;
-use super::submitted::{Source, finder};
+use super::submitted::Source;
 use crate::error::{Error, Result};
 use crate::evidence::{Act, Event};
 use crate::index::Location;
@@ -89,7 +89,7 @@ impl<V: Vfs> Engine<V> {
     fn plan<'a>(&self, entries: &[(GroupId, &'a Entry)]) -> Plan<'a> {
         let (mut plan, mut tables) = (Plan::default(), Tables::default());
         let examined = entries.iter().try_for_each(|&(group, entry)| {
-            let (source, _) = finder(&self.shared, &self.shared.front(), group)(entry.id.index)?;
+            let source = self.source(group, entry.id.index)?;
             let Source::Disk(reader, location) = source else { return Ok(()) };
             match (self.shared.segments.examine(&reader, &location, entry, &mut tables)?, location) {
                 (None, _) => self.forget_lost_entry(group, entry.id.index),
@@ -148,15 +148,14 @@ impl<V: Vfs> Engine<V> {
     /// received may have replaced the corrupt file of another.
     pub(super) fn recheck_snapshots(&self) -> Result<()> {
         let (shared, vfs) = (&self.shared, &self.shared.segments.vfs);
-        let front = shared.front();
-        let is_snapshot = |lost: &&Lost| matches!(lost, Lost::SnapshotPointer { .. });
-        let before: Vec<Lost> = front.blocked.iter().filter(is_snapshot).cloned().collect();
-        if before.is_empty() || front.poison.is_some() {
-            return Ok(());
-        }
-        let ids = before.iter().filter_map(Lost::group);
-        let groups = ids.filter_map(|id| Some((id, front.groups.get(id)?.state.clone()))).collect();
-        drop(front);
+        let blocked = shared.queue.read(|state| {
+            let is_snapshot = |lost: &&Lost| matches!(lost, Lost::SnapshotPointer { .. });
+            let before: Vec<Lost> = state.losses.all().iter().filter(is_snapshot).cloned().collect();
+            let ids = before.iter().filter_map(Lost::group);
+            let groups = ids.filter_map(|id| Some((id, state.groups.get(id)?.state.clone()))).collect();
+            (!before.is_empty() && state.poison.is_none()).then_some((before, groups))
+        });
+        let Some((before, groups)) = blocked else { return Ok(()) };
         let suspects = lock(&shared.suspect_chunks).clone();
         let mut left = recovery::check_snapshots(vfs, &self.shape, &groups, true, &mut Vec::new())?;
         let (corrupt, intact) = recovery::check_chunks(vfs, &self.shape, &groups, &suspects)?;
@@ -164,7 +163,8 @@ impl<V: Vfs> Engine<V> {
         lock(&shared.suspect_chunks).retain(|hash| !intact.contains(hash));
         collect::reload(vfs, &self.shape.identity, &shared.snapshots)
             .map_err(Error::io("sweep", SNAPSHOTS))?;
-        shared.front().blocked.retain(|lost| !before.contains(lost) || left.contains(lost));
+        let is_still_lost = |lost: &Lost| !before.contains(lost) || left.contains(lost);
+        shared.queue.update_losses(|losses, _, _| losses.retain(is_still_lost));
         Ok(())
     }
 

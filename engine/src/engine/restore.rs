@@ -12,10 +12,10 @@ use seawall_format::identity::with_features;
 use seawall_format::snapshot::FileName;
 
 use super::Engine;
+use crate::admission::Shortage;
 use crate::backup::copy::{Target, clear, create, finish, revert_placeholders, sync_names};
 use crate::backup::entries::CorruptEntry;
 use crate::backup::{Backup, BackupFile, Purpose, target};
-use crate::commit::Lack;
 use crate::error::{Error, Result};
 use crate::identity;
 use crate::inspect::identify;
@@ -179,7 +179,8 @@ impl<V: Vfs> Loader<'_, V> {
     fn reserve_for(&self, groups: u64) -> Result<()> {
         let (shape, state) = (&self.new.shape, groups * Group::new(Incarnation(0)).weight());
         let floor = shape.shortest(|len| Space::of(shape, len, u64::MAX).state() >= state);
-        self.new.shared.make_room(self.new.shared.front(), Lack::Floor(floor), Priority::Urgent)
+        let request = self.new.shared.queue.request_space(Shortage::SegmentSize(floor));
+        self.new.shared.background.serve(request, Priority::Urgent)
     }
 
     /// Writes the manifest of an owned snapshot under the new identity, and returns the pointer to it. If the backup has lost
@@ -198,7 +199,8 @@ impl<V: Vfs> Loader<'_, V> {
     }
 
     fn submit(&self, group: GroupId, op: Op, payload: u64) -> Result<()> {
-        let (bytes, segment) = (payload + RECORD_BYTES, self.new.shared.front().tail.size);
+        let bytes = payload + RECORD_BYTES;
+        let segment = self.new.shared.queue.read(|state| state.admission.tail().size);
         // Admission prepares segments for all that is queued, so a long queue would take more space than the store needs.
         if self.queued.get() + bytes > MAX_QUEUED_BYTES.min(segment / 4) {
             self.sync()?;

@@ -7,7 +7,6 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::commit::throttle::Stopwatch;
 use crate::error::{Error, OverloadReason, Result};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::builder::SnapshotBuilder;
@@ -19,6 +18,7 @@ use crate::types::{Digest, GroupId, Incarnation, LogId, Outcome, SnapshotOwner, 
 use crate::vfs::Vfs;
 
 use super::Engine;
+use super::throttle::Stopwatch;
 
 /// Streams a snapshot to disk, chunk by chunk, through [`io::Write`]. Created by [`Engine::snapshot_writer`].
 pub struct SnapshotWriter<'a, V: Vfs> {
@@ -201,7 +201,7 @@ impl<V: Vfs> Engine<V> {
         op: fn(SnapshotPointer) -> Op,
     ) -> Result<SnapshotPointer> {
         let pointed = self.write_pointer(group, id, digest, op);
-        self.shared.note_snapshot_sizes();
+        self.shared.background.note_snapshot_sizes();
         self.try_recheck_snapshots();
         pointed
     }
@@ -222,7 +222,7 @@ impl<V: Vfs> Engine<V> {
         let vfs = shared.segments.vfs.clone();
         let discard = || {
             // The disk may be hung. The next open deletes the files.
-            if shared.front().poison.is_some() {
+            if shared.queue.read(|state| state.poison.is_some()) {
                 return Ok(());
             }
             collect::discard(&vfs, &shared.snapshots, digest).map_err(Error::io("clean up", SNAPSHOTS))
@@ -243,7 +243,7 @@ impl<V: Vfs> Engine<V> {
                 if outcome == Outcome::NotDurable {
                     discard()?;
                 }
-                let cause = shared.front().poison.clone().unwrap_or_default();
+                let cause = shared.queue.read(|state| state.poison.clone()).unwrap_or_default();
                 return Err(Error::NotAcknowledged { outcome, cause });
             }
         }
@@ -254,7 +254,7 @@ impl<V: Vfs> Engine<V> {
     /// Poisons the handle if the error is a failed write or fsync of a snapshot file.
     pub(super) fn doubt(&self, error: &io::Error) {
         if SnapshotIo::is_failure(error) {
-            self.shared.poison(&format!("writing a snapshot: {error}"));
+            self.shared.queue.poison(&format!("writing a snapshot: {error}"));
         }
     }
 }

@@ -33,7 +33,7 @@ impl<V: Vfs> Engine<V> {
     /// # Errors
     /// The file system does not report its free space.
     pub fn space(&self) -> Result<SpaceStatus> {
-        let tail = self.shared.front().tail;
+        let tail = self.shared.queue.read(|state| state.admission.tail());
         let unused = tail.size.saturating_sub(tail.taken);
         self.shared.segments.space(unused).map_err(Error::io("read the free space of", "the file system"))
     }

@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use crate::commit::{Frames, Front, Shared};
+use super::Shared;
+use crate::commit::{Frames, State};
 use crate::error::{Error, Result};
 use crate::index::Location;
 use crate::log::Readable;
@@ -100,16 +101,16 @@ pub(super) fn read_found<V: Vfs>(find: impl Fn() -> Result<Source<V>>) -> Result
 /// The function locks the segment catalog on first need, and holds the lock until it is dropped.
 pub(super) fn finder<V: Vfs>(
     shared: &Shared<V>,
-    front: &Front,
+    state: &State,
     group: GroupId,
 ) -> impl FnMut(Index) -> Result<(Source<V>, Index)> {
-    let (line, mut catalog) = (front.groups.get(group), None);
-    let poisoned = || front.poison.clone().map(|cause| Err(Error::Poisoned { cause }));
+    let (line, mut catalog) = (state.groups.get(group), None);
+    let poisoned = || state.check_poison().err().map(Err);
     move |index| {
         let line = line.ok_or(Error::UnknownGroup { group })?;
         check_bounds(group, &line.state, index)?;
-        if let Some(position) = line.pending(index, front.durable) {
-            let entry = || front.frames.record(position).entry().expect("an entry is pending");
+        if let Some(position) = line.pending(index, state.frames.durable) {
+            let entry = || state.frames.record(position).entry().expect("an entry is pending");
             return poisoned().unwrap_or_else(|| Ok((Source::Memory(entry()), index)));
         }
         let catalog = catalog.get_or_insert_with(|| shared.segments.catalog());
@@ -118,7 +119,7 @@ pub(super) fn finder<V: Vfs>(
             Some((reader, location)) => {
                 let end = catalog.index.end_of_run(group, index).expect("it was just found");
                 // Pending writes may have replaced the rest of the run.
-                Ok((Source::Disk(reader, location), end.min(line.durable_last(front.durable))))
+                Ok((Source::Disk(reader, location), end.min(line.durable_last(state.frames.durable))))
             }
             // On a poisoned handle, an operation that was written but never synced may have removed the entry.
             None => poisoned().unwrap_or_else(|| nowhere(group, index)),
@@ -131,12 +132,12 @@ fn nowhere(group: GroupId, index: Index) -> ! {
 }
 
 /// Gives batch validation access to the records of earlier batches.
-pub(super) struct Written<'a, V: Vfs> {
+pub(super) struct EarlierRecords<'a, V: Vfs> {
     pub(super) shared: &'a Shared<V>,
     pub(super) frames: &'a Frames,
 }
 
-impl<V: Vfs> Written<'_, V> {
+impl<V: Vfs> EarlierRecords<'_, V> {
     /// Locates an entry that must exist: validation asks only for such entries, and only on a healthy handle.
     fn known(&self, group: GroupId, index: Index) -> Source<V> {
         let found = self.shared.segments.catalog().locate(group, index);
@@ -144,7 +145,7 @@ impl<V: Vfs> Written<'_, V> {
     }
 }
 
-impl<V: Vfs> Present for Written<'_, V> {
+impl<V: Vfs> Present for EarlierRecords<'_, V> {
     fn pending(&self, position: Position) -> &Record {
         self.frames.record(position)
     }

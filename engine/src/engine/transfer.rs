@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use seawall_format::snapshot::{ChunkRef, MAX_CHUNKS, Manifest};
 
-use super::Engine;
 use super::snapshots::{count_failure, count_install};
-use crate::commit::Shared;
-use crate::commit::throttle::{Stopwatch, Throttle};
+use super::throttle::{Stopwatch, Throttle};
+use super::{Engine, Shared};
+use crate::commit::State;
 use crate::error::{Error, OverloadReason, Result};
 use crate::planted::Bug;
 use crate::snapshot::builder::SnapshotBuilder;
@@ -447,6 +447,6 @@ impl<V: Vfs> Engine<V> {
     }
 
     fn check_unpoisoned(&self) -> Result<()> {
-        self.shared.front().poison.clone().map_or(Ok(()), |cause| Err(Error::Poisoned { cause }))
+        self.shared.queue.read(State::check_poison)
     }
 }

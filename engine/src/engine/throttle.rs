@@ -1,13 +1,10 @@
-//! How fast snapshots may move beside the commits, and how long they took.
-//!
-//! I own the waiting. No byte of a file depends on the clock. I know nothing of what is moved.
+//! Rate limiting and timing of snapshot transfers. The clock affects only their speed, never what is stored.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use crate::sync::{Mutex, lock};
 
-/// Runs from when it is started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stopwatch(Instant);
 
@@ -21,12 +18,12 @@ impl Stopwatch {
     }
 }
 
-/// A limit of bytes a second that any number of threads share. Idle time is not saved up.
+/// A limit in bytes per second, shared by any number of threads. Idle time does not allow a later burst.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     rate: NonZeroU64,
     watch: Stopwatch,
-    /// When all that has passed is paid for.
+    /// The time, on `watch`, from which the next caller may proceed.
     paid: Mutex<Duration>,
 }
 
@@ -35,7 +32,7 @@ impl Throttle {
         Self { rate, watch: Stopwatch::start(), paid: Mutex::default() }
     }
 
-    /// Waits until it is the turn of so many bytes.
+    /// Sleeps until the rate allows `bytes` more to be transferred.
     pub(crate) fn pass(&self, bytes: usize) {
         std::thread::sleep(self.delay(self.watch.elapsed(), bytes));
     }

@@ -1,0 +1,238 @@
+//! Background work: preallocating and recycling segments, removing old snapshots and storing the durable watermark.
+//! Segment rewrites (`rewrite`) and stall detection (`stall`) have their own threads.
+//!
+//! No batch waits for the maintenance thread: a batch that lacks disk space gets it from [`Background::serve`]. With
+//! `Driver::Caller` no threads are started, and the application runs the same work through `Engine::maintain`.
+
+use std::sync::Arc;
+
+use crate::admission::Shortage;
+use crate::commit::{CommitQueue, SpaceRequest, State};
+use crate::error::{Error, Result};
+use crate::evidence::Journal;
+use crate::highwater::{self, HighWater, HighWaterFile};
+use crate::log::merge::Merger;
+use crate::log::{GIVEN_UP, Log, Pace, Priority, Segments};
+use crate::options::{Driver, MergePolicy, Options, RESERVED_SEGMENTS};
+use crate::planted::Bug;
+use crate::snapshot::usage::ChunkUse;
+use crate::snapshot::{self, collect, footprint};
+use crate::status::MergeStatus;
+use crate::sync::{Mutex, Worker, lock, mpsc, unwound};
+use crate::types::{Digest, Epoch, Position};
+use crate::vfs::Vfs;
+
+mod rewrite;
+mod stall;
+mod uptime;
+
+/// The background threads and the files that they work on.
+pub(crate) struct Background<V: Vfs> {
+    segments: Arc<Segments<V>>,
+    merger: Merger<V>,
+    snapshots: Arc<Mutex<ChunkUse>>,
+    journal: Arc<Journal<V>>,
+    high_water: Arc<HighWaterFile<V>>,
+    epoch: Epoch,
+    has_threads: bool,
+    merge_policy: Option<MergePolicy>,
+    threads: Mutex<Vec<Worker>>,
+    queue: Arc<CommitQueue<V>>,
+}
+
+impl<V: Vfs> Background<V> {
+    pub(crate) fn new(
+        queue: Arc<CommitQueue<V>>,
+        log: &Log<V>,
+        snapshots: Arc<Mutex<ChunkUse>>,
+        options: &Options,
+    ) -> Self {
+        Self {
+            segments: log.segments.clone(),
+            merger: Merger::new(log.segments.clone(), log.shape),
+            snapshots,
+            journal: log.journal.clone(),
+            high_water: log.high.clone(),
+            epoch: log.active.header.epoch,
+            has_threads: options.driver == Driver::Threads,
+            merge_policy: options.merge,
+            threads: Mutex::default(),
+            queue,
+        }
+    }
+
+    pub(crate) fn merge_status(&self) -> MergeStatus {
+        self.merger.status()
+    }
+
+    /// Starts the threads and requests a first round of maintenance, unless the store runs without threads.
+    pub(crate) fn start(self: &Arc<Self>) -> std::io::Result<()> {
+        if self.queue.request_maintenance() {
+            self.spawn("seawall-driver", |this| this.queue.drive())?;
+            self.spawn("seawall-upkeep", Self::run_maintenance)?;
+            self.spawn("seawall-merge", Self::run_rewrites)?;
+        }
+        Ok(())
+    }
+
+    fn spawn(self: &Arc<Self>, name: &str, run: impl FnOnce(&Self) + Send + 'static) -> std::io::Result<()> {
+        let this = self.clone();
+        let thread = Worker::start(name, move || run(&this))?;
+        lock(&self.threads).push(thread);
+        Ok(())
+    }
+
+    /// Waits for the threads of a closed queue, except the current one: a callback may have dropped the engine.
+    pub(crate) fn join(&self) {
+        let threads = std::mem::take(&mut *lock(&self.threads));
+        threads.into_iter().filter(|thread| !thread.is_current()).for_each(|thread| drop(thread.join()));
+    }
+
+    fn run_maintenance(&self) {
+        // The successor is preallocated only on request, because until then a recycled segment may become available.
+        while let Some(needs_successor) = self.queue.next_maintenance() {
+            match unwound(|| self.maintain(RESERVED_SEGMENTS + usize::from(needs_successor), Pace::Spread)) {
+                Ok(Ok(())) => {}
+                Ok(Err(e)) => tracing::warn!(%e, "the reserve is not full"),
+                Err(e) => self.queue.poison(&e.to_string()),
+            }
+        }
+    }
+
+    /// One round of maintenance: reclaims space, stores the durable watermark, and preallocates up to `total` segments.
+    pub(crate) fn maintain(&self, total: usize, pace: Pace) -> Result<()> {
+        self.queue.read(State::check_poison)?;
+        let reclaimed = self.recycle().and_then(|()| self.remove_retired_snapshots());
+        // The watermark is stored before preallocation, which fails on a full disk.
+        let result =
+            reclaimed.and_then(|()| self.store_watermark()).and_then(|()| self.preallocate(total, pace));
+        // With a merge policy, each rewrite round updates these statistics.
+        if self.merge_policy.is_none() {
+            self.merger.measure();
+        }
+        result.inspect_err(|e| self.queue.poison_on(e))
+    }
+
+    fn preallocate(&self, total: usize, pace: Pace) -> Result<()> {
+        self.measure_snapshots();
+        while !self.segments.add_spare(total, pace, Priority::Normal)? {}
+        self.segments.follow_entries()?;
+        self.queue.update_segment_size();
+        self.segments.open_ahead(1)
+    }
+
+    /// If the queue is idle, stores the durable watermark in the high-water file. Recovery can then tell corruption from a
+    /// torn write in the last frames too. Only an append that rotates has to wait for this.
+    fn store_watermark(&self) -> Result<()> {
+        let high = self.queue.read(|state| {
+            let is_idle = state.frames.is_idle() || V::planted(Bug::IdleMarkTooEarly);
+            // No thread is writing, so the log ends in the segment that the catalog calls active.
+            (is_idle && state.poison.is_none()).then(|| {
+                let (segment, position) = (self.segments.catalog().active, state.frames.written);
+                HighWater { epoch: self.epoch, segment, position, evidence: self.journal.newest() }
+            })
+        });
+        let Some(high) = high else { return Ok(()) };
+        self.high_water.raise(&high).map_err(Error::io("write", highwater::NAME))?;
+        self.queue.note_watermark(high.position);
+        Ok(())
+    }
+
+    /// Recycles the segments that durable records have made obsolete.
+    pub(crate) fn recycle(&self) -> Result<()> {
+        let durable = self.queue.read(|state| state.frames.durable);
+        // A panic may leave the catalog and the directory inconsistent, so it counts as an I/O error.
+        unwound(|| self.segments.recycle(durable))
+            .unwrap_or_else(|e| Err(Error::io("recycle", "segments")(e)))
+    }
+
+    /// Removes the files of the snapshots that durable records have replaced.
+    pub(crate) fn remove_retired_snapshots(&self) -> Result<()> {
+        let durable = self.queue.read(|state| state.frames.durable);
+        while let Some(digest) = self.next_retired(durable) {
+            collect::retire(&self.segments.vfs, &self.snapshots, digest)
+                .map_err(Error::io("drop", snapshot::DIR))?;
+            self.note_snapshot_sizes();
+        }
+        Ok(())
+    }
+
+    fn next_retired(&self, durable: Position) -> Option<Digest> {
+        let mut catalog = Some(self.segments.catalog()).filter(|catalog| !catalog.pins.holds_snapshots())?;
+        let is_due = catalog.retired.first()?.0 <= durable || V::planted(Bug::OldSnapshotDroppedEarly);
+        is_due.then(|| catalog.retired.remove(0).1)
+    }
+
+    /// Updates the headroom after a snapshot was added or removed.
+    pub(crate) fn note_snapshot_sizes(&self) {
+        let headroom = &self.segments.headroom;
+        headroom.set_largest_snapshot(lock(&self.snapshots).largest().map_or(0, |(_, bytes)| bytes));
+    }
+
+    /// When the disk gets tight, replaces the upper bound of the largest snapshot with what its files really take.
+    fn measure_snapshots(&self) {
+        let Segments { vfs, shape, headroom, .. } = &*self.segments;
+        let is_tight =
+            |bound: u64| vfs.available_space().is_ok_and(|free| free / 4 < bound.saturating_add(shape.size));
+        if let Some(bytes) = footprint::measure_largest(vfs, &self.snapshots, is_tight) {
+            headroom.set_largest_snapshot(bytes);
+        }
+    }
+
+    /// Provides the disk space that a caller is waiting for. The file system calls may hang, so they run on a temporary
+    /// thread if possible. The caller sleeps in the queue meanwhile, where abandoning the store can wake it.
+    pub(crate) fn serve(self: &Arc<Self>, request: SpaceRequest, priority: Priority) -> Result<()> {
+        let ((sender, result), this) = (mpsc::channel(), self.clone());
+        let work = Arc::new(move || {
+            // A waiting batch cuts zero-filling short. Without threads a batch waits for every segment, so none would be filled.
+            let waiting = usize::from(this.has_threads);
+            this.segments.catalog().traffic.waiting += waiting;
+            let resolved = unwound(|| this.resolve(request, priority));
+            this.segments.catalog().traffic.waiting -= waiting;
+            // The receiver is gone if the store was abandoned.
+            let _ = sender.send(resolved.unwrap_or_else(|e| Err(Error::io("prepare", "a segment")(e))));
+            this.queue.finish_request(request);
+        });
+        let on_thread = work.clone();
+        if !self.has_threads || Worker::start("seawall-room", move || on_thread()).is_err() {
+            work();
+        }
+        self.queue.wait_for_request(request);
+        let result = result.try_recv().unwrap_or_else(|_| Err(Error::Poisoned { cause: GIVEN_UP.into() }));
+        result.inspect_err(|e| self.queue.poison_on(e))
+    }
+
+    /// An urgent request takes the segment that is kept for it only if there is no other space.
+    fn resolve(&self, request: SpaceRequest, priority: Priority) -> Result<()> {
+        self.measure_snapshots();
+        match self.try_resolve(request, Priority::Normal) {
+            Err(Error::NoSpace { .. }) if priority == Priority::Urgent && self.segments.has_headroom() => {
+                self.try_resolve(request, Priority::Urgent).inspect(|()| self.queue.set_in_headroom(true))
+            }
+            result => result,
+        }
+    }
+
+    fn try_resolve(&self, request: SpaceRequest, priority: Priority) -> Result<()> {
+        match request.shortage {
+            Shortage::Headroom => {
+                self.segments.recycle(request.durable)?;
+                self.segments.check_headroom(0, priority)?;
+                self.queue.set_in_headroom(false);
+            }
+            Shortage::SegmentSize(len) => {
+                self.segments.recycle(request.durable)?;
+                self.segments.raise_floor(len, priority)?;
+            }
+            Shortage::Segments { total, open } => {
+                self.segments.provide(total, open, request.durable, priority)?;
+                // Otherwise the maintenance thread does this.
+                if !self.has_threads {
+                    self.segments.follow_entries()?;
+                }
+            }
+        }
+        self.queue.update_segment_size();
+        Ok(())
+    }
+}

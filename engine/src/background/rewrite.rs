@@ -1,0 +1,90 @@
+//! Scheduling and rate limiting of segment rewrites (merges). The rewrite itself is in `log::merge`.
+//!
+//! While a rewrite reads, writes or sleeps, it holds no lock that an append or a read needs. When the store closes, it
+//! stops within one frame.
+
+use std::time::{Duration, Instant};
+
+use super::Background;
+use crate::commit::CommitQueue;
+use crate::error::{Error, Result};
+use crate::log::merge::Pace;
+use crate::log::spares::SHARED_BLOCKS;
+use crate::options::MergePolicy;
+use crate::sync::unwound;
+use crate::types::Position;
+use crate::vfs::Vfs;
+
+/// The thread checks whether a rewrite is due at this interval, and after each quarter of a segment is written.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keeps a rewrite to its rate, and stops it when the store closes. Without threads it never sleeps or depends on time.
+struct RateLimiter<'a, V: Vfs> {
+    queue: &'a CommitQueue<V>,
+    has_threads: bool,
+    bytes_per_second: u64,
+    /// When the current piece of work began.
+    since: Instant,
+}
+
+impl<V: Vfs> Pace for RateLimiter<'_, V> {
+    fn since_rotation(&self) -> Duration {
+        if self.has_threads { self.queue.since_rotation() } else { Duration::ZERO }
+    }
+
+    fn quarter(&self) -> u64 {
+        self.queue.read(|state| state.admission.tail().quarter())
+    }
+
+    fn spent(&mut self, bytes: u64) -> Result<()> {
+        let due = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        while let Some(left) =
+            due.checked_sub(self.since.elapsed()).filter(|it| self.has_threads && !it.is_zero())
+        {
+            self.queue.wait_for_progress(None, left)?;
+        }
+        self.queue.check_writable().inspect(|()| self.since = Instant::now())
+    }
+
+    fn is_durable(&mut self, position: Position) -> Result<bool> {
+        self.queue.wait_until_durable(position)
+    }
+}
+
+impl<V: Vfs> Background<V> {
+    /// Performs one rewrite if one is due. Returns whether another may be due.
+    pub(crate) fn rewrite(&self, policy: &MergePolicy) -> Result<bool> {
+        let (queue, has_threads, bytes_per_second) =
+            (&*self.queue, self.has_threads, policy.bytes_per_second);
+        let mut pace = RateLimiter { queue, has_threads, bytes_per_second, since: Instant::now() };
+        pace.spent(0)?;
+        if pace.since_rotation() >= policy.age || self.segments.keeps_too_much() {
+            queue.trim_segments()?;
+        }
+        // A panic may leave the catalog and the directory inconsistent, so it counts as an I/O error.
+        let merged = unwound(|| self.merger.step(policy, &mut pace));
+        self.merger.measure();
+        merged.unwrap_or_else(|e| Err(Error::io("merge", "segments")(e))).inspect_err(|e| queue.poison_on(e))
+    }
+
+    pub(super) fn run_rewrites(&self) {
+        let Some(policy) = &self.merge_policy else { return };
+        let (mut seen, mut was_unshared) = (self.queue.read(|state| state.admission.tail().quarter()), true);
+        while let Ok((quarter, durable)) = self.queue.wait_for_progress(Some(seen), CHECK_INTERVAL) {
+            if std::mem::replace(&mut seen, quarter) == quarter {
+                // The store is quiet. A compaction inside a batch would otherwise go unnoticed until a segment is needed.
+                let has_dead = self.segments.catalog().has_dead(durable);
+                if has_dead {
+                    self.queue.request_maintenance();
+                }
+                // A busy store does not need this, because it soon overwrites its reserve.
+                let is_unshared = self.segments.unshare();
+                if std::mem::replace(&mut was_unshared, is_unshared) && !is_unshared {
+                    tracing::warn!("{SHARED_BLOCKS}");
+                }
+            }
+            // Errors are reported through the status.
+            while let Ok(true) = self.rewrite(policy) {}
+        }
+    }
+}

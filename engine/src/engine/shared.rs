@@ -1,0 +1,103 @@
+//! The parts of an open store, and the order in which they start and shut down.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use crate::admission::Losses;
+use crate::background::Background;
+use crate::commit::CommitQueue;
+use crate::error::{Error, Result};
+use crate::evidence::Journal;
+use crate::log::{Log, Priority, Segments};
+use crate::options::Options;
+use crate::planted::failpoint;
+use crate::snapshot::usage::ChunkUse;
+use crate::space::Space;
+use crate::store_lock::StoreLock;
+use crate::sync::{Mutex, Process};
+use crate::types::{Digest, Position};
+use crate::vfs::Vfs;
+
+/// Owned by the engine. Snapshot readers and the mirror's thread hold weak references to it.
+pub(super) struct Shared<V: Vfs> {
+    pub(super) queue: Arc<CommitQueue<V>>,
+    pub(super) background: Arc<Background<V>>,
+    pub(super) segments: Arc<Segments<V>>,
+    pub(super) journal: Arc<Journal<V>>,
+    pub(super) options: Options,
+    /// The capacity of the longest segment that this store may have.
+    pub(super) space: Space,
+    pub(super) snapshots: Arc<Mutex<ChunkUse>>,
+    /// Chunks that a read found corrupt, and that have not been verified since.
+    pub(super) suspect_chunks: Mutex<BTreeSet<Digest>>,
+    pub(super) process: Process,
+    pub(super) store_lock: Arc<StoreLock<V>>,
+}
+
+impl<V: Vfs> Shared<V> {
+    pub(super) fn start(
+        log: Log<V>,
+        options: Options,
+        space: Space,
+        losses: Losses,
+        (snapshots, suspect_chunks): (ChunkUse, BTreeSet<Digest>),
+        locked: V::File,
+    ) -> Result<Arc<Self>> {
+        let (segments, journal) = (log.segments.clone(), log.journal.clone());
+        let (snapshots, store_lock) = (Arc::new(Mutex::new(snapshots)), Arc::new(StoreLock::new(locked)));
+        let queue = Arc::new(CommitQueue::new(log, space, losses, options.clone(), store_lock.clone()));
+        let background =
+            queue.read_log(|log| Background::new(queue.clone(), log, snapshots.clone(), &options))?;
+        let shared = Self {
+            queue,
+            background: Arc::new(background),
+            segments,
+            journal,
+            options,
+            space,
+            snapshots,
+            suspect_chunks: Mutex::new(suspect_chunks),
+            process: Process::this(),
+            store_lock,
+        };
+        shared.background.note_snapshot_sizes();
+        let started = shared.background.start().map_err(Error::io("start", "the background threads"));
+        started.inspect_err(|_| shared.shut_down())?;
+        Ok(Arc::new(shared))
+    }
+
+    /// Completes all outstanding batches, joins the threads and unlocks the store. A forked child has none of these.
+    pub(super) fn shut_down(&self) {
+        if !self.process.is_this() {
+            return;
+        }
+        if !self.queue.close() {
+            failpoint!(GivenUpUnlocked, self.store_lock.release());
+            return;
+        }
+        self.background.join();
+        self.queue.end_delivery();
+        drop(self.store_lock.guard_metadata());
+        self.store_lock.release();
+    }
+
+    /// Seals the active segment, first preallocating what the queued frames need. Returns the last sealed position.
+    pub(super) fn seal(&self) -> Result<Position> {
+        loop {
+            let request = match self.queue.try_seal()? {
+                ControlFlow::Break(sealed) => return Ok(sealed),
+                ControlFlow::Continue(shortage) => self.queue.request_space(shortage),
+            };
+            self.background.serve(request, Priority::Urgent)?;
+        }
+    }
+
+    pub(super) fn check_writable(&self) -> Result<()> {
+        self.queue.check_writable()
+    }
+
+    pub(super) fn poison_on(&self, error: &Error) {
+        self.queue.poison_on(error);
+    }
+}

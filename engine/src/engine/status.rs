@@ -1,0 +1,83 @@
+//! The status of an open store and of its groups.
+
+use std::collections::BTreeMap;
+
+use super::{Engine, Shared};
+use crate::commit::State;
+use crate::error::{Error, Result};
+use crate::mirror::Tended;
+use crate::status::{GroupStatus, Status};
+use crate::submit::SubmittedGroup;
+use crate::types::GroupId;
+use crate::vfs::Vfs;
+
+impl<V: Vfs> Engine<V> {
+    /// The ids of all groups, in ascending order.
+    #[must_use]
+    pub fn groups(&self) -> Vec<GroupId> {
+        let mut groups: Vec<_> =
+            self.shared.queue.read(|state| state.groups.iter().map(|(id, _)| *id).collect());
+        groups.sort_unstable();
+        groups
+    }
+
+    /// The state of a group, including writes that are not durable yet.
+    pub fn group(&self, group: GroupId) -> Result<GroupStatus> {
+        let status = |state: &State| Some(self.group_status(state, group, state.groups.get(group)?));
+        self.shared.queue.read(status).ok_or(Error::UnknownGroup { group })
+    }
+
+    fn group_status(&self, state: &State, id: GroupId, group: &SubmittedGroup) -> GroupStatus {
+        let g = &group.state;
+        GroupStatus {
+            incarnation: g.incarnation,
+            first: g.first(),
+            last: g.last,
+            purged: g.purged,
+            vote: g.vote.as_ref().map(|(_, v)| v.clone()),
+            commit: g.commit,
+            snapshot: g.snapshot.map(|(_, p)| p),
+            durable_last: group.durable_last(state.frames.durable),
+            recovering: self.replacement.is_some() && g.vote.is_none(),
+            lost: state.losses.all().iter().filter(|lost| lost.group() == Some(id)).cloned().collect(),
+        }
+    }
+
+    /// The current status of the store. This also works on a poisoned handle.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let Shared { queue, background, segments, store_lock, .. } = &*self.shared;
+        let mut groups = Vec::new();
+        let mut status = queue.read(|state| {
+            groups.extend(state.groups.iter().map(|(id, group)| (*id, self.group_status(state, *id, group))));
+            let (segments, reserve) = {
+                let catalog = segments.catalog();
+                (catalog.sealed.len() + 1, catalog.prepared().0)
+            };
+            Status {
+                identity: self.shape.identity,
+                epoch: self.epoch,
+                format: seawall_format::FORMAT_VERSION,
+                unit: self.shape.unit,
+                segment_bytes: self.shape.size,
+                segments,
+                reserve,
+                merge: background.merge_status(),
+                submitted: state.frames.submitted,
+                durable: state.frames.durable,
+                in_flight_bytes: state.admission.in_flight_bytes(),
+                in_flight_age: state.frames.age(),
+                stalled: background.longest_stall(state),
+                removed: false,
+                poison: state.poison.clone(),
+                mirror: None,
+                groups: BTreeMap::new(),
+            }
+        });
+        // The system call and the sorting happen without the queue's lock.
+        status.removed = !store_lock.is_in_place();
+        status.mirror = self.mirror.as_deref().map(Tended::status);
+        status.groups = groups.into_iter().collect();
+        status
+    }
+}

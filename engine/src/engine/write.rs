@@ -1,0 +1,170 @@
+//! The engine's write methods. Each submits one batch to the commit queue, and some also wait until it is durable.
+
+use std::time::{Duration, Instant};
+
+use super::submitted::EarlierRecords;
+use super::{Engine, Shared, replacement};
+use crate::admission::{self, Shortage};
+use crate::commit::{Accepted, Flush, State, Submission, Ticket, Validation};
+use crate::error::{Error, Result};
+use crate::submit::{Op, WriteBatch, examine};
+use crate::types::{
+    Digest, Entry, GroupId, Index, LogId, Outcome, Position, SnapshotOwner, SnapshotPointer, Vote,
+};
+use crate::vfs::Vfs;
+
+impl<V: Vfs> Engine<V> {
+    /// Submits a batch without waiting for an fsync. It is readable on return, and durable when the ticket reports it.
+    ///
+    /// A batch that is invalid, too large or over the in-flight limit ([`Error::Overloaded`]) is rejected as a whole.
+    pub fn write(&self, mut batch: WriteBatch) -> Result<Ticket<V>> {
+        Ok(self.submit(&mut batch)?.ticket())
+    }
+
+    /// Whether a batch is within the size limits. If not, writing it always fails with [`Error::TooLarge`].
+    #[must_use]
+    pub fn fits(&self, batch: &WriteBatch) -> bool {
+        admission::check_size(batch, &self.shared.space, &self.shared.options).is_ok()
+    }
+
+    /// Combines [`Engine::write`] and [`Ticket::on_durable`], which is cheaper when many small batches are in flight.
+    /// Returns the position of the batch's last record. The callback is not called if the batch is rejected.
+    pub fn write_then(
+        &self,
+        mut batch: WriteBatch,
+        callback: impl FnOnce(Outcome) + Send + 'static,
+    ) -> Result<Position> {
+        Ok(self.submit(&mut batch)?.on_durable(callback))
+    }
+
+    /// Like [`Engine::write`], but waits up to `timeout` for the in-flight limit, and then fails with [`Error::TimedOut`].
+    pub fn write_timeout(&self, mut batch: WriteBatch, timeout: Duration) -> Result<Ticket<V>> {
+        // `None` if the deadline overflows, which means no timeout.
+        let deadline = Instant::now().checked_add(timeout);
+        loop {
+            match self.submit(&mut batch).map(Accepted::ticket) {
+                Err(Error::Overloaded { .. }) => {}
+                other => return other,
+            }
+            let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            if left.is_some_and(|left| left.is_zero()) {
+                return Err(Error::TimedOut { waited: timeout });
+            }
+            self.shared.queue.wait_for_capacity(left);
+        }
+    }
+
+    /// Writes all queued batches as one frame, which the caller must then sync. Returns `None` if nothing is queued or
+    /// [`Options::max_syncs_in_flight`] flushes are already in progress.
+    pub fn begin_flush(&self) -> Result<Option<Flush<V>>> {
+        self.shared.queue.begin_flush()
+    }
+
+    /// Queues a batch. Fails at once on the in-flight limit, leaving the batch untouched, but waits for disk space.
+    fn submit(&self, batch: &mut WriteBatch) -> Result<Accepted<'_, V>> {
+        let Shared { queue, background, space, options, .. } = &*self.shared;
+        admission::check_size(batch, space, options)?;
+        let group = batch.ops().first().map(|(group, _)| *group).unwrap_or_default();
+        let mut weight = *batch.weight();
+        loop {
+            let request = match queue.submit(group, &weight, |validation| self.validate(batch, validation))? {
+                Submission::Accepted(accepted) => return Ok(accepted),
+                Submission::NeedsSpace(request) => request,
+            };
+            let is_for_growth = matches!(request.shortage, Shortage::SegmentSize(_)) && weight.growth > 0;
+            match background.serve(request, admission::priority(&weight)) {
+                // `growth` is an upper bound: a long vote may only replace another. Check again after validation.
+                Err(Error::NoSpace { .. }) if is_for_growth => weight.growth = 0,
+                Err(Error::NoSpace { .. }) if self.try_end_stale_offers() => {}
+                served => served?,
+            }
+        }
+    }
+
+    /// Checks a batch against the rules of the Raft log, and turns it into records.
+    #[inline(always)]
+    fn validate(&self, batch: &mut WriteBatch, validation: Validation<'_>) -> Result<()> {
+        let Validation { groups, draft, frames } = validation;
+        if self.replacement.is_some() {
+            replacement::check_recovering::<V>(groups, batch)?;
+        }
+        let earlier = EarlierRecords { shared: &self.shared, frames };
+        examine::<V, _>(groups, &earlier, frames.durable, frames.submitted, batch, draft)
+            .inspect_err(count_regression)
+    }
+
+    /// Creates a group. Durable on return. In a [replacement](CreateOptions::replacement), it starts out as recovering.
+    pub fn create_group(&self, group: GroupId) -> Result<()> {
+        self.durably(group, Op::Create)
+    }
+
+    /// Removes a group with its log, vote and snapshot. Durable on return.
+    pub fn remove_group(&self, group: GroupId) -> Result<()> {
+        self.durably(group, Op::Remove).inspect(|()| self.end_stale_offers())
+    }
+
+    /// Appends entries as one atomic batch: see [`WriteBatch::append`]. Durable on return.
+    pub fn append(&self, group: GroupId, entries: &[Entry]) -> Result<()> {
+        let mut batch = WriteBatch::with_capacity(entries.len());
+        for entry in entries {
+            batch.append(group, entry.clone());
+        }
+        self.commit_batch(batch)
+    }
+
+    /// Stores a vote: see [`WriteBatch::vote`]. Durable on return.
+    pub fn save_vote(&self, group: GroupId, vote: Vote) -> Result<()> {
+        self.durably(group, Op::Vote(vote.into()))
+    }
+
+    /// Advances the commit index. Durable on return.
+    pub fn commit(&self, group: GroupId, index: Index) -> Result<()> {
+        self.durably(group, Op::Commit(index))
+    }
+
+    /// Removes the entries at `from` and above, which must be uncommitted. Durable on return.
+    pub fn truncate_suffix(&self, group: GroupId, from: Index) -> Result<()> {
+        self.durably(group, Op::Truncate(from))
+    }
+
+    /// Removes the entries up to and including `upto`, which a snapshot must cover, and recycles the segments that are no
+    /// longer needed. Durable on return.
+    pub fn compact_prefix(&self, group: GroupId, upto: Index) -> Result<()> {
+        let _span = tracing::debug_span!("compact", group = group.0, upto = upto.0).entered();
+        self.durably(group, Op::Compact(upto))
+    }
+
+    /// Records a snapshot that the application stores itself, so that the log can be compacted. Durable on return.
+    pub fn record_external_snapshot(&self, group: GroupId, id: LogId, digest: Digest) -> Result<()> {
+        self.durably(group, Op::Snapshot(SnapshotPointer { id, owner: SnapshotOwner::External, digest }))
+    }
+
+    pub(super) fn durably(&self, group: GroupId, op: Op) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.push(group, op);
+        self.commit_batch(batch)
+    }
+
+    pub(super) fn commit_batch(&self, batch: WriteBatch) -> Result<()> {
+        self.await_durable(&self.write(batch)?)
+    }
+
+    pub(super) fn await_durable(&self, ticket: &Ticket<V>) -> Result<()> {
+        let outcome = ticket.wait();
+        if outcome == Outcome::Durable {
+            self.tidy(ticket.position());
+            return Ok(());
+        }
+        Err(Error::NotAcknowledged { outcome, cause: self.shared.queue.read(State::failure) })
+    }
+}
+
+/// Counts an attempt to lower the commit index, which means that the application has violated a Raft invariant.
+fn count_regression(error: &Error) {
+    if let Error::CommitOutOfRange { offered, present, .. } = error
+        && offered < present
+    {
+        metrics::gauge!("commit_index_monotonic").set(0.0);
+        metrics::counter!("seawall_invariant_violations").increment(1);
+    }
+}
