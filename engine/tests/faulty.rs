@@ -75,7 +75,7 @@ fn a_disk_that_errs_is_an_error_and_no_damage() {
     }
     let error = engine.snapshot_reader(G).map(drop).unwrap_err();
     assert!(matches!(error, Error::Snapshot { fault: SnapshotFault::Unreadable { .. } }), "{error:?}");
-    assert!(error.to_string().ends_with("mend that, then try again"), "{error}");
+    assert!(error.to_string().ends_with("fix the cause, then try again"), "{error}");
     vfs.set_faults(None);
     assert_eq!(engine.lost(), []);
     engine.append(G, &[entry(LAST + 1)]).unwrap();

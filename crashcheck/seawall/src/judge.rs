@@ -468,7 +468,7 @@ pub fn p12_verify(verified: &Result<VerifyReport, String>, corrupted: bool) -> O
     match verified {
         Ok(report) => {
             // Recovery does not read the state or entry table of an old footer either.
-            let unrepaired = [", from its twin", "the state is damaged", "the entry table is damaged"];
+            let unrepaired = [", from its duplicate", "the state is damaged", "the entry table is damaged"];
             let stays =
                 |damage: &&Damage| corrupted && unrepaired.iter().any(|what| damage.what.ends_with(what));
             let wrong = report.damage.iter().find(|damage| !stays(damage));

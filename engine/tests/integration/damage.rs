@@ -100,7 +100,7 @@ fn changed_start(change: impl Fn(&mut Vec<u8>)) -> Image {
 fn assert_whole(image: &Image) {
     let (store, report) = Store::open_read_only_in(MemVfs::from_image(image.clone())).unwrap();
     assert_eq!(report.lost, []);
-    assert!(report.repaired.iter().any(|r| r.what == "the header, from the checkpoint"), "{report}");
+    assert!(report.repaired.iter().any(|r| r.what == "the header, from the state header"), "{report}");
     assert_eq!(store.read(G, Index(1)..Index(6), u64::MAX).unwrap().len(), 5);
     let (vfs, engine, named) = open(image);
     assert_eq!(named, []);

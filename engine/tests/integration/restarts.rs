@@ -74,7 +74,7 @@ fn a_reserve_of_holes_is_made_anew() {
     let before: Vec<String> = names().collect();
     for _ in 0..10 {
         let refused = Engine::open_in(vfs.clone(), options()).map(drop).unwrap_err();
-        assert!(matches!(refused, Error::NoSpace { doing: "preparing a segment" }), "{refused}");
+        assert!(matches!(refused, Error::NoSpace { doing: "preallocating a segment" }), "{refused}");
         assert!(names().eq(before.iter().cloned()), "{:?}", names().collect::<Vec<_>>());
     }
     vfs.set_capacity(None);

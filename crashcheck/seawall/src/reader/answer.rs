@@ -87,9 +87,7 @@ pub(super) fn frame(bytes: &[u8], place: &Place, at: u32) -> String {
         Ok(frame) => ("whole", frame.items.clone(), Some(frame)),
         Err(bad) => match bad.hollow {
             Some(frame) => ("hollow", bad.items, Some(*frame)),
-            None if bad.what.starts_with("the directory") || bad.what.starts_with("the echo") => {
-                ("nameless", bad.items, None)
-            }
+            None if bad.what.contains("record index") => ("nameless", bad.items, None),
             None if bad.what.contains("cut short") => ("nameless", bad.items, None),
             None => ("named", bad.items, None),
         },
@@ -301,14 +299,14 @@ fn report_text(report: &RecoveryReport) -> String {
 fn made_good(what: &'static str) -> &'static str {
     match what {
         "the footer, from the segment's frames" => "footer",
-        "the header, from the checkpoint" => "header",
-        "the checkpoint, from its twin" => "checkpoint",
-        "a part of the checkpoint, from the others" => "part",
-        "a batch, from its twin" => "batch",
+        "the header, from the state header" => "header",
+        "the state header, from its duplicate" => "checkpoint",
+        "a part of the state header, from parity" => "part",
+        "a batch, from its duplicate" => "batch",
         "a batch's padding, which holds nothing" => "padding",
         "both slots, from the log" => "slots",
-        "the file, empty: its events are gone" => "empty",
-        "the chain, from what is left: events are gone" => "chain",
+        "the audit log, recreated empty: its events are gone" => "empty",
+        "the audit log's hash chain, restarted: events are gone" => "chain",
         "a copy of an event, from the other" => "copy",
         other => other,
     }
