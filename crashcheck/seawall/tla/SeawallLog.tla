@@ -270,7 +270,7 @@ InitWith(spares, epoch) ==
 Init == InitWith(2, 1)
 
 -----------------------------------------------------------------------------
-(* commit::begin and Log::put: one frame to the active segment. The mark   *)
+(* begin_flush and Log::put: one frame to the active segment. The mark   *)
 (* is what is acknowledged, sampled before.                                *)
 
 Rec(k) == [k |-> k, e |-> ep]

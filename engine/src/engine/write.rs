@@ -55,7 +55,7 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// Writes all queued batches as one frame, which the caller must then sync. Returns `None` if nothing is queued or
-    /// [`Options::max_syncs_in_flight`] flushes are already in progress.
+    /// [`Options::max_syncs_in_flight`](crate::Options::max_syncs_in_flight) flushes are already in progress.
     pub fn begin_flush(&self) -> Result<Option<Flush<V>>> {
         self.shared.queue.begin_flush()
     }
@@ -93,7 +93,7 @@ impl<V: Vfs> Engine<V> {
             .inspect_err(count_regression)
     }
 
-    /// Creates a group. Durable on return. In a [replacement](CreateOptions::replacement), it starts out as recovering.
+    /// Creates a group. Durable on return. In a [replacement](crate::CreateOptions::replacement), it starts out as recovering.
     pub fn create_group(&self, group: GroupId) -> Result<()> {
         self.durably(group, Op::Create)
     }
