@@ -126,7 +126,8 @@ impl Host {
 
     /// Checks that preallocated segments are not sparse. A full disk may not reveal that, as entries are refused early.
     fn check_spares_have_blocks(&mut self) {
-        let mem = MemVfs::from_image(self.disk.0.image());
+        // An image does not record holes, but a copy does.
+        let mem = self.disk.0.copy();
         let has_hole =
             |name: &String| mem.open(name, Access::Read).and_then(|file| file.has_hole()).unwrap_or(false);
         let mut spares = mem.image().files.into_keys().filter(|name| is_spare(name));
