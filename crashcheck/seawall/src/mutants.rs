@@ -56,7 +56,7 @@ const MERGES: &str =
     scatter.2,fail-merge.200 scatter.2,fail-merge.192 scatter.2,fail-merge.193";
 /// Sequences in which the reserve or the state grows.
 const GROWTH: &str = "grow.66 grow.1 grow.3 install.0,install.1,grow.2,vote.1,vote.1,vote.1,maintain.0 \
-                      grow.3,grow.3,no-space.4 grow.3,grow.3,grow.0 grow.32";
+                      grow.3,grow.3,no-space.4 grow.3,grow.3,grow.3,grow.3 grow.32";
 const OF_GROWTH: &[Bug] = &[
     Bug::FloorBeforeReserve,
     Bug::ReserveGivenUpFirst,
