@@ -14,7 +14,6 @@ use crate::log::file_cache::FileCache;
 use crate::log::spares::{description, zero_fill};
 use crate::log::{Log, start_segment};
 use crate::options::{CreateOptions, RESERVED_SEGMENTS};
-use crate::planted::Bug;
 use crate::segment::{Header, Seal, file_name, spare_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::state::{self, Groups};
@@ -26,9 +25,7 @@ use crate::vfs::{File, Vfs, write_all_at};
 pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions, feature_bits: u32) -> Result<Identity> {
     let (_lock, identity) = unnamed(vfs, options, feature_bits)?;
     vfs.rename(identity::NEW_NAME, identity::NAME).map_err(Error::io("rename", identity::NAME))?;
-    if !V::planted(Bug::CreateNamesNotSynced) {
-        sync_names(vfs)?;
-    }
+    sync_names(vfs)?;
     Ok(identity)
 }
 

@@ -17,7 +17,6 @@ pub(crate) use seawall_format::evidence::{Act, Event, Evidence, FILE_LEN, NAME, 
 use seawall_format::evidence::{NOTHING, SECOND_RING, Slot, encode, examine, place};
 
 use crate::error::{Error, Result};
-use crate::planted::Bug;
 use crate::sync::{Mutex, lock};
 use crate::types::Epoch;
 use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_exact_at, write_all_at};
@@ -199,11 +198,7 @@ impl<V: Vfs> Journal<V> {
             Err(e) if is_full(&e) => return Ok(false),
             written => written?,
         }
-        if slots.is_empty() || V::planted(Bug::EvidenceNotSynced) {
-            Ok(true)
-        } else {
-            file.sync_data().map(|()| true)
-        }
+        if slots.is_empty() { Ok(true) } else { file.sync_data().map(|()| true) }
     }
 }
 

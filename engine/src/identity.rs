@@ -14,7 +14,6 @@ pub(crate) use seawall_format::identity::{FILE_LEN, NAME, NEW_NAME, REPLACEMENT,
 use seawall_format::legacy::Checksums;
 
 use crate::error::{Error, Result};
-use crate::planted::Bug;
 use crate::segment::parse_name;
 use crate::types::Shape;
 use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, write_all_at};
@@ -201,7 +200,7 @@ pub(crate) fn lock<V: Vfs>(vfs: &V) -> Result<(V::File, Identified)> {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(missing(vfs)),
         other => other.map_err(Error::io("open", NAME))?,
     };
-    if !V::planted(Bug::LockIgnored) && !file.try_lock().map_err(Error::io("lock", NAME))? {
+    if !file.try_lock().map_err(Error::io("lock", NAME))? {
         return Err(Error::Locked);
     }
     // Another process may have replaced the file between our open and our lock.

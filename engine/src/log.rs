@@ -18,7 +18,7 @@ use crate::evidence::Journal;
 use crate::frame::{self, Draft, Encoded, FrameKind, Room};
 use crate::highwater::{self, HighWater, HighWaterFile};
 use crate::options::RESERVED_SEGMENTS;
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::record::{Kind, Record};
 use crate::segment::{self, Ending, EntryRef, Footer, Header, Seal, Trailer, TrailerBytes};
 use crate::space::{FooterBound, Space};
@@ -166,9 +166,7 @@ impl<V: Vfs> Log<V> {
         assert_eq!(encoded.header.offset, self.active.offset, "the frame was made for this place");
         let more = FooterBound::of(records, &encoded.directory);
         let mut footer = self.active.footer_bound(&more);
-        if V::planted(Bug::StateBoundOfFrame) {
-            footer += (more.state * records.len()) as u64;
-        }
+        failpoint!(StateBoundOfFrame, footer += (more.state * records.len()) as u64);
         u64::from(self.active.offset) + u64::from(encoded.header.span()) + footer <= self.active.header.size
     }
 
@@ -270,10 +268,10 @@ impl<V: Vfs> Log<V> {
         }
         let old = self.active.header.segment;
         self.in_doubt = true;
-        if V::planted(Bug::HighWaterTooEarly) {
-            let Header { epoch, .. } = self.active.header;
-            self.write_high_water(self.high_water(epoch, old.next()))?;
-        }
+        failpoint!(
+            HighWaterTooEarly,
+            self.write_high_water(self.high_water(self.active.header.epoch, old.next()))?
+        );
         let next = if V::planted(Bug::SegmentIdReused) { SegmentId(old.0 ^ 1) } else { self.newest.next() };
         // Rename first, so that a durable footer proves that the successor exists.
         self.place_segment(&spare, next)?;
@@ -290,9 +288,7 @@ impl<V: Vfs> Log<V> {
         let segments = &self.segments;
         self.active = start_segment(&segments.cache, file, header, self.coded_state(), self.groups.len())?;
         let reader = self.active.reader.clone();
-        if !V::planted(Bug::HeaderNotSynced) {
-            self.active.sync()?;
-        }
+        failpoint!(HeaderNotSynced skips self.active.sync()?);
         self.raise_high_water()?;
         let before = {
             let mut catalog = self.segments.catalog();
@@ -312,9 +308,6 @@ impl<V: Vfs> Log<V> {
     /// Records the current position in the high-water file. Everything written must already be durable.
     pub(crate) fn raise_high_water(&self) -> Result<()> {
         let Header { epoch, segment, .. } = self.active.header;
-        if V::planted(Bug::HighWaterNotRaised) {
-            return Ok(());
-        }
         self.write_high_water(self.high_water(epoch, segment))
     }
 
@@ -336,9 +329,7 @@ impl<V: Vfs> Log<V> {
         let vfs = &self.segments.vfs;
         vfs.rename(spare, &path).map_err(Error::io("rename to", &path))?;
         self.segments.catalog().give_back(spare);
-        if !V::planted(Bug::RotationNameNotSynced) {
-            vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
-        }
+        vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
         self.newest = self.newest.max(id);
         Ok(())
     }
@@ -391,9 +382,7 @@ impl<V: Vfs> Log<V> {
         };
         let (tables, last) = bytes.split_at(bytes.len() - TrailerBytes::LEN);
         write(tables, u64::from(at))?;
-        if !V::planted(Bug::SealedBeforeData) {
-            sync()?;
-        }
+        failpoint!(SealedBeforeData skips sync()?);
         write(last, len - last.len() as u64)?;
         if shortened {
             let cut = file.set_len(len).and_then(|()| file.sync_all());

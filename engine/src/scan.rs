@@ -16,7 +16,7 @@ use seawall_format::legacy::Checksums;
 use seawall_format::parts::Parts;
 
 use crate::frame::{self, BAD_PADDING, BadFrame, Frame, FrameKind, Place, Probe};
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::record::{Item, Name, Record};
 use crate::segment::{EntryRef, Header, HeaderFact};
 use crate::state::{self, Checkpoint, Groups};
@@ -330,9 +330,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         if self.window.was_misread(u64::from(at), len as usize)? {
             return Ok(true);
         }
-        if V::planted(Bug::TwinIgnored) {
-            return Ok(false);
-        }
+        failpoint!(TwinIgnored, return Ok(false));
         let twin = self.survey()?.twin_of(at);
         if let Some(header) = twin.filter(|h| self.follows(h)) {
             match self.open(&header)? {
@@ -493,9 +491,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
     fn finish(mut self) -> io::Result<Scan> {
         let end = self.scan.offset;
         assert!(self.scan.header.cut <= self.scan.position, "a walk goes on from the cut");
-        if V::planted(Bug::ZerosEndLog) && self.window.get(u64::from(end), 4)?.iter().all(|b| *b == 0) {
-            return Ok(self.scan);
-        }
+        failpoint!(ZerosEndLog if self.window.get(u64::from(end), 4)?.iter().all(|b| *b == 0), return Ok(self.scan));
         self.survey()?;
         let survey = self.survey.take().expect("just made");
         self.scan.misread = std::mem::take(&mut self.window.misread);

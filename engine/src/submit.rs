@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use crate::by_group::ByGroup;
 use crate::error::{Error, Result};
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::record::{Kind, Name, Record};
 use crate::space::Content;
 use crate::state::Group;
@@ -287,9 +287,7 @@ impl<P: Present> Examined<'_, P> {
             }
             Some(line) => {
                 // Drop durable runs now: after a truncation, a later append could mistake a pending run for durable.
-                if !V::planted(Bug::RefusalMakesDurable) {
-                    line.settle(self.durable);
-                }
+                failpoint!(RefusalMakesDurable skips line.settle(self.durable));
                 let (state, share, cut) = (line.state.clone(), line.share, line.cut);
                 let below = if kind == Kind::Truncate { line.runs_below(id.index) } else { 0 };
                 if matches!(kind, Kind::Truncate | Kind::Install) {
@@ -487,9 +485,7 @@ impl<P: Present> Examined<'_, P> {
     }
 
     fn snapshot<V: Vfs>(&mut self, group: GroupId, pointer: SnapshotPointer) -> Result<()> {
-        if !V::planted(Bug::NoLastIndex) {
-            check_index(group, pointer.id.index)?;
-        }
+        failpoint!(NoLastIndex skips check_index(group, pointer.id.index)?);
         let known = self.agrees(group, pointer.id)?;
         let g = self.group(group)?;
         if g.snapshot.is_some_and(|(_, p)| p == pointer) {

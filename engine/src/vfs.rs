@@ -22,7 +22,7 @@ pub mod os;
 
 pub use mirrored::{Mirrored, MirroredFile};
 
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 
 /// An [`io::Error`] payload that describes an unexpected file type, such as a symlink, a pipe or a hard-linked file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -366,17 +366,11 @@ pub fn write_slices_at<V: Vfs>(
         };
         match written {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(_) if V::planted(Bug::ShortWriteIgnored) => return Ok(()),
             Ok(n) => {
                 offset += n as u64;
                 IoSlice::advance_slices(&mut slices, n);
             }
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => {
-                if V::planted(Bug::OffsetLostAfterInterrupt) {
-                    offset += slices.iter().map(|slice| slice.len() as u64).sum::<u64>();
-                }
-            }
-            Err(_) if V::planted(Bug::WriteErrorIgnored) => return Ok(()),
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
             Err(e) => return Err(e),
         }
     }
@@ -410,9 +404,7 @@ pub fn write_parts_at<'p, V: Vfs>(
         if len >= WORTH_A_HINT {
             file.begin_sync(offset, len as u64);
         }
-        if V::planted(Bug::FirstPieceOnly) {
-            return Ok(());
-        }
+        failpoint!(FirstPieceOnly, return Ok(()));
         offset += len as u64;
         piece.clear();
     }

@@ -1,9 +1,8 @@
-//! Which calls to the file system the engine needs: each is left out, or its error ignored, and must be missed.
+//! Mutation testing of the engine's file operations: omits each sync, or ignores each error, and expects a violation.
 //!
-//! I own the list of places and what they are called: the function and the call, so that a name outlives the lines
-//! above it. (Y1) A place is in the list if its source says so, whether or not any sequence comes by. (Y2) What no
-//! sequence misses is a finding, unless [`EXPLAINED`] says why the engine may keep a call that it could do without. I
-//! do not judge a run (see mutants).
+//! A call site is named by its file, function and call, so that the name survives edits above it. Every sync in the source
+//! is listed, even if no sequence reaches it. A mutation that goes undetected fails the run, unless [`EXPLAINED`] gives
+//! the reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -21,76 +20,76 @@ use crate::tally::{each, seconds};
 use crate::{backup, mirror, quiet_result};
 use Change::{ErrorIgnored, LeftOut};
 
-/// Where the engine's source is, from the workspace.
+/// The engine's source, relative to the workspace.
 const ENGINE: &str = "engine/src";
-/// Its part that no sequence comes by: the cases of a mirror do.
+/// The source that only the mirror tests reach.
 const MIRROR: &str = "engine/src/mirror/";
-/// And the part that the cases of backups come by.
+/// The source that only the backup tests reach.
 const BACKUP: &str = "engine/src/backup/";
-/// Sampled sequences that are run, besides the hints, to see which places they come by.
+/// How many random sequences are run, in addition to the hints, to find the call sites.
 const SAMPLED: u64 = 2000;
-/// More calls than any step makes that change the disk.
+/// An upper bound on the mutating calls of one step.
 const MOST_CALLS: u8 = 255;
-/// Sequences that come by a place, in which it is changed; hints come on top.
+/// How many of the sequences that reach a site are run with its mutation, in addition to the hints.
 const TRIED: usize = 48;
 
-/// Places whose change nobody can see, below the reason why they are as they are. A sync that can be left out can fail;
-/// of some it is only the error that can be ignored, or only the absence that is not seen.
+/// Mutations that cannot be detected: a line with the reason, then indented call sites. The prefixes "the error of" and
+/// "the absence of" limit an entry to ignoring the error, or to omitting the call.
 pub const EXPLAINED: &str = "\
-the file is then created, which fails as long as it is there
+creating the file, which comes next, fails if the old one still exists
     evidence.rs recreate remove; log/repair.rs replace remove; identity.rs replace remove; log/spares.rs prepare remove
     snapshot/writer.rs write_file remove
-the new segment's name is synced, in the same directory, before any byte is changed that an event names
+the same directory is synced for the new segment before anything that an event describes is changed
     evidence.rs recreate sync_dir; highwater.rs open_or_create sync_dir
-an event stands in both rings, and the next handle writes them again before it adds one
+each event is in both rings, and the next handle rewrites them before it adds one
     evidence.rs write write_at; evidence.rs write write_at 2
-the file is then created, which fails as long as it is there; or the copy keeps one that its state does not need
+either creating the file fails next, or the backup keeps a file that it does not need
     backup/copy.rs copy remove
-the slots that are written next make it as long as it is read
+writing the slots extends the file far enough
     highwater.rs create set_len
-the footer before names the newest segment too; the file counts where a second fault takes that
+the previous footer also names the newest segment, so this matters only after a second fault
     highwater.rs raise write_at; highwater.rs raise sync_data
-after a crash the damage is there again, and is named and mended again
+after a crash the corruption is found, reported and repaired again
     the error of identity.rs mend sync_all
-the first copy is there, or all other parts; this one counts where a second fault takes those
+the first copy or the other parts exist, so this matters only after a second fault
     log.rs put write_at 2; log/start.rs start_segment write_at 2
-a trailer that counts too much damage makes the next open look
+a trailer that overstates the corruption only makes the next open scan the segment
     log/repair.rs write_copy write_at 2
-a spare is given a segment's name, and the directory synced, before a byte is written to it
+a preallocated segment is renamed, and the directory synced, before it is written
     log/spares.rs prepare sync_dir; recovery/apply.rs clear_unfinished sync_dir
-the same; and an open needs nothing of a dead segment that was emptied
+the directory is synced before the segment is reused, and recovery does not need a recycled segment
     log/segments.rs recycle_some sync_dir
-the segment is then opened by its new name, which is not there
+opening the segment by its new name, which comes next, fails
     log/segments.rs retire rename; recovery/apply.rs place_fresh rename
 the next open recycles what is left
     log/segments.rs retire remove; log/segments/reserve.rs delete remove
-it matters after an earlier sync of the file failed, and this is a second fault
+this matters only after a second fault: an earlier failed sync of the file
     log/spares.rs settle set_len; mirror/resync.rs begin set_len; the error of mirror/resync.rs begin sync_all
-it matters after a process died between a badge's write and its sync, and a power loss is a second fault
+this matters only after two faults: a kill before the member file is synced, and a power loss
     mirror/claim.rs claim sync_data
-the first sync of a frame makes the length durable; this one keeps that short
+the first frame's sync makes the length durable, and this one only makes that sync faster
     log/spares.rs settle sync_all
-keeps the syncs of others short; all of the file is synced in the end
+this only keeps concurrent syncs short, and the whole file is synced at the end
     log/spares.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
     the absence of log/merge/write.rs put sync_data; log/repair.rs copy sync_data
 no sequence enables a feature: engine/tests/operations/features.rs judges each crash state and each failing call of that
     identity.rs replace sync_all; identity.rs sync_name sync_dir
 no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
     identity.rs upgrade sync_data
-to sync a directory makes its own name durable on the file systems that are known
+on the modelled file systems, syncing a directory also makes its own name durable
     quarantine.rs keep sync_dir
-it matters after an earlier open that could neither sync the copy nor remove it
+this matters only after an open that could neither sync nor remove the copy
     quarantine.rs is_copy write_at; quarantine.rs is_copy sync_all
 the next open removes what is left
     recovery/apply.rs carry remove; recovery/apply.rs remove_sparse remove; log/merge/write.rs merge remove
-a torn sector alone shows it: the planted bug TrailerWithTables is found by one
+only a torn sector shows this, which the injected bug TrailerWithTables covers
     recovery/apply.rs reseal sync_data
 the next open writes the footer again, from the frames
-    recovery/apply.rs reseal write_at 4; recovery/apply.rs reseal sync_all
+    recovery/apply.rs reseal write_at 3; recovery/apply.rs reseal sync_all
 the next open sweeps what is left
     snapshot/collect.rs remove remove";
 
-/// Why a change cannot be found, if it cannot.
+/// The reason why a mutation cannot be detected, if there is one.
 fn explained(place: &str, change: Change) -> Option<&'static str> {
     let mut reason = "";
     EXPLAINED.lines().find_map(|line| {
@@ -108,17 +107,17 @@ fn explained(place: &str, change: Change) -> Option<&'static str> {
     })
 }
 
-/// What is changed at a place.
+/// A mutation of a call site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
     /// The call is not made.
     LeftOut,
-    /// Its error is taken for success.
+    /// Its error is treated as success.
     ErrorIgnored,
 }
 
-/// What became of a place.
+/// The result of one mutation.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     /// The file, the function and the call.
@@ -141,18 +140,18 @@ impl Row {
     }
 }
 
-/// A place, and the shortest sequences that come by, and in which the call there fails.
+/// A call site, with the shortest sequences that reach it (`made`) and in which its call fails (`failed`).
 struct Place {
     name: String,
     /// The source ignores the error itself.
     is_best_effort: bool,
-    /// `None` if no sequence comes by.
+    /// `None` if no sequence reaches it.
     site: Option<Site>,
     made: Vec<Sequence>,
     failed: Vec<Sequence>,
 }
 
-/// Changes each place whose name holds `part`, one at a time; `progress` hears how many there are, and of each.
+/// Mutates each site whose name contains `part`, one at a time. Calls `progress` with the total and each result.
 ///
 /// # Errors
 /// If the engine's source cannot be read: the names come from there.
@@ -190,7 +189,7 @@ fn hunt(place: &Place, change: Change, patience: Duration) -> Row {
     Row { place: place.name.clone(), change, killed, reason, seconds: seconds(begun, 100.0) }
 }
 
-/// What is half made because a call failed is used later: by rotations, by events of the evidence, by two more opens.
+/// Appends rotations, an audit event and two opens, which use whatever a failed call left incomplete.
 fn later(sequences: &[Sequence]) -> Vec<Sequence> {
     let close = Step::new(Kind::Close, 1);
     let rotate = Step::new(Kind::Rotate, 0);
@@ -200,7 +199,7 @@ fn later(sequences: &[Sequence]) -> Vec<Sequence> {
     sequences.iter().map(goes_on).collect()
 }
 
-/// The syncs of the source and all that a sequence came by, named.
+/// Every sync in the source, and every other call site that a sequence reaches.
 fn places(seed: u64, jobs: usize) -> Result<Vec<Place>> {
     let workspace = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
     let mut files = Vec::new();
@@ -242,23 +241,20 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-/// The lines of a source that call a sync, but for those of planted bugs.
+/// The lines that call a sync, except failpoints.
 fn syncs(text: &str) -> BTreeSet<(u32, &'static str)> {
     let code = text.split("#[cfg(test)]").next().unwrap_or_default();
     let mut found = BTreeSet::new();
-    let mut before = "";
     for (line, code) in (1..).zip(code.lines()) {
-        let is_planted = before.contains("if V::planted(") && before.ends_with('{');
-        if !code.trim_start().starts_with("//") && !is_planted {
+        if !code.trim_start().starts_with("//") && !code.contains("failpoint!(") {
             let calls = SYNCS.iter().filter(|call| code.contains(&format!(".{call}(")));
             found.extend(calls.map(|call| (line, *call)));
         }
-        before = code;
     }
     found
 }
 
-/// A place as the file, the function around it and the call, with its number where the function has it again.
+/// Names a site by file, function and call, with an ordinal if the function makes that call more than once.
 fn name(file: &str, text: &str, line: u32, call: &str) -> String {
     let above: Vec<&str> = text.lines().take(line as usize).collect();
     let begins = |line: &str| {
@@ -270,7 +266,7 @@ fn name(file: &str, text: &str, line: u32, call: &str) -> String {
     };
     let start = above.iter().rposition(|line| begins(line).is_some()).unwrap_or_default();
     let function = above.get(start).and_then(|line| begins(line)).unwrap_or_default();
-    // Bytes are written by way of helpers, which go on after a short write.
+    // Writes go through helpers that continue after a short write.
     let written = |line: &str| call == "write_at" && line.contains("write_") && line.contains("_at::<");
     let before =
         above[start..].iter().filter(|line| line.contains(&format!("{call}(")) || written(line)).count();
@@ -278,10 +274,10 @@ fn name(file: &str, text: &str, line: u32, call: &str) -> String {
     format!("{} {function} {call}{again}", file.trim_start_matches(ENGINE).trim_start_matches('/'))
 }
 
-/// The shortest sequences that come by a place, and of those in which the call there fails.
+/// For each site, the shortest sequences that reach it, and those in which its call fails.
 type Visits = BTreeMap<Site, (Vec<Sequence>, Vec<Sequence>)>;
 
-/// Runs sequences, and in others lets one call after the other fail until there is none left.
+/// Finds the sites by running sequences, both without faults and with each call failing in turn.
 fn visits(seed: u64, jobs: usize) -> Visits {
     let plan = Plan::new(seed, 2, 2);
     let sampled = (0..plan.enumerated() + SAMPLED).map(|n| plan.sequence(n));
@@ -296,7 +292,7 @@ fn visits(seed: u64, jobs: usize) -> Visits {
     };
     let failing = failing.chain([(0..MOST_CALLS).map(|call| Sequence::of(merge(call).into())).collect()]);
     let until_none = |sequences: Vec<Sequence>| {
-        // Some calls are of no place: what makes a file. So the first that does not fail is not the last.
+        // Calls that create a file have no site, so continue past a few runs without a recorded failure.
         let mut missed = 0;
         let visited = sequences.into_iter().map(|sequence| (visited(&sequence), sequence));
         let until_none = visited.take_while(|(seen, _)| {
@@ -321,7 +317,7 @@ fn visits(seed: u64, jobs: usize) -> Visits {
     let hints: Vec<_> = hints().collect();
     for sequences in visits.values_mut().flat_map(|(made, failed)| [made, failed]) {
         sequences.sort_by_key(|sequence| sequence.steps.len());
-        // Of the shorter half, for neighbours differ little. And each hint: a corner must not depend on the luck of the draw.
+        // Sample the shorter half evenly, because neighbours are similar. Keep every hint, so that rare cases always run.
         let apart = (sequences.len() / 2 / TRIED).max(1);
         let mut drawn = (0..).map(|n| n % apart == 0 && n / apart < TRIED);
         sequences.retain(|sequence| drawn.next() == Some(true) || hints.contains(sequence));
@@ -329,7 +325,7 @@ fn visits(seed: u64, jobs: usize) -> Visits {
     visits
 }
 
-/// What comes before a call fails: nothing, a rotation, each way to rot, and two at once.
+/// The steps before the failing call: none, a rotation, each kind of corruption, and two corruptions.
 fn befores() -> impl Iterator<Item = Vec<Step>> {
     let rot = |salt| Step::new(Kind::Rot, salt);
     let two = [rot(128), rot(131)].to_vec();
@@ -337,16 +333,16 @@ fn befores() -> impl Iterator<Item = Vec<Step>> {
     first.into_iter().chain(damages().map(move |salt| vec![rot(salt)]))
 }
 
-/// A sequence in which this call of those that change the disk finds it read-only. The low digits of `kind` say what
-/// calls; from 8 on the disk stays read-only.
+/// A sequence whose mutating call number `call` fails with `EROFS`. The low three bits of `kind` select the operation,
+/// and the fourth makes the error persistent.
 fn failing(before: &[Step], kind: u8, call: u8) -> Sequence {
     let errno = Step::new(Kind::Errno, 16 * (call / 32) + 4 + (kind & 8));
     let fail = Step::new(Kind::Fail, 8 * (call % 32) + (kind & 7));
     Sequence::of([before, &[errno, fail]].concat())
 }
 
-/// The places by which a sequence comes, and whether the call there failed.
+/// The sites that a sequence reaches, and whether each call failed.
 fn visited(sequence: &Sequence) -> BTreeSet<(Site, bool)> {
-    // What is wrong with a sequence is the business of `explore`.
+    // Violations are ignored here: `explore` reports them.
     sites(|| drop(quiet_result(|| execute(sequence))))
 }

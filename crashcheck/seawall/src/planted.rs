@@ -17,6 +17,7 @@ use seawall_format::frame::{self, FrameKind};
 use seawall_format::layout::Field;
 
 mod misread;
+mod operations;
 mod unchecked;
 
 pub use misread::{Harm, Misread, Source, with_misread};
@@ -24,13 +25,14 @@ pub use unchecked::Unchecked;
 
 thread_local! {
     static CURRENT: Cell<Option<Fault>> = const { Cell::new(None) };
+    static PREVIOUS_CALL: Cell<&'static str> = const { Cell::new("") };
     static SEEN: RefCell<Option<BTreeSet<(Site, bool)>>> = const { RefCell::new(None) };
 }
 
 /// A defect to inject into the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Enables a failpoint in the engine's code.
+    /// A named bug: a failpoint in the engine, or a change to one of its file operations.
     Bug(Bug),
     /// Skips the call at this site.
     LeftOut(Site),
@@ -45,7 +47,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns every named bug: the engine's failpoints, and those that this wrapper implements.
+    /// Returns every named bug.
     pub fn planted() -> impl Iterator<Item = Self> {
         let once = [FrameKind::Batch, FrameKind::Checkpoint].map(Self::Once);
         let of_bytes =
@@ -139,6 +141,10 @@ pub fn current() -> Option<Fault> {
     CURRENT.get()
 }
 
+fn current_bug() -> Option<Bug> {
+    if let Some(Fault::Bug(bug)) = CURRENT.get() { Some(bug) } else { None }
+}
+
 /// Runs `f` with a fault enabled in this thread, and restores the previous one afterwards, even on panic.
 pub fn with<T>(fault: Option<Fault>, f: impl FnOnce() -> T) -> T {
     struct Restore(Option<Fault>);
@@ -164,15 +170,23 @@ pub fn forget_sites() {
     SEEN.with_borrow_mut(|seen| seen.iter_mut().for_each(BTreeSet::clear));
 }
 
-/// Makes a call, subject to the current fault. `done` is the value to return when faking success.
+/// Makes a call on the file `name`, subject to the current fault. `done` is the value to return when faking success.
 #[track_caller]
-fn call<T>(call: &'static str, done: T, make: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn call<T>(
+    call: &'static str,
+    name: &str,
+    done: T,
+    make: impl FnOnce(Site) -> io::Result<T>,
+) -> io::Result<T> {
     let place = Location::caller();
     let site = Site { file: place.file(), line: place.line(), call };
-    if CURRENT.get() == Some(Fault::LeftOut(site)) {
+    let previous = PREVIOUS_CALL.replace(call);
+    if CURRENT.get() == Some(Fault::LeftOut(site))
+        || current_bug().is_some_and(|bug| operations::omits(bug, site, previous, name))
+    {
         return Ok(done);
     }
-    let result = make();
+    let result = make(site);
     SEEN.with_borrow_mut(|seen| {
         if let Some(seen) = seen {
             seen.insert((site, result.is_err()));
@@ -209,15 +223,15 @@ impl<V: Anew> Vfs for PlantedVfs<V> {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        call("rename", (), || self.vfs().rename(from, to))
+        call("rename", to, (), |_| self.vfs().rename(from, to))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        call("remove", (), || self.vfs().remove(path))
+        call("remove", path, (), |_| self.vfs().remove(path))
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        call("sync_dir", (), || self.vfs().sync_dir(dir))
+        call("sync_dir", dir, (), |_| self.vfs().sync_dir(dir))
     }
 
     fn available_space(&self) -> io::Result<u64> {
@@ -281,11 +295,16 @@ impl<F: File> File for PlantedFile<F> {
             return Ok(buf.len());
         }
         misread::forget(&self.name, offset, buf.len() as u64);
-        call("write_at", buf.len(), || self.file.write_at(buf, offset))
+        call("write_at", &self.name, buf.len(), |site| {
+            operations::write_at(current_bug(), site, &self.file, buf, offset)
+        })
     }
 
     fn allocate(&self, len: u64) -> io::Result<bool> {
-        call("allocate", true, || self.file.allocate(len))
+        if current_bug() == Some(Bug::AllocatedWithHoles) {
+            return self.file.set_len(len).map(|()| true);
+        }
+        call("allocate", &self.name, true, |_| self.file.allocate(len))
     }
 
     fn release(&self) {
@@ -293,19 +312,19 @@ impl<F: File> File for PlantedFile<F> {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        call("set_len", (), || self.file.set_len(len))
+        call("set_len", &self.name, (), |_| self.file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        call("sync_data", (), || self.file.sync_data())
+        call("sync_data", &self.name, (), |site| operations::sync_data(current_bug(), site, &self.file))
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        call("sync_all", (), || self.file.sync_all())
+        call("sync_all", &self.name, (), |_| self.file.sync_all())
     }
 
     fn try_lock(&self) -> io::Result<bool> {
-        self.file.try_lock()
+        Ok(current_bug() == Some(Bug::LockIgnored) || self.file.try_lock()?)
     }
 
     fn is_shared(&self) -> io::Result<bool> {
@@ -313,7 +332,7 @@ impl<F: File> File for PlantedFile<F> {
     }
 
     fn has_hole(&self) -> io::Result<bool> {
-        self.file.has_hole()
+        Ok(self.file.has_hole()? && current_bug() != Some(Bug::HolesBelieved))
     }
 
     fn is_named(&self, path: &str) -> io::Result<bool> {

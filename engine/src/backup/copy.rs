@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::facts::{self, BACKUP, LOST_AND_FOUND, SegmentFact};
 use crate::identity::{self, NAME, NEW_NAME};
 use crate::index::Location;
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::segment::{Trailer, TrailerBytes, file_name, parse_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::{Digest, Position, Shape};
@@ -56,9 +56,7 @@ impl<V: Vfs> Target<'_, V> {
             let mut there = CopyProgress::default();
             let position = backup.with_retries(|backup| self.copy(backup, &mut there))?;
             sync_names(self.vfs, SNAPSHOTS)?;
-            if !V::planted(Bug::BackupNamedEarly) {
-                sync_names(self.vfs, "")?;
-            }
+            sync_names(self.vfs, "")?;
             Ok(position)
         };
         let position = write().inspect_err(|_| clear(self.vfs))?;
@@ -108,9 +106,7 @@ impl<V: Vfs> Target<'_, V> {
                 } else {
                     create(self.vfs, path, file, &|at| (self.progress)(done + at, total))?;
                 }
-                if !V::planted(Bug::BackupBelieved) {
-                    *has_corruption |= self.read_back(backup, path)?;
-                }
+                failpoint!(BackupBelieved skips *has_corruption |= self.read_back(backup, path)?);
                 there.insert(path.clone(), file.tag());
             }
             done += file.bytes();

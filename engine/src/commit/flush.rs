@@ -120,9 +120,8 @@ impl<V: Vfs> CommitQueue<V> {
     }
 
     /// Records the result of a frame's fsync and delivers the outcomes that follow from it.
-    pub(super) fn complete(&self, last: Position, mut synced: std::io::Result<()>) -> Result<()> {
+    pub(super) fn complete(&self, last: Position, synced: std::io::Result<()>) -> Result<()> {
         let mut state = self.lock();
-        failpoint!(SyncErrorIgnored, synced = Ok(()));
         if let Err(e) = synced {
             failpoint!(NotPoisoned, return bugs::forget(self, state, last));
             state.set_poison(&format!("a sync failed: {e}"));
@@ -249,12 +248,9 @@ impl<V: Vfs> Flush<V> {
     pub fn sync(mut self) -> Synced<V> {
         let mut frame = self.0.take().expect("taken once");
         failpoint!(AckBeforeSync, drop(frame.queue.complete(frame.last, Ok(()))));
-        failpoint!(AckWithoutSync, return Synced(Some((frame, Ok(())))));
         failpoint!(DescriptionTooLate, bugs::reopen(&frame.queue, &mut frame.file));
         let started = Instant::now();
-        let sync = || unwound(|| frame.file.sync_data()).flatten();
-        let mut result = sync();
-        failpoint!(SyncRetried if result.is_err(), result = sync());
+        let result = unwound(|| frame.file.sync_data()).flatten();
         metrics::histogram!("seawall_sync_seconds").record(started.elapsed());
         Synced(Some((frame, result)))
     }

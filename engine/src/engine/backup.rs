@@ -12,7 +12,7 @@ use crate::backup::files::Source;
 use crate::backup::{Backup, Bookmark, End, Origin, Purpose, target};
 use crate::error::{Error, Result};
 use crate::identity;
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::snapshot::reader::SnapshotReader;
 use crate::types::{Outcome, Position, SegmentId};
 use crate::vfs::Vfs;
@@ -77,12 +77,8 @@ impl<V: Vfs> Engine<V> {
             SnapshotReader::open_pinned(&segments.vfs, &self.shape.identity, digest, &shared.snapshots)
         };
         let held = backup.snapshots().map(hold).collect::<std::result::Result<Vec<_>, _>>()?;
-        if !V::planted(Bug::BackupSnapshotsNotPinned) {
-            backup.pins.push(Arc::new(std::sync::Mutex::new(held)));
-        }
-        if !V::planted(Bug::BackupSegmentsNotPinned) {
-            backup.pins.push(pin);
-        }
+        failpoint!(BackupSnapshotsNotPinned skips backup.pins.push(Arc::new(std::sync::Mutex::new(held))));
+        failpoint!(BackupSegmentsNotPinned skips backup.pins.push(pin));
         Ok(backup)
     }
 

@@ -16,7 +16,7 @@ use super::readable::Readable;
 use super::segments::{Segments, alone};
 use crate::error::{Error, Result};
 use crate::options::MergePolicy;
-use crate::planted::Bug;
+use crate::planted::failpoint;
 use crate::segment::{Trailer, TrailerBytes};
 use crate::status::MergeStatus;
 use crate::sync::{Mutex, lock};
@@ -192,9 +192,7 @@ impl<V: Vfs> Merger<V> {
         self.tell(held);
         let Choice::Merge(chosen) = choice else { return Ok(false) };
         let mut sources: Vec<_> = all[chosen].iter().collect();
-        if V::planted(Bug::MergedPastNeighbour) && sources.len() > 2 {
-            sources.remove(sources.len() - 2);
-        }
+        failpoint!(MergedPastNeighbour if sources.len() > 2, sources.remove(sources.len() - 2));
         let Some(moved) = self.merge(&sources, pace)? else { return Ok(false) };
         metrics::counter!("seawall_moved_bytes").increment(moved);
         lock(&self.status).moved_bytes += moved;

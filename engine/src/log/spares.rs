@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use super::file_cache::FileCache;
 use crate::error::{Error, Result};
-use crate::planted::Bug;
 use crate::segment::spare_name;
 use crate::vfs::{Access, File, OutOfDescriptors, Vfs, write_all_at};
 use crate::{evidence, highwater};
@@ -103,7 +102,7 @@ fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()
     let mut at = 0;
     while at < size {
         let piece = match how(at) {
-            Zeros::Allocated if allocate::<V>(file, size)? => break,
+            Zeros::Allocated if file.allocate(size)? => break,
             Zeros::Spread => PIECE / 4,
             _ => PIECE,
         };
@@ -115,14 +114,7 @@ fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()
             file.sync_data()?;
         }
     }
-    if V::planted(Bug::ZerosNotSynced) { Ok(()) } else { file.sync_all() }
-}
-
-fn allocate<V: Vfs>(file: &V::File, size: u64) -> io::Result<bool> {
-    if V::planted(Bug::AllocatedWithHoles) {
-        return file.set_len(size).map(|()| true);
-    }
-    file.allocate(size)
+    file.sync_all()
 }
 
 /// Creates a spare at `path`, and syncs the directory.
@@ -151,9 +143,6 @@ pub(crate) fn unshare<V: Vfs>(vfs: &V, segments: impl IntoIterator<Item = String
 /// Makes a spare's length durable, even if an earlier fsync of it failed: changing the length and changing it
 /// back forces the file system to write it again. Neither frees nor allocates blocks.
 pub(crate) fn settle<V: Vfs>(file: &V::File, path: &str, size: u64) -> Result<()> {
-    if V::planted(Bug::SpareNotSettled) {
-        return Ok(());
-    }
     let set = file.set_len(size + 1).and_then(|()| file.set_len(size)).and_then(|()| file.sync_all());
     set.map_err(Error::io("sync the length of", path))
 }

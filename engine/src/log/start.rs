@@ -11,7 +11,7 @@ use super::file_cache::FileCache;
 use super::{Active, Readable};
 use crate::error::{Error, Result};
 use crate::frame::{self, Draft, Encoded, FrameKind};
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::segment::{self, Header, HeaderFact};
 use crate::space::{self, FooterBound, Space};
 use crate::state::{self, Checkpoint};
@@ -23,14 +23,17 @@ pub(crate) fn start_segment<V: Vfs>(
     cache: &Arc<FileCache<V>>,
     file: Arc<V::File>,
     header: Header,
-    state: Vec<u8>,
+    mut state: Vec<u8>,
     groups: usize,
 ) -> Result<Active<V>> {
     assert_eq!(space::fault(header.size, header.unit), None, "the format has such segments");
     assert!(header.cut <= header.recovered_to, "what is written again is above the cut");
     let ascends = header.previous < header.segment || V::planted(Bug::SegmentIdReused);
     assert!(ascends, "a segment has a higher number than the one before");
-    let (path, place, state) = (segment::file_name(header.segment), header.place(), carried::<V>(state));
+    failpoint!(CarryForgetsVote, state = without(&state, |group| group.vote = None));
+    failpoint!(CarryForgetsCommit, state = without(&state, |group| group.commit = group.purged.index));
+    failpoint!(CarryForgetsSnapshot, state = without(&state, |group| group.snapshot = None));
+    let (path, place) = (segment::file_name(header.segment), header.place());
     let fail = |e| Error::Io { doing: "write the start of", path: path.clone(), source: e };
     let parts = Parts::of(state.len(), header.unit);
     let named = parts.map(|parts| parts.encode());
@@ -53,9 +56,7 @@ pub(crate) fn start_segment<V: Vfs>(
     offset = write(&first, offset)?;
     if let Some(parts) = parts {
         let mut cut = parts.cut(state);
-        if V::planted(Bug::PartsWithoutParity) {
-            cut[state_len..].fill(0);
-        }
+        failpoint!(PartsWithoutParity, cut[state_len..].fill(0));
         for part in cut.chunks(parts.each()) {
             offset = write(&checkpoint_frame(&header, part, offset, false), offset)?;
         }
@@ -92,22 +93,9 @@ fn checkpoint_frame(header: &Header, payload: &[u8], offset: u32, twin: bool) ->
     encoded
 }
 
-/// Returns the state unchanged, unless an injected bug drops a part of it.
-fn carried<V: Vfs>(coded: Vec<u8>) -> Vec<u8> {
-    let forgets = [
-        V::planted(Bug::CarryForgetsVote),
-        V::planted(Bug::CarryForgetsCommit),
-        V::planted(Bug::CarryForgetsSnapshot),
-    ];
-    if forgets.contains(&true) {
-        let mut groups = state::decode(&coded).expect("a reader takes what is written");
-        for group in groups.values_mut() {
-            let [vote, commit, snapshot] = forgets;
-            group.vote.take_if(|_| vote);
-            group.snapshot.take_if(|_| snapshot);
-            group.commit = if commit { group.purged.index } else { group.commit };
-        }
-        return state::encode(&groups);
-    }
-    coded
+/// The body of the injected bugs that drop a part of each group from an encoded state.
+fn without(coded: &[u8], forget: fn(&mut state::Group)) -> Vec<u8> {
+    let mut groups = state::decode(coded).expect("an encoded state can be decoded");
+    groups.values_mut().for_each(forget);
+    state::encode(&groups)
 }

@@ -31,7 +31,7 @@ use crate::log::pins::Pins;
 use crate::log::spares::{Spare, Zeros, description, fill_holes, prepare, settle, zero_fill};
 use crate::log::{Log, Readable, Segments, start_segment};
 use crate::options::Options;
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::quarantine;
 use crate::report::{Lost, Misread, RecoveryReport, Repair, Tail};
 use crate::scan::{Window, whole_records};
@@ -173,9 +173,7 @@ fn carry<V: Vfs>(
     let facts = &look.facts;
     let old = &facts.segments[verdict.newest];
     verdict.report.caveat = (!facts.sparse.is_empty()).then_some(SPARSE);
-    if V::planted(Bug::SyncedNotRewritten) {
-        look.file(verdict.newest)?.sync_data().map_err(Error::io("sync", file_name(old.id)))?;
-    }
+    failpoint!(SyncedNotRewritten, drop(look.file(verdict.newest)?.sync_data()));
     let epoch = Epoch(facts.epoch.0 + u64::from(!V::planted(Bug::EpochNotRaised)));
     assert!(epoch > facts.epoch || V::planted(Bug::EpochNotRaised), "no two opens have one epoch");
     // These files are incomplete or unusable, and hold nothing that the log needs.
@@ -188,9 +186,7 @@ fn carry<V: Vfs>(
     let reached = HighWater { epoch: facts.epoch, segment: old.id, position, evidence };
     let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store, &reached);
     let high = high.map_err(Error::space("opening", highwater::NAME))?;
-    if !V::planted(Bug::EvidenceAfterAct) {
-        set_aside(vfs, &journal, look, &verdict.unsealed, &mut verdict.report)?;
-    }
+    failpoint!(EvidenceAfterAct skips set_aside(vfs, &journal, look, &verdict.unsealed, &mut verdict.report)?);
     let weight = verdict.state_weight();
     let space = |len| Space::of(shape, len, u64::MAX);
     let floor = shape.shortest(|len| space(len).state() >= weight);
@@ -234,16 +230,10 @@ fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: 
         let reseal = |old: &Unsealed| Ok((old.at, reseal(log, &facts.segments[old.at], old, id)?));
         unsealed.iter().map(reseal).collect()
     };
-    if V::planted(Bug::ResealedBeforeCarry) {
-        reseal_all()?;
-    }
-    if V::planted(Bug::RecycledBeforeCarry) {
-        adopt(log, look, &Resealed::new(), 0..=*newest, *mark);
-        log.segments.recycle(log.position)?;
-    }
-    if !V::planted(Bug::CutNotSynced) {
-        log.active.sync()?;
-    }
+    failpoint!(ResealedBeforeCarry, reseal_all()?);
+    failpoint!(RecycledBeforeCarry, adopt(log, look, &Resealed::new(), 0..=*newest, *mark));
+    failpoint!(RecycledBeforeCarry, log.segments.recycle(log.position)?);
+    failpoint!(CutNotSynced skips log.active.sync()?);
     log.raise_high_water()?;
     // The new segment now holds the state durably, so the old ones may change.
     let floor = log.segments.catalog().lengths.floor;
@@ -254,14 +244,10 @@ fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: 
         postpone(&file_name(facts.segments[*at].id), report);
     }
     adopt(log, look, &resealed, (0..facts.segments.len()).filter(|at| !unfinished.contains(at)), *mark);
-    if !V::planted(Bug::MergedNameBelieved) {
-        finish_merges(log, facts)?;
-    }
+    failpoint!(MergedNameBelieved skips finish_merges(log, facts)?);
     log.segments.recycle(log.position)?;
     clear_unfinished(log, look, unfinished, reused)?;
-    if V::planted(Bug::EvidenceAfterAct) {
-        set_aside(vfs, &log.journal, look, unsealed, report)?;
-    }
+    failpoint!(EvidenceAfterAct, set_aside(vfs, &log.journal, look, unsealed, report)?);
     Ok(())
 }
 
@@ -496,12 +482,8 @@ fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: Segmen
         }
         let (tables, last) = bytes.split_at(bytes.len() - TrailerBytes::LEN);
         let len = at + bytes.len() as u64;
-        if V::planted(Bug::TrailerWithTables) {
-            write_all_at::<V>(file, &bytes, at)?;
-        } else {
-            write_all_at::<V>(file, tables, at)?;
-            file.sync_data()?;
-        }
+        write_all_at::<V>(file, tables, at)?;
+        file.sync_data()?;
         write_all_at::<V>(file, last, len - last.len() as u64)?;
         file.set_len(len)?;
         file.sync_all()

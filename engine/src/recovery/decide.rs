@@ -12,7 +12,7 @@ use crate::facts::{Facts, SegmentFact};
 use crate::frame::Frame;
 use crate::highwater;
 use crate::index::Index;
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::record::{Item, Kind};
 use crate::report::{Lost, MaybeAcked, RecoveryReport, Repair, Tail};
 use crate::scan::{Scan, items, replay};
@@ -180,14 +180,11 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     if let Some(what) = facts.evidence.fault(facts.evidence_reached()) {
         verdict.report.repaired.push(Repair { file: evidence::NAME.into(), what });
     }
-    if !V::planted(Bug::HolesUnseen) {
-        // Look for gaps in the final state: segments that its last records freed may already be recycled.
-        verdict.report.lost.extend(verdict.index.holes(&verdict.after, &entries_above(&verdict.above)));
-    }
-    if !V::planted(Bug::BackupResurrects) {
-        let stale = super::stale::stale(facts, &verdict);
-        verdict.report.lost.extend(stale);
-    }
+    // Look for gaps in the final state: segments that its last records freed may already be recycled.
+    let holes = verdict.index.holes(&verdict.after, &entries_above(&verdict.above));
+    failpoint!(HolesUnseen skips verdict.report.lost.extend(holes));
+    let stale = super::stale::stale(facts, &verdict);
+    failpoint!(BackupResurrects skips verdict.report.lost.extend(stale));
     verdict.report.repaired.extend(mended::repairs(facts, verdict.newest));
     lost::keep_live(&mut verdict);
     assert!(verdict.mark <= verdict.report.position, "a log ends at its mark or above");
@@ -313,9 +310,8 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
         verdict.report.lost.extend(lost::between(scan, verdict.mark));
     }
     verdict.mark = verdict.mark.min(scan.position);
-    if V::planted(Bug::CacheExposed) || V::planted(Bug::SyncedNotRewritten) {
-        verdict.mark = scan.position;
-    }
+    failpoint!(CacheExposed, verdict.mark = scan.position);
+    failpoint!(SyncedNotRewritten, verdict.mark = scan.position);
     let (offset, chain, taken) = take_frames(scan, verdict.mark, &mut verdict.index);
     verdict.chain = chain;
     let (below, above) = scan.frames.split_at(taken);
@@ -345,9 +341,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     verdict.report.tail = if torn { Tail::Torn } else { Tail::Whole };
     let maybe = MaybeAcked { above: scan.mark(), observed: scan.observed().max(scan.mark()) };
     verdict.report.maybe_acked = (!V::planted(Bug::MaybeAckedUnsaid)).then_some(maybe);
-    if V::planted(Bug::TornCalledCorrupt) && torn {
-        verdict.report.lost.push(Lost::Unnamed { from: scan.position.next(), to: scan.observed() });
-    }
+    failpoint!(TornCalledCorrupt if torn, verdict.report.lost.push(Lost::Unnamed { from: scan.position.next(), to: scan.observed() }));
 }
 
 /// Reports a missing successor. A footer names its successor only after that file's name is durable.
@@ -370,9 +364,8 @@ fn reach_high_water<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
         report.maybe_acked.get_or_insert(ends);
         return;
     };
-    if V::planted(Bug::MissingLastUnseen) || V::planted(Bug::DamagedStartForgiven) {
-        return;
-    }
+    failpoint!(MissingLastUnseen, return);
+    failpoint!(DamagedStartForgiven, return);
     let gone = Lost::File { name: file_name(high.segment) };
     if facts.segments[verdict.newest].id < high.segment && !report.lost.contains(&gone) {
         report.lost.push(gone);

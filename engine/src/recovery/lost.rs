@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::decide::{Verdict, entries_above};
 use crate::facts::SegmentFact;
 use crate::index::Location;
-use crate::planted::Bug;
+use crate::planted::failpoint;
 use crate::record::{Item, Kind, Name};
 use crate::report::{Lost, Repair};
 use crate::scan::{Later, Scan};
@@ -44,9 +44,7 @@ pub(super) fn of_frames<V: Vfs>(segment: SegmentId, scan: &Scan, taken: usize, v
             verdict.report.repaired.push(Repair { file: file_name(segment), what });
         }
     }
-    if V::planted(Bug::RotForgotten) {
-        return 0;
-    }
+    failpoint!(RotForgotten, return 0);
     u32::try_from(verdict.rotten.len() - before).expect("fits a segment")
 }
 

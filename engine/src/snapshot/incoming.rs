@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use seawall_format::snapshot::{ChunkRef, FileName, Manifest, SnapshotSpec};
 
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::snapshot::collect::release_all;
 use crate::snapshot::reader::{Scratch, load_chunk, load_unchecked_on_error, read_manifest_as};
 use crate::snapshot::usage::ChunkUse;
@@ -148,9 +148,7 @@ impl<V: Vfs> Incoming<V> {
             return Ok(false);
         }
         self.place_chunk(part, stored)?;
-        if !V::planted(Bug::TransferNameNotSynced) {
-            self.sync_names()?;
-        }
+        failpoint!(TransferNameNotSynced skips self.sync_names()?);
         Ok(self.set(part, Arrival::Synced))
     }
 

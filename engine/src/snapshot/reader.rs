@@ -14,7 +14,7 @@ use seawall_format::snapshot::{
     ChunkBytes, ChunkHeader, ChunkRef, Codec, FileName, Flaw, MAX_MANIFEST_BYTES, Manifest,
 };
 
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::snapshot::ahead::Prefetcher;
 use crate::snapshot::collect::release_all;
 use crate::snapshot::usage::ChunkUse;
@@ -424,9 +424,7 @@ fn examine<V: Vfs>(bytes: &[u8], len: u64, store: &[u8; 16], part: &ChunkRef) ->
     }
     let available = len - ChunkBytes::LEN as u64;
     if available != header.stored_len {
-        if !V::planted(Bug::ShortChunkAccepted) {
-            return Err(Flaw::Corrupt("its length does not match its header"));
-        }
+        failpoint!(ShortChunkAccepted skips return Err(Flaw::Corrupt("its length does not match its header")));
         header.stored_len = available.min(header.stored_len);
     }
     Ok(header)

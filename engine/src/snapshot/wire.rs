@@ -6,7 +6,7 @@
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, ChunkRef, Flaw, Manifest};
 
-use crate::planted::Bug;
+use crate::planted::failpoint;
 use crate::snapshot::reader::unpack;
 use crate::types::{Digest, GroupId};
 use crate::vfs::Vfs;
@@ -107,8 +107,6 @@ pub(crate) fn chunk<V: Vfs>(
             return Err(if found < said { Refusal::ShortChunk } else { Refusal::OversizedChunk });
         }
     }
-    if !V::planted(Bug::TransferTakesAnyBytes) {
-        unpack::<V>(&header, stored, &mut Vec::new(), &mut None).map_err(|_| Refusal::AlteredChunk)?;
-    }
+    failpoint!(TransferTakesAnyBytes skips unpack::<V>(&header, stored, &mut Vec::new(), &mut None).map_err(|_| Refusal::AlteredChunk)?);
     Ok((part, stored))
 }

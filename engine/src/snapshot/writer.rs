@@ -15,7 +15,7 @@ use std::sync::Arc;
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName};
 
-use crate::planted::Bug;
+use crate::planted::failpoint;
 use crate::snapshot::reader::{Scratch, load_chunk};
 use crate::snapshot::usage::{self, ChunkUse, Claim};
 use crate::snapshot::{DIR, SnapshotFault, SnapshotIo, graver, judged};
@@ -61,9 +61,7 @@ impl<V: Vfs> Writer<V> {
     fn write_file(&self, name: FileName, path: &str, bytes: &[u8]) -> io::Result<Option<V::File>> {
         let file = match self.vfs.create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                if V::planted(Bug::StaleChunkReused) && path == name.path() {
-                    return Ok(None);
-                }
+                failpoint!(StaleChunkReused if path == name.path(), return Ok(None));
                 // A leftover file may exist only in the page cache, so replace it.
                 self.vfs.remove(path)?;
                 self.vfs.create(path)?
@@ -72,12 +70,7 @@ impl<V: Vfs> Writer<V> {
         };
         write_all_at::<V>(&file, bytes, 0)?;
         file.begin_sync(0, bytes.len() as u64);
-        let skipped = match name {
-            FileName::Chunk(_) => V::planted(Bug::SnapshotDataNotSynced),
-            FileName::Offer(_) => V::planted(Bug::TransferOfferNotSynced),
-            FileName::Manifest(_) => V::planted(Bug::ManifestNotSynced),
-        };
-        Ok((!skipped).then_some(file))
+        Ok(Some(file))
     }
 
     /// Syncs a file and gives it its name, which is not durable yet.
@@ -98,9 +91,7 @@ impl<V: Vfs> Writer<V> {
     /// Syncs the directory. After any builder's directory sync has failed, the names stay in doubt, so this
     /// fails until the store is reopened.
     pub(super) fn sync_names(&self) -> io::Result<()> {
-        if !V::planted(Bug::SnapshotDirNotSynced)
-            && let Err(error) = self.vfs.sync_dir(DIR)
-        {
+        if let Err(error) = self.vfs.sync_dir(DIR) {
             lock(&self.known).doubt_names(&error);
             return Err(SnapshotIo::named(DIR, error));
         }
@@ -232,9 +223,10 @@ impl<V: Vfs> SyncBatch<'_, V> {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        if V::planted(Bug::WindowSyncsLastOnly) {
-            self.files.iter_mut().rev().skip(1).for_each(|written| written.file = None);
-        }
+        failpoint!(
+            WindowSyncsLastOnly,
+            self.files.iter_mut().rev().skip(1).for_each(|written| written.file = None)
+        );
         while let Some(written) = self.files.front() {
             self.writer.sync_file(written).map_err(|error| SnapshotIo::named(&written.path, error))?;
             self.files.pop_front();

@@ -17,7 +17,7 @@ use crate::index::{Index, Location};
 use crate::log::readable::{Ahead, Readable};
 use crate::log::segments::alone;
 use crate::log::{Active, start_segment};
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::record::Record;
 use crate::segment::{Ending, EntryRef, Footer, Header, Run, Trailer};
 use crate::state::{self, Groups};
@@ -175,13 +175,9 @@ impl<V: Vfs> Merger<V> {
         // Pin the old file's handle, because its name is about to refer to the output.
         let file = old.file().map_err(|e| Stop::Unreadable(id, e))?;
         let open = segments.cache.pin(old.path.clone(), file.clone());
-        if !V::planted(Bug::MergedUnderReader) {
-            segments.catalog().sealed.insert(id, Readable::new(open, old.salt, old.trailer).into());
-        }
+        failpoint!(MergedUnderReader skips segments.catalog().sealed.insert(id, Readable::new(open, old.salt, old.trailer).into()));
         segments.vfs.rename(NEW_NAME, &old.path).map_err(Error::io("rename to", &old.path))?;
-        if V::planted(Bug::MergeEmptiesEarly) {
-            file.release();
-        }
+        failpoint!(MergeEmptiesEarly, file.release());
         segments.vfs.sync_dir("").map_err(Error::io("sync the directory for", &old.path))?;
         let new = Readable::new(segments.cache.hold(old.path.clone()), old.salt, Some(trailer));
         let ids: Vec<SegmentId> = sources.iter().map(|source| source.trailer.segment).collect();

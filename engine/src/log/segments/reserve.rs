@@ -10,7 +10,7 @@ use super::{Catalog, Priority, Segments, alone};
 use crate::error::{Error, Result};
 use crate::log::spares::{Opened, Spare, prepare, unshare};
 use crate::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::types::{SegmentId, Shape};
 use crate::vfs::Vfs;
 
@@ -117,11 +117,8 @@ impl<V: Vfs> Segments<V> {
         let _alone = alone(&self.keeping)?;
         loop {
             let mut catalog = self.catalog();
-            let shortest = if V::planted(Bug::FloorBeforeReserve) {
-                catalog.spares.last()
-            } else {
-                catalog.spares.first()
-            };
+            let mut shortest = catalog.spares.first();
+            failpoint!(FloorBeforeReserve, shortest = catalog.spares.last());
             let has_short = shortest.is_some_and(|spare| spare.len < floor);
             // The reserve must be complete too, because the active segment may be too short to be reused.
             let is_whole = !has_short && catalog.spares.len() >= RESERVED_SEGMENTS;
@@ -129,9 +126,7 @@ impl<V: Vfs> Segments<V> {
                 catalog.lengths.floor = catalog.lengths.floor.max(floor);
                 return Ok(());
             }
-            if V::planted(Bug::ReserveGivenUpFirst) {
-                catalog.spares.retain(|spare| spare.len >= floor);
-            }
+            failpoint!(ReserveGivenUpFirst, catalog.spares.retain(|spare| spare.len >= floor));
             drop(catalog);
             self.exchange(self.make_spare(floor, Pace::AtOnce, priority)?)?;
         }

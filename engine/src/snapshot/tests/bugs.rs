@@ -54,21 +54,6 @@ impl<const BUG: usize> Vfs for Buggy<BUG> {
     }
 }
 
-/// Whether a snapshot that was sealed before a power loss is still whole.
-fn survives<const BUG: usize>() -> bool {
-    let vfs = disk();
-    let digest = publish(&Buggy::<BUG>(vfs.clone()), &Known::default(), 1, &noise(200, 1));
-    read(&power_loss(&vfs), digest).is_ok_and(|bytes| bytes == noise(200, 1))
-}
-
-#[test]
-fn an_unsynced_publication_is_lost() {
-    assert!(survives::<NONE>());
-    assert!(!survives::<{ Bug::SnapshotDataNotSynced as usize }>());
-    assert!(!survives::<{ Bug::ManifestNotSynced as usize }>());
-    assert!(!survives::<{ Bug::SnapshotDirNotSynced as usize }>());
-}
-
 /// Whether a snapshot survives whose chunks an earlier process left in the cache only.
 fn survives_left_overs<const BUG: usize>() -> bool {
     let vfs = disk();
