@@ -1,8 +1,8 @@
 //! The disk-space rules of admission.
 //!
-//! A batch is admitted only if it fits the shortest preallocated segment, together with the state that it leaves, and
-//! every segment that the queue may need is preallocated and open. Entries must also leave the whole reserve, which
-//! keeps votes, truncations and compactions working on a full disk.
+//! A batch is admitted only if the shortest preallocated segment can hold both the batch and the groups' state after it,
+//! and every segment that the queue may need is preallocated and open. A batch with entries must not use the reserve: the
+//! preallocated segments that keep control records (votes, truncations, compactions) working on a full disk.
 
 use super::Admission;
 use crate::log::{Catalog, Log, LogTail, Segments};
@@ -30,7 +30,7 @@ pub(crate) trait Backlog {
 }
 
 impl Admission {
-    /// What is missing to write the backlog and `batch`, which adds at most `growth` bytes to the state.
+    /// The space that is still needed, if any, to write the backlog and `batch`. The batch adds at most `growth` state bytes.
     #[inline]
     pub(super) fn shortage<V: Vfs>(
         &mut self,
@@ -83,7 +83,7 @@ impl Admission {
         }
         let fresh = self.segments_needed(catalog, backlog, content);
         self.needs_reserve = spares < Log::<V>::reserve(false) + fresh;
-        // Queued entries leave the whole reserve, however many they are, so a few control frames always fit after them.
+        // The queued entries were admitted without using the reserve, so it has space for a few control frames behind them.
         let after_entries = backlog.queued().rev().take_while(|control| *control).count();
         let is_covered = control && !content.is_control() && keep + after_entries < RESERVED_SEGMENTS;
         let fresh = if is_covered { fresh.min(spares.max(RESERVED_SEGMENTS) - keep) } else { fresh };
@@ -94,7 +94,7 @@ impl Admission {
         (spares < keep + fresh || !are_open).then_some(Shortage::Segments { total, open })
     }
 
-    /// An upper bound on the preallocated segments that `all` will use, given their actual lengths.
+    /// An upper bound on the number of preallocated segments needed for `all`, which is the backlog plus the new batch.
     fn segments_needed(&self, catalog: &Catalog<impl Vfs>, backlog: &impl Backlog, all: &Content) -> usize {
         let queued = backlog.queued().len();
         let if_all_shortest = |bytes| {
@@ -104,7 +104,7 @@ impl Admission {
         let mut left = self.space.taken(all, frames as u64);
         // A rotation in progress has already taken its segment.
         let rotating = catalog.lengths.taken.filter(|(from, _)| *from == self.tail.segment);
-        // Every frame fits one segment.
+        // Try the segments in the order of their use. A frame always fits one segment, so `frames` is an upper bound too.
         let lengths = rotating.map(|(_, len)| (0, len)).into_iter().chain((1..).zip(catalog.spare_lengths()));
         let mut fewest = frames.min(if_all_shortest(left));
         for (count, len) in lengths {
@@ -128,8 +128,8 @@ impl Admission {
         self.tail.taken + self.space.state()
     }
 
-    /// Treats the active segment as full until the next [`Admission::set_tail`], because it is about to be sealed. Changes
-    /// nothing if the backlog would not fit without it.
+    /// Treats the active segment as full until the next [`Admission::set_tail`], because it is about to be sealed. If the
+    /// backlog would then lack space, changes nothing and returns the shortage.
     pub(crate) fn give_up_tail<V: Vfs>(
         &mut self,
         segments: &Segments<V>,
@@ -140,13 +140,13 @@ impl Admission {
         self.shortage(segments, backlog, &entry, 0).inspect(|_| self.tail = before)
     }
 
-    /// Whether the batch being admitted may join a queued frame. No frame may outgrow a fresh segment.
+    /// Whether the batch being admitted may join a queued frame. A frame must fit the shortest preallocated segment.
     #[inline(always)]
     pub(crate) fn may_join(&self, frame: &Content, batch: &Content) -> bool {
         (frame.is_control() || !self.needs_reserve) && self.space.fits(&frame.and(batch))
     }
 
-    /// Whether `next` may be written after `unsynced` bytes. Recovery must be able to copy both into one fresh segment.
+    /// Whether `next` may be written while `unsynced` bytes await an fsync. After a crash, recovery copies both to one segment.
     pub(crate) fn is_recoverable(&self, next: &Content, unsynced: u64) -> bool {
         let space = self.peak_state_bytes.map_or(self.space, |peak| self.space.with_state(peak));
         space.spare(next, unsynced).is_some()
@@ -165,7 +165,7 @@ impl Admission {
         self.tail
     }
 
-    /// Records the new end of the log, after `written` has left the backlog. Returns the previous end.
+    /// Records the new end of the log after a write, and subtracts `written` from the backlog. Returns the previous end.
     pub(crate) fn set_tail(&mut self, tail: LogTail, written: &Content) -> LogTail {
         self.unwritten = self.unwritten.without(written);
         std::mem::replace(&mut self.tail, tail)

@@ -14,12 +14,12 @@ use crate::sync::{Condvar, OnceLock};
 use crate::types::{Outcome, Position};
 use crate::vfs::Vfs;
 
-/// Where the waiters of one frame sleep. Opening it wakes them all at once.
+/// The threads that wait for one frame sleep here. Opening the gate publishes the outcome and wakes them all.
 #[derive(Default)]
 pub(super) struct Gate {
     has_leader: AtomicBool,
     outcome: OnceLock<Outcome>,
-    /// The leader has handed the frame to the driver and sleeps on `leader`. Changed only under the queue's mutex.
+    /// The leader asked the driver to write the frame, and sleeps on the condvar below. Changed under the queue's mutex.
     is_handed_off: AtomicBool,
     leader: Condvar,
     pub(super) waiters: Waiters,
@@ -39,7 +39,7 @@ impl Gate {
         self.outcome.get().copied()
     }
 
-    /// Opens the gate. After a hand-off it wakes only the leader, which opens the gate while the driver writes the next frame.
+    /// Opens the gate. If the frame was handed to the driver, wakes its leader to do that, so the driver can keep writing.
     pub(super) fn complete(&self, outcome: Outcome) {
         if self.is_handed_off.load(Ordering::Relaxed) { self.leader.notify_one() } else { self.open(outcome) }
     }
@@ -89,7 +89,7 @@ impl<V: Vfs> CommitQueue<V> {
         }
         let outcome = *gate.outcome.wait();
         if gate.waiters.leave(policy::now) {
-            // The next leader counted the waiters under the mutex. Once this thread has held it, that leader is asleep.
+            // The next leader holds the mutex from counting the waiters until it sleeps. Lock it, or the wake-up may be lost.
             drop(self.lock());
             self.changed.notify_all();
         }
@@ -112,7 +112,7 @@ impl<V: Vfs> CommitQueue<V> {
         }
     }
 
-    /// Waits until the load in flight may have dropped, for a caller whose batch was refused as overloaded.
+    /// Waits until a frame may have completed, so that a caller whose batch hit the in-flight limit can try again.
     pub(crate) fn wait_for_capacity(self: &Arc<Self>, timeout: Option<Duration>) {
         self.wake_driver(self.lock());
         let state = self.lock();
@@ -128,7 +128,7 @@ impl<V: Vfs> CommitQueue<V> {
         }
     }
 
-    /// Writes and fsyncs queued frames until some thread has taken the one that holds `position`.
+    /// Writes and fsyncs queued frames in order, until this thread or another has written the one that holds `position`.
     fn lead<'a>(self: &'a Arc<Self>, mut state: Guard<'a>, position: Position) -> Guard<'a> {
         while position > state.frames.written && state.outcome(position).is_none() {
             let delay = state.commit_delay();
@@ -146,8 +146,8 @@ impl<V: Vfs> CommitQueue<V> {
         state
     }
 
-    /// Asks the driver to commit a frame and sleeps. If the driver has completed the frame when this thread wakes, this
-    /// thread opens the gate. If the driver has not even taken it, this thread leads after all.
+    /// Hands a frame to the driver, and sleeps until it completes or the hand-off times out. If the frame is still queued
+    /// then, this thread writes it. If its outcome is known, this thread wakes the other waiters.
     #[inline(never)]
     fn hand_off<'a>(self: &'a Arc<Self>, mut state: Guard<'a>, gate: &Gate, position: Position) {
         state.needs_driver = true;
@@ -194,8 +194,8 @@ impl<V: Vfs> CommitQueue<V> {
         }
     }
 
-    /// Sleeps for one interval, after which the batches queued before it are due. The driver keeps polling while new
-    /// batches arrive, so that an application that defers continually does not have to wake it each time.
+    /// Sleeps for `DEFER_INTERVAL`, then requests a commit if a batch from before the sleep is still unwritten. This repeats
+    /// while new batches arrive, so that an application that defers continually does not have to wake the driver each time.
     fn time_deferred<'a>(&'a self, state: Guard<'a>) -> Guard<'a> {
         let (seen, interval) = (state.frames.submitted, BatchingPolicy::DEFER_INTERVAL);
         let waited =
@@ -206,7 +206,7 @@ impl<V: Vfs> CommitQueue<V> {
         state
     }
 
-    /// Sleeps until there is work. If nothing happens for `mark_when_idle`, has the durable watermark stored.
+    /// Sleeps until there is work. After `mark_when_idle` without any, requests that the durable watermark be saved to disk.
     fn idle<'a>(&'a self, state: Guard<'a>) -> Guard<'a> {
         let is_stale = state.poison.is_none() && state.has_stale_watermark();
         let Some(timeout) = self.options.mark_when_idle.filter(|_| is_stale) else {
@@ -220,7 +220,7 @@ impl<V: Vfs> CommitQueue<V> {
             return state;
         }
         drop(state);
-        // The maintenance thread stores it: that fsync may hang, and callbacks depend on the driver.
+        // Leave the write to the maintenance thread: its fsync may hang, and the driver must stay free for callbacks.
         self.request_maintenance();
         self.lock()
     }

@@ -1,5 +1,5 @@
 //! The in-memory catalog of segments, and the recycling of dead segments (those without live entries) into
-//! spares.
+//! spares (preallocated files that a rotation can turn into the active segment).
 //!
 //! The writer, readers and background work share this state. The catalog lock is never held during I/O, so a
 //! lookup never waits for an fsync. One thread at a time preallocates or recycles segments, and only a thread
@@ -39,12 +39,12 @@ type Dead<V> = Vec<(SegmentId, Position, Arc<Readable<V>>)>;
 pub(crate) struct Catalog<V: Vfs> {
     /// Entry locations, as of the last record written.
     pub index: Index,
-    /// The active segment. During a rotation it changes only once the new segment's start is durable.
+    /// The active segment. During a rotation it changes only once the new segment's headers are durable.
     pub active: SegmentId,
     /// The active segment's reader.
     pub reader: Arc<Readable<V>>,
-    /// Idle handles to the active segment. Each is opened before the writes that it will sync, to see their
-    /// errors.
+    /// File handles to the active segment that no fsync is using. They are opened before any write, because an
+    /// fsync may not report a writeback error that occurred before its handle was opened.
     pub free: Vec<Arc<V::File>>,
     /// Sealed segments, and one that is being sealed.
     pub sealed: BTreeMap<SegmentId, Arc<Readable<V>>>,
@@ -58,13 +58,13 @@ pub(crate) struct Catalog<V: Vfs> {
     pub dead: BTreeMap<SegmentId, Position>,
     /// The last record that may have dropped entries.
     pub dropped: Position,
-    /// Owned snapshots that were replaced or removed, each with the position of that record.
+    /// Snapshots whose files await deletion, each with the position of the record that replaced or removed it.
     pub retired: Vec<(Position, Digest)>,
     pub pins: Pins,
 }
 
 impl<V: Vfs> Catalog<V> {
-    /// Takes over the index and the spares that recovery found.
+    /// Takes over the index and the spares that recovery found. `floor` is the minimum length of a spare.
     pub(crate) fn begin(&mut self, index: Index, spares: Vec<(String, u64)>, floor: u64) {
         assert!(self.spares.is_empty(), "a recovery is taken over once");
         assert!(self.dead.is_empty(), "nothing is recycled before a recovery is taken over");
@@ -92,14 +92,14 @@ impl<V: Vfs> Catalog<V> {
         Some((reader, location))
     }
 
-    /// Whether the archive or a backup pins a segment. An unpinned one stays so while the caller holds
-    /// `keeping`.
+    /// Whether a segment must be kept until it is archived, or for a running backup. An unpinned segment cannot
+    /// become pinned while the caller holds the `keeping` lock.
     #[must_use]
     pub(crate) fn is_pinned(&self, id: SegmentId) -> bool {
         self.pins.holds(id)
     }
 
-    /// Releases all pins if they keep a dead segment, and returns whether they did.
+    /// For a full disk: if a pin prevents recycling a dead segment, releases all pins and returns `true`.
     fn unpin_dead(&mut self) -> bool {
         let is_kept = |id: &SegmentId| *id < self.active && self.is_pinned(*id);
         let any = self.dead.keys().any(is_kept) && !V::planted(Bug::BackupPinsOnFullDisk);
@@ -149,7 +149,7 @@ impl<V: Vfs> Catalog<V> {
         let is_due = |id: &SegmentId, at: &Position| *id != self.active && (*at <= durable || any);
         let due = self.dead.iter().filter(|(id, at)| is_due(id, at) && !self.index.is_live(**id));
         let due = due.filter(|(id, _)| !self.is_pinned(**id) && self.sealed.contains_key(id));
-        // As many as may be kept, one to remove, and one to detect that there are more.
+        // One round turns at most `SEGMENTS_KEPT` into spares and deletes one. One more shows whether any remain.
         let due: Vec<_> = due.take(SEGMENTS_KEPT + 2).map(|(id, at)| (*id, *at)).collect();
         let mut taken = Vec::new();
         for (id, at) in due {
@@ -193,7 +193,7 @@ impl<V: Vfs> Catalog<V> {
     }
 }
 
-/// The poison cause of a handle that the application has abandoned.
+/// The reason that `Error::Poisoned` gives after the application has called `Engine::abandon`.
 pub(crate) const GIVEN_UP: &str = "the application abandoned the store";
 
 pub(super) fn alone(right: &Right) -> Result<Taken<'_>> {
@@ -208,7 +208,7 @@ pub(crate) struct Segments<V: Vfs> {
     pub shape: Shape,
     /// The space that is left free for the next snapshot.
     pub headroom: Headroom,
-    /// The number of flush handles to open for each segment.
+    /// How many file handles to open for each segment, so that concurrent fsyncs each have their own.
     descriptions: u32,
     catalog: Mutex<Catalog<V>>,
     /// Held while segments are preallocated or recycled.
@@ -278,8 +278,8 @@ impl<V: Vfs> Segments<V> {
         self.keeping.is_taken()
     }
 
-    /// Fails all threads that wait for one of the four locks, because its holder may be stuck in a system
-    /// call.
+    /// Fails all threads that wait for the `keeping`, `merging`, `exchanging` or `opening` lock, because its holder
+    /// may be stuck in a system call.
     pub(crate) fn give_up(&self) {
         self.keeping.withdraw();
         self.merging.withdraw();
@@ -378,7 +378,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Like [`Segments::recycle`], but stops after the first removal, which can be slow, so that a waiting
-    /// writer can proceed. Returns whether more segments are dead.
+    /// writer can proceed. Returns whether segments remain to be recycled.
     pub(super) fn recycle_some(&self, _keeping: &Taken<'_>, durable: Position) -> Result<bool> {
         let dead = self.catalog().take_dead(durable);
         let mut renamed = Vec::new();
@@ -419,7 +419,7 @@ impl<V: Vfs> Segments<V> {
         result.map(|()| has_more)
     }
 
-    /// Warns if the archive has missed a segment that was recycled or rewritten.
+    /// Logs a warning if archiving is enabled and this segment was recycled or rewritten before it was archived.
     pub(super) fn note_gone(&self, id: SegmentId, is_merged: bool) {
         let is_missed = self.catalog().pins.is_missed(id, is_merged);
         if is_missed {

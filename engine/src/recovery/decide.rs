@@ -1,6 +1,6 @@
-//! Derives the recovered state, and the list of losses, from the facts.
+//! Decides what state a store recovers to and what it has lost, from the [`Facts`] that the scan read from its files.
 //!
-//! The decision is a pure function of [`Facts`]: this module reads and writes no file.
+//! This module does no I/O. A segment is "in service" once it may receive batches, which is after its headers are synced.
 
 use std::collections::BTreeMap;
 
@@ -26,10 +26,10 @@ use crate::vfs::Vfs;
 pub(crate) struct Candidate {
     /// It has a valid footer, and its final state is known.
     pub sealed: bool,
-    /// It has its state header and all the records that recovery rewrote into it.
+    /// It has its state header and, if a recovery created it, all the frames that the recovery copied into it.
     pub complete: bool,
-    /// There is proof that it was put into service, such as a submitted batch or a predecessor that recovery
-    /// sealed.
+    /// Something proves that it entered service: for example, it holds a new batch, or the high-water file refers
+    /// to it.
     pub exposed: bool,
 }
 
@@ -48,9 +48,9 @@ pub(crate) enum Standing {
 ///
 /// - Sealed: a rotation, close or recovery synced it. Its state is in the footer or follows from its frames.
 /// - Complete: the normal case after a crash. If it was never in service, its predecessor holds the same
-///   records, so either choice gives the same state. Choosing this one avoids a removal.
-/// - Exposed but not complete: corruption. Its start was synced before it entered service, so it cannot be
-///   torn.
+///   records, so either choice gives the same state. Choosing this one means that it need not be discarded.
+/// - Exposed but not complete: corruption. Its headers and copied frames were synced before it entered service,
+///   so a crash cannot have torn them.
 /// - Neither: the crash happened while the segment was being started.
 #[must_use]
 pub(crate) fn standing(candidate: Candidate) -> Standing {
@@ -80,7 +80,7 @@ pub(super) struct Unsealed {
     pub(super) ending: Ending,
 }
 
-/// The recovered state and the losses. Nothing is written until the verdict is accepted.
+/// The recovered state and the losses. Nothing is written until the next stage, `accept`, has approved them.
 pub(crate) struct Verdict {
     /// The state at the durable watermark.
     pub(super) groups: Groups,
@@ -90,9 +90,9 @@ pub(crate) struct Verdict {
     pub(super) index: Index,
     /// The newest segment, as an index into `Facts::segments`. Any later segments are unfinished.
     pub newest: usize,
-    /// The durable watermark. Records above it are rewritten.
+    /// The durable watermark. Records above it may be only in the page cache, so recovery copies them to a new segment.
     pub(super) mark: Position,
-    /// The hash chain's value at the watermark.
+    /// The running hash that links each frame to the one before it, as of the watermark.
     pub(super) chain: u64,
     /// The newest segment's frames above the watermark.
     pub(super) above: Vec<Frame>,
@@ -110,7 +110,7 @@ impl Verdict {
         !self.rotten.is_empty()
     }
 
-    /// The size bound of all groups' state: at the watermark or after the last frame, whichever is larger.
+    /// An upper bound on the encoded size of all groups' state, both at the watermark and after the last frame.
     #[must_use]
     pub(crate) fn state_weight(&self) -> u64 {
         let weight = |groups: &Groups| groups.values().map(Group::weight).sum::<u64>();
@@ -215,10 +215,10 @@ fn candidate<V: Vfs>(facts: &Facts, at: usize, shape: &Shape) -> Candidate {
         .checked_sub(1)
         .and_then(|p| facts.segments[p].trailer())
         .is_some_and(|trailer| trailer.seal == Seal::Recovered && trailer.next == fact.id);
-    // A file has its full length, durably, before it gets a segment's name. It can be one byte longer while
-    // an open resets its length.
+    // A file's length is durable before it is renamed to a segment, so a wrong length is corruption. One extra byte
+    // is allowed, because an open briefly extends the file to force its length to disk.
     let whole = [fact.len, fact.len.saturating_sub(1)].into_iter().any(|len| fact.is_whole_at(len, shape));
-    // Segment numbers are never reused, and a file is never renamed to a lower number.
+    // Recycling only raises a file's number, so a header with a higher number than the file name is corruption.
     let misplaced = matches!(fact.header, HeaderFact::Recycled(from) if from > fact.id);
     // The high-water file names a segment before the segment enters service.
     let marked = facts.high.is_some_and(|high| high.segment >= fact.id);
@@ -319,7 +319,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let (offset, chain, taken) = take_frames(scan, verdict.mark, &mut verdict.index);
     verdict.chain = chain;
     let (below, above) = scan.frames.split_at(taken);
-    // A watermark inside a frame covers the whole frame.
+    // Frames become durable as a whole, so round a watermark inside a frame up to the frame's end.
     verdict.mark = below.last().map_or(verdict.mark, |frame| frame.header.last());
     assert!(scan.header.cut <= verdict.mark, "a segment's mark is not below its cut");
     assert!(verdict.mark <= scan.position, "no more is taken than was found");
@@ -350,7 +350,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     }
 }
 
-/// Reports a missing successor. A footer names its successor only after that file's name is durable.
+/// Reports a missing successor. A footer refers to the next segment only once that file is durable, so it must exist.
 fn successor_must_exist<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let Some(footer) = &facts.segments[verdict.newest].footer else { return };
     let next = footer.trailer.next;
@@ -377,7 +377,7 @@ fn reach_high_water<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     if facts.segments[verdict.newest].id < high.segment && !report.lost.contains(&gone) {
         report.lost.push(gone);
     }
-    // A segment becomes a spare only after a later one has replaced it.
+    // `stray` is the highest segment whose header was found in another file. It existed, so the log cannot end below it.
     let stray = Lost::File { name: file_name(facts.stray) };
     if facts.segments[verdict.newest].id < facts.stray && !report.lost.contains(&stray) {
         report.lost.push(stray);

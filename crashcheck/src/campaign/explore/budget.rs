@@ -1,8 +1,8 @@
-//! Feeds states from the search to the workers until the budget is spent.
+//! Sends crash states from the search to the workers, which run the checker, until the time or state budget is spent.
 //!
-//! After a failure, the last quarter of the time is reserved for classification. A state that loses the same kinds of
-//! operations as several known failures is deferred until all stages are done, unless a pass requires it. Only failures
-//! at least `LAG` states old count for this, so that the timing of the workers cannot change what is deferred.
+//! A state that loses the same kinds of operations as several known failures is deferred until the search ends, unless its
+//! stage must finish for a `PASS` verdict. A failure is known only once `LAG` more states have been submitted, so that the
+//! workers' timing cannot change what is deferred. After a failure, the last quarter of the time is kept to diagnose it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,13 +18,13 @@ use crate::explore::worker::WorkerPool;
 use crate::trace::crash_states::Loss;
 use crashcheck_core::state::FastMap;
 
-/// How many failures are kept for classification, and as many again with torn sectors. All are counted.
+/// How many failures are kept for diagnosis. Torn-sector failures that are reported separately have their own such limit.
 const KEPT_FAILURES: u64 = 5000;
 /// After this many failures of one kind, further states of that kind are deferred.
 const ENOUGH: usize = 4;
 /// How many states must be submitted after a failure before it counts towards `ENOUGH`.
 const LAG: u64 = 128;
-/// An approximate limit on the micro-operations stored for deferred states.
+/// Bounds the memory of deferred states: the approximate total length of their lists of lost operations.
 const MOST_PUT_OFF: usize = 1 << 22;
 
 pub(super) struct Run<'r> {
@@ -37,13 +37,13 @@ pub(super) struct Run<'r> {
     search: Search<'r>,
     /// How many states were given to the workers.
     given: u64,
-    /// The states in flight, by job number.
+    /// The states that workers are checking, by job number (the order of submission).
     asked: BTreeMap<u64, Met>,
     /// For each kind of loss, the job numbers of its first failures.
     failed: FastMap<u128, Vec<u64>>,
-    /// The deferred states, by search number.
+    /// The deferred states, by `Met::number` (the order in which the search found them).
     put_off: BTreeMap<u64, Met>,
-    /// States that a stage required for a pass shares with another stage, by search number.
+    /// States that were found again by a stage that `PASS` requires, by `Met::number`, each with that stage.
     needed: BTreeMap<u64, Stage>,
     tally: Tally,
 }
@@ -134,8 +134,8 @@ impl<'r> Run<'r> {
         self.give(met)
     }
 
-    /// A required stage reached a state that another stage found first. The state is no longer deferred, and the
-    /// required stage stays incomplete until it is checked.
+    /// Handles a state that the search found before, and has now found in a stage that `PASS` requires. If it was deferred,
+    /// it is submitted. That stage stays incomplete until the state is checked.
     fn need(&mut self, met: Met) -> anyhow::Result<()> {
         if self.put_off.remove(&met.number).is_some() {
             return self.give(met);
@@ -179,7 +179,7 @@ impl<'r> Run<'r> {
         Ok(())
     }
 
-    /// Takes an answer, if one comes in time.
+    /// Waits for one worker's result and records it. Returns `false` if no job is pending, or at the deadline.
     fn take(&mut self) -> anyhow::Result<bool> {
         let Some((number, outcome)) = self.workers.take()? else { return Ok(false) };
         let Met { loss, stage, state, .. } =
@@ -188,7 +188,7 @@ impl<'r> Run<'r> {
         *self.tally.stages.entry(stage).or_default() += 1;
         match outcome {
             Ok(()) => {
-                // Keep the lowest numbers, so that the timing of the workers does not matter.
+                // `--nested` starts from passing states. Keep the earliest jobs, so that the workers' timing does not matter.
                 let passed = self.tally.passed.entry(stage).or_default();
                 passed.insert(number, loss);
                 if passed.len() > nested::most_starts(self.options) {
