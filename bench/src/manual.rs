@@ -79,8 +79,8 @@ fn the_readme_headline_matches_the_stored_results() {
          - **64 writers** get {:.1} times the throughput of raft-engine and {:.1} times that of RocksDB.\n\
          - **A three-node cluster** with 64 clients has {:.1} times the throughput of raft-log (openraft) and {:.1} times \
          that of raft-engine (raft-rs).\n\
-         - **seawall is behind** okaywal with one writer ({:.2} of its throughput), and raft-engine with one callback per \
-         pipelined entry ({:.2}).",
+         - **seawall is behind** okaywal with one writer ({:.2} of its throughput), and raft-engine with one writer that \
+         pipelines its entries ({:.2}).",
         ratio("1-writer", RAW),
         ratio("64-writers", "raft-engine"),
         ratio("64-writers", "rocksdb"),
