@@ -10,7 +10,7 @@ use std::io::{BufReader, BufWriter};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -29,6 +29,7 @@ use crate::block::record::Recording;
 use crate::block::states::{Place, Timeline};
 use crate::block::supervised;
 use crate::explain::report;
+use crate::lock;
 use crashcheck_core::choices::Bounds;
 use crashcheck_core::id::Choice;
 
@@ -270,11 +271,10 @@ struct State {
 }
 
 impl State {
-    fn new(timeline: &Timeline, place: &Place, choice: &Choice) -> Option<Self> {
+    fn new(timeline: &Timeline, place: &Place, choice: &Choice, disk: Disk) -> Self {
         let in_doubt = timeline.in_doubt(place);
         let lost = in_doubt - choice.kept.bits().count();
-        let disk = timeline.disk(place, choice)?;
-        Some(Self { id: format!("{}.{choice}", place.at), disk, marks: place.marks, lost, in_doubt })
+        Self { id: format!("{}.{choice}", place.at), disk, marks: place.marks, lost, in_doubt }
     }
 }
 
@@ -333,29 +333,20 @@ fn generate(
         settings.states.is_some_and(|most| states as u64 >= most)
             || settings.seconds.is_some_and(|limit| started.elapsed() >= limit)
     };
-    for bounds in timeline.passes(&settings.bounds()) {
-        for place in &timeline.places {
-            let done = timeline.each(place, &bounds, &mut |choice| {
-                if is_over(seen.len()) {
-                    return ControlFlow::Break(());
-                }
-                generated += 1;
-                let state = State::new(timeline, place, choice).expect("it was listed for this place");
-                if seen.insert((state.disk.hash(), state.marks)) && sender.send(state).is_err() {
-                    return ControlFlow::Break(());
-                }
-                ControlFlow::Continue(())
-            });
-            if done.is_break() {
-                return (generated, false);
+    let done = timeline.passes(&settings.bounds()).iter().try_for_each(|bounds| {
+        timeline.each_state(bounds, |place, choice, disk| {
+            if is_over(seen.len()) {
+                return ControlFlow::Break(());
             }
-        }
-    }
-    (generated, true)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic while it is held")
+            generated += 1;
+            let is_new = seen.insert((disk.hash(), place.marks));
+            if is_new && sender.send(State::new(timeline, place, choice, disk)).is_err() {
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        })
+    });
+    (generated, done.is_continue())
 }
 
 /// Judges states until no more come.
@@ -474,6 +465,7 @@ pub fn replay(recorded: Recorded, settings: &Settings, id: &str) -> anyhow::Resu
         parsed.context("a state's name is PLACE.CHOICE, as a finding prints it")?;
     let place =
         timeline.places.iter().find(|place| place.at == at).context("the log has no such position")?;
-    let state = State::new(&timeline, place, &choice).context("no crash leaves that state there")?;
+    let disk = timeline.disk(place, &choice).context("no crash leaves that state there")?;
+    let state = State::new(&timeline, place, &choice, disk);
     within(|mounts| Judge::new(mounts, settings, &timeline.whole(), &timeline).judge(&state))
 }

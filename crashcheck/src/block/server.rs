@@ -11,7 +11,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -26,6 +26,7 @@ use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
 use crate::block::log::{ACK, Entry, FULL, LogWriter, SECTOR};
 use crate::block::mounts::{DEVICE, file};
+use crate::lock;
 use crate::record::fuse::nodes::attr;
 use crate::sandbox::namespaces::make_private;
 use crate::sandbox::pipes::{Lines, MOST_LINE, read_present};
@@ -92,10 +93,6 @@ fn leave_mounts() -> anyhow::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS).context("a mount namespace of its own")?;
     make_private()?;
     umount2(DEVICE, MntFlags::MNT_DETACH).context("the copy of what is served")
-}
-
-fn lock(recorder: &Mutex<Recorder>) -> MutexGuard<'_, Recorder> {
-    recorder.lock().expect("no panic while it is held")
 }
 
 /// A FIFO of lines.

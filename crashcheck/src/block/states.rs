@@ -139,6 +139,19 @@ impl Timeline {
         choices::each(&order, bounds, fresh, &places.collect::<Vec<_>>(), visit)
     }
 
+    /// Calls `visit` with every state within the bounds, in the order of the crash points.
+    pub(crate) fn each_state<'t>(
+        &'t self,
+        bounds: &Bounds,
+        mut visit: impl FnMut(&'t Place, &Choice, Disk) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        self.places.iter().try_for_each(|place| {
+            self.each(place, bounds, &mut |choice| {
+                visit(place, choice, self.disk(place, choice).expect("it was listed for this place"))
+            })
+        })
+    }
+
     /// The bounds of each pass, starting with the states most likely to fail.
     #[must_use]
     pub fn passes(&self, most: &Bounds) -> Vec<Bounds> {
@@ -180,16 +193,13 @@ mod tests {
         let tears = if tear.is_some() { Tears::One } else { Tears::None };
         let bounds = Bounds { tears, ..Bounds::default() };
         let mut found = BTreeSet::new();
-        for place in &timeline.places {
-            let _ = timeline.each(place, &bounds, &mut |choice| {
-                let disk = timeline.disk(place, choice).unwrap();
+            let _ = timeline.each_state(&bounds, |_, _, disk| {
                 let mut bytes = vec![0; 4];
                 // The first byte of each block stands for it.
                 disk.blocks().iter().for_each(|at| bytes[*at as usize / 4096] = disk.block(*at)[0]);
                 found.insert(bytes);
                 ControlFlow::Continue(())
             });
-        }
         found
     }
 

@@ -21,12 +21,13 @@ use crate::block::log::{END, START};
 use crate::block::mounts::{MOUNTED, Mounts, within_each};
 use crate::block::present::Presenter;
 use crate::block::record::Recording;
-use crate::block::states::Timeline;
+use crate::block::states::{Place, Timeline};
 use crate::block::tools::AMPLE;
 use crate::calibrate::interpret::{Push, act, push};
 use crate::calibrate::litmus::{Act, LITMUS, Litmus, written};
 use crate::calibrate::model::predict;
 use crate::calibrate::outcome::{BYSTANDER, read, words};
+use crate::lock;
 use crashcheck_core::choices::Bounds;
 use crashcheck_core::id::Choice;
 use crashcheck_core::profile::Profile;
@@ -138,23 +139,30 @@ pub fn run(
     settings: &Settings,
     progress: &(dyn Fn(&Row) + Sync),
 ) -> anyhow::Result<Vec<Row>> {
-    let (next, all) = (AtomicUsize::new(0), settings.litmus());
-    let rows: Mutex<BTreeMap<usize, Row>> = Mutex::default();
-    within_each(settings.jobs.into(), |mounts| {
-        let mut bench = None;
-        while let Some((at, litmus)) = all.iter().enumerate().nth(next.fetch_add(1, Ordering::Relaxed)) {
-            let bench = match &mut bench {
-                Some(bench) => bench,
-                none => none.insert(Bench::new(mounts, fs, settings)?),
-            };
-            let row = bench.litmus(litmus).with_context(|| format!("the litmus \"{}\"", litmus.name));
-            let row = row.inspect_err(|_| next.store(all.len(), Ordering::Relaxed))?;
-            progress(&row);
-            rows.lock().expect("no panic while it is held").insert(at, row);
-        }
-        Ok(())
+    on_devices(fs, settings, &settings.litmus(), |bench, litmus| {
+        bench.litmus(litmus).with_context(|| format!("the litmus \"{}\"", litmus.name)).inspect(progress)
+    })
+}
+
+/// Distributes `items` over `--jobs` devices, and returns the results in order. The first error stops all devices.
+pub(super) fn on_devices<T: Sync, R: Send>(
+    fs: FileSystem,
+    settings: &Settings,
+    items: &[T],
+    work: impl Fn(&mut Bench<'_>, &T) -> anyhow::Result<R> + Sync,
+) -> anyhow::Result<Vec<R>> {
+    let (next, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+    within_each(items.len().min(settings.jobs.into()), |mounts| {
+        let done = Bench::new(mounts, fs, settings).and_then(|mut bench| {
+            while let Some((at, item)) = items.iter().enumerate().nth(next.fetch_add(1, Ordering::Relaxed)) {
+                let result = work(&mut bench, item)?;
+                lock(&results).insert(at, result);
+            }
+            Ok(())
+        });
+        done.inspect_err(|_| next.store(items.len(), Ordering::Relaxed))
     })?;
-    Ok(rows.into_inner().expect("no panic while it is held").into_values().collect())
+    Ok(results.into_inner().expect("no panic while it is held").into_values().collect())
 }
 
 /// Which writeback to force, and after how many operations.
@@ -195,7 +203,7 @@ pub(super) struct Bench<'a> {
 }
 
 impl<'a> Bench<'a> {
-    pub(super) fn new(mounts: &'a Mounts, fs: FileSystem, settings: &'a Settings) -> anyhow::Result<Self> {
+    fn new(mounts: &'a Mounts, fs: FileSystem, settings: &'a Settings) -> anyhow::Result<Self> {
         let (base, options) = (fs.make(fs.default_size(), "")?, fs.options(&settings.mount_args));
         let presenter = Presenter::new(mounts, fs, &options, &base, AMPLE)?;
         Ok(Self { mounts, fs, settings, options, base, presenter })
@@ -213,7 +221,6 @@ impl<'a> Bench<'a> {
             let timeline = self.record(&before, |recording| perform(litmus, plan, recording))?;
             row.runs += 1;
             for (place, choice) in self.chosen(&timeline) {
-                let place = &timeline.places[place];
                 let disk = timeline.disk(place, &choice).context("it was listed for this place")?;
                 if !known.insert((disk.hash(), place.marks)) {
                     continue;
@@ -283,24 +290,26 @@ impl<'a> Bench<'a> {
     /// Samples the states of a run, evenly over the number of returned operations. Those that a flush left come first,
     /// then those that keep unflushed writes, in seeded order. A chosen image is checked at every crash point that can
     /// produce it.
-    fn chosen(&self, timeline: &Timeline) -> Vec<(usize, Choice)> {
-        let listed = |max_subset_units, omissions| {
-            let mut listed = listed(timeline, &Bounds { max_subset_units, omissions, ..Bounds::default() });
-            listed.sort_by_cached_key(|(place, choice)| {
-                let lot = blake3::hash(format!("{} {place} {choice}", self.settings.seed).as_bytes());
-                (choice.kept.last().is_some(), *lot.as_bytes())
-            });
-            listed
-        };
+    fn chosen<'t>(&self, timeline: &'t Timeline) -> Vec<(&'t Place, Choice)> {
         let (mut known, mut counts) = (HashSet::new(), BTreeMap::<usize, usize>::new());
         let mut chosen = Vec::new();
-        for (number, choice) in listed(0, 0).into_iter().chain(listed(6, 1)) {
-            let place = &timeline.places[number];
-            let disk = timeline.disk(place, &choice).expect("it was listed for this place");
-            if known.insert((disk.hash(), place.marks)) {
-                let count = counts.entry(place.marks).or_default();
-                chosen.push(((*count, place.marks), disk.hash(), (number, choice)));
-                *count += 1;
+        for (max_subset_units, omissions) in [(0, 0), (6, 1)] {
+            let (bounds, mut listed) = (Bounds { max_subset_units, omissions, ..Bounds::default() }, Vec::new());
+            let _ = timeline.each_state(&bounds, |place, choice, disk| {
+                listed.push((place, *choice, disk.hash()));
+                ControlFlow::Continue(())
+            });
+            listed.sort_by_cached_key(|(place, choice, _)| {
+                let number = place.at - timeline.places[0].at;
+                let lot = blake3::hash(format!("{} {number} {choice}", self.settings.seed).as_bytes());
+                (choice.kept.last().is_some(), *lot.as_bytes())
+            });
+            for (place, choice, hash) in listed {
+                if known.insert((hash, place.marks)) {
+                    let count = counts.entry(place.marks).or_default();
+                    chosen.push(((*count, place.marks), hash, (place, choice)));
+                    *count += 1;
+                }
             }
         }
         chosen.sort_by_key(|(turn, ..)| *turn);
@@ -345,15 +354,4 @@ fn perform(litmus: &Litmus, plan: &Plan, recording: &mut Recording) -> anyhow::R
         }
     }
     recording.mark(END)
-}
-
-fn listed(timeline: &Timeline, bounds: &Bounds) -> Vec<(usize, Choice)> {
-    let mut found = Vec::new();
-    for (number, place) in timeline.places.iter().enumerate() {
-        let _ = timeline.each(place, bounds, &mut |choice| {
-            found.push((number, *choice));
-            ControlFlow::Continue(())
-        });
-    }
-    found
 }

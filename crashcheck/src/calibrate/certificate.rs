@@ -4,8 +4,6 @@
 //! later program's sync could commit what an earlier sync missed. An outcome that the profile forbids is a finding, and
 //! is called *forgotten* if durable data is gone. There is no verdict unless the bug in the [`control`] is detected.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
@@ -14,8 +12,7 @@ use serde_json::json;
 
 use crate::block::fs::FileSystem;
 use crate::block::log::{END, START};
-use crate::block::mounts::within_each;
-use crate::calibrate::campaign::{Bench, Settings};
+use crate::calibrate::campaign::{Bench, Settings, on_devices};
 use crate::calibrate::control;
 use crate::calibrate::generated::programs;
 use crate::calibrate::interpret::{Push, push};
@@ -116,20 +113,12 @@ fn certify(
     together: usize,
 ) -> anyhow::Result<Vec<Finding>> {
     let batches: Vec<&[Program]> = programs.chunks(BATCH.into()).collect();
-    let (next, findings, bar) = (AtomicUsize::new(0), Mutex::new(Vec::new()), bar(programs.len() as u64));
-    within_each(batches.len().min(settings.jobs.into()), |mounts| {
-        let done = Bench::new(mounts, fs, settings).and_then(|mut bench| {
-            while let Some(batch) = batches.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let found = crash(&mut bench, batch, together, settings.profile(fs))?;
-                findings.lock().expect("no panic while it is held").extend(found);
-                bar.inc(batch.len() as u64);
-            }
-            Ok(())
-        });
-        done.inspect_err(|_| next.store(batches.len(), Ordering::Relaxed))
+    let bar = bar(programs.len() as u64);
+    let found = on_devices(fs, settings, &batches, |bench, batch| {
+        crash(bench, batch, together, settings.profile(fs)).inspect(|_| bar.inc(batch.len() as u64))
     })?;
     bar.finish_and_clear();
-    let mut findings = findings.into_inner().expect("no panic while it is held");
+    let mut findings: Vec<Finding> = found.into_iter().flatten().collect();
     findings.sort_by_key(|finding| (finding.program, !finding.forgotten));
     findings.dedup_by_key(|finding| finding.program);
     findings.sort_by_key(|finding| !finding.forgotten);

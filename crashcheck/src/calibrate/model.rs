@@ -23,10 +23,7 @@ const MOST: usize = 16;
 /// If the test is invalid, or has too many unsynced operations to enumerate.
 #[must_use]
 pub fn predict(litmus: &Litmus, profile: Profile) -> Vec<BTreeSet<String>> {
-    let mut now = Tree::default();
-    litmus.setup.iter().for_each(|act| drop(perform(&mut now, act)));
-    let before = now.clone();
-    let parts: Vec<Vec<Step>> = litmus.acts.iter().map(|act| perform(&mut now, act)).collect();
+    let (before, parts) = steps_of(litmus.setup, litmus.acts);
     let steps = parts.concat();
     let micro = split(&before, &steps, profile, Unit::Block);
     let mut doubt = Doubt::new(before, &steps, &micro);
@@ -46,16 +43,21 @@ pub fn predict(litmus: &Litmus, profile: Profile) -> Vec<BTreeSet<String>> {
 
 /// The same when all operations have returned.
 pub(super) fn in_the_end(setup: &[Act], acts: &[Act], profile: Profile) -> BTreeSet<String> {
-    let mut now = Tree::default();
-    setup.iter().for_each(|act| drop(perform(&mut now, act)));
-    let before = now.clone();
-    let steps: Vec<Step> = acts.iter().flat_map(|act| perform(&mut now, act)).collect();
+    let (before, parts) = steps_of(setup, acts);
+    let steps = parts.concat();
     let micro = split(&before, &steps, profile, Unit::Block);
     let mut doubt = Doubt::new(before, &steps, &micro);
     for _ in &steps {
         doubt.advance();
     }
     outcomes(&doubt, acts)
+}
+
+/// The tree after `setup`, and the steps of each of `acts`.
+fn steps_of(setup: &[Act], acts: &[Act]) -> (Tree, Vec<Vec<Step>>) {
+    let mut tree = Tree::default();
+    setup.iter().for_each(|act| drop(perform(&mut tree, act)));
+    (tree.clone(), acts.iter().map(|act| perform(&mut tree, act)).collect())
 }
 
 fn outcomes(doubt: &Doubt<'_>, acts: &[Act]) -> BTreeSet<String> {

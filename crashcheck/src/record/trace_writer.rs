@@ -11,6 +11,7 @@ use std::io::{self, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use crate::lock;
 use crate::record::stacks::walker::Walker;
 use crate::sandbox::pipes::{Lines, MOST_LINE, read_present, unwaiting};
 use crate::trace::recording::{Gap, Meta, Note, Recording, Task, names};
@@ -207,10 +208,6 @@ impl SharedTrace {
         written.give_to(&mut recording.trace.steps);
         Recording { sites, modules, ..std::mem::take(recording) }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no thread panics while it holds the trace")
 }
 
 /// The initial state of a trace.
