@@ -3,5 +3,4 @@
 pub mod explore;
 pub mod faults;
 pub mod mutate;
-pub(crate) mod nested;
 pub(crate) mod power_loss;

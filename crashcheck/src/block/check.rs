@@ -17,7 +17,7 @@ use crashcheck_console::values;
 use crate::block::mounts::file;
 use crate::block::present::Presenter;
 use crate::block::supervised;
-use crate::sandbox::pipes::{Capture, Keep};
+use crate::sandbox::pipes::{Capture, Keep, last_line};
 use crate::sandbox::privileges;
 
 /// How states are judged.
@@ -78,11 +78,9 @@ fn with_local_program(command: &str) -> String {
 
 /// The last line of stderr, or else the exit status.
 fn reason(status: ExitStatus, words: &[u8]) -> String {
-    let said = String::from_utf8_lossy(words);
-    let last = said.lines().rev().find(|line| !line.trim().is_empty());
-    match (status.signal(), last) {
+    match (status.signal(), last_line(words)) {
         (Some(signal), _) => format!("the checker was killed by signal {signal}"),
-        (None, Some(line)) => line.trim().to_owned(),
+        (None, Some(line)) => line,
         (None, None) => format!("the checker ended with {status} and said nothing"),
     }
 }

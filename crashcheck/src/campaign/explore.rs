@@ -7,7 +7,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use crate::campaign::nested;
 use crate::explain::classes;
 pub use crate::explain::summary::{Explored, Progress};
 pub use crate::explore::options::{Failure, GRACE, Options, Tally};
@@ -18,8 +17,10 @@ use crate::trace::file;
 use crashcheck_core::doubt::{Advance, Doubt};
 
 mod budget;
+mod nested;
 
 use budget::Run;
+pub use nested::descend;
 
 /// Explores a recording, and reports progress to `watch`. Call [`sandbox::enter`](crate::program::sandbox::enter)
 /// first.
@@ -72,19 +73,4 @@ fn most_free(micro: &MicroTrace) -> usize {
         free
     });
     at_each.max().unwrap_or(0)
-}
-
-/// Explores the recoveries of some states of a recording, and adds what fails to what was found.
-///
-/// # Errors
-/// If a recovery cannot be recorded, or the checker cannot be asked.
-pub fn descend(
-    options: &Options,
-    micro: &MicroTrace,
-    tally: &Tally,
-    explored: &mut Explored,
-    begun: Instant,
-    stop: &AtomicBool,
-) -> anyhow::Result<()> {
-    nested::descend(options, micro, tally, explored, begun, stop, |inner| explore(inner, stop, &mut |_| ()))
 }

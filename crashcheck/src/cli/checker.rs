@@ -33,6 +33,13 @@ pub(super) struct CheckArgs {
     pub(super) check_limit: u64,
 }
 
+impl CheckArgs {
+    /// Whether the user chose a checker.
+    pub(super) fn is_given(&self) -> bool {
+        self.check.is_some() || self.expect.is_some()
+    }
+}
+
 pub(super) fn checker_options(args: &CheckArgs, origin: &Origin) -> anyhow::Result<CheckerOptions> {
     let dir = PathBuf::from(names::name(&origin.dir));
     let cwd = std::env::current_dir()?;

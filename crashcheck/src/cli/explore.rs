@@ -1,6 +1,6 @@
 //! `crashcheck explore`, and the search and report options that it shares with `crashcheck test`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -9,15 +9,14 @@ use clap::Args;
 use serde_json::json;
 
 use super::checker::{CheckArgs, checker_options};
-use super::setup::{guard_all, have_places, stop_flag};
+use super::setup::{have_places, isolate};
 use crate::campaign::explore;
 use crate::console::{Exit, Usage, bar, names, print, print_json, values};
 use crate::explain::{baseline, html, report};
-use crate::explore::checker::CheckerOptions;
 use crate::explore::search::{Reach, Tears};
-use crate::sandbox::namespaces;
 use crate::trace::recording::Recording;
-use crate::trace::{file, location};
+use crate::trace::file;
+use crate::trace::location::{self, MemoryFile};
 use crashcheck_core::profile::{Profile, Unit};
 
 pub(super) const EXPLORE_HELP: &str = "\
@@ -40,6 +39,18 @@ a pass: the recording has gaps, or the first two search stages did not finish.";
 
 #[derive(Args, Debug)]
 pub(super) struct ExploreArgs {
+    #[command(flatten)]
+    recording: RecordingArgs,
+    #[command(flatten)]
+    search: SearchArgs,
+    /// Skip this many states, already checked by an earlier run with the same seed and bounds
+    #[arg(long, default_value_t = 0, value_name = "STATES")]
+    resume: u64,
+}
+
+/// A recording, and the checker for its states.
+#[derive(Args, Debug)]
+pub(super) struct RecordingArgs {
     /// The recording; `-` is standard input
     #[arg(value_hint = values::FILE_OR_STDIN)]
     trace: PathBuf,
@@ -48,11 +59,23 @@ pub(super) struct ExploreArgs {
     at: Option<PathBuf>,
     #[command(flatten)]
     checker: CheckArgs,
-    #[command(flatten)]
-    search: SearchArgs,
-    /// Skip this many states, already checked by an earlier run with the same seed and bounds
-    #[arg(long, default_value_t = 0, value_name = "STATES")]
-    resume: u64,
+}
+
+impl RecordingArgs {
+    /// Reads the recording, and returns it with the default options for exploring it. Workers read it again, so one
+    /// from standard input is kept in the returned file.
+    pub(super) fn open(&self) -> anyhow::Result<(Recording, explore::Options, Option<MemoryFile>)> {
+        let mut recording = file::read(&self.trace)?;
+        let dir = location::choose(&recording, &self.trace, self.at.as_deref())?;
+        recording.origin.dir = names::text(dir.as_os_str());
+        // The paths in a recording from elsewhere are not trusted.
+        recording.origin.parts.retain(|_| self.at.is_none());
+        recording.origin.parts.iter().try_for_each(|part| location::allow(&part.dir()))?;
+        let checker = checker_options(&self.checker, &recording.origin)?;
+        let held = values::is_stdin(&self.trace).then(|| file::held(&recording)).transpose()?;
+        let trace = held.as_ref().map_or_else(|| self.trace.clone(), MemoryFile::path);
+        Ok((recording, explore::Options::new(trace, dir, checker), held))
+    }
 }
 
 /// The bounds of the search, and the reports to write.
@@ -108,56 +131,28 @@ impl SearchArgs {
     pub(super) fn fits(&self) -> Result<(), Usage> {
         have_places([&self.html, &self.junit, &self.ratchet].map(Option::as_ref))
     }
+
+    /// Applies the bounds to `options`.
+    pub(super) fn apply(&self, options: explore::Options) -> explore::Options {
+        let all = || std::thread::available_parallelism().map_or(1, usize::from);
+        explore::Options {
+            profile: self.profile,
+            unit: unit(self.blocks),
+            reach: Reach { omissions: usize::from(self.k), tears: tears(self.tears), seed: self.seed },
+            time: self.seconds,
+            states: self.states,
+            fail_fast: self.fail_fast,
+            jobs: self.jobs.map_or_else(all, usize::from),
+            nested: self.nested,
+            ..options
+        }
+    }
 }
 
 /// Writes a report, if it was asked for.
 fn write(path: Option<&PathBuf>, text: impl FnOnce() -> String) -> anyhow::Result<()> {
     let Some(path) = path else { return Ok(()) };
     std::fs::write(path, text()).with_context(|| path.display().to_string())
-}
-
-/// Reads a recording and points it at the directory where its states will be mounted.
-pub(super) fn read_at(trace: &Path, at: Option<&Path>) -> anyhow::Result<Recording> {
-    let mut recording = file::read(trace)?;
-    let dir = location::choose(&recording, trace, at)?;
-    recording.origin.dir = names::text(dir.as_os_str());
-    // The paths in a recording from elsewhere are not trusted.
-    recording.origin.parts.retain(|_| at.is_none());
-    recording.origin.parts.iter().try_for_each(|part| location::allow(&part.dir()))?;
-    Ok(recording)
-}
-
-/// A path at which workers can read the recording again. One from standard input is kept in the returned file.
-pub(super) fn rereadable(
-    trace: &Path,
-    recording: &Recording,
-) -> anyhow::Result<(PathBuf, Option<location::MemoryFile>)> {
-    let held = values::is_stdin(trace).then(|| file::held(recording)).transpose()?;
-    Ok((held.as_ref().map_or_else(|| trace.to_owned(), location::MemoryFile::path), held))
-}
-
-pub(super) fn place_of(recording: &Recording) -> PathBuf {
-    PathBuf::from(names::name(&recording.origin.dir))
-}
-
-pub(super) fn explore_options(
-    args: &SearchArgs,
-    trace: &Path,
-    recording: &Recording,
-    checker: CheckerOptions,
-) -> explore::Options {
-    let all = || std::thread::available_parallelism().map_or(1, usize::from);
-    explore::Options {
-        profile: args.profile,
-        unit: unit(args.blocks),
-        reach: Reach { omissions: usize::from(args.k), tears: tears(args.tears), seed: args.seed },
-        time: args.seconds,
-        states: args.states,
-        fail_fast: args.fail_fast,
-        jobs: args.jobs.map_or_else(all, usize::from),
-        nested: args.nested,
-        ..explore::Options::new(trace.to_owned(), place_of(recording), checker)
-    }
 }
 
 /// Parses the time that a search may take.
@@ -180,17 +175,12 @@ fn tears(asked: Option<u8>) -> Tears {
 
 pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
     args.search.fits()?;
-    let recording = read_at(&args.trace, args.at.as_deref())?;
-    let checker = checker_options(&args.checker, &recording.origin)?;
-    let (trace, _held) = rereadable(&args.trace, &recording)?;
-    let options = explore_options(&args.search, &trace, &recording, checker);
-    let options = explore::Options { resume: args.resume, ..options };
+    let (_, options, _held) = args.recording.open()?;
+    let options = explore::Options { resume: args.resume, ..args.search.apply(options) };
     if options.nested > 0 && !options.checker.parts.is_empty() {
         bail!(Usage("--nested supports only one directory: combine them with --at DIR".into()));
     }
-    namespaces::enter()?;
-    guard_all(&options.at, &options.checker.parts)?;
-    let stop = stop_flag()?;
+    let stop = isolate(&options.at, &options.checker.parts)?;
     let explored = search(&options, &stop)?;
     tell(&args.search, &explored, &options)
 }

@@ -10,14 +10,12 @@ use nix::errno::Errno;
 use serde_json::json;
 
 use super::checker::{CheckArgs, checker_options};
-use super::setup::{guard, stop_flag};
+use super::setup::isolate;
 use crate::campaign::faults::{self, Run};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
 use crate::explain::report::Verdict;
-use crate::record::ptrace::Stops;
 use crate::record::session;
-use crate::sandbox::namespaces;
 use crate::trace::recording::Origin;
 use crashcheck_console::{names, values};
 use crashcheck_core::profile::Profile;
@@ -87,19 +85,14 @@ fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
     let nth = nth.map_err(|_| Usage("--nth takes a number, or `all`".into()))?;
     Ok(faults::Options {
         record: session::Options {
-            dir: args.dir.clone(),
-            command: args.checker.user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
-            limit: 256 << 20,
             patience: Some(args.time_limit),
-            stops: Some(Stops::Syncs),
-            stacks: true,
-            ..session::Options::default()
+            ..session::Options::new(&args.dir, &args.command, args.checker.user, 256 << 20)
         },
         call: args.call.clone(),
         errno: errno(&args.error)?,
         nth,
         most: args.most,
-        check: (args.checker.check.is_some() || args.checker.expect.is_some())
+        check: args.checker.is_given()
             .then(|| checker_options(&args.checker, &origin))
             .transpose()?,
         user: args.checker.user,
@@ -110,9 +103,7 @@ fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
 
 pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
     let options = fault_options(args)?;
-    namespaces::enter()?;
-    guard(&session::directory(&args.dir)?)?;
-    let stop = stop_flag()?;
+    let stop = isolate(&session::directory(&args.dir)?, &[])?;
     let bar = bar(0);
     let done = faults::inject(&options, &stop, &mut |_| bar.inc(1))?;
     bar.finish_and_clear();

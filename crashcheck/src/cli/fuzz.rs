@@ -13,17 +13,15 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::json;
 
-use super::setup::{guard, have_places, stop_flag};
+use super::setup::{have_places, isolate};
 use crate::campaign::explore::{self, Explored};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
 use crate::explain::report::{self, Verdict};
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
-use crate::record::ptrace::Stops;
 use crate::record::session::{self, End};
 use crate::record::trace_writer::Onward;
-use crate::sandbox::namespaces;
 use crate::sandbox::privileges::{self, Rights};
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::recording::{Frame, Note, Recording};
@@ -97,9 +95,8 @@ pub(super) fn fuzz(args: &FuzzArgs) -> anyhow::Result<Exit> {
     have_places([args.output.as_ref()])?;
     let (begun, dir) = (Instant::now(), session::directory(&args.dir)?);
     location::allow(&dir)?;
-    namespaces::enter()?;
-    guard(&dir)?;
-    let (start, stop) = (session::read_start(&dir, LIMIT_MIB << 20)?.recording, stop_flag()?);
+    let stop = isolate(&dir, &[])?;
+    let start = session::read_start(&dir, LIMIT_MIB << 20)?.recording;
     let dir = dir.to_str().ok_or_else(|| usage("give --dir a directory whose path is UTF-8"))?;
     let mut adapter =
         Adapter { args, dir, start, begun, stop: &stop, states: 0, first_failure: None, unmeasured: None };
@@ -154,17 +151,13 @@ impl Adapter<'_> {
     /// Records a program. Returns `None` if time ran out.
     fn record(&self, program: &[String]) -> anyhow::Result<Option<Recording>> {
         let Some(left) = self.left() else { return Ok(None) };
+        let command: Vec<_> = self.command("apply", program).into_iter().map(OsString::from).collect();
         let options = session::Options {
-            dir: self.dir.into(),
-            command: self.command("apply", program).into_iter().map(OsString::from).collect(),
-            limit: LIMIT_MIB << 20,
             patience: Some(left.min(Duration::from_millis(self.args.check_limit))),
-            stops: Some(Stops::Syncs),
-            stacks: true,
             output: [Onward::Nowhere, Onward::Stderr],
             // Pass it by path: if it is inside the directory, the inherited one is hidden under the mount.
             cwd: Some(std::env::current_dir().context("the working directory")?),
-            ..session::Options::default()
+            ..session::Options::new(self.dir.as_ref(), &command, None, LIMIT_MIB << 20)
         };
         let micro = MicroTrace::new(&self.start.trace, Profile::PosixStrict, Unit::Sector);
         let done =

@@ -18,7 +18,7 @@ use signal_hook::consts::SIGUSR1;
 use super::checker::{CheckArgs, checker_options};
 use super::fault::errno;
 use super::record::{ended, recorded};
-use super::setup::{guard_all, have_places, stop_flag};
+use super::setup::{have_places, isolate};
 use crate::campaign::power_loss::{Finding, Machine, Options};
 use crate::console::{Exit, Missing, Usage, print, print_json};
 use crate::escape;
@@ -28,11 +28,10 @@ use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
 use crate::record::fuse::Fault;
 use crate::record::power::Plan;
-use crate::record::ptrace::{self, Stops};
+use crate::record::ptrace;
 use crate::record::session;
 use crate::record::trace_writer::Onward;
 use crate::sandbox::multi_dir::{self, Part};
-use crate::sandbox::namespaces;
 use crate::trace::recording::Origin;
 use crate::trace::{file, location};
 use crashcheck_console::{names, values};
@@ -164,11 +163,9 @@ pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
     let [dir, given] = [&dirs[0], &args.dirs[0]].map(|dir| names::text(dir.as_os_str()));
     let origin = Origin { dir, given, parts: options.record.parts.clone(), ..Origin::default() };
     let is_checked =
-        args.checker.check.is_some() || args.checker.expect.is_some() || args.checker.then.is_some();
+        args.checker.is_given() || args.checker.then.is_some();
     let checker = is_checked.then(|| checker_options(&args.checker, &origin)).transpose()?;
-    namespaces::enter()?;
-    guard_all(&dirs[0], &origin.parts)?;
-    let stop = stop_flag()?;
+    let stop = isolate(&dirs[0], &origin.parts)?;
     print(&format!("seed {}; `kill -USR1 {}` cuts the power\n", args.seed, std::process::id()))?;
     let mut summary = run(args, Machine::new(&options, &stop)?, checker.as_ref())?;
     summary.verdict = match (&summary.reason, is_checked) {
@@ -192,19 +189,14 @@ fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
     let (user, limit) = (args.checker.user, args.limit);
     Ok(Options {
         record: session::Options {
-            dir: args.dirs[0].clone(),
             parts,
-            command: user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
-            limit,
             patience: args.time_limit,
-            stops: Some(Stops::Syncs),
-            stacks: true,
             fault: args.fail.clone(),
             drop_dir_syncs: args.drop_dir_syncs,
             output: if args.quiet { [Onward::Nowhere; 2] } else { [Onward::Stdout, Onward::Stderr] },
             // Pass it by path: if it is inside the directory, the inherited one is hidden under the mount.
             cwd: Some(std::env::current_dir().context("the working directory")?),
-            ..session::Options::default()
+            ..session::Options::new(&args.dirs[0], &args.command, user, limit)
         },
         plan: Plan { eio: args.eio, hang: args.hang, ..Plan::default() },
         after: args.after.clone(),

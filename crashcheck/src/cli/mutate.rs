@@ -1,18 +1,14 @@
 //! `crashcheck mutate-syncs`: removes each sync in turn, and reports the removals that the checker does not detect.
 
-use std::path::PathBuf;
-
 use clap::Args;
 use serde_json::json;
 
-use super::checker::{CheckArgs, checker_options};
-use super::explore::{place_of, read_at, rereadable};
-use super::setup::{guard_all, stop_flag};
+use super::explore::RecordingArgs;
+use super::setup::isolate;
 use crate::campaign::explore;
 use crate::campaign::mutate::{self, Dropped};
-use crate::console::{Exit, bar, print, print_json, values};
+use crate::console::{Exit, bar, print, print_json};
 use crate::escape;
-use crate::sandbox::namespaces;
 use crashcheck_core::profile::Profile;
 
 pub(super) const MUTATE_HELP: &str = "\
@@ -23,14 +19,8 @@ has no sync, or some removals were not explored far enough.";
 
 #[derive(Args, Debug)]
 pub(super) struct MutateArgs {
-    /// The recording; `-` is standard input
-    #[arg(value_hint = values::FILE_OR_STDIN)]
-    trace: PathBuf,
-    /// Mount the states over this directory; required for a recording from another user or machine
-    #[arg(long, value_name = "DIR")]
-    at: Option<PathBuf>,
     #[command(flatten)]
-    checker: CheckArgs,
+    recording: RecordingArgs,
     /// The file system whose ordering guarantees to assume
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
@@ -43,16 +33,9 @@ pub(super) struct MutateArgs {
 }
 
 pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
-    let recording = read_at(&args.trace, args.at.as_deref())?;
-    let checker = checker_options(&args.checker, &recording.origin)?;
-    let (trace, _held) = rereadable(&args.trace, &recording)?;
-    let options = explore::Options {
-        profile: args.profile,
-        ..explore::Options::new(trace, place_of(&recording), checker)
-    };
-    namespaces::enter()?;
-    guard_all(&options.at, &options.checker.parts)?;
-    let stop = stop_flag()?;
+    let (recording, options, _held) = args.recording.open()?;
+    let options = explore::Options { profile: args.profile, ..options };
+    let stop = isolate(&options.at, &options.checker.parts)?;
     let bar = bar(recording.syncs() as u64);
     let all = mutate::mutate(&options, args.states, &stop, &mut |_| bar.inc(1))?;
     bar.finish_and_clear();

@@ -97,9 +97,6 @@ impl WorkloadArgs {
 fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
     let quiet = args.quiet;
     Options {
-        dir: args.dir.clone(),
-        command: user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
-        limit: args.limit,
         patience: args.time_limit,
         stacks: !args.no_stacks,
         output: [Onward::Stdout, Onward::Stderr].map(|to| if quiet { Onward::Nowhere } else { to }),
@@ -108,7 +105,7 @@ fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
             Recorder::Ptrace if args.allow_rings => Some(Stops::CallsAndRings),
             Recorder::Ptrace => Some(Stops::Calls),
         },
-        ..Options::default()
+        ..Options::new(&args.dir, &args.command, user, args.limit)
     }
 }
 

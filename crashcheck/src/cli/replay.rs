@@ -60,8 +60,7 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
         micro.steps.len(),
         loss.lost.len()
     ))?;
-    let said = recording.before.iter().chain(recording.said_before(loss.cut));
-    let acks: Vec<_> = said.filter_map(|note| note.ack()).collect();
+    let acks: Vec<_> = recording.acks_at(loss.cut).collect();
     print_json(args.json, &json!({ "cut": loss.cut, "lost": loss.lost.len(), "acks": acks }))?;
     Ok(Exit::Pass)
 }

@@ -44,8 +44,11 @@ pub(super) fn guard(dir: &Path) -> anyhow::Result<()> {
     })
 }
 
-/// Like [`guard`], for several directories.
-pub(super) fn guard_all(first: &Path, parts: &[Part]) -> anyhow::Result<()> {
-    guard(first)?;
-    parts.iter().skip(1).try_for_each(|part| guard(&part.dir()))
+/// Prepares to mount states over `dir` and any further `parts`: enters a mount namespace, guards the directories, and
+/// returns the [`stop_flag`].
+pub(super) fn isolate(dir: &Path, parts: &[Part]) -> anyhow::Result<Arc<AtomicBool>> {
+    namespaces::enter()?;
+    guard(dir)?;
+    parts.iter().skip(1).try_for_each(|part| guard(&part.dir()))?;
+    stop_flag()
 }

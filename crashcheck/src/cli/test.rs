@@ -9,11 +9,11 @@ use std::time::Duration;
 use clap::Args;
 
 use super::checker::{CheckArgs, checker_options};
-use super::explore::{SearchArgs, explore_options, place_of, search, tell};
+use super::explore::{SearchArgs, search, tell};
 use super::record::{WorkloadArgs, ended, recorded, run};
 use super::setup::{guard, have_places, stop_flag};
 use crate::campaign::explore;
-use crate::console::{Exit, complain};
+use crate::console::{Exit, complain, names};
 use crate::escape;
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
@@ -52,8 +52,7 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     have_places([args.output.as_ref()])?;
     // Report bad arguments before running anything.
     location::allow(&session::directory(&args.workload.dir)?)?;
-    let is_told = args.checker.check.is_some() || args.checker.expect.is_some();
-    if is_told {
+    if args.checker.is_given() {
         checker_options(&args.checker, &Origin::default())?;
     }
     namespaces::enter()?;
@@ -67,12 +66,13 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         Some(path) => file::write(&recording, path).map(|_| path.clone())?,
         None => held.insert(file::held(&recording)?).path(),
     };
-    guard(&place_of(&recording))?;
+    let dir = PathBuf::from(names::name(&recording.origin.dir));
+    guard(&dir)?;
     let options = |checker| {
-        let options = explore_options(&args.search, &trace, &recording, checker);
+        let options = args.search.apply(explore::Options::new(trace.clone(), dir.clone(), checker));
         explore::Options { time: options.time.or(Some(TIME)), ..options }
     };
-    if is_told {
+    if args.checker.is_given() {
         let options = options(checker_options(&args.checker, &recording.origin)?);
         return tell(&args.search, &search(&options, &stop)?, &options);
     }

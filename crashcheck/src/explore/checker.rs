@@ -21,7 +21,7 @@ use crate::explore::expect::Expect;
 pub use crate::explore::expect::Reason;
 use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::namespaces;
-use crate::sandbox::pipes::{Capture, Feed, Keep, ready, wait};
+use crate::sandbox::pipes::{Capture, Feed, Keep, last_line, ready, wait};
 use crate::sandbox::privileges::{self, Rights};
 use crate::trace::location::MemoryFile;
 use crate::trace::recording::Note;
@@ -393,7 +393,7 @@ fn judge(status: ExitStatus, tail: &[u8]) -> Result<(), Reason> {
     if let Some(report) = report {
         return Err(report.to_owned());
     }
-    let last = text.lines().rfind(|line| !line.trim().is_empty()).map(|line| line.trim().to_owned());
+    let last = last_line(tail);
     match (status.code(), status.signal()) {
         (Some(0), _) => Ok(()),
         (_, Some(signal)) => {

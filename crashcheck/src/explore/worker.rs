@@ -132,8 +132,7 @@ impl<'w> Worker<'w> {
         if let Some(Err(reason)) = files.map(|files| files.judge(point, loss)) {
             return Ok(Err(reason));
         }
-        let said = recording.before.iter().chain(recording.said_before(loss.cut));
-        let acks = said.filter_map(Note::ack).count();
+        let acks = recording.acks_at(loss.cut).count();
         let told = match &options.checker.expect {
             Some(expect) if expect.needs_history() => {
                 [&recording.before[..], &recording.told_before(loss.cut)].concat()

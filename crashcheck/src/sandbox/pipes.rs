@@ -271,6 +271,13 @@ pub fn wait(child: &mut Child, said: &mut [Capture], limit: Duration) -> io::Res
     }
 }
 
+/// The last line that is not blank.
+#[must_use]
+pub fn last_line(text: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(text);
+    text.lines().rfind(|line| !line.trim().is_empty()).map(|line| line.trim().to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{self, Write};

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::block::tools::find;
+pub use crate::sandbox::pipes::last_line;
 use crate::subjects::table::{Expected, Subject};
 
 /// Where the subjects are, and where what they need goes.
@@ -189,13 +190,6 @@ fn run(command: &mut Command) -> Result<String, String> {
         return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
     }
     Err(last_line(&done.stderr).unwrap_or_else(|| format!("{name} ended with {}", done.status)))
-}
-
-/// The last line that is not blank.
-#[must_use]
-pub fn last_line(text: &[u8]) -> Option<String> {
-    let text = String::from_utf8_lossy(text);
-    text.lines().rfind(|line| !line.trim().is_empty()).map(|line| line.trim().to_owned())
 }
 
 fn text(path: &Path) -> Result<String, Missing> {

@@ -30,10 +30,7 @@ const PERSISTENT: &str = "--persistent";
 pub fn run(ready: &Ready, seconds: u64, user: Option<Rights>) -> Row {
     let started = Instant::now();
     let recorded = prepare(ready, user).and_then(|()| record(ready, user));
-    match recorded.and_then(|()| explore(ready, seconds, user)) {
-        Ok(line) => Row::of(&ready.subject, &line, started.elapsed().as_secs_f64()),
-        Err((verdict, reason)) => Row::without(&ready.subject, verdict, reason),
-    }
+    row(ready, started, recorded.and_then(|()| explore(ready, seconds, user)))
 }
 
 /// Fuzzes a subject through its adapter, starting from an empty, durable store.
@@ -45,7 +42,11 @@ pub fn generated(ready: &Ready, seconds: u64, user: Option<Rights>) -> Row {
     ready.subject.causes.clear();
     let create = ["apply".to_owned(), ready.dir.display().to_string()];
     ready.subject.prepare = [&ready.subject.adapter[..], &create].concat();
-    match prepare(&ready, user).and_then(|()| fuzz(&ready, seconds, user)) {
+    row(&ready, started, prepare(&ready, user).and_then(|()| fuzz(&ready, seconds, user)))
+}
+
+fn row(ready: &Ready, started: Instant, line: Result<String, Why>) -> Row {
+    match line {
         Ok(line) => Row::of(&ready.subject, &line, started.elapsed().as_secs_f64()),
         Err((verdict, reason)) => Row::without(&ready.subject, verdict, reason),
     }

@@ -204,6 +204,11 @@ impl Recording {
         self.notes.iter().filter_map(Note::ack)
     }
 
+    /// The acknowledgements that a checker gets at a crash point, including those from before the recording.
+    pub(crate) fn acks_at(&self, cut: usize) -> impl Iterator<Item = &str> {
+        self.before.iter().chain(self.said_before(cut)).filter_map(Note::ack)
+    }
+
     /// The number of acknowledgements before a crash point.
     #[must_use]
     pub fn acks_before(&self, cut: usize) -> usize {

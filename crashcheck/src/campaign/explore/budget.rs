@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use anyhow::Context;
 
-use crate::campaign::nested;
+use super::nested;
 use crate::explain::summary::{Explored, Progress};
 use crate::explore::options::{Failure, Options, Tally};
 use crate::explore::search::{Met, STAGES, STAGES_OF_A_PASS, Search, Space, Stage, Tears};

@@ -19,7 +19,7 @@ use crate::sandbox::privileges;
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::file;
 use crate::trace::location::MemoryFile;
-use crate::trace::recording::{Note, Recording};
+use crate::trace::recording::Recording;
 use crashcheck_console::names;
 
 /// How many states of each recovery are checked.
@@ -44,15 +44,17 @@ fn starts<'t>(options: &Options, tally: &'t Tally) -> Vec<&'t Loss> {
     all.into_iter().map(|(_, loss)| loss).take(most_starts(options)).collect()
 }
 
-/// Explores crashes during recovery. `explore` explores the recording of one recovery.
-pub(super) fn descend(
+/// Explores the recoveries of some states of a recording, and adds their failures to `explored`.
+///
+/// # Errors
+/// If a recovery cannot be recorded, or the checker cannot be run.
+pub fn descend(
     options: &Options,
     micro: &MicroTrace,
     tally: &Tally,
     explored: &mut Explored,
     begun: Instant,
     stop: &AtomicBool,
-    explore: impl Fn(&Options) -> anyhow::Result<Explored>,
 ) -> anyhow::Result<()> {
     let states = starts(options, tally);
     for (at, outer) in states.iter().enumerate() {
@@ -87,7 +89,7 @@ pub(super) fn descend(
             nested: 0,
             ..options.clone()
         };
-        let mut found = explore(&inner)?;
+        let mut found = super::explore(&inner, stop, &mut |_| ())?;
         if outer.torn.is_some() && options.reach.tears == Tears::Apart {
             found.torn += std::mem::take(&mut found.failed);
             for class in found.classes.iter_mut().filter(|class| !class.only_torn) {
@@ -113,8 +115,7 @@ fn recover(
     (patience, stop): (Duration, &AtomicBool),
 ) -> anyhow::Result<Option<Recording>> {
     let dir = options.at.clone();
-    let said = recording.before.iter().chain(recording.said_before(outer.cut));
-    let text: String = said.filter_map(Note::ack).flat_map(|ack| [ack, "\n"]).collect();
+    let text: String = recording.acks_at(outer.cut).flat_map(|ack| [ack, "\n"]).collect();
     let acks = MemoryFile::new(text.as_bytes()).context("the file of acknowledgements")?;
     let cwd = options.checker.cwd.as_deref();
     let how = session::Options {
