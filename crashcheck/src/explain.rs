@@ -3,7 +3,6 @@
 pub mod baseline;
 pub mod classes;
 pub mod html;
-pub(crate) mod plural;
 pub mod report;
 pub(crate) mod summary;
 pub mod symbols;

@@ -193,13 +193,13 @@ mod tests {
         let tears = if tear.is_some() { Tears::One } else { Tears::None };
         let bounds = Bounds { tears, ..Bounds::default() };
         let mut found = BTreeSet::new();
-            let _ = timeline.each_state(&bounds, |_, _, disk| {
-                let mut bytes = vec![0; 4];
-                // The first byte of each block stands for it.
-                disk.blocks().iter().for_each(|at| bytes[*at as usize / 4096] = disk.block(*at)[0]);
-                found.insert(bytes);
-                ControlFlow::Continue(())
-            });
+        let _ = timeline.each_state(&bounds, |_, _, disk| {
+            let mut bytes = vec![0; 4];
+            // The first byte of each block stands for it.
+            disk.blocks().iter().for_each(|at| bytes[*at as usize / 4096] = disk.block(*at)[0]);
+            found.insert(bytes);
+            ControlFlow::Continue(())
+        });
         found
     }
 

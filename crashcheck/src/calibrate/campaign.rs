@@ -294,7 +294,8 @@ impl<'a> Bench<'a> {
         let (mut known, mut counts) = (HashSet::new(), BTreeMap::<usize, usize>::new());
         let mut chosen = Vec::new();
         for (max_subset_units, omissions) in [(0, 0), (6, 1)] {
-            let (bounds, mut listed) = (Bounds { max_subset_units, omissions, ..Bounds::default() }, Vec::new());
+            let (bounds, mut listed) =
+                (Bounds { max_subset_units, omissions, ..Bounds::default() }, Vec::new());
             let _ = timeline.each_state(&bounds, |place, choice, disk| {
                 listed.push((place, *choice, disk.hash()));
                 ControlFlow::Continue(())

@@ -14,9 +14,9 @@ use crate::campaign::explore;
 use crate::console::{Exit, Usage, bar, names, print, print_json, values};
 use crate::explain::{baseline, html, report};
 use crate::explore::search::{Reach, Tears};
-use crate::trace::recording::Recording;
 use crate::trace::file;
 use crate::trace::location::{self, MemoryFile};
+use crate::trace::recording::Recording;
 use crashcheck_core::profile::{Profile, Unit};
 
 pub(super) const EXPLORE_HELP: &str = "\

@@ -92,9 +92,7 @@ fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
         errno: errno(&args.error)?,
         nth,
         most: args.most,
-        check: args.checker.is_given()
-            .then(|| checker_options(&args.checker, &origin))
-            .transpose()?,
+        check: args.checker.is_given().then(|| checker_options(&args.checker, &origin)).transpose()?,
         user: args.checker.user,
         states: args.states,
         profile: args.profile,

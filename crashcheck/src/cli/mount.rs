@@ -162,8 +162,7 @@ pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
     have_places([args.output.as_ref()])?;
     let [dir, given] = [&dirs[0], &args.dirs[0]].map(|dir| names::text(dir.as_os_str()));
     let origin = Origin { dir, given, parts: options.record.parts.clone(), ..Origin::default() };
-    let is_checked =
-        args.checker.is_given() || args.checker.then.is_some();
+    let is_checked = args.checker.is_given() || args.checker.then.is_some();
     let checker = is_checked.then(|| checker_options(&args.checker, &origin)).transpose()?;
     let stop = isolate(&dirs[0], &origin.parts)?;
     print(&format!("seed {}; `kill -USR1 {}` cuts the power\n", args.seed, std::process::id()))?;

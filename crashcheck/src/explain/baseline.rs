@@ -12,9 +12,9 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
+use crate::console::count;
 use crate::escape;
 use crate::explain::classes::{Class, normalised};
-use crate::explain::plural::count;
 
 mod by_symptom;
 

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::console::Exit;
+pub use crate::console::count;
 use crate::escape;
 use crate::explain::baseline::Compared;
 use crate::explain::classes::{Class, Fate, ONLY_TORN};
-pub use crate::explain::plural::count;
 use crate::explain::summary::{Explored, Progress};
 use crate::explore::options::Options;
 pub use crate::explore::search::STAGES_OF_A_PASS;

@@ -80,7 +80,14 @@ impl Options {
     /// The default way to record: FUSE, with ptrace for `sync` and `syncfs`, and with stacks.
     pub(crate) fn new(dir: &Path, command: &[OsString], user: Option<Rights>, limit: u64) -> Self {
         let command = user.map_or_else(|| command.to_vec(), |user| user.lent(command));
-        Self { dir: dir.to_owned(), command, limit, stops: Some(Stops::Syncs), stacks: true, ..Self::default() }
+        Self {
+            dir: dir.to_owned(),
+            command,
+            limit,
+            stops: Some(Stops::Syncs),
+            stacks: true,
+            ..Self::default()
+        }
     }
 
     /// The calls to intercept, if ptrace alone records.

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crashcheck_console::count;
 use seawall::Position;
 use seawall::backup::Purpose;
 use seawall_archive::{Archive, Error, Format, Point, Pruned, Retention};
@@ -142,8 +143,8 @@ impl Args {
                 let (word, exit) =
                     if lines.is_empty() { ("ok", Exit::Ok) } else { ("DAMAGED", Exit::Damage) };
                 lines.push(format!(
-                    "{word}: {} intact points, {} bytes read",
-                    found.whole.len(),
+                    "{word}: {}, {} bytes read",
+                    count(found.whole.len(), "intact point"),
                     found.bytes
                 ));
                 lines.extend((exit != Exit::Ok).then(|| format!("next: {AFTER_DAMAGE}")));
@@ -176,8 +177,12 @@ const AFTER_DAMAGE: &str = "`seawall archive verify --json` lists the intact poi
 fn summary(Pruned { removed, kept, blocks, bytes, .. }: &Pruned, dry_run: bool) -> String {
     let (remove, keep) = if dry_run { ("would remove", "would keep") } else { ("removed", "kept") };
     let range = removed.first().zip(removed.last()).map(|(from, to)| format!(" ({from} to {to})"));
-    let points = format!("{} points{}", removed.len(), range.unwrap_or_default());
-    format!("{remove} {points} and {blocks} blocks of {bytes} bytes; {keep} {kept} points")
+    let points = count(removed.len(), "point") + &range.unwrap_or_default();
+    format!(
+        "{remove} {points} and {} of {bytes} bytes; {keep} {}",
+        count(blocks, "block"),
+        count(kept, "point")
+    )
 }
 
 fn line(Point { number, position, unbroken, bytes, .. }: &Point, is_oldest: bool) -> String {

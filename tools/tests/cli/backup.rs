@@ -88,7 +88,7 @@ fn an_archive_is_pruned() {
             ("archive prune @/archive --keep-last 1 --dry-run", 0, "would remove 2 points (1 to 2)"),
             ("archive prune @/archive --keep-last 2 --json", 0, "{\"removed\":[1],\"kept\":2,"),
             ("archive list @/archive", 0, "the oldest that was kept\npoint 3"),
-            ("archive prune @/archive --keep-within 0", 0, "kept 1 points"),
+            ("archive prune @/archive --keep-within 0", 0, "kept 1 point\n"),
             ("archive verify @/archive", 0, "ok: 1 intact"),
             ("archive restore @/archive @/node --keep-votes", 0, ""),
             ("read @/node", 0, "first\nmore\nmore\nmore"),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::console::count;
 use crate::explain::classes::{Fate, Line, words};
-use crate::explain::plural::count;
 use crate::explain::symbols::Symbols;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::recording::{Recording, is_sync, names};
