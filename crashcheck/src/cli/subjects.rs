@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Args;
 
 use crate::console::{Exit, bar, complain, print, print_json, values};
@@ -24,10 +24,8 @@ for keeping existing data. Pinned package versions from npm, PyPI and crates.io 
 Exit codes: 0 every verdict is as expected; 1 a verdict or a cause differs; 2 usage error; 3 the harness is broken; \
 4 something was not measured, because an interpreter or package is missing or time ran out.";
 
-/// The default for `--from`.
-const SUBJECTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/subjects");
-/// The default for `--cache`.
-const CACHE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/subjects");
+/// This package's directory when it was built. It holds the defaults for `--from` and `--cache`.
+const CHECKOUT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The user that runs the subjects when root starts the command.
 const NOBODY: &str = "nobody";
@@ -56,20 +54,34 @@ pub(super) struct SubjectsArgs {
     /// Run the subjects as the current user, even if that is root
     #[arg(long, conflicts_with = "user")]
     own_rights: bool,
-    /// The directory with subjects.json, the workloads and the checkers
-    #[arg(long, value_name = "DIR", default_value = SUBJECTS)]
-    from: PathBuf,
-    /// Where packages, programs and recordings are kept
-    #[arg(long, value_name = "DIR", default_value = CACHE)]
-    cache: PathBuf,
+    /// The directory with subjects.json, the workloads and the checkers; the default is crashcheck/subjects in the
+    /// checkout that this program was built from
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+    /// Where packages, programs and recordings are kept; the default is target/subjects in that checkout
+    #[arg(long, value_name = "DIR")]
+    cache: Option<PathBuf>,
     /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
 }
 
+/// The directories of `--from` and `--cache`. The defaults apply only where the checkout still exists.
+fn directories(from: Option<&Path>, cache: Option<&Path>, checkout: &Path) -> anyhow::Result<[PathBuf; 2]> {
+    ensure!(
+        checkout.is_dir() || (from.is_some() && cache.is_some()),
+        "the checkout that crashcheck was built from ({}) is not on this machine: give --from the directory \
+         crashcheck/subjects of a checkout, and --cache a directory for packages and recordings",
+        checkout.display()
+    );
+    let or_default = |given: Option<&Path>, default| given.map_or_else(|| checkout.join(default), Path::to_owned);
+    Ok([or_default(from, "subjects"), or_default(cache, "../target/subjects")])
+}
+
 /// Prints the table.
 pub(super) fn subjects(args: &SubjectsArgs) -> anyhow::Result<Exit> {
-    let file = args.from.join("subjects.json");
+    let [from, cache] = directories(args.from.as_deref(), args.cache.as_deref(), CHECKOUT.as_ref())?;
+    let file = from.join("subjects.json");
     let text = std::fs::read_to_string(&file).map_err(|e| {
         let next = "give --from the directory crashcheck/subjects of the repository";
         anyhow::anyhow!("{}: {e}; {next}", file.display())
@@ -95,7 +107,9 @@ pub(super) fn subjects(args: &SubjectsArgs) -> anyhow::Result<Exit> {
     if subjects.len() < all {
         print(&format!("{} of {all} subjects; `crashcheck subjects` runs all\n", subjects.len()))?;
     }
-    let rows = measure(&subjects.iter().flat_map(Subject::rows).collect::<Vec<_>>(), args)?;
+    std::fs::create_dir_all(&cache).with_context(|| cache.display().to_string())?;
+    let places = Places { subjects: from.canonicalize()?, cache: cache.canonicalize()? };
+    let rows = measure(&subjects.iter().flat_map(Subject::rows).collect::<Vec<_>>(), &places, args)?;
     for row in &rows {
         let Some(program) = &row.program else { continue };
         print(&format!("{} fails in: {}\n", escape::word(&row.subject), listing(program)))?;
@@ -105,9 +119,7 @@ pub(super) fn subjects(args: &SubjectsArgs) -> anyhow::Result<Exit> {
     Ok(table::verdict(&rows).into())
 }
 
-fn measure(subjects: &[Subject], args: &SubjectsArgs) -> anyhow::Result<Vec<Row>> {
-    std::fs::create_dir_all(&args.cache).with_context(|| args.cache.display().to_string())?;
-    let places = Places { subjects: args.from.canonicalize()?, cache: args.cache.canonicalize()? };
+fn measure(subjects: &[Subject], places: &Places, args: &SubjectsArgs) -> anyhow::Result<Vec<Row>> {
     let bar = bar(2 * subjects.len() as u64);
     let mut provided = Vec::new();
     for subject in subjects {
@@ -141,4 +153,19 @@ fn measure(subjects: &[Subject], args: &SubjectsArgs) -> anyhow::Result<Vec<Row>
     }
     bar.finish_and_clear();
     Ok(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_the_checkout_both_directories_are_required() {
+        let (given, gone) = (Some(Path::new("given")), Path::new("/no/such/checkout"));
+        for (from, cache) in [(None, None), (given, None), (None, given)] {
+            assert!(directories(from, cache, gone).unwrap_err().to_string().contains("give --from"));
+            directories(from, cache, CHECKOUT.as_ref()).unwrap();
+        }
+        directories(given, given, gone).unwrap();
+    }
 }
