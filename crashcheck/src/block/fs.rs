@@ -8,14 +8,16 @@ use std::time::Duration;
 use clap::ValueEnum;
 use nix::mount::MsFlags;
 use serde::Serialize;
+use strum::IntoStaticStr;
 
 use crate::block::disk::Disk;
 use crate::block::mounts::file;
 use crate::block::tools::{AMPLE, run, tool};
 
 /// A file system of the kernel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ValueEnum, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ValueEnum, Serialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum FileSystem {
     /// ext4
     Ext4,
@@ -33,13 +35,7 @@ impl FileSystem {
     /// The name, as the kernel knows it.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Ext4 => "ext4",
-            Self::Xfs => "xfs",
-            Self::Btrfs => "btrfs",
-            Self::Ext3 => "ext3",
-            Self::Ext2 => "ext2",
-        }
+        self.into()
     }
 
     /// The default device size in bytes, kept small so that states are quick to build.

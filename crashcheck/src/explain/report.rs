@@ -7,6 +7,7 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use strum::IntoStaticStr;
 
 use crate::console::Exit;
 pub use crate::console::count;
@@ -25,8 +26,9 @@ use crashcheck_core::image::PAGE;
 const MOST_SHOWN: usize = 10;
 
 /// The outcome of an exploration.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "SCREAMING-KEBAB-CASE")]
+#[strum(serialize_all = "SCREAMING-KEBAB-CASE")]
 pub enum Verdict {
     /// No state failed.
     Pass,
@@ -43,12 +45,7 @@ impl Verdict {
     /// Its name.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Pass => "PASS",
-            Self::Fail => "FAIL",
-            Self::NotMeasured => "NOT-MEASURED",
-            Self::HarnessBroken => "HARNESS-BROKEN",
-        }
+        self.into()
     }
 }
 
