@@ -83,14 +83,14 @@ pub fn parse<C: Parser>(words: impl IntoIterator<Item = OsString>, examples: &st
     }
     matches.and_then(|matches| C::from_arg_matches(&matches)).map_err(|e| {
         let is_error = e.use_stderr();
-        let told = if is_error {
+        let printed = if is_error {
             // The message quotes arguments, which may be untrusted file names.
             io::stderr().write_all(escape::lines(&e.render().to_string()).as_bytes())
         } else {
             e.print()
         };
         let exit = if is_error { Exit::Usage } else { Exit::Pass };
-        if told.is_err_and(|e| !is_closed_pipe(&e)) { Exit::HarnessBroken.into() } else { exit.into() }
+        if printed.is_err_and(|e| !is_closed_pipe(&e)) { Exit::HarnessBroken.into() } else { exit.into() }
     })
 }
 

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_comes_back() {
+    fn every_name_round_trips() {
         for bytes in [&b"plain"[..], "\u{e9}\u{4e16}".as_bytes(), b"\xff\xfe.db", b"a\x80b", b"\xc3"] {
             let original = OsStr::from_bytes(bytes);
             assert_eq!(name(&text(original)), original);

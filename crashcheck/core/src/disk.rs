@@ -192,8 +192,8 @@ impl Disk {
     }
 
     fn file(&self, mut inner: MutexGuard<'_, Inner>, ino: Ino) -> File {
-        let (description, seen) = inner.describe(ino);
-        File { disk: self.clone(), ino, description, seen: AtomicU64::new(seen), at: 0 }
+        let (handle, seen) = inner.open_handle(ino);
+        File { disk: self.clone(), ino, handle, seen: AtomicU64::new(seen), at: 0 }
     }
 
     /// Creates an empty directory.
@@ -265,7 +265,7 @@ impl Disk {
 pub struct File {
     disk: Disk,
     ino: Ino,
-    description: u32,
+    handle: u32,
     /// How many of the file's sync errors this handle has reported, or that predate it.
     seen: AtomicU64,
     at: u64,
@@ -338,7 +338,7 @@ impl File {
 
     /// Locks the file until this handle is dropped. Returns `false` if another handle holds the lock.
     pub fn try_lock(&self) -> io::Result<bool> {
-        Ok(self.enter_whole(CallKind::TryLock, 0)?.try_lock(self.ino, self.description))
+        Ok(self.enter_whole(CallKind::TryLock, 0)?.try_lock(self.ino, self.handle))
     }
 
     /// Returns whether the file has an unallocated page.
@@ -354,7 +354,7 @@ impl File {
 
 impl Drop for File {
     fn drop(&mut self) {
-        self.disk.lock().close(self.ino, self.description);
+        self.disk.lock().close(self.ino, self.handle);
     }
 }
 
@@ -484,9 +484,9 @@ impl<F: Fn(&Disk, &[String]) -> Result<(), String> + Sync> Subject for Checks<F>
         if record {
             disk.record();
         }
-        let said = (self.0)(&disk, &run.acks[..cut.marks]);
+        let verdict = (self.0)(&disk, &run.acks[..cut.marks]);
         let violation = |text| Violation { property: CHECK, silent: false, false_alarm: false, text };
-        let violations = said.err().map(violation).into_iter().collect();
+        let violations = verdict.err().map(violation).into_iter().collect();
         let trace = record.then(|| disk.take_trace());
         Checked { violations, trace, exposed: None }
     }

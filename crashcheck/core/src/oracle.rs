@@ -33,8 +33,8 @@ impl Oracle {
     ///
     /// # Errors
     /// If the history is malformed for this kind of store.
-    pub fn judge<'t>(self, told: impl Iterator<Item = (&'t str, bool)>, dump: &str) -> Verdict {
-        let operations = operations(told);
+    pub fn judge<'t>(self, notes: impl Iterator<Item = (&'t str, bool)>, dump: &str) -> Verdict {
+        let operations = operations(notes);
         match self {
             Self::Log => Ok(log::judge(&operations, dump)),
             Self::Kv => kv::judge(&operations, dump),
@@ -55,10 +55,10 @@ struct Operation<'n> {
 
 /// Returns a history's operations in announcement order. An acknowledgement matches the oldest unacknowledged
 /// announcement with the same text. If there is none, it also counts as the announcement.
-fn operations<'t>(told: impl Iterator<Item = (&'t str, bool)>) -> Vec<Operation<'t>> {
+fn operations<'t>(notes: impl Iterator<Item = (&'t str, bool)>) -> Vec<Operation<'t>> {
     let mut operations: Vec<Operation<'_>> = Vec::new();
     let mut open: HashMap<&str, VecDeque<usize>> = HashMap::new();
-    for (at, (text, is_ack)) in told.enumerate() {
+    for (at, (text, is_ack)) in notes.enumerate() {
         let known = open.get_mut(text).filter(|_| is_ack).and_then(VecDeque::pop_front);
         if let Some(known) = known {
             operations[known].acked = Some(at);
@@ -87,8 +87,8 @@ fn history<'t>(words: &'t [&str]) -> impl Iterator<Item = (&'t str, bool)> {
 /// Asserts that the oracle's message contains `expected`, or that the dump passes if `expected` is empty.
 #[cfg(test)]
 #[track_caller]
-fn check(oracle: Oracle, said: &[&str], dump: &str, expected: &str) {
-    let verdict = oracle.judge(history(said), dump).unwrap().err().unwrap_or_default();
+fn check(oracle: Oracle, printed: &[&str], dump: &str, expected: &str) {
+    let verdict = oracle.judge(history(printed), dump).unwrap().err().unwrap_or_default();
     assert!(verdict.contains(expected) && verdict.is_empty() == expected.is_empty(), "{verdict:?}");
 }
 
@@ -97,9 +97,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_acknowledgement_is_of_the_oldest_announcement_without_one() {
-        let told = history(&["+a", "+a", "=a", "=b", "+c"]);
-        let seen: Vec<_> = operations(told).into_iter().map(|op| (op.text, op.begun, op.acked)).collect();
+    fn an_acknowledgement_matches_the_oldest_open_announcement() {
+        let notes = history(&["+a", "+a", "=a", "=b", "+c"]);
+        let seen: Vec<_> = operations(notes).into_iter().map(|op| (op.text, op.begun, op.acked)).collect();
         assert_eq!(
             seen,
             [("a", 0, Some(2)), ("a", 1, None), ("b", 3, Some(3)), ("c", 4, None)],

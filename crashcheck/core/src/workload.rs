@@ -276,10 +276,10 @@ pub fn fuzz<S: Store>(plan: &Plan, bounds: &Bounds) -> io::Result<Searched<Repor
         let recording = record(|disk| apply::<S>(disk, program)).map_err(|e| {
             io::Error::new(e.kind(), format!("without a crash, in `{}`: {e}", listing(program)))
         })?;
-        let report = explore_within(&recording, bounds, |disk, said| {
+        let report = explore_within(&recording, bounds, |disk, printed| {
             let dump = S::open(disk).and_then(|mut store| store.dump()).map_err(|e| e.to_string())?;
             plan.oracle
-                .judge(said.iter().map(String::as_str).zip([false, true].into_iter().cycle()), &dump)?
+                .judge(printed.iter().map(String::as_str).zip([false, true].into_iter().cycle()), &dump)?
         });
         let sites = recording.trace.steps.iter().map(|step| number(mem::discriminant(&step.op)));
         Ok(if report.passed() { Tried::Passed(sites.collect()) } else { Tried::Failed(report) })

@@ -1,7 +1,7 @@
-//! A store of another's, checked inside a test: a map whose log is read again when it is opened.
+//! The simulated disk, used to check a small store: a map that replays its log when it is opened.
 //!
-//! I own the store, right and wrong. Each record is `length, checksum, KEY=VALUE`; a log that ends in a
-//! record that is not whole is cut there. The wrong ones leave out a sync, or the checksum.
+//! Each record is `length, checksum, KEY=VALUE`, and recovery truncates the log at an incomplete record. The buggy
+//! variants omit a sync or the checksum.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -123,20 +123,20 @@ fn a_store_that_syncs_passes_under_every_profile() {
 }
 
 #[test]
-fn a_store_that_leaves_something_out_is_found() {
-    for (without, says) in [
+fn a_missing_sync_or_checksum_is_found() {
+    for (without, message) in [
         (Without::FileSync, "{} after [\"a=one\"]"),
         (Without::DirSync, "lost: step 0, the creation of log"),
         (Without::Checksum, "check: "),
     ] {
         let report = explored(without, &bounds());
         let example = report.example.clone().unwrap_or_default();
-        assert!(!report.passed() && example.contains(says), "{without:?}: {report}");
+        assert!(!report.passed() && example.contains(message), "{without:?}: {report}");
     }
 }
 
 #[test]
-fn a_recovery_that_a_crash_breaks_is_found() {
+fn a_crash_during_recovery_is_explored() {
     let recording = record(|disk| {
         disk.create("clean")?.sync_all()?;
         disk.sync_dir("")
@@ -156,7 +156,7 @@ fn a_recovery_that_a_crash_breaks_is_found() {
 }
 
 #[test]
-fn files_are_those_of_a_file_system() {
+fn files_behave_as_on_a_real_file_system() {
     let disk = Disk::default();
     disk.create_dir("d").unwrap();
     let mut file = disk.create("d/f").unwrap();

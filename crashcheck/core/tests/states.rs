@@ -112,7 +112,7 @@ fn writes_of_one_page_keep_their_order() {
 }
 
 #[test]
-fn a_sync_ends_the_doubt_of_its_file_alone() {
+fn a_sync_makes_only_its_own_file_durable() {
     let mut disk = Disk::with(&[("f", &[1; PAGE]), ("g", &[1; PAGE])]);
     let (f, g) = (disk.names["f"], disk.names["g"]);
     disk.write(f, 0, A);
@@ -142,7 +142,7 @@ fn data_sync_keeps_a_growth_and_not_a_shrink() {
 }
 
 #[test]
-fn names_need_their_directory() {
+fn directory_entries_need_a_directory_sync() {
     let mut disk = Disk::with(&[("f", A)]);
     let g = disk.create("g");
     disk.write(g, 0, b"new");
@@ -204,7 +204,7 @@ fn a_zero_fill_is_none_half_or_all() {
 }
 
 #[test]
-fn a_failed_sync_leaves_doubt_until_rewritten() {
+fn data_stays_volatile_after_a_failed_sync_until_rewritten() {
     let mut disk = Disk::with(&[("f", &[1; PAGE])]);
     let f = disk.names["f"];
     disk.write(f, 0, A);
@@ -220,7 +220,7 @@ fn a_failed_sync_leaves_doubt_until_rewritten() {
 }
 
 #[test]
-fn a_shorter_length_and_the_writes_around_it_keep_their_places() {
+fn a_truncation_stays_ordered_with_the_writes_around_it() {
     // The write is in doubt for good, the shorter length after it is durable.
     let mut disk = Disk::with(&[("f", &[1; 2 * PAGE])]);
     let f = disk.names["f"];
@@ -281,7 +281,7 @@ fn above_the_bound_two_are_omitted_or_kept() {
 }
 
 #[test]
-fn what_cannot_be_told_apart_is_said() {
+fn too_many_unsynced_operations_are_counted_as_truncated() {
     let mut disk = Disk::with(&[("f", &[1; 600 * PAGE])]);
     disk.write(disk.names["f"], 0, &[2; 600 * PAGE]);
     let (images, counters) = states(&disk.trace, &Bounds { omissions: 1, ..bounds() });
@@ -409,7 +409,7 @@ proptest! {
 
     /// A trace whose every change is synced at once leaves one state a cut, and that the right one.
     #[test]
-    fn a_synced_trace_leaves_no_doubt(picks in picks()) {
+    fn a_fully_synced_trace_has_one_state(picks in picks()) {
         let (disk, _) = perform(&picks);
         let mut trace = disk.trace.clone();
         trace.steps.retain(|step| !step.failed);
@@ -470,7 +470,7 @@ fn an_append_without_a_checksum_is_found_by_tears_alone() {
 }
 
 #[test]
-fn a_crash_after_recovery_finds_what_it_showed_too_early_and_depth_is_reached() {
+fn nested_crashes_find_data_exposed_before_it_was_durable() {
     let trace = Disk::with(&[("f", &[0; PAGE])]).trace;
     let at = |depth| {
         let mut sink = Sink::new(0, 0);

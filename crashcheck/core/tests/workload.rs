@@ -1,4 +1,4 @@
-//! Generated workloads: which programs there are, how the search goes, and stores on the disk in memory.
+//! Generated workloads: the enumeration of programs, the search, and fuzzing a store on the simulated disk.
 
 use std::io::{self, Write};
 
@@ -25,7 +25,7 @@ fn all_short_programs_come_once_and_the_shorter_first() {
 }
 
 #[test]
-fn new_orders_of_calls_lead_to_a_fault_that_chance_misses() {
+fn guided_search_finds_a_bug_that_random_search_misses() {
     // A store with code of its own for each number of keys, and a fault at the last.
     let finds = |is_guided: bool| {
         let done = searched(&Plan { random: 2000, ..Plan::new(Oracle::Kv) }, |program| {
@@ -43,7 +43,7 @@ fn new_orders_of_calls_lead_to_a_fault_that_chance_misses() {
 }
 
 #[test]
-fn a_search_that_is_cut_off_says_so() {
+fn an_interrupted_search_is_reported() {
     let plan = Plan { random: u64::MAX, ..Plan::new(Oracle::Log) };
     assert!(!searched(&plan, |_| Tried::Over).is_short_done);
     let mut fault = Some(Tried::Failed(0));
@@ -94,7 +94,7 @@ impl<const FAULT: usize> Store for Replaced<FAULT> {
 }
 
 #[test]
-fn a_right_store_passes_and_a_wrong_one_gets_its_minimal_program() {
+fn a_correct_store_passes_and_a_buggy_one_gets_a_minimal_program() {
     let (plan, bounds) = (Plan { sizes: vec![8], ..Plan::new(Oracle::Consensus) }, Bounds::default());
     let right = fuzz::<Replaced<99>>(&plan, &bounds).unwrap();
     assert!(right.found.is_none() && right.is_short_done && right.random > 0, "{right}");

@@ -83,8 +83,8 @@ impl Disk {
 
     /// Writes bytes; what lies past the end is left out.
     pub fn write(&mut self, offset: u64, data: &[u8]) {
-        let room = usize::try_from(self.size().saturating_sub(offset)).unwrap_or(usize::MAX);
-        let data = &data[..data.len().min(room)];
+        let space = usize::try_from(self.size().saturating_sub(offset)).unwrap_or(usize::MAX);
+        let data = &data[..data.len().min(space)];
         if !data.is_empty() {
             self.change(&(offset..offset + data.len() as u64), |content| content.write(offset, data));
         }
@@ -140,7 +140,7 @@ mod tests {
 
     /// An untrusted log may contain such entries.
     #[test]
-    fn what_lies_past_the_end_changes_nothing() {
+    fn a_write_past_the_end_is_ignored() {
         let mut disk = Disk::zeros(SIZE);
         disk.write(0, &[7; 100]);
         let before = disk.hash();
@@ -154,7 +154,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_disk_is_its_bytes(writes in proptest::collection::vec((0..SIZE, 0..9000usize, 0..3u8, any::<bool>()), 0..20)) {
+        fn disks_with_equal_bytes_are_equal(writes in proptest::collection::vec((0..SIZE, 0..9000usize, 0..3u8, any::<bool>()), 0..20)) {
             let mut disk = Disk::zeros(SIZE);
             let mut plain = vec![0; SIZE as usize];
             for (offset, len, fill, zero) in writes {

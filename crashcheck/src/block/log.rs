@@ -119,12 +119,12 @@ impl<W: Write + Seek> LogWriter<W> {
 
     /// Writes a mark, split into pieces if it is a long acknowledgement.
     fn mark(&mut self, text: &str) -> io::Result<()> {
-        const ROOM: usize = SECTOR - HEADER;
-        let Some(mut ack) = text.strip_prefix(ACK).filter(|_| text.len() > ROOM) else {
+        const CAPACITY: usize = SECTOR - HEADER;
+        let Some(mut ack) = text.strip_prefix(ACK).filter(|_| text.len() > CAPACITY) else {
             return self.entry(0, 0, MARK, text);
         };
-        while ACK.len() + ack.len() > ROOM {
-            let fits = (0..=ROOM - ACK_PART.len()).rev();
+        while ACK.len() + ack.len() > CAPACITY {
+            let fits = (0..=CAPACITY - ACK_PART.len()).rev();
             let cut = fits.into_iter().find(|at| ack.is_char_boundary(*at)).expect("zero is a boundary");
             self.entry(0, 0, MARK, &format!("{ACK_PART}{}", &ack[..cut]))?;
             ack = &ack[cut..];
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn a_log_round_trips() {
         let bytes = bytes(&log());
         assert_eq!(read(&mut &bytes[..]).unwrap(), log());
         assert_eq!(bytes.len() % SECTOR, 0);
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_every_flip_ends_in_words() {
+    fn truncation_and_bit_flips_never_panic() {
         let good = bytes(&log());
         for end in 0..good.len() {
             read(&mut &good[..end]).unwrap_err();

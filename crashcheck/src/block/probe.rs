@@ -212,35 +212,35 @@ mod tests {
     }
 
     #[test]
-    fn every_bound_is_said_and_none_is_a_pass() {
+    fn each_limit_is_reported_and_prevents_a_pass() {
         let (_home, root) = tree();
         let wide = Bounds { entries: 1000, bytes: 150_000, depth: 3 };
         assert_eq!(opens(&root, &wide), Verdict::Holds);
-        for (narrow, says) in [
+        for (narrow, message) in [
             (Bounds { entries: 6, ..wide }, "6 names"),
             (Bounds { bytes: 99_999, ..wide }, "99999 bytes"),
             (Bounds { depth: 2, ..wide }, "2 directories"),
         ] {
-            let Verdict::Unfinished(reason) = opens(&root, &narrow) else { panic!("{says}") };
-            assert!(reason.contains(says), "{reason}");
+            let Verdict::Unfinished(reason) = opens(&root, &narrow) else { panic!("{message}") };
+            assert!(reason.contains(message), "{reason}");
         }
     }
 
     #[test]
     fn a_taken_name_and_a_link_are_left_as_they_are() {
         let (home, root) = tree();
-        let host = home.path().join("host");
-        symlink(&host, root.join(PROBE)).unwrap();
-        symlink(&host, root.join(format!("{PROBE}-1"))).unwrap();
+        let outside = home.path().join("host");
+        symlink(&outside, root.join(PROBE)).unwrap();
+        symlink(&outside, root.join(format!("{PROBE}-1"))).unwrap();
         symlink("/", root.join("a/everything")).unwrap();
         fs::create_dir(root.join(format!("{PROBE}-2"))).unwrap();
         assert_eq!(opens(&root, &Bounds::of(1 << 20)), Verdict::Holds);
-        assert_eq!(fs::read_to_string(&host).unwrap(), "mine");
+        assert_eq!(fs::read_to_string(&outside).unwrap(), "mine");
         assert!(root.join(PROBE).is_symlink() && !root.join(format!("{PROBE}-3")).exists());
     }
 
     #[test]
-    fn pipes_and_holes_hold_nobody_up() {
+    fn pipes_and_holes_do_not_block_the_probe() {
         let (_home, root) = tree();
         nix::unistd::mkfifo(&root.join("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         let sparse = File::create(root.join("sparse")).unwrap();

@@ -205,7 +205,7 @@ mod tests {
 
     /// With more unflushed writes than a choice can represent, the newest are always lost.
     #[test]
-    fn any_number_of_writes_may_be_in_doubt() {
+    fn any_number_of_writes_may_be_unflushed() {
         let log: Vec<Entry> = (0..700).map(|n| write(n % 4, u8::try_from(n % 250).unwrap(), 1)).collect();
         let timeline = Timeline::new(&Disk::zeros(4 * 4096), log, None);
         let place = timeline.places.last().unwrap();

@@ -32,7 +32,7 @@ pub(super) fn local_program(word: &str) -> Option<PathBuf> {
 pub fn run(
     command: &[OsString],
     limit: Duration,
-    said: &mut [Capture],
+    captures: &mut [Capture],
     prepare: impl FnOnce(&mut Command) + Send + 'static,
 ) -> anyhow::Result<Option<ExitStatus>> {
     let how = Supervision {
@@ -48,7 +48,7 @@ pub fn run(
     while Instant::now() < until {
         let ended = running.wait(Duration::from_millis(5))?;
         // Read after checking for exit, so that its last output is included.
-        said.iter_mut().try_for_each(Capture::take)?;
+        captures.iter_mut().try_for_each(Capture::take)?;
         if let Some(code) = ended {
             // As a shell does, the supervisor ends with 128 more than the signal that ended the command.
             let is_signal = (129..=192).contains(&code);

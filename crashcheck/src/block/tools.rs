@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tool_that_does_not_end_is_ended() {
+    fn a_tool_that_hangs_is_killed() {
         let begun = Instant::now();
         let mut endless = Command::new("/bin/sh");
         endless.args(["-c", "sleep 1000 & sleep 1000"]);

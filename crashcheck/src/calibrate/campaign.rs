@@ -125,7 +125,7 @@ pub struct Row {
 }
 
 /// How many violations are reported per litmus test.
-const TOLD: usize = 5;
+const MOST_SHOWN: usize = 5;
 
 /// The most bytes of the log of one run.
 const MAX_LOG: u64 = 256 << 20;
@@ -139,8 +139,8 @@ pub fn run(
     settings: &Settings,
     progress: &(dyn Fn(&Row) + Sync),
 ) -> anyhow::Result<Vec<Row>> {
-    on_devices(fs, settings, &settings.litmus(), |bench, litmus| {
-        bench.litmus(litmus).with_context(|| format!("the litmus \"{}\"", litmus.name)).inspect(progress)
+    on_devices(fs, settings, &settings.litmus(), |device, litmus| {
+        device.litmus(litmus).with_context(|| format!("the litmus \"{}\"", litmus.name)).inspect(progress)
     })
 }
 
@@ -149,13 +149,13 @@ pub(super) fn on_devices<T: Sync, R: Send>(
     fs: FileSystem,
     settings: &Settings,
     items: &[T],
-    work: impl Fn(&mut Bench<'_>, &T) -> anyhow::Result<R> + Sync,
+    work: impl Fn(&mut Device<'_>, &T) -> anyhow::Result<R> + Sync,
 ) -> anyhow::Result<Vec<R>> {
     let (next, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     within_each(items.len().min(settings.jobs.into()), |mounts| {
-        let done = Bench::new(mounts, fs, settings).and_then(|mut bench| {
+        let done = Device::new(mounts, fs, settings).and_then(|mut device| {
             while let Some((at, item)) = items.iter().enumerate().nth(next.fetch_add(1, Ordering::Relaxed)) {
-                let result = work(&mut bench, item)?;
+                let result = work(&mut device, item)?;
                 lock(&results).insert(at, result);
             }
             Ok(())
@@ -192,7 +192,7 @@ fn plans(litmus: &Litmus) -> Vec<Plan> {
 }
 
 /// A device on which tests are recorded and their states mounted.
-pub(super) struct Bench<'a> {
+pub(super) struct Device<'a> {
     mounts: &'a Mounts,
     fs: FileSystem,
     settings: &'a Settings,
@@ -202,7 +202,7 @@ pub(super) struct Bench<'a> {
     presenter: Presenter,
 }
 
-impl<'a> Bench<'a> {
+impl<'a> Device<'a> {
     fn new(mounts: &'a Mounts, fs: FileSystem, settings: &'a Settings) -> anyhow::Result<Self> {
         let (base, options) = (fs.make(fs.default_size(), "")?, fs.options(&settings.mount_args));
         let presenter = Presenter::new(mounts, fs, &options, &base, AMPLE)?;
@@ -269,12 +269,12 @@ impl<'a> Bench<'a> {
 
     /// Describes a state's tree, or why it cannot be read.
     fn outcome(&mut self, disk: &Disk) -> anyhow::Result<Result<String, String>> {
-        let seen = self.look(disk, || read(MOUNTED.as_ref()))?;
+        let seen = self.inspect(disk, || read(MOUNTED.as_ref()))?;
         Ok(seen.and_then(|image| image.map(|image| words(&image)).map_err(|e| format!("{e:#}"))))
     }
 
     /// Mounts a state and calls `see`, or returns why it does not mount.
-    pub(super) fn look<T>(
+    pub(super) fn inspect<T>(
         &mut self,
         disk: &Disk,
         see: impl FnOnce() -> T,
@@ -326,7 +326,7 @@ impl Row {
     /// Notes what the profile forbids.
     fn violates(&mut self, plan: &Plan, returned: usize, outcome: String) {
         self.contained = false;
-        if self.violations.len() < TOLD {
+        if self.violations.len() < MOST_SHOWN {
             let (litmus, pushed) = (self.litmus, format!("{plan:?}"));
             self.violations.push(Violation { litmus, pushed, returned, outcome });
         }

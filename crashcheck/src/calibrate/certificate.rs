@@ -12,11 +12,11 @@ use serde_json::json;
 
 use crate::block::fs::FileSystem;
 use crate::block::log::{END, START};
-use crate::calibrate::campaign::{Bench, Settings, on_devices};
+use crate::calibrate::campaign::{Device, Settings, on_devices};
 use crate::calibrate::control;
 use crate::calibrate::generated::programs;
 use crate::calibrate::interpret::{Push, push};
-use crate::calibrate::judge::{Finding, Program, judge, look, perform, set_up, unsynced};
+use crate::calibrate::judge::{Finding, Program, judge, observed, perform, set_up, unsynced};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
 use crashcheck_core::id::{Choice, MAX_FREE, Mask};
@@ -26,7 +26,7 @@ use crashcheck_core::profile::Profile;
 /// How many programs share a recorded mount. With more, each state takes longer to lay out.
 const BATCH: u8 = 32;
 /// How many findings per file system the text report shows. JSON has all.
-const TOLD: usize = 5;
+const MOST_SHOWN: usize = 5;
 
 #[derive(Args, Debug)]
 pub(super) struct CertificateArgs {
@@ -87,7 +87,7 @@ pub(super) fn run(
         print(&format!(
             "{name}: {tried} programs, {forgotten} forgotten, {outside} more outside the profile {profile}; {seconds:.1} s\n"
         ))?;
-        for Finding { program, calls, forgotten, seen, nearest } in findings.iter().take(TOLD) {
+        for Finding { program, calls, forgotten, seen, nearest } in findings.iter().take(MOST_SHOWN) {
             let (seen, kind) = (escape::word(seen), if *forgotten { "forgotten" } else { "outside" });
             print(&format!(
                 "  {kind}, --program {program}: {calls}\n    seen:    {seen}\n    allowed: {nearest}\n"
@@ -114,8 +114,8 @@ fn certify(
 ) -> anyhow::Result<Vec<Finding>> {
     let batches: Vec<&[Program]> = programs.chunks(BATCH.into()).collect();
     let bar = bar(programs.len() as u64);
-    let found = on_devices(fs, settings, &batches, |bench, batch| {
-        crash(bench, batch, together, settings.profile(fs)).inspect(|_| bar.inc(batch.len() as u64))
+    let found = on_devices(fs, settings, &batches, |device, batch| {
+        crash(device, batch, together, settings.profile(fs)).inspect(|_| bar.inc(batch.len() as u64))
     })?;
     bar.finish_and_clear();
     let mut findings: Vec<Finding> = found.into_iter().flatten().collect();
@@ -127,13 +127,13 @@ fn certify(
 
 /// Records programs in one mount, and mounts what their crashes leave: with all of the disk's cache lost, and with none.
 fn crash(
-    bench: &mut Bench<'_>,
+    device: &mut Device<'_>,
     batch: &[Program],
     together: usize,
     profile: Profile,
 ) -> anyhow::Result<Vec<Finding>> {
-    let before = bench.set_up(|| batch.iter().try_for_each(|(number, _)| set_up(*number)))?;
-    let timeline = bench.record(&before, |recording| {
+    let before = device.set_up(|| batch.iter().try_for_each(|(number, _)| set_up(*number)))?;
+    let timeline = device.record(&before, |recording| {
         recording.mark(START)?;
         for group in batch.chunks(together) {
             // Commit earlier work, so that it is not part of these programs' transaction.
@@ -149,7 +149,8 @@ fn crash(
         let cached = Some(timeline.in_doubt(place).min(MAX_FREE)).filter(|cached| *cached > 0);
         for kept in [0].into_iter().chain(cached).map(Mask::first) {
             let disk = timeline.disk(place, &Choice { kept, tear: None }).expect("so many are in doubt");
-            let seen = bench.look(&disk, || group.iter().map(|(number, _)| look(*number)).collect())?;
+            let seen =
+                device.inspect(&disk, || group.iter().map(|(number, _)| observed(*number)).collect())?;
             let seen = seen.unwrap_or_else(|refused| vec![refused; group.len()]);
             findings
                 .extend(group.iter().zip(seen).filter_map(|(program, seen)| judge(program, seen, profile)));

@@ -44,7 +44,7 @@ pub fn run(args: &CalibrateArgs) -> anyhow::Result<Exit> {
         })?;
         bar.finish_and_clear();
         passed &= !rows.is_empty() && rows.iter().all(|row| row.contained);
-        let (text, total) = told(*fs, settings.profile(*fs), &rows, started.elapsed().as_secs_f64());
+        let (text, total) = report(*fs, settings.profile(*fs), &rows, started.elapsed().as_secs_f64());
         print(&text)?;
         totals.push(total);
     }
@@ -55,7 +55,7 @@ pub fn run(args: &CalibrateArgs) -> anyhow::Result<Exit> {
 }
 
 /// The result for one file system, as text and as JSON.
-fn told(fs: FileSystem, profile: Profile, rows: &[Row], seconds: f64) -> (String, Value) {
+fn report(fs: FileSystem, profile: Profile, rows: &[Row], seconds: f64) -> (String, Value) {
     let sum = |of: fn(&Row) -> usize| rows.iter().map(of).sum::<usize>();
     let (litmus, contained) = (rows.len(), sum(|row| usize::from(row.contained)));
     let (seen, predicted) = (sum(|row| row.outcomes_seen), sum(|row| row.outcomes_predicted));

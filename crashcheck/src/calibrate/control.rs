@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use crate::block::mounts::{MOUNTED, within};
 use crate::block::tools::AMPLE;
 use crate::calibrate::generated::programs;
-use crate::calibrate::judge::{judge, look, perform, set_up};
+use crate::calibrate::judge::{judge, observed, perform, set_up};
 use crate::record::session::{End, Options, record};
 use crate::record::trace_writer::Onward;
 use crate::sandbox::namespaces;
@@ -67,5 +67,5 @@ fn findings(recording: &Recording) -> anyhow::Result<usize> {
     namespaces::mount_states(Path::new(MOUNTED), None)?;
     StateDir::new(Path::new(MOUNTED), recording.modes.clone())?.show(&point.state(&loss))?;
     let all = programs(1).into_iter().enumerate();
-    Ok(all.filter_map(|program| judge(&program, look(program.0), Profile::PosixStrict)).count())
+    Ok(all.filter_map(|program| judge(&program, observed(program.0), Profile::PosixStrict)).count())
 }

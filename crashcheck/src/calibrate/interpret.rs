@@ -50,8 +50,8 @@ fn mapped(path: &Path, commands: &[String]) -> anyhow::Result<()> {
         command.args(["-c", words]);
     });
     let output = command.arg(path).stdin(Stdio::null()).output().context("xfs_io")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success() && said.is_empty(), "xfs_io {commands:?}: {}", said.trim());
+    let errors = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success() && errors.is_empty(), "xfs_io {commands:?}: {}", errors.trim());
     Ok(())
 }
 

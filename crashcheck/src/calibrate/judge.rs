@@ -46,7 +46,7 @@ pub(super) fn set_up(number: usize) -> anyhow::Result<()> {
 }
 
 /// Describes a program's directory in the mounted state, or why it cannot be read.
-pub(super) fn look(number: usize) -> String {
+pub(super) fn observed(number: usize) -> String {
     read(&home(number)).map_or_else(|e| format!("{e:#}"), |image| words(&image))
 }
 

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_returned_is_a_promise() {
+    fn a_completed_sync_is_durable() {
         let names = ["rename over, file and directory synced", "create, directory synced"];
         for (name, at, kept) in [(names[0], 5, "a=4096xB"), (names[1], 4, "a=4096xA")] {
             for profile in Profile::ALL {

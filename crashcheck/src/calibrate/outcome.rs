@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mounted_tree_and_a_made_one_have_the_same_words() {
+    fn a_mounted_tree_has_the_canonical_text() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("d")).unwrap();
         fs::create_dir(root.path().join(LOST_AND_FOUND)).unwrap();

@@ -67,7 +67,7 @@ pub fn mutate(
             Dropped { step, sync: words(recording, &done.op, step, &paths), ..Dropped::default() };
         workers.drop_sync(Some(step));
         let space = Space::new(&without, &kinds, step + 1, options.reach);
-        hunt(&mut dropped, Search::new(&space), CrashPoint::new(&whole), &mut workers, budget)?;
+        find_failure(&mut dropped, Search::new(&space), CrashPoint::new(&whole), &mut workers, budget)?;
         each(&dropped);
         all.push(dropped);
     }
@@ -79,7 +79,7 @@ fn micro(trace: &Trace, options: &Options) -> MicroTrace {
 }
 
 /// Looks for a failing state that `whole`, the trace with the sync, does not allow.
-fn hunt(
+fn find_failure(
     dropped: &mut Dropped,
     mut search: Search<'_>,
     mut whole: CrashPoint<'_>,

@@ -114,15 +114,15 @@ impl<'m> Machine<'m> {
         });
         let power = Arc::new(Power::new(Plan { after, ..options.plan.clone() }));
         let before = [&self.recording.before[..], &self.recording.notes].concat();
-        let said: u64 = before.iter().map(|note| STEP + note.text().len() as u64).sum();
-        let limit = options.record.limit.saturating_sub(said);
+        let carried: u64 = before.iter().map(|note| STEP + note.text().len() as u64).sum();
+        let limit = options.record.limit.saturating_sub(carried);
         let how = session::Options { power: Some(Arc::clone(&power)), limit, ..options.record.clone() };
         let disk = namespaces::mount_states(&self.dir, options.user)?;
         let recorded = self
             .lay_out(&named(&disk), &mut draw)
             .and_then(|()| session::record_in(&how, self.dir.clone(), &disk, self.stop));
         namespaces::unmount(&self.dir);
-        self.go_on()?;
+        self.check_interrupt()?;
         self.recording = Recording { before, ..whole(recorded?)? };
         self.micro = MicroTrace::of(&self.recording, options.profile, Unit::Sector);
         self.loss = self.draw_loss(&mut draw);
@@ -132,7 +132,7 @@ impl<'m> Machine<'m> {
         Ok(if power.has_failed() { 0 } else { exit })
     }
 
-    fn go_on(&self) -> anyhow::Result<()> {
+    fn check_interrupt(&self) -> anyhow::Result<()> {
         if self.stop.load(Ordering::Relaxed) {
             bail!(Missing(format!("interrupted in boot {}, and the command was killed", self.boots)));
         }
@@ -198,11 +198,12 @@ impl<'m> Machine<'m> {
         let mut ask = |loss: &Loss| {
             let answer = workers.ask(loss);
             // Ctrl-C also kills the checker, which must not count as a finding.
-            self.go_on().and(answer)
+            self.check_interrupt().and(answer)
         };
         let Some(Err(reason)) = ask(&self.loss)? else { return Ok(None) };
-        let mut said = self.recording.before.iter().chain(&self.recording.notes);
-        if checker.expect.as_ref().is_some_and(Expect::needs_history) && said.all(|note| note.ack().is_some())
+        let mut notes = self.recording.before.iter().chain(&self.recording.notes);
+        if checker.expect.as_ref().is_some_and(Expect::needs_history)
+            && notes.all(|note| note.ack().is_some())
         {
             bail!(Usage(
                 "--expect needs to know which writes were in progress: print `durable-begin TEXT` before each write".into()

@@ -9,7 +9,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::checker::{CheckArgs, checker_options};
-use super::setup::{have_places, isolate};
+use super::setup::{check_output_dirs, isolate};
 use crate::campaign::explore;
 use crate::console::{Exit, Usage, bar, names, print, print_json, values};
 use crate::explain::{baseline, html, report};
@@ -128,8 +128,8 @@ pub(super) struct SearchArgs {
 
 impl SearchArgs {
     /// Checks that the reports can be written.
-    pub(super) fn fits(&self) -> Result<(), Usage> {
-        have_places([&self.html, &self.junit, &self.ratchet].map(Option::as_ref))
+    pub(super) fn validate(&self) -> Result<(), Usage> {
+        check_output_dirs([&self.html, &self.junit, &self.ratchet].map(Option::as_ref))
     }
 
     /// Applies the bounds to `options`.
@@ -174,7 +174,7 @@ fn tears(asked: Option<u8>) -> Tears {
 }
 
 pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
-    args.search.fits()?;
+    args.search.validate()?;
     let (_, options, _held) = args.recording.open()?;
     let options = explore::Options { resume: args.resume, ..args.search.apply(options) };
     if options.nested > 0 && !options.checker.parts.is_empty() {
@@ -182,7 +182,7 @@ pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
     }
     let stop = isolate(&options.at, &options.checker.parts)?;
     let explored = search(&options, &stop)?;
-    tell(&args.search, &explored, &options)
+    print_report(&args.search, &explored, &options)
 }
 
 /// Explores with a progress bar.
@@ -197,7 +197,7 @@ pub(super) fn search(options: &explore::Options, stop: &AtomicBool) -> anyhow::R
 }
 
 /// Prints the result, writes the requested reports and returns the exit code.
-pub(super) fn tell(
+pub(super) fn print_report(
     args: &SearchArgs,
     explored: &explore::Explored,
     options: &explore::Options,

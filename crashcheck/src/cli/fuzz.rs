@@ -13,7 +13,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::json;
 
-use super::setup::{have_places, isolate};
+use super::setup::{check_output_dirs, isolate};
 use crate::campaign::explore::{self, Explored};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
@@ -92,7 +92,7 @@ pub(super) struct FuzzArgs {
 pub(super) fn fuzz(args: &FuzzArgs) -> anyhow::Result<Exit> {
     let usage = |text: &str| Usage(text.to_owned());
     let oracle = args.expect.oracle().ok_or_else(|| usage("give --expect log, kv or consensus"))?;
-    have_places([args.output.as_ref()])?;
+    check_output_dirs([args.output.as_ref()])?;
     let (begun, dir) = (Instant::now(), session::directory(&args.dir)?);
     location::allow(&dir)?;
     let stop = isolate(&dir, &[])?;
@@ -109,7 +109,7 @@ pub(super) fn fuzz(args: &FuzzArgs) -> anyhow::Result<Exit> {
         adapter.run(program, known).with_context(|| format!("in the program `{}`", listing(program)))
     });
     bar.finish_and_clear();
-    adapter.tell(&searched?)
+    adapter.print_report(&searched?)
 }
 
 /// The exploration of a program that fails.
@@ -241,7 +241,7 @@ impl Adapter<'_> {
         Ok(Tried::Passed(sites(&recording)))
     }
 
-    fn tell(self, searched: &Searched<Finding>) -> anyhow::Result<Exit> {
+    fn print_report(self, searched: &Searched<Finding>) -> anyhow::Result<Exit> {
         let (program, explored) = searched.found.as_ref().map(|(program, found)| (program, &found.0)).unzip();
         let short = || "not all short programs were tried: raise --seconds, or lower --depth".to_owned();
         let reason = self.unmeasured.or((!searched.is_short_done).then(short)).filter(|_| program.is_none());

@@ -18,7 +18,7 @@ use signal_hook::consts::SIGUSR1;
 use super::checker::{CheckArgs, checker_options};
 use super::fault::errno;
 use super::record::{ended, recorded};
-use super::setup::{have_places, isolate};
+use super::setup::{check_output_dirs, isolate};
 use crate::campaign::power_loss::{Finding, Machine, Options};
 use crate::console::{Exit, Missing, Usage, print, print_json};
 use crate::escape;
@@ -159,7 +159,7 @@ pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
     dirs.iter().try_for_each(|dir| location::allow(dir))?;
     let options = options(args, multi_dir::of(&dirs)?)?;
     signal_hook::flag::register(SIGUSR1, Arc::clone(&options.plan.switch)).context("handling signals")?;
-    have_places([args.output.as_ref()])?;
+    check_output_dirs([args.output.as_ref()])?;
     let [dir, given] = [&dirs[0], &args.dirs[0]].map(|dir| names::text(dir.as_os_str()));
     let origin = Origin { dir, given, parts: options.record.parts.clone(), ..Origin::default() };
     let is_checked = args.checker.is_given() || args.checker.then.is_some();
@@ -217,7 +217,7 @@ fn run(
 ) -> anyhow::Result<Summary> {
     let is_to_fail = || args.fail.as_ref().is_some_and(|fault| fault.met.load(Ordering::Relaxed) < fault.nth);
     let (mut summary, mut has_changed) = (Summary { seed: args.seed, ..Summary::default() }, false);
-    let mut told = String::new();
+    let mut report = String::new();
     while summary.losses < args.losses && summary.reason.is_none() {
         let was_to_fail = is_to_fail();
         let exit = machine.boot()?;
@@ -247,10 +247,10 @@ fn run(
         if let Some(path) = &args.output {
             file::write(&machine.recording, path)?;
         }
-        told = format!("power loss {}: {}{}\n", summary.losses, recorded(&machine.recording), ended(exit));
-        told.extend(summary.lost.iter().map(|lost| format!("  lost: {}\n", escape::word(lost))));
+        report = format!("power loss {}: {}{}\n", summary.losses, recorded(&machine.recording), ended(exit));
+        report.extend(summary.lost.iter().map(|lost| format!("  lost: {}\n", escape::word(lost))));
         if !args.quiet {
-            print(&std::mem::take(&mut told))?;
+            print(&std::mem::take(&mut report))?;
         }
         if let Some(Finding { reason, classes }) =
             checker.map_or(Ok(None), |checker| machine.check(checker))?
@@ -260,7 +260,7 @@ fn run(
         }
     }
     if summary.reason.is_some() {
-        print(&told)?;
+        print(&report)?;
     } else if !has_changed {
         bail!(Missing(
             "the command changed nothing: name the directory that it writes to, or raise --after".into()

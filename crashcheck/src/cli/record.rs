@@ -9,7 +9,7 @@ use anyhow::bail;
 use clap::Args;
 use serde_json::json;
 
-use super::setup::{have_places, stop_flag};
+use super::setup::{check_output_dirs, stop_flag};
 use crate::console::{Exit, Usage, complain, names, print_json, values};
 use crate::escape;
 use crate::explain::report;
@@ -85,7 +85,7 @@ enum Recorder {
 
 impl WorkloadArgs {
     /// Rejects options that do not apply to the chosen recorder.
-    pub(super) fn fits(&self) -> Result<(), Usage> {
+    pub(super) fn validate(&self) -> Result<(), Usage> {
         match self.by {
             Recorder::Ptrace if self.no_ptrace => Err(Usage("--no-ptrace requires --by fuse".into())),
             Recorder::Fuse if self.allow_rings => Err(Usage("--allow-rings requires --by ptrace".into())),
@@ -110,8 +110,8 @@ fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
 }
 
 pub(super) fn record(args: &RecordArgs) -> anyhow::Result<Exit> {
-    args.workload.fits()?;
-    have_places([Some(&args.output)])?;
+    args.workload.validate()?;
+    check_output_dirs([Some(&args.output)])?;
     if args.workload.by == Recorder::Fuse {
         namespaces::enter()?;
     }

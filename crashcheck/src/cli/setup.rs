@@ -27,7 +27,7 @@ pub(super) fn stop_flag() -> anyhow::Result<Arc<AtomicBool>> {
 }
 
 /// Checks before any work is done that the directory of each output file exists.
-pub(super) fn have_places<const N: usize>(files: [Option<&PathBuf>; N]) -> Result<(), Usage> {
+pub(super) fn check_output_dirs<const N: usize>(files: [Option<&PathBuf>; N]) -> Result<(), Usage> {
     let mut dirs = files.into_iter().flatten().filter_map(|file| file.parent());
     match dirs.find(|dir| !Path::new(".").join(dir).is_dir()) {
         Some(dir) => Err(Usage(format!("{}: make that directory, or name a file elsewhere", dir.display()))),

@@ -74,7 +74,8 @@ fn directories(from: Option<&Path>, cache: Option<&Path>, checkout: &Path) -> an
          crashcheck/subjects of a checkout, and --cache a directory for packages and recordings",
         checkout.display()
     );
-    let or_default = |given: Option<&Path>, default| given.map_or_else(|| checkout.join(default), Path::to_owned);
+    let or_default =
+        |given: Option<&Path>, default| given.map_or_else(|| checkout.join(default), Path::to_owned);
     Ok([or_default(from, "subjects"), or_default(cache, "../target/subjects")])
 }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::Args;
 
 use super::checker::{CheckArgs, checker_options};
-use super::explore::{SearchArgs, search, tell};
+use super::explore::{SearchArgs, print_report, search};
 use super::record::{WorkloadArgs, ended, recorded, run};
-use super::setup::{guard, have_places, stop_flag};
+use super::setup::{check_output_dirs, guard, stop_flag};
 use crate::campaign::explore;
 use crate::console::{Exit, complain, names};
 use crate::escape;
@@ -47,9 +47,9 @@ pub(super) struct TestArgs {
 }
 
 pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
-    args.workload.fits()?;
-    args.search.fits()?;
-    have_places([args.output.as_ref()])?;
+    args.workload.validate()?;
+    args.search.validate()?;
+    check_output_dirs([args.output.as_ref()])?;
     // Report bad arguments before running anything.
     location::allow(&session::directory(&args.workload.dir)?)?;
     if args.checker.is_given() {
@@ -74,7 +74,7 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     };
     if args.checker.is_given() {
         let options = options(checker_options(&args.checker, &recording.origin)?);
-        return tell(&args.search, &search(&options, &stop)?, &options);
+        return print_report(&args.search, &search(&options, &stop)?, &options);
     }
     let mut options = options(again(args, &recording)?);
     let mut explored = search(&options, &stop)?;
@@ -95,7 +95,7 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     complain(&format!(
         "no --check: renamed files must be complete and acknowledged lines must survive; {asked}"
     ))?;
-    tell(&args.search, &explored, &options)
+    print_report(&args.search, &explored, &options)
 }
 
 /// Uses the recorded command as the checker, in its original working directory.

@@ -35,14 +35,14 @@ use timeline::{Timeline, words_of};
 /// The maximum number of classes. Further failures are counted with the last one.
 const MOST_CLASSES: usize = 24;
 /// The maximum number of checker runs to minimize one state.
-const PATIENCE: usize = 200;
+const MOST_MINIMISING_RUNS: usize = 200;
 /// The advice for a non-atomic update.
 const NOT_ATOMIC: &str =
     "is not atomic: write a temporary file and rename it, or make the reader detect a partial update";
 /// The label of a class that only fails with a torn sector.
 pub const ONLY_TORN: &str = "only where a sector can be torn";
 /// How many additional checker messages a class lists.
-const MOST_SAID: usize = 3;
+const MOST_MESSAGES: usize = 3;
 
 /// Failing states that have the same cause.
 #[derive(Clone, Debug, Serialize)]
@@ -253,9 +253,9 @@ impl<'f> Sorter<'_, 'f, '_> {
         let names = self.names(failure);
         let is_full = self.found.len() >= MOST_CLASSES;
         // If several classes fit, prefer one with the same message.
-        let says = normalised(&failure.reason);
+        let message = normalised(&failure.reason);
         let known = (0..self.found.len()).filter(|at| names.contains(&self.found[*at].name));
-        let known = known.min_by_key(|at| normalised(&self.found[*at].symptom) != says);
+        let known = known.min_by_key(|at| normalised(&self.found[*at].symptom) != message);
         if let Some(at) = known.or_else(|| is_full.then(|| self.found.len() - 1)) {
             self.found[at].failures.push(failure);
             return Ok(());
@@ -330,7 +330,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         let cut = failure.loss.cut;
         // If the checker fails here even with nothing lost, a smaller state must fail with the same message.
         let is_within = Span::near(&self.spans, cut).is_some_and(|span| cut < span.to);
-        let says = is_within.then(|| normalised(&failure.reason));
+        let message = is_within.then(|| normalised(&failure.reason));
         let point = CrashPoint::at(self.micro, cut);
         let mut smallest = (failure.loss.clone(), failure.reason.clone());
         let (mut asked, mut broken) = (0, None);
@@ -338,11 +338,13 @@ impl<'f> Sorter<'_, 'f, '_> {
             let Some(mut loss) = point.losing(lost.iter().copied()) else { return false };
             loss.torn = failure.loss.torn.filter(|torn| lost.contains(&torn.op));
             asked += 1;
-            if asked > PATIENCE || broken.is_some() {
+            if asked > MOST_MINIMISING_RUNS || broken.is_some() {
                 return false;
             }
             match (self.ask)(&loss) {
-                Ok(Some(Err(reason))) if says.as_ref().is_none_or(|says| *says == normalised(&reason)) => {
+                Ok(Some(Err(reason)))
+                    if message.as_ref().is_none_or(|message| *message == normalised(&reason)) =>
+                {
                     smallest = (loss, reason);
                     true
                 }
@@ -379,17 +381,17 @@ impl<'f> Sorter<'_, 'f, '_> {
     /// The fix for an update that spans several steps.
     fn order(&mut self, span: &Span) -> anyhow::Result<Cure> {
         let (begin, end) = span.ends();
-        let last = self.told(end);
+        let last = self.step_label(end);
         if self.recording.call(end) == STORE {
             let before = begin.filter(|begin| self.recording.call(*begin) == STORE);
             let before =
-                before.map_or(String::new(), |begin| format!(", before those of {}", self.told(begin)));
+                before.map_or(String::new(), |begin| format!(", before those of {}", self.step_label(begin)));
             return Ok(Cure::Sync(format!("{} after the stores of {last}{before}", self.sync(end))));
         }
         let Some(begin) = begin else {
             return Ok(Cure::Other(format!("what was there before fails the checker until {last}")));
         };
-        let first = self.told(begin);
+        let first = self.step_label(begin);
         if matches!(self.micro.steps[begin].op, Op::Mark(_)) {
             return Ok(Cure::Other(format!("{last} must come before {first}, and be synced")));
         }
@@ -408,17 +410,17 @@ impl<'f> Sorter<'_, 'f, '_> {
 
     /// The fix for a step that is partly lost.
     fn whole(&self, step: usize) -> Cure {
-        let told = self.told(step);
+        let label = self.step_label(step);
         if self.recording.call(step) == STORE {
             return Cure::Sync(format!(
-                "{} between the stores that are seen together in {told}",
+                "{} between the stores that are seen together in {label}",
                 self.sync(step)
             ));
         }
-        Cure::Other(format!("{told} {NOT_ATOMIC}"))
+        Cure::Other(format!("{label} {NOT_ATOMIC}"))
     }
 
-    fn told(&self, step: usize) -> String {
+    fn step_label(&self, step: usize) -> String {
         format!("step {step} ({})", words_of(self.recording, [step]).concat())
     }
 
@@ -483,19 +485,19 @@ impl<'f> Sorter<'_, 'f, '_> {
             Some(Cure::Other(instead)) => (None, Some(instead.clone())),
             None => {
                 let after = found.after[0];
-                (Some(format!("{} after {}", self.sync(after), self.told(after))), None)
+                (Some(format!("{} after {}", self.sync(after), self.step_label(after))), None)
             }
         };
         let is_apart = |state: &Loss| state.torn.is_some() && self.options.reach.tears == Tears::Apart;
         let only_torn = is_apart(&found.state);
         let failures = || found.failures.iter().filter(|failure| is_apart(&failure.loss) == only_torn);
-        let mut said = vec![normalised(&found.symptom)];
+        let mut messages = vec![normalised(&found.symptom)];
         let mut also = Vec::new();
         for failure in failures() {
-            let says = normalised(&failure.reason);
-            if also.len() < MOST_SAID && !said.contains(&says) {
+            let message = normalised(&failure.reason);
+            if also.len() < MOST_MESSAGES && !messages.contains(&message) {
                 also.push(failure.reason.clone());
-                said.push(says);
+                messages.push(message);
             }
         }
         let last = found.state.cut.checked_sub(1).filter(|_| instead.is_some());

@@ -201,12 +201,12 @@ pub fn junit(explored: &Explored, compared: Option<&Compared>) -> String {
     );
     for (number, class) in explored.classes.iter().enumerate() {
         let (symptom, words) = (escaped(&class.symptom), escape::xml(&class_text(number + 1, class)));
-        let said = match skipped(class) {
+        let body = match skipped(class) {
             Some(why) => format!("<skipped message=\"{why}: {symptom}\"/><system-out>{words}</system-out>"),
             None => format!("<failure message=\"{symptom}\">{words}</failure>"),
         };
         let name = escaped(&class.id);
-        let _ = writeln!(text, "<testcase classname=\"crashcheck\" name=\"{name}\">{said}</testcase>");
+        let _ = writeln!(text, "<testcase classname=\"crashcheck\" name=\"{name}\">{body}</testcase>");
     }
     text.push_str("</testsuite>\n");
     text

@@ -167,7 +167,7 @@ impl Checker {
         Ok(Self { options, dir: dir.to_owned(), acks, process: None, forked: None, runs: 0 })
     }
 
-    /// Checks the mounted state. `acks` are the acknowledgements before the crash, `told` is the history for an oracle,
+    /// Checks the mounted state. `acks` are the acknowledgements before the crash, `history` is the input of an oracle,
     /// and `pending` is the state's ID.
     ///
     /// # Errors
@@ -175,7 +175,7 @@ impl Checker {
     pub fn check(
         &mut self,
         acks: &[String],
-        told: &[Note],
+        history: &[Note],
         pending: &str,
     ) -> anyhow::Result<Result<(), Reason>> {
         // Every crash point has a prefix of the same list, so the length identifies it.
@@ -189,7 +189,7 @@ impl Checker {
         }
         let first = match self.options.expect.clone() {
             None => self.run_own(Keep::Last(0))?.map(drop),
-            Some(expect) => self.expected(&expect, !acks.is_empty(), told)?,
+            Some(expect) => self.expected(&expect, !acks.is_empty(), history)?,
         };
         match (first, &self.options.then) {
             (Ok(()), Some(then)) => Ok(self
@@ -205,7 +205,7 @@ impl Checker {
         &mut self,
         expect: &Expect,
         acked: bool,
-        told: &[Note],
+        history: &[Note],
     ) -> anyhow::Result<Result<(), Reason>> {
         if let Expect::Sqlite(path) = expect
             && !self.dir.join(path).exists()
@@ -217,16 +217,16 @@ impl Checker {
             let runs = !self.options.command.is_empty();
             return if runs { Ok(self.run_own(Keep::Last(0))?.map(drop)) } else { Ok(Ok(())) };
         }
-        let said = match self.run_own(Keep::First(MOST_OUTPUT))? {
-            Ok(said) => said,
+        let printed = match self.run_own(Keep::First(MOST_OUTPUT))? {
+            Ok(printed) => printed,
             Err(reason) => return Ok(Err(reason)),
         };
         if *expect != Expect::Opens {
-            return expect.judge(told, &said);
+            return expect.judge(history, &printed);
         }
         Ok(match self.run_own(Keep::First(MOST_OUTPUT))? {
             Err(reason) => Err(format!("opened once more: {reason}")),
-            Ok(again) if again != said => Err("opened once more, it prints something else".to_owned()),
+            Ok(again) if again != printed => Err("opened once more, it prints something else".to_owned()),
             Ok(_) => Ok(()),
         })
     }

@@ -69,10 +69,10 @@ impl Expect {
     ///
     /// # Errors
     /// If the history is not one of this kind of program.
-    pub fn judge(&self, told: &[Note], dump: &str) -> Verdict {
-        let told = told.iter().map(|note| (note.text(), note.ack().is_some()));
+    pub fn judge(&self, notes: &[Note], dump: &str) -> Verdict {
+        let notes = notes.iter().map(|note| (note.text(), note.ack().is_some()));
         match (self, self.oracle()) {
-            (_, Some(oracle)) => oracle.judge(told, dump).map_err(anyhow::Error::msg),
+            (_, Some(oracle)) => oracle.judge(notes, dump).map_err(anyhow::Error::msg),
             (Self::Sqlite(_), _) if dump.trim() != "ok" => {
                 Ok(Err(format!("integrity check: {}", dump.lines().next().unwrap_or(""))))
             }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_expected_is_read() {
+    fn expect_options_are_parsed() {
         assert_eq!(Expect::parse("sqlite=a b.db"), Ok(Expect::Sqlite("a b.db".to_owned())));
         assert_eq!(Expect::parse("kv"), Ok(Expect::Kv));
         for wrong in ["", "sqlite", "sqlite=", "logs"] {

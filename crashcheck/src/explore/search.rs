@@ -127,18 +127,18 @@ pub struct Space<'s> {
     from: usize,
     groups: Vec<Vec<usize>>,
     /// The number of notes before each crash point.
-    said: Vec<u64>,
+    notes: Vec<u64>,
 }
 
 impl<'s> Space<'s> {
     /// The states of all crash points starting at `from`.
     #[must_use]
     pub fn new(micro: &'s MicroTrace, kinds: &'s [u32], from: usize, reach: Reach) -> Self {
-        let mut said = vec![0];
+        let mut notes = vec![0];
         for step in &micro.steps {
-            said.push(said[said.len() - 1] + u64::from(matches!(step.op, Op::Mark(_))));
+            notes.push(notes[notes.len() - 1] + u64::from(matches!(step.op, Op::Mark(_))));
         }
-        Self { micro, kinds, reach, from, groups: order::groups(micro, kinds, from), said }
+        Self { micro, kinds, reach, from, groups: order::groups(micro, kinds, from), notes }
     }
 
     /// How many cuts there are.
@@ -226,7 +226,7 @@ impl Iterator for Search<'_> {
         stream.due += stream.stage.pause();
         let Some(loss) = stream.next(self.space) else { return Some(None) };
         self.made += 1;
-        let state = mix(stream.point.state(&loss).hash(), self.space.said[loss.cut]);
+        let state = mix(stream.point.state(&loss).hash(), self.space.notes[loss.cut]);
         if stream.stage == Stage::Boundary {
             self.boundaries.insert(loss.cut, state);
         }
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_site_did_is_lost_together_and_kept_alone() {
+    fn operations_of_a_call_site_are_lost_or_kept_together() {
         let sites = lost(Stage::Site, &[1, 2, 1, 3]);
         // One of the three lost, one kept, and two lost, which is the third kept.
         let wanted = [vec![0, 2], vec![1], vec![3], vec![1, 3], vec![0, 2, 3], vec![0, 1, 2]];
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn every_state_comes_once_and_the_shares_say_how_many_are_left() {
+    fn each_state_is_generated_once_and_progress_is_reported() {
         // The last sector first: nothing after it is lost with a length.
         let micro = micro([create(0)].into_iter().chain((0..12).rev().map(|at| write(0, at))));
         let kinds = vec![0; micro.steps.len()];

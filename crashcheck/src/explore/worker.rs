@@ -55,10 +55,10 @@ pub type Answer = anyhow::Result<Option<Result<(), Reason>>>;
 pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     namespaces::die_with_parent()?;
     let given = arguments.first().context("a worker has options")?.as_encoded_bytes();
-    let (options, tells): (Options, bool) = serde_json::from_slice(given).context("a worker's options")?;
+    let (options, warns): (Options, bool) = serde_json::from_slice(given).context("a worker's options")?;
     // Read it first: the mounts made next may hide it, and so may the new `/proc`.
     let recording = file::read(&options.trace)?;
-    let mut worker = Worker::new(&options, &recording, tells)?;
+    let mut worker = Worker::new(&options, &recording, warns)?;
     let lines = io::stdin().lock().lines();
     let mut jobs = lines.map(|line| anyhow::Ok(serde_json::from_str::<Job>(&line?).context("a job")?));
     let mut next = jobs.next().transpose()?;
@@ -92,8 +92,8 @@ struct Worker<'w> {
 }
 
 impl<'w> Worker<'w> {
-    /// Sets up the namespace. Only the worker with `tells` set prints warnings.
-    fn new(options: &'w Options, recording: &'w Recording, tells: bool) -> anyhow::Result<Self> {
+    /// Sets up the namespace. Only the worker with `warns` set prints warnings.
+    fn new(options: &'w Options, recording: &'w Recording, warns: bool) -> anyhow::Result<Self> {
         let (dir, user, persistent) = (&options.at, options.checker.user, options.checker.persistent);
         namespaces::become_first()?;
         temp_dirs::close_kernel().context("making /proc/sys and /sys read-only")?;
@@ -103,7 +103,7 @@ impl<'w> Worker<'w> {
         }
         umask(Mode::empty());
         let places = TempDirs::new(dir, multi_dir::above(&options.checker.parts));
-        for (place, why) in places.shared.iter().filter(|_| tells) {
+        for (place, why) in places.shared.iter().filter(|_| warns) {
             let (place, why) = (escape::path(place), why.to_string());
             writeln!(
                 io::stderr(),
@@ -133,7 +133,7 @@ impl<'w> Worker<'w> {
             return Ok(Err(reason));
         }
         let acks = recording.acks_at(loss.cut).count();
-        let told = match &options.checker.expect {
+        let history = match &options.checker.expect {
             Some(expect) if expect.needs_history() => {
                 [&recording.before[..], &recording.told_before(loss.cut)].concat()
             }
@@ -142,7 +142,7 @@ impl<'w> Worker<'w> {
         self.stage.show(&point.state(loss)).with_context(|| format!("materializing state {loss}"))?;
         still_shown(&options.at)?;
         multi_dir::show(&options.checker.parts, Path::new("."))?;
-        let outcome = self.checker.check(&self.acks[..acks], &told, &loss.to_string());
+        let outcome = self.checker.check(&self.acks[..acks], &history, &loss.to_string());
         multi_dir::hide(&options.checker.parts);
         still_shown(&options.at)?;
         if let Some(places) = &mut self.places {
@@ -182,12 +182,12 @@ impl WorkerPool {
         let most = options.jobs * 4;
         let (jobs, source) = sync_channel(most);
         let source = Arc::new(Mutex::new(source));
-        let (tell, done) = channel();
+        let (results, done) = channel();
         let mut processes = Vec::new();
         for worker in 0..options.jobs {
             let given = serde_json::to_string(&(options, worker == 0))?;
             let arguments = vec![OsString::from(WORK), OsString::from(given)];
-            let (source, tell) = (Arc::clone(&source), tell.clone());
+            let (source, results) = (Arc::clone(&source), results.clone());
             let program = Supervised::start(
                 arguments,
                 |command| {
@@ -195,7 +195,7 @@ impl WorkerPool {
                 },
                 move |child| {
                     if let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) {
-                        attend(input, output, &source, &tell);
+                        attend(input, output, &source, &results);
                     }
                 },
             )?;
@@ -294,7 +294,7 @@ fn attend(
     mut input: ChildStdin,
     output: ChildStdout,
     source: &Mutex<Receiver<(u64, Job)>>,
-    tell: &Sender<(u64, Outcome)>,
+    results: &Sender<(u64, Outcome)>,
 ) {
     let mut output = BufReader::new(output);
     loop {
@@ -302,7 +302,7 @@ fn attend(
         let Ok((number, job)) = job else { return };
         let outcome = converse(&mut input, &mut output, &job);
         let broken = outcome.is_err();
-        if tell.send((number, outcome)).is_err() || broken {
+        if results.send((number, outcome)).is_err() || broken {
             return;
         }
     }
@@ -334,22 +334,22 @@ mod tests {
 
     /// A pool whose deadline has passed, and the other ends of its channels.
     pub(super) fn workers() -> (WorkerPool, Ends) {
-        let ((jobs, given), (tell, done)) = (sync_channel(4), channel());
+        let ((jobs, given), (results, done)) = (sync_channel(4), channel());
         let mut workers = WorkerPool::new(jobs, done, 4);
         workers.until(Some(Instant::now()));
-        (workers, (given, tell))
+        (workers, (given, results))
     }
 
     /// A pool whose workers have exited after sending these results.
-    fn ended(said: Vec<Outcome>) -> WorkerPool {
-        let (mut workers, (_, tell)) = workers();
-        (workers.waiting, workers.next) = (said.len(), said.len() as u64);
-        (0..).zip(said).for_each(|said| tell.send(said).unwrap());
+    fn ended(outcomes: Vec<Outcome>) -> WorkerPool {
+        let (mut workers, (_, results)) = workers();
+        (workers.waiting, workers.next) = (outcomes.len(), outcomes.len() as u64);
+        (0..).zip(outcomes).for_each(|outcomes| results.send(outcomes).unwrap());
         workers
     }
 
     #[test]
-    fn who_finds_no_worker_learns_why() {
+    fn the_error_of_a_dead_worker_is_returned() {
         let loss = Loss::default();
         let mut workers = ended(vec![Ok(Ok(())), Err(anyhow!("an unsolicited answer"))]);
         assert_eq!(workers.give(&loss).unwrap_err().to_string(), "an unsolicited answer");
@@ -358,15 +358,15 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_waited_for_when_the_time_is_over() {
+    fn workers_are_not_awaited_past_the_deadline() {
         let loss = Loss::default();
-        let (mut workers, (given, tell)) = workers();
+        let (mut workers, (given, results)) = workers();
         assert!(workers.ask(&loss).unwrap().is_none());
         assert!(given.try_recv().is_err(), "nothing was asked");
         workers.give(&loss).unwrap();
         assert!(workers.take().unwrap().is_none(), "its worker still has it");
         // An answer that is there is taken all the same.
-        tell.send((0, Ok(Ok(())))).unwrap();
+        results.send((0, Ok(Ok(())))).unwrap();
         assert_eq!(workers.take().unwrap(), Some((0, Ok(()))));
     }
 }

@@ -205,8 +205,8 @@ impl Recorder {
             }
         }
         let from = usize::try_from(offset).unwrap_or(usize::MAX);
-        for (i, (host, kind, name)) in entries.iter().enumerate().skip(from) {
-            if reply.add(INodeNo(*host), i as u64 + 1, *kind, name) {
+        for (i, (backing_ino, kind, name)) in entries.iter().enumerate().skip(from) {
+            if reply.add(INodeNo(*backing_ino), i as u64 + 1, *kind, name) {
                 break;
             }
         }
@@ -287,7 +287,7 @@ impl Filesystem for Recorder {
             }
             node.set(mode, uid, gid)?;
             if let Some(mode) = mode {
-                self.trace.lock().set_mode(node.host, mode);
+                self.trace.lock().set_mode(node.backing_ino, mode);
             }
             set_times(&node, atime, mtime)?;
             self.get_attr(ino)

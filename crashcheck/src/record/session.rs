@@ -478,20 +478,20 @@ fn last_tree(trace: &Trace) -> Tree {
 /// A gap for each path at which the real directory differs from the replayed trace.
 fn differences(trace: &Trace, real: &Path) -> anyhow::Result<Vec<Gap>> {
     let tree = last_tree(trace);
-    let told = tree.list().into_iter().filter(|listed| !matches!(listed.entry, Entry::Link(_)));
-    let mut told: BTreeMap<String, Entry> =
-        told.map(|listed| (listed.path.to_string(), listed.entry)).collect();
+    let recorded_entries = tree.list().into_iter().filter(|listed| !matches!(listed.entry, Entry::Link(_)));
+    let mut recorded_entries: BTreeMap<String, Entry> =
+        recorded_entries.map(|listed| (listed.path.to_string(), listed.entry)).collect();
     let mut differ = Vec::new();
     walk(real, &mut |found| {
-        let is_told = match told.remove(&found.path) {
+        let is_recorded = match recorded_entries.remove(&found.path) {
             Some(Entry::File(ino)) => found.meta.is_file() && holds(&found, &tree.bodies[&ino])?,
             Some(_) => found.meta.is_dir(),
             None => !found.meta.is_dir() && !found.meta.is_file(),
         };
-        differ.extend((!is_told).then_some(found.path));
+        differ.extend((!is_recorded).then_some(found.path));
         Ok(())
     })?;
-    differ.extend(told.into_keys());
+    differ.extend(recorded_entries.into_keys());
     differ.sort_unstable();
     let reason = "the directory holds something else than the recorded operations make";
     Ok(differ.into_iter().map(|path| Gap { path, reason: reason.to_owned() }).collect())

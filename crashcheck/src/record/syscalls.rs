@@ -142,17 +142,17 @@ mod tests {
     use crate::sandbox::temp_dirs::{at, named};
 
     #[test]
-    fn a_device_is_known_while_its_file_system_is_silent() {
+    fn a_device_is_identified_while_its_file_system_is_stalled() {
         if missing().is_some() {
             return;
         }
         let asked = within(|_| {
             let (dir, path) = (StallingDir::mount(MOUNTED.as_ref())?, Path::new(MOUNTED).join("a"));
             fs::write(&path, "after a write the kernel asks for attributes again")?;
-            let (file, (tell, told)) = (at(&path)?, std::sync::mpsc::channel());
+            let (file, (sender, receiver)) = (at(&path)?, std::sync::mpsc::channel());
             let silence = dir.stall();
-            std::thread::spawn(move || tell.send(device(&named(&file))));
-            let known = told.recv_timeout(AMPLE)??;
+            std::thread::spawn(move || sender.send(device(&named(&file))));
+            let known = receiver.recv_timeout(AMPLE)??;
             drop(silence);
             Ok((known, fs::metadata(path)?.dev()))
         });

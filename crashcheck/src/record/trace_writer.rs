@@ -104,12 +104,12 @@ impl Pipe {
 
     /// Forwards the available output and collects its notes, each with whether it was truncated. A read error ends the
     /// stream.
-    fn drain(&mut self, said: &mut Vec<(Note, bool)>) {
+    fn drain(&mut self, notes: &mut Vec<(Note, bool)>) {
         let Self { from, to, lines, closed } = self;
         *closed = *closed
             || read_present(from, &mut |bytes| {
                 to.pass_on(bytes);
-                lines.take(bytes, &mut |line, over| said.extend(says(line).map(|note| (note, over))));
+                lines.take(bytes, &mut |line, over| notes.extend(parse_note(line).map(|note| (note, over))));
             })
             .unwrap_or(true);
     }
@@ -127,7 +127,7 @@ impl Onward {
 }
 
 /// Parses an acknowledgement or announcement.
-fn says(line: &str) -> Option<Note> {
+fn parse_note(line: &str) -> Option<Note> {
     let ack = line.strip_prefix(ACK).map(|text| Note::Ack(text.to_owned()));
     ack.or_else(|| line.strip_prefix(BEGIN).map(|text| Note::Begin(text.to_owned())))
 }
@@ -173,9 +173,9 @@ impl SharedTrace {
     /// Locks the trace, and records all notes that the program has printed so far.
     pub fn lock(&self) -> MutexGuard<'_, TraceWriter> {
         let mut writer = lock(&self.inner);
-        let mut said = Vec::new();
-        lock(&self.pipes).iter_mut().for_each(|pipe| pipe.drain(&mut said));
-        for (note, over) in said {
+        let mut notes = Vec::new();
+        lock(&self.pipes).iter_mut().for_each(|pipe| pipe.drain(&mut notes));
+        for (note, over) in notes {
             if over {
                 let what =
                     format!("what the program said of itself in a line of more than {MOST_LINE} bytes");
@@ -331,23 +331,23 @@ impl TraceWriter {
     }
 
     /// Assigns a fresh [`Ino`] to a host inode number, which may have been reused.
-    pub fn new_ino(&mut self, host: u64, mode: u32) -> Ino {
+    pub fn new_ino(&mut self, backing_ino: u64, mode: u32) -> Ino {
         let ino = Ino(self.next);
         self.next += 1;
-        self.inos.insert(host, ino);
-        self.set_mode(host, mode);
+        self.inos.insert(backing_ino, ino);
+        self.set_mode(backing_ino, mode);
         ino
     }
 
     /// The file of one of the host's inode numbers.
     #[must_use]
-    pub fn ino(&self, host: u64) -> Option<Ino> {
-        self.inos.get(&host).copied()
+    pub fn ino(&self, backing_ino: u64) -> Option<Ino> {
+        self.inos.get(&backing_ino).copied()
     }
 
     /// Notes the mode of one of the host's files, if it is one of the recording.
-    pub fn set_mode(&mut self, host: u64, mode: u32) {
-        if let Some(ino) = self.ino(host) {
+    pub fn set_mode(&mut self, backing_ino: u64, mode: u32) {
+        if let Some(ino) = self.ino(backing_ino) {
             self.recording.modes.insert(ino, mode & 0o7777);
         }
     }

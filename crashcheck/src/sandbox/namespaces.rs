@@ -154,8 +154,8 @@ impl Supervised {
         processes: ProcessSet,
         attend: impl FnOnce() -> anyhow::Result<i32> + Send + 'static,
     ) -> anyhow::Result<Self> {
-        let (tell, ended) = channel();
-        thread::Builder::new().name("program".to_owned()).spawn(move || tell.send(attend()))?;
+        let (sender, ended) = channel();
+        thread::Builder::new().name("program".to_owned()).spawn(move || sender.send(attend()))?;
         Ok(Self { processes, ended })
     }
 
@@ -169,7 +169,7 @@ impl Supervised {
         prepare: impl FnOnce(&mut Command) + Send + 'static,
         attend: impl FnOnce(&mut Child) + Send + 'static,
     ) -> anyhow::Result<Self> {
-        let (tell, started) = channel();
+        let (sender, started) = channel();
         let processes = ProcessSet::default();
         let first = processes.clone();
         // Both the namespace and the parent-death signal belong to the spawning thread.
@@ -183,7 +183,7 @@ impl Supervised {
             };
             let mut child = spawn().context("starting a program")?;
             first.lock().insert(Pid::from_raw(child.id().cast_signed()));
-            tell.send(())?;
+            sender.send(())?;
             attend(&mut child);
             Ok(code(child.wait().context("waiting for the command")?))
         })?;

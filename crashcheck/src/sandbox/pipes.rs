@@ -96,9 +96,9 @@ impl Capture {
         if !*closed {
             *closed = read_present(from, &mut |piece| match *keep {
                 Keep::First(most) => {
-                    let room = most - bytes.len();
-                    bytes.extend_from_slice(&piece[..piece.len().min(room)]);
-                    *over |= piece.len() > room;
+                    let space = most - bytes.len();
+                    bytes.extend_from_slice(&piece[..piece.len().min(space)]);
+                    *over |= piece.len() > space;
                 }
                 Keep::Last(most) => {
                     bytes.extend_from_slice(piece);
@@ -205,9 +205,9 @@ impl Lines {
     pub fn take(&mut self, piece: &[u8], each: &mut dyn FnMut(&str, bool)) {
         let mut parts = piece.split(|byte| *byte == b'\n').peekable();
         while let Some(part) = parts.next() {
-            let room = MOST_LINE - self.begun.len();
-            self.begun.extend_from_slice(&part[..part.len().min(room)]);
-            self.over |= part.len() > room;
+            let space = MOST_LINE - self.begun.len();
+            self.begun.extend_from_slice(&part[..part.len().min(space)]);
+            self.over |= part.len() > space;
             // The last part has no end yet.
             if parts.peek().is_some() {
                 each(String::from_utf8_lossy(&self.begun).trim_end_matches('\r'), self.over);
@@ -240,25 +240,25 @@ pub fn ready(ends: &[Option<(BorrowedFd<'_>, PollFlags)>], until: Instant) -> io
 ///
 /// # Errors
 /// If a system call fails.
-pub fn wait(child: &mut Child, said: &mut [Capture], limit: Duration) -> io::Result<Option<ExitStatus>> {
+pub fn wait(child: &mut Child, captures: &mut [Capture], limit: Duration) -> io::Result<Option<ExitStatus>> {
     if let Some(status) = child.try_wait()? {
         // It has been reaped, so there is no PID left to watch.
-        said.iter_mut().try_for_each(Capture::take)?;
+        captures.iter_mut().try_for_each(Capture::take)?;
         return Ok(Some(status));
     }
     let process = pidfd_open(Pid::from_child(child), PidfdFlags::empty())?;
     let end = Some((process.as_fd(), PollFlags::POLLIN));
     let until = Instant::now() + limit;
     loop {
-        let wanted: Vec<_> = said.iter().map(Capture::wanted).chain([end]).collect();
+        let wanted: Vec<_> = captures.iter().map(Capture::wanted).chain([end]).collect();
         if !ready(&wanted, until)? {
             return Ok(None);
         }
         drop(wanted);
         let has_ended = ready(&[end], Instant::now())?;
         // Read after checking for exit, so that its last output is included.
-        said.iter_mut().try_for_each(Capture::take)?;
-        if said.iter().any(Capture::is_over) {
+        captures.iter_mut().try_for_each(Capture::take)?;
+        if captures.iter().any(Capture::is_over) {
             return Ok(None);
         }
         if has_ended {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bounded_part_is_kept_of_what_comes() {
+    fn captured_output_is_bounded() {
         let first = kept(Keep::First(1000));
         assert!(first.is_over() && first.bytes() == [b'a'; 1000]);
         let last = kept(Keep::Last(1000));
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn one_look_ends_although_a_program_writes_for_ever() {
+    fn a_read_returns_although_the_writer_never_stops() {
         let (from, mut to) = io::pipe().unwrap();
         let mut capture = Capture::new(from, Keep::Last(1)).unwrap();
         let writer = std::thread::spawn(move || while to.write_all(&[b'y'; 1 << 12]).is_ok() {});
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_cut_and_says_so() {
+    fn a_long_line_is_truncated_and_flagged() {
         let mut lines = Lines::default();
         let mut seen = Vec::new();
         let long = vec![b'x'; MOST_LINE];
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_a_reader_that_does_not_read() {
+    fn a_full_pipe_does_not_block_the_writer() {
         let (from, to) = io::pipe().unwrap();
         let mut feed = Feed::new(to).unwrap();
         feed.give(&vec![0; 1 << 20]);

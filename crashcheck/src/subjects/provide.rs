@@ -165,9 +165,9 @@ fn tree(program: &Path) -> Option<PathBuf> {
 fn python() -> Result<(String, Vec<PathBuf>), Missing> {
     const ASK: &str = "import sys; print(sys.executable, sys.prefix, sys.base_prefix, sep='\\n')";
     let mut command = Command::new(program("python3", "python3")?);
-    let said = run(command.args(["-c", ASK]))
+    let printed = run(command.args(["-c", ASK]))
         .map_err(|e| format!("python3 does not run ({e}): install the package python3"))?;
-    let mut lines = said.lines();
+    let mut lines = printed.lines();
     let executable = lines.next().unwrap_or_default().to_owned();
     Ok((executable, lines.map(PathBuf::from).collect()))
 }
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn words_in_braces_are_replaced_wherever_they_stand() {
+    fn placeholders_are_replaced_in_every_argument() {
         let known = [("{dir}", "/d".to_owned()), ("{python}", "/bin/py".to_owned())];
         let check = |text: &str, expected: &str| {
             assert_eq!(filled(&words(text), &known), words(expected));

@@ -74,7 +74,7 @@ fn fuzz(ready: &Ready, seconds: u64, user: Option<Rights>) -> Result<String, Why
     }
     let done = output(command.arg("--").args(&ready.subject.adapter))?;
     let line = last_line(&done.stdout).filter(|_| matches!(done.status.code(), Some(0 | 1 | 4)));
-    line.ok_or_else(|| broken(said("the search failed", &done)))
+    line.ok_or_else(|| broken(failure("the search failed", &done)))
 }
 
 type Why = (Verdict, String);
@@ -100,8 +100,8 @@ fn prepare(ready: &Ready, user: Option<Rights>) -> Result<(), Why> {
     let done = output(&mut command)?;
     match done.status.code() {
         Some(0) => Ok(()),
-        Some(4) => Err((Verdict::NotMeasured, said("it cannot be prepared", &done))),
-        _ => Err(broken(said("its preparation failed", &done))),
+        Some(4) => Err((Verdict::NotMeasured, failure("it cannot be prepared", &done))),
+        _ => Err(broken(failure("its preparation failed", &done))),
     }
 }
 
@@ -112,9 +112,9 @@ fn record(ready: &Ready, user: Option<Rights>) -> Result<(), Why> {
     let done = output(&mut command)?;
     match done.status.code() {
         Some(0) => Ok(()),
-        Some(1) => Err(broken(said("the workload failed", &done))),
-        Some(3 | 4) => Err((Verdict::NotMeasured, said("it cannot be recorded here", &done))),
-        _ => Err(broken(said("the recording failed", &done))),
+        Some(1) => Err(broken(failure("the workload failed", &done))),
+        Some(3 | 4) => Err((Verdict::NotMeasured, failure("it cannot be recorded here", &done))),
+        _ => Err(broken(failure("the recording failed", &done))),
     }
 }
 
@@ -131,7 +131,7 @@ fn explore(ready: &Ready, seconds: u64, user: Option<Rights>) -> Result<String, 
     command.args(["--seconds", &seconds.to_string()]);
     command.args(ready.subject.profile.iter().flat_map(|profile| ["--profile", profile]));
     let done = output(&mut command)?;
-    last_line(&done.stdout).ok_or_else(|| broken(said("the exploration failed", &done)))
+    last_line(&done.stdout).ok_or_else(|| broken(failure("the exploration failed", &done)))
 }
 
 fn own(name: &str, ready: &Ready, user: Option<Rights>) -> Result<Command, Why> {
@@ -150,7 +150,7 @@ fn output(command: &mut Command) -> Result<Output, Why> {
     command.stdin(Stdio::null()).output().map_err(|e| broken(format!("{name}: {e}")))
 }
 
-fn said(what: &str, done: &Output) -> String {
+fn failure(what: &str, done: &Output) -> String {
     let last = last_line(&done.stderr).unwrap_or_else(|| done.status.to_string());
     format!("{what}: {last}")
 }

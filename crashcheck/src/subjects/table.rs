@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_measured_says_why() {
+    fn an_unmeasured_row_has_a_reason() {
         let line = line("NOT-MEASURED", "").replace(r#""reason": null"#, r#""reason": "db-shm: a mapping""#);
         let row = Row::of(&subject(Expected::Pass), &line, 1.0);
         assert_eq!(row.verdict, Verdict::NotMeasured);
@@ -403,14 +403,14 @@ mod tests {
 
     #[test]
     fn a_row_that_is_not_as_expected_is_marked() {
-        let told = text(&[row(Expected::Pass, Verdict::Pass), row(Expected::Pass, Verdict::Fail)]);
-        let marked: Vec<bool> = told
+        let printed = text(&[row(Expected::Pass, Verdict::Pass), row(Expected::Pass, Verdict::Fail)]);
+        let marked: Vec<bool> = printed
             .lines()
             .filter(|line| line.starts_with("a-1.0"))
             .map(|line| line.ends_with("<- not as expected"))
             .collect();
         assert_eq!(marked, [false, true]);
-        assert!(told.ends_with("FAIL: 1 of 2 verdicts as expected\n"), "{told}");
+        assert!(printed.ends_with("FAIL: 1 of 2 verdicts as expected\n"), "{printed}");
     }
 
     #[test]
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_says_what_the_manifest_does() {
+    fn the_manual_matches_the_manifest() {
         let subjects = manifest(include_str!("../../subjects/subjects.json")).expect("a manifest");
         let mut rows: Vec<&str> = include_str!("../../../docs/crashcheck/tested-systems.md")
             .lines()
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_field_is_no_manifest() {
+    fn an_invalid_manifest_is_rejected() {
         let text = r#"[{"name": "a", "expected": "PASS", "store": "s", "skip": true}]"#;
         assert!(manifest(text).is_err());
         assert!(manifest(r#"[{"name": "a", "expected": "MAYBE", "store": "s"}]"#).is_err());

@@ -182,21 +182,21 @@ impl Recording {
     /// The notes recorded before a crash point.
     #[must_use]
     pub fn said_before(&self, cut: usize) -> &[Note] {
-        let said = self.trace.steps[..cut].iter().filter(|step| matches!(step.op, Op::Mark(_))).count();
-        &self.notes[..said]
+        let earlier = self.trace.steps[..cut].iter().filter(|step| matches!(step.op, Op::Mark(_))).count();
+        &self.notes[..earlier]
     }
 
     /// The history for an oracle at a crash point. A program that announces nothing is assumed to write sequentially,
     /// and everything that it acknowledges later counts as announced.
     #[must_use]
     pub fn told_before(&self, cut: usize) -> Vec<Note> {
-        let said = self.said_before(cut);
+        let earlier = self.said_before(cut);
         if self.notes.iter().any(|note| note.ack().is_none()) {
-            return said.to_vec();
+            return earlier.to_vec();
         }
         let begin = |note: &Note| Note::Begin(note.text().to_owned());
-        let later = self.notes[said.len()..].iter().map(begin);
-        said.iter().flat_map(|note| [begin(note), note.clone()]).chain(later).collect()
+        let later = self.notes[earlier.len()..].iter().map(begin);
+        earlier.iter().flat_map(|note| [begin(note), note.clone()]).chain(later).collect()
     }
 
     /// The acknowledgements, in order.

@@ -312,7 +312,7 @@ mod tests {
     use crashcheck_core::trace::{Op, Step, Trace};
 
     #[test]
-    fn of_a_longer_file_nothing_stays_where_a_shorter_one_is_empty() {
+    fn a_shorter_file_keeps_no_data_of_the_previous_state() {
         let write = |offset, byte| Op::Write { ino: Ino(0), offset, data: Arc::from([byte; 8]) };
         let ops = [Op::Create { path: "f".to_owned(), ino: Ino(0) }, write(0, 1), write(8, 2)];
         let trace = Trace { steps: ops.map(Step::from).to_vec(), ..Trace::default() };

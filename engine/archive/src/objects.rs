@@ -111,7 +111,7 @@ impl Objects {
     pub(crate) fn text(&self, name: &str) -> Result<Option<String>> {
         let Some(bytes) = self.get(name)? else { return Ok(None) };
         match String::from_utf8_lossy(&bytes).split_once('\n') {
-            Some((said, text)) if said == Digest::of(text.as_bytes()).to_string() => {
+            Some((stored, text)) if stored == Digest::of(text.as_bytes()).to_string() => {
                 Ok(Some(text.to_owned()))
             }
             _ => Err(Error::damaged(name, "fails its hash")),

@@ -25,7 +25,7 @@ use crate::recorder;
 pub const SOCKET: &str = "monitor.sock";
 
 /// The read and write timeout.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The size limit for a reading, far above any real one.
 const ANSWER_BYTES: u64 = 1 << 20;
 
@@ -80,7 +80,7 @@ impl Drop for Monitor {
 /// `NotFound` or `ConnectionRefused` if no monitor is running, or `WouldBlock` if it does not respond within 30 seconds.
 pub fn ask(dir: impl AsRef<Path>) -> io::Result<Reading> {
     let stream = Directory::open(dir.as_ref())?.connect()?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let mut answer = Vec::new();
     stream.take(ANSWER_BYTES).read_to_end(&mut answer)?;
     Ok(serde_json::from_slice(&answer)?)
@@ -91,7 +91,7 @@ fn serve<V: Vfs>(listener: &UnixListener, engine: &Engine<V>, ended: &AtomicBool
     let answer = |mut client: UnixStream| {
         let mut reading = Reading::of(engine, started.elapsed().as_secs_f64());
         recorder::add_to(&mut reading);
-        client.set_write_timeout(Some(PATIENCE))?;
+        client.set_write_timeout(Some(TIMEOUT))?;
         client.write_all(&serde_json::to_vec(&reading)?)?;
         // Closing is not enough: a forked child of the application would keep the stream open.
         client.shutdown(Shutdown::Both)

@@ -26,7 +26,7 @@ fn open(dir: &Path) -> Arc<Engine> {
 
 /// The only test with a recorder, and on its own thread alone: the counts are exact.
 #[test]
-fn every_metric_is_told_with_what_was_done() {
+fn every_metric_is_exported_with_its_value() {
     let _recorder = metrics::set_default_local_recorder(&Recorder);
     let dir = tempfile::tempdir().unwrap();
     let engine = create(dir.path());
@@ -59,7 +59,7 @@ fn every_metric_is_told_with_what_was_done() {
         "seawall_is_poisoned{..} 1",
         "commit_index_monotonic{..} 1",
     ] {
-        assert!(text.lines().any(|told| told == line), "{line} is not in\n{text}");
+        assert!(text.lines().any(|printed| printed == line), "{line} is not in\n{text}");
     }
 }
 
@@ -121,7 +121,7 @@ fn sources(path: &Path) -> String {
 }
 
 #[test]
-fn the_table_has_what_the_engine_counts() {
+fn the_table_lists_every_engine_metric() {
     let source = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../src"));
     let calls = source.split("metrics::").skip(1).filter_map(|call| call.split_once("!(\""));
     let counted: BTreeSet<_> = calls.map(|(kind, rest)| (kind, rest.split('"').next().unwrap())).collect();
@@ -144,7 +144,7 @@ fn the_readme_has_the_table() {
 }
 
 #[test]
-fn alerts_and_dashboard_ask_for_series_that_there_are() {
+fn alerts_and_dashboard_use_only_existing_series() {
     let mut known: Vec<String> =
         ["histogram_quantile", "max_over_time", "__rate_interval"].map(String::from).into();
     for metric in METRICS {

@@ -76,7 +76,7 @@ fn unworded(shown: &str) -> String {
 }
 
 #[test]
-fn a_terminal_gets_nothing_that_it_obeys() {
+fn control_characters_are_escaped() {
     for c in all() {
         let text = format!("a{c}b");
         let shown = word(&text);
@@ -116,7 +116,7 @@ fn read_by_expat(document: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn xml_is_well_formed_and_says_what_a_terminal_does() {
+fn xml_is_well_formed_and_matches_the_terminal_text() {
     let code_points: Vec<char> = all().collect();
     let texts: Vec<String> = code_points.chunks(0x1000).map(|chunk| chunk.iter().collect()).collect();
     let element = |text: &String| format!("<a b=\"{}\">{}</a>", xml(&word(text)), xml(text));
@@ -138,7 +138,7 @@ fn xml_is_well_formed_and_says_what_a_terminal_does() {
 }
 
 #[test]
-fn json_comes_back() {
+fn json_round_trips() {
     for chunk in all().collect::<Vec<_>>().chunks(0x1000) {
         let text: String = chunk.iter().collect();
         for json in [json(&[&text]).unwrap(), json_lines(&[&text]).unwrap()] {
@@ -160,7 +160,7 @@ fn read_by_shell(line: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_shell_takes_a_command_as_it_was() {
+fn shell_quoting_round_trips() {
     if !std::path::Path::new("/bin/bash").exists() {
         eprintln!("not run, because there is no bash");
         return;

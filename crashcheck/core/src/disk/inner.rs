@@ -34,7 +34,7 @@ pub(super) struct Inner {
     pub(super) faults: Option<Faults>,
     pub(super) calls: u64,
     pub(super) capacity: Option<u64>,
-    descriptions: u32,
+    handles: u32,
 }
 
 /// Turns an injected fault into an error, for a call that cannot partially fail.
@@ -233,29 +233,29 @@ impl Inner {
         let failure = sync_failure(fault)?;
         let ok = self.names.sync(dir, failure);
         self.note_sync(|| Op::SyncDir { path: dir.to_owned() }, !ok || failure.is_some());
-        told(ok)
+        sync_result(ok)
     }
 
     /// Opens a file handle. Returns its ID and the number of sync errors that it should not report.
-    pub(super) fn describe(&mut self, ino: Ino) -> (u32, u64) {
-        self.descriptions += 1;
+    pub(super) fn open_handle(&mut self, ino: Ino) -> (u32, u64) {
+        self.handles += 1;
         let inode = self.inode_mut(ino);
         inode.open += 1;
         let seen = inode.errors_seen_at_open();
-        (self.descriptions, seen)
+        (self.handles, seen)
     }
 
-    pub(super) fn close(&mut self, ino: Ino, description: u32) {
+    pub(super) fn close(&mut self, ino: Ino, handle: u32) {
         let inode = self.inode_mut(ino);
         inode.open -= 1;
-        if inode.lock == Some(description) {
+        if inode.lock == Some(handle) {
             inode.lock = None;
         }
         self.reclaim(ino);
     }
 
-    pub(super) fn try_lock(&mut self, ino: Ino, description: u32) -> bool {
-        *self.inode_mut(ino).lock.get_or_insert(description) == description
+    pub(super) fn try_lock(&mut self, ino: Ino, handle: u32) -> bool {
+        *self.inode_mut(ino).lock.get_or_insert(handle) == handle
     }
 
     /// Returns the number of free blocks.
@@ -311,7 +311,7 @@ impl Inner {
         let ok = self.inode_mut(ino).sync(all, failure, seen);
         let op = || if all { Op::SyncAll { ino } } else { Op::SyncData { ino } };
         self.note_on(ino, op, !ok || failure.is_some());
-        told(ok)
+        sync_result(ok)
     }
 }
 
@@ -323,7 +323,7 @@ fn sync_failure(fault: Option<Fault>) -> io::Result<Option<SyncFailure>> {
     }
 }
 
-fn told(ok: bool) -> io::Result<()> {
+fn sync_result(ok: bool) -> io::Result<()> {
     if ok {
         Ok(())
     } else {

@@ -141,8 +141,8 @@ impl Inode {
         }
         // A late failure is reported by the next sync.
         let late = u64::from(failure == Some(SyncFailure::Late));
-        let told = self.errors - late;
-        let ok = seen.swap(told, Ordering::Relaxed) == told;
+        let reported = self.errors - late;
+        let ok = seen.swap(reported, Ordering::Relaxed) == reported;
         self.reported |= !ok && late == 0;
         ok
     }

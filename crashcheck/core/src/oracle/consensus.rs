@@ -110,46 +110,50 @@ mod tests {
     use super::super::{history, operations, Oracle};
     use super::*;
 
-    const SAID: [&str; 6] =
+    const HISTORY: [&str; 6] =
         ["=vote 1 a", "=append 1 1 x", "=append 2 1 y", "+vote 2 b", "+append 3 2 z", "+append 4 2 w"];
 
     #[track_caller]
-    fn check(said: &[&str], dump: &str, expected: &str) {
-        super::super::check(Oracle::Consensus, said, &dump.replace("; ", "\n"), expected);
+    fn check(printed: &[&str], dump: &str, expected: &str) {
+        super::super::check(Oracle::Consensus, printed, &dump.replace("; ", "\n"), expected);
     }
 
     #[test]
-    fn right_dumps_pass() {
+    fn correct_dumps_pass() {
         check(&[], "", "");
-        check(&SAID, "vote 1 a; entry 1 1 x; entry 2 1 y", "");
-        check(&SAID, "entry 1 1 x; entry 2 1 y; vote 2 b; entry 3 2 z", "");
+        check(&HISTORY, "vote 1 a; entry 1 1 x; entry 2 1 y", "");
+        check(&HISTORY, "entry 1 1 x; entry 2 1 y; vote 2 b; entry 3 2 z", "");
         check(&["=append 1 1 x", "=append 2 1 y", "+truncate 2", "+append 2 2 z"], "entry 1 1 x", "");
         check(&["=append 1 1 x", "=append 2 1 y", "=append 2 2 z"], "entry 1 1 x; entry 2 2 z", "");
     }
 
     #[test]
-    fn a_wrong_vote_is_told() {
+    fn a_wrong_vote_is_reported() {
         let entries = "entry 1 1 x; entry 2 1 y";
-        check(&SAID, entries, "vote of term 1 is missing");
-        check(&SAID, &format!("vote 1 b; {entries}"), "never announced");
+        check(&HISTORY, entries, "vote of term 1 is missing");
+        check(&HISTORY, &format!("vote 1 b; {entries}"), "never announced");
         check(&["=vote 1 a", "=vote 2 b"], "vote 1 a", "went back from term 2 to term 1");
         check(&["=vote 1 a"], "vote 1 a; vote 1 a", "another like it");
     }
 
     #[test]
-    fn wrong_entries_are_told() {
-        check(&SAID, "vote 1 a; entry 1 1 x", "entry 2 is missing");
-        check(&SAID, "vote 1 a; entry 2 1 y", "entry 1 is missing");
-        check(&SAID, "vote 1 a; entry 1 1 x; entry 2 1 y; entry 4 2 w", "hole between the entries 2 and 4");
-        check(&SAID, "vote 1 a; entry 1 1 x; entry 2 1 q", "\"q\" was never announced");
+    fn wrong_entries_are_reported() {
+        check(&HISTORY, "vote 1 a; entry 1 1 x", "entry 2 is missing");
+        check(&HISTORY, "vote 1 a; entry 2 1 y", "entry 1 is missing");
+        check(
+            &HISTORY,
+            "vote 1 a; entry 1 1 x; entry 2 1 y; entry 4 2 w",
+            "hole between the entries 2 and 4",
+        );
+        check(&HISTORY, "vote 1 a; entry 1 1 x; entry 2 1 q", "\"q\" was never announced");
         check(&["=append 1 1 x", "=truncate 1", "=append 1 2 y"], "entry 1 1 x", "entry 1 is missing");
         check(&["=append 1 1 x", "=truncate 1"], "entry 1 1 x", "not those of any moment");
-        check(&SAID, "hello", "the line \"hello\"");
+        check(&HISTORY, "hello", "the line \"hello\"");
     }
 
     #[test]
-    fn a_history_that_is_none_is_no_finding() {
-        let told = history(&["=append one 1 x"]);
-        assert!(judge(&operations(told), "").is_err());
+    fn an_invalid_history_is_not_a_finding() {
+        let notes = history(&["=append one 1 x"]);
+        assert!(judge(&operations(notes), "").is_err());
     }
 }

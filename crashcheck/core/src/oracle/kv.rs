@@ -65,12 +65,12 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(said: &[&str], dump: &str, expected: &str) {
-        super::super::check(Oracle::Kv, said, dump, expected);
+    fn check(printed: &[&str], dump: &str, expected: &str) {
+        super::super::check(Oracle::Kv, printed, dump, expected);
     }
 
     #[test]
-    fn right_dumps_pass() {
+    fn correct_dumps_pass() {
         check(&[], "", "");
         check(&["+set a 1", "=set a 1", "+set a 2"], "a 1\n", "");
         check(&["+set a 1", "=set a 1", "+set a 2"], "a 2\n", "");
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_dumps_are_told() {
+    fn wrong_dumps_are_reported() {
         check(&["=set a 1", "=set b 1"], "a 1\n", "\"b\" is missing");
         check(&["=set a 1", "=set a 2"], "a 1\n", "\"a\" has \"1\", acknowledged is \"2\"");
         check(&["=set a 1", "=del a"], "a 1\n", "\"a\" is back");
@@ -91,9 +91,9 @@ mod tests {
     }
 
     #[test]
-    fn a_history_that_is_none_is_no_finding() {
-        let told = history(&["=put a 1"]);
-        let refused = judge(&operations(told), "").unwrap_err();
+    fn an_invalid_history_is_not_a_finding() {
+        let notes = history(&["=put a 1"]);
+        let refused = judge(&operations(notes), "").unwrap_err();
         assert!(refused.contains("\"put a 1\""), "{refused}");
     }
 }

@@ -43,12 +43,12 @@ mod tests {
     use super::super::Oracle;
 
     #[track_caller]
-    fn check(said: &[&str], dump: &str, expected: &str) {
-        super::super::check(Oracle::Log, said, dump, expected);
+    fn check(printed: &[&str], dump: &str, expected: &str) {
+        super::super::check(Oracle::Log, printed, dump, expected);
     }
 
     #[test]
-    fn right_dumps_pass() {
+    fn correct_dumps_pass() {
         check(&[], "", "");
         check(&["+a", "=a", "+b"], "a\n", "");
         check(&["+a", "=a", "+b"], "a\nb\n", "");
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_dumps_are_told() {
+    fn wrong_dumps_are_reported() {
         check(&["+a", "=a", "+b", "=b"], "a\n", "\"b\" is missing");
         check(&["+a", "=a", "+b", "=b"], "b\n", "\"a\" is missing");
         check(&["+a", "=a", "+b", "=b"], "b\na\n", "\"a\" comes after \"b\"");

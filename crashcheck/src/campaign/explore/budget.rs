@@ -25,7 +25,7 @@ const ENOUGH: usize = 4;
 /// How many states must be submitted after a failure before it counts towards `ENOUGH`.
 const LAG: u64 = 128;
 /// An approximate limit on the micro-operations stored for deferred states.
-const MOST_PUT_OFF: usize = 1 << 22;
+const MOST_DEFERRED: usize = 1 << 22;
 
 pub(super) struct Run<'r> {
     options: &'r Options,
@@ -42,7 +42,7 @@ pub(super) struct Run<'r> {
     /// For each kind of loss, the job numbers of its first failures.
     failed: FastMap<u128, Vec<u64>>,
     /// The deferred states, by search number.
-    put_off: BTreeMap<u64, Met>,
+    deferred: BTreeMap<u64, Met>,
     /// States that a stage required for a pass shares with another stage, by search number.
     needed: BTreeMap<u64, Stage>,
     tally: Tally,
@@ -69,7 +69,7 @@ impl<'r> Run<'r> {
             given: 0,
             asked: BTreeMap::new(),
             failed: FastMap::default(),
-            put_off: BTreeMap::new(),
+            deferred: BTreeMap::new(),
             needed: BTreeMap::new(),
             tally: Tally::default(),
         }
@@ -78,23 +78,23 @@ impl<'r> Run<'r> {
     /// Runs the search and records its progress.
     pub(super) fn run(mut self) -> anyhow::Result<(WorkerPool, Tally)> {
         self.search.add(&STAGES);
-        let mut is_done = self.go_on()? && self.make_up()?;
+        let mut is_done = self.check_states()? && self.check_deferred()?;
         if is_done && (self.options.time.is_some() || self.options.states.is_some()) {
             self.search.add(&[Stage::Random]);
-            is_done = self.go_on()?;
+            is_done = self.check_states()?;
         }
         while self.take()? {}
         let untried = self.asked.values().map(|met| met.number).min();
         let next = untried.or((!is_done).then(|| self.search.met()));
         let stages = self.progress();
         (self.explored.states, self.explored.next) = (self.search.made, next);
-        (self.explored.put_off, self.explored.stages) = (self.put_off.len(), stages);
+        (self.explored.put_off, self.explored.stages) = (self.deferred.len(), stages);
         self.tally.boundaries = self.search.boundaries;
         Ok((self.workers, self.tally))
     }
 
     fn progress(&self) -> Vec<Progress> {
-        let untried = self.put_off.values().chain(self.asked.values());
+        let untried = self.deferred.values().chain(self.asked.values());
         let stages = |met: &Met| self.needed.get(&met.number).copied().into_iter().chain([met.stage]);
         let untried: BTreeSet<Stage> = untried.flat_map(stages).collect();
         let progress = |(stage, share): (Stage, usize)| Progress {
@@ -107,8 +107,8 @@ impl<'r> Run<'r> {
     }
 
     /// Checks states until the budget ends. Returns whether the search finished.
-    fn go_on(&mut self) -> anyhow::Result<bool> {
-        while !self.is_over() {
+    fn check_states(&mut self) -> anyhow::Result<bool> {
+        while !self.is_budget_spent() {
             match self.search.next() {
                 None => return Ok(true),
                 Some(None) => {}
@@ -126,9 +126,9 @@ impl<'r> Run<'r> {
         if met.number < self.options.resume {
             return Ok(());
         }
-        let has_room = (met.loss.lost.len() + 1) * (self.put_off.len() + 1) < MOST_PUT_OFF;
-        if !is_needed && met.stage != Stage::Random && has_room && self.is_known(&met.loss)? {
-            self.put_off.insert(met.number, met);
+        let fits = (met.loss.lost.len() + 1) * (self.deferred.len() + 1) < MOST_DEFERRED;
+        if !is_needed && met.stage != Stage::Random && fits && self.is_known(&met.loss)? {
+            self.deferred.insert(met.number, met);
             return Ok(());
         }
         self.give(met)
@@ -137,7 +137,7 @@ impl<'r> Run<'r> {
     /// A required stage reached a state that another stage found first. The state is no longer deferred, and the
     /// required stage stays incomplete until it is checked.
     fn need(&mut self, met: Met) -> anyhow::Result<()> {
-        if self.put_off.remove(&met.number).is_some() {
+        if self.deferred.remove(&met.number).is_some() {
             return self.give(met);
         }
         self.needed.insert(met.number, met.stage);
@@ -153,16 +153,16 @@ impl<'r> Run<'r> {
     }
 
     /// Checks the deferred states. Returns whether all were submitted.
-    fn make_up(&mut self) -> anyhow::Result<bool> {
-        while !self.is_over()
-            && let Some((_, met)) = self.put_off.pop_first()
+    fn check_deferred(&mut self) -> anyhow::Result<bool> {
+        while !self.is_budget_spent()
+            && let Some((_, met)) = self.deferred.pop_first()
         {
             self.give(met)?;
         }
-        Ok(self.put_off.is_empty())
+        Ok(self.deferred.is_empty())
     }
 
-    fn is_over(&self) -> bool {
+    fn is_budget_spent(&self) -> bool {
         let (time, failed) = (self.options.time, self.explored.failed > 0);
         // The last quarter is left to explain what failed.
         let time = if failed { time.map(|time| time * 3 / 4) } else { time };
@@ -229,7 +229,7 @@ mod tests {
     use crashcheck_core::trace::Trace;
 
     #[test]
-    fn what_a_pass_needs_is_not_put_off_and_not_taken_for_answered() {
+    fn required_states_are_neither_deferred_nor_counted_early() {
         let micro = MicroTrace::new(&Trace::default(), Profile::PosixStrict, Unit::Sector);
         let options = Options::new("trace".into(), "dir".into(), CheckerOptions::default());
         let space = Space::new(&micro, &[], 0, options.reach);
@@ -238,15 +238,15 @@ mod tests {
         let mut explored = Explored::default();
         let mut run = Run::new(&options, Instant::now(), workers, &stop, watch, &mut explored, &space);
         let met = |number, stage, is_new| Met { loss: Loss::default(), stage, number, is_new, state: 0 };
-        run.put_off.insert(7, met(7, Stage::File, true));
+        run.deferred.insert(7, met(7, Stage::File, true));
         run.give(met(8, Stage::File, true)).unwrap();
         // First optional stages, then required ones, reach the same two states.
         run.meet(met(7, Stage::Kept, false)).unwrap();
         run.meet(met(8, Stage::Kept, false)).unwrap();
-        assert_eq!((run.put_off.len(), run.given), (1, 1));
+        assert_eq!((run.deferred.len(), run.given), (1, 1));
         run.meet(met(7, Stage::Boundary, false)).unwrap();
         run.meet(met(8, Stage::Unsynced, false)).unwrap();
-        assert_eq!((run.put_off.len(), run.given), (0, 2));
+        assert_eq!((run.deferred.len(), run.given), (0, 2));
         run.search.add(&STAGES);
         assert_eq!(run.search.by_ref().flatten().count(), 2, "nothing was done, and nothing can be lost");
         let missing: Vec<Stage> =

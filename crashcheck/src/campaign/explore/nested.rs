@@ -70,8 +70,8 @@ pub fn descend(
             break;
         }
         let limit = Duration::from_millis(options.checker.limit_millis);
-        let patience = left().map_or(limit, |left| limit.min(left + GRACE));
-        let Some(recording) = recover(options, &explored.recording, micro, outer, (patience, stop))? else {
+        let timeout = left().map_or(limit, |left| limit.min(left + GRACE));
+        let Some(recording) = recover(options, &explored.recording, micro, outer, (timeout, stop))? else {
             explored.nested_short += 1;
             continue;
         };
@@ -112,7 +112,7 @@ fn recover(
     recording: &Recording,
     micro: &MicroTrace,
     outer: &Loss,
-    (patience, stop): (Duration, &AtomicBool),
+    (timeout, stop): (Duration, &AtomicBool),
 ) -> anyhow::Result<Option<Recording>> {
     let dir = options.at.clone();
     let text: String = recording.acks_at(outer.cut).flat_map(|ack| [ack, "\n"]).collect();
@@ -122,7 +122,7 @@ fn recover(
         dir: dir.clone(),
         command: options.checker.command.iter().map(Into::into).collect(),
         limit: LIMIT,
-        patience: Some(patience),
+        patience: Some(timeout),
         // `LeakSanitizer` refuses to run under ptrace.
         stops: None,
         stacks: true,

@@ -25,7 +25,7 @@ pub(super) struct Span {
     /// The checker's message at the first.
     pub(super) symptom: Reason,
     /// Its normalized messages at all of them.
-    says: BTreeSet<String>,
+    messages: BTreeSet<String>,
 }
 
 impl Span {
@@ -43,26 +43,26 @@ impl Span {
         let passes = |(_, state): &(&usize, &u128)| !failing.contains_key(*state);
         let (mut spans, mut asked): (Vec<Self>, usize) = (Vec::new(), 0);
         for (cut, state) in boundaries {
-            let Some(says) = failing.get(state) else { continue };
+            let Some(message) = failing.get(state) else { continue };
             if spans.last().is_none_or(|span| span.to <= *cut) {
                 let first = boundaries.range(..cut).rev().find(passes).map_or(0, |(cut, _)| cut + 1);
                 let end = boundaries.range(cut..).find(passes).map_or(micro.steps.len(), |(cut, _)| *cut);
                 let mut fails = |at: Option<usize>| {
                     let Some(cut) = at.filter(|at| (first..end).contains(at)) else { return Ok(None) };
                     if let Some(state) = boundaries.get(&cut) {
-                        return Ok(failing.get(state).map(|says| (*says).clone()));
+                        return Ok(failing.get(state).map(|message| (*message).clone()));
                     }
                     asked += 1;
                     let answer =
                         if asked > MOST_ASKED { None } else { ask(&Loss { cut, ..Loss::default() })? };
                     Ok(answer.and_then(Result::err))
                 };
-                let (before, symptom) = stretch(says, |far| fails(cut.checked_sub(far)))?;
-                let (after, _) = stretch(says, |far| fails(cut.checked_add(far)))?;
-                let to = Self::at(micro, cut + after, says).to;
-                spans.push(Self { from: cut - before, to, symptom, says: BTreeSet::new() });
+                let (before, symptom) = stretch(message, |far| fails(cut.checked_sub(far)))?;
+                let (after, _) = stretch(message, |far| fails(cut.checked_add(far)))?;
+                let to = Self::at(micro, cut + after, message).to;
+                spans.push(Self { from: cut - before, to, symptom, messages: BTreeSet::new() });
             }
-            spans.last_mut().expect("there is one").says.insert(normalised(says));
+            spans.last_mut().expect("there is one").messages.insert(normalised(message));
         }
         Ok(spans)
     }
@@ -70,7 +70,7 @@ impl Span {
     /// A span of one crash point. It is empty at the end of the recording, which only a flaky checker fails.
     pub(super) fn at(micro: &MicroTrace, cut: usize, symptom: &str) -> Self {
         let to = (cut + 1).min(micro.steps.len());
-        Self { from: cut, to, symptom: symptom.to_owned(), says: BTreeSet::new() }
+        Self { from: cut, to, symptom: symptom.to_owned(), messages: BTreeSet::new() }
     }
 
     /// The span that contains a crash point, or else the last one before it.
@@ -88,31 +88,31 @@ impl Span {
         let (begin, end) = self.ends();
         let step = |op: &u32| micro.op(*op).step;
         let (cut, lost) = (failure.loss.cut, &failure.loss.lost);
-        let says_else = !self.says.contains(&normalised(&failure.reason));
+        let is_other_message = !self.messages.contains(&normalised(&failure.reason));
         if cut >= self.to {
             let is_part = |op: &u32| Some(step(op)) >= begin && step(op) <= end;
-            return !lost.is_empty() && lost.iter().all(is_part) && (cut == self.to || !says_else);
+            return !lost.is_empty() && lost.iter().all(is_part) && (cut == self.to || !is_other_message);
         }
         let objects: [Option<&Object>; 2] = [begin.and_then(|step| causes.object(step)), causes.object(end)];
         let is_other = |op: &u32| !objects.contains(&causes.object(step(op)));
-        !says_else || causes.lost(&failure.loss).is_empty() || !lost.iter().all(is_other)
+        !is_other_message || causes.lost(&failure.loss).is_empty() || !lost.iter().all(is_other)
     }
 }
 
 /// Finds by exponential search the greatest distance at which `fails` still fails, and the message there.
 fn stretch(
-    says: &str,
+    message: &str,
     mut fails: impl FnMut(usize) -> anyhow::Result<Option<Reason>>,
 ) -> anyhow::Result<(usize, Reason)> {
-    let (mut last, mut beyond) = ((0, says.to_owned()), 1);
-    while let Some(says) = fails(beyond)? {
-        last = (beyond, says);
+    let (mut last, mut beyond) = ((0, message.to_owned()), 1);
+    while let Some(message) = fails(beyond)? {
+        last = (beyond, message);
         beyond *= 2;
     }
     while last.0 + 1 < beyond {
         let middle = last.0.midpoint(beyond);
         match fails(middle)? {
-            Some(says) => last = (middle, says),
+            Some(message) => last = (middle, message),
             None => beyond = middle,
         }
     }

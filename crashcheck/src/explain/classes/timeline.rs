@@ -11,7 +11,7 @@ use crashcheck_core::replay::{Paths, step_text};
 use crashcheck_core::trace::Op;
 
 /// How many lost steps, and how many surviving ones, are listed.
-const MOST_TOLD: usize = 16;
+const MOST_LISTED: usize = 16;
 
 /// Describes one crash state.
 pub(super) struct Timeline<'s> {
@@ -35,14 +35,14 @@ impl<'s> Timeline<'s> {
         let is_kept = |op: &u32| self.state.lost.binary_search(op).is_err();
         let mut kept = steps(self.free.iter().copied().filter(is_kept).collect());
         kept.retain(|step| *step > first && !lost.contains(step));
-        (self.told(&lost), self.told(&kept))
+        (self.describe(&lost), self.describe(&kept))
     }
 
-    fn told(&self, steps: &BTreeSet<usize>) -> Vec<String> {
-        let all = words_of(self.recording, steps.iter().copied().take(MOST_TOLD));
-        let told = steps.iter().zip(all).map(|(step, words)| format!("step {step}: {words}"));
-        let more = steps.len().saturating_sub(MOST_TOLD);
-        told.chain((more > 0).then(|| format!("and {}", count(more, "more step")))).collect()
+    fn describe(&self, steps: &BTreeSet<usize>) -> Vec<String> {
+        let all = words_of(self.recording, steps.iter().copied().take(MOST_LISTED));
+        let texts = steps.iter().zip(all).map(|(step, words)| format!("step {step}: {words}"));
+        let more = steps.len().saturating_sub(MOST_LISTED);
+        texts.chain((more > 0).then(|| format!("and {}", count(more, "more step")))).collect()
     }
 
     /// The steps from just before the first loss to just after the crash.
@@ -100,12 +100,12 @@ impl<'s> Timeline<'s> {
 pub(super) fn words_of(recording: &Recording, steps: impl IntoIterator<Item = usize>) -> Vec<String> {
     let mut paths = Paths::new(&recording.trace);
     let (trace, mut passed) = (&recording.trace.steps, 0);
-    let told = steps.into_iter().map(|at| {
+    let texts = steps.into_iter().map(|at| {
         trace[passed..at].iter().for_each(|step| paths.pass(step));
         passed = at;
         words(recording, &trace[at].op, at, &paths)
     });
-    told.collect()
+    texts.collect()
 }
 
 /// The file, or the directory whose names change.

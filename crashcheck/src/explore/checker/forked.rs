@@ -65,15 +65,15 @@ impl Forked {
     /// The interpreter's next line, and what was printed until then.
     fn listen(&self, keep: Keep, limit: Duration) -> io::Result<(Option<String>, [Capture; 2])> {
         let until = Instant::now() + limit;
-        let mut said = Capture::new(self.control.try_clone()?, Keep::Last(TAIL))?;
+        let mut status = Capture::new(self.control.try_clone()?, Keep::Last(TAIL))?;
         let mut errors = Capture::new(self.errors.try_clone()?, Keep::Last(TAIL))?;
         let mut output = Capture::new(self.output.try_clone()?, keep)?;
         loop {
-            ready(&[said.wanted(), errors.wanted(), output.wanted()], until)?;
+            ready(&[status.wanted(), errors.wanted(), output.wanted()], until)?;
             // The order matters: once the status line has arrived, so has all of the child's output.
-            [&mut said, &mut errors, &mut output].into_iter().try_for_each(Capture::take)?;
-            let line = said.line().filter(|_| !output.is_over());
-            if line.is_some() || said.is_closed() || output.is_over() || Instant::now() >= until {
+            [&mut status, &mut errors, &mut output].into_iter().try_for_each(Capture::take)?;
+            let line = status.line().filter(|_| !output.is_over());
+            if line.is_some() || status.is_closed() || output.is_over() || Instant::now() >= until {
                 return Ok((line, [errors, output]));
             }
         }

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_renamed_in_one_go_is_whole() {
+    fn a_renamed_file_must_be_complete() {
         let check = |ops: Vec<Op>, expected: Result<(), &str>| {
             assert_eq!(without_data(ops, Vec::new()), expected.map_err(str::to_owned));
         };

@@ -35,10 +35,10 @@ fn cuts(micro: &MicroTrace, kinds: &[u32], from: usize) -> Vec<usize> {
     let steps = &micro.steps;
     let mut cuts: Vec<usize> = (from..=steps.len()).collect();
     cuts.sort_by_key(|cut| {
-        let is_said = *cut > 0 && matches!(steps[cut - 1].op, Op::Mark(_));
+        let is_after_note = *cut > 0 && matches!(steps[cut - 1].op, Op::Mark(_));
         // Treat the end like a sync, since one may be missing there.
         let is_before_sync = steps.get(*cut).is_none_or(|step| is_sync(&step.op));
-        (!(is_said || is_before_sync), (steps.len() - cut).reverse_bits())
+        (!(is_after_note || is_before_sync), (steps.len() - cut).reverse_bits())
     });
     by_turns(cuts, |cut| (cut.checked_sub(1).map(|before| kinds[before]), kinds.get(*cut).copied()))
 }
@@ -63,7 +63,7 @@ mod tests {
     use crashcheck_core::trace::{Ino, Step, Trace};
 
     #[test]
-    fn what_is_promised_and_what_is_alike_decide_and_then_halves() {
+    fn crash_points_are_ordered_by_priority_kind_and_bisection() {
         let create = Op::Create { path: "a".to_owned(), ino: Ino(0) };
         let write = |at| Op::SetLen { ino: Ino(0), len: at };
         let mut ops = vec![create];

@@ -66,7 +66,7 @@ impl Recorder {
                 Err(e) => error = Some(e),
             }
         }
-        if let Some(ino) = writer.ino(node.host).filter(|_| done > 0) {
+        if let Some(ino) = writer.ino(node.backing_ino).filter(|_| done > 0) {
             writer.note_write(who, ino, offset, &bytes[..done]);
         }
         match error {
@@ -78,7 +78,7 @@ impl Recorder {
     pub(super) fn set_len(&self, req: &Request, node: &Node, len: u64) -> io::Result<()> {
         let (mut writer, who) = self.begin(req, "truncate")?;
         node.open(1)?.set_len(len)?;
-        writer.cut(who, node.host, len);
+        writer.cut(who, node.backing_ino, len);
         Ok(())
     }
 
@@ -95,7 +95,7 @@ impl Recorder {
         let (mut writer, who) = self.begin(req, "fallocate")?;
         let before = file.metadata()?.len();
         rustix::fs::fallocate(file, mode, range.start, range.end - range.start)?;
-        writer.allocated(who, node.host, range, mode, [before, file.metadata()?.len()]);
+        writer.allocated(who, node.backing_ino, range, mode, [before, file.metadata()?.len()]);
         Ok(())
     }
 
@@ -117,7 +117,7 @@ impl Recorder {
         let theirs = Some((req.uid(), req.gid())).filter(|theirs| *theirs != ours);
         node.set(mode, theirs.map(|(uid, _)| uid), theirs.map(|(_, gid)| gid))?;
         let made = node.fd.metadata()?;
-        note(&mut writer, who, At { dir: parent.host, name: &names::text(name) }, &made);
+        note(&mut writer, who, At { dir: parent.backing_ino, name: &names::text(name) }, &made);
         Ok((node, self.nodes.attr(&made)))
     }
 
@@ -132,7 +132,7 @@ impl Recorder {
         let (mut writer, who) = self.begin(req, "link")?;
         rustix::fs::linkat(&node.fd, "", &parent.fd, name, AtFlags::EMPTY_PATH)?;
         let (_, linked) = self.nodes.find(&parent, name)?;
-        let at = At { dir: parent.host, name: &names::text(name) };
+        let at = At { dir: parent.backing_ino, name: &names::text(name) };
         if linked.is_symlink() {
             let target = rustix::fs::readlinkat(&node.fd, "", Vec::new())?;
             writer.made_symlink(who, at, names::text(OsStr::from_bytes(target.as_bytes())));
@@ -145,10 +145,10 @@ impl Recorder {
     pub(super) fn remove(&self, req: &Request, parent: INodeNo, name: &OsStr, dir: bool) -> io::Result<()> {
         let parent = self.nodes.parent(parent)?;
         let (mut writer, who) = self.begin(req, if dir { "rmdir" } else { "unlink" })?;
-        let was = look(&parent, name)?;
+        let was = metadata_at(&parent, name)?;
         let flags = if dir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
         rustix::fs::unlinkat(&parent.fd, name, flags)?;
-        writer.removed(who, At { dir: parent.host, name: &names::text(name) }, &was);
+        writer.removed(who, At { dir: parent.backing_ino, name: &names::text(name) }, &was);
         Ok(())
     }
 
@@ -161,14 +161,14 @@ impl Recorder {
     ) -> io::Result<()> {
         let (old, new) = (self.nodes.get(from.0)?, self.nodes.parent(to.0)?);
         let (mut writer, who) = self.begin(req, "rename")?;
-        let (moved, was) = (look(&old, from.1)?, look(&new, to.1).ok());
+        let (moved, was) = (metadata_at(&old, from.1)?, metadata_at(&new, to.1).ok());
         if flags.contains(RenameFlags::RENAME_WHITEOUT) {
             return Err(Errno::INVAL.into());
         }
         let how = rustix::fs::RenameFlags::from_bits_retain(flags.bits());
         rustix::fs::renameat_with(&old.fd, from.1, &new.fd, to.1, how)?;
         let (from, to) = (names::text(from.1), names::text(to.1));
-        let names = [At { dir: old.host, name: &from }, At { dir: new.host, name: &to }];
+        let names = [At { dir: old.backing_ino, name: &from }, At { dir: new.backing_ino, name: &to }];
         let exchanged = flags.contains(RenameFlags::RENAME_EXCHANGE);
         writer.renamed(who, names, &moved, was.as_ref(), exchanged);
         Ok(())
@@ -176,6 +176,6 @@ impl Recorder {
 }
 
 /// The metadata of a directory entry.
-fn look(dir: &Node, name: &OsStr) -> io::Result<Metadata> {
+fn metadata_at(dir: &Node, name: &OsStr) -> io::Result<Metadata> {
     fs::symlink_metadata(Path::new(&dir.proc_path()).join(name))
 }

@@ -23,7 +23,7 @@ pub(super) struct Node {
     /// An `O_PATH` descriptor of the inode.
     pub(super) fd: File,
     /// The inode number on the backing file system.
-    pub(super) host: u64,
+    pub(super) backing_ino: u64,
 }
 
 /// Something that is open.
@@ -79,7 +79,7 @@ impl Nodes {
     /// The tables of a mount over an open directory.
     pub(super) fn new(fd: File) -> io::Result<Self> {
         let meta = fd.metadata()?;
-        let node = Node { fd, host: meta.ino() };
+        let node = Node { fd, backing_ino: meta.ino() };
         Ok(Self {
             nodes: RwLock::new(HashMap::from([(1, (Arc::new(node), 1))])),
             handles: RwLock::default(),
@@ -90,8 +90,8 @@ impl Nodes {
     }
 
     /// Maps a backing inode number to a node number.
-    fn number(&self, host: u64) -> u64 {
-        if host == self.root { 1 } else { host }
+    fn number(&self, backing_ino: u64) -> u64 {
+        if backing_ino == self.root { 1 } else { backing_ino }
     }
 
     pub(super) fn get(&self, ino: INodeNo) -> io::Result<Arc<Node>> {
@@ -113,7 +113,7 @@ impl Nodes {
             return Err(Errno::XDEV.into());
         }
         let mut nodes = self.nodes.write().expect("no thread panics here");
-        let new = || (Arc::new(Node { fd, host: meta.ino() }), 0);
+        let new = || (Arc::new(Node { fd, backing_ino: meta.ino() }), 0);
         let (node, lookups) = nodes.entry(self.number(meta.ino())).or_insert_with(new);
         *lookups += 1;
         Ok((Arc::clone(node), meta))

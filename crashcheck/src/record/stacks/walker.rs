@@ -26,7 +26,7 @@ const MOST_ASKED: usize = 16;
 pub struct Walker {
     sites: Arc<Mutex<Sites>>,
     asks: SyncSender<Ask>,
-    patience_micros: AtomicU64,
+    timeout_micros: AtomicU64,
 }
 
 struct Ask {
@@ -51,19 +51,19 @@ impl Walker {
                 let _ = ask.answer.send(site);
             }
         })?;
-        Ok(Self { sites, asks, patience_micros: FIRST_MICROS.into() })
+        Ok(Self { sites, asks, timeout_micros: FIRST_MICROS.into() })
     }
 
     /// The site of the call that a thread waits in; 0 if it is not known.
     pub fn site(&self, tid: u32) -> u32 {
-        let micros = self.patience_micros.load(Ordering::Relaxed);
-        let patience = Duration::from_micros(micros);
+        let micros = self.timeout_micros.load(Ordering::Relaxed);
+        let timeout = Duration::from_micros(micros);
         let (answer, answered) = sync_channel(1);
-        if self.asks.try_send(Ask { tid, until: Instant::now() + patience, answer }).is_err() {
+        if self.asks.try_send(Ask { tid, until: Instant::now() + timeout, answer }).is_err() {
             return 0;
         }
-        answered.recv_timeout(patience).unwrap_or_else(|_| {
-            self.patience_micros.fetch_min(LEAST_MICROS.max(micros / 2), Ordering::Relaxed);
+        answered.recv_timeout(timeout).unwrap_or_else(|_| {
+            self.timeout_micros.fetch_min(LEAST_MICROS.max(micros / 2), Ordering::Relaxed);
             0
         })
     }

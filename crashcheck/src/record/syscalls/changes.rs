@@ -72,10 +72,10 @@ impl Change {
     }
 
     /// A file gets another length.
-    fn cut(host: u64, len: u64) -> Self {
+    fn cut(backing_ino: u64, len: u64) -> Self {
         Self::new("truncate", move |calls, writer, who, _| {
-            writer.cut(who, host, len);
-            calls.mappings.emptied(host, len..u64::MAX);
+            writer.cut(who, backing_ino, len);
+            calls.mappings.emptied(backing_ino, len..u64::MAX);
         })
     }
 
@@ -333,7 +333,7 @@ impl Calls {
             }
             return None;
         };
-        let host = self.file(&stat)?;
+        let backing_ino = self.file(&stat)?;
         let flags = Open::of(pid, fd)?.flags;
         let appends = flags & libc::O_APPEND != 0 || asked & libc::RWF_APPEND != 0;
         // An append ignores the call's offset (pwrite(2), "BUGS"), and may not move the file position.
@@ -342,14 +342,14 @@ impl Calls {
         let syncs_all = has(libc::O_SYNC) || asked & libc::RWF_SYNC != 0;
         let syncs = syncs_all || has(libc::O_DSYNC) || asked & libc::RWF_DSYNC != 0;
         let change = Change::new(call, move |calls, writer, who, len| {
-            let Some(file) = calls.readable(writer, &descriptor(pid, fd), host) else { return };
+            let Some(file) = calls.readable(writer, &descriptor(pid, fd), backing_ino) else { return };
             let at = match place {
                 Place::Offset(at) => Some(at),
                 Place::Position => Open::of(pid, fd).map(|open| open.position.saturating_sub(len)),
                 Place::Pointer(at) => thread.word(at).map(|after| after.saturating_sub(len)),
             };
             if let Some(at) = at {
-                calls.wrote(writer, who, host, &file, at..at + len);
+                calls.wrote(writer, who, backing_ino, &file, at..at + len);
             }
             if syncs {
                 let entered = writer.steps();
@@ -361,7 +361,7 @@ impl Calls {
 
     fn allocating(&self, thread: Thread, range: Range<u64>) -> Option<Change> {
         let stat = thread.stat(0)?;
-        let host = self.file(&stat)?;
+        let backing_ino = self.file(&stat)?;
         let mode = FallocateFlags::from_bits_retain(thread.int(1).cast_unsigned());
         Some(Change::new("fallocate", move |calls, writer, who, _| {
             let path = descriptor(thread.pid, thread.int(0));
@@ -370,9 +370,9 @@ impl Calls {
             }
             let before = stat.len();
             let after = fs::metadata(&path).map_or(before, |stat| stat.len());
-            writer.allocated(who, host, range.clone(), mode, [before, after]);
+            writer.allocated(who, backing_ino, range.clone(), mode, [before, after]);
             if mode.intersects(FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE) {
-                calls.mappings.emptied(host, range);
+                calls.mappings.emptied(backing_ino, range);
             }
         }))
     }
@@ -407,12 +407,12 @@ impl Calls {
         const SHARED: [i32; 2] = [libc::MAP_SHARED, libc::MAP_SHARED_VALIDATE];
         let is_shared = SHARED.contains(&(thread.int(3) & 0xf)) && thread.int(3) & libc::MAP_ANONYMOUS == 0;
         let stat = thread.stat(4).filter(|_| is_shared)?;
-        let (fd, host) = (thread.int(4), self.file(&stat)?);
+        let (fd, backing_ino) = (thread.int(4), self.file(&stat)?);
         let can_write = Open::of(thread.pid, fd)?.flags & libc::O_ACCMODE == libc::O_RDWR;
         let change = Change::new("mmap", move |calls, writer, _, _| {
             let path = descriptor(thread.pid, fd);
-            let file = calls.readable(writer, &path, host);
-            if file.is_some_and(|file| !calls.mappings.add(host, file)) {
+            let file = calls.readable(writer, &path, backing_ino);
+            if file.is_some_and(|file| !calls.mappings.add(backing_ino, file)) {
                 let reason = "it is mapped shared, and too large to be compared at each call";
                 gap(writer, &calls.dir, &path, reason);
             }
@@ -463,8 +463,15 @@ impl Calls {
     }
 
     /// Reads back and records a range that was just written.
-    fn wrote(&mut self, writer: &mut TraceWriter, who: Who, host: u64, file: &File, range: Range<u64>) {
-        let Some(ino) = writer.ino(host) else { return };
+    fn wrote(
+        &mut self,
+        writer: &mut TraceWriter,
+        who: Who,
+        backing_ino: u64,
+        file: &File,
+        range: Range<u64>,
+    ) {
+        let Some(ino) = writer.ino(backing_ino) else { return };
         let mut from = range.start;
         while from < range.end && !writer.is_full() {
             let len = usize::try_from(PIECE.min(range.end - from)).expect("a piece is short");
@@ -474,20 +481,20 @@ impl Calls {
                 return;
             }
             writer.note_write(who, ino, from, &bytes[..read]);
-            self.mappings.wrote(host, from, &bytes[..read]);
+            self.mappings.wrote(backing_ino, from, &bytes[..read]);
             from += read as u64;
         }
     }
 
     /// Opens a traced thread's file for reading, through `/proc`.
-    fn readable(&mut self, writer: &mut TraceWriter, path: &Path, host: u64) -> Option<Arc<File>> {
-        if let Some(file) = self.files.get(&host) {
+    fn readable(&mut self, writer: &mut TraceWriter, path: &Path, backing_ino: u64) -> Option<Arc<File>> {
+        if let Some(file) = self.files.get(&backing_ino) {
             return Some(Arc::clone(file));
         }
         match File::open(path) {
             Ok(file) => {
                 let file = Arc::new(file);
-                self.files.insert(host, Arc::clone(&file));
+                self.files.insert(backing_ino, Arc::clone(&file));
                 Some(file)
             }
             Err(_) => {
@@ -498,9 +505,9 @@ impl Calls {
     }
 
     /// Drops what is cached for an inode number that was reused.
-    fn forget(&mut self, host: u64) {
-        self.files.remove(&host);
-        self.mappings.remove(host);
+    fn forget(&mut self, backing_ino: u64) {
+        self.files.remove(&backing_ino);
+        self.mappings.remove(backing_ino);
     }
 }
 

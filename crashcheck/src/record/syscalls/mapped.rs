@@ -33,13 +33,13 @@ struct Mapped {
 
 impl Mappings {
     /// Whether a file was mapped.
-    pub(super) fn has(&self, host: u64) -> bool {
-        self.files.contains_key(&host)
+    pub(super) fn has(&self, backing_ino: u64) -> bool {
+        self.files.contains_key(&backing_ino)
     }
 
     /// Starts tracking a file. Returns `false` if it is too large or unreadable.
-    pub(super) fn add(&mut self, host: u64, file: Arc<File>) -> bool {
-        if self.has(host) {
+    pub(super) fn add(&mut self, backing_ino: u64, file: Arc<File>) -> bool {
+        if self.has(backing_ino) {
             return true;
         }
         let pages = self.files.values().map(|mapped| mapped.held.pages.from(0).count());
@@ -50,34 +50,34 @@ impl Mappings {
             if all > MOST { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(()) }
         });
         if read.is_ok() {
-            self.files.insert(host, mapped);
+            self.files.insert(backing_ino, mapped);
         }
         read.is_ok()
     }
 
     /// Stops tracking an inode number that was reused.
-    pub(super) fn remove(&mut self, host: u64) {
-        self.files.remove(&host);
+    pub(super) fn remove(&mut self, backing_ino: u64) {
+        self.files.remove(&backing_ino);
     }
 
     /// A file was written by a call.
-    pub(super) fn wrote(&mut self, host: u64, offset: u64, bytes: &[u8]) {
-        if let Some(mapped) = self.files.get_mut(&host) {
+    pub(super) fn wrote(&mut self, backing_ino: u64, offset: u64, bytes: &[u8]) {
+        if let Some(mapped) = self.files.get_mut(&backing_ino) {
             mapped.held.write(offset, bytes);
         }
     }
 
     /// A range was truncated away or zeroed.
-    pub(super) fn emptied(&mut self, host: u64, range: Range<u64>) {
-        if let Some(mapped) = self.files.get_mut(&host) {
+    pub(super) fn emptied(&mut self, backing_ino: u64, range: Range<u64>) {
+        if let Some(mapped) = self.files.get_mut(&backing_ino) {
             empty(&mut mapped.held, range);
         }
     }
 
     /// Records the stores since the last scan.
     pub(super) fn scan(&mut self, writer: &mut TraceWriter) {
-        for (host, mapped) in &mut self.files {
-            let Some(ino) = writer.ino(*host) else { continue };
+        for (backing_ino, mapped) in &mut self.files {
+            let Some(ino) = writer.ino(*backing_ino) else { continue };
             // A read error leaves a difference, which the final comparison reports as a gap.
             let _ = mapped.stores(&mut |at, bytes| writer.note_piece(writer.who("store", 0), ino, at, bytes));
         }
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_of_changed_pages_are_stores_and_are_told_once() {
+    fn changed_pages_are_recorded_once_as_stores() {
         const FAR: u64 = 1 << 40;
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(&[1; 3 * PAGE + 7], FAR).unwrap();

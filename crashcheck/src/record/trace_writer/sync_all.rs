@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_since_is_left_out() {
+    fn files_that_are_already_synced_are_skipped() {
         let write = |n| Step::from(Op::Write { ino: Ino(n), offset: 0, data: b"x"[..].into() });
         let sync = |n| Step::from(Op::SyncAll { ino: Ino(n) });
         assert_eq!(left(&[write(1), write(2), sync(1)]), [Op::SyncAll { ino: Ino(2) }]);

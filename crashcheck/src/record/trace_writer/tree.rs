@@ -20,7 +20,7 @@ pub struct At<'n> {
     pub name: &'n str,
 }
 
-fn is_told(meta: &Metadata) -> bool {
+fn is_recorded(meta: &Metadata) -> bool {
     meta.is_dir() || meta.is_file() || meta.is_symlink()
 }
 
@@ -67,7 +67,7 @@ impl TraceWriter {
         if was.is_dir() {
             self.note(who, Op::RemoveDir { path });
             self.dirs.remove(&was.ino());
-        } else if is_told(was) {
+        } else if is_recorded(was) {
             self.note(who, Op::Remove { path });
         }
     }
@@ -90,9 +90,9 @@ impl TraceWriter {
         } else if was.is_some_and(|was| was.ino() == moved.ino()) {
             // Two names of one file: nothing happens.
             return;
-        } else if is_told(moved) {
+        } else if is_recorded(moved) {
             self.note(who, Op::Rename { from: old, to: new });
-        } else if was.is_some_and(is_told) {
+        } else if was.is_some_and(is_recorded) {
             self.note(who, Op::Remove { path: new });
         }
         if moved.is_dir() {
@@ -101,8 +101,8 @@ impl TraceWriter {
     }
 
     /// A file has another length.
-    pub fn cut(&mut self, who: Who, host: u64, len: u64) {
-        if let Some(ino) = self.ino(host) {
+    pub fn cut(&mut self, who: Who, backing_ino: u64, len: u64) {
+        if let Some(ino) = self.ino(backing_ino) {
             self.note(who, Op::SetLen { ino, len });
         }
     }
@@ -135,12 +135,12 @@ impl TraceWriter {
     pub fn allocated(
         &mut self,
         who: Who,
-        host: u64,
+        backing_ino: u64,
         range: Range<u64>,
         mode: FallocateFlags,
         [before, after]: [u64; 2],
     ) {
-        let Some(ino) = self.ino(host) else { return };
+        let Some(ino) = self.ino(backing_ino) else { return };
         if mode.intersects(FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE) {
             let len = range.end.min(before).saturating_sub(range.start);
             self.note(who, Op::Zero { ino, offset: range.start, len });

@@ -1,7 +1,7 @@
-//! What the workloads and checkers of the crates share: entries with a number, and how a state is asked for.
+//! The workload entries and the command line that all Rust subjects share. It depends on none of the tested crates.
 //!
-//! I own the conversation with crashcheck: a program is run as `NAME prepare DIR`, before the recording, as
-//! `NAME workload DIR`, and with the directory in `CRASHCHECK_DIR` as `NAME check`. I know none of the crates.
+//! crashcheck runs a subject as `NAME prepare DIR` before recording, as `NAME workload DIR` while recording, and as
+//! `NAME check` on each crash state, whose directory is in `CRASHCHECK_DIR`.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ pub fn entry(number: usize) -> Vec<u8> {
     format!("entry {number} ").into_bytes().into_iter().chain([b'x'; 300]).collect()
 }
 
-/// Says that all entries up to this one are durable.
+/// Acknowledges all entries up to this one as durable.
 pub fn acknowledge(number: usize) -> Result<(), String> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "durable-ack {number}").and_then(|()| out.flush()).map_err(|e| e.to_string())
@@ -33,7 +33,7 @@ pub fn judge(found: &[Vec<u8>], acknowledged: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs what the arguments say; `find` gives the entries that are in the directory.
+/// Runs the subcommand in the arguments. `find` returns the entries in the directory.
 pub fn main(
     prepare: fn(&Path) -> Result<(), String>,
     workload: fn(&Path) -> Result<(), String>,

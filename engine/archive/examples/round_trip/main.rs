@@ -1,7 +1,7 @@
 //! `round_trip PLACE KILLS [SEED]`: kills a node with its uploader again and again, then restores three positions.
 //!
 //! Nothing that was acknowledged or pushed may be gone, the archive may have no gap, and each restored store must equal one
-//! that was never killed. The seed names the delays; the scheduler has its say too.
+//! that was never killed. The seed sets the delays, but the result also depends on scheduling.
 
 mod history;
 
@@ -61,15 +61,15 @@ fn kill(dir: &Path, place: &str, after_push: bool, delay: Duration) -> Result<Ve
         .stdout(Stdio::piped())
         .spawn()?;
     let mut lines = BufReader::new(node.stdout.take().context("its output")?).lines().map_while(Result::ok);
-    let mut said: Vec<String> = Vec::new();
-    while after_push && said.last().is_none_or(|line| !line.starts_with("pushed")) {
-        said.push(lines.next().context("the node ended")?);
+    let mut printed: Vec<String> = Vec::new();
+    while after_push && printed.last().is_none_or(|line| !line.starts_with("pushed")) {
+        printed.push(lines.next().context("the node ended")?);
     }
     std::thread::sleep(delay);
     node.kill()?;
     ensure!(node.wait()?.code().is_none(), "the node ended by itself");
-    said.extend(lines);
-    let numbers = |word| said.iter().filter_map(move |line| line.strip_prefix(word)?.parse::<u64>().ok());
+    printed.extend(lines);
+    let numbers = |word| printed.iter().filter_map(move |line| line.strip_prefix(word)?.parse::<u64>().ok());
     ensure!(
         numbers("acknowledged ").max() <= Some(Store::open_read_only(dir)?.1.position.0),
         "records are lost"

@@ -1,4 +1,4 @@
-//! An archive whose uploader dies at each call, whose objects are damaged one by one, and that others want too (P42).
+//! Archives under an uploader that dies at each call, corruption of each object, and concurrent writers (P42).
 
 #[path = "../../examples/round_trip/history.rs"]
 mod history;
@@ -54,7 +54,7 @@ fn push_at(archive: &Archive, engine: &Engine<MemVfs>, positions: &[u64]) {
     }
 }
 
-/// A restore is exact, or leaves no store and takes no room.
+/// A restore is exact, or leaves no store and uses no space.
 fn restore(archive: &Archive, position: Option<u64>) -> Result<u64> {
     let vfs = MemVfs::new();
     let reached = archive.restore_in(position.map(Position), &vfs, Purpose::Original);
@@ -65,7 +65,7 @@ fn restore(archive: &Archive, position: Option<u64>) -> Result<u64> {
 }
 
 #[test]
-fn every_position_comes_back_and_segments_go_once_they_are_archived() {
+fn every_position_is_restored_and_archived_segments_are_released() {
     let ((engine, _), (archive, _)) = (node(1, 99), empty());
     assert!(matches!(restore(&archive, None), Err(Error::Empty)));
     push_at(&archive, &engine, &[3, 25, 26, 45]);
@@ -97,7 +97,7 @@ fn a_file_of_several_blocks_is_sent_once() {
 }
 
 #[test]
-fn what_was_gone_before_a_push_is_said_to_be() {
+fn records_removed_before_a_push_are_reported_as_a_gap() {
     for pins in [1, 99] {
         let ((engine, _), (archive, _)) = (node(1, pins), empty());
         push_at(&archive, &engine, &[3, 65]);
@@ -157,7 +157,7 @@ fn a_push_that_ends_at_any_call_is_resumed() {
 }
 
 #[test]
-fn a_restore_whose_storage_vanishes_says_so() {
+fn a_restore_fails_cleanly_when_its_storage_vanishes() {
     let ((engine, _), (archive, objects)) = (node(1, 99), empty());
     push_at(&archive, &engine, &[12, 25]);
     let fails = |last| {
@@ -193,7 +193,7 @@ fn a_push_from_outside_outlasts_a_writer() {
 }
 
 #[test]
-fn rot_of_the_store_is_not_archived() {
+fn corruption_in_the_store_is_not_archived() {
     let ((engine, vfs), (archive, _)) = (node(1, 99), empty());
     push_at(&archive, &engine, &[2]);
     HISTORY.run_to(&engine, 19).unwrap();
@@ -201,13 +201,13 @@ fn rot_of_the_store_is_not_archived() {
     let find =
         |path| Some((path, image.read(path)?.windows(32).position(|bytes| *bytes == entry.data[..32])?));
     let (path, at) = image.files.keys().map(String::as_str).find_map(find).unwrap();
-    vfs.open(path).unwrap().write_at(b"rot", at as u64).unwrap();
+    vfs.open(path).unwrap().write_at(b"bad", at as u64).unwrap();
     assert!(matches!(archive.push(&engine), Err(Error::Store(seawall::Error::Damaged { .. }))));
     assert_eq!(restore(&archive, None).unwrap(), 2);
 }
 
 #[test]
-fn nobody_writes_over_what_another_has_archived() {
+fn a_push_never_overwrites_another_push() {
     for (raced, number) in [("put OWNER", 2), ("put points/0000000001", 1)] {
         let ((winner, _), (loser, _), (archive, objects)) = (node(1, 9), node(number, 9), empty());
         let slow = fated(&objects, move |call| {
@@ -228,7 +228,7 @@ fn nobody_writes_over_what_another_has_archived() {
 }
 
 #[test]
-fn a_store_that_went_back_is_refused_also_when_it_has_overtaken() {
+fn a_rolled_back_store_is_refused_even_after_it_catches_up() {
     let ((engine, _), (archive, _), vfs) = (node(1, 99), empty(), MemVfs::new());
     push_at(&archive, &engine, &[3, 12]);
     archive.restore_in(Some(Position(10)), &vfs, Purpose::Original).unwrap();
@@ -275,14 +275,14 @@ fn each_damaged_object_is_named_and_never_restored_silently() {
         }
         fs::write(path, sound).unwrap();
     }
-    objects.iter().for_each(|path| fs::write(path, b"rot").unwrap());
+    objects.iter().for_each(|path| fs::write(path, b"bad").unwrap());
     assert!(matches!(archive.push(&engine), Err(Error::Damaged { .. })));
     archive.repair(&engine.backup().unwrap()).unwrap();
     assert_eq!(restore(&archive, None).unwrap(), 25);
 }
 
 #[test]
-fn a_point_that_lies_under_a_right_hash_is_refused() {
+fn an_inconsistent_point_with_a_valid_hash_is_refused() {
     let ((engine, _), home) = (node(1, 9), tempfile::tempdir().unwrap());
     let (archive, path) = (Archive::create(&home).unwrap(), home.path().join("points/0000000001"));
     push_at(&archive, &engine, &[3]);
@@ -304,7 +304,7 @@ fn a_point_that_lies_under_a_right_hash_is_refused() {
 }
 
 #[test]
-fn a_push_mends_what_is_gone_cut_short_or_no_file() {
+fn a_push_repairs_missing_truncated_and_replaced_objects() {
     let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
     let archive = Archive::create(&home).unwrap();
     push_at(&archive, &engine, &[25]);
@@ -338,7 +338,7 @@ fn blocks_are_private_and_behind_no_link() {
 }
 
 #[test]
-fn a_restore_takes_no_room_of_another_file_system() {
+fn a_restore_uses_no_space_on_another_file_system() {
     let ((engine, _), (archive, _), home) = (node(1, 99), empty(), tempfile::tempdir().unwrap());
     push_at(&archive, &engine, &[25]);
     let (elsewhere, dir) = (tempfile::tempdir_in("/dev/shm").unwrap(), home.path().join("mounted"));
