@@ -22,10 +22,7 @@ use crashcheck_core::subject::{Checked, Subject, Violation};
 use crashcheck_core::trace::{Cut, Ino, Op, Trace};
 use proptest::prelude::*;
 
-#[path = "states/toys.rs"]
-mod toys;
-
-use toys::{Disk, Kind, Shows, Toy};
+use crate::toys::{Disk, Kind, Shows, Toy};
 
 /// Judges nothing; remembers every state that it was given.
 #[derive(Default)]
@@ -211,7 +208,7 @@ fn data_stays_volatile_after_a_failed_sync_until_rewritten() {
     disk.fail(Op::SyncData { ino: f });
     disk.step(Op::SyncData { ino: f });
     disk.step(Op::SyncAll { ino: f });
-    assert_eq!(last_cut(&disk.trace, &bounds()).len(), 2, "a later success says nothing");
+    assert_eq!(last_cut(&disk.trace, &bounds()).len(), 2, "a later success makes nothing durable");
     disk.write(f, 0, A);
     assert_eq!(last_cut(&disk.trace, &bounds()).len(), 2);
     disk.step(Op::SyncData { ino: f });

@@ -211,7 +211,7 @@ fn the_readme_shows_what_a_failure_prints() {
         Err(_) if acks.is_empty() => Ok(()),
         other => Err(format!("conf: {other:?}")),
     });
-    assert!(include_str!("../README.md").contains(report.to_string().trim_end()), "{report}");
+    assert!(include_str!("../../README.md").contains(report.to_string().trim_end()), "{report}");
 }
 
 #[test]
