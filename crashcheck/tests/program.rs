@@ -3,95 +3,185 @@
 //! With a role in its environment it acts as a workload or checker. Otherwise it runs each case against the real
 //! `crashcheck`. Without root and `/dev/fuse` the cases are counted as ignored.
 
+use std::cell::Cell;
 use std::env;
-use std::panic::catch_unwind;
-use std::path::Path;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
 
-/// The cases and what they need.
+use libtest_mimic::{Arguments, Completion, Trial};
+
+mod common;
+
 mod program {
-    mod alone;
-    mod apart;
-    mod attacks;
-    pub(crate) mod cases;
-    mod causes;
-    mod controls;
-    mod fuzzed;
-    mod holes;
-    mod hostile;
-    mod killed;
-    mod manners;
-    mod mount;
-    mod others;
-    mod pages;
-    mod promises;
-    mod quick;
+    pub(crate) mod basics;
+    pub(crate) mod classes;
+    pub(crate) mod controls;
+    pub(crate) mod escaping;
+    pub(crate) mod fixture;
+    pub(crate) mod forged_recordings;
+    pub(crate) mod fuzz;
+    pub(crate) mod hardening;
+    pub(crate) mod interpreters;
+    pub(crate) mod isolation;
+    pub(crate) mod kills;
+    pub(crate) mod mount;
+    pub(crate) mod one_step;
+    pub(crate) mod output_limits;
+    pub(crate) mod ptrace;
+    pub(crate) mod reports;
     pub(crate) mod roles;
-    mod scripts;
-    mod talk;
-    mod tool;
-    mod unmapping;
-    mod words;
+    pub(crate) mod search;
+    pub(crate) mod sparse_files;
+    pub(crate) mod subjects;
+    pub(crate) mod unmapping;
+    pub(crate) mod usage;
 }
 
-use program::{cases, roles};
+/// Pairs each function with its path, which is the name of the case.
+macro_rules! cases {
+    ($($module:ident::$case:ident,)*) => {
+        &[$((concat!(stringify!($module), "::", stringify!($case)), program::$module::$case)),*]
+    };
+}
 
-/// The environment variable that selects a role.
-pub(crate) const ROLE: &str = "CRASHCHECK_TEST_ROLE";
+/// A case that is missing here is reported as dead code.
+const CASES: &[(&str, fn())] = cases![
+    basics::rename_without_sync_is_found,
+    basics::file_sync_alone_can_lose_the_rename,
+    basics::rename_with_both_syncs_passes,
+    basics::options_take_units_stdin_and_tilde,
+    basics::mapped_writes_are_recorded,
+    basics::msync_covers_only_its_range,
+    basics::io_uring_is_recorded,
+    basics::write_that_missed_a_group_commit_is_found,
+    basics::every_operation_is_recorded,
+    basics::dsync_write_is_a_write_and_a_sync,
+    basics::lookup_is_an_acknowledgement,
+    basics::changes_by_the_checker_are_undone,
+    basics::persistent_checker_gives_the_same_result,
+    basics::broken_checker_is_a_harness_error,
+    basics::same_seed_gives_the_same_states,
+    basics::state_is_replayed,
+    basics::recording_over_a_limit_is_not_measured,
+    basics::failing_workload_is_reported,
+    basics::unreadable_recording_is_rejected,
+    basics::crash_during_recovery_is_found,
+    basics::fail_fast_stops_at_the_first_failure,
+    basics::undetected_sync_removals_are_reported,
+    basics::injected_errors_are_followed_by_crashes,
+    basics::interrupt_leaves_nothing_behind,
+    basics::directory_can_stall_again_at_once,
+    basics::program_may_be_inside_the_directory,
+    basics::kill_leaves_nothing_behind,
+    classes::unsynced_mapping_is_one_class,
+    classes::varying_messages_are_one_class,
+    classes::random_file_names_match_the_baseline,
+    classes::finding_lists_the_profiles_of_its_state,
+    classes::torn_sectors_are_reported_separately,
+    controls::correct_stores_pass,
+    controls::repair_of_a_torn_state_is_explored,
+    escaping::control_characters_never_reach_the_output,
+    forged_recordings::replaced_directory_is_untouched,
+    forged_recordings::foreign_recording_needs_at,
+    forged_recordings::directory_name_is_quoted,
+    forged_recordings::impossible_recording_is_rejected,
+    forged_recordings::modes_grant_nothing,
+    forged_recordings::second_recorder_is_refused,
+    fuzz::finds_the_minimal_program,
+    fuzz::broken_adapter_is_not_a_finding,
+    hardening::needed_directories_are_not_mounted_over,
+    hardening::working_directory_is_not_interpreted,
+    hardening::small_recording_takes_little_memory,
+    hardening::endless_renames_are_rejected,
+    hardening::insecure_key_is_not_trusted,
+    hardening::compressible_recording_round_trips,
+    hardening::recorder_keeps_its_umask_and_follows_no_link,
+    hardening::user_option_drops_privileges,
+    hardening::mutated_recording_is_rejected_or_usable,
+    hardening::root_commands_are_confined,
+    hardening::states_are_written_as_the_checkers_user,
+    interpreters::call_sites_in_debug_rust,
+    interpreters::call_sites_in_python,
+    interpreters::call_sites_in_node,
+    interpreters::fork_server_matches_a_fresh_process,
+    isolation::temporary_directories_are_private,
+    isolation::mounts_in_temporary_directories_stay_visible,
+    isolation::missing_overlay_is_reported,
+    kills::kill_at_any_moment_leaves_nothing_behind,
+    kills::orphan_does_not_ask_to_be_traced,
+    mount::finds_only_the_injected_bug,
+    mount::restarts_on_the_crash_state,
+    mount::checks_acknowledgements_of_earlier_boots,
+    mount::stops_all_nodes_at_once,
+    mount::takes_several_directories,
+    mount::hangs_syncs_and_flips_bits,
+    mount::injects_errors_and_fills_the_disk,
+    mount::reacts_to_signals_and_renames,
+    one_step::finds_a_bug_without_a_checker,
+    one_step::checks_a_command_that_runs_only_once,
+    one_step::matches_record_and_explore,
+    one_step::failed_or_idle_command_does_not_pass,
+    one_step::example_in_the_usage_finds_a_bug,
+    output_limits::checker_that_does_not_read_times_out,
+    output_limits::unsolicited_answer_is_rejected,
+    output_limits::checker_output_is_bounded,
+    output_limits::program_output_is_bounded,
+    ptrace::records_the_same_steps_as_fuse,
+    ptrace::records_concurrent_threads,
+    ptrace::finds_mapped_writes_by_comparison,
+    ptrace::io_uring_is_refused_or_not_measured,
+    ptrace::write_to_a_closed_descriptor_acknowledges,
+    ptrace::files_move_in_and_out,
+    ptrace::needs_no_privileges,
+    ptrace::leaves_nothing_behind,
+    ptrace::missing_permission_is_an_error,
+    ptrace::finding_has_the_call_site,
+    ptrace::secondary_thread_may_exec,
+    ptrace::changed_executable_gives_no_symbols,
+    ptrace::no_stacks_omits_call_sites,
+    reports::html_is_complete_and_self_contained,
+    reports::every_verdict_is_reported,
+    reports::sync_and_syncfs_are_recorded,
+    reports::syncfs_of_another_file_system_is_ignored,
+    reports::tracing_keeps_signals_and_exit_codes,
+    search::expect_opens,
+    search::expect_sqlite,
+    search::expect_log_kv_and_consensus,
+    search::baseline_accepts_only_known_findings,
+    search::random_stage_ends_without_new_states,
+    search::resume_continues_the_search,
+    search::incomplete_search_does_not_pass,
+    sparse_files::holes_take_no_memory,
+    sparse_files::limit_counts_all_data,
+    subjects::run_without_privileges,
+    subjects::die_with_crashcheck,
+    unmapping::concurrent_unmapping_is_recorded,
+    unmapping::endless_unmapping_times_out,
+    usage::errors_suggest_a_fix,
+    usage::show_and_replay_print_json,
+    usage::progress_and_colours_need_a_terminal,
+];
 
-/// Cases that could not be run.
-static SKIPPED: AtomicUsize = AtomicUsize::new(0);
+thread_local! {
+    /// Why the current case could not run, if so.
+    static SKIPPED: Cell<Option<String>> = const { Cell::new(None) };
+}
 
-/// Says that a case cannot be run here.
+/// Marks the current case as ignored.
 pub(crate) fn skip(why: &str) {
-    SKIPPED.fetch_add(1, Ordering::Relaxed);
-    println!("  not run, because {why}");
+    SKIPPED.set(Some(why.to_owned()));
 }
 
 fn main() -> ExitCode {
-    if let Some(role) = env::args().nth(1).filter(|_| env::var_os(ROLE).is_some()) {
-        return roles::play(&role);
+    if let Some(role) = env::args().nth(1).filter(|_| env::var_os(common::ROLE).is_some()) {
+        return program::roles::play(&role);
     }
-    let filter = env::args().skip(1).find(|argument| !argument.starts_with('-')).unwrap_or_default();
-    let cases: Vec<_> = cases::CASES.iter().filter(|(name, _)| name.contains(&filter)).collect();
-    if let Some(missing) = missing() {
-        println!("not run, because {missing}: {} cases", cases.len());
-        println!("test result: ok. 0 passed; 0 failed; {} ignored; 0 measured; 0 filtered out", cases.len());
-        return ExitCode::SUCCESS;
-    }
-    let begun = Instant::now();
-    let mut failed: Vec<&str> = Vec::new();
-    for (name, case) in &cases {
-        let skipped = SKIPPED.load(Ordering::Relaxed);
-        let passed = catch_unwind(case).is_ok();
-        let verdict = match passed {
-            false => "FAILED",
-            true if SKIPPED.load(Ordering::Relaxed) > skipped => "ignored",
-            true => "ok",
-        };
-        println!("test {name} ... {verdict}");
-        failed.extend((!passed).then_some(*name));
-    }
-    let ignored = SKIPPED.load(Ordering::Relaxed);
-    let passed = cases.len() - failed.len() - ignored;
-    let verdict = if failed.is_empty() { "ok" } else { "FAILED" };
-    println!(
-        "\ntest result: {verdict}. {passed} passed; {} failed; {ignored} ignored; 0 measured; {} filtered out; finished in {:.2}s\n",
-        failed.len(),
-        cases::CASES.len() - cases.len(),
-        begun.elapsed().as_secs_f64()
-    );
-    if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-/// The missing requirement, if any.
-fn missing() -> Option<&'static str> {
-    if !Path::new("/dev/fuse").exists() {
-        return Some("there is no /dev/fuse");
-    }
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let is_root = status.lines().any(|line| line.starts_with("Uid:\t0\t0"));
-    (!is_root).then_some("this is not root")
+    let trials = CASES.iter().map(|&(name, case)| {
+        Trial::ignorable_test(name, move || {
+            common::missing_for_mounting().map_or_else(case, skip);
+            Ok(SKIPPED.take().map_or(Completion::Completed, Completion::ignored_with))
+        })
+    });
+    // Cases run one at a time, because some copy and execute programs, and others inspect the machine's loop devices.
+    let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
+    libtest_mimic::run(&arguments, trials.collect()).exit_code()
 }

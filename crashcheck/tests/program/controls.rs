@@ -3,18 +3,16 @@
 //! Each has a variant without one sync that must fail, which shows that its checker can detect a bug.
 
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::thread;
 
 use crashcheck_core::profile::Profile;
 
-use super::causes::{filled, number};
-use super::roles::{ack, acks, fail, prepared};
-use super::tool::Bench;
-
-type Done = io::Result<()>;
+use super::classes::{filled, number};
+use super::fixture::setting;
+use super::roles::{Done, ack, acks, fail, prepared};
+use crate::common::Fixture;
 
 /// The offsets of two records that change together, the recovery header and the recovery data.
 const RECORDS: [usize; 2] = [0, 4096];
@@ -23,19 +21,8 @@ const AREA: usize = HEAD + 512;
 const RECORD: usize = 600;
 const INDEX: usize = 32;
 
-/// Plays a role, if it is one of these.
-pub(crate) fn play(role: &str, dir: &Path, synced: bool) -> Option<Done> {
-    Some(match role {
-        "recovery-area" => transactions(dir, synced),
-        "check-recovery-area" => recover(dir),
-        "indexed-log" => append(dir, synced),
-        "check-indexed-log" => read_log(dir),
-        _ => return None,
-    })
-}
-
 fn rounds() -> usize {
-    super::killed::number("CRASHCHECK_CONTROL_ROUNDS", 2) as usize
+    setting("CRASHCHECK_CONTROL_ROUNDS", 2) as usize
 }
 
 /// What a transaction leaves in a record.
@@ -44,7 +31,7 @@ fn record(n: usize) -> Vec<u8> {
 }
 
 /// Writes both records in place, then invalidates the recovery area.
-fn settle(file: &File, record: &[u8]) -> Done {
+fn apply(file: &File, record: &[u8]) -> Done {
     RECORDS.iter().try_for_each(|at| file.write_all_at(record, *at as u64))?;
     file.sync_data()?;
     file.write_all_at(&[0; 4], HEAD as u64)?;
@@ -52,7 +39,7 @@ fn settle(file: &File, record: &[u8]) -> Done {
 }
 
 /// Commits like tdb: the old bytes go to a recovery area, which a magic number without a checksum marks as valid.
-fn transactions(dir: &Path, synced: bool) -> Done {
+pub(crate) fn transactions(dir: &Path, synced: bool) -> Done {
     let file = prepared(dir, "db", 12 << 10)?;
     for n in 1..=rounds() {
         file.write_all_at(&record(n - 1), AREA as u64)?;
@@ -61,18 +48,18 @@ fn transactions(dir: &Path, synced: bool) -> Done {
         }
         file.write_all_at(b"UNDO", HEAD as u64)?;
         file.sync_data()?;
-        settle(&file, &record(n))?;
+        apply(&file, &record(n))?;
         ack(&n.to_string());
     }
     Ok(())
 }
 
-fn recover(dir: &Path) -> Done {
+pub(crate) fn recover(dir: &Path) -> Done {
     let path = dir.join("db");
     let bytes = fs::read(&path).unwrap_or_default();
     match bytes.get(HEAD..HEAD + 4) {
         None if acks().is_empty() => return Ok(()),
-        Some(b"UNDO") => settle(&File::options().write(true).open(&path)?, &bytes[AREA..AREA + RECORD])?,
+        Some(b"UNDO") => apply(&File::options().write(true).open(&path)?, &bytes[AREA..AREA + RECORD])?,
         Some([0, 0, 0, 0]) => {}
         _ => return fail("the recovery area has a bad magic"),
     }
@@ -83,7 +70,7 @@ fn recover(dir: &Path) -> Done {
 }
 
 /// Two threads write entries, and for each a record of 32 bytes without a checksum. Those share sectors.
-fn append(dir: &Path, synced: bool) -> Done {
+pub(crate) fn append(dir: &Path, synced: bool) -> Done {
     let (log, index) = (prepared(dir, "log", 0)?, prepared(dir, "index", 4096)?);
     let write = |first: usize| {
         (first..=2 * rounds()).step_by(2).try_for_each(|n| {
@@ -101,7 +88,7 @@ fn append(dir: &Path, synced: bool) -> Done {
     })
 }
 
-fn read_log(dir: &Path) -> Done {
+pub(crate) fn read_log(dir: &Path) -> Done {
     let [log, index] = ["log", "index"].map(|name| fs::read(dir.join(name)).unwrap_or_default());
     let mut missing = acks();
     for (n, entry) in index.chunks(INDEX).enumerate().filter(|(_, entry)| *entry != [0; INDEX]) {
@@ -114,11 +101,11 @@ fn read_log(dir: &Path) -> Done {
 }
 
 /// `posix-strict` allows every state of the other profiles, so those are only tried where a size is given.
-pub(crate) fn pass() {
+pub(crate) fn correct_stores_pass() {
     for store in ["recovery-area", "indexed-log"] {
-        let (bench, check) = (Bench::of(&format!("{store}-synced")), format!("check-{store}"));
+        let (fixture, check) = (Fixture::of(&format!("{store}-synced")), format!("check-{store}"));
         for profile in Profile::ALL.iter().take(if rounds() > 2 { usize::MAX } else { 1 }) {
-            let json = bench.explore(&check, &["--profile", profile.name()]).ends(0).json();
+            let json = fixture.explore(&check, &["--profile", profile.name()]).ends(0).json();
             let (states, torn) = (&json["distinct_states"], &json["torn_states"]);
             println!(
                 "  {store}, {}: PASS in {states} states; {torn} fail with a torn sector",
@@ -126,19 +113,18 @@ pub(crate) fn pass() {
             );
             assert!(torn.as_u64() > Some(0), "it relies on whole sectors: {json}");
         }
-        Bench::of(store).explore(&check, &["--fail-fast"]).ends(1);
+        Fixture::of(store).explore(&check, &["--fail-fast"]).ends(1);
     }
 }
 
 /// Recovery repairs only a torn file, and does so in place.
-pub(crate) fn repairs() {
-    let bench = Bench::new();
-    fs::write(bench.data().join("f"), "aa").unwrap();
-    bench.record_shell(&[], "printf bb 1<> data/f").ends(0);
+pub(crate) fn repair_of_a_torn_state_is_explored() {
+    let fixture = Fixture::new();
+    fixture.write("data/f", "aa");
+    fixture.record_shell(&[], "printf bb 1<> data/f").ends(0);
     let check = "case $(cat f) in aa | bb) ;; ab | ba) printf aa > f ;; *) exit 1 ;; esac";
     let explore = ["explore", "run.trace", "--json", "--nested", "1", "--check", check];
-    let json = bench.run(&explore).ends(0).json();
+    let json = fixture.run(&explore).ends(0).json();
     assert_eq!(json["classes"][0]["only_torn"], true, "{json}");
-    let ran = bench.run(&[&explore[..], &["--tears", "1"]].concat()).ends(1);
-    assert!(ran.out.contains("within its own recovery"), "{}", ran.out);
+    fixture.run(&[&explore[..], &["--tears", "1"]].concat()).ends(1).out_has("within its own recovery");
 }

@@ -21,7 +21,7 @@ use crashcheck::program::stalling::StallingDir;
 use io_uring::{IoUring, opcode, types};
 use rustix::fs::{FallocateFlags, RenameFlags};
 
-type Done = io::Result<()>;
+pub(crate) type Done = io::Result<()>;
 
 /// Plays a role on the directory in the second argument.
 pub(crate) fn play(role: &str) -> ExitCode {
@@ -43,22 +43,16 @@ fn play_on(role: &str, dir: PathBuf) -> Done {
         "publish-and-retry" => publish_and_retry(&dir),
         "map" => map(&dir, synced),
         "map-record" => map_record(&dir, synced),
-        "check-map-record" => {
-            if acks().is_empty() {
-                Ok(())
-            } else {
-                check_map(&dir)
-            }
-        }
+        "check-map-record" if acks().is_empty() => Ok(()),
         "ring" => ring(&dir, synced),
         "group-commit" => group_commit(&dir, true),
         "group-commit-late" => group_commit(&dir, false),
         "everything" => everything(&dir),
         "dsync" => dsync(&dir),
         "gigabytes" => gigabytes(&dir),
-        "write-far" => super::holes::write_far(&dir),
-        "check-far" => super::holes::check_far(&dir),
-        "store-much" => super::holes::store_much(&dir),
+        "write-far" => super::sparse_files::write_far(&dir),
+        "check-far" => super::sparse_files::check_far(&dir),
+        "store-much" => super::sparse_files::store_much(&dir),
         "write-and-unmap" => super::unmapping::write_and_unmap(&dir, super::unmapping::ROUNDS),
         "write-and-unmap-for-ever" => super::unmapping::write_and_unmap(&dir, usize::MAX),
         "sleep" => sleep(&dir),
@@ -72,30 +66,30 @@ fn play_on(role: &str, dir: PathBuf) -> Done {
         "pairs" => store(&dir, &PAIRS, synced),
         "entries" => store(&dir, &ENTRIES, synced),
         "check-publish" => check_publish(&dir),
-        "check-map" => check_map(&dir),
+        "check-map" | "check-map-record" => check_map(&dir),
         "check-slots" => check_slots(&dir),
         "check-dsync" => check_dsync(&dir),
         "check-and-meddle" => check_and_meddle(&dir),
         "recover-in-place" => recover(&dir, false),
         "recover-by-rename" => recover(&dir, true),
-        "publish-without-rights" => rightless(&dir).and_then(|()| publish(&dir, true, true)),
-        "check-without-rights" => rightless(&dir).and_then(|()| check_publish(&dir)),
-        "serve-without-rights" => serve(|dir| rightless(dir).and_then(|()| check_publish(dir))),
+        "publish-without-rights" => check_unprivileged(&dir).and_then(|()| publish(&dir, true, true)),
+        "check-without-rights" => check_unprivileged(&dir).and_then(|()| check_publish(&dir)),
+        "serve-without-rights" => serve(|dir| check_unprivileged(dir).and_then(|()| check_publish(dir))),
         "check-lock-files" => lock_files(&dir),
-        "mapped-log" => super::causes::log(&dir, synced),
-        "mapped-table" => super::causes::table(&dir),
-        "pages" => super::causes::pages(&dir),
-        "json" => super::causes::json(&dir),
-        "header" => super::causes::header(&dir),
-        "publish-at-random" => super::causes::publish_at_random(&dir),
-        "publish-and-move" => super::causes::publish_and_move(&dir),
-        "check-mapped-log" => super::causes::check_log(&dir),
-        "check-mapped-table" => super::causes::check_table(&dir),
-        "check-pages" => super::causes::check_pages(&dir),
-        "check-json" => super::causes::check_json(&dir),
-        "check-header" => super::causes::check_header(&dir),
-        "odd-words" => super::words::write_odd(&dir),
-        "check-odd-words" => super::words::check_odd(&dir),
+        "mapped-log" => super::classes::log(&dir, synced),
+        "mapped-table" => super::classes::table(&dir),
+        "pages" => super::classes::pages(&dir),
+        "json" => super::classes::json(&dir),
+        "header" => super::classes::header(&dir),
+        "publish-at-random" => super::classes::publish_at_random(&dir),
+        "publish-and-move" => super::classes::publish_and_move(&dir),
+        "check-mapped-log" => super::classes::check_log(&dir),
+        "check-mapped-table" => super::classes::check_table(&dir),
+        "check-pages" => super::classes::check_pages(&dir),
+        "check-json" => super::classes::check_json(&dir),
+        "check-header" => super::classes::check_header(&dir),
+        "odd-words" => super::escaping::write_odd(&dir),
+        "check-odd-words" => super::escaping::check_odd(&dir),
         "check-nothing" => Ok(()),
         "check-hangs" => hang(),
         "check-dies" => process::abort(),
@@ -107,7 +101,11 @@ fn play_on(role: &str, dir: PathBuf) -> Done {
             serve(check_publish)
         }
         "serve-and-die" => serve(|dir| check_publish(dir).inspect_err(|_| process::abort())),
-        _ => super::controls::play(name, &dir, synced).unwrap_or_else(|| fail(format!("no role {role}"))),
+        "recovery-area" => super::controls::transactions(&dir, synced),
+        "check-recovery-area" => super::controls::recover(&dir),
+        "indexed-log" => super::controls::append(&dir, synced),
+        "check-indexed-log" => super::controls::read_log(&dir),
+        _ => fail(format!("no role {role}")),
     }
 }
 
@@ -118,7 +116,7 @@ fn hang() -> ! {
 }
 
 /// Fails if this program may do what only root may, or sees a process that is not its own.
-fn rightless(dir: &Path) -> Done {
+fn check_unprivileged(dir: &Path) -> Done {
     let status = fs::read_to_string("/proc/self/status")?;
     let field =
         |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("").trim().to_owned();
@@ -167,8 +165,7 @@ pub(crate) fn ack(text: &str) {
 
 /// The acknowledgements passed to a checker.
 pub(crate) fn acks() -> Vec<String> {
-    let acks =
-        fs::read_to_string(env::var_os("CRASHCHECK_ACKS").expect("a checker is told")).expect("a file");
+    let acks = fs::read_to_string(env::var_os("CRASHCHECK_ACKS").expect("a checker has it")).expect("a file");
     acks.lines().map(str::to_owned).collect()
 }
 
@@ -207,18 +204,18 @@ pub(crate) fn publish(dir: &Path, file: bool, name: bool) -> Done {
 }
 
 /// Operations, and what the store holds after each.
-type Story = [(&'static str, &'static str); 3];
-const LINES: Story = [("one", "one\n"), ("two", "one\ntwo\n"), ("three", "one\ntwo\nthree\n")];
-const PAIRS: Story = [("set a 1", "a 1\n"), ("set b 2", "a 1\nb 2\n"), ("del a", "b 2\n")];
-const ENTRIES: Story = [
+type History = [(&'static str, &'static str); 3];
+const LINES: History = [("one", "one\n"), ("two", "one\ntwo\n"), ("three", "one\ntwo\nthree\n")];
+const PAIRS: History = [("set a 1", "a 1\n"), ("set b 2", "a 1\nb 2\n"), ("del a", "b 2\n")];
+const ENTRIES: History = [
     ("vote 1 me", "vote 1 me\n"),
     ("append 1 1 x", "vote 1 me\nentry 1 1 x\n"),
     ("append 2 1 y", "vote 1 me\nentry 1 1 x\nentry 2 1 y\n"),
 ];
 
 /// A store that announces each operation and replaces its whole file.
-fn store(dir: &Path, story: &Story, synced: bool) -> Done {
-    for (operation, holds) in story {
+fn store(dir: &Path, history: &History, synced: bool) -> Done {
+    for (operation, holds) in history {
         println!("durable-begin {operation}");
         let mut temporary = File::create(dir.join("store.tmp"))?;
         temporary.write_all(holds.as_bytes())?;
@@ -270,9 +267,9 @@ fn check_publish(dir: &Path) -> Done {
         Err(_) if acked == 0 => return Ok(()),
         Err(e) => return fail(format!("acknowledged {acked}: {e}")),
     };
-    let value: usize = match text.strip_prefix("value ").and_then(|value| value.trim_end().parse().ok()) {
-        Some(value) => value,
-        None => return fail(format!("conf holds {text:?}")),
+    let Some(value) = text.strip_prefix("value ").and_then(|value| value.trim_end().parse::<usize>().ok())
+    else {
+        return fail(format!("conf holds {text:?}"));
     };
     if value < acked { fail(format!("acknowledged {acked}, conf has {value}")) } else { Ok(()) }
 }
@@ -557,12 +554,8 @@ fn check_and_meddle(dir: &Path) -> Done {
             0 => file.write_all_at(b"!", 0)?,
             1 => file.set_len(1)?,
             2 => fs::remove_file(entry.path())?,
-            3 if !bytes.is_empty() => {
-                #[expect(unsafe_code, reason = "a store into a mapping changes no time of the file")]
-                // SAFETY: nobody else has the file.
-                let mut mapped = unsafe { memmap2::MmapMut::map_mut(&file)? };
-                mapped[0] = b'!';
-            }
+            // A store into a mapping changes no timestamp of the file.
+            3 if !bytes.is_empty() => mapped(&file)?[0] = b'!',
             _ => fs::rename(entry.path(), dir.join("moved"))?,
         }
     }
@@ -575,8 +568,8 @@ fn serve(check: impl Fn(&Path) -> Done) -> Done {
     for line in io::stdin().lock().lines() {
         let asked: serde_json::Value = serde_json::from_str(&line?)?;
         let dir = PathBuf::from(asked["dir"].as_str().unwrap_or_default());
-        let told = asked["acks"].as_array().map_or(0, Vec::len);
-        assert_eq!(told, acks().len(), "the line and the file say the same");
+        let acked = asked["acks"].as_array().map_or(0, Vec::len);
+        assert_eq!(acked, acks().len(), "the line and the file say the same");
         let done = check(&dir);
         let reason = done.as_ref().err().map(ToString::to_string).unwrap_or_default();
         println!("{}", serde_json::json!({ "ok": done.is_ok(), "reason": reason }));

@@ -6,13 +6,11 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 
-use crashcheck::program::file;
-
+use super::fixture::me;
 use super::roles::mapped;
-use super::tool::{Bench, Ran, me};
+use crate::common::{Fixture, Ran, finish};
 
 const THREADS: usize = 8;
 pub(crate) const ROUNDS: usize = 40;
@@ -36,23 +34,21 @@ pub(crate) fn write_and_unmap(dir: &Path, rounds: usize) -> io::Result<()> {
 }
 
 /// Records a role. A recorder that hangs is killed.
-fn record(bench: &Bench, options: &[&str], role: &str) -> Ran {
-    let mut command = Command::new("timeout");
-    command.args(["-s", "KILL", "120", env!("CARGO_BIN_EXE_crashcheck")]);
-    command.args(["record", "--json", "--dir", "data", "-o", "run.trace"]).args(options);
-    command.args(["--", &me(), role, "data"]).current_dir(bench.home.path()).env(crate::ROLE, "1");
-    command.output().unwrap().into()
+fn record(fixture: &Fixture, options: &[&str], role: &str) -> Ran {
+    let (head, me) = (["record", "--json", "--dir", "data", "-o", "run.trace"], me());
+    let arguments = [&head, options, &["--", &me, role, "data"]].concat();
+    finish(&mut fixture.wrapped(&["timeout", "-s", "KILL", "120"], &arguments))
 }
 
-pub(crate) fn is_recorded() {
-    let bench = Bench::new();
-    assert_eq!(record(&bench, &[], "write-and-unmap").ends(0).json()["gaps"], 0);
-    let recording = file::read(&bench.trace()).unwrap();
+pub(crate) fn concurrent_unmapping_is_recorded() {
+    let fixture = Fixture::new();
+    assert_eq!(record(&fixture, &[], "write-and-unmap").ends(0).json()["gaps"], 0);
+    let recording = fixture.recording();
     let mut writes = recording.metas.iter().filter(|meta| recording.calls[meta.call as usize] == "write");
     assert_eq!(writes.clone().count(), THREADS * ROUNDS);
     assert!(writes.any(|meta| meta.site != 0));
 }
 
-pub(crate) fn is_ended() {
-    record(&Bench::new(), &["--time-limit", "1"], "write-and-unmap-for-ever").ends(4);
+pub(crate) fn endless_unmapping_times_out() {
+    record(&Fixture::new(), &["--time-limit", "1"], "write-and-unmap-for-ever").ends(4);
 }

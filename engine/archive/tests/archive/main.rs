@@ -47,6 +47,12 @@ fn fated(objects: &Arc<InMemory>, fate: impl Fn(&str) -> Fate + Send + Sync + 's
     Archive::new(Arc::new(Storage(objects.clone(), Arc::new(fate)))).unwrap()
 }
 
+/// An archive whose storage fails from the call with this number on.
+fn failing_from(objects: &Arc<InMemory>, first: usize) -> Archive {
+    let calls = AtomicUsize::new(0);
+    fated(objects, move |_| if calls.fetch_add(1, Relaxed) < first { Fate::Done } else { Fate::Fails })
+}
+
 fn push_at(archive: &Archive, engine: &Engine<MemVfs>, positions: &[u64]) {
     for position in positions {
         HISTORY.run_to(engine, *position).unwrap();
@@ -161,12 +167,7 @@ fn a_restore_fails_cleanly_when_its_storage_vanishes() {
     let ((engine, _), (archive, objects)) = (node(1, 99), empty());
     push_at(&archive, &engine, &[12, 25]);
     let fails = |last| {
-        let calls = AtomicUsize::new(0);
-        let vanishing =
-            fated(
-                &objects,
-                move |_| if calls.fetch_add(1, Relaxed) < last { Fate::Done } else { Fate::Fails },
-            );
+        let vanishing = failing_from(&objects, last);
         restore(&vanishing, Some(20)).inspect_err(|e| assert!(matches!(e, Error::Storage(_)), "{e}")).is_err()
     };
     assert!((0..).take_while(|last| fails(*last)).count() > 10);

@@ -12,7 +12,7 @@ use seawall_archive::{Archive, Error, Format, Retention};
 
 use crate::storage::Fate;
 use crate::transfer::{entry, large_node, objects_in};
-use crate::{HISTORY, empty, fated, node, push_at, restore};
+use crate::{HISTORY, empty, failing_from, fated, node, push_at, restore};
 
 const PUSHED: [u64; 4] = [3, 25, 41, 45];
 
@@ -104,13 +104,8 @@ fn a_prune_that_ends_at_any_call_breaks_nothing_and_is_resumed() {
     archive.prune(&rule).unwrap();
     let left = [objects_in(&objects, "blocks").len(), objects_in(&objects, "points").len()];
     for last in 0.. {
-        let ((engine, archive, objects), calls) = (pushed(), AtomicUsize::new(0));
-        let dying =
-            fated(
-                &objects,
-                move |_| if calls.fetch_add(1, Relaxed) < last { Fate::Done } else { Fate::Fails },
-            );
-        let pruned = dying.prune(&rule);
+        let (engine, archive, objects) = pushed();
+        let pruned = failing_from(&objects, last).prune(&rule);
         assert!([&PUSHED[..], &PUSHED[2..]].contains(&&whole(&archive)[..]), "call {last}");
         archive.prune(&rule).unwrap();
         assert_eq!(

@@ -4,84 +4,81 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use super::fixture::play;
 use super::roles::PLACES;
-use super::tool::{Bench, Ran, play};
+use crate::common::{Fixture, finish};
 
 /// Explores the recording with a checker that leaves its lock files behind.
-fn explore(bench: &Bench, options: &[&str]) -> Command {
+fn explore(fixture: &Fixture, options: &[&str]) -> Command {
     let check = play("check-lock-files");
-    let mut command = bench.command(
+    let mut command = fixture.command(
         &[&["explore", "run.trace", "--json", "--jobs", "4", "--check", &check][..], options].concat(),
     );
-    command.env("MARK", mark(bench));
+    command.env("MARK", mark(fixture));
     command
 }
 
 /// A marker that is unique to this run.
-fn mark(bench: &Bench) -> String {
-    let name = bench.home.path().file_name().unwrap().to_str().unwrap();
+fn mark(fixture: &Fixture) -> String {
+    let name = fixture.home.path().file_name().unwrap().to_str().unwrap();
     format!("crashcheck-{}", name.trim_start_matches('.'))
 }
 
 /// The leftovers of this run in any temporary directory.
-fn left(bench: &Bench, more: &Path) -> Vec<String> {
+fn left(fixture: &Fixture, more: &Path) -> Vec<String> {
     let places = PLACES.iter().map(Path::new).chain([more]);
     let names = places.flat_map(|place| fs::read_dir(place).unwrap().flatten());
     let names = names.map(|entry| entry.path().display().to_string());
-    names.filter(|name| name.contains(&mark(bench))).collect()
+    names.filter(|name| name.contains(&mark(fixture))).collect()
 }
 
 /// A fixture with a recording, a file next to the directory, and its own temporary directory.
-fn bench() -> Bench {
-    let bench = Bench::of("publish-synced");
-    fs::write(bench.home.path().join("beside"), "as it was").unwrap();
-    fs::create_dir(bench.home.path().join("named")).unwrap();
-    bench
+fn prepared() -> Fixture {
+    let fixture = Fixture::of("publish-synced");
+    fixture.write("beside", "as it was");
+    fs::create_dir(fixture.path("named")).unwrap();
+    fixture
 }
 
 /// Concurrent, consecutive, nested and fault-injection checkers never see each other's files.
-pub(crate) fn places() {
+pub(crate) fn temporary_directories_are_private() {
     // The last directory is not below a standard temporary one.
     let elsewhere = tempfile::tempdir_in("/root").or_else(|_| tempfile::tempdir()).unwrap();
     for usual in [true, false] {
-        let bench = bench();
-        let named = if usual { bench.home.path().join("named") } else { elsewhere.path().to_owned() };
+        let fixture = prepared();
+        let named = if usual { fixture.path("named") } else { elsewhere.path().to_owned() };
         for options in [&[][..], &["--nested", "3"], &["--then", "/bin/true"]] {
-            let ran = Ran::from(explore(&bench, options).env("TMPDIR", &named).output().unwrap());
-            assert_eq!(ran.code, 0, "{options:?}: {}{}", ran.out, ran.err);
+            let ran = finish(explore(&fixture, options).env("TMPDIR", &named)).ends(0);
             assert!(!ran.err.contains("share"), "{}", ran.err);
             assert!(ran.json()["distinct_states"].as_u64().unwrap() > 10, "{}", ran.out);
-            assert_eq!(left(&bench, &named), Vec::<String>::new());
-            assert_eq!(bench.read("beside"), "as it was");
+            assert_eq!(left(&fixture, &named), Vec::<String>::new());
+            assert_eq!(fixture.read("beside"), "as it was");
         }
     }
 }
 
 /// A checker sees mounts below a temporary directory, and its writes to them are real.
-pub(crate) fn mounts_within() {
-    let bench = bench();
-    let inner = bench.home.path().join("in ner");
+pub(crate) fn mounts_in_temporary_directories_stay_visible() {
+    let fixture = prepared();
+    let inner = fixture.path("in ner");
     fs::create_dir(&inner).unwrap();
     let check = format!("{} && cat '{}/there'", play("check-nothing"), inner.display());
     let line = "mount --make-rprivate / && mount -t tmpfs none \"$1\" && echo yes > \"$1/there\" && shift && exec \"$@\"";
-    let mut command = Command::new("unshare");
-    command.args(["-m", "/bin/sh", "-c", line, "sh"]).arg(&inner).arg(env!("CARGO_BIN_EXE_crashcheck"));
-    command.args(["explore", "run.trace", "--json", "--check", &check]).current_dir(bench.home.path());
-    Ran::from(command.env(crate::ROLE, "1").output().unwrap()).ends(0);
+    let wrapper = ["unshare", "-m", "/bin/sh", "-c", line, "sh", inner.to_str().unwrap()];
+    finish(&mut fixture.wrapped(&wrapper, &["explore", "run.trace", "--json", "--check", &check])).ends(0);
 }
 
 /// If no overlay can be mounted, here because of the nesting limit, one warning lists what is shared.
-pub(crate) fn no_layers() {
-    let bench = bench();
+pub(crate) fn missing_overlay_is_reported() {
+    let fixture = prepared();
     let check = play("check-publish");
     let line = "mount --make-rprivate / && mount -t tmpfs none \"$1\" && cd \"$1\" && mkdir 1u 1w 2u 2w && \
                 mount -t overlay none -o lowerdir=/tmp,upperdir=\"$1/1u\",workdir=\"$1/1w\" /tmp && \
                 mount -t overlay none -o lowerdir=/tmp,upperdir=\"$1/2u\",workdir=\"$1/2w\" /tmp && \
                 cd \"$2\" && shift 2 && exec \"$@\"";
-    let mut command = Command::new("unshare");
-    command.args(["-m", "/bin/sh", "-c", line, "sh", "/mnt"]).arg(bench.home.path());
-    command.arg(env!("CARGO_BIN_EXE_crashcheck"));
-    command.args(["explore", "run.trace", "--json", "--jobs", "3", "--check", &check]).current_dir("/");
-    let ran = Ran::from(command.env(crate::ROLE, "1").output().unwrap()).ends(0);
+    let wrapper =
+        ["unshare", "-m", "/bin/sh", "-c", line, "sh", "/mnt", fixture.home.path().to_str().unwrap()];
+    let explore = ["explore", "run.trace", "--json", "--jobs", "3", "--check", &check];
+    let ran = finish(fixture.wrapped(&wrapper, &explore).current_dir("/")).ends(0);
     assert_eq!(ran.err.matches("checkers share /tmp with").count(), 1, "{}", ran.err);
 }

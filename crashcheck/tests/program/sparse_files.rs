@@ -4,17 +4,16 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::process::Command;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
+use super::fixture::{RECORDERS, me, play};
 use super::roles::{ack, acks, mapped};
-use super::tool::{Bench, Ran, me, play};
+use crate::common::{Fixture, Ran, finish};
 
 const GIB: u64 = 1 << 30;
 /// How long each file is.
 const LEN: u64 = 64 * GIB;
-const BY: [&[&str]; 2] = [&[], &["--by", "ptrace"]];
 
 /// Writes through a system call and through a mapping, and punches a hole.
 pub(crate) fn write_far(dir: &Path) -> io::Result<()> {
@@ -61,46 +60,40 @@ pub(crate) fn store_much(dir: &Path) -> io::Result<()> {
 }
 
 /// Runs the command with a memory limit of 128 MiB.
-fn bounded(bench: &Bench, arguments: &[&str]) -> Ran {
-    let line = "ulimit -d 131072; exec \"$0\" \"$@\"";
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", line, env!("CARGO_BIN_EXE_crashcheck")]).args(arguments);
-    shell.current_dir(bench.home.path()).env(crate::ROLE, "1").output().unwrap().into()
+fn bounded(fixture: &Fixture, arguments: &[&str]) -> Ran {
+    finish(&mut fixture.wrapped(&["/bin/sh", "-c", r#"ulimit -d 131072; exec "$0" "$@""#], arguments))
 }
 
 /// A sparse file of 64 GiB costs only its written data, with either recorder.
-pub(crate) fn cost_nothing() {
-    for by in BY {
-        let bench = Bench::new();
-        let old = File::create(bench.data().join("old")).unwrap();
+pub(crate) fn holes_take_no_memory() {
+    for by in RECORDERS {
+        let fixture = Fixture::new();
+        let old = File::create(fixture.path("data/old")).unwrap();
         old.set_len(LEN).unwrap();
         old.write_all_at(b"old", 9 * GIB).unwrap();
-        let head = [&["record", "--json", "--dir", "data", "-o", "run.trace"], by].concat();
-        let ran = bounded(&bench, &[&head[..], &["--", &me(), "write-far", "data"]].concat());
-        assert_eq!((ran.code, &ran.json()["gaps"]), (0, &0.into()), "{by:?} {}{}", ran.out, ran.err);
-        let ran = bounded(&bench, &["explore", "run.trace", "--json", "--check", &play("check-far")]);
-        assert_eq!(ran.code, 0, "{by:?} {}{}", ran.out, ran.err);
-        let ran = bounded(&bench, &["replay", "0", "run.trace", "--into", "out"]);
-        assert_eq!(ran.code, 0, "{by:?} {}{}", ran.out, ran.err);
-        let meta = fs::metadata(bench.home.path().join("out/old")).unwrap();
+        let head = [&["record", "--json", "--dir", "data", "-o", "run.trace"][..], &by].concat();
+        let ran = bounded(&fixture, &[&head[..], &["--", &me(), "write-far", "data"]].concat());
+        ran.ends(0).json_has("gaps", 0);
+        bounded(&fixture, &["explore", "run.trace", "--json", "--check", &play("check-far")]).ends(0);
+        bounded(&fixture, &["replay", "0", "run.trace", "--into", "out"]).ends(0);
+        let meta = fs::metadata(fixture.path("out/old")).unwrap();
         assert!(meta.len() == LEN && meta.blocks() < 1 << 10, "{meta:?}");
     }
 }
 
 /// The limit counts initial data and stores, but not holes.
-pub(crate) fn limits() {
-    for by in BY {
-        let limit = [&["--limit", "8"], by].concat();
-        let refused = |bench: &Bench, role: &str, code: i32, says: &str| {
-            let ran = bench.record_with(&limit, role);
-            assert_eq!((ran.code, ran.err.contains(says)), (code, true), "{by:?} {}{}", ran.out, ran.err);
+pub(crate) fn limit_counts_all_data() {
+    for by in RECORDERS {
+        let limit = [["--limit", "8"], by].concat();
+        let refused = |fixture: &Fixture, role: &str, code: i32, message: &str| {
+            fixture.record_with(&limit, role).ends(code).err_has(message);
         };
-        refused(&Bench::new(), "store-much", 4, "limit of 8 MiB");
-        let bench = Bench::new();
-        let old = File::create(bench.data().join("old")).unwrap();
+        refused(&Fixture::new(), "store-much", 4, "limit of 8 MiB");
+        let fixture = Fixture::new();
+        let old = File::create(fixture.path("data/old")).unwrap();
         old.write_all_at(&vec![7; (8 << 20) - 100], GIB).unwrap();
-        refused(&bench, "publish", 4, "limit of 8 MiB");
+        refused(&fixture, "publish", 4, "limit of 8 MiB");
         old.write_all_at(&[7; 4096], 0).unwrap();
-        refused(&bench, "publish", 3, "data/old: ");
+        refused(&fixture, "publish", 3, "data/old: ");
     }
 }

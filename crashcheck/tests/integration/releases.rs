@@ -8,18 +8,14 @@
 //!   `crashcheck explore --ratchet` wrote for it with [`CHECKER`].
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Command;
 
 use crashcheck::program::file;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-/// The store that the README of 948f855 gives as its example of `crashcheck::disk`.
-#[expect(deprecated, reason = "it uses the released paths")]
-#[path = "released/948f855/disk.rs"]
-mod disk_948f855;
+use crate::common::{CRASHCHECK, Fixture, Ran, finish, missing_for_mounting};
 
 const RELEASES: [&str; 2] = ["948f855", "7ededbd"];
 
@@ -32,79 +28,43 @@ fn golden(release: &str, name: &str) -> String {
     format!("{}/tests/released/{release}/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// A directory to run crashcheck in, with an empty `data` and the checker.
-struct Home(TempDir);
-
-impl Home {
-    fn new() -> Self {
-        let home = Self(tempfile::tempdir().unwrap());
-        fs::create_dir(home.path("data")).unwrap();
-        home.script("check", CHECKER);
-        home
+/// A fixture with the checker as `check`, or `None` if states cannot be mounted here.
+fn for_exploring() -> Option<Fixture> {
+    if let Some(why) = missing_for_mounting() {
+        println!("not run, because {why}");
+        return None;
     }
-
-    /// `None` if states cannot be mounted here.
-    fn for_exploring() -> Option<Self> {
-        let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
-        if !is_root || !Path::new("/dev/fuse").exists() {
-            println!("not run, because it needs root and /dev/fuse");
-            return None;
-        }
-        Some(Self::new())
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
-    }
-
-    fn script(&self, name: &str, text: &str) {
-        // Another thread may fork while this process has the file open for writing, which would make it busy.
-        let write = r#"printf '#!/bin/sh\n%s' "$1" >"$2" && chmod +x "$2""#;
-        assert!(
-            Command::new("sh")
-                .args(["-c", write, "sh", text])
-                .arg(self.path(name))
-                .status()
-                .unwrap()
-                .success()
-        );
-    }
-
-    /// Runs crashcheck, checks its exit code, and returns what it printed to either stream.
-    #[track_caller]
-    fn run(&self, words: &[&str], code: i32) -> String {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_crashcheck"));
-        self.finish(command.args(words), code)
-    }
-
-    #[track_caller]
-    fn finish(&self, command: &mut Command, code: i32) -> String {
-        let output =
-            command.current_dir(self.path("")).env("XDG_STATE_HOME", self.path("state")).output().unwrap();
-        let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
-        assert_eq!(output.status.code(), Some(code), "{command:?}: {text}");
-        text
-    }
-
-    /// Explores a release's `rename.trace` against the baseline `known.json`, and returns the comparison.
-    #[track_caller]
-    fn explore(&self, release: &str, code: i32) -> Value {
-        let trace = golden(release, "rename.trace");
-        let words = ["explore", &trace, "--at", "data", "--check", "./check", "--ratchet", "known.json"];
-        let result = last_line(&self.run(&[&words[..], &["--jobs", "1", "--json"]].concat(), code));
-        assert_eq!(result["distinct_states"], 21, "as many as both releases tried");
-        result["ratchet"].clone()
-    }
+    let home = Fixture::new();
+    script(&home, "check", CHECKER);
+    Some(home)
 }
 
-fn last_line(text: &str) -> Value {
-    serde_json::from_str(text.lines().last().unwrap()).unwrap()
+fn script(home: &Fixture, name: &str, text: &str) {
+    // Another thread may fork while this process has the file open for writing, which would make it busy.
+    let write = r#"printf '#!/bin/sh\n%s' "$1" >"$2" && chmod +x "$2""#;
+    finish(Command::new("sh").args(["-c", write, "sh", text]).arg(home.path(name))).ends(0);
+}
+
+/// Runs crashcheck with a key directory of its own, and asserts the exit code.
+#[track_caller]
+fn run(home: &Fixture, words: &[&str], code: i32) -> Ran {
+    finish(home.command(words).env("XDG_STATE_HOME", home.path("state"))).ends(code)
+}
+
+/// Explores a release's `rename.trace` against the baseline `known.json`, and returns the comparison.
+#[track_caller]
+fn explore(home: &Fixture, release: &str, code: i32) -> Value {
+    let trace = golden(release, "rename.trace");
+    let words = ["explore", &trace, "--at", "data", "--check", "./check", "--ratchet", "known.json"];
+    let ran = run(home, &[&words[..], &["--jobs", "1", "--json"]].concat(), code);
+    // Both releases tried this many states.
+    ran.json_has("distinct_states", 21).json()["ratchet"].clone()
 }
 
 #[test]
 fn show_lists_the_steps_that_each_release_listed() {
     for release in RELEASES {
-        let shown = last_line(&Home::new().run(&["show", &golden(release, "operations.trace"), "--json"], 0));
+        let shown = run(&Fixture::new(), &["show", &golden(release, "operations.trace"), "--json"], 0).json();
         let expected = fs::read_to_string(golden(release, "operations.txt")).unwrap();
         let steps = shown["steps"].as_array().unwrap();
         assert_eq!(steps.len(), expected.lines().count() - 1);
@@ -118,8 +78,8 @@ fn show_lists_the_steps_that_each_release_listed() {
 #[test]
 fn replay_lays_out_the_files_that_the_program_left() {
     for release in RELEASES {
-        let home = Home::new();
-        home.run(&["replay", "21", &golden(release, "operations.trace"), "--into", "last"], 0);
+        let home = Fixture::new();
+        run(&home, &["replay", "21", &golden(release, "operations.trace"), "--into", "last"], 0);
         let read = |name: &str| fs::read(home.path("last").join(name)).unwrap();
         assert!(read("large") == vec![b'z'; 8 << 20]);
         assert_eq!(read("new/a"), [&b"mmxxxxxxxx"[..], &[0; 4990]].concat());
@@ -133,33 +93,33 @@ fn replay_lays_out_the_files_that_the_program_left() {
 
 #[test]
 fn mutate_syncs_reads_each_release() {
-    let Some(home) = Home::for_exploring() else { return };
+    let Some(home) = for_exploring() else { return };
     for release in RELEASES {
         let trace = golden(release, "operations.trace");
         let words = ["mutate-syncs", &trace, "--at", "data", "--check", "true", "--json"];
-        assert_eq!(last_line(&home.run(&words, 1))["survivors"], 4, "{release}");
+        run(&home, &words, 1).json_has("survivors", 4);
     }
 }
 
 #[test]
 fn a_baseline_of_either_release_knows_the_findings_in_a_recording_of_either() {
-    let Some(home) = Home::for_exploring() else { return };
+    let Some(home) = for_exploring() else { return };
     for (baseline, recording) in RELEASES.into_iter().flat_map(|one| RELEASES.map(|other| (one, other))) {
         let bytes = fs::read(golden(baseline, "rename.baseline")).unwrap();
-        fs::write(home.path("known.json"), &bytes).unwrap();
+        home.write("known.json", &bytes);
         let expected = json!({ "written": false, "known": 2, "new": {}, "gone": {}, "unseen": {} });
-        assert_eq!(home.explore(recording, 0), expected);
+        assert_eq!(explore(&home, recording, 0), expected);
         assert_eq!(fs::read(home.path("known.json")).unwrap(), bytes);
     }
 }
 
 #[test]
 fn a_baseline_of_948f855_does_not_hide_another_finding() {
-    let Some(home) = Home::for_exploring() else { return };
+    let Some(home) = for_exploring() else { return };
     let baseline = fs::read_to_string(golden("948f855", "rename.baseline")).unwrap();
     for (listed, instead) in [("fsync of conf.tmp", "fsync of conf"), ("not a whole version", "unreadable")] {
-        fs::write(home.path("known.json"), baseline.replace(listed, instead)).unwrap();
-        let compared = home.explore("948f855", 1);
+        home.write("known.json", baseline.replace(listed, instead));
+        let compared = explore(&home, "948f855", 1);
         let new = json!({ "fsync of conf.tmp after write of conf.tmp": "conf is not a whole version" });
         assert_eq!((&compared["known"], &compared["new"]), (&json!(1), &new));
         assert!(compared["gone"].to_string().contains(instead), "{compared}");
@@ -168,12 +128,9 @@ fn a_baseline_of_948f855_does_not_hide_another_finding() {
 
 #[test]
 fn a_new_baseline_has_the_bytes_that_7ededbd_writes() {
-    let Some(home) = Home::for_exploring() else { return };
-    home.explore("7ededbd", 1);
-    assert_eq!(
-        fs::read(home.path("known.json")).unwrap(),
-        fs::read(golden("7ededbd", "rename.baseline")).unwrap()
-    );
+    let Some(home) = for_exploring() else { return };
+    explore(&home, "7ededbd", 1);
+    assert_eq!(home.read("known.json"), fs::read_to_string(golden("7ededbd", "rename.baseline")).unwrap());
 }
 
 #[test]
@@ -203,13 +160,13 @@ fn a_recording_of_an_unknown_format_is_not_called_damaged() {
 
 #[test]
 fn a_baseline_of_an_unknown_format_is_left_alone() {
-    let home = Home::new();
+    let home = Fixture::new();
     let newer = r#"{ "format": 3, "findings": [] }"#;
-    fs::write(home.path("known.json"), newer).unwrap();
+    home.write("known.json", newer);
     let error =
         crashcheck::program::ratchet::compare(&home.path("known.json"), &[], true).unwrap_err().to_string();
     assert!(error.contains("a newer crashcheck") && !error.contains("remove"), "{error}");
-    assert_eq!(fs::read_to_string(home.path("known.json")).unwrap(), newer);
+    assert_eq!(home.read("known.json"), newer);
 }
 
 #[test]
@@ -240,43 +197,39 @@ fn a_short_file_of_format_2_cannot_hold_long_lists() {
 
 #[test]
 fn format_2_has_no_seal_so_the_user_names_the_directory() {
-    let Some(home) = Home::for_exploring() else { return };
-    let said = home.run(&["explore", &golden("948f855", "rename.trace"), "--check", "./check"], 3);
-    assert!(said.contains("format 2") && said.contains("--at DIR"), "{said}");
+    let Some(home) = for_exploring() else { return };
+    let words = ["explore", &golden("948f855", "rename.trace"), "--check", "./check"];
+    run(&home, &words, 3).prints("format 2").prints("--at DIR");
 }
 
 #[test]
 fn block_finds_the_workload_and_the_checker_in_the_working_directory() {
-    if let Some(missing) = crashcheck::block::mounts::missing() {
-        return println!("SKIPPED 1 test: {missing}");
-    }
-    let home = Home::new();
-    home.script("workload", "echo new >conf && sync conf && sync .");
-    home.script("verify", "test ! -s conf || grep -q new conf");
+    require!("mkfs.ext4");
+    let home = Fixture::new();
+    script(&home, "workload", "echo new >conf && sync conf && sync .");
+    script(&home, "verify", "test ! -s conf || grep -q new conf");
     let words = ["block", "--fs", "ext4", "--states", "5", "--check", "./verify", "--", "./workload"];
-    assert!(home.run(&words, 0).contains("PASS"));
+    run(&home, &words, 0).prints("PASS");
 }
 
 /// A copy of crashcheck in `home`, as if it were installed there with nothing else on the `PATH`.
-fn installed(home: &Home) -> Command {
+fn installed(home: &Fixture) -> Command {
     if !home.path("crashcheck").exists() {
-        let copy = Command::new("cp").arg(env!("CARGO_BIN_EXE_crashcheck")).arg(home.path("")).status();
-        assert!(copy.unwrap().success());
+        finish(Command::new("cp").arg(CRASHCHECK).arg(home.path(""))).ends(0);
     }
     let mut command = Command::new(home.path("crashcheck"));
-    command.env_remove("CARGO").env("PATH", home.path("data"));
+    command.current_dir(&home.home).env_remove("CARGO").env("PATH", home.path("data"));
     command
 }
 
 #[test]
 fn moved_commands_hand_over_to_seawall_check() {
-    let home = Home::new();
-    let said = home.finish(installed(&home).arg("engine"), 4);
-    assert!(said.contains("cargo install --path crashcheck/seawall"), "{said}");
-    home.script("data/seawall-check", "echo from the PATH");
-    assert_eq!(home.finish(installed(&home).arg("kill"), 0), "from the PATH\n");
+    let home = Fixture::new();
+    finish(installed(&home).arg("engine")).ends(4).prints("cargo install --path crashcheck/seawall");
+    script(&home, "data/seawall-check", "echo from the PATH");
+    assert_eq!(finish(installed(&home).arg("kill")).ends(0).out, "from the PATH\n");
 
-    home.script("seawall-check", r#"echo "$@"; exit 1"#);
+    script(&home, "seawall-check", r#"echo "$@"; exit 1"#);
     for (old, new) in [
         ("engine", "explore"),
         ("engine --json --length 2 --complete --row unused", "explore --length=2 --complete --json"),
@@ -294,17 +247,17 @@ fn moved_commands_hand_over_to_seawall_check() {
         ("kill --cycles 500 --json", "kill --cycles 500 --json"),
         ("kill --help", "kill --help"),
     ] {
-        assert_eq!(home.finish(installed(&home).args(old.split(' ')), 1).trim_end(), new);
+        assert_eq!(finish(installed(&home).args(old.split(' '))).ends(1).out.trim_end(), new);
     }
-    home.finish(installed(&home).args(["engine", "--mutants", "--flip-bits"]), 2);
-    assert!(!home.run(&["--help"], 0).contains("\n  engine"));
+    finish(installed(&home).args(["engine", "--mutants", "--flip-bits"])).ends(2);
+    assert!(!run(&home, &["--help"], 0).out.contains("\n  engine"));
 }
 
 #[test]
 fn under_cargo_run_seawall_check_is_built_from_the_checkout() {
-    let home = Home::new();
-    home.script("cargo", r#"echo "$@""#);
-    home.script("seawall-check", "echo a stale build");
+    let home = Fixture::new();
+    script(&home, "cargo", r#"echo "$@""#);
+    script(&home, "seawall-check", "echo a stale build");
     installed(&home);
     fs::create_dir(home.path("release")).unwrap();
     fs::rename(home.path("crashcheck"), home.path("release/crashcheck")).unwrap();
@@ -314,5 +267,5 @@ fn under_cargo_run_seawall_check_is_built_from_the_checkout() {
     let mut command = Command::new(home.path("release/crashcheck"));
     command.arg("engine").env("CARGO", home.path("cargo")).env("CARGO_MANIFEST_DIR", package);
     let expected = format!("run --manifest-path {package}/seawall/Cargo.toml --profile release -- explore\n");
-    assert_eq!(home.finish(&mut command, 0), expected);
+    assert_eq!(finish(command.current_dir(&home.home)).ends(0).out, expected);
 }

@@ -1,16 +1,16 @@
 //! One bug must give one class, even if the checker's messages vary in numbers, names and positions.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use crashcheck_core::profile::Profile;
 use serde_json::Value;
 
-use super::roles::{ack, acks, fail, mapped, prepared, publish, sync_dir};
-use super::tool::Bench;
-
-type Done = io::Result<()>;
+use super::fixture::RECORDERS;
+use super::roles::{Done, ack, acks, fail, mapped, prepared, publish, sync_dir};
+use crate::common::Fixture;
 
 /// How long the files are that are changed in place.
 const LEN: u64 = 16 << 10;
@@ -219,8 +219,8 @@ pub(crate) fn publish_and_move(dir: &Path) -> Done {
 }
 
 /// The symptom and the fix of each of a program's classes.
-fn classes(bench: &Bench, checker: &str, options: &[&str]) -> Vec<(String, String)> {
-    let json = bench.explore(checker, options).json();
+fn classes(fixture: &Fixture, checker: &str, options: &[&str]) -> Vec<(String, String)> {
+    let json = fixture.explore(checker, options).json();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let cure = |class: &Value| text(&class["missing_sync"]) + &text(&class["instead"]);
     let classes = json["classes"].as_array().unwrap().iter().filter(|class| class["only_torn"] == false);
@@ -230,96 +230,82 @@ fn classes(bench: &Bench, checker: &str, options: &[&str]) -> Vec<(String, Strin
 }
 
 /// The stores are all there after a kill, and none after a crash.
-pub(crate) fn mapped_log() {
-    for by in ["fuse", "ptrace"] {
-        let bench = Bench::new();
-        assert_eq!(bench.record_with(&["--by", by], "mapped-log").code, 0);
-        let found = classes(&bench, "check-mapped-log", &[]);
-        assert_eq!(found.len(), 1, "{by}: {found:#?}");
-        assert!(found[0].1.starts_with("msync of log"), "{by}: {found:#?}");
+pub(crate) fn unsynced_mapping_is_one_class() {
+    for by in RECORDERS {
+        let fixture = Fixture::of_with(&by, "mapped-log");
+        let found = classes(&fixture, "check-mapped-log", &[]);
+        assert_eq!(found.len(), 1, "{by:?}: {found:#?}");
+        assert!(found[0].1.starts_with("msync of log"), "{by:?}: {found:#?}");
     }
-    let bench = Bench::of("mapped-log-synced");
-    bench.explore("check-mapped-log", &[]).ends(0);
+    Fixture::of("mapped-log-synced").explore("check-mapped-log", &[]).ends(0);
 }
 
-pub(crate) fn few_classes() {
-    for (role, most, cure) in [
-        ("mapped-table", 1, "msync of table"),
-        ("pages", 1, "fsync of pages after step"),
-        ("json", 1, "write a temporary file and rename it"),
+pub(crate) fn varying_messages_are_one_class() {
+    for (role, cure) in [
+        ("mapped-table", "msync of table"),
+        ("pages", "fsync of pages after step"),
+        ("json", "write a temporary file and rename it"),
     ] {
-        let bench = Bench::of(role);
-        let found = classes(&bench, &format!("check-{role}"), &[]);
-        assert!((1..=most).contains(&found.len()), "{role}: {found:#?}");
-        assert!(found.iter().any(|(_, is)| is.contains(cure)), "{role}: {found:#?}");
+        let fixture = Fixture::of(role);
+        let found = classes(&fixture, &format!("check-{role}"), &[]);
+        assert!(found.len() == 1 && found[0].1.contains(cure), "{role}: {found:#?}");
     }
 }
 
 /// Two recordings of one program have the same classes.
-pub(crate) fn random_names() {
-    let bench = Bench::new();
+pub(crate) fn random_file_names_match_the_baseline() {
+    let fixture = Fixture::new();
     let explore = || {
-        bench.record("publish-at-random");
-        bench.explore("check-publish", &["--ratchet", "known.json"])
+        fixture.record("publish-at-random");
+        fixture.explore("check-publish", &["--ratchet", "known.json"])
     };
-    assert_eq!(explore().code, 1);
-    fs::remove_file(bench.data().join("conf")).unwrap();
+    explore().ends(1);
+    fs::remove_file(fixture.path("data/conf")).unwrap();
     let again = explore().ends(0);
     let compared = &again.json()["ratchet"];
     assert_eq!((&compared["known"], &compared["gone"]), (&2.into(), &serde_json::json!({})), "{compared}");
 }
 
 /// A finding lists exactly the profiles that allow its state.
-pub(crate) fn profiles() {
-    const ALL: [&str; 6] = ["posix-strict", "ext4", "ext4-noauto_da_alloc", "ext4-writeback", "xfs", "btrfs"];
-    let bench = Bench::of("publish-and-move");
+pub(crate) fn finding_lists_the_profiles_of_its_state() {
+    let fixture = Fixture::of("publish-and-move");
     for searched in ["posix-strict", "ext4-writeback"] {
-        let json = bench.explore("check-publish", &["--profile", searched]).json();
+        let json = fixture.explore("check-publish", &["--profile", searched]).json();
         let classes = json["classes"].as_array().unwrap();
         assert!(!classes.is_empty());
         for class in classes {
             let named = class["profiles"].as_array().unwrap();
             assert!(named.contains(&searched.into()), "{class}");
-            for profile in ALL {
+            for profile in Profile::ALL.map(Profile::name) {
                 let id = class["id"].as_str().unwrap();
-                let ran = bench.run(&["replay", id, "run.trace", "--into", "state", "--profile", profile]);
+                let ran = fixture.run(&["replay", id, "run.trace", "--into", "state", "--profile", profile]);
                 assert_eq!(ran.code == 0, named.contains(&profile.into()), "{profile}: {class}");
-                let _ = fs::remove_dir_all(bench.home.path().join("state"));
+                let _ = fs::remove_dir_all(fixture.path("state"));
             }
         }
     }
 }
 
-pub(crate) fn torn_sectors() {
+pub(crate) fn torn_sectors_are_reported_separately() {
     const ONLY: &str = "only where a sector can be torn";
-    let bench = Bench::of("header");
+    let fixture = Fixture::of("header");
     let reports = ["--html", "page.html", "--junit", "junit.xml", "--ratchet", "known.json"];
-    let ran = bench.explore("check-header", &reports);
-    let json = ran.json();
-    assert_eq!(
-        (ran.code, &json["verdict"], &json["failed_states"]),
-        (0, &"PASS".into(), &0.into()),
-        "{}",
-        ran.out
-    );
+    let ran = fixture.explore("check-header", &reports).ends(0).out_has(ONLY);
+    let json = ran.json_has("verdict", "PASS").json_has("failed_states", 0).json();
     assert_eq!(json["classes"].as_array().unwrap().len(), 1, "{json}");
     assert_eq!(json["classes"][0]["only_torn"], true);
-    assert!(json["torn_states"].as_u64() > Some(0) && ran.out.contains(ONLY), "{}", ran.out);
-    let (page, junit, known) = (bench.read("page.html"), bench.read("junit.xml"), bench.read("known.json"));
+    assert!(json["torn_states"].as_u64() > Some(0), "{json}");
+    let [page, junit, known] = ["page.html", "junit.xml", "known.json"].map(|name| fixture.read(name));
     assert!(page.contains(ONLY) && page.contains("PASS") && known.contains(ONLY), "{known}");
     assert!(
         junit.contains(&format!("<skipped message=\"{ONLY}")) && junit.contains("failures=\"0\""),
         "{junit}"
     );
-    fs::write(bench.home.path().join("known.json"), "{\"classes\": {}}").unwrap();
-    assert_eq!(
-        bench.explore("check-header", &reports).code,
-        0,
-        "what is new and needs a torn sector is no finding"
-    );
+    fixture.write("known.json", "{\"classes\": {}}");
+    // A new class that needs a torn sector is not a finding.
+    fixture.explore("check-header", &reports).ends(0);
     // With `--tears 1` it is an ordinary finding.
-    let asked = bench.explore("check-header", &["--tears", "1"]);
+    let asked = fixture.explore("check-header", &["--tears", "1"]);
     assert_eq!((asked.code, &asked.json()["classes"][0]["only_torn"]), (1, &false.into()), "{}", asked.out);
-    let none = bench.explore("check-header", &["--tears", "0"]);
-    assert_eq!((none.code, &none.json()["classes"]), (0, &serde_json::json!([])), "{}", none.out);
+    fixture.explore("check-header", &["--tears", "0"]).ends(0).json_has("classes", serde_json::json!([]));
 }

@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Command, Stdio};
 
-use super::tool::{Bench, Ran, traces_of, until};
+use crate::common::{Fixture, finish, until};
 
 /// Checks that it has no privileges, and cannot read closed files next to its own.
-const RIGHTLESS: &str = r#"
+const UNPRIVILEGED: &str = r#"
 [ "$(id -u)" = 65534 ] || { echo "it is user $(id -u)" >&2; exit 1; }
 ! cat "$SECRET" 2>/dev/null || { echo "it reads what is root's" >&2; exit 1; }
 grep -q '^CapEff:[^0-9a-f]*0*$' /proc/self/status || { echo "it has capabilities" >&2; exit 1; }
@@ -27,9 +26,9 @@ done
 "#;
 
 /// A subject's setup, workload and checker run as `nobody`, from a directory that this user cannot enter.
-pub(crate) fn rightless() {
-    let bench = Bench::new();
-    let home = bench.home.path();
+pub(crate) fn run_without_privileges() {
+    let fixture = Fixture::new();
+    let home = fixture.home.path();
     fs::set_permissions(home, fs::Permissions::from_mode(0o700)).unwrap();
     let from = home.join("from");
     fs::create_dir(&from).unwrap();
@@ -37,47 +36,36 @@ pub(crate) fn rightless() {
     fs::write(&secret, "of root").unwrap();
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o644)).unwrap();
     let workload =
-        format!("set -e\n{RIGHTLESS}\necho one > \"$1\"; sync \"$1\" \"${{1%/*}}\"; echo durable-ack one");
+        format!("set -e\n{UNPRIVILEGED}\necho one > \"$1\"; sync \"$1\" \"${{1%/*}}\"; echo durable-ack one");
     fs::write(from.join("workload.sh"), workload).unwrap();
-    let check = format!("{RIGHTLESS}{SERVE}");
+    let check = format!("{UNPRIVILEGED}{SERVE}");
     fs::write(from.join("check.sh"), check).unwrap();
     fs::write(from.join("subjects.json"), SUBJECT).unwrap();
-    let subjects = |more: &[&str]| -> Ran {
-        let args = [&["subjects", "--from", "from", "--cache", "cache", "--json"], more].concat();
-        bench.command(&args).env("SECRET", &secret).output().unwrap().into()
-    };
+    let args = ["subjects", "--from", "from", "--cache", "cache", "--json"];
+    let subjects = |more: &[&str]| finish(fixture.command(&[&args, more].concat()).env("SECRET", &secret));
     let ran = subjects(&[]).ends(0);
     assert!(ran.json()["subjects"][0]["states"].as_u64().unwrap() > 2, "{}", ran.out);
-    let ran = subjects(&["--own-rights"]);
-    assert_eq!(
-        (ran.code, ran.out.contains("its preparation failed: it is user 0")),
-        (3, true),
-        "{}",
-        ran.out
-    );
+    subjects(&["--own-rights"]).ends(3).out_has("its preparation failed: it is user 0");
     // Without permission to mount, root cannot make the directory reachable.
-    let mut bound = Command::new("setpriv");
-    bound.args(["--bounding-set=-sys_admin", env!("CARGO_BIN_EXE_crashcheck"), "subjects"]);
-    bound.args(["--from", "from", "--cache", "cache"]).current_dir(home).stdin(Stdio::null());
-    let ran = Ran::from(bound.output().unwrap());
-    assert_eq!((ran.code, ran.out.contains("a mount namespace")), (4, true), "{}{}", ran.out, ran.err);
+    finish(&mut fixture.wrapped(&["setpriv", "--bounding-set=-sys_admin"], &args))
+        .ends(4)
+        .out_has("a mount namespace");
     assert!(home.join("from").exists() && secret.exists(), "what is mounted over is there");
 }
 
 /// An endless subject dies with crashcheck, however that exits.
-pub(crate) fn ends() {
-    let bench = Bench::new();
-    let from = bench.home.path().join("from");
+pub(crate) fn die_with_crashcheck() {
+    let fixture = Fixture::new();
+    let from = fixture.path("from");
     fs::create_dir(&from).unwrap();
     let endless = r#"[{"name": "endless", "expected": "PASS", "check": ["/bin/true"],
         "workload": ["/bin/sh", "-c", "echo 1 > {dir}/started; sleep 600"]}]"#;
     fs::write(from.join("subjects.json"), endless).unwrap();
-    let mut command = bench.command(&["subjects", "--from", "from", "--cache", "cache"]);
-    let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut child = fixture.spawn(&["subjects", "--from", "from", "--cache", "cache"]);
     // From outside the namespace, we see the real directory under the mount.
-    let started = bench.home.path().join("cache/runs/endless/started");
+    let started = fixture.path("cache/runs/endless/started");
     until("the workload does not start", || started.exists());
     child.kill().unwrap();
     child.wait().unwrap();
-    until("something is left", || traces_of(bench.home.path()) == (0, 0));
+    fixture.leaves_nothing();
 }

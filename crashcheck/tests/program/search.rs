@@ -1,34 +1,28 @@
 //! The built-in checks of `--expect`, baselines and search budgets.
 
-use std::fs;
 use std::process::Command;
 
-use super::cases::symptoms;
-use super::tool::{Bench, Ran, me, play};
+use super::fixture::{me, play, symptoms};
+use crate::common::Fixture;
 
-fn expect(bench: &Bench, options: &[&str]) -> Ran {
-    bench.run(&[&["explore", "run.trace", "--json"], options].concat())
-}
-
-pub(crate) fn opens() {
+pub(crate) fn expect_opens() {
     // A file that is there has to hold something.
     let open = ["--expect", "opens", "--check", "test ! -e conf || (test -s conf && cat conf)"];
-    let bench = Bench::of("publish-file-sync");
-    expect(&bench, &[&open[..], &["--then", "touch more"]].concat()).ends(0);
-    let ran = expect(&bench, &[&open[..], &["--then", "test ! -e conf.tmp"]].concat()).ends(1);
+    let fixture = Fixture::of("publish-file-sync");
+    fixture.explore_with(&[&open[..], &["--then", "touch more"]].concat()).ends(0);
+    let ran = fixture.explore_with(&[&open[..], &["--then", "test ! -e conf.tmp"]].concat()).ends(1);
     assert!(symptoms(&ran.json()).iter().all(|(symptom, _)| symptom.starts_with("then ")), "{}", ran.out);
     let changing = ["--expect", "opens", "--check", "echo x >> more; cat more"];
-    let ran = expect(&bench, &changing).ends(3);
-    assert!(ran.out.contains("it prints something else"), "{}", ran.out);
-    let bench = Bench::of("publish");
-    assert_eq!(expect(&bench, &open).code, 1);
+    fixture.explore_with(&changing).ends(3).out_has("it prints something else");
+    let fixture = Fixture::of("publish");
+    fixture.explore_with(&open).ends(1);
     for wrong in [&["--expect", "opens"][..], &["--expect", "sqlite=db", "--check", "true"][..]] {
-        assert_eq!(expect(&bench, wrong).code, 2);
+        fixture.explore_with(wrong).ends(2);
     }
-    assert_eq!(expect(&bench, &["--expect", "closes", "--check", "true"]).code, 2);
+    fixture.explore_with(&["--expect", "closes", "--check", "true"]).ends(2);
 }
 
-pub(crate) fn sqlite() {
+pub(crate) fn expect_sqlite() {
     const MAKE: &str = "import sqlite3, os
 for name, synchronous in (('full.db', 2), ('off.db', 0)):
     db = sqlite3.connect(os.path.join('data', name), isolation_level=None)
@@ -43,92 +37,77 @@ print('durable-ack rows')
     if !has_module.is_ok_and(|output| output.status.success()) {
         return crate::skip("there is no python3 with sqlite3");
     }
-    let bench = Bench::new();
-    fs::write(bench.home.path().join("make.py"), MAKE).unwrap();
-    bench.record_command(&[], &["python3", "make.py"]).ends(0);
-    expect(&bench, &["--expect", "sqlite=full.db", "--states", "300"]).ends(0);
-    expect(&bench, &["--expect", "sqlite=off.db", "--states", "1200"]).ends(1);
-    let missing = expect(&bench, &["--expect", "sqlite=none.db"]);
-    assert_eq!(missing.code, 3);
-    assert!(missing.out.contains("none.db is not there"), "{}", missing.out);
+    let fixture = Fixture::new();
+    fixture.write("make.py", MAKE);
+    fixture.record_command(&[], &["python3", "make.py"]).ends(0);
+    fixture.explore_with(&["--expect", "sqlite=full.db", "--states", "300"]).ends(0);
+    fixture.explore_with(&["--expect", "sqlite=off.db", "--fail-fast"]).ends(1);
+    fixture.explore_with(&["--expect", "sqlite=none.db"]).ends(3).out_has("none.db is not there");
 }
 
-pub(crate) fn dumps() {
+pub(crate) fn expect_log_kv_and_consensus() {
     let dump = ["--check", "[ ! -e store ] || cat store"];
-    for (what, role, says) in [
+    for (what, role, message) in [
         ("log", "lines", "the acknowledged line"),
         ("kv", "pairs", "the acknowledged key"),
         ("consensus", "entries", "the acknowledged vote"),
     ] {
         let options = [&["--expect", what][..], &dump].concat();
-        let bench = Bench::new();
-        let recorded = bench.record(role);
-        assert_eq!(recorded["acks"], 3);
-        let ran = expect(&bench, &options).ends(1);
-        let found = symptoms(&ran.json());
-        let is_found = |(symptom, sync): &(String, String)| {
-            symptom.contains(says) && sync.starts_with("fsync of the directory itself")
-        };
-        assert!(found.iter().any(is_found), "{found:#?}");
+        let fixture = Fixture::new();
+        fixture.record(role).json_has("acks", 3);
+        let ran = fixture.explore_with(&options).ends(1).finds(message, "fsync of the directory itself");
         assert!(ran.out.contains(" begin "), "the timeline has the announcements:\n{}", ran.out);
-        let bench = Bench::of(&format!("{role}-synced"));
-        expect(&bench, &options).ends(0);
+        let fixture = Fixture::of(&format!("{role}-synced"));
+        fixture.explore_with(&options).ends(0);
         // A history of the wrong kind is a harness error.
         let other = if what == "kv" { "consensus" } else { "kv" };
-        let ran = expect(&bench, &[&["--expect", other][..], &dump].concat()).ends(3);
-        assert!(ran.err.contains("the workload said"), "{}", ran.err);
+        let ran = fixture.explore_with(&[&["--expect", other][..], &dump].concat());
+        ran.ends(3).err_has("the workload said");
     }
 }
 
-pub(crate) fn ratchet() {
-    let bench = Bench::of("publish");
-    let explore = || bench.explore("check-publish", &["--ratchet", "known.json"]);
-    let first = explore();
-    assert_eq!(
-        first.code, 1,
-        "what is new is a finding, also when it is written: {}{}",
-        first.out, first.err
-    );
-    assert_eq!(first.json()["ratchet"]["written"], true);
+pub(crate) fn baseline_accepts_only_known_findings() {
+    let fixture = Fixture::of("publish");
+    let explore = || fixture.explore("check-publish", &["--ratchet", "known.json"]);
+    // A new finding fails the run, even the one that writes the baseline.
+    assert_eq!(explore().ends(1).json()["ratchet"]["written"], true);
     let again = explore().ends(0);
     let json = again.json();
     assert_eq!((&json["verdict"], &json["ratchet"]["written"]), (&"FAIL".into(), &false.into()));
     assert_eq!(json["ratchet"]["known"], json["classes"].as_array().unwrap().len());
     // The other reports know it too.
     let options = ["--ratchet", "known.json", "--junit", "junit.xml", "--html", "page.html"];
-    assert_eq!(bench.explore("check-publish", &options).code, 0);
-    let (junit, page) = (bench.read("junit.xml"), bench.read("page.html"));
+    fixture.explore("check-publish", &options).ends(0);
+    let (junit, page) = (fixture.read("junit.xml"), fixture.read("page.html"));
     let classes = json["classes"].as_array().unwrap().len();
     assert_eq!(junit.matches("<skipped").count(), classes, "{junit}");
     assert!(junit.contains("failures=\"0\"") && !junit.contains("<failure"), "{junit}");
     assert_eq!(page.matches(">known</span>").count(), classes);
     // A finding that the search did not reach does not count as gone.
-    let cut = bench.explore("check-publish", &["--ratchet", "known.json", "--states", "2"]);
+    let cut = fixture.explore("check-publish", &["--ratchet", "known.json", "--states", "2"]);
     assert!(!cut.out.contains("ratchet: gone"), "{}", cut.out);
     let unseen = cut.json()["ratchet"]["unseen"].as_object().unwrap().len();
     assert!(unseen > 0 && unseen < classes, "{}", cut.out);
     // Another recording of the same program: other steps, the same classes.
-    bench.record("publish-file-sync");
-    let mended = explore().ends(0);
-    assert!(mended.out.contains("gone, remove it from known.json: conf holds"), "{}", mended.out);
-    fs::write(bench.home.path().join("known.json"), "{\"classes\": {}}").unwrap();
-    let new = explore().ends(1);
-    assert!(new.out.contains("ratchet: new: acknowledged #"), "{}", new.out);
-    fs::write(bench.home.path().join("known.json"), "[]").unwrap();
-    assert_eq!(explore().code, 3);
+    fixture.record("publish-file-sync");
+    explore().ends(0).out_has("gone, remove it from known.json: conf holds");
+    fixture.write("known.json", "{\"classes\": {}}");
+    explore().ends(1).out_has("ratchet: new: acknowledged #");
+    fixture.write("known.json", "[]");
+    explore().ends(3);
 }
 
-pub(crate) fn exhausted() {
-    let bench = Bench::of("publish-synced");
-    let ran = bench.explore("check-publish", &["--states", "100000"]).ends(0);
+pub(crate) fn random_stage_ends_without_new_states() {
+    let fixture = Fixture::of("publish-synced");
+    let ran = fixture.explore("check-publish", &["--states", "100000"]).ends(0);
     let certificate = ran.json()["certificate"].as_str().unwrap().to_owned();
     assert!(certificate.contains("then no new states"), "{certificate}");
 }
 
-pub(crate) fn resumed() {
-    let bench = Bench::of("publish");
+pub(crate) fn resume_continues_the_search() {
+    let fixture = Fixture::of("publish");
     let numbers = |options: &[&str]| {
-        let json = bench.explore("check-publish", options).json();
+        let json = fixture.explore("check-publish", options).json();
         let number = |field: &str| json[field].as_u64().unwrap();
         (number("distinct_states"), number("failed_states"), json["next"].as_u64())
     };
@@ -140,36 +119,35 @@ pub(crate) fn resumed() {
 }
 
 /// If nothing failed but too little was tried, no report may show a pass.
-pub(crate) fn cut_short() {
-    let bench = Bench::of("publish");
+pub(crate) fn incomplete_search_does_not_pass() {
+    let fixture = Fixture::of("publish");
     for limit in [["--seconds", "0"], ["--states", "1"]] {
         let reports = ["--junit", "junit.xml", "--html", "page.html", "--ratchet", "known.json"];
-        let ran = bench.explore("check-nothing", &[&limit[..], &reports].concat());
-        assert_eq!(ran.code, 4, "{limit:?}: {}{}", ran.out, ran.err);
+        let ran = fixture.explore("check-nothing", &[&limit[..], &reports].concat()).ends(4);
         let json = ran.json();
         assert_eq!((&json["verdict"], &json["failed_states"]), (&"NOT-MEASURED".into(), &0.into()));
         let why = "the search did not finish the stage `boundary`: raise --seconds";
         assert!(json["reason"].as_str().unwrap().starts_with(why), "{json}");
         assert!(ran.out.contains(why) && !ran.out.contains("PASS"), "{}", ran.out);
-        let (junit, page) = (bench.read("junit.xml"), bench.read("page.html"));
+        let (junit, page) = (fixture.read("junit.xml"), fixture.read("page.html"));
         assert!(junit.contains("errors=\"1\"") && junit.contains(why), "{junit}");
         assert!(page.contains("NOT-MEASURED") && page.contains(why) && !page.contains("PASS"));
-        assert!(!bench.home.path().join("known.json").exists(), "nothing is known of it");
+        assert!(!fixture.path("known.json").exists(), "nothing is known of it");
     }
-    bench.record("publish-synced");
+    fixture.record("publish-synced");
     let mutate = ["mutate-syncs", "run.trace", "--json", "--states", "1", "--check", &play("check-nothing")];
-    let ran = bench.run(&mutate);
+    let ran = fixture.run(&mutate);
     assert_eq!((ran.code, ran.json()["unmeasured"].as_u64() > Some(0)), (4, true), "{}{}", ran.out, ran.err);
     // A failure counts even in an incomplete search, and known findings do not turn it into a pass.
-    let bench = Bench::of("publish");
-    bench.explore("check-publish", &["--ratchet", "known.json"]);
-    assert_eq!(bench.explore("check-publish", &["--states", "10"]).code, 1);
-    let known = bench.explore("check-publish", &["--states", "10", "--ratchet", "known.json"]);
-    assert_eq!((known.code, &known.json()["verdict"]), (4, &"FAIL".into()), "{}{}", known.out, known.err);
+    let fixture = Fixture::of("publish");
+    fixture.explore("check-publish", &["--ratchet", "known.json"]);
+    fixture.explore("check-publish", &["--states", "10"]).ends(1);
+    let known = fixture.explore("check-publish", &["--states", "10", "--ratchet", "known.json"]);
+    known.ends(4).json_has("verdict", "FAIL");
     // A run with a failing call, too.
-    let bench = Bench::new();
-    fs::write(bench.data().join("conf"), "value 0\n").unwrap();
+    let fixture = Fixture::new();
+    fixture.write("data/conf", "value 0\n");
     let (me, check) = (me(), play("check-publish"));
     let fault = ["fault", "--json", "--dir", "data", "--call", "fsync", "--error", "EIO", "--states", "1"];
-    bench.run(&[&fault[..], &["--check", &check, "--", &me, "publish-synced", "data"]].concat()).ends(4);
+    fixture.run(&[&fault[..], &["--check", &check, "--", &me, "publish-synced", "data"]].concat()).ends(4);
 }

@@ -94,7 +94,7 @@ fn a_link_is_a_name_of_its_own() {
 }
 
 #[test]
-fn a_file_without_a_name_comes_whole_or_not_at_all() {
+fn an_unnamed_file_appears_complete_or_not_at_all() {
     let (ino, data) = (Ino(2), [b'n'; PAGE].as_slice().into());
     let ops = [
         Op::CreateUnnamed { ino },
@@ -129,7 +129,7 @@ fn names_stay_in_a_directory_that_moves() {
 }
 
 #[test]
-fn a_directory_goes_after_what_was_in_it() {
+fn a_directory_is_removed_after_its_entries() {
     let ops = [
         Op::Rename { from: text("f"), to: text("d/f") },
         Op::Remove { path: text("d/f") },
@@ -169,7 +169,7 @@ fn a_zeroed_range_keeps_the_length() {
 }
 
 #[test]
-fn a_sync_covers_what_was_before_it_began() {
+fn a_sync_covers_only_operations_before_its_start() {
     let write =
         |ino, at: usize| Op::Write { ino, offset: (at * PAGE) as u64, data: [b'w'; PAGE].as_slice().into() };
     let mut overlapped = trace(&[write(F, 0), write(F, 1), Op::SyncData { ino: F }]);

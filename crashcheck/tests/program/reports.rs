@@ -1,11 +1,11 @@
 //! The HTML and JUnit reports, and the syncs that only ptrace can see.
 
-use super::tool::{Bench, Ran};
+use crate::common::{Fixture, Ran};
 
-/// Records a role with a shell's command after it, and explores it with reports.
-fn reports(bench: &Bench, role: &str) -> (Ran, String, String) {
-    let ran = bench.explore(role, &["--html", "page.html", "--junit", "junit.xml"]);
-    (ran, bench.read("page.html"), bench.read("junit.xml"))
+/// Explores the recording, and returns the HTML and JUnit reports too.
+fn reports(fixture: &Fixture, role: &str, code: i32) -> (Ran, String, String) {
+    let ran = fixture.explore(role, &["--html", "page.html", "--junit", "junit.xml"]).ends(code);
+    (ran, fixture.read("page.html"), fixture.read("junit.xml"))
 }
 
 fn escaped(text: &str) -> String {
@@ -18,10 +18,9 @@ fn escaped(text: &str) -> String {
 }
 
 /// The report explains every class and loads no external resources.
-pub(crate) fn page() {
-    let bench = Bench::of("publish");
-    let (ran, page, junit) = reports(&bench, "check-publish");
-    assert_eq!(ran.code, 1, "{}{}", ran.out, ran.err);
+pub(crate) fn html_is_complete_and_self_contained() {
+    let fixture = Fixture::of("publish");
+    let (ran, page, junit) = reports(&fixture, "check-publish", 1);
     let json = ran.json();
     let classes = json["classes"].as_array().unwrap();
     assert!(classes.len() >= 2, "{json}");
@@ -50,70 +49,56 @@ pub(crate) fn page() {
 }
 
 /// The checker's messages, and the other verdicts.
-pub(crate) fn other_pages() {
-    let bench = Bench::of("publish-synced");
-    let (ran, page, junit) = reports(&bench, "check-publish");
-    assert_eq!(ran.code, 0, "{}{}", ran.out, ran.err);
+pub(crate) fn every_verdict_is_reported() {
+    let fixture = Fixture::of("publish-synced");
+    let (_, page, junit) = reports(&fixture, "check-publish", 0);
     assert!(page.contains("PASS") && !page.contains("<article"));
     assert!(junit.contains("failures=\"0\" errors=\"0\""), "{junit}");
-    let (ran, page, junit) = reports(&bench, "no-such-role");
-    assert_eq!(ran.code, 3, "{}{}", ran.out, ran.err);
+    let (_, page, junit) = reports(&fixture, "no-such-role", 3);
     assert!(page.contains("HARNESS-BROKEN") && junit.contains("<error"), "{junit}");
-}
-
-fn record_shell(options: &[&str], script: &str) -> (Bench, Ran) {
-    let bench = Bench::new();
-    let ran = bench.record_shell(options, script).ends(0);
-    (bench, ran)
 }
 
 /// Fails unless what was acknowledged is there.
 const CHECK: &str =
     "if grep -q done \"$CRASHCHECK_ACKS\"; then grep -q new sub/file || { echo lost >&2; exit 1; }; fi";
 
-fn explore(bench: &Bench) -> Ran {
-    bench.run(&["explore", "run.trace", "--json", "--check", CHECK])
+fn explore(fixture: &Fixture) -> Ran {
+    fixture.explore_with(&["--check", CHECK])
 }
 
 /// `sync` and `syncfs` cover every file and directory, whoever wrote it.
-pub(crate) fn whole_syncs() {
+pub(crate) fn sync_and_syncfs_are_recorded() {
     for sync in ["sync", "sync -f data"] {
         let script = format!(
             "mkdir data/sub; echo new > data/sub/temp; mv data/sub/temp data/sub/file; {sync}; echo durable-ack done"
         );
-        let (bench, _) = record_shell(&[], &script);
-        let shown = bench.show();
+        let fixture = Fixture::of_shell(&[], &script);
         let call = if sync == "sync" { "sync: " } else { "syncfs: " };
         for what in ["fsync of sub/file", "fsync of the directory \"sub\"", "fsync of the directory \"\""] {
-            assert!(shown.contains(&format!("{call}{what}")), "{sync}: {what} is not in\n{shown}");
+            // The second text is the name of the thread.
+            fixture.shows(&[&format!("{call}{what}"), "sync["]);
         }
-        assert!(shown.contains("sync["), "the thread has a name:\n{shown}");
-        let ran = explore(&bench);
-        assert_eq!(ran.code, 0, "{sync}: {}{}", ran.out, ran.err);
+        explore(&fixture).ends(0);
         // Control: without ptrace the sync is not recorded, and the same program fails.
-        let (bench, _) = record_shell(&["--no-ptrace"], &script);
-        assert!(!bench.show().contains(call), "{}", bench.show());
-        assert_eq!(explore(&bench).code, 1);
+        let fixture = Fixture::of_shell(&["--no-ptrace"], &script);
+        assert!(!fixture.show().contains(call), "{}", fixture.show());
+        explore(&fixture).ends(1);
     }
 }
 
 /// A syncfs of another file system does not count.
-pub(crate) fn foreign_syncs() {
+pub(crate) fn syncfs_of_another_file_system_is_ignored() {
     let script = "mkdir data/sub; echo new > data/sub/file; sync -f /proc; echo durable-ack done";
-    let (bench, recorded) = record_shell(&[], script);
-    assert_eq!(recorded.json()["syncs"], 0, "{}", bench.show());
-    explore(&bench).ends(1);
+    let fixture = Fixture::new();
+    fixture.record_shell(&[], script).ends(0).json_has("syncs", 0);
+    explore(&fixture).ends(1);
 }
 
 /// Tracing does not change the program's signals or exit code.
-pub(crate) fn traced_programs() {
+pub(crate) fn tracing_keeps_signals_and_exit_codes() {
     let script = "trap 'echo new > data/caught' USR1; kill -USR1 $$; \
                   sh -c 'kill -KILL $$'; test $? = 137 && (echo new > data/killed); sleep 5 & kill $!; wait $!; exit 0";
-    let (bench, _) = record_shell(&[], script);
-    for file in ["caught", "killed"] {
-        assert!(bench.show().contains(&format!("the creation of {file}")), "{}", bench.show());
-    }
-    let bench = Bench::new();
-    let ran = bench.record_shell(&[], "kill -SEGV $$");
-    assert_eq!((ran.code, ran.json()["exit"].as_i64()), (1, Some(139)), "{}{}", ran.out, ran.err);
+    let fixture = Fixture::of_shell(&[], script);
+    fixture.shows(&["the creation of caught", "the creation of killed"]);
+    Fixture::new().record_shell(&[], "kill -SEGV $$").ends(1).json_has("exit", 139);
 }

@@ -5,15 +5,16 @@
 
 use std::env;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::tool::{Bench, me, play};
+use super::fixture::{me, play, setting};
+use crate::common::{Fixture, devices_of, missing_for_block_mode};
 
 /// How often crashcheck is killed, unless [`COUNT`] overrides it.
-const USUAL: usize = 36;
+const USUAL: u64 = 32;
 const COUNT: &str = "CRASHCHECK_KILLS";
 /// The seed for the moments of the kills, unless [`SEED`] overrides it.
 const USUAL_SEED: u64 = 1;
@@ -22,9 +23,9 @@ const SEED: &str = "CRASHCHECK_KILL_SEED";
 const KIND: &str = "CRASHCHECK_KILL_KIND";
 
 /// How long the kernel may take to clean up.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The name and command of each scenario. [`Marks::fill`] replaces the placeholders in braces.
+/// The name and command of each scenario. [`Markers::fill`] replaces the placeholders in braces.
 const KINDS: [(&str, &str); 16] = [
     ("record", "record --dir data -o new.trace -- {me} many data"),
     ("record-again", "record --dir data -o new.trace -- {me} publish data"),
@@ -55,22 +56,22 @@ const SUBJECT: &str = r#"[{"name": "slow", "expected": "PASS", "prepare": ["/bin
     "workload": ["/bin/sh", "-c", "for i in 1 2 3 4 5; do echo $i > {dir}/$i; sleep 0.05; done"],
     "check": ["/bin/sh", "-c", "[ -e e ]"]}]"#;
 
-/// What the case found to be there.
-struct Marks<'b> {
-    bench: &'b Bench,
+/// The markers by which this test recognises its leftovers.
+struct Markers<'b> {
+    fixture: &'b Fixture,
     word: String,
     mib: u64,
 }
 
-impl Marks<'_> {
-    fn new(bench: &Bench) -> Marks<'_> {
-        let name = bench.home.path().file_name().unwrap().to_str().unwrap().to_owned();
+impl Markers<'_> {
+    fn new(fixture: &Fixture) -> Markers<'_> {
+        let name = fixture.home.path().file_name().unwrap().to_str().unwrap().to_owned();
         // Other runs may be active at the same time.
-        Marks { bench, word: format!("KILL_MARK={name}"), mib: 17 + u64::from(std::process::id() % 40) }
+        Markers { fixture, word: format!("KILL_MARK={name}"), mib: 17 + u64::from(std::process::id() % 40) }
     }
 
     fn temporary(&self) -> PathBuf {
-        self.bench.home.path().join("temporary")
+        self.fixture.path("temporary")
     }
 
     /// Replaces a placeholder: this program, one of its roles, a device size or a shell script.
@@ -91,12 +92,12 @@ impl Marks<'_> {
 
     fn command(&self, words: &str) -> Command {
         let words: Vec<String> = words.split(' ').map(|word| self.fill(word)).collect();
-        let mut command = self.bench.command(&words.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut command = self.fixture.command(&words.iter().map(String::as_str).collect::<Vec<_>>());
         let (name, value) = self.word.split_once('=').unwrap();
         command
             .env(name, value)
             .env("TMPDIR", self.temporary())
-            .env("XDG_STATE_HOME", self.bench.home.path().join("state"));
+            .env("XDG_STATE_HOME", self.fixture.path("state"));
         command.stdout(Stdio::null()).stderr(Stdio::null());
         command
     }
@@ -104,7 +105,7 @@ impl Marks<'_> {
     /// Everything that crashcheck has left on the machine.
     fn left(&self) -> Vec<String> {
         let mut left = Vec::new();
-        let home = self.bench.home.path().to_str().unwrap();
+        let home = self.fixture.home.path().to_str().unwrap();
         for entry in fs::read_dir("/proc").unwrap().flatten() {
             let read = |what: &str| {
                 String::from_utf8_lossy(&fs::read(entry.path().join(what)).unwrap_or_default()).into_owned()
@@ -114,13 +115,10 @@ impl Marks<'_> {
                 left.push(format!("process {:?} {}", entry.file_name(), read("cmdline").replace('\0', " ")));
             }
         }
-        let sectors = (self.mib << 11).to_string();
-        let size = |path: &Path| fs::read_to_string(path.join("size")).unwrap_or_default().trim() == sectors;
-        let devices = fs::read_dir("/sys/block").unwrap().flatten().map(|entry| entry.path());
-        left.extend(devices.filter(|path| size(path)).map(|path| path.display().to_string()));
+        left.extend(devices_of(self.mib).iter().map(|path| path.display().to_string()));
         // The second name of a file that is being replaced is in the directory itself.
         let mut files =
-            vec![self.temporary(), self.bench.home.path().join("state"), self.bench.home.path().to_owned()];
+            vec![self.temporary(), self.fixture.path("state"), self.fixture.home.path().to_owned()];
         while let Some(dir) = files.pop() {
             for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
                 let name = entry.file_name().to_string_lossy().into_owned();
@@ -138,16 +136,6 @@ impl Marks<'_> {
     }
 }
 
-/// A seeded random number below a bound.
-fn below(seed: &mut u64, most: u128) -> u64 {
-    *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-    u64::try_from(u128::from(*seed >> 33) % most).unwrap()
-}
-
-pub(crate) fn number(name: &str, usual: u64) -> u64 {
-    env::var(name).ok().map_or(usual, |text| text.parse().expect(name))
-}
-
 /// Returns as soon as a process has a new child, or when none comes.
 fn await_a_child(parent: &Child) {
     let children = || -> Vec<String> {
@@ -163,24 +151,24 @@ fn await_a_child(parent: &Child) {
 }
 
 /// An orphan's new parent would become its tracer and never resume it.
-pub(crate) fn orphan() {
-    let ran = Bench::new().run(&["__traced", "0", r#""Calls""#, "true"]);
+pub(crate) fn orphan_does_not_ask_to_be_traced() {
+    let ran = Fixture::new().run(&["__traced", "0", r#""Calls""#, "true"]);
     assert!(ran.code != 0 && ran.err.contains("the parent process has exited"), "{}", ran.err);
 }
 
-pub(crate) fn any_moment() {
-    let bench = Bench::of("publish-synced");
-    let marks = Marks::new(&bench);
-    fs::create_dir(marks.temporary()).unwrap();
-    let (count, mut seed) = (number(COUNT, USUAL as u64), number(SEED, USUAL_SEED));
+pub(crate) fn kill_at_any_moment_leaves_nothing_behind() {
+    let fixture = Fixture::of("publish-synced");
+    let markers = Markers::new(&fixture);
+    fs::create_dir(markers.temporary()).unwrap();
+    let (count, seed) = (setting(COUNT, USUAL), setting(SEED, USUAL_SEED));
+    let mut random = fastrand::Rng::with_seed(seed);
     println!("  {count} kills by the seed {seed}: {COUNT} and {SEED} name others");
     let wanted = env::var(KIND).unwrap_or_default();
-    let has_block = ["/usr/sbin", "/sbin"].iter().any(|dir| Path::new(dir).join("mkfs.ext4").exists())
-        && crashcheck::block::mounts::missing().is_none();
-    fs::create_dir(bench.home.path().join("from")).unwrap();
-    fs::write(bench.home.path().join("from/subjects.json"), SUBJECT).unwrap();
+    let has_block = missing_for_block_mode(&["mkfs.ext4"]).is_none();
+    fs::create_dir(fixture.path("from")).unwrap();
+    fixture.write("from/subjects.json", SUBJECT);
     let save = "block --size-mib {mib} --states 1 --save device.log -- true";
-    assert!(!has_block || marks.command(save).status().unwrap().success(), "no log of a device");
+    assert!(!has_block || markers.command(save).status().unwrap().success(), "no log of a device");
     let kinds: Vec<_> = KINDS
         .into_iter()
         .filter(|(name, _)| {
@@ -188,38 +176,37 @@ pub(crate) fn any_moment() {
         })
         .map(|(name, words)| {
             // How long it takes undisturbed.
-            let _ = fs::remove_dir_all(bench.home.path().join("laid"));
+            let _ = fs::remove_dir_all(fixture.path("laid"));
             let begun = Instant::now();
-            marks.command(words).spawn().unwrap().wait().unwrap();
+            markers.command(words).spawn().unwrap().wait().unwrap();
             (name, words, begun.elapsed())
         })
         .collect();
-    assert_eq!(marks.left(), Vec::<String>::new(), "nobody was killed");
+    assert_eq!(markers.left(), Vec::<String>::new(), "nobody was killed");
     let (mut alive, mut longest) = (vec![(0, 0); kinds.len()], Duration::ZERO);
     for round in 0..count {
         let kind = usize::try_from(round).unwrap() % kinds.len();
         let (name, words, takes) = kinds[kind];
-        let _ = fs::remove_dir_all(bench.home.path().join("laid"));
-        fs::remove_dir_all(bench.data()).unwrap();
-        fs::create_dir(bench.data()).unwrap();
-        if below(&mut seed, 8) == 0 {
-            let _ = fs::remove_dir_all(bench.home.path().join("state"));
+        let _ = fs::remove_dir_all(fixture.path("laid"));
+        fixture.clear_data();
+        if random.u8(..8) == 0 {
+            let _ = fs::remove_dir_all(fixture.path("state"));
         }
-        let mut child = marks.command(words).spawn().unwrap();
+        let mut child = markers.command(words).spawn().unwrap();
         // Half of the kills come early, during setup.
-        let span = if below(&mut seed, 2) == 0 { takes.min(Duration::from_millis(30)) } else { takes };
-        let wait = Duration::from_micros(below(&mut seed, span.as_micros().max(1)));
+        let span = if random.bool() { takes.min(Duration::from_millis(30)) } else { takes };
+        let wait = span.mul_f64(random.f64());
         thread::sleep(wait);
         // A child that has just begun is not yet tied to its parent.
-        if below(&mut seed, 2) == 0 {
+        if random.bool() {
             await_a_child(&child);
         }
         alive[kind].0 += u64::from(child.try_wait().unwrap().is_none());
         alive[kind].1 += 1;
         child.kill().unwrap();
         let since = Instant::now();
-        while child.try_wait().unwrap().is_none() || !marks.left().is_empty() {
-            assert!(since.elapsed() < PATIENCE, "round {round}, {name} after {wait:?}: {:#?}", marks.left());
+        while child.try_wait().unwrap().is_none() || !markers.left().is_empty() {
+            assert!(since.elapsed() < TIMEOUT, "round {round}, {name} after {wait:?}: {:#?}", markers.left());
             thread::sleep(Duration::from_millis(2));
         }
         longest = longest.max(since.elapsed());

@@ -7,7 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::thread;
 
-use super::tool::{Bench, Ran, me};
+use super::fixture::me;
+use crate::common::{Fixture, Ran};
 
 /// Names with control characters, a newline, a direction override and invalid UTF-8.
 const DIR: &[u8] = b"d\x1b[31m\xe2\x80\xaed";
@@ -18,7 +19,7 @@ const TRACE: &[u8] = b"run\x1b[31m\xff.trace";
 const ACK: &str = "one\x1b[2J\u{202e}\0\u{9b}31m\u{feff}";
 
 /// The last line of the checker's stderr.
-const SAYS: &[u8] = b"lost\0\x1b[31m \xe2\x80\xae<&> ]]> \xef\xbf\xbe\xef\xbf\xbf\x7f\\ \xff";
+const MESSAGE: &[u8] = b"lost\0\x1b[31m \xe2\x80\xae<&> ]]> \xef\xbf\xbe\xef\xbf\xbf\x7f\\ \xff";
 
 /// A thread with such a name makes such files.
 pub(crate) fn write_odd(dir: &Path) -> io::Result<()> {
@@ -44,7 +45,7 @@ pub(crate) fn check_odd(dir: &Path) -> io::Result<()> {
     let file = dir.join(OsStr::from_bytes(DIR)).join(OsStr::from_bytes(NEW));
     let read = fs::read(&file).unwrap_or_default();
     if !acks.is_empty() && read != b"new" || file.exists() && read.is_empty() {
-        io::stderr().write_all(SAYS)?;
+        io::stderr().write_all(MESSAGE)?;
         std::process::exit(1);
     }
     Ok(())
@@ -64,9 +65,9 @@ fn harmless(what: &str, bytes: &[u8]) {
     assert!(!text.lines().any(|line| line.starts_with("FAIL: forged")), "{what}: {text}");
 }
 
-/// Runs the command, and looks at both streams.
-fn run(bench: &Bench, arguments: &[&OsStr]) -> Ran {
-    let output = bench.command(&[]).args(arguments).output().unwrap();
+/// Runs the command, and checks both streams.
+fn run(fixture: &Fixture, arguments: &[&OsStr]) -> Ran {
+    let output = fixture.command(&[]).args(arguments).output().unwrap();
     harmless("standard output", &output.stdout);
     harmless("standard error", &output.stderr);
     output.into()
@@ -76,64 +77,52 @@ fn words<'w>(words: &[&'w str]) -> Vec<&'w OsStr> {
     words.iter().map(|word| OsStr::new(*word)).collect()
 }
 
-pub(crate) fn odd_words() {
-    let bench = Bench::new();
+pub(crate) fn control_characters_never_reach_the_output() {
+    let fixture = Fixture::new();
     let (me, trace) = (me(), OsStr::from_bytes(TRACE));
     let check = format!("{me} check-odd-words data");
     let command = words(&["--", &me, "odd-words", "data", "\x1b[31m\n\u{202e}"]);
     for json in [words(&[]), words(&["--json"])] {
-        let _ = fs::remove_dir_all(bench.data());
-        fs::create_dir(bench.data()).unwrap();
+        fixture.clear_data();
         let head = words(&["record", "--quiet", "--dir", "data", "-o"]);
-        run(&bench, &[&head[..], &[trace], &json, &command].concat()).ends(0);
+        run(&fixture, &[&head[..], &[trace], &json, &command].concat()).ends(0);
     }
-    let ran = run(&bench, &[OsStr::new("show"), trace]);
-    assert!(
-        ran.out.contains(
-            "the rename of d\\x1b[31m\\u{202e}d/a\\x1b[31m\\nFAIL: forged\\x7f\\u{85}<&\"'\\xff to "
-        )
-    );
-    assert!(ran.out.contains("ack one\\x1b[2J\\u{202e}\\x00\\u{9b}31m\\u{feff}"), "{}", ran.out);
+    let ran = run(&fixture, &[OsStr::new("show"), trace]);
+    ran.out_has("the rename of d\\x1b[31m\\u{202e}d/a\\x1b[31m\\nFAIL: forged\\x7f\\u{85}<&\"'\\xff to ")
+        .out_has("ack one\\x1b[2J\\u{202e}\\x00\\u{9b}31m\\u{feff}");
     let explore = [&[OsStr::new("explore"), trace][..], &words(&["--check", &check])].concat();
     let reports =
         words(&["--html", "page.html", "--junit", "junit.xml", "--ratchet", "known\x1b.json", "--json"]);
-    let ran = run(&bench, &[&explore[..], &reports].concat()).ends(1);
-    assert!(
-        ran.out.contains(": lost\\x00\\x1b[31m \\u{202e}<&> ]]> \\u{fffe}\\u{ffff}\\x7f\\\\ \u{fffd}\n"),
-        "{}",
-        ran.out
-    );
+    let ran = run(&fixture, &[&explore[..], &reports].concat()).ends(1);
+    let ran = ran.out_has(": lost\\x00\\x1b[31m \\u{202e}<&> ]]> \\u{fffe}\\u{ffff}\\x7f\\\\ \u{fffd}\n");
     let class = &ran.json()["classes"][0];
     assert_eq!(
         class["symptom"].as_str(),
-        Some(&*String::from_utf8_lossy(SAYS)),
+        Some(&*String::from_utf8_lossy(MESSAGE)),
         "JSON has the words themselves"
     );
-    let read = |name: &str| fs::read(bench.home.path().join(name)).unwrap();
     for name in ["page.html", "junit.xml", "known\x1b.json"] {
-        harmless(name, &read(name));
+        harmless(name, fixture.read(name).as_bytes());
     }
-    let junit = String::from_utf8(read("junit.xml")).unwrap();
+    let junit = fixture.read("junit.xml");
     // Well-formedness for arbitrary text is tested with the escaping code.
     assert!(junit.contains("<failure "), "{junit}");
     // The second time, all of it is known.
-    assert_eq!(run(&bench, &[&explore[..], &reports].concat()).code, 0);
-    shown_again(&bench, class["id"].as_str().unwrap(), trace, &String::from_utf8(read("page.html")).unwrap());
+    run(&fixture, &[&explore[..], &reports].concat()).ends(0);
+    shown_again(&fixture, class["id"].as_str().unwrap(), trace, &fixture.read("page.html"));
     let head = [&[OsStr::new("mutate-syncs"), trace][..], &words(&["--check", &check, "--json"])].concat();
-    run(&bench, &head);
-    let _ = fs::remove_dir_all(bench.data());
-    fs::create_dir(bench.data()).unwrap();
+    run(&fixture, &head);
+    fixture.clear_data();
     let head = words(&["fault", "--dir", "data", "--call", "rename", "--error", "EIO", "--check", &check]);
-    run(&bench, &[&head[..], &command].concat());
-    let ran = run(&bench, &words(&["explore", "no\x1b[31m\nFAIL: forged", "--check", "true"]));
-    assert_eq!(ran.code, 3, "{}", ran.err);
-    assert_eq!(run(&bench, &words(&["explore", "--\x1b[31m\u{202e}", "--check", "true"])).code, 2);
+    run(&fixture, &[&head[..], &command].concat());
+    run(&fixture, &words(&["explore", "no\x1b[31m\nFAIL: forged", "--check", "true"])).ends(3);
+    run(&fixture, &words(&["explore", "--\x1b[31m\u{202e}", "--check", "true"])).ends(2);
 }
 
 /// The report's replay command works when pasted into a shell.
-fn shown_again(bench: &Bench, id: &str, trace: &OsStr, page: &str) {
+fn shown_again(fixture: &Fixture, id: &str, trace: &OsStr, page: &str) {
     let ran =
-        run(bench, &[&words(&["replay", id])[..], &[trace], &words(&["--into", "laid\x1b[31m"])].concat());
+        run(fixture, &[&words(&["replay", id])[..], &[trace], &words(&["--into", "laid\x1b[31m"])].concat());
     assert_eq!(ran.code, 0, "{}{}", ran.out, ran.err);
     let line = format!("crashcheck replay {id} $'run\\033[31m\\377.trace' --into state");
     assert!(page.contains(&line), "{line} is not in {page}");

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use super::tool::{Bench, Ran};
+use crate::common::{CRASHCHECK, Fixture, finish};
 
 const MISTAKES: &[(&str, i32, &str)] = &[
     ("test --dir nothing -- true", 3, "make it with mkdir"),
@@ -39,45 +39,37 @@ const MISTAKES: &[(&str, i32, &str)] = &[
     ("fault --dir data --call fsync --error EIO --nth x -- true", 2, "a number, or `all`"),
 ];
 
-fn recorded() -> Bench {
-    let bench = Bench::new();
-    bench.record_shell(&[], "echo new > data/conf").ends(0);
-    bench
-}
+const SCRIPT: &str = "echo new > data/conf";
 
-pub(crate) fn mistakes() {
-    let bench = recorded();
-    fs::write(bench.home.path().join("junk"), "junk").unwrap();
+pub(crate) fn errors_suggest_a_fix() {
+    let fixture = Fixture::of_shell(&[], SCRIPT);
+    fixture.write("junk", "junk");
     for (line, code, next) in MISTAKES {
         let mut words: Vec<&str> = line.split(' ').collect();
         words.insert(1, "--json");
-        let ran = bench.run(&words).ends(*code);
-        assert!(ran.err.contains(next) || ran.out.contains(next), "{line}: {}{}", ran.out, ran.err);
+        let ran = fixture.run(&words).ends(*code).prints(next);
         assert!(ran.json().is_object(), "{line}");
     }
-    assert!(!bench.home.path().join("ran").exists(), "nothing is run whose result has no place");
-    bench.run(&["init", "log", "data"]).ends(3);
-    assert_eq!(fs::read_dir(bench.data()).unwrap().count(), 1);
+    assert!(!fixture.path("ran").exists(), "nothing is run whose result has no place");
+    fixture.run(&["init", "log", "data"]).ends(3);
+    assert_eq!(fs::read_dir(fixture.data()).unwrap().count(), 1);
 }
 
-pub(crate) fn scripts() {
-    let bench = recorded();
-    assert_eq!(bench.run(&["show", "run.trace", "--json"]).ends(0).json()["steps"][1]["call"], "write");
-    assert_eq!(
-        bench.run(&["replay", "2", "run.trace", "--into", "state", "--json"]).ends(0).json()["cut"],
-        2
-    );
+pub(crate) fn show_and_replay_print_json() {
+    let fixture = Fixture::of_shell(&[], SCRIPT);
+    assert_eq!(fixture.run(&["show", "run.trace", "--json"]).ends(0).json()["steps"][1]["call"], "write");
+    fixture.run(&["replay", "2", "run.trace", "--into", "state", "--json"]).ends(0).json_has("cut", 2);
 }
 
-pub(crate) fn terminals() {
-    let bench = recorded();
+pub(crate) fn progress_and_colours_need_a_terminal() {
+    let fixture = Fixture::of_shell(&[], SCRIPT);
     // Whether there is progress, and whether there is colour.
     let shown = |before: &str, after: &str| {
         let line = format!("stty cols 80 rows 24; {before} \"$TOOL\" explore run.trace --check true {after}");
         let mut script = Command::new("script");
-        script.args(["-qec", &line, "/dev/null"]).current_dir(bench.home.path()).stdin(Stdio::null());
-        script.env("TOOL", env!("CARGO_BIN_EXE_crashcheck")).env("SHELL", "/bin/sh");
-        let ran = Ran::from(script.env("TERM", "xterm").env_remove("NO_COLOR").output().unwrap()).ends(0);
+        script.args(["-qec", &line, "/dev/null"]).current_dir(fixture.home.path()).stdin(Stdio::null());
+        script.env("TOOL", CRASHCHECK).env("SHELL", "/bin/sh");
+        let ran = finish(script.env("TERM", "xterm").env_remove("NO_COLOR")).ends(0);
         assert!(ran.out.contains("PASS") && !ran.out.contains("/0 "), "{}", ran.out);
         (ran.out.contains("00:00:"), ran.out.contains("\x1b[32mPASS"))
     };
