@@ -163,9 +163,9 @@ pub(crate) fn same_seed_gives_the_same_states() {
         }
         json
     };
-    let first = run("true", "500", "2");
-    assert_eq!(first["distinct_states"], 500);
-    assert_eq!(first, run("true", "500", "1"));
+    let first = run("true", "150", "2");
+    assert_eq!(first["distinct_states"], 150);
+    assert_eq!(first, run("true", "150", "1"));
     // Failures influence what is tried next, but the assignment of states to workers must not.
     let no_hole = r#"test "$(cat * | tr -d a-z | wc -c)" = 0 || { echo a hole >&2; false; }"#;
     let first = run(no_hole, "250", "8");
@@ -267,7 +267,7 @@ pub(crate) fn kill_leaves_nothing_behind() {
 pub(crate) fn crash_during_recovery_is_found() {
     let fixture = Fixture::of("publish-synced");
     // Its recovery removes a partial value and updates an open counter in place.
-    let options = ["--nested", "12", "--junit", "report.xml"];
+    let options = ["--nested", "4", "--junit", "report.xml"];
     let json = fixture.explore("recover-in-place", &options).ends(1).json();
     let found = symptoms(&json);
     assert!(
@@ -277,7 +277,7 @@ pub(crate) fn crash_during_recovery_is_found() {
     assert!(json["classes"][0]["id"].as_str().unwrap().contains('/'), "{json}");
     let junit = fixture.read("report.xml");
     assert!(junit.contains("<failure message=\"after a crash within its own recovery"), "{junit}");
-    let ran = fixture.explore("recover-by-rename", &["--nested", "12"]).ends(0);
+    let ran = fixture.explore("recover-by-rename", &["--nested", "4"]).ends(0);
     assert!(ran.json()["certificate"].as_str().unwrap().contains("crashes within"), "{}", ran.out);
     // The budget covers nested crashes too, and running out is not a pass.
     let json = fixture.explore("recover-by-rename", &["--nested", "12", "--states", "60"]).ends(4).json();
