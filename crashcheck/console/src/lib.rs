@@ -83,14 +83,14 @@ pub fn parse<C: Parser>(words: impl IntoIterator<Item = OsString>, examples: &st
     }
     matches.and_then(|matches| C::from_arg_matches(&matches)).map_err(|e| {
         let is_error = e.use_stderr();
-        let told = if is_error {
+        let printed = if is_error {
             // The message quotes arguments, which may be untrusted file names.
             io::stderr().write_all(escape::lines(&e.render().to_string()).as_bytes())
         } else {
             e.print()
         };
         let exit = if is_error { Exit::Usage } else { Exit::Pass };
-        if told.is_err_and(|e| !is_closed_pipe(&e)) { Exit::HarnessBroken.into() } else { exit.into() }
+        if printed.is_err_and(|e| !is_closed_pipe(&e)) { Exit::HarnessBroken.into() } else { exit.into() }
     })
 }
 
@@ -131,6 +131,18 @@ fn next_step(e: &anyhow::Error) -> &'static str {
 
 fn is_closed_pipe(e: &io::Error) -> bool {
     e.kind() == io::ErrorKind::BrokenPipe
+}
+
+/// A number with its noun, which is given in the singular.
+#[must_use]
+pub fn count(number: impl ToString, one: &str) -> String {
+    let number = number.to_string();
+    let ending = match number.as_str() {
+        "1" => "",
+        _ if one.ends_with('s') => "es",
+        _ => "s",
+    };
+    format!("{number} {one}{ending}")
 }
 
 /// Writes lines to standard output.

@@ -4,8 +4,6 @@
 //! later program's sync could commit what an earlier sync missed. An outcome that the profile forbids is a finding, and
 //! is called *forgotten* if durable data is gone. There is no verdict unless the bug in the [`control`] is detected.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
@@ -14,12 +12,11 @@ use serde_json::json;
 
 use crate::block::fs::FileSystem;
 use crate::block::log::{END, START};
-use crate::block::mounts::within_each;
-use crate::calibrate::campaign::{Bench, Settings};
+use crate::calibrate::campaign::{Device, Settings, on_devices};
 use crate::calibrate::control;
 use crate::calibrate::generated::programs;
 use crate::calibrate::interpret::{Push, push};
-use crate::calibrate::judge::{Finding, Program, judge, look, perform, set_up, unsynced};
+use crate::calibrate::judge::{Finding, Program, judge, observed, perform, set_up, unsynced};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
 use crashcheck_core::id::{Choice, MAX_FREE, Mask};
@@ -29,7 +26,7 @@ use crashcheck_core::profile::Profile;
 /// How many programs share a recorded mount. With more, each state takes longer to lay out.
 const BATCH: u8 = 32;
 /// How many findings per file system the text report shows. JSON has all.
-const TOLD: usize = 5;
+const MOST_SHOWN: usize = 5;
 
 #[derive(Args, Debug)]
 pub(super) struct CertificateArgs {
@@ -90,7 +87,7 @@ pub(super) fn run(
         print(&format!(
             "{name}: {tried} programs, {forgotten} forgotten, {outside} more outside the profile {profile}; {seconds:.1} s\n"
         ))?;
-        for Finding { program, calls, forgotten, seen, nearest } in findings.iter().take(TOLD) {
+        for Finding { program, calls, forgotten, seen, nearest } in findings.iter().take(MOST_SHOWN) {
             let (seen, kind) = (escape::word(seen), if *forgotten { "forgotten" } else { "outside" });
             print(&format!(
                 "  {kind}, --program {program}: {calls}\n    seen:    {seen}\n    allowed: {nearest}\n"
@@ -116,20 +113,12 @@ fn certify(
     together: usize,
 ) -> anyhow::Result<Vec<Finding>> {
     let batches: Vec<&[Program]> = programs.chunks(BATCH.into()).collect();
-    let (next, findings, bar) = (AtomicUsize::new(0), Mutex::new(Vec::new()), bar(programs.len() as u64));
-    within_each(batches.len().min(settings.jobs.into()), |mounts| {
-        let done = Bench::new(mounts, fs, settings).and_then(|mut bench| {
-            while let Some(batch) = batches.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let found = crash(&mut bench, batch, together, settings.profile(fs))?;
-                findings.lock().expect("no panic while it is held").extend(found);
-                bar.inc(batch.len() as u64);
-            }
-            Ok(())
-        });
-        done.inspect_err(|_| next.store(batches.len(), Ordering::Relaxed))
+    let bar = bar(programs.len() as u64);
+    let found = on_devices(fs, settings, &batches, |device, batch| {
+        crash(device, batch, together, settings.profile(fs)).inspect(|_| bar.inc(batch.len() as u64))
     })?;
     bar.finish_and_clear();
-    let mut findings = findings.into_inner().expect("no panic while it is held");
+    let mut findings: Vec<Finding> = found.into_iter().flatten().collect();
     findings.sort_by_key(|finding| (finding.program, !finding.forgotten));
     findings.dedup_by_key(|finding| finding.program);
     findings.sort_by_key(|finding| !finding.forgotten);
@@ -138,13 +127,13 @@ fn certify(
 
 /// Records programs in one mount, and mounts what their crashes leave: with all of the disk's cache lost, and with none.
 fn crash(
-    bench: &mut Bench<'_>,
+    device: &mut Device<'_>,
     batch: &[Program],
     together: usize,
     profile: Profile,
 ) -> anyhow::Result<Vec<Finding>> {
-    let before = bench.set_up(|| batch.iter().try_for_each(|(number, _)| set_up(*number)))?;
-    let timeline = bench.record(&before, |recording| {
+    let before = device.set_up(|| batch.iter().try_for_each(|(number, _)| set_up(*number)))?;
+    let timeline = device.record(&before, |recording| {
         recording.mark(START)?;
         for group in batch.chunks(together) {
             // Commit earlier work, so that it is not part of these programs' transaction.
@@ -160,7 +149,8 @@ fn crash(
         let cached = Some(timeline.in_doubt(place).min(MAX_FREE)).filter(|cached| *cached > 0);
         for kept in [0].into_iter().chain(cached).map(Mask::first) {
             let disk = timeline.disk(place, &Choice { kept, tear: None }).expect("so many are in doubt");
-            let seen = bench.look(&disk, || group.iter().map(|(number, _)| look(*number)).collect())?;
+            let seen =
+                device.inspect(&disk, || group.iter().map(|(number, _)| observed(*number)).collect())?;
             let seen = seen.unwrap_or_else(|refused| vec![refused; group.len()]);
             findings
                 .extend(group.iter().zip(seen).filter_map(|(program, seen)| judge(program, seen, profile)));

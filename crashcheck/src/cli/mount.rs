@@ -18,7 +18,7 @@ use signal_hook::consts::SIGUSR1;
 use super::checker::{CheckArgs, checker_options};
 use super::fault::errno;
 use super::record::{ended, recorded};
-use super::setup::{guard_all, have_places, stop_flag};
+use super::setup::{check_output_dirs, isolate};
 use crate::campaign::power_loss::{Finding, Machine, Options};
 use crate::console::{Exit, Missing, Usage, print, print_json};
 use crate::escape;
@@ -28,11 +28,10 @@ use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
 use crate::record::fuse::Fault;
 use crate::record::power::Plan;
-use crate::record::ptrace::{self, Stops};
+use crate::record::ptrace;
 use crate::record::session;
 use crate::record::trace_writer::Onward;
 use crate::sandbox::multi_dir::{self, Part};
-use crate::sandbox::namespaces;
 use crate::trace::recording::Origin;
 use crate::trace::{file, location};
 use crashcheck_console::{names, values};
@@ -160,15 +159,12 @@ pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
     dirs.iter().try_for_each(|dir| location::allow(dir))?;
     let options = options(args, multi_dir::of(&dirs)?)?;
     signal_hook::flag::register(SIGUSR1, Arc::clone(&options.plan.switch)).context("handling signals")?;
-    have_places([args.output.as_ref()])?;
+    check_output_dirs([args.output.as_ref()])?;
     let [dir, given] = [&dirs[0], &args.dirs[0]].map(|dir| names::text(dir.as_os_str()));
     let origin = Origin { dir, given, parts: options.record.parts.clone(), ..Origin::default() };
-    let is_checked =
-        args.checker.check.is_some() || args.checker.expect.is_some() || args.checker.then.is_some();
+    let is_checked = args.checker.is_given() || args.checker.then.is_some();
     let checker = is_checked.then(|| checker_options(&args.checker, &origin)).transpose()?;
-    namespaces::enter()?;
-    guard_all(&dirs[0], &origin.parts)?;
-    let stop = stop_flag()?;
+    let stop = isolate(&dirs[0], &origin.parts)?;
     print(&format!("seed {}; `kill -USR1 {}` cuts the power\n", args.seed, std::process::id()))?;
     let mut summary = run(args, Machine::new(&options, &stop)?, checker.as_ref())?;
     summary.verdict = match (&summary.reason, is_checked) {
@@ -192,19 +188,14 @@ fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
     let (user, limit) = (args.checker.user, args.limit);
     Ok(Options {
         record: session::Options {
-            dir: args.dirs[0].clone(),
             parts,
-            command: user.map_or_else(|| args.command.clone(), |user| user.lent(&args.command)),
-            limit,
             patience: args.time_limit,
-            stops: Some(Stops::Syncs),
-            stacks: true,
             fault: args.fail.clone(),
             drop_dir_syncs: args.drop_dir_syncs,
             output: if args.quiet { [Onward::Nowhere; 2] } else { [Onward::Stdout, Onward::Stderr] },
             // Pass it by path: if it is inside the directory, the inherited one is hidden under the mount.
             cwd: Some(std::env::current_dir().context("the working directory")?),
-            ..session::Options::default()
+            ..session::Options::new(&args.dirs[0], &args.command, user, limit)
         },
         plan: Plan { eio: args.eio, hang: args.hang, ..Plan::default() },
         after: args.after.clone(),
@@ -226,7 +217,7 @@ fn run(
 ) -> anyhow::Result<Summary> {
     let is_to_fail = || args.fail.as_ref().is_some_and(|fault| fault.met.load(Ordering::Relaxed) < fault.nth);
     let (mut summary, mut has_changed) = (Summary { seed: args.seed, ..Summary::default() }, false);
-    let mut told = String::new();
+    let mut report = String::new();
     while summary.losses < args.losses && summary.reason.is_none() {
         let was_to_fail = is_to_fail();
         let exit = machine.boot()?;
@@ -256,10 +247,10 @@ fn run(
         if let Some(path) = &args.output {
             file::write(&machine.recording, path)?;
         }
-        told = format!("power loss {}: {}{}\n", summary.losses, recorded(&machine.recording), ended(exit));
-        told.extend(summary.lost.iter().map(|lost| format!("  lost: {}\n", escape::word(lost))));
+        report = format!("power loss {}: {}{}\n", summary.losses, recorded(&machine.recording), ended(exit));
+        report.extend(summary.lost.iter().map(|lost| format!("  lost: {}\n", escape::word(lost))));
         if !args.quiet {
-            print(&std::mem::take(&mut told))?;
+            print(&std::mem::take(&mut report))?;
         }
         if let Some(Finding { reason, classes }) =
             checker.map_or(Ok(None), |checker| machine.check(checker))?
@@ -269,7 +260,7 @@ fn run(
         }
     }
     if summary.reason.is_some() {
-        print(&told)?;
+        print(&report)?;
     } else if !has_changed {
         bail!(Missing(
             "the command changed nothing: name the directory that it writes to, or raise --after".into()

@@ -27,7 +27,7 @@ pub(super) fn stop_flag() -> anyhow::Result<Arc<AtomicBool>> {
 }
 
 /// Checks before any work is done that the directory of each output file exists.
-pub(super) fn have_places<const N: usize>(files: [Option<&PathBuf>; N]) -> Result<(), Usage> {
+pub(super) fn check_output_dirs<const N: usize>(files: [Option<&PathBuf>; N]) -> Result<(), Usage> {
     let mut dirs = files.into_iter().flatten().filter_map(|file| file.parent());
     match dirs.find(|dir| !Path::new(".").join(dir).is_dir()) {
         Some(dir) => Err(Usage(format!("{}: make that directory, or name a file elsewhere", dir.display()))),
@@ -44,8 +44,11 @@ pub(super) fn guard(dir: &Path) -> anyhow::Result<()> {
     })
 }
 
-/// Like [`guard`], for several directories.
-pub(super) fn guard_all(first: &Path, parts: &[Part]) -> anyhow::Result<()> {
-    guard(first)?;
-    parts.iter().skip(1).try_for_each(|part| guard(&part.dir()))
+/// Prepares to mount states over `dir` and any further `parts`: enters a mount namespace, guards the directories, and
+/// returns the [`stop_flag`].
+pub(super) fn isolate(dir: &Path, parts: &[Part]) -> anyhow::Result<Arc<AtomicBool>> {
+    namespaces::enter()?;
+    guard(dir)?;
+    parts.iter().skip(1).try_for_each(|part| guard(&part.dir()))?;
+    stop_flag()
 }

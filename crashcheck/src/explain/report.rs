@@ -7,12 +7,13 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use strum::IntoStaticStr;
 
 use crate::console::Exit;
+pub use crate::console::count;
 use crate::escape;
 use crate::explain::baseline::Compared;
 use crate::explain::classes::{Class, Fate, ONLY_TORN};
-pub use crate::explain::plural::count;
 use crate::explain::summary::{Explored, Progress};
 use crate::explore::options::Options;
 pub use crate::explore::search::STAGES_OF_A_PASS;
@@ -25,8 +26,9 @@ use crashcheck_core::image::PAGE;
 const MOST_SHOWN: usize = 10;
 
 /// The outcome of an exploration.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "SCREAMING-KEBAB-CASE")]
+#[strum(serialize_all = "SCREAMING-KEBAB-CASE")]
 pub enum Verdict {
     /// No state failed.
     Pass,
@@ -43,12 +45,7 @@ impl Verdict {
     /// Its name.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Pass => "PASS",
-            Self::Fail => "FAIL",
-            Self::NotMeasured => "NOT-MEASURED",
-            Self::HarnessBroken => "HARNESS-BROKEN",
-        }
+        self.into()
     }
 }
 
@@ -204,12 +201,12 @@ pub fn junit(explored: &Explored, compared: Option<&Compared>) -> String {
     );
     for (number, class) in explored.classes.iter().enumerate() {
         let (symptom, words) = (escaped(&class.symptom), escape::xml(&class_text(number + 1, class)));
-        let said = match skipped(class) {
+        let body = match skipped(class) {
             Some(why) => format!("<skipped message=\"{why}: {symptom}\"/><system-out>{words}</system-out>"),
             None => format!("<failure message=\"{symptom}\">{words}</failure>"),
         };
         let name = escaped(&class.id);
-        let _ = writeln!(text, "<testcase classname=\"crashcheck\" name=\"{name}\">{said}</testcase>");
+        let _ = writeln!(text, "<testcase classname=\"crashcheck\" name=\"{name}\">{body}</testcase>");
     }
     text.push_str("</testsuite>\n");
     text

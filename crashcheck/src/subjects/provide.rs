@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::block::tools::find;
+pub use crate::sandbox::pipes::last_line;
 use crate::subjects::table::{Expected, Subject};
 
 /// Where the subjects are, and where what they need goes.
@@ -164,9 +165,9 @@ fn tree(program: &Path) -> Option<PathBuf> {
 fn python() -> Result<(String, Vec<PathBuf>), Missing> {
     const ASK: &str = "import sys; print(sys.executable, sys.prefix, sys.base_prefix, sep='\\n')";
     let mut command = Command::new(program("python3", "python3")?);
-    let said = run(command.args(["-c", ASK]))
+    let printed = run(command.args(["-c", ASK]))
         .map_err(|e| format!("python3 does not run ({e}): install the package python3"))?;
-    let mut lines = said.lines();
+    let mut lines = printed.lines();
     let executable = lines.next().unwrap_or_default().to_owned();
     Ok((executable, lines.map(PathBuf::from).collect()))
 }
@@ -191,13 +192,6 @@ fn run(command: &mut Command) -> Result<String, String> {
     Err(last_line(&done.stderr).unwrap_or_else(|| format!("{name} ended with {}", done.status)))
 }
 
-/// The last line that is not blank.
-#[must_use]
-pub fn last_line(text: &[u8]) -> Option<String> {
-    let text = String::from_utf8_lossy(text);
-    text.lines().rfind(|line| !line.trim().is_empty()).map(|line| line.trim().to_owned())
-}
-
 fn text(path: &Path) -> Result<String, Missing> {
     path.to_str().map(str::to_owned).ok_or_else(|| format!("{} is not valid UTF-8", path.display()))
 }
@@ -211,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn words_in_braces_are_replaced_wherever_they_stand() {
+    fn placeholders_are_replaced_in_every_argument() {
         let known = [("{dir}", "/d".to_owned()), ("{python}", "/bin/py".to_owned())];
         let check = |text: &str, expected: &str| {
             assert_eq!(filled(&words(text), &known), words(expected));
