@@ -19,12 +19,9 @@ use wire::Wire;
 use crate::measure::{Load, Measurement, PATIENCE, Sample};
 use crate::timeline::Timed;
 
-#[path = "../../../engine/openraft/examples/cluster_0_10/wire.rs"]
 mod wire;
 
 type Raft = openraft::Raft<Types, Machine>;
-/// In one process a node's own handle answers for it.
-type Peer = Raft;
 
 fn config() -> Result<Arc<Config>> {
     let config = Config {

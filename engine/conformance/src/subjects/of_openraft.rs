@@ -25,7 +25,7 @@ use tokio::runtime::Runtime;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-mod stable {
+pub(super) mod stable {
     openraft_0_9::declare_raft_types!(
         /// Strings as commands.
         pub(crate) Types: D = String, R = (), SnapshotData = std::io::Cursor<Vec<u8>>

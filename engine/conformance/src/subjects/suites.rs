@@ -1,13 +1,8 @@
-//! Runs openraft's suites on seawall on a real disk, with the state machines of seawall-openraft's examples.
+//! Runs openraft's suites on seawall on a real disk.
 //!
 //! The suites are large generic code, so they are instantiated once here for the command and all tests.
 
-// By symbolic links, of which a published package has copies.
-#[expect(clippy::duplicate_mod, reason = "what they share has the types of either line of openraft")]
-#[path = "../../linked/cluster_0_10/machine.rs"]
 mod machine_0_10;
-#[expect(clippy::duplicate_mod, reason = "as above")]
-#[path = "../../linked/cluster/machine.rs"]
 mod machine_0_9;
 
 use std::io;
@@ -16,10 +11,12 @@ use std::path::Path;
 use seawall::vfs::os::OsVfs;
 use seawall_openraft::{Node, v0_9, v0_10};
 
-use super::of_openraft::{close_node, open_node};
+use super::of_openraft::{close_node, open_node, stable};
 use crate::outcome::Tally;
 use crate::suite::{Restarts, Subject};
 use crate::{suite_0_9, suite_0_10};
+
+openraft_0_10::declare_raft_types!(Types: D = String, R = ());
 
 /// The group under test.
 const GROUP: u64 = 7;
@@ -47,8 +44,8 @@ fn open_clean(dir: &Path) -> io::Result<Node> {
 struct Nine;
 
 impl Subject for Nine {
-    type Config = machine_0_9::Types;
-    type Log = v0_9::Log<machine_0_9::Types>;
+    type Config = stable::Types;
+    type Log = v0_9::Log<stable::Types>;
     type Machine = machine_0_9::Machine;
     type Open = Node;
 
@@ -56,7 +53,7 @@ impl Subject for Nine {
         let node = open_clean(dir)?;
         let snapshots = v0_9::Snapshots::open(&node, GROUP).map_err(io::Error::other)?;
         let log = v0_9::Log::open(&node, GROUP).map_err(io::Error::other)?;
-        Ok((node, log, machine_0_9::Machine::restore(snapshots)?))
+        Ok((node, log, machine_0_9::Machine::new(snapshots)))
     }
 
     async fn close(&self, node: Node) -> io::Result<()> {
@@ -68,16 +65,16 @@ impl Subject for Nine {
 struct Ten;
 
 impl Subject for Ten {
-    type Config = machine_0_10::Types;
-    type Log = v0_10::Log<machine_0_10::Types>;
-    type Machine = machine_0_10::Machine;
+    type Config = Types;
+    type Log = v0_10::Log<Types>;
+    type Machine = machine_0_10::Machine<Types>;
     type Open = Node;
 
     async fn open(&self, dir: &Path) -> io::Result<(Node, Self::Log, Self::Machine)> {
         let node = open_clean(dir)?;
         let snapshots = v0_10::Snapshots::open(&node, GROUP).map_err(io::Error::other)?;
         let log = v0_10::Log::open(&node, GROUP).map_err(io::Error::other)?;
-        Ok((node, log, machine_0_10::Machine::restore(snapshots)?))
+        Ok((node, log, machine_0_10::Machine::new(snapshots)))
     }
 
     async fn close(&self, node: Node) -> io::Result<()> {

@@ -1,1 +1,0 @@
-../../../openraft/examples/cluster/state.rs

@@ -1,1 +1,0 @@
-../../../openraft/examples/cluster_0_10/machine.rs

@@ -1,0 +1,131 @@
+//! The parts of a node that read the same with both versions of openraft, but have different types.
+
+/// Defines `VERSION` and `StateMachine` for the `openraft` in scope. `$borrow` is the method that reads its metrics.
+macro_rules! define_node {
+    ($borrow:ident) => {
+        use std::collections::BTreeMap;
+        use std::sync::Arc;
+
+        use anyhow::Result;
+        use futures_util::future::BoxFuture;
+        use openraft::storage::RaftLogStorage;
+        use openraft::{BasicNode, Config, EntryPayload, LogIdOptionExt, RaftLogReader, SnapshotPolicy};
+        use seawall_openraft::Node;
+
+        use crate::machine::Machine;
+        use crate::network::{Link, decode, encode};
+        use crate::{ALL, Call, GROUP, Network, Peer, Progress, Server, Set, Setup, Version};
+
+        pub(crate) const VERSION: Version = Version {
+            start: |setup| Box::pin(start(setup)),
+            catch_up: |store, leader| Box::pin(catch_up(store, leader)),
+        };
+
+        #[derive(Clone)]
+        struct StateMachine(Machine<Meta>, Snapshots<Types>);
+
+        impl StateMachine {
+            fn apply_one(&self, entry: Entry) {
+                let (meta, data) = &mut *self.0.state();
+                meta.last_log_id = Some(entry.log_id);
+                match entry.payload {
+                    EntryPayload::Blank => {}
+                    EntryPayload::Normal(set) => data.apply(set),
+                    EntryPayload::Membership(m) => {
+                        meta.last_membership = Membership::new(Some(entry.log_id), m)
+                    }
+                }
+            }
+        }
+
+        impl openraft::RaftNetworkFactory<Types> for Network {
+            type Network = Link;
+
+            async fn new_client(&mut self, to: u64, _: &BasicNode) -> Link {
+                Link(self.clone(), to)
+            }
+        }
+
+        struct Running {
+            raft: Raft,
+            log: Log<Types>,
+            machine: Machine<Meta>,
+        }
+
+        async fn start(
+            Setup { store, network, timeouts, manual, padding_mib }: Setup,
+        ) -> Result<Arc<dyn Server>> {
+            let [heartbeat_interval, election_timeout_min, election_timeout_max] = timeouts;
+            let mut config = Config {
+                heartbeat_interval,
+                election_timeout_min,
+                election_timeout_max,
+                ..Config::default()
+            };
+            if manual {
+                (config.enable_elect, config.snapshot_policy) = (false, SnapshotPolicy::Never);
+                config.max_in_snapshot_log_to_keep = 0;
+            }
+            let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
+            let (id, machine) =
+                (store.engine().identity().node, Machine::open(snapshots.transfer(), padding_mib)?);
+            let state_machine = StateMachine(machine.clone(), snapshots);
+            let raft = Raft::new(id, config.validate()?.into(), network, log.clone(), state_machine).await?;
+            Ok(Arc::new(Running { raft, log, machine }))
+        }
+
+        async fn catch_up(store: Node, leader: Peer) -> Result<()> {
+            let mut log = Log::<Types>::open(&store, GROUP)?;
+            while let Some(value) = log.rejoin_token()? {
+                let committed = leader.ask(Call::Write(Set { key: "rejoin".into(), value })).await?;
+                let next = log.get_log_state().await?.last_log_id.next_index();
+                log.catch_up(&leader.ask::<Vec<Entry>>(Call::Entries(next..=committed)).await?)?;
+            }
+            Ok(())
+        }
+
+        impl Running {
+            fn progress(&self) -> Progress {
+                let metrics = self.raft.metrics().$borrow().clone();
+                Progress {
+                    commands: self.machine.state().1.commands,
+                    applied: metrics.last_applied.next_index(),
+                    snapshot: metrics.snapshot.next_index(),
+                    purged: metrics.purged.next_index(),
+                    failure: metrics.running_state.err().map(|e| e.to_string()),
+                }
+            }
+        }
+
+        impl Server for Running {
+            fn answer(&self, call: Call, body: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+                let (raft, transfer) = (&self.raft, &self.machine.transfer);
+                Box::pin(async move {
+                    Ok(match call {
+                        Call::Append => encode(&raft.append_entries(decode(&body[..])?).await?),
+                        Call::Vote => encode(&raft.vote(decode(&body[..])?).await?),
+                        Call::Offer => encode(&transfer.offer(body).await?),
+                        Call::Put => encode(&transfer.put(body).await?),
+                        Call::Finish(vote) => {
+                            let received = snapshot(transfer.finish(body).await?);
+                            encode(&raft.install_full_snapshot(decode(&vote[..])?, received).await?)
+                        }
+                        Call::Entries(range) => encode(&self.log.clone().try_get_log_entries(range).await?),
+                        Call::Initialize => encode(
+                            &raft
+                                .initialize(BTreeMap::from(ALL.map(|id| (id, BasicNode::default()))))
+                                .await?,
+                        ),
+                        Call::Write(set) => encode(&raft.client_write(set).await?.log_id.index),
+                        Call::Values => encode(&self.machine.state().1.values),
+                        Call::Progress => encode(&self.progress()),
+                        Call::Snapshot => encode(&raft.trigger().snapshot().await?),
+                        Call::Purge(index) => encode(&raft.trigger().purge_log(index).await?),
+                        Call::Shutdown => encode(&raft.shutdown().await?),
+                    }?)
+                })
+            }
+        }
+    };
+}
+pub(crate) use define_node;

@@ -1,0 +1,103 @@
+//! Clusters of real openraft nodes on simulated disks, under seeded faults, for both versions of openraft.
+//!
+//! A seed fails on a stale read, a lost or changed write, a panic in any task, a node that stops without cause or cannot
+//! restart, and a cluster that makes no progress once a fault has ended.
+//!
+//! `SEAWALL_SEEDS=N` runs N seeds, and `SEAWALL_SEED=S` replays one. All timeouts use tokio's paused clock, so a busy
+//! machine cannot make a seed fail. A seed fixes the faults and their nodes, but not the order in which openraft polls
+//! futures that are ready at the same time, so a replay may need a few attempts.
+
+mod disk;
+mod history;
+mod v0_10;
+mod v0_9;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::sync::{Once, mpsc};
+use std::time::Duration;
+
+use history::{Event, History};
+
+const DEFAULT_SEEDS: u64 = 30;
+const MAX_FAILURES: usize = 5;
+/// Real time after which a seed, which normally takes a fraction of a second, is considered to hang.
+const HANG: Duration = Duration::from_secs(120);
+
+thread_local! {
+    /// tokio catches the panics of spawned tasks. All tasks of a seed run on its test's thread.
+    static PANICKED: Cell<bool> = const { Cell::new(false) };
+}
+
+fn watch_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| {
+            PANICKED.set(true);
+            print(info);
+        }));
+    });
+}
+
+/// Ends the process if the seed hangs. Dropping the sender stops the watch.
+fn watch_for_hang(replay: String) -> mpsc::Sender<()> {
+    let (running, finished) = mpsc::channel();
+    std::thread::spawn(move || {
+        if finished.recv_timeout(HANG) == Err(mpsc::RecvTimeoutError::Timeout) {
+            // `eprintln!` would be captured by the test harness, and lost.
+            drop(writeln!(std::io::stderr(), "the seed hangs\n{replay}"));
+            std::process::exit(1);
+        }
+    });
+    running
+}
+
+fn variable(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|value| value.parse().unwrap_or_else(|e| panic!("{name}={value}: {e}")))
+}
+
+fn run_seeds(test: &str, run: impl AsyncFn(u64, History) -> anyhow::Result<()>) {
+    watch_panics();
+    let seeds = match variable("SEAWALL_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..variable("SEAWALL_SEEDS").unwrap_or(DEFAULT_SEEDS),
+    };
+    let mut counts = BTreeMap::from(Event::ALL.map(|event| (event, 0)));
+    let mut failed = Vec::new();
+    for seed in seeds.clone() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        let replay = format!(
+            "replay: SEAWALL_SEED={seed} cargo test -p seawall-openraft --test adapter cluster::{test}"
+        );
+        let (history, _watch) = (History::new(seed), watch_for_hang(replay.clone()));
+        if let Err(e) = runtime.unwrap().block_on(run(seed, history.clone())) {
+            history.violation(format!("{e:#}"));
+        }
+        if PANICKED.take() {
+            history.violation("a task panicked".to_owned());
+        }
+        if let Err(report) = history.finish(&mut counts) {
+            println!("{report}\n{replay}\n");
+            failed.push(seed);
+            assert!(failed.len() < MAX_FAILURES, "seeds {failed:?} failed, and the rest were not run");
+        }
+    }
+    assert!(failed.is_empty(), "seeds {failed:?} failed");
+    println!("{test}, seeds {seeds:?}: {counts:?}");
+    if seeds.end - seeds.start >= DEFAULT_SEEDS {
+        counts.retain(|_, count| *count == 0);
+        assert!(counts.is_empty(), "these never happened: {:?}", counts.keys());
+    }
+}
+
+#[test]
+fn openraft_0_9() {
+    run_seeds("openraft_0_9", v0_9::faults::run);
+}
+
+#[test]
+fn openraft_0_10() {
+    run_seeds("openraft_0_10", v0_10::faults::run);
+}

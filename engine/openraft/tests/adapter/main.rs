@@ -1,0 +1,7 @@
+//! The adapter's tests. They share one binary, so that the engine is instantiated once.
+#![cfg(all(feature = "v0_9", feature = "v0_10"))]
+
+mod cluster;
+mod contract;
+mod faults;
+mod suites;
