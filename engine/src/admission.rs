@@ -80,8 +80,10 @@ impl Admission {
     ) -> Result<Option<Shortage>> {
         let Content { payload: bytes, entries, .. } = weight.content;
         let (load, limit) = (self.in_flight, self.max_in_flight);
-        // Control records may exceed the limits by a quarter, so that a flood of entries cannot block a vote.
-        let widen = |max: u64| max.saturating_add(if weight.content.is_control() { max / 4 } else { 0 });
+        // Control records may exceed the limits by a quarter, so that a flood of entries cannot block a vote. Application
+        // records get only half of that, so that a flood of them cannot either.
+        let extra = |max: u64| if weight.has_records { max / 8 } else { max / 4 };
+        let widen = |max: u64| max.saturating_add(if weight.content.is_control() { extra(max) } else { 0 });
         let overloaded = |reason, until_admission| {
             metrics::counter!("rejected_requests_due_to_admission_control").increment(1);
             Err(Error::Overloaded { reason, in_flight: load.bytes, until_admission })
@@ -118,6 +120,11 @@ impl Admission {
         Ok(())
     }
 
+    /// Like [`Admission::check_growth`], but assumes that the segments can grow to their full length.
+    pub(crate) fn check_growth_limit(&self, growth: i64) -> Result<()> {
+        check_state_size(self.state_bytes.saturating_add_signed(growth), &self.longest)
+    }
+
     /// Counts a validated batch against the limits, until [`Admission::release`].
     #[inline(always)]
     pub(crate) fn charge(&mut self, groups: &mut SubmittedGroups, group: GroupId, draft: &Draft) {
@@ -151,6 +158,9 @@ impl Admission {
 #[inline]
 pub(crate) fn check_size(batch: &WriteBatch, longest: &Space, options: &Options) -> Result<()> {
     let (weight, limit) = (batch.weight(), longest.record(options.max_entry_bytes.into()));
+    if weight.has_records {
+        batch.check_record_sizes()?;
+    }
     if weight.largest > limit {
         let (size, what) = batch.largest();
         return Err(Error::TooLarge { what, size, limit });

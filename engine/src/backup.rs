@@ -51,8 +51,8 @@ pub enum Purpose {
     /// [`Error::IsBackup`].
     Checkpoint,
     /// To replace a node in a running cluster: a new [replacement](crate::CreateOptions::replacement) with
-    /// the snapshots and the committed entries after them. It has no votes, and catches up like any
-    /// replacement.
+    /// the snapshots and the committed entries after them. It has no votes and none of the application's
+    /// records, and catches up like any replacement.
     Replacement,
     /// To be started unchanged, including its votes. This is safe only if the node has not voted or
     /// acknowledged anything since the backup, or if no remaining node depends on that.

@@ -19,6 +19,7 @@ use crate::admission::Losses;
 use crate::error::{Error, Result};
 use crate::log::{GIVEN_UP, Log, Segments};
 use crate::options::{Driver, Options};
+use crate::record::Record;
 use crate::space::Space;
 use crate::store_lock::StoreLock;
 use crate::submit::{SubmittedGroups, Weight};
@@ -121,6 +122,13 @@ impl<V: Vfs> CommitQueue<V> {
             self.changed.notify_all();
         }
         Ok(Submission::Accepted(Accepted { queue: self, state: guard }))
+    }
+
+    /// Validates a batch without admitting or queueing it, and returns the records that it would write.
+    pub(crate) fn dry_run(&self, validate: impl FnOnce(Validation<'_>) -> Result<()>) -> Result<Vec<Record>> {
+        let mut state = self.lock();
+        state.check_writable()?;
+        state.dry_run::<V>(validate)
     }
 
     /// Calls `read` with a consistent view of the submitted state. It delays all writers, so it must not block.

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use crate::control::{self, Groups};
 use crate::error::{Error, Result};
 use crate::evidence::{self, Act, Event, Journal};
 use crate::facts::LOST_AND_FOUND;
@@ -17,7 +18,6 @@ use crate::options::{CreateOptions, RESERVED_SEGMENTS};
 use crate::planted::Bug;
 use crate::segment::{Header, Seal, file_name, spare_name};
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::state::{self, Groups};
 use crate::types::{Identity, SegmentId};
 use crate::vfs::os::{FileSystemKind, file_system_kind};
 use crate::vfs::{File, Vfs, write_all_at};
@@ -88,7 +88,7 @@ pub(crate) fn unnamed<V: Vfs>(
     sync_names(vfs)?;
     let cache = FileCache::new(vfs);
     let segment = description(&cache, &file_name(first.segment))?;
-    let active = start_segment(&cache, segment, first, state::encode(&Groups::new()), 0)?;
+    let active = start_segment(&cache, segment, first, control::encode(&Groups::new()), 0)?;
     Log::new(shape, cache, active, 0, high, journal)?.seal(Seal::Closed, SegmentId(0))?;
     Ok((file, identity))
 }

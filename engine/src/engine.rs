@@ -34,6 +34,7 @@ mod maintenance;
 mod mirror;
 mod pinned;
 mod reads;
+mod records;
 mod repair;
 mod replacement;
 mod restore;

@@ -60,6 +60,20 @@ fn in_group(group: Option<GroupId>) -> String {
     group.map_or_else(String::new, |id| format!(" in group {id}"))
 }
 
+/// The values of [`Error::TooLarge`]'s `what` for the fixed limits on application records.
+pub(crate) const RECORD_KEY: &str = "record key";
+pub(crate) const RECORD_VALUE: &str = "record value";
+pub(crate) const GROUP_RECORDS: &str = "a group's record total";
+
+fn size_advice(what: &str) -> &'static str {
+    match what {
+        RECORD_KEY => "use a shorter key",
+        RECORD_VALUE => "store large values in entries or snapshots",
+        GROUP_RECORDS => "delete some of its records first, or store large values in entries or snapshots",
+        _ => "split it, or raise `max_entry_bytes` or `max_batch_bytes` (a quarter of a segment at most)",
+    }
+}
+
 fn fate(outcome: Outcome) -> &'static str {
     if outcome == Outcome::NotDurable { "was not written" } else { "may or may not be durable" }
 }
@@ -248,9 +262,10 @@ pub enum Error {
         /// The index.
         index: Index,
     },
-    /// The state of all groups (votes, commit indexes and snapshot pointers) would not fit in a segment's state header.
+    /// The state of all groups (votes, commit indexes, snapshot pointers and application records) would not fit in a
+    /// segment's state header.
     #[error(
-        "the state of all groups needs {size} bytes, but a segment has room for {limit}; remove groups, or create a store with larger segments"
+        "the state of all groups needs {size} bytes, but a segment has room for {limit}; remove groups or application records, or create a store with larger segments"
     )]
     StateFull {
         /// The size of the state in bytes.
@@ -258,12 +273,11 @@ pub enum Error {
         /// The capacity of the store's largest segment size.
         limit: u64,
     },
-    /// A record or a batch exceeds the size limit of the options or of a segment.
-    #[error(
-        "{what} of {size} bytes is over the limit of {limit}; split it, or raise `max_entry_bytes` or `max_batch_bytes` (a quarter of a segment at most)"
-    )]
+    /// A record or a batch exceeds the size limit of the options or of a segment, or a limit on application records.
+    #[error("{what} of {size} bytes is over the limit of {limit}; {}", size_advice(what))]
     TooLarge {
-        /// "entry", "batch", "vote" or "record".
+        /// "entry", "batch", "vote" or "record"; for application records also "record key", "record value" or "a group's
+        /// record total".
         what: &'static str,
         /// Its size in bytes.
         size: u64,

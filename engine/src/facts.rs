@@ -14,6 +14,7 @@ use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 
 use crate::checksum::{crc, seed};
+use crate::control::{self, Groups};
 use crate::error::{Error, Result};
 use crate::evidence::{self, Evidence};
 use crate::footer;
@@ -28,7 +29,6 @@ use crate::report::Misread;
 use crate::scan::{Scan, Window, rotten, scan};
 use crate::segment::{Header, HeaderFact, Run, Trailer, TrailerBytes, file_name, is_spare, parse_name};
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::state::{self, Groups};
 use crate::types::{Epoch, Position, SegmentId, Shape};
 use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at};
 
@@ -114,7 +114,7 @@ impl SegmentFact {
         let [_, _, part] = footer.trailer.parts();
         let raw = read_part(file, self.id, part)?;
         let holds = crc(seed(header.place().salt()), &raw) == footer.trailer.state_crc;
-        Ok(holds.then(|| state::decode(&raw)).flatten())
+        Ok(holds.then(|| control::decode(&raw)).flatten())
     }
 
     /// Verifies the footer's entry table and state, and describes the first that is corrupt.

@@ -7,8 +7,8 @@
 
 use seawall_format::FORMAT_VERSION;
 use seawall_format::identity::{
-    Copy, EXACT_PAYLOADS, LEGACY_CHECKSUMS, SECOND_COPY, decode, features, later_format, legacy_half,
-    with_features,
+    APPLICATION_RECORDS, Copy, EXACT_PAYLOADS, LEGACY_CHECKSUMS, SECOND_COPY, decode, features, later_format,
+    legacy_half, with_features,
 };
 pub(crate) use seawall_format::identity::{FILE_LEN, NAME, NEW_NAME, REPLACEMENT, encode};
 use seawall_format::legacy::Checksums;
@@ -33,6 +33,8 @@ pub enum Feature {
     /// Release 948f855 created the store, so a payload may have that release's checksum instead of the current one. Such
     /// a store has the feature without anybody enabling it, and no other store needs it.
     LegacyChecksums,
+    /// Groups may have [application records](crate::WriteBatch::put_record). The first batch that writes one enables it.
+    ApplicationRecords,
 }
 
 /// A release that a new store can be kept readable by: see [`Builder::readable_by`](crate::Builder::readable_by).
@@ -72,6 +74,7 @@ impl Feature {
         match self {
             Self::ExactPayloads => "exact_payloads",
             Self::LegacyChecksums => "legacy_checksums",
+            Self::ApplicationRecords => "application_records",
         }
     }
 
@@ -79,11 +82,12 @@ impl Feature {
         match self {
             Self::ExactPayloads => EXACT_PAYLOADS,
             Self::LegacyChecksums => LEGACY_CHECKSUMS,
+            Self::ApplicationRecords => APPLICATION_RECORDS,
         }
     }
 
     pub(crate) fn all_in(bits: u32) -> Vec<Self> {
-        [Self::ExactPayloads, Self::LegacyChecksums]
+        [Self::ExactPayloads, Self::LegacyChecksums, Self::ApplicationRecords]
             .into_iter()
             .filter(|feature| bits & feature.bit() != 0)
             .collect()

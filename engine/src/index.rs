@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use smallvec::SmallVec;
 
 use crate::by_group::ByGroup;
+use crate::control::Groups;
 use crate::record::Name;
 use crate::report::Lost;
 use crate::segment::{EntryRef, Run};
-use crate::state::Groups;
 use crate::types::{GroupId, Index as EntryIndex, SegmentId};
 
 /// A run in a sealed segment.
@@ -582,7 +582,7 @@ mod tests {
 
     /// A group that has the entries after `purged` and before `next`.
     fn group(purged: u64, next: u64) -> Groups {
-        let mut group = crate::state::Group::new(Incarnation(1));
+        let mut group = crate::control::Group::new(Incarnation(1));
         (group.purged, group.last) = (LogId::new(purged, 1), LogId::new(next - 1, 1));
         Groups::from([(GroupId(1), group)])
     }

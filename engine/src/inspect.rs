@@ -12,6 +12,7 @@ use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::FileName;
 use serde::Serialize;
 
+use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
 use crate::evidence;
 use crate::facts::{self, Look, gather};
@@ -25,7 +26,6 @@ use crate::scan::{Scan, Window, places, records, rotten};
 use crate::segment::{EntryRef, Header, file_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::{Seen, SnapshotReader};
-use crate::state::{Group, Groups};
 use crate::status::GroupStatus;
 use crate::types::{
     Entry, GroupId, Identity, Incarnation, Index, LogId, Position, SegmentId, Shape, SnapshotOwner, Term,
@@ -33,6 +33,7 @@ use crate::types::{
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, File, Vfs};
 
+mod application;
 mod history;
 
 pub use history::{Membership, MembershipSource};
@@ -627,8 +628,8 @@ impl<V: Vfs> Records<V> {
                     position,
                     group: name.group,
                     incarnation: name.incarnation,
-                    kind: name.kind.name(),
-                    id: name.id,
+                    kind: name.kind_name(),
+                    id: application::listed_id(&name),
                     segment,
                     offset,
                     state,
@@ -654,8 +655,8 @@ impl<V: Vfs> Records<V> {
                     position,
                     group: name.group,
                     incarnation: name.incarnation,
-                    kind: name.kind.name(),
-                    id: name.id,
+                    kind: name.kind_name(),
+                    id: application::listed_id(&name),
                     segment,
                     offset: u64::from(scan.offset),
                     state: if position <= mark { Proof::Damaged } else { Proof::Unproven },

@@ -37,7 +37,7 @@ compile_error!("seawall needs 64-bit offsets: build it for a 64-bit target");
 compile_error!("seawall needs fsync of directories and POSIX rename, which Windows does not have");
 
 // The on-disk format.
-use seawall_format::{checksum, frame, record, segment, space, state, types};
+use seawall_format::{application, checksum, control, frame, record, segment, space, state, types};
 
 mod admission;
 mod background;
@@ -96,7 +96,7 @@ pub use snapshot::SnapshotFault;
 pub use snapshot::reader::SnapshotReader;
 pub use snapshot::wire::{Refusal, is_manifest};
 pub use status::{GroupStatus, MergeStatus, SpaceStatus, Status};
-pub use submit::WriteBatch;
+pub use submit::{MAX_GROUP_RECORD_BYTES, MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES, WriteBatch};
 
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use seawall_format::layout::Field;
 
 use crate::by_group::ByGroup;
+use crate::control::{self, Group};
 use crate::error::{Error, Result};
 use crate::evidence::Journal;
 use crate::frame::{self, Draft, Encoded, FrameKind, Room};
@@ -22,7 +23,6 @@ use crate::planted::Bug;
 use crate::record::{Kind, Record};
 use crate::segment::{self, Ending, EntryRef, Footer, Header, Seal, Trailer, TrailerBytes};
 use crate::space::{FooterBound, Space};
-use crate::state::{self, Group};
 use crate::transition;
 use crate::types::{Digest, Epoch, Position, SegmentId, Shape, SnapshotOwner};
 use crate::vfs::{File, Vfs, write_all_at, write_parts_at};
@@ -344,7 +344,7 @@ impl<V: Vfs> Log<V> {
     }
 
     fn coded_state(&self) -> Vec<u8> {
-        let coded = state::encode_each(self.groups.ascending());
+        let coded = control::encode_each(self.groups.ascending());
         assert!(
             coded.len() as u64 <= self.active.largest_state,
             "a state takes no more than was let through"

@@ -78,7 +78,7 @@ pub enum Lost {
         /// The last index that it covers.
         index: Index,
     },
-    /// The creation or removal of a group.
+    /// The creation or removal of a group, or a change to one of its application records.
     GroupEvent {
         /// The group.
         group: GroupId,
@@ -143,7 +143,9 @@ impl fmt::Display for Lost {
             Self::Purge { group, to } => write!(f, "the compaction of group {group} up to index {to}"),
             Self::Commit { group, index } => write!(f, "commit index {index} of group {group}"),
             Self::SnapshotPointer { group, index } => write!(f, "snapshot {index} of group {group}"),
-            Self::GroupEvent { group } => write!(f, "the creation or removal of group {group}"),
+            Self::GroupEvent { group } => {
+                write!(f, "the creation, the removal or an application record of group {group}")
+            }
             Self::Unnamed { from, to } => write!(f, "unidentified records at positions {from} to {to}"),
             Self::Unsound { position, group } => {
                 write!(f, "the records from position {position} on (an invalid record of group {group})")

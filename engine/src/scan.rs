@@ -15,11 +15,11 @@ use std::sync::Arc;
 use seawall_format::legacy::Checksums;
 use seawall_format::parts::Parts;
 
+use crate::control::{self, Groups, StateHeader};
 use crate::frame::{self, BAD_PADDING, BadFrame, Frame, FrameKind, Place, Probe};
 use crate::planted::Bug;
 use crate::record::{Item, Name, Record};
 use crate::segment::{EntryRef, Header, HeaderFact};
-use crate::state::{self, Checkpoint, Groups};
 use crate::transition;
 use crate::types::{Epoch, GroupId, Position};
 use crate::vfs::{File, Vfs, forget_around};
@@ -143,7 +143,7 @@ pub struct Scan {
     /// A position of this segment that is known to be durable; 0 if none.
     pub floor: Position,
     /// The state header.
-    pub checkpoint: Option<Checkpoint>,
+    pub checkpoint: Option<StateHeader>,
     /// The batches in order.
     pub frames: Vec<Frame>,
     /// The offset at which the scan stopped.
@@ -390,10 +390,10 @@ impl<V: Vfs> Walk<'_, '_, V> {
             assert!(self.scan.checkpoint.is_none(), "a segment has one checkpoint");
             let unparsed = || io::Error::new(io::ErrorKind::InvalidData, "a state header does not parse");
             let payload = self.window.get(u64::from(frame.payload_offset), header.payload_len as usize)?;
-            let (mut checkpoint, parts) = Checkpoint::decode(payload).ok_or_else(unparsed)?;
+            let (mut checkpoint, parts) = StateHeader::decode(payload).ok_or_else(unparsed)?;
             if let Some(parts) = parts {
                 let Some(coded) = self.join(parts, &mut end)? else { return Ok(false) };
-                checkpoint.groups = state::decode(&coded).ok_or_else(unparsed)?;
+                checkpoint.groups = control::decode(&coded).ok_or_else(unparsed)?;
             }
             if !self.anchored {
                 self.anchored = true;

@@ -4,14 +4,17 @@
 //! sees the effects of those before it. Repeating a stored entry, vote or commit index produces no record. This module does
 //! no I/O of its own: it looks up earlier entries through [`Present`].
 
+use std::sync::Arc;
+
 use smallvec::SmallVec;
 
+use crate::application::Change;
 use crate::by_group::ByGroup;
+use crate::control::Group;
 use crate::error::{Error, Result};
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::record::{Kind, Name, Record};
 use crate::space::Content;
-use crate::state::Group;
 use crate::transition;
 use crate::types::{
     Entry, GroupId, Incarnation, Index, LeaderTag, LogId, Position, SnapshotOwner, SnapshotPointer, Term,
@@ -20,9 +23,12 @@ use crate::types::{
 use crate::vfs::Vfs;
 
 mod batch;
+mod records;
 
 pub use batch::WriteBatch;
 pub(crate) use batch::{Op, Weight};
+pub(crate) use records::EncodedChange;
+pub use records::{MAX_GROUP_RECORD_BYTES, MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES};
 
 /// The state of a group, including writes that are not durable yet.
 #[derive(Clone, Debug)]
@@ -134,9 +140,12 @@ pub(crate) trait Present {
 /// The state of a group before a control record, for rollback.
 enum Before {
     Absent,
-    /// The old state with only the pending runs that the record removed, and the number of runs that it kept.
+    /// The old state without its application records and with only the pending runs that the record removed, and the number
+    /// of runs that it kept.
     Changed(Box<SubmittedGroup>, usize),
     Removed(Box<SubmittedGroup>),
+    /// The key of an application record, and its old value.
+    Record(Box<[u8]>, Option<Arc<[u8]>>),
 }
 
 /// A group's last entry and number of pending runs before an append, for rollback.
@@ -168,7 +177,7 @@ impl Draft {
     }
 
     /// Rolls back the changes that the batch made to `groups`.
-    pub(crate) fn take_back(&mut self, groups: &mut SubmittedGroups) {
+    pub(crate) fn take_back<V: Vfs>(&mut self, groups: &mut SubmittedGroups) {
         for (group, end) in self.undo.drain(..).rev() {
             if let Some((last, kept)) = end {
                 let line = groups.get_mut(group).expect("nothing removed it since");
@@ -182,13 +191,29 @@ impl Draft {
                     let mut pending = std::mem::take(&mut line.pending);
                     pending.truncate(kept);
                     pending.extend(before.pending);
+                    let records = std::mem::take(&mut line.state.records);
                     *line = SubmittedGroup { pending, ..*before };
+                    line.state.records = records;
+                }
+                Before::Record(key, value) => {
+                    failpoint!(RefusedRecordKept, continue);
+                    let line = groups.get_mut(group).expect("nothing removed it since");
+                    line.state.records.apply(Change::new(&key, value.as_deref()));
                 }
                 Before::Absent => drop(groups.remove(group)),
                 Before::Removed(line) => groups.insert(group, *line),
             }
         }
         self.clear();
+    }
+
+    /// Adds a control record that has been applied, with what undoes it.
+    #[inline]
+    fn push_control(&mut self, record: Record, before: Before) {
+        self.undo.push((record.name.group, None));
+        self.changed.push(before);
+        self.bytes += record.data.len() as u64;
+        self.records.push(record);
     }
 
     /// The number and size of the records.
@@ -220,7 +245,7 @@ pub(crate) fn examine<V: Vfs, P: Present>(
     draft.records.reserve(batch.len());
     let mut examined = Examined { groups, present, durable, next: last.next(), draft };
     if let Err(refusal) = examined.all::<V>(&mut batch.ops) {
-        draft.take_back(groups);
+        draft.take_back::<V>(groups);
         return Err(refusal);
     }
     Ok(())
@@ -237,6 +262,7 @@ impl<P: Present> Examined<'_, P> {
                     continue;
                 }
                 Op::Vote(ref vote) => self.vote::<V>(group, vote)?,
+                Op::Record(ref change) => self.change_record(group, change)?,
                 Op::Commit(index) => self.commit::<V>(group, index)?,
                 Op::Truncate(from) => self.truncate::<V>(group, from)?,
                 Op::Compact(upto) => self.compact::<V>(group, upto)?,
@@ -263,7 +289,7 @@ impl<P: Present> Examined<'_, P> {
     }
 
     /// Creates a control record and applies it to the group.
-    fn emit<V: Vfs>(&mut self, group: GroupId, kind: Kind, id: LogId, data: impl Into<std::sync::Arc<[u8]>>) {
+    fn emit<V: Vfs>(&mut self, group: GroupId, kind: Kind, id: LogId, data: impl Into<Arc<[u8]>>) {
         let position = self.next;
         self.next = position.next();
         let line = self.groups.get_mut(group);
@@ -290,23 +316,20 @@ impl<P: Present> Examined<'_, P> {
                 if !V::planted(Bug::RefusalMakesDurable) {
                     line.settle(self.durable);
                 }
-                let (state, share, cut) = (line.state.clone(), line.share, line.cut);
+                let (state, share, cut) = (Group::from(line.state.raft.clone()), line.share, line.cut);
                 let below = if kind == Kind::Truncate { line.runs_below(id.index) } else { 0 };
                 if matches!(kind, Kind::Truncate | Kind::Install) {
                     line.cut = position;
                 }
                 transition::change(&mut line.state, position, &record);
-                self.draft.growth += weight(&line.state) - weight(&state);
+                self.draft.growth += line.state.raft.weight().cast_signed() - weight(&state);
                 // An install, or a compaction past the end of the log, ends all runs: the next entry is not adjacent.
                 let kept = if line.state.last == state.last { line.pending.len() } else { below };
                 let pending = line.pending.drain(kept..).collect();
                 Before::Changed(Box::new(SubmittedGroup { state, pending, share, cut }), kept)
             }
         };
-        self.draft.undo.push((group, None));
-        self.draft.changed.push(before);
-        self.draft.bytes += record.data.len() as u64;
-        self.draft.records.push(record);
+        self.draft.push_control(record, before);
     }
 
     /// The term at an index in `purged..=last`.
@@ -342,7 +365,7 @@ impl<P: Present> Examined<'_, P> {
         let [(group, Op::Append(entry)), ..] = &*ops else { unreachable!("the caller has seen it") };
         let (group, mut id) = (*group, entry.id);
         let Some(line) = self.groups.get_mut(group) else { return Err(Error::UnknownGroup { group }) };
-        let Group { last, incarnation, .. } = line.state;
+        let (last, incarnation) = (line.state.last, line.state.incarnation);
         if id.index != last.index.next() || id.term < last.term || id.index > Index::LAST {
             return self.append_elsewhere(group, entry).map(|()| &mut ops[1..]);
         }

@@ -5,8 +5,8 @@
 //! valid.
 
 use crate::by_group::ByGroup;
+use crate::control::{Group, Groups};
 use crate::record::{Kind, Name, Record};
-use crate::state::{Group, Groups};
 use crate::types::{GroupId, Index, LogId, Position, SnapshotPointer, Vote};
 
 /// A collection of groups, keyed by ID.
@@ -54,6 +54,7 @@ pub(crate) fn follows(group: Option<&Group>, position: Position, record: &Record
     let there = g.purged.index < id.index && id.index <= g.last.index;
     let possible = match kind {
         Kind::Command | Kind::Membership => id.index == g.last.index.next() && id.term >= g.last.term,
+        Kind::Vote if record.name.is_application() => record.change().is_some(),
         Kind::Vote => {
             let above = |new: Vote| g.vote.as_ref().is_none_or(|(_, old)| new.key > old.key);
             record.vote().is_some_and(above)
@@ -93,6 +94,9 @@ pub(crate) fn change(group: &mut Group, position: Position, record: &Record) {
     let name = &record.name;
     match name.kind {
         Kind::Command | Kind::Membership => group.last = name.id,
+        Kind::Vote if name.is_application() => {
+            drop(record.change().map(|change| group.records.apply(change)))
+        }
         Kind::Vote => group.vote = record.vote().map(|v| (position, v)),
         Kind::Commit => group.commit = group.commit.max(name.id.index),
         Kind::Truncate => {
@@ -128,7 +132,7 @@ fn install(group: &mut Group, position: Position, pointer: SnapshotPointer, keep
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{decode, encode};
+    use crate::control::{decode, encode};
     use crate::types::{Digest, Incarnation, LeaderTag, SnapshotOwner};
 
     fn record(kind: Kind, id: LogId, data: &[u8]) -> Record {
@@ -166,10 +170,11 @@ mod tests {
             assert_eq!((0..=11).filter(fits).collect::<Vec<_>>(), expected, "{kind:?} of term {term}");
         }
         // Of an empty log nothing is left to compact.
-        let empty = Group { purged: id, last: id, ..group.clone() };
+        let mut empty = group.clone();
+        (empty.purged, empty.last) = (id, id);
         assert!(!follows(&empty, &record(Kind::Compact, id, &[])));
-        let another = Group { incarnation: Incarnation(4), ..group };
-        assert!(!follows(&another, &record(Kind::RemoveGroup, LogId::default(), &[])));
+        group.incarnation = Incarnation(4);
+        assert!(!follows(&group, &record(Kind::RemoveGroup, LogId::default(), &[])));
     }
 
     #[test]

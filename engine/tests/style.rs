@@ -8,7 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of the format crate. They cannot open a file, so every module may use them.
-const FORMAT: &[&str] = &["checksum", "frame", "record", "segment", "space", "state", "types"];
+const FORMAT: &[&str] =
+    &["application", "checksum", "control", "frame", "record", "segment", "space", "state", "types"];
 
 /// Each module of the engine, from the bottom up, with the other modules that it may use. Every module must be listed.
 const LAYERS: &[(&str, &str)] = &[

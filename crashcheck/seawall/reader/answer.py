@@ -48,7 +48,8 @@ def one_group(id_, group, with_positions=True):
         position, index, term, owner, digest = group.snapshot
         snapshot = f"{position}:" * with_positions + f"{index}.{term}.{owner}.{digest.hex()}"
     purged, last = "%d@%d" % group.purged, "%d@%d" % group.last
-    return f"{id_}={group.incarnation} {purged} {last} {group.commit} {vote} {snapshot}"
+    records = "".join(f" {key.hex()}={value.hex()}" for key, value in sorted(group.records.items()))
+    return f"{id_}={group.incarnation} {purged} {last} {group.commit} {vote} {snapshot}{records}"
 
 
 def all_groups(groups):

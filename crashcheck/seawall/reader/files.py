@@ -18,7 +18,7 @@ SMALLEST, LARGEST = 16 << 10, 1 << 30
 # What never changes about a store.
 Shape = namedtuple("Shape", "unit size cluster node store halvings legacy", defaults=[0, False])
 MAGIC, LEGACY_MAGIC = b"SEAWALL\x01", b"SEAWALL\0"
-EXACT_PAYLOADS, LEGACY_CHECKSUMS = 1, 2
+EXACT_PAYLOADS, LEGACY_CHECKSUMS, APPLICATION_RECORDS = 1, 2, 4
 
 NEWER, FEATURES, FOREIGN, DAMAGED = "newer", "features", "foreign", "damaged"
 
@@ -31,7 +31,7 @@ def identity_copy(copy):
     if u32(copy, 8) != VERSION or not known:
         return NEWER
     _, _, _, _, _, refuse, unit, size, halvings, cluster, node, store, _ = IDENTITY.unpack_from(copy)
-    if refuse & ~(EXACT_PAYLOADS | LEGACY_CHECKSUMS):
+    if refuse & ~(EXACT_PAYLOADS | LEGACY_CHECKSUMS | APPLICATION_RECORDS):
         return FEATURES
     if unit not in (512, 4096) or size % 4096 or size > LARGEST or size >> halvings < SMALLEST:
         return DAMAGED

@@ -10,6 +10,8 @@ from coding import END, LOW, Bad, Cursor
 
 COMMAND, MEMBERSHIP, VOTE, COMMIT, TRUNCATE, COMPACT, CREATE, REMOVE, SNAPSHOT, INSTALL = range(1, 11)
 OWNED, EXTERNAL = 1, 2
+# The indexes with which a record of the kind VOTE changes an application record.
+PUT, DELETE = 1, 2
 
 # A run of records of one kind, with ascending indexes if there are several; `sizes` are (length, checksum).
 Item = namedtuple("Item", "kind group incarnation index term leader count sizes")
@@ -48,16 +50,19 @@ def items(data, is_echo):
 class Group:
     """The control state of one group; `purged` and `last` are (index, term)."""
 
-    __slots__ = ("incarnation", "purged", "last", "commit", "vote", "snapshot")
+    __slots__ = ("incarnation", "purged", "last", "commit", "vote", "snapshot", "records")
 
     def __init__(self, incarnation, purged=(0, 0), last=(0, 0), commit=0, vote=None, snapshot=None):
         self.incarnation, self.purged, self.last, self.commit = incarnation, purged, last, commit
         # (position, term, rank, data) and (position, index, term, owner, digest).
         self.vote, self.snapshot = vote, snapshot
+        self.records = {}
 
     def copy(self):
         """Another with the same values."""
-        return Group(self.incarnation, self.purged, self.last, self.commit, self.vote, self.snapshot)
+        other = Group(self.incarnation, self.purged, self.last, self.commit, self.vote, self.snapshot)
+        other.records = dict(self.records)
+        return other
 
 
 def state(data):
@@ -66,8 +71,12 @@ def state(data):
     for _ in range(cursor.number()):
         id_ = cursor.number()
         groups[id_] = _group(cursor)
-    if cursor.at != len(data):
-        raise Bad("bytes after the state")
+    while cursor.at != len(data):
+        group = groups.get(cursor.number())
+        if group is None:
+            raise Bad("a record of a missing group")
+        key = bytes(cursor.take(cursor.number()))
+        group.records[key] = cursor.take(cursor.number())
     return groups
 
 
@@ -103,6 +112,8 @@ def follows(group, position, kind, incarnation, index, term, payload):
     purged, last, commit = group.purged[0], group.last[0], group.commit
     if kind <= MEMBERSHIP:
         return index == last + 1 and term >= group.last[1]
+    if kind == VOTE and index in (PUT, DELETE):
+        return index == DELETE or _put(payload) is not None
     if kind == VOTE:
         vote = _vote(position, term, payload)
         return vote is not None and (group.vote is None or vote[1:3] > group.vote[1:3])
@@ -133,6 +144,10 @@ def apply(groups, position, id_, kind, incarnation, index, term, payload):
         return
     if kind <= MEMBERSHIP:
         group.last = (index, term)
+    elif kind == VOTE and index == PUT:
+        group.records.update(_put(payload) or {})
+    elif kind == VOTE and index == DELETE:
+        group.records.pop(bytes(payload), None)
     elif kind == VOTE:
         group.vote = _vote(position, term, payload)
     elif kind == COMMIT:
@@ -150,6 +165,15 @@ def apply(groups, position, id_, kind, incarnation, index, term, payload):
         group.purged = (index, term)
         if payload[1] != 1:
             group.last = group.purged
+
+
+def _put(payload):
+    cursor = Cursor(payload)
+    try:
+        key = bytes(cursor.take(cursor.number()))
+    except Bad:
+        return None
+    return {key: payload[cursor.at :]}
 
 
 def _vote(position, term, payload):

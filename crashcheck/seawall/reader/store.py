@@ -15,6 +15,7 @@ from facts import Refused, Segment, segment_number, spare, stray
 from frames import payload_verifies
 from records import (
     COMMIT, COMPACT, CREATE, INSTALL, MEMBERSHIP, OWNED, REMOVE, SNAPSHOT, TRUNCATE, VOTE, apply, copied, follows,
+    DELETE, PUT,
 )  # fmt: skip
 from segments import CLOSED, OURS, RECOVERED, RECYCLED
 
@@ -468,6 +469,8 @@ def _lost_item(item):
     group, index = item.group, item.index
     if item.kind <= MEMBERSHIP:
         return ("entries", group, index, index + item.count - 1, item.term)
+    if item.kind == VOTE and index in (PUT, DELETE):
+        return ("event", group)
     return {
         VOTE: ("vote", group), COMMIT: ("commit", group, index), TRUNCATE: ("truncate", group, index),
         COMPACT: ("purge", group, index), SNAPSHOT: ("snapshot", group, index),

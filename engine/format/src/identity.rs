@@ -25,8 +25,10 @@ pub const REPLACEMENT: u32 = 1;
 pub const EXACT_PAYLOADS: u32 = 1;
 /// A feature bit that a reader must know: payloads may have the checksum of release 948f855 (see [`crate::legacy`]).
 pub const LEGACY_CHECKSUMS: u32 = 2;
+/// A feature bit that a reader must know: groups may have [application records](crate::application).
+pub const APPLICATION_RECORDS: u32 = 4;
 /// The feature bits for readers that this program knows.
-const KNOWN_FEATURES: u32 = EXACT_PAYLOADS | LEGACY_CHECKSUMS;
+const KNOWN_FEATURES: u32 = EXACT_PAYLOADS | LEGACY_CHECKSUMS | APPLICATION_RECORDS;
 
 const MAGIC: [u8; 8] = *b"SEAWALL\x01";
 /// The magic of release 948f855. It implies [`LEGACY_CHECKSUMS`].

@@ -6,7 +6,9 @@
 //! `docs/design/format.md` specifies the format, and a test compares its tables with the layouts here.
 #![deny(missing_docs)]
 
+pub mod application;
 pub mod checksum;
+pub mod control;
 pub mod evidence;
 pub mod frame;
 pub mod highwater;

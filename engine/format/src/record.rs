@@ -20,7 +20,7 @@ pub enum Kind {
     Command = 1,
     /// An entry that changes the membership.
     Membership = 2,
-    /// A vote; the term is the vote's.
+    /// A vote; the term is the vote's. With some indexes, a change to an [application record](crate::application).
     Vote = 3,
     /// A commit index.
     Commit = 4,
@@ -173,7 +173,7 @@ impl Record {
     pub fn vote(&self) -> Option<Vote> {
         let (rank, data) = self.data.split_first_chunk::<16>()?;
         let key = VoteKey { term: self.name.id.term, rank: u128::from_le_bytes(*rank) };
-        (self.name.kind == Kind::Vote).then(|| Vote { key, data: data.into() })
+        self.name.is_vote().then(|| Vote { key, data: data.into() })
     }
 
     /// The bytes of a vote record.

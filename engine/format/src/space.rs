@@ -25,7 +25,7 @@ const GROWING_STATE_SHARE: u64 = 5;
 const FRAME_SHARE: u64 = 4;
 /// How much a group's varints can grow while a segment is active.
 const GROUP_GROWTH: usize = 48;
-/// What a vote adds to the state besides its bytes.
+/// What a vote or an application record adds to the state besides its bytes.
 const VOTE_GROWTH: usize = 64;
 /// What a group that is created, or its snapshot pointer, adds to the state.
 const RECORD_GROWTH: usize = 128;

@@ -112,17 +112,23 @@ pub fn encode_each<'a>(groups: impl ExactSizeIterator<Item = (GroupId, &'a Group
     out
 }
 
-/// Decodes the state of every group; `None` if the bytes are malformed.
+/// Decodes the state of every group; `None` if the bytes are malformed or have application records, which
+/// [`crate::control::decode`] reads.
 #[must_use]
 pub fn decode(mut bytes: &[u8]) -> Option<Groups> {
-    let count = take_varint(&mut bytes)?;
+    take_groups(&mut bytes).filter(|_| bytes.is_empty())
+}
+
+/// Decodes the groups at the start of `bytes`.
+pub(crate) fn take_groups<G: From<Group>>(bytes: &mut &[u8]) -> Option<BTreeMap<GroupId, G>> {
+    let count = take_varint(bytes)?;
     // Insert one by one: collecting into a map would need twice the memory.
-    let mut groups = Groups::new();
+    let mut groups = BTreeMap::new();
     for _ in 0..count {
-        let (id, group) = take_group(&mut bytes)?;
-        groups.insert(id, group);
+        let (id, group) = take_group(bytes)?;
+        groups.insert(id, group.into());
     }
-    bytes.is_empty().then_some(groups)
+    Some(groups)
 }
 
 /// The state header at the start of a segment. It is unrelated to the checkpoint that a backup writes.
@@ -153,8 +159,8 @@ impl Checkpoint {
         out
     }
 
-    /// Decodes the payload of a state header; `None` if it is malformed. If the state follows in parts,
-    /// `groups` is empty.
+    /// Decodes the payload of a state header; `None` if it is malformed or has application records, which
+    /// [`crate::control::StateHeader`] reads. If the state follows in parts, `groups` is empty.
     #[must_use]
     pub fn decode(mut bytes: &[u8]) -> Option<(Self, Option<Parts>)> {
         let previous = SegmentId(take_varint(&mut bytes).filter(|n| *n < END)?);
@@ -166,7 +172,7 @@ impl Checkpoint {
 }
 
 /// Decodes a varint that must be below [`END`].
-fn take_bounded(bytes: &mut &[u8]) -> Option<u64> {
+pub(crate) fn take_bounded(bytes: &mut &[u8]) -> Option<u64> {
     take_varint(bytes).filter(|n| *n < END)
 }
 

@@ -62,7 +62,7 @@ impl Losses {
         if left.is_empty() || V::planted(Bug::BlockedVotes) {
             return Ok(Self(left));
         }
-        for record in batch.iter().filter(|r| r.name.kind.is_entry() || r.name.kind == Kind::Vote) {
+        for record in batch.iter().filter(|r| r.name.kind.is_entry() || r.name.is_vote()) {
             let group = record.name.group;
             if let Some(lost) = left.iter().find(|lost| lost.group() == Some(group)) {
                 return Err(Error::Blocked { group, lost: lost.clone() });

@@ -12,12 +12,12 @@ use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName, Manifest};
 use super::check::is_corruption;
 use super::files::{Files, Source};
 use super::{Backup, BackupFile, Purpose};
+use crate::control::Group;
 use crate::error::{Error, Result};
 use crate::recovery::{View, owned};
 use crate::report::Lost;
 use crate::snapshot::SnapshotFault;
 use crate::snapshot::reader::SnapshotReader;
-use crate::state::Group;
 use crate::types::{Digest, GroupId, Identity};
 
 /// Adds the manifests and chunks that the groups refer to, and returns the chunks. A snapshot that lacks a file is added

@@ -11,6 +11,7 @@ use crate::admission::{Admission, Losses};
 use crate::error::{Error, Result};
 use crate::log::Log;
 use crate::options::Options;
+use crate::record::Record;
 use crate::space::Space;
 use crate::submit::{Draft, SubmittedGroup, SubmittedGroups};
 use crate::types::{Outcome, Position};
@@ -119,7 +120,7 @@ impl State {
         if !losses.all().is_empty() || draft.growth > 0 {
             let left = losses.after::<V>(&draft.records);
             let left = left.and_then(|left| admission.check_growth::<V>(draft.growth).map(|()| left));
-            *losses = left.inspect_err(|_| draft.take_back(groups))?;
+            *losses = left.inspect_err(|_| draft.take_back::<V>(groups))?;
         }
         if let Some(group) = draft.records.first().map(|first| first.name.group) {
             admission.charge(groups, group, draft);
@@ -127,6 +128,19 @@ impl State {
         }
         draft.clear();
         Ok(())
+    }
+
+    /// Like [`State::enqueue`], but returns the batch's records instead of queueing them, and changes nothing.
+    pub(super) fn dry_run<V: Vfs>(
+        &mut self,
+        validate: impl FnOnce(Validation) -> Result<()>,
+    ) -> Result<Vec<Record>> {
+        let Self { groups, draft, frames, admission, losses, .. } = self;
+        validate(Validation { groups, draft, frames })?;
+        let (records, growth) = (std::mem::take(&mut draft.records), draft.growth);
+        draft.take_back::<V>(groups);
+        losses.after::<V>(&records)?;
+        admission.check_growth_limit(growth).map(|()| records)
     }
 
     /// Whether the first queued frame may be written now. A flush by the application bypasses the batching policy.

@@ -35,6 +35,10 @@ impl<V: Vfs> Engine<V> {
             let Shared { queue, store_lock, segments, .. } = &*self.shared;
             let _metadata = store_lock.guard_metadata();
             queue.check_writable()?;
+            // Threads that write their first records concurrently all get here.
+            if self.has_feature(feature) {
+                return Ok(());
+            }
             store_lock.add_feature(&segments.vfs, feature).inspect_err(|e| queue.poison_on(e))?;
             self.features.fetch_or(feature.bit(), Ordering::AcqRel);
         }

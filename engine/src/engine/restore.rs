@@ -16,6 +16,7 @@ use crate::admission::Shortage;
 use crate::backup::copy::{Target, clear, create, finish, revert_placeholders, sync_names};
 use crate::backup::entries::CorruptEntry;
 use crate::backup::{Backup, BackupFile, Purpose, target};
+use crate::control::Group;
 use crate::error::{Error, Result};
 use crate::identity;
 use crate::inspect::identify;
@@ -24,8 +25,7 @@ use crate::options::{CreateOptions, Driver, Options};
 use crate::planted::Bug;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::space::Space;
-use crate::state::Group;
-use crate::submit::{Op, WriteBatch};
+use crate::submit::{EncodedChange, Op, WriteBatch};
 use crate::types::{
     Digest, GroupId, Identity, Incarnation, Index, Position, Shape, SnapshotOwner, SnapshotPointer, Vote,
 };
@@ -123,6 +123,9 @@ impl Backup {
 const MAX_QUEUED_BYTES: u64 = 1 << 20;
 /// About what admission counts for a record besides its payload.
 const RECORD_BYTES: u64 = 256;
+/// The prefix of the only application records that a replacement keeps. They say how its entries are encoded. Any other
+/// record may describe a vote, an uncommitted entry or a state machine that the new node does not have.
+const KEPT_RECORDS: &[u8] = b"seawall/codec";
 
 /// Fills an empty replacement from a backup.
 struct Loader<'a, V: Vfs> {
@@ -148,6 +151,9 @@ impl<V: Vfs> Loader<'_, V> {
         self.reserve_for(groups.len() as u64)?;
         for (id, group) in groups {
             self.submit(*id, Op::Create, 0)?;
+            for (key, value) in group.records.with_prefix(KEPT_RECORDS) {
+                self.submit(*id, Op::Record(EncodedChange::new(key, Some(value))), value.len() as u64)?;
+            }
             if let Some((_, pointer)) = group.snapshot {
                 self.submit(*id, Op::Install(self.copy_manifest(*id, pointer)?), 0)?;
             }

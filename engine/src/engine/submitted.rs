@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use super::Shared;
 use crate::commit::{Frames, State};
+use crate::control::Group;
 use crate::error::{Error, Result};
 use crate::index::Location;
 use crate::log::Readable;
 use crate::log::readable::Ahead;
 use crate::record::Record;
-use crate::state::Group;
 use crate::submit::Present;
 use crate::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
 use crate::vfs::Vfs;

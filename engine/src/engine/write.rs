@@ -7,6 +7,7 @@ use super::{Engine, Shared, replacement};
 use crate::admission::{self, Shortage};
 use crate::commit::{Accepted, Flush, State, Submission, Ticket, Validation};
 use crate::error::{Error, Result};
+use crate::identity::Feature;
 use crate::submit::{Op, WriteBatch, examine};
 use crate::types::{
     Digest, Entry, GroupId, Index, LogId, Outcome, Position, SnapshotOwner, SnapshotPointer, Vote,
@@ -64,6 +65,9 @@ impl<V: Vfs> Engine<V> {
     fn submit(&self, batch: &mut WriteBatch) -> Result<Accepted<'_, V>> {
         let Shared { queue, background, space, options, .. } = &*self.shared;
         admission::check_size(batch, space, options)?;
+        if batch.weight().has_records && !self.has_feature(Feature::ApplicationRecords) {
+            self.enable_records_for(batch)?;
+        }
         let group = batch.ops().first().map(|(group, _)| *group).unwrap_or_default();
         let mut weight = *batch.weight();
         loop {
@@ -73,7 +77,7 @@ impl<V: Vfs> Engine<V> {
             };
             let is_for_growth = matches!(request.shortage, Shortage::SegmentSize(_)) && weight.growth > 0;
             match background.serve(request, admission::priority(&weight)) {
-                // `growth` is an upper bound: a long vote may only replace another. Check again after validation.
+                // `growth` is an upper bound: a long vote or a record may only replace another. Check again after validation.
                 Err(Error::NoSpace { .. }) if is_for_growth => weight.growth = 0,
                 Err(Error::NoSpace { .. }) if self.try_end_stale_offers() => {}
                 served => served?,
@@ -83,7 +87,7 @@ impl<V: Vfs> Engine<V> {
 
     /// Checks a batch against the rules of the Raft log, and turns it into records.
     #[inline(always)]
-    fn validate(&self, batch: &mut WriteBatch, validation: Validation<'_>) -> Result<()> {
+    pub(super) fn validate(&self, batch: &mut WriteBatch, validation: Validation<'_>) -> Result<()> {
         let Validation { groups, draft, frames } = validation;
         if self.replacement.is_some() {
             replacement::check_recovering::<V>(groups, batch)?;
@@ -98,7 +102,7 @@ impl<V: Vfs> Engine<V> {
         self.durably(group, Op::Create)
     }
 
-    /// Removes a group with its log, vote and snapshot. Durable on return.
+    /// Removes a group with its log, vote, snapshot and application records. Durable on return.
     pub fn remove_group(&self, group: GroupId) -> Result<()> {
         self.durably(group, Op::Remove).inspect(|()| self.end_stale_offers())
     }

@@ -31,7 +31,7 @@ pub fn decode_frame(bytes: &[u8]) {
     }
     drop(crate::record::take_items(&bytes, false));
     drop(crate::record::take_items(&bytes, true));
-    drop(crate::state::decode(&bytes));
+    drop(crate::control::decode(&bytes));
 }
 
 /// Opens a store whose only segment holds these bytes.

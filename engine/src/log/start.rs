@@ -9,12 +9,13 @@ use seawall_format::parts::Parts;
 
 use super::file_cache::FileCache;
 use super::{Active, Readable};
+use crate::control;
 use crate::error::{Error, Result};
 use crate::frame::{self, Draft, Encoded, FrameKind};
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::segment::{self, Header, HeaderFact};
 use crate::space::{self, FooterBound, Space};
-use crate::state::{self, Checkpoint};
+use crate::state::Checkpoint;
 use crate::vfs::{Vfs, write_all_at};
 
 /// Writes the header and state header of a segment whose name is durable, without syncing. `state` is the
@@ -94,20 +95,26 @@ fn checkpoint_frame(header: &Header, payload: &[u8], offset: u32, twin: bool) ->
 
 /// Returns the state unchanged, unless an injected bug drops a part of it.
 fn carried<V: Vfs>(coded: Vec<u8>) -> Vec<u8> {
+    failpoint!(CarryForgetsRecords, return without_records(&coded));
     let forgets = [
         V::planted(Bug::CarryForgetsVote),
         V::planted(Bug::CarryForgetsCommit),
         V::planted(Bug::CarryForgetsSnapshot),
     ];
     if forgets.contains(&true) {
-        let mut groups = state::decode(&coded).expect("a reader takes what is written");
+        let mut groups = control::decode(&coded).expect("a reader takes what is written");
         for group in groups.values_mut() {
             let [vote, commit, snapshot] = forgets;
             group.vote.take_if(|_| vote);
             group.snapshot.take_if(|_| snapshot);
             group.commit = if commit { group.purged.index } else { group.commit };
         }
-        return state::encode(&groups);
+        return control::encode(&groups);
     }
     coded
+}
+
+fn without_records(coded: &[u8]) -> Vec<u8> {
+    let groups = control::decode(coded).expect("the writer encoded it");
+    control::encode(&groups.into_iter().map(|(id, group)| (id, group.raft.into())).collect())
 }

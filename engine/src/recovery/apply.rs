@@ -21,6 +21,7 @@ use super::decide::{Unsealed, Verdict};
 use super::leftover::leftovers;
 use super::mended::FOOTER_MENDED;
 use super::owned;
+use crate::control;
 use crate::error::{Error, Result};
 use crate::evidence::{self, Act, Event, Journal, Noted};
 use crate::facts::{Facts, Look, SegmentFact};
@@ -41,7 +42,7 @@ use crate::segment::{
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, incoming};
 use crate::space::Space;
-use crate::state::{self, STATE_OVERHEAD};
+use crate::state::STATE_OVERHEAD;
 use crate::types::{Digest, Epoch, Position, SegmentId, Shape};
 use crate::vfs::{Access, File, Vfs, tell_misread, write_all_at};
 
@@ -209,7 +210,7 @@ fn carry<V: Vfs>(
         Header { size, segment, epoch, previous: old.id, cut, chain, recovered_to, ..Header::first(shape) };
     let file = description(&look.cache, &file_name(segment))?;
     let active =
-        start_segment(&look.cache, file, header, state::encode(&verdict.groups), verdict.groups.len())?;
+        start_segment(&look.cache, file, header, control::encode(&verdict.groups), verdict.groups.len())?;
     let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, journal)?;
     log.groups = std::mem::take(&mut verdict.groups).into_iter().collect();
     log.segments.catalog().begin(std::mem::take(&mut verdict.index), spares, floor);

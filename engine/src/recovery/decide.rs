@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::lost::{self, CorruptPayload};
 use super::mended;
+use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
 use crate::evidence;
 use crate::facts::{Facts, SegmentFact};
@@ -17,7 +18,6 @@ use crate::record::{Item, Kind};
 use crate::report::{Lost, MaybeAcked, RecoveryReport, Repair, Tail};
 use crate::scan::{Scan, items, replay};
 use crate::segment::{Ending, EntryRef, HeaderFact, Run, Seal, file_name};
-use crate::state::{Group, Groups};
 use crate::types::{GroupId, Index as EntryNumber, Position, SegmentId, Shape};
 use crate::vfs::Vfs;
 

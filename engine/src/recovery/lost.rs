@@ -133,6 +133,7 @@ fn lost_item(item: &Item) -> Lost {
             to: name.at(item.count - 1).id.index,
             term: Some(name.id.term),
         },
+        Kind::Vote if name.is_application() => Lost::GroupEvent { group },
         Kind::Vote => Lost::Vote { group },
         Kind::Commit => Lost::Commit { group, index },
         Kind::Truncate => Lost::Truncate { group, from: index },

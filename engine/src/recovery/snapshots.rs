@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_format::snapshot::FileName;
 
+use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
 use crate::evidence::Act;
 use crate::facts::Facts;
 use crate::report::{Lost, Misread};
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, parse_path};
-use crate::state::{Group, Groups};
 use crate::types::{Digest, GroupId, Index, Shape, SnapshotOwner};
 use crate::vfs::Vfs;
 

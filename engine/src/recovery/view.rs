@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::{Verdict, decide, lost};
+use crate::control::Groups;
 use crate::facts::Facts;
 use crate::index::Index;
 use crate::report::RecoveryReport;
 use crate::segment::EntryRef;
-use crate::state::Groups;
 use crate::types::SegmentId;
 
 /// The result of a read-only open. It includes the records above the durable watermark.

@@ -2,6 +2,7 @@
 
 use smallvec::SmallVec;
 
+use super::EncodedChange;
 use crate::space::Content;
 use crate::state::{GROUP_WEIGHT, VOTE_ROOM};
 use crate::types::{Digest, Entry, GroupId, Incarnation, Index, LogId, SnapshotOwner, SnapshotPointer, Vote};
@@ -12,6 +13,7 @@ pub(crate) enum Op {
     Append(Entry),
     /// Boxed to keep the enum small.
     Vote(Box<Vote>),
+    Record(EncodedChange),
     Commit(Index),
     Truncate(Index),
     Compact(Index),
@@ -34,6 +36,7 @@ impl Op {
         match self {
             Op::Append(entry) => entry.data.len(),
             Op::Vote(vote) => vote.data.len() + 16,
+            Op::Record(change) => change.payload.len(),
             Op::Snapshot(_) | Op::Install(_) => 34,
             _ => 0,
         }
@@ -84,6 +87,44 @@ impl WriteBatch {
         self.push(group, Op::Vote(vote.into()))
     }
 
+    /// Sets an application record: a small value that the group keeps under a key, as durably as its vote. Setting the
+    /// stored value again is a no-op. Keys that start with `seawall/` are reserved for seawall's adapters.
+    ///
+    /// The batch is refused with [`Error::TooLarge`](crate::Error::TooLarge) if it exceeds
+    /// [`MAX_RECORD_KEY_BYTES`](crate::MAX_RECORD_KEY_BYTES), [`MAX_RECORD_VALUE_BYTES`](crate::MAX_RECORD_VALUE_BYTES) or,
+    /// after any of its operations, [`MAX_GROUP_RECORD_BYTES`](crate::MAX_GROUP_RECORD_BYTES).
+    ///
+    /// Submitting a store's first record [enables](crate::Engine::enable_feature)
+    /// [`Feature::ApplicationRecords`](crate::Feature::ApplicationRecords), which waits for two fsyncs and cannot be undone.
+    ///
+    /// ```
+    /// # use seawall::{CreateOptions, Engine, Entry, GroupId, Options, Outcome, WriteBatch};
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (dir, group) = (tempfile::tempdir()?, GroupId(1));
+    /// # Engine::create(&dir, &CreateOptions::new(1, 1))?;
+    /// # let (engine, _) = Engine::open(&dir, Options::default())?;
+    /// # engine.create_group(group)?;
+    /// let mut batch = WriteBatch::new();
+    /// batch.append(group, Entry::command(1, 1, *b"add peer 2")).put_record(group, "peer/2", "10.0.0.2:7000");
+    /// assert_eq!(engine.write(batch)?.wait(), Outcome::Durable);
+    /// assert_eq!(engine.record(group, "peer/2")?, Some(b"10.0.0.2:7000".to_vec()));
+    /// assert_eq!(engine.records(group, "peer/")?.len(), 1);
+    /// # Ok(()) }
+    /// ```
+    pub fn put_record(
+        &mut self,
+        group: GroupId,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> &mut Self {
+        self.push(group, Op::Record(EncodedChange::new(key.as_ref(), Some(value.as_ref()))))
+    }
+
+    /// Deletes an [application record](WriteBatch::put_record). Deleting a missing key is a no-op.
+    pub fn delete_record(&mut self, group: GroupId, key: impl AsRef<[u8]>) -> &mut Self {
+        self.push(group, Op::Record(EncodedChange::new(key.as_ref(), None)))
+    }
+
     /// Advances the commit index, which can neither decrease nor exceed the last index.
     pub fn commit(&mut self, group: GroupId, index: Index) -> &mut Self {
         self.push(group, Op::Commit(index))
@@ -105,7 +146,7 @@ impl WriteBatch {
         self.push(group, Op::Create)
     }
 
-    /// Removes a group with its log, vote and snapshot.
+    /// Removes a group with its log, vote, snapshot and application records.
     pub fn remove_group(&mut self, group: GroupId) -> &mut Self {
         self.push(group, Op::Remove)
     }
@@ -204,6 +245,8 @@ pub(crate) struct Weight {
     pub(crate) largest: u64,
     /// Whether the batch may use the segment that is reserved for urgent batches.
     pub(crate) is_urgent: bool,
+    /// Whether the batch sets or deletes an application record.
+    pub(crate) has_records: bool,
 }
 
 impl Weight {
@@ -220,6 +263,10 @@ impl Weight {
             Op::Append(_) => self.content.entries += 1,
             Op::Create => self.growth += GROUP_WEIGHT,
             Op::Vote(vote) => self.growth += vote.data.len().saturating_sub(VOTE_ROOM) as u64,
+            Op::Record(change) => {
+                self.has_records = true;
+                self.growth += change.decode().weight();
+            }
             _ => {}
         }
     }

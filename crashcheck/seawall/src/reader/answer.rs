@@ -13,11 +13,11 @@ use seawall::{
     Digest, EntryKind, Error, GroupId, GroupStatus, Index, Lost, Position, RecoveryReport, SnapshotFault,
     SnapshotOwner, SnapshotPointer, SnapshotReader, Store, Tail, Vote,
 };
+use seawall_format::control::{self, Groups};
 use seawall_format::evidence::Act;
 use seawall_format::frame::{self, Place, Probe};
 use seawall_format::record::{self, Item, Name};
 use seawall_format::segment::{self, HeaderFact, Trailer};
-use seawall_format::state::{self, Groups};
 use seawall_format::types::Shape;
 use seawall_format::{checksum, identity};
 
@@ -55,19 +55,24 @@ fn name(n: &Name) -> String {
 
 /// Decodes the serialised state of all groups.
 pub(super) fn coded_state(bytes: &[u8]) -> String {
-    groups(state::decode(bytes).as_ref())
+    groups(control::decode(bytes).as_ref())
 }
 
 fn groups(all: Option<&Groups>) -> String {
     let Some(all) = all else { return "none".into() };
-    let one = |(id, g): (&GroupId, &state::Group)| {
+    let one = |(id, g): (&GroupId, &control::Group)| {
         let vote = g.vote.as_ref().map(|(p, v)| format!("{p}:{}", vote_text(v)));
         let snapshot = g.snapshot.as_ref().map(|(p, s)| format!("{p}:{}", pointer_text(s)));
         let dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
         let (vote, snapshot) = (dash(vote), dash(snapshot));
-        format!("{id}={} {} {} {} {vote} {snapshot}", g.incarnation, g.purged, g.last, g.commit)
+        let records = list(g.records.with_prefix(b""), "", |(key, value)| record_text(key, value));
+        format!("{id}={} {} {} {} {vote} {snapshot}{records}", g.incarnation, g.purged, g.last, g.commit)
     };
     format!("{{{}}}", list(all, "; ", one))
+}
+
+fn record_text(key: &[u8], value: &[u8]) -> String {
+    format!(" {}={}", hex(key), hex(value))
 }
 
 fn vote_text(vote: &Vote) -> String {
@@ -344,8 +349,12 @@ fn group(store: &Store<PlantedVfs>, id: GroupId, g: &GroupStatus) -> String {
             format!("{}{kind}{leader}:{}:{sum:x}", e.id.term, e.data.len())
         })
     });
-    let mut text =
-        format!("{id}={} {} {} {} {vote} {snapshot} [{read}]", g.incarnation, g.purged, g.last, g.commit);
+    let records = store.group_records(id, "").expect("it is one of the groups");
+    let records = list(records, "", |(key, value)| record_text(&key, &value));
+    let mut text = format!(
+        "{id}={} {} {} {} {vote} {snapshot}{records} [{read}]",
+        g.incarnation, g.purged, g.last, g.commit
+    );
     if g.snapshot.is_some_and(|s| s.owner == SnapshotOwner::Owned) {
         let _ = write!(text, " {}", content(store, id).unwrap_or_else(|| "unread".into()));
     }

@@ -408,6 +408,16 @@ fn coded_state(bases: &Bases, r: &mut Random) -> Case {
             groups.extend(state::decode(&one_group(r)).into_iter().flatten());
         }
         bytes = state::encode(&groups);
+        // Application records. Some have the same key.
+        for id in groups.keys() {
+            for _ in 0..r.below(3) {
+                record::put_varint(&mut bytes, id.0);
+                for len in [r.index(2), r.index(20)] {
+                    record::put_varint(&mut bytes, len as u64);
+                    bytes.extend(r.bytes(len));
+                }
+            }
+        }
     }
     Case { kind: "state", base, image, ask: Ask::State(spoiled(r, bytes)) }
 }

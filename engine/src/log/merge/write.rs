@@ -11,6 +11,7 @@ use std::sync::Arc;
 use seawall_format::merged::{ENTRY_WEIGHT, NEW_NAME, RECOVERED_TO};
 
 use super::{Attempt, Merger, Pace, Source, Stop};
+use crate::control::{self, Groups};
 use crate::error::{Error, Result};
 use crate::frame::{self, Draft, FrameKind};
 use crate::index::{Index, Location};
@@ -20,7 +21,6 @@ use crate::log::{Active, start_segment};
 use crate::planted::Bug;
 use crate::record::Record;
 use crate::segment::{Ending, EntryRef, Footer, Header, Run, Trailer};
-use crate::state::{self, Groups};
 use crate::types::{GroupId, Position, SegmentId};
 use crate::vfs::{File, Vfs, write_all_at};
 
@@ -125,7 +125,7 @@ impl<V: Vfs> Merger<V> {
             ..Header::first(&self.shape)
         };
         let started =
-            start_segment(&self.segments.cache, file.into(), header, state::encode(&Groups::new()), 0);
+            start_segment(&self.segments.cache, file.into(), header, control::encode(&Groups::new()), 0);
         let started = started.map_err(|e| match e {
             Error::Io { source, .. } => Error::space(DOING, NEW_NAME)(source),
             other => other,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::control::StateHeader;
 use crate::evidence::Evidence;
 use crate::facts::FooterFact;
 use crate::highwater::HighWater;
@@ -63,7 +64,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
     };
     let sealed = matches!(found, Found::Rotated | Found::Recovered);
     let checkpoint =
-        Checkpoint { previous: header.previous, recovered_to: header.recovered_to, groups: Groups::new() };
+        StateHeader::decode(&Checkpoint::encode(header.previous, header.recovered_to, &[].into())).unwrap().0;
     let scan = Scan {
         header,
         header_good: true,

@@ -1,0 +1,50 @@
+//! Application records of an open store: reading them, and enabling their format feature on first use.
+
+use super::Engine;
+use crate::commit::State;
+use crate::error::{Error, Result};
+use crate::identity::Feature;
+use crate::planted::failpoint;
+use crate::submit::WriteBatch;
+use crate::types::GroupId;
+use crate::vfs::Vfs;
+
+impl<V: Vfs> Engine<V> {
+    /// The value of an [application record](WriteBatch::put_record), including writes that are not durable yet.
+    ///
+    /// # Errors
+    /// [`Error::UnknownGroup`].
+    pub fn record(&self, group: GroupId, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
+        let key = key.as_ref();
+        let find = |state: &State| Some(state.groups.get(group)?.state.records.get(key).cloned());
+        let value = self.shared.queue.read(find).ok_or(Error::UnknownGroup { group })?;
+        Ok(value.map(|value| value.to_vec()))
+    }
+
+    /// The keys and values of the [application records](WriteBatch::put_record) whose keys start with `prefix`, in
+    /// ascending order of key. They are read at one instant, and include writes that are not durable yet.
+    ///
+    /// # Errors
+    /// [`Error::UnknownGroup`].
+    pub fn records(&self, group: GroupId, prefix: impl AsRef<[u8]>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let prefix = prefix.as_ref();
+        let find = |state: &State| {
+            let found = state.groups.get(group)?.state.records.with_prefix(prefix);
+            Some(found.map(|(key, value)| (key.to_vec(), value.to_vec())).collect())
+        };
+        self.shared.queue.read(find).ok_or(Error::UnknownGroup { group })
+    }
+
+    /// Enables the format feature before the store's first record is queued. That cannot be undone, so a copy of the batch
+    /// is validated first: a batch that is invalid or writes no record must leave the store readable by older releases.
+    #[cold]
+    pub(super) fn enable_records_for(&self, batch: &WriteBatch) -> Result<()> {
+        failpoint!(RecordWithoutFeature, return Ok(()));
+        let mut copy = batch.clone();
+        let records = self.shared.queue.dry_run(|validation| self.validate(&mut copy, validation))?;
+        if records.iter().any(|record| record.name.is_application()) {
+            self.enable_feature(Feature::ApplicationRecords)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,44 @@
+//! Application records, as a read-only handle sees them.
+
+use super::{DumpRecord, Proof, Store};
+use crate::application::{Change, DELETE, PUT};
+use crate::error::Result;
+use crate::record::Name;
+use crate::types::{GroupId, LogId};
+use crate::vfs::Vfs;
+
+impl<V: Vfs> Store<V> {
+    /// The value of an [application record](crate::WriteBatch::put_record) when the store was opened. It may be
+    /// outdated if the [report](Store::report) lists a loss.
+    pub fn record(&self, group: GroupId, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
+        Ok(self.known(group)?.records.get(key.as_ref()).map(|value| value.to_vec()))
+    }
+
+    /// The keys and values of the application records whose keys start with `prefix`, in ascending order of key, like
+    /// [`Engine::records`](crate::Engine::records). [`Store::records`] lists the log instead.
+    pub fn group_records(&self, group: GroupId, prefix: impl AsRef<[u8]>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let found = self.known(group)?.records.with_prefix(prefix.as_ref());
+        Ok(found.map(|(key, value)| (key.to_vec(), value.to_vec())).collect())
+    }
+}
+
+/// The index and term to list for a record. A put or delete is stored with an index that only encodes its kind.
+pub(super) fn listed_id(name: &Name) -> LogId {
+    if name.is_application() { LogId::default() } else { name.id }
+}
+
+impl DumpRecord {
+    /// For a `put_record`, the key and the value. For a `delete_record`, the key and `None`. Returns `None` for other
+    /// kinds, and if the payload is corrupt.
+    #[must_use]
+    pub fn application_record(&self) -> Option<(&[u8], Option<&[u8]>)> {
+        let id = match self.kind {
+            _ if self.state == Proof::Damaged => return None,
+            "put_record" => PUT,
+            "delete_record" => DELETE,
+            _ => return None,
+        };
+        let change = Change::decode(id, &self.data)?;
+        Some((change.key, change.value))
+    }
+}
