@@ -21,16 +21,33 @@ fn options() -> Options {
     Options { driver: Driver::Caller, zstd_level: None, chunk_bytes: 512, ..Options::default() }
 }
 
+fn created(seed: [u8; 16]) -> MemVfs {
+    let vfs = MemVfs::new();
+    let create =
+        CreateOptions { segment_bytes: 16 << 10, unit: 512, seed: Some(seed), ..CreateOptions::new(3, 4) };
+    Engine::create_in(&vfs, &create).unwrap();
+    vfs
+}
+
+/// Application records in a state header, in frames and in a footer.
+fn golden_store_with_records() -> MemVfs {
+    let (vfs, a, b) = (created(*b"golden-store-two"), GroupId(1), GroupId(1 << 40));
+    let (mut first, mut second) = (WriteBatch::new(), WriteBatch::new());
+    first.create_group(a).vote(a, Vote::new(2, 77, *b"node four")).put_record(a, "peer/1", "removed");
+    first.create_group(b).put_record(b, [0, 255], [0xab; 200]).put_record(a, "peer/2", "replaced");
+    second.append(a, Entry::command(1, 2, *b"first")).delete_record(a, "peer/1");
+    second.put_record(a, "peer/2", "10.0.0.2").put_record(a, "empty", "");
+    for batch in [first, second] {
+        let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
+        assert_eq!(engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
+        engine.close().unwrap();
+    }
+    vfs
+}
+
 /// Every kind of record, two groups, a snapshot, an unclean and a clean end.
 fn golden_store() -> MemVfs {
-    let vfs = MemVfs::new();
-    let create = CreateOptions {
-        segment_bytes: 16 << 10,
-        unit: 512,
-        seed: Some(*b"golden-store-one"),
-        ..CreateOptions::new(3, 4)
-    };
-    Engine::create_in(&vfs, &create).unwrap();
+    let vfs = created(*b"golden-store-one");
     let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
     let (a, b) = (GroupId(1), GroupId(1 << 40));
     let mut batch = WriteBatch::new();
@@ -63,6 +80,10 @@ fn golden_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
+fn records_dir() -> PathBuf {
+    golden_dir().with_file_name("golden-records")
+}
+
 fn format_md() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/design/format.md")
 }
@@ -92,31 +113,52 @@ fn read_golden(dir: &Path, prefix: &str, out: &mut BTreeMap<String, Vec<u8>>) {
 
 #[test]
 fn the_golden_store_is_written_byte_for_byte() {
-    let made = files(&golden_store());
+    check_written(&golden_store(), &golden_dir());
+    check_written(&golden_store_with_records(), &records_dir());
+}
+
+fn check_written(store: &MemVfs, dir: &Path) {
+    let made = files(store);
     if blessing() {
         for (name, bytes) in &made {
-            let path = golden_dir().join(name);
+            let path = dir.join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, bytes).unwrap();
         }
     }
     let mut golden = BTreeMap::new();
-    read_golden(&golden_dir(), "", &mut golden);
+    read_golden(dir, "", &mut golden);
     assert_eq!(made.keys().collect::<Vec<_>>(), golden.keys().collect::<Vec<_>>());
     for (name, bytes) in &golden {
         assert!(made[name] == *bytes, "{name} differs from the golden file");
     }
 }
 
-#[test]
-fn the_golden_store_reads_back() {
+fn open_golden(dir: &Path) -> Store<MemVfs> {
     let mut golden = BTreeMap::new();
-    read_golden(&golden_dir(), "", &mut golden);
+    read_golden(dir, "", &mut golden);
     let mut image = seawall::vfs::mem::Image::default();
     image.dirs.insert("snapshots".into());
     golden.iter().for_each(|(name, bytes)| image.put(name, bytes));
     let (store, report) = Store::open_read_only_in(MemVfs::from_image(image)).unwrap();
     assert!(report.clean && !report.is_alarm(), "{report:?}");
+    store
+}
+
+#[test]
+fn the_golden_records_read_back() {
+    let store = open_golden(&records_dir());
+    assert_eq!(store.features(), [seawall::Feature::ApplicationRecords]);
+    let expected = [("empty".into(), Vec::new()), ("peer/2".into(), "10.0.0.2".into())];
+    assert_eq!(store.group_records(GroupId(1), "").unwrap(), expected);
+    assert_eq!(store.group(GroupId(1)).unwrap().vote, Some(Vote::new(2, 77, *b"node four")));
+    assert_eq!(store.record(GroupId(1 << 40), [0, 255]).unwrap(), Some(vec![0xab; 200]));
+    assert_eq!(store.verify().unwrap().damage, []);
+}
+
+#[test]
+fn the_golden_store_reads_back() {
+    let store = open_golden(&golden_dir());
     assert_eq!((store.identity().cluster, store.identity().node), (3, 4));
     let a = store.group(GroupId(1)).unwrap();
     assert_eq!((a.first, a.last, a.commit), (Index(2), LogId::new(3, 3), Index(2)));

@@ -3,6 +3,7 @@
 //! Every two bytes are one operation, so every input is valid. The simulated disk never crashes: `seawall-check` covers
 //! that.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use seawall::vfs::mem::MemVfs;
@@ -19,6 +20,7 @@ struct Model {
     entries: Vec<(u64, Arc<[u8]>)>,
     vote: (u64, u128),
     commit: u64,
+    records: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Model {
@@ -47,7 +49,8 @@ pub fn run(bytes: &[u8]) {
         let model = &mut models[usize::try_from(group).expect("a small number")];
         let argument = operation[1];
         match operation[0] % 8 {
-            0 | 1 => append(&engine, GroupId(group), model, argument),
+            0 => append(&engine, GroupId(group), model, argument),
+            1 => change_record(&engine, GroupId(group), model, argument),
             2 => vote(&engine, GroupId(group), model, argument),
             3 => commit(&engine, GroupId(group), model, argument),
             4 => truncate(&engine, GroupId(group), model, argument),
@@ -92,6 +95,20 @@ fn vote(engine: &Engine<MemVfs>, group: GroupId, model: &mut Model, argument: u8
     model.vote = model.vote.max(key);
 }
 
+/// Sets or deletes one of four keys. All of them together fit the state header.
+fn change_record(engine: &Engine<MemVfs>, group: GroupId, model: &mut Model, argument: u8) {
+    let (key, mut batch) = (vec![b'k'; usize::from(argument & 3)], WriteBatch::new());
+    if argument & 4 == 0 {
+        let value = vec![argument; usize::from(argument >> 3)];
+        batch.put_record(group, &key, &value);
+        model.records.insert(key, value);
+    } else {
+        batch.delete_record(group, &key);
+        model.records.remove(&key);
+    }
+    assert_eq!(engine.write(batch).expect("a valid batch is admitted").wait(), Outcome::Durable);
+}
+
 fn commit(engine: &Engine<MemVfs>, group: GroupId, model: &mut Model, argument: u8) {
     let index = u64::from(argument) % 16;
     let allowed = index >= model.commit && index <= model.last();
@@ -117,7 +134,9 @@ fn refused(engine: &Engine<MemVfs>, group: GroupId, model: &Model) {
     let gap = Entry::command(model.last() + 2, model.last_term(), *b"gap");
     assert!(engine.append(group, &[gap]).is_err(), "a gap is refused");
     assert!(engine.commit(group, Index(model.last() + 1)).is_err(), "commit past the last is refused");
-    assert!(engine.create_group(group).is_err(), "the group is there");
+    let mut batch = WriteBatch::new();
+    batch.put_record(group, "k", "refused").delete_record(group, "kk").create_group(group);
+    assert!(engine.write(batch).is_err(), "the group is there");
     if model.commit > 0 {
         assert!(engine.truncate_suffix(group, Index(model.commit)).is_err(), "committed entries stay");
     }
@@ -130,6 +149,11 @@ fn compare(engine: &Engine<MemVfs>, models: &[Model]) {
         assert_eq!(status.commit, Index(model.commit), "group {group}");
         let vote = status.vote.map_or((0, 0), |vote| (vote.key.term.0, vote.key.rank));
         assert_eq!(vote, model.vote, "group {group}");
+        assert_eq!(
+            engine.records(group, "").expect("records"),
+            Vec::from_iter(model.records.clone()),
+            "group {group}"
+        );
         let entries = engine.read(group, Index(1)..Index(model.last() + 1), READ_BYTES).expect("entries");
         assert_eq!(entries.len(), model.entries.len(), "group {group}");
         for (entry, (term, data)) in entries.iter().zip(&model.entries) {

@@ -1,11 +1,12 @@
 //! Situations that a running node meets: handles that outlive their group, corruption found by reads, repairs, a disk
-//! that the log fills, polled tickets, a paused process, and format features.
+//! that the log fills, polled tickets, a paused process, format features and application records.
 
 mod corruption;
 mod crash_loop;
 mod features;
 mod handles;
 mod headroom;
+mod records;
 mod waiting;
 
 use std::io::{Read, Write};
