@@ -3,12 +3,12 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use seawall::{DumpRecord, Proof};
+use seawall::{DumpRecord, GroupId, Proof, Store};
 use serde::Serialize;
 
 use super::open_read_only;
 use crate::exit::{Exit, Failure};
-use crate::print::{Data, json, name};
+use crate::print::{Data, base16, json, name};
 
 /// Print every record in log order (read-only).
 #[derive(clap::Args)]
@@ -18,9 +18,35 @@ pub(crate) struct Args {
     /// Print only this group's records.
     #[arg(long)]
     group: Option<u64>,
+    /// Print the current application records instead of the log.
+    #[arg(long)]
+    records: bool,
     /// Print one JSON object per line; payloads are in `data` if they are UTF-8, otherwise in `data_hex`.
     #[arg(long)]
     json: bool,
+}
+
+/// The key of an application record: `key` for UTF-8, `key_hex` for everything else.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Key<'a> {
+    Key(&'a str),
+    KeyHex(String),
+}
+
+impl<'a> Key<'a> {
+    fn new(bytes: &'a [u8]) -> Self {
+        std::str::from_utf8(bytes).map_or_else(|_| Self::KeyHex(base16(bytes)), Self::Key)
+    }
+}
+
+#[derive(Serialize)]
+struct ApplicationView<'a> {
+    group: GroupId,
+    #[serde(flatten)]
+    key: Key<'a>,
+    #[serde(flatten)]
+    data: Data<'a>,
 }
 
 #[derive(Serialize)]
@@ -28,12 +54,17 @@ struct View<'a> {
     #[serde(flatten)]
     record: &'a DumpRecord,
     #[serde(flatten)]
+    key: Option<Key<'a>>,
+    #[serde(flatten)]
     data: Data<'a>,
 }
 
 impl Args {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         let (store, _) = open_read_only(&self.dir)?;
+        if self.records {
+            return self.application_records(&store, out);
+        }
         let mut exit = Exit::Ok;
         for record in store.records().map_err(|e| Failure::store(&self.dir, e))? {
             let record = record.map_err(|e| Failure::store(&self.dir, e))?;
@@ -44,28 +75,53 @@ impl Args {
                 exit = Exit::Damage;
             }
             if self.json {
-                json(out, &View { record: &record, data: Data::new(&record.data) })?;
+                let (key, data) = key_and_data(&record);
+                json(out, &View { record: &record, key: key.map(Key::new), data: Data::new(data) })?;
             } else {
                 line(out, &record)?;
             }
         }
         Ok(exit)
     }
+
+    fn application_records(&self, store: &Store, out: &mut impl Write) -> Result<Exit, Failure> {
+        for group in self.group.map_or_else(|| store.groups(), |group| vec![GroupId(group)]) {
+            for (key, value) in store.group_records(group, "").map_err(|e| Failure::store(&self.dir, e))? {
+                if self.json {
+                    json(out, &ApplicationView { group, key: Key::new(&key), data: Data::new(&value) })?;
+                } else {
+                    writeln!(out, "group {group}  {} = {}", key.escape_ascii(), value.escape_ascii())?;
+                }
+            }
+        }
+        // Recovery stops at a lost frame, so any loss may hide a later change.
+        let Some(lost) = store.report().lost.first() else { return Ok(Exit::Ok) };
+        let what =
+            format!("{}: the store has lost {lost}, so these records may be outdated", self.dir.display());
+        Err(Failure::new(Exit::Damage, what, "`seawall verify` lists the damaged byte ranges"))
+    }
+}
+
+/// The key and value of a change to an application record, or the payload of any other record.
+fn key_and_data(record: &DumpRecord) -> (Option<&[u8]>, &[u8]) {
+    record
+        .application_record()
+        .map_or((None, &record.data), |(key, value)| (Some(key), value.unwrap_or_default()))
 }
 
 fn line(out: &mut impl Write, record: &DumpRecord) -> Result<(), Failure> {
-    let state = name(&record.state);
+    let (state, (key, data)) = (name(&record.state), key_and_data(record));
     writeln!(
         out,
         "{:>8}  group {}  {:<10} {:<12} {state:<8}  segment {} offset {}  {} B  {}",
         record.position,
         record.group,
         record.kind,
-        record.id.to_string(),
+        key.map_or_else(|| record.id.to_string(), |key| key.escape_ascii().to_string()),
         record.segment,
         record.offset,
-        record.data.len(),
-        excerpt(&record.data)
+        data.len(),
+        excerpt(data)
     )?;
     Ok(())
 }

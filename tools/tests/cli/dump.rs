@@ -1,5 +1,8 @@
 //! `seawall dump`.
 
+use seawall::{Engine, GroupId, Options, Outcome, WriteBatch};
+use serde_json::json;
+
 use crate::Bench;
 
 #[test]
@@ -23,6 +26,37 @@ fn prints_every_record_in_stream_order() {
     assert_eq!(text.lines().count(), records.len());
     assert!(text.contains(r"\xff\x00"), "{text}");
     assert_eq!(bench.bytes(), before, "dump writes nothing");
+}
+
+#[test]
+fn prints_application_records_and_their_changes() {
+    let bench = Bench::with_lines("text\n");
+    let (engine, _) = Engine::open(bench.store(), Options::default()).expect("the store opens");
+    let (group, mut batch) = (GroupId(1), WriteBatch::new());
+    batch.put_record(group, "peer", "node two").put_record(group, [0xff], [0xfe]);
+    batch.put_record(group, "old", "x").delete_record(group, "old");
+    batch.append(group, seawall::Entry::command(2, 1, *b"keeps the segment"));
+    assert_eq!(engine.write(batch).expect("a valid batch").wait(), Outcome::Durable);
+    engine.close().expect("the store closes");
+
+    let current = bench.run("dump", &["--records", "--json"], b"").expect_code(0).json();
+    let expected = [
+        json!({"group": 1, "key": "peer", "data": "node two"}),
+        json!({"group": 1, "key_hex": "ff", "data_hex": "fe"}),
+    ];
+    assert_eq!(current, expected);
+    let text = bench.run("dump", &["--records", "--group", "1"], b"").expect_code(0).out();
+    assert_eq!(text, "group 1  peer = node two\ngroup 1  \\xff = \\xfe\n");
+    bench.run("dump", &["--records", "--group", "9"], b"").expect_code(2);
+
+    let log = bench.run("dump", &["--json"], b"").expect_code(0).json();
+    let changes: Vec<_> =
+        log.iter().filter(|r| r["key"] == "old").map(|r| json!([r["kind"], r["data"]])).collect();
+    assert_eq!(changes, [json!(["put_record", "x"]), json!(["delete_record", ""])]);
+    assert!(bench.run("dump", &[], b"").expect_code(0).out().contains("put_record peer"));
+
+    bench.damage(b"node two");
+    bench.run("dump", &["--records"], b"").expect_code(1);
 }
 
 #[test]
