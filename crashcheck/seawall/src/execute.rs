@@ -10,6 +10,7 @@ mod growth;
 mod merge;
 mod options;
 mod overlap;
+mod records;
 mod restart;
 mod rot;
 mod snapshots;
@@ -305,6 +306,7 @@ impl Host {
             Kind::Crowd => self.crowd(step.salt),
             Kind::Grow => self.grow(step.salt),
             Kind::Backup => self.back_up(step.salt),
+            Kind::Record => self.change_records(step),
             Kind::Rot => self.rot(step.salt),
             Kind::Maintain => self.maintain(step.salt),
             Kind::Scatter => self.scatter(step.salt),
@@ -632,6 +634,8 @@ pub(super) fn add_to_batch(mut batch: WriteBatch, acts: &[Act]) -> WriteBatch {
             What::Remove => batch.remove_group(group),
             What::Append(entry) => batch.append(group, entry.clone()),
             What::Vote(vote) => batch.vote(group, vote.clone()),
+            What::Record(key, Some(value)) => batch.put_record(group, key, value),
+            What::Record(key, None) => batch.delete_record(group, key),
             What::Commit(index) => batch.commit(group, *index),
             What::Truncate(from) => batch.truncate_suffix(group, *from),
             What::Compact(upto) => batch.compact_prefix(group, *upto),

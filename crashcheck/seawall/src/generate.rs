@@ -207,6 +207,10 @@ impl Plan {
         if random.below(6) == 0 {
             steps.insert(random.index(steps.len() + 1), Step::new(Kind::Backup, random.salt()));
         }
+        // One store in four gets application records.
+        for _ in 0..random.below(8).saturating_sub(5) {
+            steps.insert(random.index(steps.len() + 1), Step::new(Kind::Record, random.salt()));
+        }
         Sequence { from_nothing, unit, ..Sequence::of(steps) }
     }
 }

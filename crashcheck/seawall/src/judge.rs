@@ -526,6 +526,8 @@ fn group_differences(id: &GroupId, wanted: &Group, seen: &Group) -> Vec<String> 
         format!("{} ({} bytes, payload {serial})", entry.id, entry.data.len())
     };
     let snapshot = |s: &Snapshot| format!("{} {:?} of {} bytes", s.id, s.owner, s.content.len());
+    let record =
+        |(key, value): (&Vec<u8>, &Vec<u8>)| format!("{}={}", key.escape_ascii(), value.escape_ascii());
     let facts = |g: &Group| -> Vec<(String, String)> {
         let vote = g.vote.as_ref().map(|vote| (vote.key.term.0, vote.key.rank));
         let incarnation = wanted.incarnation.map(|_| ("incarnation", format!("{:?}", g.incarnation)));
@@ -536,6 +538,7 @@ fn group_differences(id: &GroupId, wanted: &Group, seen: &Group) -> Vec<String> 
             ("commit index", g.commit.to_string()),
             ("vote", format!("{vote:?}")),
             ("snapshot", g.snapshot.as_ref().map_or("none".into(), snapshot)),
+            ("the record map", format!("{{{}}}", super::list(&g.records, ", ", record))),
         ];
         let entries = indexes
             .iter()

@@ -6,7 +6,7 @@
 //! - A report excuses only what it names, and `maybe_acked` excuses nothing below a surviving watermark (P14).
 //! - A store that raised an alarm must report the same losses when it is opened again.
 //! - One bad sector may cost only identified entries, commit indexes, truncations and compactions, or the snapshot that
-//!   it belongs to. Votes, groups, the state header and the identity must be repaired.
+//!   it belongs to. Votes, application records, groups, the state header and the identity must be repaired.
 
 use std::collections::BTreeSet;
 use std::mem::ManuallyDrop;
@@ -42,6 +42,8 @@ pub struct Known {
     marks: Marks,
     /// Its bytes before the last batch.
     before: Option<Image>,
+    /// The steps whose prefixes give its older versions.
+    ancestry: &'static str,
 }
 
 /// The steps that build the stores: several groups, votes, an overwritten suffix, owned snapshots with and without
@@ -62,6 +64,13 @@ impl Known {
         )
     }
 
+    /// A store that was left open, with application records in its state header and in its frames.
+    pub fn with_records() -> Self {
+        const WITH_RECORDS: &str =
+            "record.2,record.1,reopen.0,record.4,record.7,reopen.0,record.0,append.0,append.1";
+        Self { ancestry: WITH_RECORDS, ..Self::after("with records", WITH_RECORDS) }
+    }
+
     fn after(name: &'static str, steps: &str) -> Self {
         let steps = step::parse(steps).expect("the steps are well-formed");
         let run = execute(&Sequence::of(steps));
@@ -76,7 +85,7 @@ impl Known {
             states.push((before.allowed.last().expect("never empty").clone(), Some(position)));
         }
         let marks = Marks::of(&run.image, None);
-        Self { name, image: run.image, states, marks, before: None }
+        Self { name, image: run.image, states, marks, before: None, ancestry: STEPS }
     }
 
     /// The same store, closed.
@@ -100,7 +109,14 @@ impl Known {
         let image = mem.image();
         let mut states = vec![(Arc::new(state), None)];
         states.extend(left.states.iter().map(|(state, missing)| (state.clone(), missing.or(Some(last)))));
-        Self { name: "closed", marks: Marks::of(&image, Some(last)), image, states, before: Some(before) }
+        Self {
+            name: "closed",
+            marks: Marks::of(&image, Some(last)),
+            image,
+            states,
+            before: Some(before),
+            ..left
+        }
     }
 
     /// Recovers a corrupted image and classifies the result. After an alarm it recovers a second time.
@@ -347,6 +363,8 @@ fn group_unexcused(id: GroupId, wanted: &Group, seen: &Group, lost: &[Lost]) -> 
         format!("entry {index} is missing")
     } else if wanted.vote != seen.vote && !is_lost(|lost| matches!(lost, Lost::Vote { .. })) {
         "another vote".to_owned()
+    } else if wanted.records != seen.records {
+        "other application records".to_owned()
     } else if wanted.commit != seen.commit && !is_lost(|lost| matches!(lost, Lost::Commit { .. })) {
         format!("commit index {} for {}", seen.commit, wanted.commit)
     } else if snapshot(wanted) != snapshot(seen)
@@ -538,7 +556,7 @@ pub fn damaged_sectors(known: &Known, longest: usize) -> Vec<(String, Image)> {
 impl Known {
     /// The same store after fewer steps.
     pub(super) fn older(&self) -> Vec<Image> {
-        let steps = step::parse(STEPS).expect("the steps are well-formed");
+        let steps = step::parse(self.ancestry).expect("the steps are well-formed");
         let ends = [2, 5, steps.len() - 1];
         let older = ends.map(|n| execute(&Sequence::of(steps[..n].to_vec())).image);
         older.into_iter().chain(self.before.clone()).collect()

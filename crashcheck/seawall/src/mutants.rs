@@ -67,6 +67,9 @@ const OF_GROWTH: &[Bug] = &[
     Bug::PartsWithoutParity,
     Bug::PartsNotRebuilt,
 ];
+/// Sequences with application records.
+const RECORDS: &str = "record.0 record.8 record.2,reopen.0 record.2,rotate.0";
+const OF_RECORDS: &[Bug] = &[Bug::CarryForgetsRecords, Bug::RefusedRecordKept, Bug::RecordWithoutFeature];
 /// Sequences to explore with torn writes.
 const TORN: &str = "reopen.0 rotate.0";
 
@@ -91,7 +94,9 @@ pub fn hints() -> impl Iterator<Item = Sequence> {
     let tables = table(FAULTS).chain(reads("append.0", 1..40)).chain(table(LIVES));
     let all =
         tables.chain(sticky).chain(fails).chain(reads("large.0", 0..40)).chain(writes).chain(table(MERGES));
-    all.map(|text| parsed(&text))
+    // The first record replaces the identity file. Each of those calls fails in turn.
+    let records = [0].into_iter().chain(128..134).map(|salt| format!("record.{salt}"));
+    all.chain(records).map(|text| parsed(&text))
 }
 
 /// Name fragments of bugs in the read path, which corruption reveals sooner than crashes do.
@@ -231,6 +236,9 @@ impl Hunter {
             }
             Fault::Bug(bug) if bug.name().starts_with("Transfer") => return self.transfer(),
             Fault::Bug(bug) if OF_GROWTH.contains(&bug) => return self.all(GROWTH.split(' ').map(parsed), 0),
+            Fault::Bug(bug) if OF_RECORDS.contains(&bug) => {
+                return self.all(RECORDS.split(' ').map(parsed), 0);
+            }
             Fault::Believed => return self.misread(),
             Fault::Bug(bug) if bug.name().starts_with("Mirror") => {
                 return self.mirrored(mirror::cases(mirror::STRIDE));

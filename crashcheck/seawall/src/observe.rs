@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use seawall::vfs::Vfs;
 use seawall::{Engine, GroupStatus, SnapshotReader, Store};
-use seawall::{Entry, GroupId, Index, SnapshotOwner, Term};
+use seawall::{Entry, Feature, GroupId, Index, SnapshotOwner, Term};
 
 use super::oracle::{Group, Snapshot, State};
 
@@ -24,11 +24,15 @@ pub trait View {
     fn term(&self, group: GroupId, index: Index) -> seawall::Result<Term>;
     /// The owned snapshot.
     fn snapshot_reader(&self, group: GroupId) -> seawall::Result<SnapshotReader<Self::Disk>>;
+    /// All application records of a group.
+    fn application_records(&self, group: GroupId) -> seawall::Result<Vec<(Vec<u8>, Vec<u8>)>>;
+    /// The store's format features.
+    fn features(&self) -> Vec<Feature>;
 }
 
-/// Both handles have the same inherent methods.
+/// Both handles have the same inherent methods, except for the one that lists application records.
 macro_rules! view {
-    ($handle:ident) => {
+    ($handle:ident, $records:ident) => {
         impl<V: Vfs> View for $handle<V> {
             type Disk = V;
 
@@ -51,12 +55,20 @@ macro_rules! view {
             fn snapshot_reader(&self, group: GroupId) -> seawall::Result<SnapshotReader<V>> {
                 $handle::snapshot_reader(self, group)
             }
+
+            fn application_records(&self, group: GroupId) -> seawall::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+                $handle::$records(self, group, "")
+            }
+
+            fn features(&self) -> Vec<Feature> {
+                $handle::features(self)
+            }
         }
     };
 }
 
-view!(Engine);
-view!(Store);
+view!(Engine, records);
+view!(Store, group_records);
 
 /// Why something could not be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +122,13 @@ fn observe_group(view: &impl View, id: GroupId) -> Result<Group, Unread> {
         vote: status.vote,
         commit: status.commit,
         snapshot: None,
+        records: view.application_records(id).map_err(told("records"))?.into_iter().collect(),
     };
+    if !group.records.is_empty() && !view.features().contains(&Feature::ApplicationRecords) {
+        return Err(nonsense(
+            "it has records but the store lacks their feature, so older releases would misread it".into(),
+        ));
+    }
     if status.purged.index > Index(0) {
         let term = view.term(id, status.purged.index).map_err(told("the term of the purged boundary"))?;
         if term != status.purged.term {

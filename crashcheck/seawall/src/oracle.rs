@@ -76,6 +76,8 @@ pub struct Group {
     pub commit: Index,
     /// The snapshot.
     pub snapshot: Option<Snapshot>,
+    /// The application records.
+    pub records: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Group {
@@ -96,6 +98,7 @@ impl Group {
                 == (seen.first, seen.purged, seen.last, seen.commit)
             && self.vote == seen.vote
             && self.entries == seen.entries
+            && self.records == seen.records
             && match (&self.snapshot, &seen.snapshot) {
                 (None, None) => true,
                 (Some(mine), Some(theirs)) => mine.admits(theirs),
@@ -135,6 +138,13 @@ impl Group {
         }
         self.vote = Some(vote.clone());
         Ok(())
+    }
+
+    fn change_record(&mut self, key: &[u8], value: Option<&Vec<u8>>) {
+        match value {
+            Some(value) => self.records.insert(key.to_vec(), value.clone()),
+            None => self.records.remove(key),
+        };
     }
 
     fn commit(&mut self, index: Index) -> Result<(), Refusal> {
@@ -271,6 +281,10 @@ impl State {
             What::Compact(upto) => group.compact(*upto),
             What::Snapshot(snapshot) => group.publish(snapshot),
             What::Install(snapshot) => group.install(snapshot),
+            What::Record(key, value) => {
+                group.change_record(key, value.as_ref());
+                Ok(())
+            }
             What::Remove => {
                 self.groups.remove(&act.group);
                 Ok(())
@@ -308,6 +322,8 @@ pub enum What {
     Append(Entry),
     /// Saves a vote.
     Vote(Vote),
+    /// Sets the application record with this key, or deletes it.
+    Record(Vec<u8>, Option<Vec<u8>>),
     /// Raises the commit index.
     Commit(Index),
     /// Removes the entries from this index on.

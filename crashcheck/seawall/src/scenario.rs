@@ -34,6 +34,8 @@ table! {
         Append = ("append", 8),
         /// Saves a higher vote.
         Vote = ("vote", 1),
+        /// Sets or deletes an application record, alone or with an entry.
+        Record = ("record", 3),
         /// Removes the entries that are not committed, or the last one.
         Truncate = ("truncate", 2),
         /// Publishes a snapshot, and perhaps compacts up to it.

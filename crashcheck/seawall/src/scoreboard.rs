@@ -26,6 +26,7 @@ mod beside;
 mod bytes;
 mod links;
 mod matrix;
+mod records;
 mod versions;
 
 /// How much to test.
@@ -145,6 +146,8 @@ pub const ROWS: &[(&str, Make)] = &[
     ("full disk", full_disk),
     ("merge", merges),
     ("growth", growth),
+    ("application records", records::crashes),
+    ("corrupt application records", records::corruption),
     ("torn, rotten, maybe", matrix::matrix),
     ("two directories", two_directories),
     ("read wrong once", misreads),

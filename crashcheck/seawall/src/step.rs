@@ -11,6 +11,8 @@ use seawall::{Digest, Entry, EntryKind, GroupId, Index, LeaderTag, LogId, Term, 
 use super::list;
 use super::oracle::{Act, Group, Snapshot, State, What};
 
+mod records;
+
 table! {
     /// What a step does.
     pub enum Kind: (&'static str, u64) {
@@ -73,6 +75,8 @@ table! {
         Transfer = ("transfer", 0),
         /// Holds a backup during two steps, then restores it and a later backup to each step's position.
         Backup = ("backup", 0),
+        /// Sets or deletes application records. With a salt of 112 or more, on a full disk or while a call fails.
+        Record = ("record", 0),
         /// An fsync fails in one of four ways. The application keeps writing and then reopens the store.
         FailSync = ("fail-sync", 4),
         /// A write is interrupted.
@@ -216,6 +220,7 @@ impl<'a> Planner<'a> {
             Kind::Install | Kind::Transfer => vec![vec![self.install()]],
             Kind::Group => self.guest(),
             Kind::End => self.end(),
+            Kind::Record => self.records(),
             Kind::Refused => vec![self.refused()],
             other => unreachable!("{other:?} is not planned"),
         }

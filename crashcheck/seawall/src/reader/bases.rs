@@ -69,6 +69,7 @@ impl Bases {
                 [Step::new(Kind::Grow, salt), Step::new(Kind::Append, salt), Step::new(Kind::Vote, salt)];
             images.push(execute(&Sequence::of(steps.into())).image);
         }
+        images.push(Known::with_records().image);
         for image in [images[0].clone(), images[2].clone(), images[PLAIN].clone()] {
             interrupted(&image, &mut images);
         }

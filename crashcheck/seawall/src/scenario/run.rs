@@ -153,6 +153,7 @@ impl<V: Vfs> Session<'_, V> {
         match step.kind {
             Kind::Append => self.append(group, variant),
             Kind::Vote => self.vote(group),
+            Kind::Record => self.change_record(group, variant),
             Kind::Truncate => self.truncate(group, variant),
             Kind::Publish => self.publish(group, variant),
             Kind::Install => self.install(group, variant),

@@ -118,6 +118,15 @@ impl<V: Vfs> Session<'_, V> {
         self.submit(&[Act::new(id, What::Vote(vote))])
     }
 
+    pub(super) fn change_record(&mut self, id: GroupId, variant: usize) -> Checked {
+        let key = ["a", "ab", "b"][variant % 3];
+        let value =
+            [None, Some(0), Some(10), Some(100)][variant % 4].map(|bytes| payload(self.serial(), bytes));
+        let mut acts = self.next_entries(id, if variant.is_multiple_of(5) { &[40] } else { &[] });
+        acts.push(Act::new(id, What::Record(key.into(), value)));
+        self.submit(&acts)
+    }
+
     pub(super) fn truncate(&mut self, id: GroupId, variant: usize) -> Checked {
         let Group { commit, last, .. } = *self.group(id);
         if commit == last.index {
