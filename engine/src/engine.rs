@@ -64,6 +64,9 @@ pub struct Engine<V: Vfs = OsVfs> {
     epoch: Epoch,
     /// The bits of the store's format features.
     features: AtomicU32,
+    /// Those that are known to be durable. After a failed directory sync, an open can see a feature that a power loss
+    /// would still undo.
+    durable_features: AtomicU32,
     /// Where the last scrub stopped. The lock is held for the duration of a scrub.
     scrubbed: Mutex<Option<damage::Scrub>>,
     /// Corrupt entries that a read has found and the next scrub has yet to report.
@@ -149,6 +152,9 @@ impl<V: Vfs> Engine<V> {
         metrics::counter!("seawall_invariant_violations").absolute(0);
         tracing::info!(epoch = report.epoch.0, position = report.position.0, "opened");
         let epoch = report.epoch;
+        // A record is accepted only when its feature is durable.
+        let has_records = log.groups.iter().any(|(_, group)| group.records.weight() > 0);
+        let proven = if has_records { identity::Feature::ApplicationRecords.bit() } else { 0 };
         let shared = Shared::start(log, options, space, Losses::new(blocking), (usage, suspects), lock)?;
         let caveat = shared.segments.vfs.caveat().map_err(Error::io("inspect", "the file system"))?;
         report.caveat = caveat.or(report.caveat);
@@ -162,6 +168,7 @@ impl<V: Vfs> Engine<V> {
                 shape,
                 epoch,
                 features,
+                durable_features: (found.features & proven).into(),
                 scrubbed,
                 found_by_reads,
                 writers,

@@ -68,7 +68,7 @@ const OF_GROWTH: &[Bug] = &[
     Bug::PartsNotRebuilt,
 ];
 /// Sequences with application records.
-const RECORDS: &str = "record.0 record.8 record.2,reopen.0 record.2,rotate.0";
+const RECORDS: &str = "record.0 record.8 record.2,append.0,reopen.0 record.2,close.0";
 const OF_RECORDS: &[Bug] = &[Bug::CarryForgetsRecords, Bug::RefusedRecordKept, Bug::RecordWithoutFeature];
 /// Sequences to explore with torn writes.
 const TORN: &str = "reopen.0 rotate.0";

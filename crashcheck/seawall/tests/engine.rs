@@ -143,6 +143,7 @@ fn what_once_failed_passes() {
     let bounds = Bounds { max_subset_units: 5, omissions: 1, ..Bounds::default() };
     for (text, wrong) in [
         ("errno.8,fail.24", "a spare whose length was not durable became a segment"),
+        ("record.193,record.2", "a record relied on a feature whose directory sync had failed"),
         ("errno.16,fail.81", "a segment without a start was believed to name the cut of another"),
         ("vote.57,install.62,read-error.144", "a manifest that could not be read once was called missing"),
     ] {
@@ -208,6 +209,7 @@ fn planted_bugs_are_found_quickly() {
     for bug in [
         Fault::Bug(Bug::AckWithoutSync),
         Fault::Bug(Bug::AckBeforeSync),
+        Fault::Bug(Bug::CarryForgetsRecords),
         Fault::Unchecked(Unchecked::Payload),
     ] {
         let row = hunt(bug, 1, Duration::from_secs(60));

@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use super::{Engine, Shared};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::identity::Feature;
 use crate::vfs::Vfs;
 
@@ -31,16 +31,26 @@ impl<V: Vfs> Engine<V> {
     /// # Errors
     /// `NoSpace` and `OutOfDescriptors` leave the feature disabled. An I/O error poisons the handle.
     pub fn enable_feature(&self, feature: Feature) -> Result<()> {
-        if !self.has_feature(feature) {
-            let Shared { queue, store_lock, segments, .. } = &*self.shared;
-            let _metadata = store_lock.guard_metadata();
-            queue.check_writable()?;
-            // Threads that write their first records concurrently all get here.
-            if self.has_feature(feature) {
-                return Ok(());
+        if self.has_feature(feature) { Ok(()) } else { self.make_feature_durable(feature) }
+    }
+
+    pub(super) fn is_feature_durable(&self, feature: Feature) -> bool {
+        self.durable_features.load(Ordering::Acquire) & feature.bit() != 0
+    }
+
+    /// Replaces the identity file unless the feature is known to be durable, even if the file appears to have it.
+    pub(super) fn make_feature_durable(&self, feature: Feature) -> Result<()> {
+        let Shared { queue, store_lock, segments, .. } = &*self.shared;
+        let _metadata = store_lock.guard_metadata();
+        queue.check_writable()?;
+        if !self.is_feature_durable(feature) {
+            match store_lock.add_feature(&segments.vfs, feature).inspect_err(|e| queue.poison_on(e)) {
+                // Repeating the replacement is a precaution, which must not stop a store on a full disk.
+                Err(Error::NoSpace { .. }) if self.has_feature(feature) => {}
+                added => added?,
             }
-            store_lock.add_feature(&segments.vfs, feature).inspect_err(|e| queue.poison_on(e))?;
             self.features.fetch_or(feature.bit(), Ordering::AcqRel);
+            self.durable_features.fetch_or(feature.bit(), Ordering::AcqRel);
         }
         Ok(())
     }

@@ -43,7 +43,7 @@ impl<V: Vfs> Engine<V> {
         let mut copy = batch.clone();
         let records = self.shared.queue.dry_run(|validation| self.validate(&mut copy, validation))?;
         if records.iter().any(|record| record.name.is_application()) {
-            self.enable_feature(Feature::ApplicationRecords)?;
+            self.make_feature_durable(Feature::ApplicationRecords)?;
         }
         Ok(())
     }

@@ -97,7 +97,9 @@ impl Backup {
         let fill = || {
             self.copy_features::<V>(&lock)?;
             let found = identity::read::<V>(&lock)?;
-            let (new, _) = Engine::open_locked(vfs.clone(), lock, &found, options)?;
+            let (mut new, _) = Engine::open_locked(vfs.clone(), lock, &found, options)?;
+            // The loader must never replace the identity file, whose name marks the store as complete.
+            new.durable_features = u32::MAX.into();
             let corrupt = Loader { backup: self, new: &new, queued: Cell::new(0) }.load(progress)?;
             new.close()?;
             revert_placeholders(vfs, &found.shape, &corrupt)

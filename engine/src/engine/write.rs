@@ -17,7 +17,8 @@ use crate::vfs::Vfs;
 impl<V: Vfs> Engine<V> {
     /// Submits a batch without waiting for an fsync. It is readable on return, and durable when the ticket reports it.
     ///
-    /// A batch that is invalid, too large or over the in-flight limit ([`Error::Overloaded`]) is rejected as a whole.
+    /// A batch that is invalid, too large or over the in-flight limit ([`Error::Overloaded`]) is rejected as a whole. Only
+    /// a store's first [application record](WriteBatch::put_record) waits for the disk.
     pub fn write(&self, mut batch: WriteBatch) -> Result<Ticket<V>> {
         Ok(self.submit(&mut batch)?.ticket())
     }
@@ -65,7 +66,7 @@ impl<V: Vfs> Engine<V> {
     fn submit(&self, batch: &mut WriteBatch) -> Result<Accepted<'_, V>> {
         let Shared { queue, background, space, options, .. } = &*self.shared;
         admission::check_size(batch, space, options)?;
-        if batch.weight().has_records && !self.has_feature(Feature::ApplicationRecords) {
+        if batch.weight().has_records && !self.is_feature_durable(Feature::ApplicationRecords) {
             self.enable_records_for(batch)?;
         }
         let group = batch.ops().first().map(|(group, _)| *group).unwrap_or_default();

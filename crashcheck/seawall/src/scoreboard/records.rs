@@ -6,8 +6,8 @@ use crate::tally::Piece;
 
 /// What follows the first record: each way in which a state header or footer takes over, and a second change.
 const AFTER: [&str; 6] = [
-    "rotate.0,compact.6,compact.7,maintain.0",
-    "reopen.0,record.4",
+    "rotate.0,rotate.1,compact.6,compact.7,maintain.0",
+    "append.0,reopen.0,record.4",
     "close.0,record.8",
     "scatter.2,merge.0",
     "backup.5",
