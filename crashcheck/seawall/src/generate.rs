@@ -207,9 +207,11 @@ impl Plan {
         if random.below(6) == 0 {
             steps.insert(random.index(steps.len() + 1), Step::new(Kind::Backup, random.salt()));
         }
-        // One store in four gets application records.
+        // One store in four gets application records, each followed by a step that they must survive.
         for _ in 0..random.below(8).saturating_sub(5) {
-            steps.insert(random.index(steps.len() + 1), Step::new(Kind::Record, random.salt()));
+            let at = random.index(steps.len() + 1);
+            let after = *random.pick(&[Kind::Overwrite, Kind::CompactExternal, Kind::Install]);
+            steps.splice(at..at, [Kind::Record, after].map(|kind| Step::new(kind, random.salt())));
         }
         Sequence { from_nothing, unit, ..Sequence::of(steps) }
     }

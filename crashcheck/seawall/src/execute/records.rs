@@ -35,7 +35,8 @@ impl Host {
             }
         }
         self.faulty = true;
-        self.planned(Step::new(kind, salt >> 2));
+        // Only valid batches: an invalid one may fail with the injected error before it is validated.
+        self.planned(Step::new(kind, salt >> 3 & 7));
         self.go_on();
     }
 
