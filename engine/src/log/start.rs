@@ -9,12 +9,13 @@ use seawall_format::parts::Parts;
 
 use super::file_cache::FileCache;
 use super::{Active, Readable};
+use crate::control;
 use crate::error::{Error, Result};
 use crate::frame::{self, Draft, Encoded, FrameKind};
 use crate::planted::{Bug, failpoint};
 use crate::segment::{self, Header, HeaderFact};
 use crate::space::{self, FooterBound, Space};
-use crate::state::{self, Checkpoint};
+use crate::state::Checkpoint;
 use crate::vfs::{Vfs, write_all_at};
 
 /// Writes the header and state header of a segment whose name is durable, without syncing. `state` is the
@@ -33,6 +34,7 @@ pub(crate) fn start_segment<V: Vfs>(
     failpoint!(CarryForgetsVote, state = without(&state, |group| group.vote = None));
     failpoint!(CarryForgetsCommit, state = without(&state, |group| group.commit = group.purged.index));
     failpoint!(CarryForgetsSnapshot, state = without(&state, |group| group.snapshot = None));
+    failpoint!(CarryForgetsRecords, state = without(&state, |group| *group = group.raft.clone().into()));
     let (path, place) = (segment::file_name(header.segment), header.place());
     let fail = |e| Error::Io { doing: "write the start of", path: path.clone(), source: e };
     let parts = Parts::of(state.len(), header.unit);
@@ -94,8 +96,8 @@ fn checkpoint_frame(header: &Header, payload: &[u8], offset: u32, twin: bool) ->
 }
 
 /// The body of the injected bugs that drop a part of each group from an encoded state.
-fn without(coded: &[u8], forget: fn(&mut state::Group)) -> Vec<u8> {
-    let mut groups = state::decode(coded).expect("an encoded state can be decoded");
+fn without(coded: &[u8], forget: fn(&mut control::Group)) -> Vec<u8> {
+    let mut groups = control::decode(coded).expect("an encoded state can be decoded");
     groups.values_mut().for_each(forget);
-    state::encode(&groups)
+    control::encode(&groups)
 }
