@@ -36,7 +36,9 @@ enum Purpose {
 }
 
 impl Purpose {
-    /// Apart from `can_async`, raft-rs 0.7 exposes the purpose only through `Debug`. `tests/faults` covers each name.
+    /// Apart from `can_async`, raft-rs 0.7 exposes the purpose only through `Debug`. The other arguments cannot replace
+    /// it, because an application's read may have the same ones. An unknown name gets the real error, never a
+    /// placeholder. The tests in `contract::faults` cover each name.
     fn of(context: &GetEntriesContext) -> Self {
         if context.can_async() {
             return Self::Send;

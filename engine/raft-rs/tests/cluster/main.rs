@@ -6,7 +6,10 @@
 //! explains, or a node that cannot restart.
 //!
 //! `SEAWALL_SEEDS=N` sets the number of seeds, and `SEAWALL_SEED=S` replays one.
+//!
+//! The tests in `contract` share this binary, so that raft and the engine are instantiated once.
 
+mod contract;
 mod disk;
 mod judge;
 mod node;
@@ -387,7 +390,9 @@ fn a_cluster_with_faults_stays_safe_and_recovers() {
                 counts.into_iter().for_each(|(event, count)| *total.entry(event).or_default() += count)
             }
             Err(_) => {
-                eprintln!("replay with: SEAWALL_SEED={seed} cargo test -p seawall-raft --test cluster");
+                eprintln!(
+                    "replay with: SEAWALL_SEED={seed} cargo test -p seawall-raft --test cluster a_cluster"
+                );
                 failed.push(seed);
             }
         }

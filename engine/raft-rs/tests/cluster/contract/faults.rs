@@ -1,4 +1,4 @@
-//! One test for each ordinary event that must not stop or panic a node. `tests/cluster` mixes them at random.
+//! One test for each ordinary event that must not stop or panic a node. The cluster test mixes them at random.
 
 use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, EntryType};
