@@ -18,6 +18,7 @@ use seawall::{
 
 use crate::convert::{stored, stored_configuration, stored_len};
 use crate::error::{failed, snapshot_write_failed};
+use crate::terms::Terms;
 use crate::writer::check_durable;
 
 mod storage;
@@ -43,6 +44,7 @@ pub struct Group<V: Vfs = OsVfs> {
     sends_chunks: bool,
     /// The applied index and configuration that were given to [`Group::resume_at`].
     resumed: Option<(u64, ConfState)>,
+    pub(crate) terms: Arc<Terms>,
     pub(crate) engine: Arc<Engine<V>>,
     pub(crate) id: GroupId,
     pub(crate) incarnation: Incarnation,
@@ -68,6 +70,7 @@ impl<V: Vfs> Group<V> {
             held: Arc::new(Mutex::new(held)),
             sends_chunks: false,
             resumed: None,
+            terms: Arc::default(),
             engine: engine.clone(),
             id,
             incarnation: engine.group(id)?.incarnation,

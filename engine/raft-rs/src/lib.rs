@@ -76,6 +76,7 @@
 mod convert;
 mod error;
 mod group;
+mod terms;
 mod writer;
 
 pub use error::{engine_error, is_recoverable};

@@ -10,7 +10,7 @@
 //! | unapplied entries, to look for a configuration change | a placeholder configuration change | it does not campaign |
 //! | the snapshot | `SnapshotTemporarilyUnavailable` | it reads again after the next heartbeat |
 //!
-//! Terms and the log's bounds come from the engine's memory, so corruption and descriptors do not affect them.
+//! Terms and the log's bounds come from memory, so corruption, descriptors and a failed write do not affect them.
 
 use std::ops::{ControlFlow, Range};
 
@@ -97,7 +97,11 @@ impl<V: Vfs> Storage for Group<V> {
     }
 
     fn term(&self, index: u64) -> Result<u64> {
-        Ok(self.engine.term(self.id, Index(index)).map_err(failed)?.0)
+        let term = self.engine.term(self.id, Index(index)).or_else(|error| match error {
+            seawall::Error::Poisoned { .. } => self.terms.get(Index(index)).ok_or(error),
+            _ => Err(error),
+        });
+        Ok(term.map_err(failed)?.0)
     }
 
     fn first_index(&self) -> Result<u64> {

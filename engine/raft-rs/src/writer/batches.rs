@@ -16,6 +16,7 @@ use super::Refused;
 use crate::convert::EMPTY_ENTRY_LEN;
 use crate::error::{failed, is_recoverable};
 use crate::group::Group;
+use crate::terms::Terms;
 
 /// One change to a group.
 pub(super) enum Op {
@@ -62,16 +63,18 @@ pub(super) struct Batches<V: Vfs> {
     engine: Arc<Engine<V>>,
     queue: Vec<Queued>,
     refusals: BTreeMap<GroupId, Refusal>,
+    terms: BTreeMap<Incarnation, Arc<Terms>>,
 }
 
 impl<V: Vfs> Batches<V> {
     pub(super) fn new(engine: Arc<Engine<V>>) -> Self {
-        Self { engine, queue: Vec::new(), refusals: BTreeMap::new() }
+        Self { engine, queue: Vec::new(), refusals: BTreeMap::new(), terms: BTreeMap::new() }
     }
 
     /// Adds the operations of one call. They stay in one batch unless that batch is refused.
     pub(super) fn push(&mut self, group: &Group<V>, ops: impl IntoIterator<Item = Op>) {
         let call = self.queue.last().map_or(0, |last| last.call + 1);
+        self.terms.entry(group.incarnation).or_insert_with(|| group.terms.clone());
         let (group, incarnation) = (group.id, group.incarnation);
         self.queue.extend(ops.into_iter().map(|op| Queued { call, group, incarnation, op }));
     }
@@ -103,7 +106,10 @@ impl<V: Vfs> Batches<V> {
             _ => self.submit(batch),
         };
         match (submitted.map_err(failed), ops) {
-            (Ok(ticket), _) => Ok(Some(ticket)),
+            (Ok(ticket), _) => {
+                self.record_terms(ops);
+                Ok(Some(ticket))
+            }
             (Err(error), _) if !is_recoverable(&error) => Err(error),
             (Err(error), [Queued { group, op, .. }]) => {
                 let matching = op.matching_if_refused();
@@ -114,6 +120,21 @@ impl<V: Vfs> Batches<V> {
                 let (first, second) = ops.split_at(middle(ops));
                 let first = self.write_all(first)?;
                 Ok(self.write_all(second)?.or(first))
+            }
+        }
+    }
+
+    /// Records the terms of the entries in a batch that was accepted.
+    fn record_terms(&self, ops: &[Queued]) {
+        for call in ops.chunk_by(|a, b| a.call == b.call) {
+            let Queued { group, incarnation, .. } = call[0];
+            if !self.refusals.contains_key(&group) {
+                let ids = call.iter().filter_map(|queued| match &queued.op {
+                    Op::Append(entry) => Some(entry.id),
+                    _ => None,
+                });
+                let durable_last = || self.engine.group(group).map_or(Index(0), |status| status.durable_last);
+                self.terms[&incarnation].appended(ids, durable_last);
             }
         }
     }

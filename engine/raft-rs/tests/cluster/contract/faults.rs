@@ -419,6 +419,33 @@ fn a_leader_on_a_full_disk_is_warned_early_and_can_be_elected_again() {
 }
 
 #[test]
+fn raft_keeps_running_when_the_fsync_of_asynchronous_readies_fails() {
+    let vfs = created();
+    let engine = open_with(&vfs, without_threads());
+    let mut raw = follower(&engine, 1);
+    raw.step(append(2, (1, 1), large(2, 2..4), 1)).unwrap();
+    drop(turn(&engine, &mut raw));
+    for (term, after, indexes) in [(3, (3, 2), 4..8), (4, (5, 3), 6..7), (5, (6, 4), 7..9), (6, (6, 4), 7..8)]
+    {
+        raw.step(append(term, after, large(term, indexes), 1)).unwrap();
+        let (ready, mut writer) = (raw.ready(), Writer::new(&engine));
+        writer.ready(raw.store(), &ready).unwrap();
+        drop(writer.submit().unwrap());
+        raw.advance_append_async(ready);
+    }
+    super::fail_syncs(&vfs);
+    engine.commit(GroupId(1), seawall::Index(2)).unwrap_err();
+    engine.term(GroupId(1), seawall::Index(4)).unwrap_err();
+    let terms: Vec<_> = (1..=7).map(|index| raw.store().term(index).unwrap()).collect();
+    assert_eq!(terms, [1, 2, 2, 3, 3, 4, 6]);
+    raw.step(append(6, (7, 6), large(6, 8..9), 5)).unwrap();
+    raw.campaign().unwrap();
+    let (ready, mut writer) = (raw.ready(), Writer::new(&engine));
+    writer.ready(raw.store(), &ready).unwrap();
+    assert!(!is_recoverable(&writer.submit().map(drop).unwrap_err()));
+}
+
+#[test]
 fn the_handle_of_a_removed_group_does_not_touch_its_successor() {
     let engine = open(&created());
     let (group, mut writer) = (Group::open(&engine, 1).unwrap(), Writer::new(&engine));
