@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use raft::Result;
@@ -21,8 +21,12 @@ use crate::error::{failed, snapshot_write_failed};
 use crate::terms::Terms;
 use crate::writer::check_durable;
 
+mod fetch;
 mod storage;
 mod transfer;
+
+pub use fetch::{Fetch, Fetched};
+use fetch::{Fetcher, Fetches};
 
 /// State that the clones of a group share between raft's calls.
 struct Held<V: Vfs> {
@@ -34,6 +38,21 @@ struct Held<V: Vfs> {
     wanted: u64,
     /// The first read error that could not be passed to raft, until the application takes it.
     read_error: Option<raft::Error>,
+    fetches: Fetches,
+}
+
+impl<V: Vfs> Held<V> {
+    /// Keeps an error for [`Group::take_read_error`]. Raft repeats a failed read often, so only the kept error is logged.
+    fn report(&mut self, group: GroupId, error: raft::Error) {
+        if self.read_error.is_none() {
+            tracing::warn!(group = group.0, %error, "a read for raft failed and will be retried");
+            self.read_error = Some(error);
+        }
+    }
+}
+
+fn lock<V: Vfs>(held: &Mutex<Held<V>>) -> MutexGuard<'_, Held<V>> {
+    held.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The [`raft::Storage`] of one Raft group. Clones refer to the same group.
@@ -42,6 +61,7 @@ pub struct Group<V: Vfs = OsVfs> {
     /// Declared before the engine so that it is dropped first: releasing a snapshot's files needs the engine.
     held: Arc<Mutex<Held<V>>>,
     sends_chunks: bool,
+    fetcher: Option<Arc<Fetcher<V>>>,
     /// The applied index and configuration that were given to [`Group::resume_at`].
     resumed: Option<(u64, ConfState)>,
     pub(crate) terms: Arc<Terms>,
@@ -65,10 +85,17 @@ impl<V: Vfs> Group<V> {
                 Err(e) => return Err(e),
             }
         }
-        let held = Held { senders: BTreeMap::new(), received: BTreeMap::new(), wanted: 0, read_error: None };
+        let held = Held {
+            senders: BTreeMap::new(),
+            received: BTreeMap::new(),
+            wanted: 0,
+            read_error: None,
+            fetches: Fetches::default(),
+        };
         Ok(Self {
             held: Arc::new(Mutex::new(held)),
             sends_chunks: false,
+            fetcher: None,
             resumed: None,
             terms: Arc::default(),
             engine: engine.clone(),
@@ -275,6 +302,10 @@ impl<V: Vfs> Group<V> {
             return Err(failed(Error::StaleHandle { group: self.id }));
         }
         Ok(status)
+    }
+
+    fn held(&self) -> MutexGuard<'_, Held<V>> {
+        lock(&self.held)
     }
 
     fn check_unblocked(&self, status: &GroupStatus) -> Result<()> {

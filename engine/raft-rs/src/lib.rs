@@ -80,5 +80,5 @@ mod terms;
 mod writer;
 
 pub use error::{engine_error, is_recoverable};
-pub use group::Group;
+pub use group::{Fetch, Fetched, Group};
 pub use writer::{Refused, Writer, Written};

@@ -17,7 +17,7 @@ use std::ops::{ControlFlow, Range};
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use seawall::vfs::Vfs;
-use seawall::{EntryKind, GroupStatus, Index, Lost, SnapshotSpec};
+use seawall::{Engine, EntryKind, GroupId, GroupStatus, Index, Lost, SnapshotSpec};
 
 use super::{Group, snapshot_index};
 use crate::convert::{found, found_configuration, from_vec};
@@ -76,8 +76,10 @@ impl<V: Vfs> Storage for Group<V> {
         context: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
         let (range, limit) = (Index(low)..Index(high), max_size.into().unwrap_or(u64::MAX));
-        let read = self.engine.read(self.id, range.clone(), limit).map_err(failed);
-        let error = match read.and_then(|entries| entries.iter().map(found).collect()) {
+        if let Some(fetcher) = self.fetcher_for(&range, &context) {
+            return self.fetch(fetcher, range, limit, context);
+        }
+        let error = match read_entries(&self.engine, self.id, range.clone(), limit) {
             Err(error @ Error::Store(StorageError::Other(_))) => error,
             entries_or_out_of_bounds => return entries_or_out_of_bounds,
         };
@@ -92,7 +94,7 @@ impl<V: Vfs> Storage for Group<V> {
                 Ok(vec![placeholder])
             }
         };
-        self.report(error);
+        self.held().report(self.id, error);
         answer
     }
 
@@ -118,7 +120,7 @@ impl<V: Vfs> Storage for Group<V> {
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         let usable = self.status().and_then(|status| self.usable_snapshot(&status, request_index, to));
         let usable = usable.unwrap_or_else(|error| {
-            self.report(error);
+            self.held().report(self.id, error);
             None
         });
         usable.ok_or(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
@@ -229,13 +231,14 @@ impl<V: Vfs> Group<V> {
             tracing::info!(group = self.id.0, peer, index, "a peer needs a newer snapshot; save one");
         }
     }
+}
 
-    /// Keeps an error for [`Group::take_read_error`]. Raft repeats a failed read often, so only the kept error is logged.
-    fn report(&self, error: Error) {
-        let mut held = self.held();
-        if held.read_error.is_none() {
-            tracing::warn!(group = self.id.0, %error, "a read for raft failed and will be retried");
-            held.read_error = Some(error);
-        }
-    }
+/// Reads and decodes a range of entries, or the longest prefix within the size limit.
+pub(super) fn read_entries<V: Vfs>(
+    engine: &Engine<V>,
+    group: GroupId,
+    range: Range<Index>,
+    limit: u64,
+) -> Result<Vec<Entry>> {
+    engine.read(group, range, limit).map_err(failed)?.iter().map(found).collect()
 }

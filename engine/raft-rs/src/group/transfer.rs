@@ -3,14 +3,12 @@
 //! The leader keeps the snapshot that raft chose until the application takes its sender. The follower keeps a received
 //! snapshot until raft installs it or commits past it.
 
-use std::sync::{MutexGuard, PoisonError};
-
 use raft::Result;
 use raft::eraftpb::Snapshot;
 use seawall::vfs::Vfs;
 use seawall::{Digest, Error, LogId, Refusal, SnapshotSender};
 
-use super::{Group, Held};
+use super::Group;
 use crate::convert::stored_configuration;
 use crate::error::failed;
 
@@ -94,10 +92,6 @@ impl<V: Vfs> Group<V> {
     /// Raft installs no snapshot below its commit index.
     pub(crate) fn drop_received_below(&self, commit: u64) {
         self.held().received.retain(|_, received| received.spec().id.index.0 >= commit);
-    }
-
-    pub(super) fn held(&self) -> MutexGuard<'_, Held<V>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn refused(&self, refusal: Refusal) -> raft::Error {

@@ -18,6 +18,7 @@ use seawall::{CreateOptions, Engine, EntryKind, GroupId, Index, Options};
 use seawall_raft::{Group, Writer};
 
 mod faults;
+mod fetch;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 

@@ -12,21 +12,21 @@ use super::{
     with_entries,
 };
 
-fn open_with(vfs: &MemVfs, options: Options) -> Arc<Engine<MemVfs>> {
+pub(super) fn open_with(vfs: &MemVfs, options: Options) -> Arc<Engine<MemVfs>> {
     Arc::new(Engine::open_in(vfs.clone(), options).unwrap().0)
 }
 
-fn without_threads() -> Options {
+pub(super) fn without_threads() -> Options {
     Options { driver: Driver::Caller, ..Options::default() }
 }
 
-fn start(group: Group<MemVfs>) -> Raw {
+pub(super) fn start(group: Group<MemVfs>) -> Raw {
     let config = Config { id: 1, applied: group.applied().unwrap(), ..Config::default() };
     RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!())).unwrap()
 }
 
 /// Entries of about 1 KB.
-fn large(term: u64, indexes: std::ops::Range<u64>) -> Vec<Entry> {
+pub(super) fn large(term: u64, indexes: std::ops::Range<u64>) -> Vec<Entry> {
     let large = |index| {
         let mut entry = entry(term, index);
         entry.data = [&entry.data[..], &[b'.'; 1000]].concat().into_iter().collect();
@@ -35,14 +35,14 @@ fn large(term: u64, indexes: std::ops::Range<u64>) -> Vec<Entry> {
     indexes.map(large).collect()
 }
 
-fn message(kind: MessageType, from: u64, term: u64) -> Message {
+pub(super) fn message(kind: MessageType, from: u64, term: u64) -> Message {
     let mut message = Message { from, to: 1, term, ..Message::default() };
     message.set_msg_type(kind);
     message
 }
 
 /// Lets node 1 win an election with the vote of node 2.
-fn elect(engine: &Arc<Engine<MemVfs>>, raw: &mut Raw) {
+pub(super) fn elect(engine: &Arc<Engine<MemVfs>>, raw: &mut Raw) {
     raw.campaign().unwrap();
     drop(turn(engine, raw));
     raw.step(message(MessageType::MsgRequestVoteResponse, 2, raw.raft.term)).unwrap();
@@ -51,7 +51,7 @@ fn elect(engine: &Arc<Engine<MemVfs>>, raw: &mut Raw) {
 }
 
 /// Tells the leader where a peer's log ends, and returns what it sends in reply.
-fn probe(raw: &mut Raw, peer: u64, last: u64) -> Vec<Message> {
+pub(super) fn probe(raw: &mut Raw, peer: u64, last: u64) -> Vec<Message> {
     let mut reject = message(MessageType::MsgAppendResponse, peer, raw.raft.term);
     (reject.reject, reject.reject_hint) = (true, last);
     reject.index = raw.raft.prs().get(peer).unwrap().next_idx - 1;
@@ -61,7 +61,7 @@ fn probe(raw: &mut Raw, peer: u64, last: u64) -> Vec<Message> {
 }
 
 /// What a power loss leaves, with a bit flipped in the last of these bytes, in each file that holds them.
-fn flipped(vfs: &MemVfs, needle: &[u8]) -> MemVfs {
+pub(super) fn flipped(vfs: &MemVfs, needle: &[u8]) -> MemVfs {
     let mut image = vfs.durable_image();
     for content in image.files.values_mut() {
         let mut bytes = content.to_bytes();
@@ -74,7 +74,7 @@ fn flipped(vfs: &MemVfs, needle: &[u8]) -> MemVfs {
 }
 
 /// A store with the entries 2 to 299 of term 3, most of them in sealed segments, which an open does not read.
-fn long_log(commit: u64) -> MemVfs {
+pub(super) fn long_log(commit: u64) -> MemVfs {
     let vfs = created();
     let engine = open(&vfs);
     let mut raw = follower(&engine, 1);
@@ -86,18 +86,18 @@ fn long_log(commit: u64) -> MemVfs {
     vfs
 }
 
-fn deny_descriptors(vfs: &MemVfs) {
+pub(super) fn deny_descriptors(vfs: &MemVfs) {
     vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Open).then_some(Fault::Errno(24)))));
 }
 
 /// A store on a disk that has room for a few more segments.
-fn small_disk() -> MemVfs {
+pub(super) fn small_disk() -> MemVfs {
     let vfs = created();
     vfs.set_capacity(Some(1400));
     vfs
 }
 
-fn is_no_space(error: &Error) -> bool {
+pub(super) fn is_no_space(error: &Error) -> bool {
     matches!(engine_error(error), Some(seawall::Error::NoSpace { .. }))
 }
 
