@@ -5,6 +5,74 @@ use std::io;
 use raft::{Error, StorageError};
 use seawall::vfs::OutOfDescriptors;
 
+/// A call that would make the store disagree with the application's state machine. Nothing was written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UsageError {
+    /// [`Writer::applied`](crate::Writer::applied) or [`Group::resume_at`](crate::Group::resume_at) was given an index
+    /// below one that the application has declared durable.
+    #[error(
+        "group {group}: the state machine is at index {applied}, but was recorded as durable up to {stored}; if it has lost data, replace the node"
+    )]
+    StateMachineBehind {
+        /// The id of the group.
+        group: u64,
+        /// The index that was given.
+        applied: u64,
+        /// The stored applied index, or the index of the external snapshot.
+        stored: u64,
+    },
+    /// The install of an external snapshot was interrupted, and has been neither finished nor cancelled.
+    #[error(
+        "group {group}: the install of the snapshot at index {index} was interrupted; call `with_external_snapshots` on the group"
+    )]
+    InstallInterrupted {
+        /// The id of the group.
+        group: u64,
+        /// The index of the snapshot.
+        index: u64,
+    },
+    /// The application returned a snapshot that is older than it was asked for.
+    #[error(
+        "group {group}: the application's snapshot is at index {index}, but {min_index} or later is needed; build a newer one"
+    )]
+    SnapshotTooOld {
+        /// The id of the group.
+        group: u64,
+        /// The index of the snapshot.
+        index: u64,
+        /// The index that was asked for.
+        min_index: u64,
+    },
+    /// The application returned a snapshot whose last entry is not in the log.
+    #[error(
+        "group {group}: the log has no entry at index {index} that matches the application's snapshot of term {term}; use the index and term of the last applied entry"
+    )]
+    SnapshotNotInLog {
+        /// The id of the group.
+        group: u64,
+        /// The index of the snapshot.
+        index: u64,
+        /// The term of the snapshot, or 0 if the application did not set it.
+        term: u64,
+    },
+    /// The key of an application record starts with `seawall/`.
+    #[error("the record key \"{}\" is reserved; use one that does not start with \"seawall/\"", key.escape_ascii())]
+    ReservedKey {
+        /// The key.
+        key: Vec<u8>,
+    },
+}
+
+/// The [`UsageError`] inside an error that this crate returned, if there is one.
+#[must_use]
+pub fn usage_error(error: &Error) -> Option<&UsageError> {
+    match error {
+        Error::Store(StorageError::Other(source)) => source.downcast_ref(),
+        _ => None,
+    }
+}
+
 /// The [`seawall::Error`] inside an error that this crate returned, if there is one.
 #[must_use]
 pub fn engine_error(error: &Error) -> Option<&seawall::Error> {
@@ -16,9 +84,9 @@ pub fn engine_error(error: &Error) -> Option<&seawall::Error> {
 
 /// Whether the store and its other groups can keep running after this error.
 ///
-/// This is true for a full disk, a lack of file descriptors, corruption in one group, an oversized entry, a refused
-/// snapshot and a removed group. It is false for a failed write or fsync, after which the store must be reopened, and
-/// for a call that breaks Raft's rules. See [Handling errors](crate#handling-errors) for what to do next.
+/// This is true for a full disk, a lack of file descriptors, corruption in one group, an oversized entry or record, a
+/// refused snapshot and a removed group. It is false for a failed write or fsync, after which the store must be reopened,
+/// and for a call that breaks Raft's rules. See [Handling errors](crate#handling-errors) for what to do next.
 #[must_use]
 pub fn is_recoverable(error: &Error) -> bool {
     use seawall::Error as E;
@@ -29,6 +97,7 @@ pub fn is_recoverable(error: &Error) -> bool {
                 | E::OutOfDescriptors { .. }
                 | E::Overloaded { .. }
                 | E::TooLarge { .. }
+                | E::StateFull { .. }
                 | E::Blocked { .. }
                 | E::Recovering { .. }
                 | E::Damaged { .. }
@@ -48,6 +117,10 @@ pub(crate) fn failed(e: seawall::Error) -> Error {
         seawall::Error::StaleSnapshot { .. } => StorageError::SnapshotOutOfDate,
         other => StorageError::Other(Box::new(other)),
     })
+}
+
+pub(crate) fn misused(e: UsageError) -> Error {
+    Error::Store(StorageError::Other(Box::new(e)))
 }
 
 /// Converts an error of `SnapshotWriter::write`, so that [`is_recoverable`] recognizes the temporary ones.

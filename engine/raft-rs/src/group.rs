@@ -13,18 +13,21 @@ use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{
     Claim, Digest, Engine, Error, GroupId, GroupStatus, Incarnation, Index, LogId, Lost, Received,
-    SnapshotReader, SnapshotSender, SnapshotWriter, Ticket, Vote, WriteBatch,
+    SnapshotOwner, SnapshotReader, SnapshotSender, SnapshotWriter, Ticket, Vote, WriteBatch,
 };
 
-use crate::convert::{stored, stored_configuration, stored_len};
-use crate::error::{failed, snapshot_write_failed};
+use crate::convert::{from_vec, stored, stored_configuration, stored_len};
+use crate::error::{UsageError, failed, misused, snapshot_write_failed};
+use crate::records::{APPLIED, Applied, RESERVED, SNAPSHOT};
 use crate::terms::Terms;
 use crate::writer::check_durable;
 
+mod external;
 mod fetch;
 mod storage;
 mod transfer;
 
+pub use external::ExternalSnapshots;
 pub use fetch::{Fetch, Fetched};
 use fetch::{Fetcher, Fetches};
 
@@ -61,6 +64,7 @@ pub struct Group<V: Vfs = OsVfs> {
     /// Declared before the engine so that it is dropped first: releasing a snapshot's files needs the engine.
     held: Arc<Mutex<Held<V>>>,
     sends_chunks: bool,
+    external: Option<Arc<dyn ExternalSnapshots>>,
     fetcher: Option<Arc<Fetcher<V>>>,
     /// The applied index and configuration that were given to [`Group::resume_at`].
     resumed: Option<(u64, ConfState)>,
@@ -95,6 +99,7 @@ impl<V: Vfs> Group<V> {
         Ok(Self {
             held: Arc::new(Mutex::new(held)),
             sends_chunks: false,
+            external: None,
             fetcher: None,
             resumed: None,
             terms: Arc::default(),
@@ -112,15 +117,25 @@ impl<V: Vfs> Group<V> {
     }
 
     /// Stores a new group's first configuration and state, as a snapshot at index 1 and term 1. Every node of the group
-    /// must pass the same values. Returns `false`, and does nothing, if the group already has a snapshot.
+    /// must pass the same values. Returns `false`, and does nothing, if the group already has a snapshot or a stored
+    /// applied index.
     ///
     /// # Errors
     /// If the snapshot cannot be written.
     pub fn bootstrap(&self, conf: &ConfState, data: &[u8]) -> Result<bool> {
-        if self.status()?.snapshot.is_some() {
+        self.settle_install()?;
+        if self.status()?.snapshot.is_some() || self.stored(APPLIED)?.is_some() {
             return Ok(false);
         }
-        self.install(LogId::new(1, 1), conf, data).map(|()| true)
+        let Some(application) = &self.external else {
+            return self.install(LogId::new(1, 1), conf, data).map(|()| true);
+        };
+        let mut snapshot = Snapshot::default();
+        snapshot.data = from_vec(data.to_vec());
+        let metadata = snapshot.mut_metadata();
+        (metadata.index, metadata.term) = (1, 1);
+        metadata.set_conf_state(conf.clone());
+        self.install_external(&**application, &snapshot).map(|()| true)
     }
 
     /// Prepares a handle for `RawNode::new` when the state machine is ahead of the snapshot: it is durable itself, or
@@ -133,8 +148,16 @@ impl<V: Vfs> Group<V> {
     ///
     /// # Errors
     /// [`seawall::Error::CommitOutOfRange`] if the log ends before `applied`: the store is older than the state machine.
+    /// [`UsageError::StateMachineBehind`] if `applied` is below the stored applied index or the external snapshot, and the
+    /// store has no snapshot that makes up for it.
     pub fn resume_at(mut self, applied: u64, conf: &ConfState) -> Result<Self> {
+        self.settle_install()?;
         let status = self.status()?;
+        if let Some(Applied { index: stored, .. }) = self.declared(&status)?
+            && stored > applied.max(owned_snapshot_index(&status))
+        {
+            return Err(misused(UsageError::StateMachineBehind { group: self.id.0, applied, stored }));
+        }
         if applied > status.last.index.0 {
             let (offered, present, last) = (Index(applied), status.commit, status.last.index);
             return Err(failed(Error::CommitOutOfRange { group: self.id, offered, present, last }));
@@ -144,13 +167,48 @@ impl<V: Vfs> Group<V> {
         Ok(self)
     }
 
-    /// The value for `Config::applied`: the snapshot's index, or the index given to [`Group::resume_at`] if that is higher.
+    /// The value for `Config::applied`: the highest of the snapshot's index, the index stored with
+    /// [`Writer::applied`](crate::Writer::applied), and the index given to [`Group::resume_at`].
     ///
     /// # Errors
     /// If the group was removed.
     pub fn applied(&self) -> Result<u64> {
         let resumed = self.resumed.as_ref().map_or(0, |(applied, _)| *applied);
-        Ok(snapshot_index(&self.status()?).max(resumed))
+        let stored = self.stored(APPLIED)?.map_or(0, |applied| applied.index);
+        Ok(snapshot_index(&self.status()?).max(stored).max(resumed))
+    }
+
+    /// Whether the state machine must be loaded from [`Group::snapshot_reader`] before raft starts, because the stored
+    /// snapshot is newer than both the stored applied index and the index given to [`Group::resume_at`].
+    ///
+    /// A durable state machine needs this check too: a crash may come after a peer's snapshot is stored and before it is loaded.
+    ///
+    /// # Errors
+    /// If the group was removed.
+    pub fn must_load_snapshot(&self) -> Result<bool> {
+        let resumed = self.resumed.as_ref().map_or(0, |(applied, _)| *applied);
+        let stored = self.stored(APPLIED)?.map_or(0, |applied| applied.index);
+        Ok(owned_snapshot_index(&self.status()?) > stored.max(resumed))
+    }
+
+    /// The value of a record that was written with [`Writer::put_record`](crate::Writer::put_record).
+    ///
+    /// # Errors
+    /// If the group was removed.
+    pub fn record(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
+        self.status()?;
+        self.engine.record(self.id, key).map_err(failed)
+    }
+
+    /// The application's records whose keys start with `prefix`, in ascending order of key.
+    ///
+    /// # Errors
+    /// If the group was removed.
+    pub fn records(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        self.status()?;
+        let mut records = self.engine.records(self.id, prefix).map_err(failed)?;
+        records.retain(|(key, _)| !key.starts_with(RESERVED));
+        Ok(records)
     }
 
     /// Checks the arguments of `RawNode::propose` before they are proposed. It copies nothing, and makes one `statvfs` call.
@@ -212,14 +270,17 @@ impl<V: Vfs> Group<V> {
         self.engine.snapshot_reader(self.id).map_err(failed)
     }
 
-    /// Removes the entries up to and including `upto`, which the snapshot must cover.
+    /// Removes the entries up to and including `upto`, which the snapshot must cover. With
+    /// [external snapshots](Group::with_external_snapshots), the stored applied index counts as one. Durable on return.
     ///
     /// # Errors
     /// If no snapshot covers the index, or a write error.
     pub fn compact(&self, upto: u64) -> Result<()> {
-        self.status()?;
-        drop(self.admitted()?);
-        self.engine.compact_prefix(self.id, Index(upto)).map_err(failed)
+        let status = self.status()?;
+        if self.external.is_some() {
+            self.point_to_applied(&status)?;
+        }
+        self.compact_log(Index(upto))
     }
 
     /// The token that the other nodes must commit next, in the data or context of any entry, if this store replaces a
@@ -284,7 +345,7 @@ impl<V: Vfs> Group<V> {
     /// Installs a peer's snapshot in a blocked group. That repairs a corrupt snapshot, and the corrupt entries that the
     /// peer's snapshot covers. Returns `false`, and does nothing, if the group is not blocked.
     ///
-    /// Drop the group's `RawNode` first, and load the state machine from the snapshot before creating a new one.
+    /// Drop the group's `RawNode` first. Before creating a new one, check [`Group::must_load_snapshot`].
     ///
     /// # Errors
     /// [`raft::StorageError::SnapshotOutOfDate`] if the snapshot is older than the stored one, or a write error.
@@ -302,6 +363,24 @@ impl<V: Vfs> Group<V> {
             return Err(failed(Error::StaleHandle { group: self.id }));
         }
         Ok(status)
+    }
+
+    /// Reads one of this crate's records.
+    pub(crate) fn stored(&self, key: &str) -> Result<Option<Applied>> {
+        self.record(key)?.as_deref().map(Applied::decode).transpose()
+    }
+
+    /// The newest state that the application has declared durable, unless the snapshot is newer.
+    fn declared(&self, status: &GroupStatus) -> Result<Option<Applied>> {
+        let records = [self.stored(SNAPSHOT)?, self.stored(APPLIED)?].into_iter().flatten();
+        Ok(records
+            .max_by_key(|applied| applied.index)
+            .filter(|applied| applied.index >= snapshot_index(status)))
+    }
+
+    fn compact_log(&self, upto: Index) -> Result<()> {
+        drop(self.admitted()?);
+        self.engine.compact_prefix(self.id, upto).map_err(failed)
     }
 
     fn held(&self) -> MutexGuard<'_, Held<V>> {
@@ -328,11 +407,15 @@ impl<V: Vfs> Group<V> {
     pub(crate) fn restore(&self, snapshot: &Snapshot) -> Result<()> {
         let metadata = snapshot.get_metadata();
         let id = LogId::new(metadata.index, metadata.term);
+        self.settle_install()?;
         drop(self.admitted()?);
         if seawall::is_manifest(&snapshot.data) {
             return self.install_received(id, &snapshot.data);
         }
-        self.install(id, metadata.get_conf_state(), &snapshot.data)
+        match &self.external {
+            Some(application) => self.install_external(&**application, snapshot),
+            None => self.install(id, metadata.get_conf_state(), &snapshot.data),
+        }
     }
 
     /// Switches snapshot, log and configuration in one step. Durable on return.
@@ -346,6 +429,14 @@ impl<V: Vfs> Group<V> {
         self.status()?;
         self.engine.snapshot_writer(self.id, id, &stored_configuration(conf)).map_err(failed)
     }
+}
+
+/// The last index that the snapshot covers if the store has its data, or 0.
+fn owned_snapshot_index(status: &GroupStatus) -> u64 {
+    status
+        .snapshot
+        .filter(|pointer| pointer.owner == SnapshotOwner::Owned)
+        .map_or(0, |pointer| pointer.id.index.0)
 }
 
 /// The last index that the snapshot covers, or 0.

@@ -47,7 +47,18 @@
 //!
 //! The configuration is stored with the snapshot. Load the state machine from the snapshot and pass [`Group::applied`] as
 //! `Config::applied`. Raft then delivers the committed entries after it again, including configuration changes. If the
-//! state machine is durable itself, call [`Group::resume_at`] first. Saving the commit index is optional in both cases.
+//! state machine is durable itself, call [`Group::resume_at`] first, or store its index and the configuration with
+//! [`Writer::applied`]. Saving the commit index is optional in all cases.
+//!
+//! # Optional features
+//!
+//! | to | call |
+//! | --- | --- |
+//! | store the applied index and the configuration without a snapshot | [`Writer::applied`] |
+//! | write small values atomically with a `Ready` | [`Writer::put_record`] |
+//! | keep snapshots in the application, or build them on demand | [`Group::with_external_snapshots`] |
+//! | read old entries outside raft's loop | [`Group::with_async_fetch`] |
+//! | send large snapshots | [`Group::in_chunks`] |
 //!
 //! # Handling errors
 //!
@@ -76,9 +87,10 @@
 mod convert;
 mod error;
 mod group;
+mod records;
 mod terms;
 mod writer;
 
-pub use error::{engine_error, is_recoverable};
-pub use group::{Fetch, Fetched, Group};
+pub use error::{UsageError, engine_error, is_recoverable, usage_error};
+pub use group::{ExternalSnapshots, Fetch, Fetched, Group};
 pub use writer::{Refused, Writer, Written};

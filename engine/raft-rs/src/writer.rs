@@ -2,19 +2,20 @@
 //!
 //! The operations of one `Ready` are ordered so that every prefix is a valid state for raft to restart from: term and
 //! vote, the snapshot, the truncation of conflicting entries, the new entries, and last the commit index. `batches` may
-//! therefore split them anywhere.
+//! therefore split them anywhere. A group's applied index and records follow as one operation, which is never split.
 
 use std::sync::Arc;
 
-use raft::eraftpb::{Entry, HardState};
+use raft::eraftpb::{ConfState, Entry, HardState};
 use raft::{Ready, Result};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{Engine, Error, GroupStatus, Index, Lost, Outcome, Ticket, Vote};
 
 use crate::convert::stored;
-use crate::error::failed;
+use crate::error::{UsageError, failed, misused};
 use crate::group::Group;
+use crate::records::{APPLIED, Applied, RESERVED};
 
 mod batches;
 
@@ -46,6 +47,7 @@ impl<V: Vfs> Writer<V> {
     }
 
     /// Adds the hard state, snapshot and entries of a `Ready`. A snapshot is installed at once and is durable on return.
+    /// What was added for the group before is then submitted first.
     ///
     /// Add at most one `Ready` per group. A `Ready` that was refused may be given to a later writer again.
     ///
@@ -57,8 +59,10 @@ impl<V: Vfs> Writer<V> {
         let mut vote = ready.hs().and_then(|hard| changed_vote(&status, hard));
         let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().get_metadata().index);
         if snapshot.is_some() {
-            // The vote goes first, so that the stored term is never older than the snapshot.
+            // Records that describe the old state must not overwrite those of the snapshot.
+            self.batches.queue_records_of(group);
             drop(self.batches.write()?);
+            // The vote goes first, so that the stored term is never older than the snapshot.
             let mut first = Self::new(&group.engine);
             first.batches.push(group, vote.take().map(Op::Vote));
             drop(first.submit()?);
@@ -121,6 +125,70 @@ impl<V: Vfs> Writer<V> {
         Ok(())
     }
 
+    /// Adds the index up to which the state machine is **durable**, and the configuration as of that index.
+    ///
+    /// After a restart, [`Group::applied`] and `initial_state` return them, so raft delivers only later entries. A state
+    /// machine in another store may be further along after a crash: pass its own index to [`Group::resume_at`], or apply
+    /// entries idempotently. It may also be behind a peer's snapshot: check [`Group::must_load_snapshot`].
+    ///
+    /// Index 0 gives a new group its first configuration without a snapshot.
+    ///
+    /// They are stored like [records](Writer::put_record), and atomically with them, but cause no fsync of their own.
+    ///
+    /// # Errors
+    /// [`UsageError::StateMachineBehind`] if a higher index was stored or added. An index past the end of the log makes
+    /// the submit fail.
+    pub fn applied(&mut self, group: &Group<V>, index: u64, conf: &ConfState) -> Result<()> {
+        let stored = group.stored(APPLIED)?.map_or(0, |applied| applied.index);
+        let stored = stored.max(self.batches.pending_applied(group).0);
+        if index < stored {
+            return Err(misused(UsageError::StateMachineBehind {
+                group: group.id.0,
+                applied: index,
+                stored,
+            }));
+        }
+        let records = self.batches.records(group);
+        records.applied = Index(index);
+        records.changes.push((APPLIED.into(), Some(Applied { index, conf: conf.clone() }.encode())));
+        Ok(())
+    }
+
+    /// Adds an [application record](seawall::WriteBatch::put_record), to be read with [`Group::record`]. It will be synced.
+    ///
+    /// The records and the applied index that one writer has for a group are stored all or none. They share a batch with
+    /// the group's `Ready`. If that has a snapshot or must be [split](Writer::submit), they are stored after it, and if the
+    /// group is refused they are not stored. Records are local to the node: snapshots do not include them.
+    ///
+    /// # Errors
+    /// [`UsageError::ReservedKey`], or if the group was removed. The submit refuses the group if its records exceed a limit.
+    pub fn put_record(
+        &mut self,
+        group: &Group<V>,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<()> {
+        self.change_record(group, key.as_ref(), Some(value.as_ref()))
+    }
+
+    /// Adds the deletion of an [application record](Writer::put_record). It will be synced.
+    ///
+    /// # Errors
+    /// As [`Writer::put_record`].
+    pub fn delete_record(&mut self, group: &Group<V>, key: impl AsRef<[u8]>) -> Result<()> {
+        self.change_record(group, key.as_ref(), None)
+    }
+
+    fn change_record(&mut self, group: &Group<V>, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        if key.starts_with(RESERVED) {
+            return Err(misused(UsageError::ReservedKey { key: key.into() }));
+        }
+        group.status()?;
+        self.batches.records(group).changes.push((key.into(), value.map(Vec::from)));
+        self.must_sync = true;
+        Ok(())
+    }
+
     /// Submits everything that was added. It can be read through [`raft::Storage`] on return.
     ///
     /// It is one atomic batch if it fits the engine's limits. Otherwise it is split, and a crash keeps a prefix. Under
@@ -142,6 +210,7 @@ impl<V: Vfs> Writer<V> {
     /// # Errors
     /// If the store has failed, or the writes break Raft's rules. Advance none of the readies then.
     pub fn submit_partial(mut self) -> Result<(Written<V>, Vec<Refused>)> {
+        self.batches.queue_records();
         let ticket = self.batches.write()?;
         let refused = self.batches.into_refused();
         if !refused.is_empty() {

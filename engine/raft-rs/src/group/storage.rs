@@ -58,6 +58,7 @@ impl<V: Vfs> Storage for Group<V> {
         if status.recovering {
             return Err(failed(seawall::Error::Recovering { group: self.id }));
         }
+        self.check_not_installing()?;
         let mut hard = HardState::default();
         if let Some(vote) = &status.vote {
             hard.term = vote.key.term.0;
@@ -114,7 +115,7 @@ impl<V: Vfs> Storage for Group<V> {
         Ok(self.status()?.last.index.0)
     }
 
-    /// Returns the stored snapshot, unless the peer `to` would discard it: see [`Group::snapshot_wanted`].
+    /// Returns the stored snapshot or the application's, unless the peer `to` would discard it: see [`Group::snapshot_wanted`].
     ///
     /// To read the snapshot whatever its configuration, pass 0 or the store's own node id as `to`.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
@@ -149,12 +150,16 @@ impl<V: Vfs> Group<V> {
         }
     }
 
-    /// The configuration as of [`Group::applied`]. It is empty for a group without a snapshot.
+    /// The configuration as of [`Group::applied`]. It is empty for a group that has stored none.
     fn initial_configuration(&self, status: &GroupStatus) -> Result<ConfState> {
+        let declared = self.declared(status)?;
         if let Some((applied, conf)) = &self.resumed
-            && *applied > snapshot_index(status)
+            && *applied > declared.as_ref().map_or(snapshot_index(status), |declared| declared.index)
         {
             return Ok(conf.clone());
+        }
+        if let Some(declared) = declared {
+            return Ok(declared.conf);
         }
         match self.engine.snapshot_reader(self.id) {
             Err(seawall::Error::NoSnapshot { .. }) => Ok(ConfState::default()),
@@ -182,6 +187,9 @@ impl<V: Vfs> Group<V> {
 
     /// The stored snapshot, if it is intact and the peer would accept it.
     fn usable_snapshot(&self, status: &GroupStatus, request_index: u64, to: u64) -> Result<Option<Snapshot>> {
+        if let Some(application) = &self.external {
+            return self.external_snapshot(&**application, request_index, to);
+        }
         if let Some(lost) = status.lost.iter().find(|lost| matches!(lost, Lost::SnapshotPointer { .. })) {
             return Err(failed(seawall::Error::Blocked { group: self.id, lost: lost.clone() }));
         }
@@ -211,11 +219,7 @@ impl<V: Vfs> Group<V> {
     /// A snapshot with only its metadata, or `None` if the peer would discard it.
     fn offer_to(&self, spec: &SnapshotSpec, request_index: u64, to: u64) -> Result<Option<Snapshot>> {
         let (index, conf) = (spec.id.index.0, found_configuration(&spec.membership)?);
-        let is_local = to == 0 || to == self.engine.identity().node;
-        // The same test as in `Raft::restore`.
-        let is_member =
-            [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|ids| ids.contains(&to));
-        if index < request_index || !(is_local || is_member) {
+        if index < request_index || !(self.is_local(to) || is_member(&conf, to)) {
             self.want_snapshot(request_index.max(index + 1), to);
             return Ok(None);
         }
@@ -226,11 +230,21 @@ impl<V: Vfs> Group<V> {
         Ok(Some(snapshot))
     }
 
+    /// Whether the application is reading a snapshot itself.
+    pub(super) fn is_local(&self, to: u64) -> bool {
+        to == 0 || to == self.engine.identity().node
+    }
+
     fn want_snapshot(&self, index: u64, peer: u64) {
         if std::mem::replace(&mut self.held().wanted, index) != index {
             tracing::info!(group = self.id.0, peer, index, "a peer needs a newer snapshot; save one");
         }
     }
+}
+
+/// Whether a node would accept a snapshot with this configuration. It is the same test as in `Raft::restore`.
+pub(super) fn is_member(conf: &ConfState, node: u64) -> bool {
+    [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|ids| ids.contains(&node))
 }
 
 /// Reads and decodes a range of entries, or the longest prefix within the size limit.

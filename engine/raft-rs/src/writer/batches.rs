@@ -24,6 +24,16 @@ pub(super) enum Op {
     Truncate(Index),
     Append(Entry),
     Commit(Index),
+    Records(Records),
+}
+
+/// Changes to a group's records, which are written all or none.
+#[derive(Default)]
+pub(super) struct Records {
+    /// The applied index among the changes, or 0. It is committed with them, so the engine checks that the log has it.
+    pub(super) applied: Index,
+    /// Each key with its new value, or `None` to delete it.
+    pub(super) changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
 impl Op {
@@ -38,7 +48,7 @@ impl Op {
         match self {
             Self::Truncate(index) => Index(index.0.saturating_sub(1)),
             Self::Append(entry) => Index(entry.id.index.0.saturating_sub(1)),
-            Self::Vote(_) | Self::Commit(_) => Index(0),
+            Self::Vote(_) | Self::Commit(_) | Self::Records(_) => Index(0),
         }
     }
 }
@@ -62,13 +72,21 @@ struct Refusal {
 pub(super) struct Batches<V: Vfs> {
     engine: Arc<Engine<V>>,
     queue: Vec<Queued>,
+    /// Records that are not in the queue yet, because they follow their group's last operation.
+    records: BTreeMap<(GroupId, Incarnation), Records>,
     refusals: BTreeMap<GroupId, Refusal>,
     terms: BTreeMap<Incarnation, Arc<Terms>>,
 }
 
 impl<V: Vfs> Batches<V> {
     pub(super) fn new(engine: Arc<Engine<V>>) -> Self {
-        Self { engine, queue: Vec::new(), refusals: BTreeMap::new(), terms: BTreeMap::new() }
+        Self {
+            engine,
+            queue: Vec::new(),
+            records: BTreeMap::new(),
+            refusals: BTreeMap::new(),
+            terms: BTreeMap::new(),
+        }
     }
 
     /// Adds the operations of one call. They stay in one batch unless that batch is refused.
@@ -77,6 +95,37 @@ impl<V: Vfs> Batches<V> {
         self.terms.entry(group.incarnation).or_insert_with(|| group.terms.clone());
         let (group, incarnation) = (group.id, group.incarnation);
         self.queue.extend(ops.into_iter().map(|op| Queued { call, group, incarnation, op }));
+    }
+
+    pub(super) fn records(&mut self, group: &Group<V>) -> &mut Records {
+        self.records.entry((group.id, group.incarnation)).or_default()
+    }
+
+    pub(super) fn pending_applied(&self, group: &Group<V>) -> Index {
+        self.records.get(&(group.id, group.incarnation)).map_or(Index(0), |records| records.applied)
+    }
+
+    pub(super) fn queue_records_of(&mut self, group: &Group<V>) {
+        let records = self.records.remove(&(group.id, group.incarnation));
+        self.push(group, records.map(Op::Records));
+    }
+
+    /// Adds each group's records to its last call, so that a split between groups does not separate them from it.
+    pub(super) fn queue_records(&mut self) {
+        if self.records.is_empty() {
+            return;
+        }
+        let last_calls: BTreeMap<_, _> =
+            self.queue.iter().map(|queued| ((queued.group, queued.incarnation), queued.call)).collect();
+        let new_calls = self.queue.last().map_or(0, |last| last.call + 1)..;
+        for (((group, incarnation), records), new_call) in
+            std::mem::take(&mut self.records).into_iter().zip(new_calls)
+        {
+            let call = last_calls.get(&(group, incarnation)).copied().unwrap_or(new_call);
+            self.queue.push(Queued { call, group, incarnation, op: Op::Records(records) });
+        }
+        // The sort is stable, so the records end their call.
+        self.queue.sort_by_key(|queued| queued.call);
     }
 
     /// Submits the queue. The ticket covers all of it that was not refused.
@@ -128,13 +177,14 @@ impl<V: Vfs> Batches<V> {
     fn record_terms(&self, ops: &[Queued]) {
         for call in ops.chunk_by(|a, b| a.call == b.call) {
             let Queued { group, incarnation, .. } = call[0];
-            if !self.refusals.contains_key(&group) {
+            if let Some(terms) = self.terms.get(&incarnation).filter(|_| !self.refusals.contains_key(&group))
+            {
                 let ids = call.iter().filter_map(|queued| match &queued.op {
                     Op::Append(entry) => Some(entry.id),
                     _ => None,
                 });
                 let durable_last = || self.engine.group(group).map_or(Index(0), |status| status.durable_last);
-                self.terms[&incarnation].appended(ids, durable_last);
+                terms.appended(ids, durable_last);
             }
         }
     }
@@ -161,24 +211,43 @@ impl<V: Vfs> Batches<V> {
     /// The batch for these operations, without those that an earlier refusal rules out.
     fn batch_of(&self, ops: &[Queued]) -> WriteBatch {
         let mut batch = WriteBatch::with_capacity(ops.len() + 1);
+        let mut commits = BTreeMap::new();
+        // The engine refuses a commit index below the stored one, or below an earlier one in the batch.
+        let mut commit = |part: &mut WriteBatch, group: GroupId, index: Index| {
+            let stored = || self.engine.group(group).map_or(Index(0), |status| status.commit);
+            let highest = commits.entry(group).or_insert_with(stored);
+            if index > *highest {
+                *highest = index;
+                part.commit(group, index);
+            }
+        };
         for call in ops.chunk_by(|a, b| a.call == b.call) {
             let Queued { group, incarnation, .. } = call[0];
             let (refusal, mut part) = (self.refusals.get(&group), WriteBatch::with_capacity(call.len()));
             for Queued { op, .. } in call {
                 match op {
                     // A vote needs no free space, so it is still written after a refused entry.
-                    Op::Vote(vote) => part.vote(group, vote.clone()),
-                    Op::Truncate(from) if refusal.is_none() => part.truncate_suffix(group, *from),
-                    Op::Append(entry) if refusal.is_none() => part.append(group, entry.clone()),
-                    Op::Truncate(_) | Op::Append(_) => continue,
+                    Op::Vote(vote) => _ = part.vote(group, vote.clone()),
                     Op::Commit(index) => {
-                        let index = refusal.map_or(*index, |refusal| refusal.matching.min(*index));
-                        if self.engine.group(group).is_ok_and(|status| index <= status.commit) {
-                            continue;
-                        }
-                        part.commit(group, index)
+                        commit(
+                            &mut part,
+                            group,
+                            refusal.map_or(*index, |refusal| refusal.matching.min(*index)),
+                        );
                     }
-                };
+                    _ if refusal.is_some() => {}
+                    Op::Truncate(from) => _ = part.truncate_suffix(group, *from),
+                    Op::Append(entry) => _ = part.append(group, entry.clone()),
+                    Op::Records(Records { applied, changes }) => {
+                        commit(&mut part, group, *applied);
+                        for (key, value) in changes {
+                            match value {
+                                Some(value) => part.put_record(group, key, value),
+                                None => part.delete_record(group, key),
+                            };
+                        }
+                    }
+                }
             }
             if !part.is_empty() {
                 batch.expect_incarnation(group, incarnation).join(part);

@@ -17,8 +17,10 @@ use seawall::vfs::mem::{Call, CallKind, Content, Fault, MemVfs, SyncFailure};
 use seawall::{CreateOptions, Engine, EntryKind, GroupId, Index, Options};
 use seawall_raft::{Group, Writer};
 
+mod external;
 mod faults;
 mod fetch;
+mod records;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -77,6 +79,21 @@ fn append(term: u64, after: (u64, u64), entries: Vec<Entry>, commit: u64) -> Mes
     (message.from, message.to, message.term, message.commit) = (2, 1, term, commit);
     (message.index, message.log_term) = after;
     message.entries = entries.into();
+    message
+}
+
+fn snapshot_of(index: u64, term: u64, conf: &ConfState, data: &[u8]) -> Snapshot {
+    let mut snapshot = Snapshot::default();
+    snapshot.data = data.iter().copied().collect();
+    (snapshot.mut_metadata().index, snapshot.mut_metadata().term) = (index, term);
+    snapshot.mut_metadata().set_conf_state(conf.clone());
+    snapshot
+}
+
+fn snapshot_message(term: u64, snapshot: Snapshot) -> Message {
+    let mut message = append(term, (0, 0), Vec::new(), 0);
+    message.set_msg_type(MessageType::MsgSnapshot);
+    message.set_snapshot(snapshot);
     message
 }
 
@@ -255,16 +272,9 @@ fn a_snapshot_of_the_leader_switches_log_state_and_configuration() {
     let mut raw = follower(&engine, 1);
     raw.step(append(3, (1, 1), vec![entry(3, 2)], 1)).unwrap();
     drop(turn(&engine, &mut raw));
-    let mut snapshot = Snapshot::default();
-    snapshot.data = b"all of it".to_vec().into();
-    (snapshot.mut_metadata().index, snapshot.mut_metadata().term) = (40, 4);
     let mut conf = voters();
     conf.learners = vec![9];
-    snapshot.mut_metadata().set_conf_state(conf.clone());
-    let mut message = append(5, (0, 0), Vec::new(), 0);
-    message.set_msg_type(MessageType::MsgSnapshot);
-    message.set_snapshot(snapshot);
-    raw.step(message).unwrap();
+    raw.step(snapshot_message(5, snapshot_of(40, 4, &conf, b"all of it"))).unwrap();
     drop(turn(&engine, &mut raw));
     let group = after_power_loss(&vfs);
     let state = group.initial_state().unwrap();
@@ -523,10 +533,7 @@ fn a_snapshot_in_chunks_is_installed_when_raft_says_so_and_an_older_one_is_answe
         group.finish(&other).unwrap_err();
         group.finish(&snapshot).unwrap();
         assert_eq!(group.applied().unwrap(), before);
-        let mut message = append(3, (0, 0), Vec::new(), 0);
-        message.set_msg_type(MessageType::MsgSnapshot);
-        message.set_snapshot(snapshot);
-        raw.step(message).unwrap();
+        raw.step(snapshot_message(3, snapshot)).unwrap();
         assert_eq!(turn(&engine, &mut raw)[0].index, 6);
         assert_eq!(&after_power_loss(&vfs).snapshot(0, 1).unwrap().data[..], b"up to 6");
     }

@@ -26,6 +26,25 @@ struct Switches {
     no_descriptors: AtomicBool,
 }
 
+/// Lets writes to another store count towards the death of the process.
+#[derive(Clone)]
+pub(crate) struct Fuse(Arc<Switches>);
+
+impl Fuse {
+    pub(crate) fn die_at(&self, call: u64) {
+        self.0.calls_left.store(call, Relaxed);
+    }
+
+    /// Fails if the process is dead, or dies at this write.
+    pub(crate) fn count_write(&self) -> std::io::Result<()> {
+        let left = self.0.calls_left.load(Relaxed);
+        if left != NEVER {
+            self.die_at(left.saturating_sub(1));
+        }
+        if left > 1 { Ok(()) } else { Err(std::io::Error::from_raw_os_error(EIO)) }
+    }
+}
+
 pub(crate) struct Disk {
     pub(crate) vfs: MemVfs,
     switches: Arc<Switches>,
@@ -61,7 +80,11 @@ impl Disk {
 
     /// Lets the process die at the given call that changes the disk, or at once for 0.
     pub(crate) fn die_at(&self, call: u64) {
-        self.switches.calls_left.store(call, Relaxed);
+        self.fuse().die_at(call);
+    }
+
+    pub(crate) fn fuse(&self) -> Fuse {
+        Fuse(self.switches.clone())
     }
 
     pub(crate) fn is_dead(&self) -> bool {

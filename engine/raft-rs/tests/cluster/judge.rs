@@ -31,6 +31,16 @@ impl Machine {
         bytes
     }
 
+    /// The state as an application record: the applied index and the hash.
+    pub(crate) fn to_record(&self) -> Vec<u8> {
+        [self.applied, self.hash].map(u64::to_le_bytes).concat()
+    }
+
+    pub(crate) fn from_record(conf: ConfState, record: &[u8]) -> Self {
+        let ([applied, hash], []) = record.as_chunks() else { panic!("not a state: {record:?}") };
+        Self { applied: u64::from_le_bytes(*applied), conf, hash: u64::from_le_bytes(*hash) }
+    }
+
     pub(crate) fn from_bytes(group: u64, applied: u64, conf: ConfState, bytes: &[u8]) -> Self {
         let machine = Self { applied, conf, hash: u64::from_le_bytes(*bytes.first_chunk().unwrap()) };
         assert!(machine.to_bytes(group) == bytes, "a snapshot was read back with other bytes");
@@ -76,6 +86,14 @@ events![
     WriteRefusedOnFullDisk,
     RestartOnFullDisk,
     WriteAfterFreeingSpace,
+    RestartFromRecords,
+    RestartFromStoredAppliedIndex,
+    ExternalSnapshotServed,
+    ExternalSnapshotInstalled,
+    InstallFinishedAtRestart,
+    InstallCancelledAtRestart,
+    FetchDelivered,
+    FetchDropped,
 ];
 
 pub(crate) type Counts = BTreeMap<Event, u64>;
@@ -86,6 +104,8 @@ pub(crate) struct Judge {
     pub(crate) counts: Counts,
     /// The state at each index of each group. An entry counts as acknowledged once any node has applied it.
     history: BTreeMap<(u64, u64), u64>,
+    /// The configuration at each index of each group, with sorted lists.
+    configurations: BTreeMap<(u64, u64), ConfState>,
     /// For each read, the highest index that was acknowledged when the read began.
     reads: Vec<u64>,
     /// The newest read that was served.
@@ -101,6 +121,16 @@ impl Judge {
     pub(crate) fn observe(&mut self, group: u64, machine: &Machine) {
         let first = *self.history.entry((group, machine.applied)).or_insert(machine.hash);
         assert_eq!(first, machine.hash, "group {group} lost a write at or before index {}", machine.applied);
+        self.observe_configuration(group, machine.applied, machine.conf.clone());
+    }
+
+    pub(crate) fn observe_configuration(&mut self, group: u64, index: u64, mut conf: ConfState) {
+        for ids in [&mut conf.voters, &mut conf.learners, &mut conf.voters_outgoing, &mut conf.learners_next]
+        {
+            ids.sort_unstable();
+        }
+        let first = self.configurations.entry((group, index)).or_insert_with(|| conf.clone());
+        assert_eq!(*first, conf, "group {group} has two configurations at index {index}");
     }
 
     pub(crate) fn acknowledged(&self, group: u64) -> u64 {

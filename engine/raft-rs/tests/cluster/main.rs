@@ -1,9 +1,9 @@
 //! A seeded cluster of four raft-rs nodes on simulated disks, with faults.
 //!
-//! Each seed picks a `Ready` loop for each node, and mixes writes, linearizable reads and membership changes with
-//! partitions, crashes, corruption, a lack of file descriptors and full disks. Then the faults stop, and the cluster must
-//! make progress. A seed fails on a panic, a stale read, a lost write, a useless snapshot, an error that no fault
-//! explains, or a node that cannot restart.
+//! Each seed picks a `Ready` loop, a place for the state machine and a way to read entries for each node. It mixes
+//! writes, linearizable reads and membership changes with partitions, crashes, corruption, a lack of file descriptors and
+//! full disks. Then the faults stop, and the cluster must make progress. A seed fails on a panic, a stale read, a lost
+//! write, a useless snapshot, an error that no fault explains, or a node that cannot restart.
 //!
 //! `SEAWALL_SEEDS=N` sets the number of seeds, and `SEAWALL_SEED=S` replays one.
 //!
@@ -11,6 +11,7 @@
 
 mod contract;
 mod disk;
+mod external;
 mod judge;
 mod node;
 
@@ -217,6 +218,10 @@ impl Cluster {
             43..50 => node.disk.unlimit(),
             50..56 => self.corrupt(),
             56..60 => self.request_snapshot(),
+            60..64 => {
+                let after = self.rng.bool();
+                self.nodes.iter().for_each(|node| node.die_in_next_install(Some(after)));
+            }
             _ => {}
         }
     }
@@ -228,18 +233,20 @@ impl Cluster {
         node.disk.revive();
         // Recovery cannot distinguish corruption above the durable watermark from a torn write, so raise the watermark.
         process.flush();
-        let (Ok(()), Ok(snapshot)) = (process.engine.maintain(), replica.group.snapshot_reader()) else {
-            return;
+        let snapshot = match (process.engine.maintain(), replica.group.snapshot_reader()) {
+            (Ok(()), Ok(snapshot)) => Some(snapshot),
+            (Ok(()), Err(error)) if matches!(engine_error(&error), Some(Error::NoSnapshot { .. })) => None,
+            _ => return,
         };
-        if self.rng.u8(..3) > 0 {
-            for path in node.disk.vfs.list("").unwrap().iter().filter(|path| path.ends_with(".seg")) {
-                node.disk.flip(&mut self.rng, path, |bytes| bytes == [FILLER; 8]);
-            }
-        } else {
+        if let Some(snapshot) = snapshot.filter(|_| self.rng.u8(..3) == 0) {
             let manifest = process.engine.snapshot(GroupId(SHARED)).unwrap().unwrap().digest;
             let names = [format!("{manifest}.manifest"), format!("{}.chunk", snapshot.chunks()[0].hash)];
             let name = self.rng.choice(names).unwrap();
             node.disk.flip(&mut self.rng, &format!("snapshots/{name}"), |_| true);
+        } else {
+            for path in node.disk.vfs.list("").unwrap().iter().filter(|path| path.ends_with(".seg")) {
+                node.disk.flip(&mut self.rng, path, |bytes| bytes == [FILLER; 8]);
+            }
         }
         if self.rng.bool() {
             node.disk.die_at(0);
@@ -326,6 +333,7 @@ impl Cluster {
             }
             node.disk.revive();
             node.disk.unlimit();
+            node.die_in_next_install(None);
         }
         let before = |group| self.judge.acknowledged(group);
         let (shared, local): (_, Vec<_>) = (before(SHARED), (1..=NODES).map(before).collect());

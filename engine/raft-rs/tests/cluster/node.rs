@@ -10,10 +10,11 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, Message};
 use raft::{Config, RawNode, ReadState, Ready, StateRole, Storage, StorageError};
 use seawall::vfs::mem::MemVfs;
-use seawall::{Driver, Engine, Error, GroupId, MergePolicy, Options, WriteBatch};
-use seawall_raft::{Group, Writer, engine_error, is_recoverable};
+use seawall::{Driver, Engine, Error, GroupId, MergePolicy, Options, SnapshotOwner, WriteBatch};
+use seawall_raft::{Fetch, Fetched, Group, Writer, engine_error, is_recoverable, usage_error};
 
 use crate::disk::Disk;
+use crate::external::OwnStore;
 use crate::judge::{Event, Judge, Machine};
 
 /// The id of the group that all nodes replicate. Each node also has a local group, of which it is the only voter.
@@ -22,6 +23,21 @@ const MAX_BATCH_BYTES: u32 = 4096;
 /// Turns a callback that never comes into a failure.
 const HANG: Duration = Duration::from_secs(60);
 const ELECTION_TICKS: usize = 5;
+/// The key of the record that holds the state machine.
+const STATE: &str = "state";
+
+/// Where a state machine survives a crash.
+#[derive(Clone)]
+enum Home {
+    /// Only in the store's snapshot.
+    Snapshot,
+    /// Each applied entry is durable at once. This holds the state of the last process.
+    Durable(Machine),
+    /// In an application record, which is written with the applied index and the next `Ready`.
+    Records,
+    /// In the application's own store, with external snapshots.
+    External(Arc<OwnStore>),
+}
 
 /// The ways to handle a `Ready` that raft-rs allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +65,11 @@ pub(crate) struct Replica {
     /// Absent before the first start, and after a refused `Ready`.
     pub(crate) raw: Option<RawNode<Group<MemVfs>>>,
     pub(crate) machine: Machine,
+    home: Home,
     reads: Vec<ReadState>,
     in_flight: VecDeque<InFlight>,
+    fetches: mpsc::Receiver<Fetch<MemVfs>>,
+    fetched: Vec<Fetched<MemVfs>>,
 }
 
 /// What a crash destroys.
@@ -69,8 +88,9 @@ pub(crate) struct Node {
     pub(crate) process: Option<Process>,
     style: Style,
     in_chunks: bool,
-    /// The state machines of the last process, if this node's are durable.
-    kept: Option<[Machine; 2]>,
+    /// Entries that are this far from the end of the log are fetched asynchronously.
+    fetches_beyond: Option<u64>,
+    homes: [Home; 2],
     /// A snapshot is saved when this many entries were applied since the last one.
     snapshot_every: u64,
 }
@@ -128,14 +148,37 @@ impl Replica {
     }
 
     fn start(&mut self, node: u64, judge: &mut Judge) -> raft::Result<()> {
-        let is_resumed = self.machine.applied > self.group.applied()?;
-        let group = match self.machine.applied {
-            0 => self.group.clone(),
-            applied => self.group.clone().resume_at(applied, &self.machine.conf)?,
+        let is_first = self.machine.applied == 0;
+        let mut machine = self.machine.clone();
+        if let Home::External(store) = &self.home
+            && store.state().durable.applied > machine.applied
+        {
+            machine = store.state().durable.clone();
+        }
+        // If so, nothing but the store tells raft where to start.
+        let is_stored = is_first && machine.applied == self.group.applied()?;
+        let group = match machine.applied {
+            applied if applied == 0 || is_stored => self.group.clone(),
+            applied => self.group.clone().resume_at(applied, &machine.conf)?,
         };
         let conf = group.initial_state()?.conf_state;
-        if !is_resumed {
+        judge.observe_configuration(self.id, group.applied()?, conf.clone());
+        if is_first && let Some(record) = group.record(STATE)? {
+            machine = Machine::from_record(conf.clone(), &record);
+        }
+        if group.must_load_snapshot()? {
             self.load(group.applied()?, conf, judge)?;
+        } else {
+            assert_eq!(machine.applied, group.applied()?, "raft would not start where the state machine is");
+            match self.home {
+                Home::Records if is_first => judge.count(Event::RestartFromRecords),
+                Home::External(_) if is_stored && machine.applied > 1 => {
+                    judge.count(Event::RestartFromStoredAppliedIndex)
+                }
+                _ => {}
+            }
+            judge.observe(self.id, &machine);
+            self.machine = machine;
         }
         if group.engine().group(GroupId(self.id)).unwrap().commit.0 < self.machine.applied {
             judge.count(Event::RestartWithCommitBehindApplied);
@@ -156,6 +199,16 @@ impl Replica {
 
     /// Replaces the state machine with the stored snapshot.
     fn load(&mut self, index: u64, conf: ConfState, judge: &mut Judge) -> raft::Result<()> {
+        if let Home::External(store) = &self.home
+            && self.group.engine().snapshot(GroupId(self.id)).unwrap().unwrap().owner
+                == SnapshotOwner::External
+        {
+            self.machine = store.state().durable.clone();
+            assert_eq!(self.machine.applied, index, "the application did not get the snapshot");
+            judge.count(Event::ExternalSnapshotInstalled);
+            judge.observe(self.id, &self.machine);
+            return Ok(());
+        }
         let mut bytes = Vec::new();
         self.group.snapshot_reader()?.read_to_end(&mut bytes).map_err(|e| {
             let fault = e.downcast::<seawall::SnapshotFault>().unwrap();
@@ -170,7 +223,6 @@ impl Replica {
         for entry in entries {
             let is_new = entry.index > judge.acknowledged(self.id);
             self.machine.apply(&entry);
-            judge.observe(self.id, &self.machine);
             if entry.get_entry_type() == EntryType::EntryConfChangeV2 {
                 let mut change = ConfChangeV2::default();
                 change.merge_from_bytes(&entry.data).unwrap();
@@ -182,6 +234,7 @@ impl Replica {
             } else if is_new && !entry.data.is_empty() {
                 judge.count(Event::WriteAcknowledged);
             }
+            judge.observe(self.id, &self.machine);
         }
         for read in self.reads.extract_if(.., |read| read.index <= self.machine.applied) {
             judge.serve_read(usize::from_le_bytes(read.request_ctx.try_into().unwrap()), &self.machine);
@@ -191,15 +244,69 @@ impl Replica {
     /// Snapshots the state machine, and compacts all but the last `keep` entries that the snapshot covers.
     pub(crate) fn snapshot(&self, keep: u64) -> raft::Result<()> {
         let Machine { applied, conf, .. } = &self.machine;
-        if *applied > self.group.applied()? {
+        if let Home::External(store) = &self.home {
+            if *applied < store.state().durable.applied {
+                return Ok(());
+            }
+            store.save(self.machine.clone())?;
+            let mut writer = Writer::new(self.group.engine());
+            writer.applied(&self.group, *applied, conf)?;
+            writer.submit()?.wait()?;
+            return self.group.compact(applied.saturating_sub(keep));
+        }
+        if *applied > self.snapshot_index() {
             self.group.save_snapshot(*applied, conf, &self.machine.to_bytes(self.id))?;
         }
-        self.group.compact(self.group.applied()?.saturating_sub(keep))
+        self.group.compact(self.snapshot_index().saturating_sub(keep))
+    }
+
+    fn snapshot_index(&self) -> u64 {
+        self.group.engine().snapshot(GroupId(self.id)).unwrap().unwrap().id.index.0
+    }
+
+    /// Adds the state machine to the writer, if it is kept in records and has changed.
+    fn save_records(&self, writer: &mut Writer<MemVfs>) {
+        let record = self.machine.to_record();
+        if matches!(self.home, Home::Records)
+            && self.raw.is_some()
+            && self.group.record(STATE).unwrap().as_ref() != Some(&record)
+        {
+            writer.put_record(&self.group, STATE, record).unwrap();
+            writer.applied(&self.group, self.machine.applied, &self.machine.conf).unwrap();
+        }
+    }
+
+    /// Plays the worker thread: delivers what it read in an earlier turn, and runs the new fetches.
+    fn serve_fetches(&mut self, rng: &mut Rng, judge: &mut Judge) {
+        for fetched in self.fetched.extract_if(.., |_| rng.u8(..4) > 0) {
+            if let Some(raw) = &mut self.raw {
+                let before = raw.raft.msgs.len();
+                fetched.deliver(|context| raw.on_entries_fetched(context));
+                if raw.raft.msgs[before..].iter().any(|message| !message.entries.is_empty()) {
+                    judge.count(Event::FetchDelivered);
+                }
+            }
+        }
+        for fetch in self.fetches.try_iter() {
+            match rng.u8(..20) {
+                0 => judge.count(Event::FetchDropped),
+                _ => self.fetched.push(fetch.run()),
+            }
+        }
     }
 
     fn snapshot_if_due(&self, every: u64, turn: &mut Turn<'_>) {
-        let is_wanted = self.group.snapshot_wanted().is_some_and(|index| index <= self.machine.applied);
-        if is_wanted || self.machine.applied >= self.group.applied().unwrap() + every {
+        let mut wanted = self.group.snapshot_wanted();
+        if let Home::External(store) = &self.home {
+            let mut state = store.state();
+            state.live.iter_mut().for_each(|live| live.clone_from(&self.machine));
+            wanted =
+                Some(state.wanted).filter(|index| state.live.is_none() && *index > state.durable.applied);
+            (0..std::mem::take(&mut state.served))
+                .for_each(|_| turn.judge.count(Event::ExternalSnapshotServed));
+        }
+        let is_wanted = wanted.is_some_and(|index| index <= self.machine.applied);
+        if is_wanted || self.machine.applied >= self.snapshot_index() + every {
             let saved = self.snapshot(self.machine.applied % 3);
             if turn.check(self, saved).is_some() {
                 turn.judge.count(if is_wanted { Event::SnapshotWanted } else { Event::Compacted });
@@ -271,6 +378,7 @@ impl Process {
                 replica.snapshot_if_due(snapshot_every, turn);
             }
         }
+        self.replicas.iter().for_each(|replica| replica.save_records(&mut writer));
         let (written, refused) = turn.check(&self.replicas[1], writer.submit_partial())?;
         for refused in refused {
             let slot = usize::from(refused.group != SHARED);
@@ -326,13 +434,21 @@ impl Process {
 impl Node {
     pub(crate) fn new(id: u64, rng: &mut Rng) -> Self {
         let styles = [Style::SavesCommit, Style::SkipsCommit, Style::AppliesFirst, Style::Async];
+        let (disk, home) = (Disk::create(id), rng.u8(..7));
+        let homes = [SHARED, id].map(|group| match home {
+            0 | 1 => Home::Snapshot,
+            2 | 3 => Home::Durable(Machine::default()),
+            4 => Home::Records,
+            _ => Home::External(Arc::new(OwnStore::new(group, disk.fuse(), home == 5))),
+        });
         Self {
             id,
-            disk: Disk::create(id),
+            disk,
             process: None,
             style: rng.choice(styles).unwrap(),
             in_chunks: rng.bool(),
-            kept: (rng.u8(..3) == 0).then(Default::default),
+            fetches_beyond: rng.choice([None, None, Some(0), Some(4)]).unwrap(),
+            homes,
             snapshot_every: rng.choice([6, 20, 60]).unwrap(),
         }
     }
@@ -355,21 +471,71 @@ impl Node {
         if self.disk.is_limited() {
             judge.count(Event::RestartOnFullDisk);
         }
-        let [shared, local] = self.kept.clone().unwrap_or_default();
+        let [shared, local] = self.homes.clone();
         let groups = [(SHARED, vec![1, 2, 3], shared), (self.id, vec![self.id], local)];
-        let replicas = groups.map(|(id, voters, machine)| {
-            let group = Group::open(&engine, id).unwrap();
-            let group = if self.in_chunks { group.in_chunks() } else { group };
-            group.bootstrap(&ConfState::from((voters, [])), &Machine::default().to_bytes(id)).unwrap();
-            Replica { id, group, raw: None, machine, reads: Vec::new(), in_flight: VecDeque::new() }
-        });
-        self.process = Some(Process { replicas, engine, callbacks: Vec::new(), out_of_space: false });
+        let replicas = groups.map(|(id, voters, home)| self.open_replica(&engine, (id, voters), home, judge));
+        match replicas {
+            [Ok(shared), Ok(local)] => {
+                let replicas = [shared, local];
+                self.process = Some(Process { replicas, engine, callbacks: Vec::new(), out_of_space: false });
+            }
+            _ if self.disk.is_dead() => {}
+            [Err(error), _] | [_, Err(error)] => panic!("node {} cannot open a group: {error}", self.id),
+        }
+    }
+
+    fn open_replica(
+        &self,
+        engine: &Arc<Engine<MemVfs>>,
+        (id, voters): (u64, Vec<u64>),
+        home: Home,
+        judge: &mut Judge,
+    ) -> raft::Result<Replica> {
+        let (mut group, (sender, fetches)) = (Group::open(engine, id).unwrap(), mpsc::channel());
+        if self.in_chunks {
+            group = group.in_chunks();
+        }
+        if let Some(recent) = self.fetches_beyond {
+            group = group.with_async_fetch(recent, move |fetch| drop(sender.send(fetch)));
+        }
+        if let Home::External(store) = &home {
+            let was_interrupted = group.initial_state().is_err_and(|error| usage_error(&error).is_some());
+            let before = group.applied()?;
+            group = group.with_external_snapshots(store.clone())?;
+            if was_interrupted {
+                let has_moved = group.applied()? > before;
+                judge.count(if has_moved {
+                    Event::InstallFinishedAtRestart
+                } else {
+                    Event::InstallCancelledAtRestart
+                });
+            }
+        }
+        group.bootstrap(&ConfState::from((voters, [])), &Machine::default().to_bytes(id))?;
+        let machine = if let Home::Durable(machine) = &home { machine.clone() } else { Machine::default() };
+        let (reads, in_flight, fetched) = Default::default();
+        Ok(Replica { id, group, raw: None, machine, home, reads, in_flight, fetches, fetched })
+    }
+
+    /// See [`State::dies_after_install`](crate::external::State::dies_after_install).
+    pub(crate) fn die_in_next_install(&self, after: Option<bool>) {
+        if let Home::External(store) = &self.homes[0] {
+            store.state().dies_after_install = after;
+        }
     }
 
     /// Ends a process whose disk calls have begun to fail.
     pub(crate) fn crash(&mut self, rng: &mut Rng, judge: &mut Judge) {
-        if let (Some(process), Some(kept)) = (self.process.take(), &mut self.kept) {
-            *kept = process.replicas.each_ref().map(|replica| replica.machine.clone());
+        for (replica, home) in
+            self.process.take().iter().flat_map(|process| &process.replicas).zip(&mut self.homes)
+        {
+            match home {
+                Home::Durable(machine) => machine.clone_from(&replica.machine),
+                Home::External(store) => {
+                    store.state().live.iter_mut().for_each(|live| *live = Machine::default())
+                }
+                Home::Snapshot | Home::Records => {}
+            }
         }
         self.disk.revive();
         if rng.bool() {
@@ -410,13 +576,16 @@ impl Node {
         {
             raw.campaign().unwrap();
         }
+        process.replicas[0].serve_fetches(rng, turn.judge);
         let last = process.replicas[0].group.last_index().unwrap();
         if process.handle_readies((self.style, self.snapshot_every), rng, &mut turn).is_none() {
             return turn.out;
         }
         for replica in &process.replicas {
             replica.snapshot_if_due(self.snapshot_every, &mut turn);
-            match replica.group.take_read_error().as_ref().and_then(engine_error) {
+            let error = replica.group.take_read_error();
+            assert_eq!(error.as_ref().and_then(usage_error), None);
+            match error.as_ref().and_then(engine_error) {
                 Some(Error::OutOfDescriptors { .. }) => turn.judge.count(Event::ReadWithoutDescriptor),
                 Some(Error::Damaged { .. } | Error::Snapshot { .. }) if !self.disk.is_dead() => {
                     turn.judge.count(Event::CorruptionHiddenFromRaft);
