@@ -10,14 +10,14 @@
 //! | unapplied entries, to look for a configuration change | a placeholder configuration change | it does not campaign |
 //! | the snapshot | `SnapshotTemporarilyUnavailable` | it reads again after the next heartbeat |
 //!
-//! Terms and the log's bounds come from the engine's memory, so corruption and descriptors do not affect them.
+//! Terms and the log's bounds come from memory, so corruption, descriptors and a failed write do not affect them.
 
 use std::ops::{ControlFlow, Range};
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use seawall::vfs::Vfs;
-use seawall::{EntryKind, GroupStatus, Index, Lost, SnapshotSpec};
+use seawall::{Engine, EntryKind, GroupId, GroupStatus, Index, Lost, SnapshotSpec};
 
 use super::{Group, snapshot_index};
 use crate::convert::{found, found_configuration, from_vec};
@@ -36,7 +36,9 @@ enum Purpose {
 }
 
 impl Purpose {
-    /// Apart from `can_async`, raft-rs 0.7 exposes the purpose only through `Debug`. `tests/faults` covers each name.
+    /// Apart from `can_async`, raft-rs 0.7 exposes the purpose only through `Debug`. The other arguments cannot replace
+    /// it, because an application's read may have the same ones. An unknown name gets the real error, never a
+    /// placeholder. The tests in `contract::faults` cover each name.
     fn of(context: &GetEntriesContext) -> Self {
         if context.can_async() {
             return Self::Send;
@@ -56,6 +58,7 @@ impl<V: Vfs> Storage for Group<V> {
         if status.recovering {
             return Err(failed(seawall::Error::Recovering { group: self.id }));
         }
+        self.check_not_installing()?;
         let mut hard = HardState::default();
         if let Some(vote) = &status.vote {
             hard.term = vote.key.term.0;
@@ -74,8 +77,10 @@ impl<V: Vfs> Storage for Group<V> {
         context: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
         let (range, limit) = (Index(low)..Index(high), max_size.into().unwrap_or(u64::MAX));
-        let read = self.engine.read(self.id, range.clone(), limit).map_err(failed);
-        let error = match read.and_then(|entries| entries.iter().map(found).collect()) {
+        if let Some(fetcher) = self.fetcher_for(&range, &context) {
+            return self.fetch(fetcher, range, limit, context);
+        }
+        let error = match read_entries(&self.engine, self.id, range.clone(), limit) {
             Err(error @ Error::Store(StorageError::Other(_))) => error,
             entries_or_out_of_bounds => return entries_or_out_of_bounds,
         };
@@ -90,12 +95,16 @@ impl<V: Vfs> Storage for Group<V> {
                 Ok(vec![placeholder])
             }
         };
-        self.report(error);
+        self.held().report(self.id, error);
         answer
     }
 
     fn term(&self, index: u64) -> Result<u64> {
-        Ok(self.engine.term(self.id, Index(index)).map_err(failed)?.0)
+        let term = self.engine.term(self.id, Index(index)).or_else(|error| match error {
+            seawall::Error::Poisoned { .. } => self.terms.get(Index(index)).ok_or(error),
+            _ => Err(error),
+        });
+        Ok(term.map_err(failed)?.0)
     }
 
     fn first_index(&self) -> Result<u64> {
@@ -106,13 +115,13 @@ impl<V: Vfs> Storage for Group<V> {
         Ok(self.status()?.last.index.0)
     }
 
-    /// Returns the stored snapshot, unless the peer `to` would discard it: see [`Group::snapshot_wanted`].
+    /// Returns the stored snapshot or the application's, unless the peer `to` would discard it: see [`Group::snapshot_wanted`].
     ///
     /// To read the snapshot whatever its configuration, pass 0 or the store's own node id as `to`.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         let usable = self.status().and_then(|status| self.usable_snapshot(&status, request_index, to));
         let usable = usable.unwrap_or_else(|error| {
-            self.report(error);
+            self.held().report(self.id, error);
             None
         });
         usable.ok_or(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
@@ -141,12 +150,16 @@ impl<V: Vfs> Group<V> {
         }
     }
 
-    /// The configuration as of [`Group::applied`]. It is empty for a group without a snapshot.
+    /// The configuration as of [`Group::applied`]. It is empty for a group that has stored none.
     fn initial_configuration(&self, status: &GroupStatus) -> Result<ConfState> {
+        let declared = self.declared(status)?;
         if let Some((applied, conf)) = &self.resumed
-            && *applied > snapshot_index(status)
+            && *applied > declared.as_ref().map_or(snapshot_index(status), |declared| declared.index)
         {
             return Ok(conf.clone());
+        }
+        if let Some(declared) = declared {
+            return Ok(declared.conf);
         }
         match self.engine.snapshot_reader(self.id) {
             Err(seawall::Error::NoSnapshot { .. }) => Ok(ConfState::default()),
@@ -174,6 +187,9 @@ impl<V: Vfs> Group<V> {
 
     /// The stored snapshot, if it is intact and the peer would accept it.
     fn usable_snapshot(&self, status: &GroupStatus, request_index: u64, to: u64) -> Result<Option<Snapshot>> {
+        if let Some(application) = &self.external {
+            return self.external_snapshot(&**application, request_index, to);
+        }
         if let Some(lost) = status.lost.iter().find(|lost| matches!(lost, Lost::SnapshotPointer { .. })) {
             return Err(failed(seawall::Error::Blocked { group: self.id, lost: lost.clone() }));
         }
@@ -203,11 +219,7 @@ impl<V: Vfs> Group<V> {
     /// A snapshot with only its metadata, or `None` if the peer would discard it.
     fn offer_to(&self, spec: &SnapshotSpec, request_index: u64, to: u64) -> Result<Option<Snapshot>> {
         let (index, conf) = (spec.id.index.0, found_configuration(&spec.membership)?);
-        let is_local = to == 0 || to == self.engine.identity().node;
-        // The same test as in `Raft::restore`.
-        let is_member =
-            [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|ids| ids.contains(&to));
-        if index < request_index || !(is_local || is_member) {
+        if index < request_index || !(self.is_local(to) || is_member(&conf, to)) {
             self.want_snapshot(request_index.max(index + 1), to);
             return Ok(None);
         }
@@ -218,18 +230,29 @@ impl<V: Vfs> Group<V> {
         Ok(Some(snapshot))
     }
 
+    /// Whether the application is reading a snapshot itself.
+    pub(super) fn is_local(&self, to: u64) -> bool {
+        to == 0 || to == self.engine.identity().node
+    }
+
     fn want_snapshot(&self, index: u64, peer: u64) {
         if std::mem::replace(&mut self.held().wanted, index) != index {
             tracing::info!(group = self.id.0, peer, index, "a peer needs a newer snapshot; save one");
         }
     }
+}
 
-    /// Keeps an error for [`Group::take_read_error`]. Raft repeats a failed read often, so only the kept error is logged.
-    fn report(&self, error: Error) {
-        let mut held = self.held();
-        if held.read_error.is_none() {
-            tracing::warn!(group = self.id.0, %error, "a read for raft failed and will be retried");
-            held.read_error = Some(error);
-        }
-    }
+/// Whether a node would accept a snapshot with this configuration. It is the same test as in `Raft::restore`.
+pub(super) fn is_member(conf: &ConfState, node: u64) -> bool {
+    [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|ids| ids.contains(&node))
+}
+
+/// Reads and decodes a range of entries, or the longest prefix within the size limit.
+pub(super) fn read_entries<V: Vfs>(
+    engine: &Engine<V>,
+    group: GroupId,
+    range: Range<Index>,
+    limit: u64,
+) -> Result<Vec<Entry>> {
+    engine.read(group, range, limit).map_err(failed)?.iter().map(found).collect()
 }

@@ -1,4 +1,4 @@
-//! One test for each ordinary event that must not stop or panic a node. `tests/cluster` mixes them at random.
+//! One test for each ordinary event that must not stop or panic a node. The cluster test mixes them at random.
 
 use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, EntryType};
@@ -12,21 +12,21 @@ use super::{
     with_entries,
 };
 
-fn open_with(vfs: &MemVfs, options: Options) -> Arc<Engine<MemVfs>> {
+pub(super) fn open_with(vfs: &MemVfs, options: Options) -> Arc<Engine<MemVfs>> {
     Arc::new(Engine::open_in(vfs.clone(), options).unwrap().0)
 }
 
-fn without_threads() -> Options {
+pub(super) fn without_threads() -> Options {
     Options { driver: Driver::Caller, ..Options::default() }
 }
 
-fn start(group: Group<MemVfs>) -> Raw {
+pub(super) fn start(group: Group<MemVfs>) -> Raw {
     let config = Config { id: 1, applied: group.applied().unwrap(), ..Config::default() };
     RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!())).unwrap()
 }
 
 /// Entries of about 1 KB.
-fn large(term: u64, indexes: std::ops::Range<u64>) -> Vec<Entry> {
+pub(super) fn large(term: u64, indexes: std::ops::Range<u64>) -> Vec<Entry> {
     let large = |index| {
         let mut entry = entry(term, index);
         entry.data = [&entry.data[..], &[b'.'; 1000]].concat().into_iter().collect();
@@ -35,14 +35,14 @@ fn large(term: u64, indexes: std::ops::Range<u64>) -> Vec<Entry> {
     indexes.map(large).collect()
 }
 
-fn message(kind: MessageType, from: u64, term: u64) -> Message {
+pub(super) fn message(kind: MessageType, from: u64, term: u64) -> Message {
     let mut message = Message { from, to: 1, term, ..Message::default() };
     message.set_msg_type(kind);
     message
 }
 
 /// Lets node 1 win an election with the vote of node 2.
-fn elect(engine: &Arc<Engine<MemVfs>>, raw: &mut Raw) {
+pub(super) fn elect(engine: &Arc<Engine<MemVfs>>, raw: &mut Raw) {
     raw.campaign().unwrap();
     drop(turn(engine, raw));
     raw.step(message(MessageType::MsgRequestVoteResponse, 2, raw.raft.term)).unwrap();
@@ -51,7 +51,7 @@ fn elect(engine: &Arc<Engine<MemVfs>>, raw: &mut Raw) {
 }
 
 /// Tells the leader where a peer's log ends, and returns what it sends in reply.
-fn probe(raw: &mut Raw, peer: u64, last: u64) -> Vec<Message> {
+pub(super) fn probe(raw: &mut Raw, peer: u64, last: u64) -> Vec<Message> {
     let mut reject = message(MessageType::MsgAppendResponse, peer, raw.raft.term);
     (reject.reject, reject.reject_hint) = (true, last);
     reject.index = raw.raft.prs().get(peer).unwrap().next_idx - 1;
@@ -61,7 +61,7 @@ fn probe(raw: &mut Raw, peer: u64, last: u64) -> Vec<Message> {
 }
 
 /// What a power loss leaves, with a bit flipped in the last of these bytes, in each file that holds them.
-fn flipped(vfs: &MemVfs, needle: &[u8]) -> MemVfs {
+pub(super) fn flipped(vfs: &MemVfs, needle: &[u8]) -> MemVfs {
     let mut image = vfs.durable_image();
     for content in image.files.values_mut() {
         let mut bytes = content.to_bytes();
@@ -74,7 +74,7 @@ fn flipped(vfs: &MemVfs, needle: &[u8]) -> MemVfs {
 }
 
 /// A store with the entries 2 to 299 of term 3, most of them in sealed segments, which an open does not read.
-fn long_log(commit: u64) -> MemVfs {
+pub(super) fn long_log(commit: u64) -> MemVfs {
     let vfs = created();
     let engine = open(&vfs);
     let mut raw = follower(&engine, 1);
@@ -86,18 +86,18 @@ fn long_log(commit: u64) -> MemVfs {
     vfs
 }
 
-fn deny_descriptors(vfs: &MemVfs) {
+pub(super) fn deny_descriptors(vfs: &MemVfs) {
     vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Open).then_some(Fault::Errno(24)))));
 }
 
 /// A store on a disk that has room for a few more segments.
-fn small_disk() -> MemVfs {
+pub(super) fn small_disk() -> MemVfs {
     let vfs = created();
     vfs.set_capacity(Some(1400));
     vfs
 }
 
-fn is_no_space(error: &Error) -> bool {
+pub(super) fn is_no_space(error: &Error) -> bool {
     matches!(engine_error(error), Some(seawall::Error::NoSpace { .. }))
 }
 
@@ -416,6 +416,33 @@ fn a_leader_on_a_full_disk_is_warned_early_and_can_be_elected_again() {
     group.compact(last).unwrap();
     raw.propose(Vec::new(), vec![1; 4000]).unwrap();
     drop(turn(&engine, &mut raw));
+}
+
+#[test]
+fn raft_keeps_running_when_the_fsync_of_asynchronous_readies_fails() {
+    let vfs = created();
+    let engine = open_with(&vfs, without_threads());
+    let mut raw = follower(&engine, 1);
+    raw.step(append(2, (1, 1), large(2, 2..4), 1)).unwrap();
+    drop(turn(&engine, &mut raw));
+    for (term, after, indexes) in [(3, (3, 2), 4..8), (4, (5, 3), 6..7), (5, (6, 4), 7..9), (6, (6, 4), 7..8)]
+    {
+        raw.step(append(term, after, large(term, indexes), 1)).unwrap();
+        let (ready, mut writer) = (raw.ready(), Writer::new(&engine));
+        writer.ready(raw.store(), &ready).unwrap();
+        drop(writer.submit().unwrap());
+        raw.advance_append_async(ready);
+    }
+    super::fail_syncs(&vfs);
+    engine.commit(GroupId(1), seawall::Index(2)).unwrap_err();
+    engine.term(GroupId(1), seawall::Index(4)).unwrap_err();
+    let terms: Vec<_> = (1..=7).map(|index| raw.store().term(index).unwrap()).collect();
+    assert_eq!(terms, [1, 2, 2, 3, 3, 4, 6]);
+    raw.step(append(6, (7, 6), large(6, 8..9), 5)).unwrap();
+    raw.campaign().unwrap();
+    let (ready, mut writer) = (raw.ready(), Writer::new(&engine));
+    writer.ready(raw.store(), &ready).unwrap();
+    assert!(!is_recoverable(&writer.submit().map(drop).unwrap_err()));
 }
 
 #[test]
