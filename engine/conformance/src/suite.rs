@@ -2,7 +2,8 @@
 //!
 //! The store either stays open, or is reopened before every call, which the suite itself never does.
 
-use std::future::Future;
+use std::any::TypeId;
+use std::future::{Future, Ready};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -101,18 +102,23 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     runtime.expect("a runtime of one thread").block_on(future)
 }
 
+/// Whether a case is openraft's own, and not the placeholder for one that this version lacks.
+pub(crate) fn exists<L, M, F: 'static>(_case: impl Fn(L, M) -> F) -> bool {
+    TypeId::of::<F>() != TypeId::of::<Ready<io::Result<()>>>()
+}
+
 /// Runs every named case of a suite, and `transfer_snapshot`, which makes its stores itself.
 macro_rules! run_cases {
     ($builder:ident, $suite:ty: $($case:ident),* $(,)?) => {{
         let mut tally = $crate::outcome::Tally::default();
-        $(tally.run(stringify!($case), || {
+        $(if $crate::suite::exists(<$suite>::$case) { tally.run(stringify!($case), || {
             $crate::suite::block_on(async {
                 let (held, log, machine) = $builder.make().await.map_err(|e| e.to_string())?;
                 let result = <$suite>::$case(log, machine).await.map_err(|e| e.to_string());
                 drop(held);
                 Ok(result?)
             })
-        });)*
+        }); })*
         tally.run("transfer_snapshot", || {
             let suite = <$suite>::transfer_snapshot(&$builder);
             Ok($crate::suite::block_on(suite).map_err(|e| e.to_string())?)

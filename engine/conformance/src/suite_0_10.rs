@@ -1,6 +1,8 @@
 //! Runs openraft 0.10's test suite case by case, on a real disk, with or without a restart before every call.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::future::{Ready, ready};
 use std::io;
 use std::ops::{RangeBounds, RangeInclusive};
 
@@ -8,7 +10,7 @@ use openraft_0_10 as openraft;
 
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
+use openraft::type_config::alias::{EntryOf, LogIdOf, NodeIdOf, NodeOf, VoteOf};
 use openraft::{LogState, OptionalSend, RaftLogReader, RaftTypeConfig, StorageError};
 
 use crate::outcome::Tally;
@@ -32,6 +34,31 @@ impl<S> Ten for S where
         >
 {
 }
+
+/// Names the membership type of a configuration, which 0.10.0-alpha.37 does not have as an associated type.
+#[doc(hidden)]
+pub trait HasMembership {
+    /// The type.
+    type Members;
+}
+
+type MembershipOf<C> = openraft::Membership<NodeIdOf<C>, NodeOf<C>>;
+
+const _: () = {
+    // If openraft has a `MembershipOf`, this import shadows the one above.
+    use openraft::type_config::alias::*;
+
+    impl<C: RaftTypeConfig> HasMembership for C
+    where
+        DOf<C>: Sized,
+    {
+        type Members = MembershipOf<C>;
+    }
+};
+
+/// openraft's suite builds a membership from a map of nodes.
+pub(crate) type Members<C> = <C as HasMembership>::Members;
+pub(crate) type Nodes<C> = BTreeMap<NodeIdOf<C>, NodeOf<C>>;
 
 type Machines<S> = <S as Subject>::Machine;
 type Configs<S> = <S as Subject>::Config;
@@ -135,20 +162,42 @@ impl<S: Ten> RaftLogStorage<Configs<S>> for Tested<S> {
 
 type Cases<S> = Suite<Configs<S>, Tested<S>, Machines<S>, Builder<S>, Held<S>>;
 
+/// Placeholders for the cases that 0.10.0-alpha.37 lacks. In later versions the suite's own methods take precedence.
+trait LaterCases<L, M> {
+    fn get_initial_state_last_log_lt_sm_past_snapshot(_: L, _: M) -> Ready<io::Result<()>> {
+        ready(Err(io::ErrorKind::Unsupported.into()))
+    }
+
+    fn get_initial_state_sm_lt_purged(_: L, _: M) -> Ready<io::Result<()>> {
+        ready(Err(io::ErrorKind::Unsupported.into()))
+    }
+}
+
+impl<S: Ten> LaterCases<Tested<S>, Machines<S>> for Cases<S> {}
+
 /// Runs the suite without restarts.
 #[deprecated(note = "use `run` with `Restarts::Never`")]
-pub fn plain<S: Ten>(subject: S) -> Tally {
+pub fn plain<S: Ten>(subject: S) -> Tally
+where
+    Members<S::Config>: From<Nodes<S::Config>>,
+{
     run(subject, Restarts::Never)
 }
 
 /// Runs the suite with a restart before every call.
 #[deprecated(note = "use `run` with `Restarts::EveryCall`")]
-pub fn reopened<S: Ten>(subject: S) -> Tally {
+pub fn reopened<S: Ten>(subject: S) -> Tally
+where
+    Members<S::Config>: From<Nodes<S::Config>>,
+{
     run(subject, Restarts::EveryCall)
 }
 
 /// Runs the suite; each case gets a store of its own.
-pub fn run<S: Ten>(subject: S, restarts: Restarts) -> Tally {
+pub fn run<S: Ten>(subject: S, restarts: Restarts) -> Tally
+where
+    Members<S::Config>: From<Nodes<S::Config>>,
+{
     let builder = Builder { subject, restarts };
     run_cases!(builder, Cases<S>:
         last_membership_in_log_initial,
@@ -167,6 +216,8 @@ pub fn run<S: Ten>(subject: S, restarts: Restarts) -> Tally {
         get_initial_state_with_state,
         get_initial_state_last_log_gt_sm,
         get_initial_state_last_log_lt_sm,
+        get_initial_state_last_log_lt_sm_past_snapshot,
+        get_initial_state_sm_lt_purged,
         get_initial_state_inverted_log_order,
         get_initial_state_conflict_at_same_index,
         get_initial_state_log_ids,
