@@ -444,6 +444,23 @@ pub enum Error {
         /// The group.
         group: GroupId,
     },
+    /// A node was started as a new one or as a replacement, but it already has a store.
+    #[error(
+        "the directory already holds a store, which was not changed; start the node as a restart, or, if the store is unusable, move it aside and start a replacement"
+    )]
+    StoreExists,
+    /// An adapter was given another codec or kind of node id than the group was written with. Nothing was changed.
+    #[error(
+        "group {group} was written with {stored}, but is opened with {offered}; open it as it was written"
+    )]
+    WrongEncoding {
+        /// The group.
+        group: GroupId,
+        /// What the group was written with.
+        stored: String,
+        /// What it was opened with.
+        offered: String,
+    },
     /// An in-flight limit was reached. Nothing was written.
     #[error(
         "overloaded: {reason} ({in_flight} bytes in flight); nothing was written; try again when some have completed"
@@ -587,6 +604,8 @@ impl Error {
             | Self::StaleHandle { .. }
             | Self::GroupExists { .. }
             | Self::GroupInUse { .. }
+            | Self::StoreExists
+            | Self::WrongEncoding { .. }
             | Self::InvalidOption { .. } => ErrorKind::InvalidRequest,
             Self::NotAStore { .. }
             | Self::CreationIncomplete

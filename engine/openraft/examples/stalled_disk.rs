@@ -57,7 +57,7 @@ async fn serve(dir: &Path, id: u64) -> Result<()> {
             println!("node {id} leaves the cluster: {why}");
             return Ok(());
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 

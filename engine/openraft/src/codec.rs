@@ -1,4 +1,4 @@
-//! Chooses the encoding of a payload, and decodes any of them.
+//! The default codec. It chooses the encoding of a payload, and decodes any of them.
 //!
 //! There are two formats. Every release reads MessagePack, but it loses some values (`Some(None)`) and inflates a
 //! `Vec<u8>` by half. The exact format ([`format`]) holds the whole serde data model, and a store must have
@@ -98,6 +98,25 @@ where
         Normal(D),
     }
     Policy::of(engine).check::<Payload<D>>(&Payload::Normal(command))
+}
+
+/// As [`check_command`], for a whole payload or entry.
+pub(crate) fn check<V: Vfs, T: Serialize + DeserializeOwned>(
+    engine: &Engine<V>,
+    value: &T,
+) -> io::Result<u64> {
+    Policy::of(engine).check::<T>(value)
+}
+
+/// As [`check_command`], for an entry of another codec.
+pub(crate) fn check_size<V: Vfs>(engine: &Engine<V>, bytes: u64) -> io::Result<u64> {
+    let limit = engine.max_entry_bytes();
+    if bytes > limit { Err(Refusal::TooLarge { bytes, limit }.into()) } else { Ok(bytes) }
+}
+
+/// Encodes a value that is not stored. Strings and bytes appear in it unchanged.
+pub(crate) fn encode_message<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Vec<u8>> {
+    Policy { prefer_exact: true, max_bytes: u64::MAX }.encode(value)
 }
 
 /// Every encoding that a store may have chosen for a value, to match against a stored checksum. Changes nothing.

@@ -1,18 +1,22 @@
 //! One Raft group, independent of the openraft version: how its ids are stored, and how its log is read.
 //!
-//! openraft counts indexes from 0 and the engine from 1, so an entry is stored at its index plus one. The leader's node
-//! id is stored as the entry's leader tag. Snapshots live in a second engine group, whose number has the highest bit set.
+//! openraft counts indexes from 0 and the engine from 1, so an entry is stored at its index plus one. The number of
+//! the leader's node id (see `node_ids`) is stored as the entry's leader tag.
+//! Snapshots live in a second engine group, whose number has the highest bit set.
 
 mod commit;
+mod encoding;
+mod node_ids;
 mod repair;
 mod snapshot;
 mod vote;
 mod write;
 
+use std::any::Any;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use seawall::vfs::Vfs;
 use seawall::{
@@ -20,11 +24,13 @@ use seawall::{
     LogId, Result, SnapshotOwner,
 };
 
+use crate::entries::AnyCodec;
+use crate::records::Changes;
 use crate::retry::retry;
 use commit::CommitIndex;
-pub(crate) use repair::encodings;
-pub(crate) use vote::Ballot;
-use vote::Leadership;
+pub use node_ids::node_number;
+pub(crate) use node_ids::{NodeIds, encode_id};
+use vote::{Ballot, Leadership};
 pub(crate) use write::durable;
 
 /// The most bytes of entries in one replication message.
@@ -87,6 +93,25 @@ pub(crate) fn io_error(e: Error) -> io::Error {
     io::Error::new(kind, e)
 }
 
+pub(crate) fn invalid_data(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
+}
+
+/// The value, if the two types are the same.
+pub(crate) fn cast<A: 'static, B: 'static>(value: A) -> Option<B> {
+    (&mut Some(value) as &mut dyn Any).downcast_mut::<Option<B>>()?.take()
+}
+
+/// Creates an engine group if it is missing.
+fn create<V: Vfs>(engine: &Engine<V>, id: GroupId, part: Part) -> Result<()> {
+    // A snapshot group never votes, so in a replacement store it has nothing to catch up with.
+    match if part == Part::Snapshots { engine.create_new_group(id) } else { engine.create_group(id) } {
+        Err(Error::GroupExists { .. }) if part == Part::Snapshots => engine.never_votes(id),
+        Err(Error::GroupExists { .. }) => Ok(()),
+        other => other,
+    }
+}
+
 /// An engine group that only this handle writes to.
 pub(crate) struct Group<V: Vfs> {
     pub(crate) engine: Arc<Engine<V>>,
@@ -98,6 +123,11 @@ pub(crate) struct Group<V: Vfs> {
     /// The stored index up to which the adapter purged on a full disk, while openraft believes that it still has
     /// those entries. Otherwise 0.
     released: AtomicU64,
+    pub(crate) node_ids: NodeIds,
+    /// `None` for the default codec.
+    pub(crate) codec: Option<AnyCodec>,
+    /// The application's records that go with the next write.
+    pub(crate) staged: Mutex<Changes>,
     _claim: Claim,
 }
 
@@ -109,31 +139,48 @@ impl<V: Vfs> Drop for Group<V> {
 
 impl<V: Vfs> Group<V> {
     /// Opens one part of a Raft group, and creates it if it is new.
-    pub(crate) fn open(engine: &Arc<Engine<V>>, group: u64, part: Part) -> Result<Arc<Self>> {
+    pub(crate) fn open(engine: &Arc<Engine<V>>, group: u64, part: Part) -> Result<Self> {
         if group & SNAPSHOTS != 0 {
             let why = "must be below 2^63: the highest bit marks the groups that hold snapshots";
             return Err(Error::InvalidOption { option: "group", why });
         }
         let id = GroupId(if part == Part::Snapshots { group | SNAPSHOTS } else { group });
         let claim = engine.claim(id)?;
-        // A snapshot group never votes, so in a replacement store it has nothing to catch up with.
-        match if part == Part::Snapshots { engine.create_new_group(id) } else { engine.create_group(id) } {
-            Err(Error::GroupExists { .. }) if part == Part::Snapshots => engine.never_votes(id)?,
-            Ok(()) | Err(Error::GroupExists { .. }) => {}
-            Err(e) => return Err(e),
-        }
+        create(engine, id, part)?;
         let incarnation = engine.group(id)?.incarnation;
         let (commit, (leadership, released)) =
             (CommitIndex::new(engine, id, incarnation), Default::default());
-        Ok(Arc::new(Self {
+        Ok(Self {
             engine: engine.clone(),
             id,
             incarnation,
             commit,
             leadership,
             released,
+            node_ids: NodeIds::default(),
+            codec: None,
+            staged: Mutex::default(),
             _claim: claim,
-        }))
+        })
+    }
+
+    /// Sets the type of the node ids, this node's encoded id if it is known, and the codec.
+    pub(crate) fn configure<N: 'static>(
+        &mut self,
+        own: Option<&[u8]>,
+        codec: Option<AnyCodec>,
+    ) -> Result<()> {
+        (self.node_ids, self.codec) = (NodeIds::load::<N, V>(&self.engine, self.id, own)?, codec);
+        Ok(())
+    }
+
+    /// The engine group that holds this Raft group's snapshots.
+    pub(crate) fn snapshot_group(&self) -> GroupId {
+        GroupId(self.id.0 | SNAPSHOTS)
+    }
+
+    pub(crate) fn create_snapshot_group(&self) -> Result<()> {
+        create(&self.engine, self.snapshot_group(), Part::Snapshots)
     }
 
     /// Fails if the group was removed since it was opened.
@@ -147,7 +194,7 @@ impl<V: Vfs> Group<V> {
 
     /// The id of the snapshot that `Snapshots` has stored for this group. An error if the application does not use it.
     fn snapshot_id(&self) -> Result<Option<LogId>> {
-        Ok(self.engine.snapshot(GroupId(self.id.0 | SNAPSHOTS))?.map(|pointer| pointer.id))
+        Ok(self.engine.snapshot(self.snapshot_group())?.map(|pointer| pointer.id))
     }
 
     /// The id of an entry. It is known even if the payload is corrupt.
@@ -188,11 +235,15 @@ impl<V: Vfs> Group<V> {
     /// As many entries from `start` on as fit one replication message.
     pub(crate) async fn read_for_replication(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let [from, to] = [start, end].map(|index| Index(index.saturating_add(1)));
-        let entries = retry(|| self.read_stored(from, to, MESSAGE_BYTES)).await?;
+        let entries = retry(|| self.read_message(from, to)).await?;
         if let Some(last) = entries.last() {
             self.before_replicating(last.id).await?;
         }
         Ok(entries)
+    }
+
+    pub(crate) fn read_message(&self, from: Index, to: Index) -> io::Result<Vec<Entry>> {
+        self.read_stored(from, to, MESSAGE_BYTES)
     }
 
     fn read_stored(&self, from: Index, to: Index, max_bytes: u64) -> io::Result<Vec<Entry>> {

@@ -1,9 +1,9 @@
-//! A [`seawall`] store as the log storage of openraft. Module `v0_9` is for openraft 0.9 (feature `v0_9`, on by
-//! default), and module `v0_10` for the pinned alpha of 0.10 (feature `v0_10`).
+//! A [`seawall`] store as the log storage of openraft. Module `v0_10` is for openraft 0.10 (feature `v0_10`), and module
+//! `v0_9` for openraft 0.9 (feature `v0_9`, on by default).
 //!
-//! All Raft groups of a process share one store and its fsyncs. Call [`Node::create`] once in the life of a node and
-//! [`Node::open`] at each start. Then open a `Log` for each group, and `Snapshots` for its state machine. Call
-//! [`Node::check_command`] before each proposal. The adapter needs a tokio runtime with timers.
+//! All Raft groups of a process share one store and its fsyncs. Call [`Node::start`] at each start. Then open a `Log` for
+//! each group, and `Snapshots` for its state machine. Call `Log::check_command` before each proposal. The adapter needs a
+//! tokio runtime with timers.
 //!
 //! | openraft requires | the adapter |
 //! | --- | --- |
@@ -16,12 +16,12 @@
 //! | `save_committed` is cheap | writes the index with the next batch, or after 50 ms |
 //! | no stale read after a restart | reports the node's own committed vote as uncommitted, which forces an election |
 //! | no hole and no short read | reads one consistent view with [`Engine::read_present`] |
-//! | a group with corrupt data does not vote | returns [`Error::Blocked`] until `Log::repair` or `Snapshots::save` |
-//! | a node that lost its store does not vote | returns [`Error::Recovering`] until `Log::catch_up` has seen its tokens |
+//! | a group with corrupt data does not vote | returns [`Error::Blocked`] until `Log::repair_from` has repaired it |
+//! | a node that lost its store does not vote | returns [`Error::Recovering`] until `Log::rejoin` has caught up |
 //!
 //! openraft stops a group at its first storage error. The adapter therefore retries a lack of file descriptors for
 //! 30 s, and an append on a full disk for 3 s. With 0.10 the source of an error is the [`seawall::Error`]; 0.9 keeps
-//! only its text. The package's README describes how to recover from corruption and from a full disk.
+//! only its text. The manual describes how to recover from corruption and from a full disk.
 #![deny(missing_docs)]
 #![cfg_attr(
     not(any(feature = "v0_9", feature = "v0_10")),
@@ -29,9 +29,14 @@
 )]
 
 mod codec;
+mod entries;
 mod group;
+mod peer;
+mod records;
 mod retry;
+mod start;
 mod transfer;
+mod transport;
 #[cfg(feature = "v0_10")]
 pub mod v0_10;
 #[cfg(feature = "v0_9")]
@@ -48,18 +53,26 @@ use seawall::{CreateOptions, Engine, Error, Feature, Identity, Options, Recovery
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use entries::Codec;
+pub use group::node_number;
+pub use records::Records;
 /// The engine, whose options, reports and errors appear in this crate's API.
 pub use seawall;
+pub use start::Intent;
 pub use transfer::{Parcel, Transfer};
+pub use transport::Transport;
 
 /// The store of one process, shared by all of its groups.
 #[derive(Clone)]
 pub struct Node<V: Vfs = OsVfs> {
     engine: Arc<Engine<V>>,
+    /// The encoded Raft id, if the store was opened with one.
+    id: Option<Arc<[u8]>>,
 }
 
 impl Node {
-    /// Creates the store of a new node in a directory that is missing or empty. Give it the node's Raft id.
+    /// Creates the store of a new node in a directory that is missing or empty. Give it the [number](node_number) of
+    /// the node's Raft id. Most applications call [`Node::start`] instead.
     ///
     /// Call this once in the life of a node. A node that lost its store must get a
     /// [replacement](CreateOptions::replacement), or it could vote twice in one term.
@@ -96,24 +109,21 @@ impl<V: Vfs> Node<V> {
     pub fn open_in(vfs: V, cluster: u64, node: u64, options: Options) -> Result<(Self, RecoveryReport)> {
         let options = Options { expect: Some((cluster, node)), ..options };
         let (engine, report) = Engine::open_in(vfs, options)?;
-        Ok((Self { engine: Arc::new(engine) }, report))
+        Ok((Self { engine: Arc::new(engine), id: None }, report))
     }
 
     /// Checks a command before it is proposed. openraft cannot refuse an entry that the store does not take: it
     /// stops the group, and a client that retries then stops the next leader too.
     ///
-    /// This encodes and decodes the command in memory, and writes nothing.
+    /// This encodes and decodes the command in memory, and writes nothing. It assumes the default codec and openraft's own
+    /// entry type, whereas `Log::check_command` works with any.
     ///
     /// # Errors
     /// - [`io::ErrorKind::InvalidInput`] if the command is too large for an entry or would not be read back equal.
     /// - [`io::ErrorKind::StorageFull`] while the store [is low on space](Node::is_low_on_space), or has too little
     ///   for a command of this size.
     pub fn check_command<D: Serialize + DeserializeOwned>(&self, command: &D) -> io::Result<()> {
-        if !self.engine.has_room_for(codec::check_command(&self.engine, command)?) {
-            let message = "the disk is nearly full: take a snapshot and purge the log, or free some space";
-            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-        }
-        Ok(())
+        check_room(&self.engine, codec::check_command(&self.engine, command)?)
     }
 
     /// Whether the disk is nearly full. This turns true before appends are refused, and is cheap to call. While it is
@@ -151,4 +161,12 @@ impl<V: Vfs> Node<V> {
     pub fn engine(&self) -> &Arc<Engine<V>> {
         &self.engine
     }
+}
+
+fn check_room<V: Vfs>(engine: &Engine<V>, entry_bytes: u64) -> io::Result<()> {
+    if engine.has_room_for(entry_bytes) {
+        return Ok(());
+    }
+    let message = "the disk is nearly full: take a snapshot and purge the log, or free some space";
+    Err(io::Error::new(io::ErrorKind::StorageFull, message))
 }

@@ -3,6 +3,7 @@
 //! The engine does the transfer, and the application supplies the transport. This module provides the value that
 //! openraft passes around in place of a snapshot's bytes, and moves disk access off the runtime's worker threads.
 
+use std::fmt::Display;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,12 +11,14 @@ use std::task::{Context, Poll};
 
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Digest, Engine, Error, GroupId, Received, SnapshotReader, SnapshotReceiver, SnapshotSender};
+use seawall::{Digest, Engine, Error, GroupId, Received, SnapshotReader, SnapshotSender};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
 
 use crate::group::{Group, io_error};
 use crate::retry::retry_blocking;
+use crate::transport::{Push, Transport, pack, unpack};
 
 /// The `SnapshotData` of a state machine whose snapshots stay on disk. The files are kept while it exists.
 pub struct Parcel<V: Vfs = OsVfs>(Held<V>);
@@ -26,6 +29,26 @@ enum Held<V: Vfs> {
 }
 
 impl<V: Vfs> Parcel<V> {
+    /// The body of the network's `full_snapshot`: sends the chunks that the follower lacks, and returns openraft's
+    /// response. The follower answers with [`Transfer::serve`]. After an error or a crash, the next call resumes.
+    ///
+    /// # Errors
+    /// If the transport, the follower or a read fails.
+    pub async fn send<Vote: Serialize, Response: DeserializeOwned>(
+        &self,
+        vote: Vote,
+        mut follower: impl Transport,
+    ) -> io::Result<Response> {
+        let offer = pack(&Push::<()>::Offer, &self.manifest()?)?;
+        let (missing, _): (Vec<[u8; 32]>, _) = unpack(follower.call(offer).await?)?;
+        for hash in missing {
+            let chunk = self.chunk(hash).await?;
+            let ((), _) = unpack(follower.call(pack(&Push::<()>::Put, &chunk)?).await?)?;
+        }
+        let finish = pack(&Push::Finish(vote), &self.manifest()?)?;
+        Ok(unpack(follower.call(finish).await?)?.0)
+    }
+
     /// For the peer's [`Transfer::offer`] and [`Transfer::finish`].
     ///
     /// # Errors
@@ -55,8 +78,8 @@ impl<V: Vfs> Parcel<V> {
 
 /// Sends and receives the snapshots of one state machine. `M` is openraft's `SnapshotMeta`.
 ///
-/// The leader's `full_snapshot` makes three kinds of calls to the follower: [`offer`](Self::offer), [`put`](Self::put) for each
-/// missing chunk, [`finish`](Self::finish). After any error openraft calls it again, and the transfer resumes.
+/// The leader calls [`Parcel::send`], and the follower [`serve`](Self::serve). An application with its own protocol calls
+/// [`offer`](Self::offer), [`put`](Self::put) for each missing chunk, and [`finish`](Self::finish) instead.
 #[derive(Clone)]
 pub struct Transfer<M, V: Vfs = OsVfs> {
     group: Arc<Group<V>>,
@@ -90,30 +113,57 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
         Ok(Some(((self.decode_meta)(reader.membership())?, reader)))
     }
 
+    /// Answers one request of the leader's [`Parcel::send`]. Once the snapshot is complete, `install` must pass it with
+    /// the leader's vote to `Raft::install_full_snapshot`.
+    ///
+    /// # Errors
+    /// If the request is malformed, a chunk is corrupt, or a write or `install` fails. Report it to the leader.
+    pub async fn serve<Vote, Response, E, F>(
+        &self,
+        request: Vec<u8>,
+        install: impl FnOnce(Vote, M, Parcel<V>) -> F,
+    ) -> io::Result<Vec<u8>>
+    where
+        Vote: DeserializeOwned,
+        Response: Serialize,
+        E: Display,
+        F: Future<Output = Result<Response, E>>,
+    {
+        let (request, body): (Push<Vote>, _) = unpack(request)?;
+        match request {
+            Push::Offer => pack(&self.offer(body).await?, &[]),
+            Push::Put => self.put(body).await.and_then(|()| pack(&(), &[])),
+            Push::Finish(vote) => {
+                let (meta, parcel) = self.finish(body).await?;
+                pack(&install(vote, meta, parcel).await.map_err(|e| io::Error::other(e.to_string()))?, &[])
+            }
+        }
+    }
+
     /// The hashes of the chunks that this node lacks; none if it has a newer snapshot.
     ///
     /// # Errors
-    /// As [`SnapshotReceiver::offer`].
+    /// As [`seawall::SnapshotReceiver::offer`].
     pub async fn offer(&self, manifest: Vec<u8>) -> io::Result<Vec<[u8; 32]>> {
-        let missing = self.receive(move |receiver| receiver.offer(&manifest)).await?;
+        let missing = self.group.receive(move |receiver| receiver.offer(&manifest)).await?;
         Ok(missing.iter().flatten().map(|part| part.hash.0).collect())
     }
 
     /// Stores a chunk. Durable on return.
     ///
     /// # Errors
-    /// As [`SnapshotReceiver::put`].
+    /// As [`seawall::SnapshotReceiver::put`].
     pub async fn put(&self, chunk: Vec<u8>) -> io::Result<()> {
-        self.receive(move |receiver| receiver.put(&chunk)).await.map(drop)
+        self.group.receive(move |receiver| receiver.put(&chunk)).await.map(drop)
     }
 
     /// The snapshot to pass to `Raft::install_full_snapshot`. If this node has a newer snapshot, that one is returned:
     /// openraft then installs nothing and answers the leader.
     ///
     /// # Errors
-    /// As [`SnapshotReceiver::finish`].
+    /// As [`seawall::SnapshotReceiver::finish`].
     pub async fn finish(&self, manifest: Vec<u8>) -> io::Result<(M, Parcel<V>)> {
-        match self.receive(move |receiver| receiver.finish(&manifest)).await? {
+        match self.group.receive(move |receiver| receiver.finish(&manifest)).await? {
             Some(received) => Ok((
                 (self.decode_meta)(&received.spec().membership)?,
                 Parcel(Held::Received(Box::new(received))),
@@ -125,11 +175,13 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
     /// For `install_snapshot`: makes it the stored snapshot, unless that is newer. Durable on return.
     ///
     /// # Errors
-    /// As [`SnapshotReceiver::install`], or if the parcel did not come from this node's [`finish`](Self::finish).
+    /// As [`seawall::SnapshotReceiver::install`], or if the parcel did not come from this node's [`finish`](Self::finish).
     pub async fn install(&self, parcel: Parcel<V>) -> io::Result<()> {
         let own = (self.group.engine.identity(), self.group.id);
         match parcel.0 {
-            Held::Received(received) => self.receive(|receiver| receiver.install(*received)).await.map(drop),
+            Held::Received(received) => {
+                self.group.receive(|receiver| receiver.install(*received)).await.map(drop)
+            }
             Held::Stored(sender) if (sender.spec().identity, sender.spec().group) == own => Ok(()),
             Held::Stored(_) => Err(not_streamed()),
         }
@@ -140,19 +192,9 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
         let opened = retry_blocking(|| if_any(open(&self.group.engine, self.group.id)))?;
         self.group.status().map(|_| opened)
     }
-
-    /// `None` if a newer snapshot is stored.
-    async fn receive<T: Send + 'static>(
-        &self,
-        step: impl FnOnce(SnapshotReceiver<'_, V>) -> seawall::Result<T> + Send + 'static,
-    ) -> io::Result<Option<T>> {
-        self.group.status()?;
-        let group = self.group.clone();
-        if_any(tokio::task::spawn_blocking(move || step(group.engine.snapshot_receiver(group.id))).await?)
-    }
 }
 
-fn if_any<T>(result: seawall::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn if_any<T>(result: seawall::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(Error::NoSnapshot { .. } | Error::StaleSnapshot { .. }) => Ok(None),
         other => other.map(Some).map_err(io_error),

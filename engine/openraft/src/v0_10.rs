@@ -1,10 +1,11 @@
-//! The adapter for openraft 0.10, pinned to one alpha.
+//! The adapter for openraft 0.10, from 0.10.0-alpha.37 on.
 //!
 //! This module translates openraft's types. The [crate documentation](crate) describes the behavior.
 
 mod callback;
+mod types;
 
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 use std::io;
 use std::marker::PhantomData;
 use std::ops::{Range, RangeBounds};
@@ -15,46 +16,29 @@ use openraft_0_10 as openraft;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
-use openraft::vote::{RaftLeaderId, RaftVote, leader_id_adv, leader_id_std};
-use openraft::{LogId, LogState, OptionalSend, RaftLogReader, RaftTypeConfig};
+use openraft::vote::{RaftLeaderId, RaftVote};
+use openraft::{LogState, OptionalSend, RaftLogReader, RaftTypeConfig};
+use seawall::Lost;
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Engine, Entry, Lost};
 
-use crate::group::{Ballot, Group, Id, Part, encodings, entry};
+use crate::entries::{self, Codec};
+use crate::group::{Group, Id, Part};
 use crate::retry::retry;
-use crate::{Node, Transfer, codec};
-
-/// The leader in a log id. It is implemented for both of openraft's own kinds.
-pub trait Leader {
-    /// Whether a term has one leader at most.
-    const ONE_A_TERM: bool;
-
-    /// The term, and the node id or 0 if this kind has none.
-    fn numbers(&self) -> (u64, u64);
-}
-
-impl Leader for leader_id_adv::LeaderId<u64, u64> {
-    const ONE_A_TERM: bool = false;
-
-    fn numbers(&self) -> (u64, u64) {
-        (self.term, self.node_id)
-    }
-}
-
-impl Leader for leader_id_std::CommittedLeaderId<u64> {
-    const ONE_A_TERM: bool = true;
-
-    fn numbers(&self) -> (u64, u64) {
-        (self.term, 0)
-    }
-}
+use crate::{Node, Records, Transfer, Transport, codec};
+pub use types::Leader;
+use types::{Of, log_id, numbers, position};
 
 type Committed<C> = <<C as RaftTypeConfig>::LeaderId as RaftLeaderId>::Committed;
 type Payload<C> = <C as RaftTypeConfig>::Payload;
 
-/// What this adapter needs of a type configuration: `u64` terms and node ids, openraft's own entry type and
-/// one of its two kinds of leader ids.
+/// What this adapter needs of a type configuration: `u64` terms, and one of openraft's two kinds of leader id. Node ids
+/// and entries can have any type.
+pub trait AnyConfig: RaftTypeConfig<Term = u64, LeaderId: RaftLeaderId<Committed: Leader>> {}
+
+impl<C: RaftTypeConfig<Term = u64, LeaderId: RaftLeaderId<Committed: Leader>>> AnyConfig for C {}
+
+/// An [`AnyConfig`] with `u64` node ids and openraft's own entry type.
 pub trait Config:
     RaftTypeConfig<
         Term = u64,
@@ -75,30 +59,6 @@ impl<C> Config for C where
 {
 }
 
-fn numbers<C: Config>(id: &LogIdOf<C>) -> Id {
-    let (term, node) = id.committed_leader_id().numbers();
-    Id { index: id.index(), term, node }
-}
-
-fn log_id<C: Config>(id: Id) -> LogIdOf<C> {
-    LogId::new(C::LeaderId::new(id.term, id.node).to_committed(), id.index)
-}
-
-fn encode<C: Config, V: Vfs>(engine: &Engine<V>, entries: &[C::Entry]) -> io::Result<Vec<Entry>> {
-    let one = |e: &C::Entry| {
-        Ok(entry(numbers::<C>(&e.log_id), e.get_membership().is_some(), codec::encode(engine, &e.payload)?))
-    };
-    entries.iter().map(one).collect()
-}
-
-fn encodings_of<C: Config>(entry: &C::Entry) -> Vec<Entry> {
-    encodings(numbers::<C>(&entry.log_id), entry.get_membership().is_some(), &entry.payload)
-}
-
-fn decode<C: Config>(entry: &Entry) -> io::Result<C::Entry> {
-    Ok(openraft::Entry { log_id: log_id::<C>(Id::of(entry)), payload: codec::decode(&entry.data)? })
-}
-
 /// The log storage of one Raft group.
 ///
 /// A clone is the same log. Keep one to repair the group after openraft has stopped.
@@ -108,17 +68,83 @@ pub struct Log<C, V: Vfs = OsVfs> {
     config: PhantomData<fn() -> C>,
 }
 
-impl<C: Config, V: Vfs> Log<C, V> {
-    /// Opens the log of a group, and creates it if it is new.
+impl<C: AnyConfig, V: Vfs> Log<C, V> {
+    /// Opens the log of a group with the default codec, and creates it if it is new.
     ///
     /// # Errors
-    /// [`seawall::Error::GroupInUse`] while another `Log` of the group or one of its readers exists.
-    /// [`seawall::Error::InvalidOption`] if `group` is 2^63 or more. Any error of a write.
+    /// - [`seawall::Error::WrongEncoding`] if it was written with another codec or kind of node id. Nothing is changed.
+    /// - [`seawall::Error::GroupInUse`] while another `Log` of the group or one of its readers exists.
+    /// - [`seawall::Error::InvalidOption`] if `group` is 2^63 or more. Any error of a write.
     pub fn open(node: &Node<V>, group: u64) -> seawall::Result<Self> {
-        Ok(Self { group: Group::open(&node.engine, group, Part::Log)?, config: PhantomData })
+        Ok(Self { group: entries::open::<Of<C>, V>(node, group, None)?, config: PhantomData })
     }
 
-    /// In a replacement store that has not caught up, the token that the other nodes must commit next, as a string
+    /// Like [`Log::open`], with the application's own codec. A log keeps the codec that it was created with.
+    ///
+    /// # Errors
+    /// As [`Log::open`]. The codec is also wrong if it cannot decode the last entry.
+    pub fn open_with(node: &Node<V>, group: u64, codec: impl Codec<C::Entry>) -> seawall::Result<Self> {
+        Ok(Self {
+            group: entries::open::<Of<C>, V>(node, group, Some(Box::new(codec)))?,
+            config: PhantomData,
+        })
+    }
+
+    /// Checks a command before it is proposed, with this log's codec and entry type.
+    ///
+    /// # Errors
+    /// As [`Node::check_command`].
+    pub fn check_command(&self, command: &C::D) -> io::Result<()>
+    where
+        C::D: Clone,
+    {
+        // Only a leader accepts a command, and its vote has the id that the entry will get.
+        let Some(vote) = self.group.ballot(&self.group.status()?)? else { return Ok(()) };
+        let id = log_id::<C>(&self.group.node_ids, Id { index: u64::MAX, term: u64::MAX, node: vote.node })?;
+        self.group.check_entry::<Of<C>>(&C::Entry::new_normal(id, command.clone()))
+    }
+
+    /// The application's own records, which can be written atomically with this log.
+    #[must_use]
+    pub fn records(&self) -> Records<V> {
+        Records(self.group.clone())
+    }
+
+    /// Lets a replacement catch up with a peer, which answers with [`Log::serve`]. For any other store it returns at once,
+    /// so call it at every start. It may store the peer's snapshot, so load the state machine only afterwards.
+    ///
+    /// # Errors
+    /// If the transport, the peer or a write fails. Call it again, with any peer, to resume.
+    pub async fn rejoin(&self, peer: impl Transport) -> io::Result<()> {
+        self.group.rejoin::<Of<C>>(peer).await
+    }
+
+    /// Repairs all [known corruption](Log::lost) from a peer, which answers with [`Log::serve`]. The group's Raft must not
+    /// be running. If entries are not enough it stores the peer's snapshot, so load the state machine only afterwards.
+    ///
+    /// # Errors
+    /// If the transport or the peer fails, or if the peer has neither matching entries nor a snapshot that covers them.
+    pub async fn repair_from(&self, peer: impl Transport) -> io::Result<()> {
+        self.group.repair_from::<Of<C>>(peer).await
+    }
+
+    /// Answers one request of a peer's [`Log::rejoin`] or [`Log::repair_from`].
+    ///
+    /// `commit` must have the cluster commit any command that contains the given string, and return the entry's index.
+    /// Entries are sent decoded, and a replacement gets only those that this node knows to be committed.
+    ///
+    /// # Errors
+    /// If the request is malformed, or a read or `commit` fails. Report it to the peer.
+    pub async fn serve<E: Display, F: Future<Output = Result<u64, E>>>(
+        &self,
+        request: Vec<u8>,
+        commit: impl FnOnce(String) -> F,
+    ) -> io::Result<Vec<u8>> {
+        self.group.serve::<Of<C>, E, F>(request, commit).await
+    }
+
+    /// For an application that does not use [`Log::rejoin`]: in a replacement store that has not caught up, the token
+    /// that the other nodes must commit next, as a string
     /// inside a command. `Raft::new` fails until this is `None`.
     ///
     /// # Errors
@@ -133,7 +159,7 @@ impl<C: Config, V: Vfs> Log<C, V> {
     /// # Errors
     /// As [`seawall::Engine::catch_up`].
     pub fn catch_up(&self, committed: &[C::Entry]) -> io::Result<()> {
-        self.group.catch_up(encode::<C, V>(&self.group.engine, committed)?)
+        self.group.catch_up(self.group.encode_committed::<Of<C>>(committed)?)
     }
 
     /// The corruption that has been found in the group's log or snapshot. The group refuses votes and entries until
@@ -152,10 +178,10 @@ impl<C: Config, V: Vfs> Log<C, V> {
     /// Repairs a corrupt entry with a peer's copy. Durable on return. Returns `false` if the entry is intact.
     ///
     /// # Errors
-    /// If the copy does not match the stored checksum, or the write fails. A command that does not always serialize to
-    /// the same bytes, such as a `HashMap`, may never match: save a peer's snapshot and `purge` up to it instead.
+    /// If the copy does not match the stored checksum, or the write fails. An entry that is not always encoded to
+    /// the same bytes, such as one with a `HashMap`, may never match: [`Log::repair_from`] then uses a snapshot.
     pub fn repair(&self, entry: &C::Entry) -> io::Result<bool> {
-        self.group.repair(&[encodings_of::<C>(entry)])
+        self.group.repair(&self.group.encodings::<Of<C>>(std::slice::from_ref(entry))?)
     }
 
     /// Like [`Log::repair`] for each entry, but copies each affected segment once instead of once for each entry.
@@ -163,35 +189,39 @@ impl<C: Config, V: Vfs> Log<C, V> {
     /// # Errors
     /// As [`Log::repair`]. The entries before the one that failed are repaired.
     pub fn repair_all(&self, entries: &[C::Entry]) -> io::Result<()> {
-        self.group.repair(&entries.iter().map(encodings_of::<C>).collect::<Vec<_>>()).map(drop)
+        self.group.repair(&self.group.encodings::<Of<C>>(entries)?).map(drop)
+    }
+
+    fn log_id(&self, id: Option<Id>) -> io::Result<Option<LogIdOf<C>>> {
+        id.map(|id| log_id::<C>(&self.group.node_ids, id)).transpose()
     }
 }
 
-impl<C: Config, V: Vfs> RaftLogReader<C> for Log<C, V> {
+impl<C: AnyConfig, V: Vfs> RaftLogReader<C> for Log<C, V> {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> io::Result<Vec<C::Entry>> {
-        self.group.read(range).await?.iter().map(decode::<C>).collect()
+        self.group.decode_all::<Of<C>>(&self.group.read(range).await?)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {
-        let found = self.group.vote()?;
-        let vote = |b: Ballot| C::Vote::from_leader_id(C::LeaderId::new(b.term, b.node), b.committed);
-        Ok(found.map(vote))
+        let Some(ballot) = self.group.vote()? else { return Ok(None) };
+        let leader = C::LeaderId::new(ballot.term, self.group.node_ids.id(ballot.node)?);
+        Ok(Some(C::Vote::from_leader_id(leader, ballot.committed)))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<C::Entry>> {
-        self.group.read_for_replication(start, end).await?.iter().map(decode::<C>).collect()
+        self.group.decode_all::<Of<C>>(&self.group.read_for_replication(start, end).await?)
     }
 }
 
-impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
+impl<C: AnyConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
         let (purged, last) = self.group.state()?;
-        Ok(LogState { last_purged_log_id: purged.map(log_id::<C>), last_log_id: last.map(log_id::<C>) })
+        Ok(LogState { last_purged_log_id: self.log_id(purged)?, last_log_id: self.log_id(last)? })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -200,17 +230,17 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
         let leader = vote.leader_id();
-        let ballot = Ballot { term: leader.term(), node: *leader.node_id(), committed: vote.is_committed() };
-        self.group.save_vote(ballot.stored(Committed::<C>::ONE_A_TERM)).await
+        let ballot = self.group.new_ballot(leader.term(), leader.node_id(), vote.is_committed())?;
+        self.group.save_vote(ballot, Committed::<C>::ONE_A_TERM).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {
         let Some(id) = committed else { return Ok(()) };
-        self.group.save_committed(numbers::<C>(&id)).await
+        self.group.save_committed(position::<C>(&id)).await
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<C>>> {
-        Ok(self.group.committed()?.map(log_id::<C>))
+        self.log_id(self.group.committed()?)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> io::Result<()>
@@ -220,7 +250,7 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     {
         let (entries, group): (Vec<_>, _) = (entries.into_iter().collect(), &self.group);
         let append = async move {
-            let encoded = retry(move || encode::<C, V>(&group.engine, &entries)).await?;
+            let encoded = retry(move || group.encode::<Of<C>>(&entries)).await?;
             group.append(&encoded).await
         };
         callback::complete(callback, append.await)
@@ -231,7 +261,7 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     }
 
     async fn purge(&mut self, log_id: LogIdOf<C>) -> io::Result<()> {
-        self.group.purge(numbers::<C>(&log_id)).await
+        self.group.purge(numbers::<C>(&self.group.node_ids, &log_id)?).await
     }
 }
 
@@ -245,13 +275,13 @@ pub struct Snapshots<C, V: Vfs = OsVfs> {
     config: PhantomData<fn() -> C>,
 }
 
-impl<C: Config, V: Vfs> Snapshots<C, V> {
+impl<C: AnyConfig, V: Vfs> Snapshots<C, V> {
     /// Opens the snapshots of a group.
     ///
     /// # Errors
     /// As [`Log::open`].
     pub fn open(node: &Node<V>, group: u64) -> seawall::Result<Self> {
-        Ok(Self { group: Group::open(&node.engine, group, Part::Snapshots)?, config: PhantomData })
+        Ok(Self { group: Group::open(&node.engine, group, Part::Snapshots)?.into(), config: PhantomData })
     }
 
     /// Stores a snapshot that was built here or received from a peer, in place of an older or a corrupt one. Blocks
@@ -261,7 +291,7 @@ impl<C: Config, V: Vfs> Snapshots<C, V> {
     /// If the write fails. A lack of file descriptors is retried first.
     pub fn save(&self, meta: &SnapshotMetaOf<C>, content: &[u8]) -> io::Result<bool> {
         let header = codec::encode_portable(&self.group.engine, meta)?;
-        self.group.save_snapshot_bytes(meta.last_log_id.as_ref().map(numbers::<C>), &header, content)
+        self.group.save_snapshot_bytes(meta.last_log_id.as_ref().map(position::<C>), &header, content)
     }
 
     /// For snapshots that are too large for memory or for one message.
@@ -280,7 +310,7 @@ impl<C: Config, V: Vfs> Snapshots<C, V> {
         write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
     ) -> io::Result<bool> {
         let header = codec::encode_portable(&self.group.engine, meta)?;
-        self.group.save_snapshot(meta.last_log_id.as_ref().map(numbers::<C>), &header, write)
+        self.group.save_snapshot(meta.last_log_id.as_ref().map(position::<C>), &header, write)
     }
 
     /// The stored snapshot, if there is one.

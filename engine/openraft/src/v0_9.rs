@@ -4,7 +4,7 @@
 
 mod ids;
 
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 use std::io;
 use std::marker::PhantomData;
 use std::ops::{Range, RangeBounds};
@@ -12,24 +12,25 @@ use std::sync::Arc;
 
 use openraft_0_9 as openraft;
 
+use openraft::entry::FromAppData;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
-    EntryPayload, LogId, LogState, OptionalSend, RaftLogReader, RaftTypeConfig, SnapshotMeta, StorageError,
-    StorageIOError, Vote,
+    CommittedLeaderId, LogId, LogState, NodeId, OptionalSend, RaftLogId, RaftLogReader, RaftTypeConfig,
+    SnapshotMeta, StorageError, StorageIOError, Vote,
 };
+use seawall::Lost;
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Engine, Entry, Lost};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::group::{Ballot, Group, Id, Part, durable, encodings, entry};
+use crate::entries::{self, Codec};
+use crate::group::{Group, Id, Part, durable};
 use crate::retry::retry;
-use crate::{Node, Transfer, codec};
-use ids::{decode_meta, encode_meta, is_single_term_leader, log_id, numbers};
+use crate::{Node, Records, Transfer, Transport};
+use ids::{Of, decode_meta, encode_meta, is_single_term_leader, log_id, numbers, position};
 
-/// What this adapter needs of a type configuration: `u64` node ids, openraft's own entry type, and data
-/// that can be serialized.
+/// A type configuration with `u64` node ids and openraft's own entry type. The adapter works with any other too.
 pub trait Config:
     RaftTypeConfig<NodeId = u64, Entry = openraft::Entry<Self>, D: Serialize + DeserializeOwned>
 {
@@ -40,31 +41,15 @@ impl<C> Config for C where
 {
 }
 
-type Failure = StorageError<u64>;
-type Meta<C> = SnapshotMeta<u64, <C as RaftTypeConfig>::Node>;
+type Failure<C> = StorageError<<C as RaftTypeConfig>::NodeId>;
+type Meta<C> = SnapshotMeta<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
 
-fn read_failed(e: io::Error) -> Failure {
+fn read_failed<N: NodeId>(e: io::Error) -> StorageError<N> {
     StorageIOError::read_logs(&e).into()
 }
 
-fn write_failed(e: io::Error) -> Failure {
+fn write_failed<N: NodeId>(e: io::Error) -> StorageError<N> {
     StorageIOError::write_logs(&e).into()
-}
-
-fn is_membership<C: Config>(entry: &C::Entry) -> bool {
-    matches!(entry.payload, EntryPayload::Membership(_))
-}
-
-fn encode<C: Config, V: Vfs>(engine: &Engine<V>, entries: &[C::Entry]) -> io::Result<Vec<Entry>> {
-    let one = |e: &C::Entry| {
-        Ok(entry(numbers(&e.log_id), is_membership::<C>(e), codec::encode(engine, &e.payload)?))
-    };
-    entries.iter().map(one).collect()
-}
-
-fn decode<C: Config>(entries: io::Result<Vec<Entry>>) -> Result<Vec<C::Entry>, Failure> {
-    let one = |e: &Entry| Ok(openraft::Entry { log_id: log_id(Id::of(e)), payload: codec::decode(&e.data)? });
-    entries.and_then(|entries| entries.iter().map(one).collect()).map_err(read_failed)
 }
 
 /// The log storage of one Raft group.
@@ -76,17 +61,84 @@ pub struct Log<C, V: Vfs = OsVfs> {
     config: PhantomData<fn() -> C>,
 }
 
-impl<C: Config, V: Vfs> Log<C, V> {
-    /// Opens the log of a group, and creates it if it is new.
+impl<C: RaftTypeConfig, V: Vfs> Log<C, V> {
+    /// Opens the log of a group with the default codec, and creates it if it is new.
     ///
     /// # Errors
-    /// [`seawall::Error::GroupInUse`] while another `Log` of the group or one of its readers exists.
-    /// [`seawall::Error::InvalidOption`] if `group` is 2^63 or more. Any error of a write.
+    /// - [`seawall::Error::WrongEncoding`] if it was written with another codec or kind of node id. Nothing is changed.
+    /// - [`seawall::Error::GroupInUse`] while another `Log` of the group or one of its readers exists.
+    /// - [`seawall::Error::InvalidOption`] if `group` is 2^63 or more. Any error of a write.
     pub fn open(node: &Node<V>, group: u64) -> seawall::Result<Self> {
-        Ok(Self { group: Group::open(&node.engine, group, Part::Log)?, config: PhantomData })
+        Ok(Self { group: entries::open::<Of<C>, V>(node, group, None)?, config: PhantomData })
     }
 
-    /// In a replacement store that has not caught up, the token that the other nodes must commit next, as a string
+    /// Like [`Log::open`], with the application's own codec. A log keeps the codec that it was created with.
+    ///
+    /// # Errors
+    /// As [`Log::open`]. The codec is also wrong if it cannot decode the last entry.
+    pub fn open_with(node: &Node<V>, group: u64, codec: impl Codec<C::Entry>) -> seawall::Result<Self> {
+        Ok(Self {
+            group: entries::open::<Of<C>, V>(node, group, Some(Box::new(codec)))?,
+            config: PhantomData,
+        })
+    }
+
+    /// Checks a command before it is proposed, with this log's codec and entry type.
+    ///
+    /// # Errors
+    /// As [`Node::check_command`].
+    pub fn check_command(&self, command: &C::D) -> io::Result<()>
+    where
+        C::D: Clone,
+    {
+        let (mut entry, vote) =
+            (C::Entry::from_app_data(command.clone()), self.group.ballot(&self.group.status()?)?);
+        let node = vote.map(|vote| self.group.node_ids.id(vote.node)).transpose()?.unwrap_or_default();
+        entry.set_log_id(&LogId::new(CommittedLeaderId::new(u64::MAX, node), u64::MAX));
+        self.group.check_entry::<Of<C>>(&entry)
+    }
+
+    /// The application's own records, which can be written atomically with this log.
+    #[must_use]
+    pub fn records(&self) -> Records<V> {
+        Records(self.group.clone())
+    }
+
+    /// Lets a replacement catch up with a peer, which answers with [`Log::serve`]. For any other store it returns at once,
+    /// so call it at every start. It may store the peer's snapshot, so load the state machine only afterwards.
+    ///
+    /// # Errors
+    /// If the transport, the peer or a write fails. Call it again, with any peer, to resume.
+    pub async fn rejoin(&self, peer: impl Transport) -> io::Result<()> {
+        self.group.rejoin::<Of<C>>(peer).await
+    }
+
+    /// Repairs all [known corruption](Log::lost) from a peer, which answers with [`Log::serve`]. The group's Raft must not
+    /// be running. If entries are not enough it stores the peer's snapshot, so load the state machine only afterwards.
+    ///
+    /// # Errors
+    /// If the transport or the peer fails, or if the peer has neither matching entries nor a snapshot that covers them.
+    pub async fn repair_from(&self, peer: impl Transport) -> io::Result<()> {
+        self.group.repair_from::<Of<C>>(peer).await
+    }
+
+    /// Answers one request of a peer's [`Log::rejoin`] or [`Log::repair_from`].
+    ///
+    /// `commit` must have the cluster commit any command that contains the given string, and return the entry's index.
+    /// Entries are sent decoded, and a replacement gets only those that this node knows to be committed.
+    ///
+    /// # Errors
+    /// If the request is malformed, or a read or `commit` fails. Report it to the peer.
+    pub async fn serve<E: Display, F: Future<Output = Result<u64, E>>>(
+        &self,
+        request: Vec<u8>,
+        commit: impl FnOnce(String) -> F,
+    ) -> io::Result<Vec<u8>> {
+        self.group.serve::<Of<C>, E, F>(request, commit).await
+    }
+
+    /// For an application that does not use [`Log::rejoin`]: in a replacement store that has not caught up, the token
+    /// that the other nodes must commit next, as a string
     /// inside a command. `Raft::new` fails until this is `None`.
     ///
     /// # Errors
@@ -100,8 +152,9 @@ impl<C: Config, V: Vfs> Log<C, V> {
     ///
     /// # Errors
     /// As [`seawall::Engine::catch_up`].
-    pub fn catch_up(&self, committed: &[C::Entry]) -> Result<(), Failure> {
-        encode::<C, V>(&self.group.engine, committed)
+    pub fn catch_up(&self, committed: &[C::Entry]) -> Result<(), Failure<C>> {
+        self.group
+            .encode_committed::<Of<C>>(committed)
             .and_then(|entries| self.group.catch_up(entries))
             .map_err(write_failed)
     }
@@ -122,9 +175,9 @@ impl<C: Config, V: Vfs> Log<C, V> {
     /// Repairs a corrupt entry with a peer's copy. Durable on return. Returns `false` if the entry is intact.
     ///
     /// # Errors
-    /// If the copy does not match the stored checksum, or the write fails. A command that does not always serialize to
-    /// the same bytes, such as a `HashMap`, may never match: save a peer's snapshot and `purge` up to it instead.
-    pub fn repair(&self, entry: &C::Entry) -> Result<bool, Failure> {
+    /// If the copy does not match the stored checksum, or the write fails. An entry that is not always encoded to
+    /// the same bytes, such as one with a `HashMap`, may never match: [`Log::repair_from`] then uses a snapshot.
+    pub fn repair(&self, entry: &C::Entry) -> Result<bool, Failure<C>> {
         self.repair_entries(std::slice::from_ref(entry)).map_err(write_failed)
     }
 
@@ -132,75 +185,75 @@ impl<C: Config, V: Vfs> Log<C, V> {
     ///
     /// # Errors
     /// As [`Log::repair`]. The entries before the one that failed are repaired.
-    pub fn repair_all(&self, entries: &[C::Entry]) -> Result<(), Failure> {
+    pub fn repair_all(&self, entries: &[C::Entry]) -> Result<(), Failure<C>> {
         self.repair_entries(entries).map(drop).map_err(write_failed)
     }
 
     fn repair_entries(&self, entries: &[C::Entry]) -> io::Result<bool> {
-        let one = |entry: &C::Entry| {
-            let mut id = numbers(&entry.log_id);
-            if is_single_term_leader() {
-                // The id has no node, but the entry may have been stored with one before the feature was enabled.
-                id.node = self.group.id_at(id.stored().index)?.node;
-            }
-            Ok(encodings(id, is_membership::<C>(entry), &entry.payload))
-        };
-        self.group.repair(&entries.iter().map(one).collect::<io::Result<Vec<_>>>()?)
+        self.group.repair(&self.group.encodings::<Of<C>>(entries)?)
+    }
+
+    fn decode(&self, entries: io::Result<Vec<seawall::Entry>>) -> Result<Vec<C::Entry>, Failure<C>> {
+        entries.and_then(|entries| self.group.decode_all::<Of<C>>(&entries)).map_err(read_failed)
+    }
+
+    fn log_id(&self, id: Option<Id>) -> Result<Option<LogId<C::NodeId>>, Failure<C>> {
+        id.map(|id| log_id(&self.group.node_ids, id)).transpose().map_err(read_failed)
     }
 }
 
-impl<C: Config, V: Vfs> RaftLogReader<C> for Log<C, V> {
+impl<C: RaftTypeConfig, V: Vfs> RaftLogReader<C> for Log<C, V> {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<C::Entry>, Failure> {
-        decode::<C>(self.group.read(range).await)
+    ) -> Result<Vec<C::Entry>, Failure<C>> {
+        self.decode(self.group.read(range).await)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<C::Entry>, Failure> {
-        decode::<C>(self.group.read_for_replication(start, end).await)
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<C::Entry>, Failure<C>> {
+        self.decode(self.group.read_for_replication(start, end).await)
     }
 }
 
-impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
+impl<C: RaftTypeConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<C>, Failure> {
+    async fn get_log_state(&mut self) -> Result<LogState<C>, Failure<C>> {
         let (purged, last) = self.group.state().map_err(read_failed)?;
-        Ok(LogState { last_purged_log_id: purged.map(log_id), last_log_id: last.map(log_id) })
+        Ok(LogState { last_purged_log_id: self.log_id(purged)?, last_log_id: self.log_id(last)? })
     }
 
     async fn get_log_reader(&mut self) -> Self {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), Failure> {
+    async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> Result<(), Failure<C>> {
         let (leader, committed) = (vote.leader_id(), vote.is_committed());
         // Only the initial vote names no node, and openraft never saves that one.
-        let ballot = Ballot { term: leader.get_term(), node: leader.voted_for().unwrap_or(0), committed };
-        let saved = self.group.save_vote(ballot.stored(is_single_term_leader())).await;
-        saved.map_err(|e| StorageIOError::write_vote(&e).into())
+        let node = leader.voted_for().unwrap_or_default();
+        let failed = |e: io::Error| StorageIOError::write_vote(&e);
+        let ballot = self.group.new_ballot(leader.get_term(), &node, committed).map_err(failed)?;
+        Ok(self.group.save_vote(ballot, is_single_term_leader()).await.map_err(failed)?)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, Failure> {
-        let found = self.group.vote().map_err(|e| StorageIOError::read_vote(&e))?;
-        Ok(found.map(|ballot| {
-            let mut vote = Vote::new(ballot.term, ballot.node);
-            vote.committed = ballot.committed;
-            vote
-        }))
+    async fn read_vote(&mut self) -> Result<Option<Vote<C::NodeId>>, Failure<C>> {
+        let failed = |e: io::Error| StorageIOError::read_vote(&e);
+        let Some(ballot) = self.group.vote().map_err(failed)? else { return Ok(None) };
+        let mut vote = Vote::new(ballot.term, self.group.node_ids.id(ballot.node).map_err(failed)?);
+        vote.committed = ballot.committed;
+        Ok(Some(vote))
     }
 
-    async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), Failure> {
+    async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Result<(), Failure<C>> {
         let Some(id) = committed else { return Ok(()) };
-        self.group.save_committed(numbers(&id)).await.map_err(write_failed)
+        self.group.save_committed(position(&id)).await.map_err(write_failed)
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, Failure> {
-        Ok(self.group.committed().map_err(read_failed)?.map(log_id))
+    async fn read_committed(&mut self) -> Result<Option<LogId<C::NodeId>>, Failure<C>> {
+        self.log_id(self.group.committed().map_err(read_failed)?)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<C>) -> Result<(), Failure>
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<C>) -> Result<(), Failure<C>>
     where
         I: IntoIterator<Item = C::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -209,8 +262,7 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
         // openraft 0.9 does nothing else until the callback is called, so waiting here costs no concurrency. It keeps the
         // callback on this thread, as the feature `singlethreaded` requires.
         let append = async move {
-            let encoded =
-                retry(move || group.beyond_purged(encode::<C, V>(&group.engine, &entries)?)).await?;
+            let encoded = retry(move || group.beyond_purged(group.encode::<Of<C>>(&entries)?)).await?;
             durable(group.append(&encoded).await?.await)
         };
         let result = append.await;
@@ -219,13 +271,14 @@ impl<C: Config, V: Vfs> RaftLogStorage<C> for Log<C, V> {
         result.map_err(write_failed)
     }
 
-    async fn truncate(&mut self, log_id: LogId<u64>) -> Result<(), Failure> {
+    async fn truncate(&mut self, log_id: LogId<C::NodeId>) -> Result<(), Failure<C>> {
         self.group.truncate(log_id.index).await.map_err(write_failed)
     }
 
-    async fn purge(&mut self, log_id: LogId<u64>) -> Result<(), Failure> {
-        self.group.await_install(numbers(&log_id)).await.map_err(write_failed)?;
-        self.group.purge(numbers(&log_id)).await.map_err(write_failed)
+    async fn purge(&mut self, log_id: LogId<C::NodeId>) -> Result<(), Failure<C>> {
+        let upto = numbers(&self.group.node_ids, &log_id).map_err(write_failed)?;
+        self.group.await_install(upto).await.map_err(write_failed)?;
+        self.group.purge(upto).await.map_err(write_failed)
     }
 }
 
@@ -239,13 +292,13 @@ pub struct Snapshots<C, V: Vfs = OsVfs> {
     config: PhantomData<fn() -> C>,
 }
 
-impl<C: Config, V: Vfs> Snapshots<C, V> {
+impl<C: RaftTypeConfig, V: Vfs> Snapshots<C, V> {
     /// Opens the snapshots of a group.
     ///
     /// # Errors
     /// As [`Log::open`].
     pub fn open(node: &Node<V>, group: u64) -> seawall::Result<Self> {
-        Ok(Self { group: Group::open(&node.engine, group, Part::Snapshots)?, config: PhantomData })
+        Ok(Self { group: Group::open(&node.engine, group, Part::Snapshots)?.into(), config: PhantomData })
     }
 
     /// Stores a snapshot that was built here or received from a peer, in place of an older or a corrupt one. Blocks
@@ -253,7 +306,7 @@ impl<C: Config, V: Vfs> Snapshots<C, V> {
     ///
     /// # Errors
     /// If the write fails. A lack of file descriptors is retried first.
-    pub fn save(&self, meta: &Meta<C>, content: &[u8]) -> Result<bool, Failure> {
+    pub fn save(&self, meta: &Meta<C>, content: &[u8]) -> Result<bool, Failure<C>> {
         self.store(meta, |last, header| self.group.save_snapshot_bytes(last, header, content))
     }
 
@@ -271,7 +324,7 @@ impl<C: Config, V: Vfs> Snapshots<C, V> {
         &self,
         meta: &Meta<C>,
         write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, Failure<C>> {
         self.store(meta, |last, header| self.group.save_snapshot(last, header, write))
     }
 
@@ -279,8 +332,8 @@ impl<C: Config, V: Vfs> Snapshots<C, V> {
         &self,
         meta: &Meta<C>,
         save: impl FnOnce(Option<Id>, &[u8]) -> io::Result<bool>,
-    ) -> Result<bool, Failure> {
-        let last = meta.last_log_id.as_ref().map(numbers);
+    ) -> Result<bool, Failure<C>> {
+        let last = meta.last_log_id.as_ref().map(position);
         let saved = encode_meta(&self.group.engine, meta).and_then(|header| save(last, &header));
         saved.map_err(|e| StorageIOError::write_snapshot(Some(meta.signature()), &e).into())
     }
@@ -289,7 +342,7 @@ impl<C: Config, V: Vfs> Snapshots<C, V> {
     ///
     /// # Errors
     /// If the read fails or the snapshot is corrupt. An older snapshot is never returned in its place.
-    pub fn load(&self) -> Result<Option<Stored<C>>, Failure> {
+    pub fn load(&self) -> Result<Option<Stored<C>>, Failure<C>> {
         let failed = |e: io::Error| StorageIOError::read_snapshot(None, &e);
         let Some((meta, content)) = self.group.load_snapshot().map_err(failed)? else { return Ok(None) };
         Ok(Some((decode_meta(&meta).map_err(failed)?, content)))

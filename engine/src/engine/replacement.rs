@@ -73,12 +73,27 @@ impl<V: Vfs> Engine<V> {
     /// Like [`Engine::append`], and [`Error::StaleVote`] if the vote is below the entry's term. Some of the entries may
     /// have been stored: resume after [`GroupStatus::last`](crate::GroupStatus::last), as after a crash.
     pub fn catch_up(&self, group: GroupId, committed: &[Entry], vote: impl Fn(&Entry) -> Vote) -> Result<()> {
+        self.catch_up_encoded(group, committed, |at| &committed[at].data, vote)
+    }
+
+    /// Like [`Engine::catch_up`], for entries whose payloads are compressed or encrypted. Tokens are searched in
+    /// `plain(i)`, which is the decoded content of `committed[i]`.
+    ///
+    /// # Errors
+    /// As [`Engine::catch_up`].
+    pub fn catch_up_encoded<'a>(
+        &self,
+        group: GroupId,
+        committed: &[Entry],
+        plain: impl Fn(usize) -> &'a [u8],
+        vote: impl Fn(&Entry) -> Vote,
+    ) -> Result<()> {
         // Read this before the tokens, which prove nothing about a group that is recreated afterwards.
         let incarnation = self.group(group)?.incarnation;
         let Some((seen, [first, second])) = self.tokens(group)? else { return Ok(()) };
         let find = |token: &str| {
-            let holds = |entry: &Entry| entry.data.windows(token.len()).any(|part| part == token.as_bytes());
-            committed.iter().position(|entry| holds(entry) || V::planted(Bug::AnyEntryRejoins))
+            let holds = |at| plain(at).windows(token.len()).any(|part| part == token.as_bytes());
+            (0..committed.len()).find(|at| holds(*at) || V::planted(Bug::AnyEntryRejoins))
         };
         let proof = find(&second);
         let Some((last, earlier)) = proof.map_or(committed, |at| &committed[..=at]).split_last() else {

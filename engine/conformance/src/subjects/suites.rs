@@ -5,15 +5,18 @@
 mod machine_0_10;
 mod machine_0_9;
 
+use std::fmt::Debug;
 use std::io;
 use std::path::Path;
 
 use seawall::vfs::os::OsVfs;
+use seawall_openraft::v0_10::AnyConfig;
 use seawall_openraft::{Node, v0_9, v0_10};
 
 use super::of_openraft::{close_node, open_node, stable};
 use crate::outcome::Tally;
 use crate::suite::{Restarts, Subject};
+use crate::suite_0_10::{Members, Nodes};
 use crate::{suite_0_9, suite_0_10};
 
 openraft_0_10::declare_raft_types!(Types: D = String, R = ());
@@ -30,7 +33,20 @@ pub fn nine(restarts: Restarts) -> Tally {
 /// The suite of openraft 0.10.
 #[must_use]
 pub fn ten(restarts: Restarts) -> Tally {
-    suite_0_10::run(Ten, restarts)
+    ten_with::<Types>(v0_10::Log::open, restarts)
+}
+
+/// `Log::open`, or a function that calls `Log::open_with`.
+type OpenLog<C> = fn(&Node, u64) -> seawall::Result<v0_10::Log<C>>;
+
+/// The suite of openraft 0.10 with an application's type configuration and codec. `open_log` gets the node and a group.
+#[must_use]
+pub fn ten_with<C>(open_log: OpenLog<C>, restarts: Restarts) -> Tally
+where
+    C: AnyConfig<NodeId: From<u64>, Node: Default, D: Debug, R: Debug + Default>,
+    Members<C>: From<Nodes<C>>,
+{
+    suite_0_10::run(Ten(open_log), restarts)
 }
 
 /// Opens the store in a directory, expecting that it was closed cleanly.
@@ -62,18 +78,18 @@ impl Subject for Nine {
 }
 
 #[derive(Clone)]
-struct Ten;
+struct Ten<C>(OpenLog<C>);
 
-impl Subject for Ten {
-    type Config = Types;
-    type Log = v0_10::Log<Types>;
-    type Machine = machine_0_10::Machine<Types>;
+impl<C: AnyConfig<R: Default>> Subject for Ten<C> {
+    type Config = C;
+    type Log = v0_10::Log<C>;
+    type Machine = machine_0_10::Machine<C>;
     type Open = Node;
 
     async fn open(&self, dir: &Path) -> io::Result<(Node, Self::Log, Self::Machine)> {
         let node = open_clean(dir)?;
         let snapshots = v0_10::Snapshots::open(&node, GROUP).map_err(io::Error::other)?;
-        let log = v0_10::Log::open(&node, GROUP).map_err(io::Error::other)?;
+        let log = (self.0)(&node, GROUP).map_err(io::Error::other)?;
         Ok((node, log, machine_0_10::Machine::new(snapshots)))
     }
 

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use seawall::{CreateOptions, Options};
-use seawall_openraft::Node;
+use seawall_openraft::{Intent, Node};
 use tokio::time::{sleep, timeout};
 
 use crate::network::PATIENCE;
@@ -42,8 +41,11 @@ pub(crate) struct Cluster {
     pub(crate) members: BTreeMap<u64, Member>,
 }
 
-pub(crate) fn create_options(id: u64) -> CreateOptions {
-    CreateOptions { segment_bytes: 4 << 20, ..CreateOptions::new(1, id) }
+/// Opens the store of a node.
+pub(crate) fn open(dir: &Path, intent: Intent, id: u64) -> Result<Node> {
+    let (store, report) = Node::start_with(dir, intent, 1, &id, |create, _| create.segment_bytes = 4 << 20)?;
+    ensure!(report.lost.is_empty(), "node {id}: {report}");
+    Ok(store)
 }
 
 pub(crate) fn set(key: u32) -> Set {
@@ -56,24 +58,23 @@ impl Cluster {
         Self { version, dir: dir.to_owned(), network: Network::default(), members: BTreeMap::new() }
     }
 
-    pub(crate) async fn create(
-        version: Version,
-        dir: &Path,
-        options: fn(u64) -> CreateOptions,
-    ) -> Result<Self> {
-        for id in ALL {
-            Node::create(dir.join(id.to_string()), &options(id))?;
-        }
+    pub(crate) async fn create(version: Version, dir: &Path) -> Result<Self> {
         let mut cluster = Self::at(version, dir);
-        cluster.start(&ALL).await?;
-        cluster.members[&1].peer.ask::<()>(Call::Initialize).await?;
-        Ok(cluster)
+        cluster.start_as(Intent::NewCluster, &ALL).await?;
+        cluster.initialize().await.map(|()| cluster)
+    }
+
+    pub(crate) async fn initialize(&self) -> Result<()> {
+        Ok(self.members[&1].peer.ask(Call::Initialize).await?)
     }
 
     pub(crate) async fn start(&mut self, ids: &[u64]) -> Result<()> {
+        self.start_as(Intent::Restart, ids).await
+    }
+
+    pub(crate) async fn start_as(&mut self, intent: Intent, ids: &[u64]) -> Result<()> {
         for &id in ids {
-            let (store, report) = Node::open(self.dir.join(id.to_string()), 1, id, Options::default())?;
-            ensure!(report.lost.is_empty(), "node {id}: {report}");
+            let store = open(&self.dir.join(id.to_string()), intent, id)?;
             let (network, timeouts) = (self.network.clone(), [100, 400, 800]);
             let setup = Setup { store: store.clone(), network, timeouts, manual: false, padding_mib: 0 };
             let peer = Peer((self.version.start)(setup).await?);
@@ -133,7 +134,7 @@ impl Cluster {
 
 pub(crate) async fn run(version: Version) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut cluster = Cluster::create(version, dir.path(), create_options).await?;
+    let mut cluster = Cluster::create(version, dir.path()).await?;
     cluster.write(0..100).await?;
     println!("elected a leader, and wrote 100 values");
     let huge = Set { value: "x".repeat(2 << 20), ..set(0) };

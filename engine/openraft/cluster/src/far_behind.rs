@@ -9,10 +9,9 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use seawall::Options;
-use seawall_openraft::Node;
+use seawall_openraft::Intent;
 
-use crate::cluster::create_options;
+use crate::cluster::open;
 use crate::network::PATIENCE;
 use crate::{ALL, Call, Network, Peer, Server, Set, Setup, Version};
 
@@ -30,7 +29,7 @@ struct Third(Mutex<Transfer>);
 #[derive(Default)]
 struct Transfer {
     process: Option<Child>,
-    /// The size of the snapshot, and of the chunks sent so far.
+    /// The size of the snapshot, and of the messages sent so far.
     total_bytes: usize,
     sent_bytes: usize,
     largest_chunk: usize,
@@ -45,6 +44,9 @@ impl Third {
     /// SIGKILL after one third of the snapshot, and after two.
     fn count_chunk(&self, bytes: usize) -> io::Result<()> {
         let transfer = &mut *self.transfer();
+        if transfer.process.is_none() {
+            return Ok(());
+        }
         transfer.sent_bytes += bytes;
         transfer.largest_chunk = transfer.largest_chunk.max(bytes);
         if transfer.kills < 2 && transfer.sent_bytes >= transfer.total_bytes * (transfer.kills + 1) / 3 {
@@ -58,7 +60,7 @@ impl Third {
 impl Server for Third {
     fn answer(&self, call: Call, body: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
         Box::pin(async move {
-            let chunk = Some(body.len()).filter(|_| matches!(call, Call::Put));
+            let chunk = Some(body.len()).filter(|_| matches!(call, Call::Transfer));
             let third = peer(3);
             let count = async {
                 // Lets the call start, so that a kill interrupts it.
@@ -85,8 +87,7 @@ fn kill(mut child: Child) -> io::Result<()> {
 }
 
 async fn start(version: Version, id: u64, padding_mib: u64, network: Network) -> Result<Peer> {
-    let (store, report) = Node::open(id.to_string(), 1, id, Options::default())?;
-    ensure!(!report.is_alarm(), "node {id}: {report}");
+    let store = open(id.to_string().as_ref(), Intent::Restart, id)?;
     // Node 1 leads throughout.
     let setup = Setup { store, network, timeouts: [1_000, 60_000, 61_000], manual: true, padding_mib };
     Ok(Peer((version.start)(setup).await?))
@@ -106,7 +107,7 @@ pub(crate) async fn run(version: Version) -> Result<()> {
     let dir = tempfile::tempdir()?;
     std::env::set_current_dir(&dir)?;
     for id in ALL {
-        Node::create(id.to_string(), &create_options(id))?;
+        open(id.to_string().as_ref(), Intent::NewCluster, id)?.close(PATIENCE).await?;
     }
     let (second, third, network) = (spawn(2)?, Arc::new(Third::default()), Network::default());
     network.routes().extend([(2, peer(2)), (3, Peer(third.clone()))]);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use futures_util::future::BoxFuture;
-use seawall_openraft::Parcel;
+use seawall_openraft::Transport;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -26,14 +26,10 @@ pub enum Call {
     Append,
     /// The body is openraft's `VoteRequest`.
     Vote,
-    /// The body is a manifest.
-    Offer,
-    /// The body is a chunk.
-    Put,
-    /// The leader's vote. The body is a manifest.
-    Finish(Vec<u8>),
-    /// Returns the entries in a range.
-    Entries(std::ops::RangeInclusive<u64>),
+    /// The body is a request of `Parcel::send`.
+    Transfer,
+    /// The body is a request of `Log::rejoin`.
+    Rejoin,
     /// Forms a cluster of the three nodes.
     Initialize,
     /// Returns the index of the committed entry.
@@ -116,12 +112,9 @@ impl Peer {
         decode(&self.0.answer(call, body).await.map_err(io::Error::other)?[..])
     }
 
-    /// The leader's side of a snapshot transfer.
-    pub(crate) async fn send<T: DeserializeOwned>(&self, vote: Vec<u8>, parcel: &Parcel) -> io::Result<T> {
-        for hash in self.call::<Vec<[u8; 32]>>(Call::Offer, parcel.manifest()?).await? {
-            let () = self.call(Call::Put, parcel.chunk(hash).await?).await?;
-        }
-        self.call(Call::Finish(vote), parcel.manifest()?).await
+    /// A transport for the adapter's own messages.
+    pub(crate) fn transport(self, call: fn() -> Call) -> Messages {
+        Messages(self, call)
     }
 
     /// Waits until the node has reached a state.
@@ -156,6 +149,15 @@ impl Peer {
             }
         });
         Ok(())
+    }
+}
+
+/// Carries the adapter's messages to a peer as the body of a call.
+pub(crate) struct Messages(Peer, fn() -> Call);
+
+impl Transport for Messages {
+    async fn call(&mut self, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        self.0.0.answer((self.1)(), request).await.map_err(io::Error::other)
     }
 }
 

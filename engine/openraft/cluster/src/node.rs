@@ -8,8 +8,7 @@ macro_rules! define_node {
 
         use anyhow::Result;
         use futures_util::future::BoxFuture;
-        use openraft::storage::RaftLogStorage;
-        use openraft::{BasicNode, Config, EntryPayload, LogIdOptionExt, RaftLogReader, SnapshotPolicy};
+        use openraft::{BasicNode, Config, EntryPayload, LogIdOptionExt, SnapshotPolicy};
         use seawall_openraft::Node;
 
         use crate::machine::Machine;
@@ -75,13 +74,7 @@ macro_rules! define_node {
         }
 
         async fn catch_up(store: Node, leader: Peer) -> Result<()> {
-            let mut log = Log::<Types>::open(&store, GROUP)?;
-            while let Some(value) = log.rejoin_token()? {
-                let committed = leader.ask(Call::Write(Set { key: "rejoin".into(), value })).await?;
-                let next = log.get_log_state().await?.last_log_id.next_index();
-                log.catch_up(&leader.ask::<Vec<Entry>>(Call::Entries(next..=committed)).await?)?;
-            }
-            Ok(())
+            Ok(Log::<Types>::open(&store, GROUP)?.rejoin(leader.transport(|| Call::Rejoin)).await?)
         }
 
         impl Running {
@@ -104,13 +97,19 @@ macro_rules! define_node {
                     Ok(match call {
                         Call::Append => encode(&raft.append_entries(decode(&body[..])?).await?),
                         Call::Vote => encode(&raft.vote(decode(&body[..])?).await?),
-                        Call::Offer => encode(&transfer.offer(body).await?),
-                        Call::Put => encode(&transfer.put(body).await?),
-                        Call::Finish(vote) => {
-                            let received = snapshot(transfer.finish(body).await?);
-                            encode(&raft.install_full_snapshot(decode(&vote[..])?, received).await?)
+                        Call::Transfer => {
+                            let install = |vote, meta, parcel| {
+                                raft.install_full_snapshot(vote, snapshot((meta, parcel)))
+                            };
+                            transfer.serve(body, install).await
                         }
-                        Call::Entries(range) => encode(&self.log.clone().try_get_log_entries(range).await?),
+                        Call::Rejoin => {
+                            let commit = |value| async move {
+                                let written = raft.client_write(Set { key: "rejoin".into(), value }).await;
+                                written.map(|written| written.log_id.index)
+                            };
+                            self.log.serve(body, commit).await
+                        }
                         Call::Initialize => encode(
                             &raft
                                 .initialize(BTreeMap::from(ALL.map(|id| (id, BasicNode::default()))))

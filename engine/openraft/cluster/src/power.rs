@@ -6,6 +6,7 @@ use std::{env, fs};
 
 use anyhow::{Result, bail, ensure};
 use seawall::CreateOptions;
+use seawall_openraft::Node;
 
 use crate::cluster::{Cluster, set};
 use crate::{ALL, Version};
@@ -15,7 +16,12 @@ pub(crate) async fn run(version: Version, role: &str, dir: &Path) -> Result<()> 
     if role == "create" {
         // Small segments: many power losses are to meet a rotation.
         let small = |id| CreateOptions { segment_bytes: 128 << 10, ..CreateOptions::new(1, id) };
-        let mut cluster = Cluster::create(version, dir, small).await?;
+        for id in ALL {
+            Node::create(dir.join(id.to_string()), &small(id))?;
+        }
+        let mut cluster = Cluster::at(version, dir);
+        cluster.start(&ALL).await?;
+        cluster.initialize().await?;
         cluster.write(0..1).await?;
         return cluster.stop(&ALL).await;
     }

@@ -4,34 +4,37 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use seawall::{CreateOptions, GroupId, Options};
-use seawall_openraft::Node;
+use seawall::GroupId;
+use seawall_openraft::Intent;
 
 use crate::Version;
-use crate::cluster::{Cluster, create_options, set};
+use crate::cluster::{Cluster, open, set};
 use crate::network::PATIENCE;
 
 /// A cluster in which node 3 has lost its disk. Of 40 values node 2 missed the last 20, and node 1 is down.
-async fn after_the_loss(version: Version, dir: &Path, replacement: bool) -> Result<Cluster> {
-    let mut cluster = Cluster::create(version, dir, create_options).await?;
+async fn after_the_loss(version: Version, dir: &Path) -> Result<Cluster> {
+    let mut cluster = Cluster::create(version, dir).await?;
     cluster.write(0..20).await?;
     cluster.members[&2].peer.wait("20 entries", |progress| progress.applied > 20).await?;
     cluster.stop(&[2]).await?;
     cluster.write(20..40).await?;
     cluster.stop(&[1, 3]).await?;
     std::fs::remove_dir_all(dir.join("3"))?;
-    Node::create(dir.join("3"), &CreateOptions { replacement, ..create_options(3) })?;
     cluster.start(&[2]).await?;
     Ok(cluster)
 }
 
 async fn as_a_replacement(version: Version, dir: &Path) -> Result<()> {
-    let mut cluster = after_the_loss(version, dir, true).await?;
-    let refused = cluster.start(&[3]).await.err().context("the replacement takes part at once")?;
+    let mut cluster = after_the_loss(version, dir).await?;
+    let refused = cluster
+        .start_as(Intent::Replacement, &[3])
+        .await
+        .err()
+        .context("the replacement takes part at once")?;
     ensure!(refused.to_string().contains("is recovering"), refused);
     println!("node 3 lost its disk; as a replacement it does not vote");
     cluster.start(&[1]).await?;
-    let (store, _) = Node::open(dir.join("3"), 1, 3, Options::default())?;
+    let store = open(&dir.join("3"), Intent::Replacement, 3)?;
     let leader = cluster.propose(set(40)).await?.0.peer.clone();
     tokio::try_join!(cluster.write(40..140), (version.catch_up)(store.clone(), leader))?;
     ensure!(store.close(PATIENCE).await?, "node 3 still holds its store");
@@ -46,8 +49,8 @@ async fn as_a_replacement(version: Version, dir: &Path) -> Result<()> {
 
 /// The mistake that a replacement is there for.
 async fn as_a_new_node(version: Version, dir: &Path) -> Result<()> {
-    let mut cluster = after_the_loss(version, dir, false).await?;
-    cluster.start(&[3]).await?;
+    let mut cluster = after_the_loss(version, dir).await?;
+    cluster.start_as(Intent::NewCluster, &[3]).await?;
     let missing = cluster.missing(0..40).await?;
     let voted = cluster.members[&3].store.engine().group(GroupId(1))?.vote.is_some();
     ensure!(voted && missing > 0, "the mistake did no harm, so this shows nothing");

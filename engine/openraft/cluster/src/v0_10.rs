@@ -104,7 +104,7 @@ impl RaftNetworkV2<Types> for Link {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         tokio::select! {
-            sent = async { self.peer()?.send(encode(&vote)?, &snapshot.snapshot).await } => sent.map_err(down),
+            sent = async { snapshot.snapshot.send(vote, self.peer()?.transport(|| Call::Transfer)).await } => sent.map_err(down),
             closed = cancel => Err(closed.into()),
         }
     }

@@ -112,7 +112,7 @@ impl RaftNetwork<Types> for Link {
         _: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
         tokio::select! {
-            sent = async { self.peer()?.send(encode(&vote)?, &snapshot.snapshot).await } => sent.map_err(down),
+            sent = async { snapshot.snapshot.send(vote, self.peer()?.transport(|| Call::Transfer)).await } => sent.map_err(down),
             closed = cancel => Err(closed.into()),
         }
     }

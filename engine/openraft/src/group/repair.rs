@@ -2,19 +2,14 @@
 
 use std::io;
 use std::ops::Range;
+use std::time::Duration;
 
 use seawall::vfs::Vfs;
-use seawall::{Entry, Error, Lost};
-use serde::Serialize;
+use seawall::{Entry, Error, Lost, WriteBatch};
 
-use super::{Ballot, Group, Id, SNAPSHOTS, entry, io_error};
-use crate::codec;
+use super::{Ballot, Group, Id, SNAPSHOTS, io_error};
+use crate::entries::Committed;
 use crate::retry::retry_blocking;
-
-/// An entry in each encoding that it may have been stored in. The stored checksum covers the encoded payload.
-pub(crate) fn encodings(id: Id, membership: bool, payload: &impl Serialize) -> Vec<Entry> {
-    codec::encodings(payload).into_iter().map(|bytes| entry(id, membership, bytes)).collect()
-}
 
 impl<V: Vfs> Group<V> {
     /// The known corruption in the group's log and snapshot.
@@ -38,7 +33,7 @@ impl<V: Vfs> Group<V> {
         first.map_or(Ok(()), |lost| Err(io_error(Error::Blocked { group: self.id, lost })))
     }
 
-    /// Repairs entries, each given in all of its [`encodings`]. Returns whether the last attempt wrote anything.
+    /// Repairs entries, each given in all of its [encodings](Self::encodings). Returns whether the last attempt wrote anything.
     ///
     /// Each attempt that repairs something copies a segment. Neighboring entries usually have the same encoding, so an
     /// attempt uses one encoding for all that remain.
@@ -70,8 +65,10 @@ impl<V: Vfs> Group<V> {
     }
 
     /// Gives committed entries to a recovering group. It may already have some of them, in another encoding.
-    pub(crate) fn catch_up(&self, mut committed: Vec<Entry>) -> io::Result<()> {
-        self.status()?;
+    pub(crate) fn catch_up(&self, (mut committed, plain): Committed) -> io::Result<()> {
+        if !self.status()?.recovering {
+            return Ok(());
+        }
         for entry in &mut committed {
             let index = entry.id.index;
             if self.id_at(index).is_ok_and(|stored| stored == Id::of(entry)) {
@@ -79,10 +76,24 @@ impl<V: Vfs> Group<V> {
                 entry.clone_from(&stored[0]);
             }
         }
+        // With one leader per term, a log id has no node. A vote for this node serves as well: every candidate of that
+        // term has an older log, and is refused for that.
+        let own = self.engine.identity().node;
+        let voter = |id: Id| (id.term, if self.node_ids.knows(id.node) { id.node } else { own });
+        let leaders: Vec<_> = committed.iter().map(|entry| voter(Id::of(entry))).collect();
+        if leaders.iter().any(|(_, node)| !self.node_ids.knows(*node)) {
+            let message = "the catch-up needs this node's Raft id: open the store with `Node::start`";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
+        let mut batch = WriteBatch::new();
+        self.put_node_ids(&mut batch, leaders)?;
+        if !batch.is_empty() {
+            drop(self.engine.write_timeout(batch, Duration::MAX).map_err(io_error)?);
+        }
         let vote = |entry: &Entry| {
-            let Id { term, node, .. } = Id::of(entry);
-            Ballot { term, node, committed: false }.stored(false)
+            let (term, node) = voter(Id::of(entry));
+            Ballot { term, node, committed: false, step: self.first_step() }.stored(false)
         };
-        self.engine.catch_up(self.id, &committed, vote).map_err(io_error)
+        self.engine.catch_up_encoded(self.id, &committed, |at| &plain[at], vote).map_err(io_error)
     }
 }

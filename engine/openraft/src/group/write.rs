@@ -14,6 +14,7 @@ use seawall::{
 };
 
 use super::{Group, Id, NEVER, io_error, purged};
+use crate::records::Changes;
 use crate::retry::Backoff;
 
 /// How long a batch waits for the in-flight limit, and a purge for its snapshot.
@@ -21,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl<V: Vfs> Group<V> {
     /// A batch that starts with the commit index, if that is not written yet.
-    pub(super) fn batch(&self) -> io::Result<WriteBatch> {
+    pub(crate) fn batch(&self) -> io::Result<WriteBatch> {
         Ok(self.commit.batch(&self.status()?))
     }
 
@@ -47,23 +48,29 @@ impl<V: Vfs> Group<V> {
         }
     }
 
-    pub(super) async fn write_durably(&self, batch: WriteBatch) -> io::Result<()> {
+    pub(crate) async fn write_durably(&self, batch: WriteBatch) -> io::Result<()> {
         durable(self.submit(batch).await?.await)
     }
 
     /// Makes the commit index and everything before it durable.
-    pub(super) async fn sync(&self) -> io::Result<()> {
+    pub(crate) async fn sync(&self) -> io::Result<()> {
         self.write_durably(self.batch()?).await
     }
 
-    /// Submits entries in as few batches as their size allows. Returns the ticket of the last batch.
+    /// Submits entries in as few batches as their size allows. Returns the ticket of the last batch, which also has
+    /// the staged records.
     pub(crate) async fn append(&self, mut entries: &[Entry]) -> io::Result<Ticket<V>> {
+        let changes = self.take_staged();
         self.check_intact()?;
         let (mut take, mut urgent, mut merged) = (entries.len(), false, false);
         let mut backoff = Backoff::default();
         loop {
             let (now, later) = entries.split_at(take.min(entries.len()));
-            match self.try_submit(&self.batch_of(now, urgent)?).await {
+            let mut batch = self.batch_of(now, urgent)?;
+            if later.is_empty() {
+                self.add_changes(&mut batch, &changes);
+            }
+            match self.try_submit(&batch).await {
                 Ok(ticket) if later.is_empty() => return Ok(ticket),
                 Ok(_) => (entries, urgent, backoff) = (later, false, Backoff::default()),
                 // A large batch needs large segments, for which there may be no space.
@@ -95,6 +102,7 @@ impl<V: Vfs> Group<V> {
         for entry in entries {
             batch.append(self.id, entry.clone());
         }
+        self.put_node_ids(&mut batch, entries.iter().map(Id::of).map(|id| (id.term, id.node)))?;
         if urgent {
             batch.urgent();
         }
@@ -123,7 +131,7 @@ impl<V: Vfs> Group<V> {
             return Ok(false);
         }
         self.released.store(index.0, Ordering::SeqCst);
-        self.compact(upto).await.map(|()| true)
+        self.compact(upto, Changes::new()).await.map(|()| true)
     }
 
     /// Frees the segments of purged entries, also those that other groups still use in part.
@@ -146,6 +154,7 @@ impl<V: Vfs> Group<V> {
         }
         let mut batch = self.commit.batch(&status);
         batch.truncate_suffix(self.id, from);
+        self.add_changes(&mut batch, &self.take_staged());
         self.submit(batch).await.map(drop)
     }
 
@@ -154,15 +163,16 @@ impl<V: Vfs> Group<V> {
         if upto.stored().index.0 >= self.released.load(Ordering::SeqCst) {
             self.released.store(0, Ordering::SeqCst);
         }
-        self.compact(upto).await
+        self.compact(upto, self.take_staged()).await
     }
 
-    async fn compact(&self, upto: Id) -> io::Result<()> {
+    async fn compact(&self, upto: Id, changes: Changes) -> io::Result<()> {
         let (status, id) = (self.status()?, upto.stored());
-        if id.index < status.purged.index || purged(&status).is_some_and(|last| last.index == upto.index) {
-            return Ok(());
-        }
         let (mut batch, commit) = (self.commit.batch(&status), self.commit.get(&status));
+        self.add_changes(&mut batch, &changes);
+        if id.index < status.purged.index || purged(&status).is_some_and(|last| last.index == upto.index) {
+            return if changes.is_empty() { Ok(()) } else { self.submit(batch).await.map(drop) };
+        }
         let is_uncommitted = id.index <= status.last.index && id.index > commit;
         if is_uncommitted && self.engine.term(self.id, id.index).map_err(io_error)? != id.term {
             // The snapshot comes from another leader's log, so none of the uncommitted entries is valid.
@@ -173,6 +183,9 @@ impl<V: Vfs> Group<V> {
             let mut leader = Digest([0; 32]);
             leader.0[..8].copy_from_slice(&upto.node.to_le_bytes());
             batch.external_snapshot(self.id, id, leader).compact_prefix(self.id, id.index);
+            let voted_for = self.ballot(&status).ok().flatten().map_or(upto.node, |ballot| ballot.node);
+            self.delete_node_ids(&mut batch, upto.term, &[upto.node, voted_for])?;
+            self.put_node_ids(&mut batch, [(upto.term, upto.node)])?;
         }
         self.submit(batch).await.map(drop)
     }
@@ -198,7 +211,7 @@ impl<V: Vfs> Group<V> {
         let (index, mut waited) = (upto.of_snapshot().index, Duration::ZERO);
         while self.snapshot_id().is_ok_and(|id| id.is_none_or(|id| id.index < index)) {
             if waited > TIMEOUT {
-                let group = seawall::GroupId(self.id.0 | super::SNAPSHOTS);
+                let group = self.snapshot_group();
                 return Err(io_error(Error::NotCovered { group, index, covered: None }));
             }
             tokio::time::sleep(POLL).await;

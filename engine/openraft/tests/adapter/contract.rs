@@ -355,7 +355,7 @@ async fn membership_entries_are_marked_as_such() {
 }
 
 /// Changes a byte of the only file that holds `text`.
-fn rot(vfs: &MemVfs, text: &[u8]) -> MemVfs {
+pub(crate) fn rot(vfs: &MemVfs, text: &[u8]) -> MemVfs {
     let mut image = vfs.durable_image();
     let mut hits = 0;
     for content in image.files.values_mut() {

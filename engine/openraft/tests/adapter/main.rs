@@ -2,6 +2,10 @@
 #![cfg(all(feature = "v0_9", feature = "v0_10"))]
 
 mod cluster;
+mod codecs;
+mod configs;
 mod contract;
 mod faults;
+mod start;
 mod suites;
+mod types;

@@ -7,21 +7,21 @@ use openraft_0_10::RaftSnapshotBuilder;
 use openraft_0_10::entry::RaftEntry;
 use openraft_0_10::storage::{EntryResponder, RaftStateMachine};
 use openraft_0_10::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
-use seawall_openraft::v0_10::{Config, Snapshots};
+use seawall_openraft::v0_10::{AnyConfig, Snapshots};
 
 #[derive(Clone)]
-pub(super) struct Machine<C: Config> {
+pub(super) struct Machine<C: AnyConfig> {
     snapshots: Snapshots<C>,
     applied: SnapshotMetaOf<C>,
 }
 
-impl<C: Config> Machine<C> {
+impl<C: AnyConfig> Machine<C> {
     pub(super) fn new(snapshots: Snapshots<C>) -> Self {
         Self { snapshots, applied: SnapshotMetaOf::<C>::default() }
     }
 }
 
-impl<C: Config> RaftSnapshotBuilder<C> for Machine<C> {
+impl<C: AnyConfig> RaftSnapshotBuilder<C> for Machine<C> {
     type SnapshotData = Vec<u8>;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, Vec<u8>>> {
@@ -31,7 +31,7 @@ impl<C: Config> RaftSnapshotBuilder<C> for Machine<C> {
     }
 }
 
-impl<C: Config<R: Default>> RaftStateMachine<C> for Machine<C> {
+impl<C: AnyConfig<R: Default>> RaftStateMachine<C> for Machine<C> {
     type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Self;
 

@@ -1,0 +1,42 @@
+//! The record that says how a group's log is encoded, so that it is never opened with another codec or kind of node id.
+//!
+//! A log with the default codec and `u64` node ids has no such record, and stays readable by releases without records.
+
+use std::time::Duration;
+
+use seawall::vfs::Vfs;
+use seawall::{Error, Index, Result, WriteBatch};
+
+use super::Group;
+
+const KEY: &str = "seawall/openraft/encoding";
+const MAX_CODEC_ID_BYTES: usize = 128;
+
+/// The record's value. It is part of the stored format, and also appears in errors.
+fn describe(codec: Option<&str>, u64_ids: bool) -> String {
+    let codec = codec.map_or_else(|| "the default codec".to_owned(), |id| format!("codec \"{id}\""));
+    format!("{codec} and {} node ids", if u64_ids { "u64" } else { "serialized" })
+}
+
+impl<V: Vfs> Group<V> {
+    /// Fails, without a write, if the log has another encoding. Stores the encoding of a log that is still empty.
+    pub(crate) fn check_encoding(&self, codec: Option<&str>) -> Result<()> {
+        if codec.is_some_and(|id| !(1..=MAX_CODEC_ID_BYTES).contains(&id.len())) {
+            return Err(Error::InvalidOption { option: "codec", why: "must have an id of 1 to 128 bytes" });
+        }
+        let (offered, default) = (describe(codec, !self.node_ids.in_records), describe(None, true));
+        let status = self.engine.group(self.id)?;
+        let is_empty = status.vote.is_none() && status.last.index == Index(0);
+        let stored = match self.engine.record(self.id, KEY)? {
+            Some(stored) => String::from_utf8_lossy(&stored).into_owned(),
+            None if is_empty && offered != default => {
+                let mut batch = WriteBatch::new();
+                batch.put_record(self.id, KEY, offered);
+                // It is durable before anything that depends on it.
+                return self.engine.write_timeout(batch, Duration::MAX).map(drop);
+            }
+            None => default,
+        };
+        if stored == offered { Ok(()) } else { Err(Error::WrongEncoding { group: self.id, stored, offered }) }
+    }
+}

@@ -1,0 +1,182 @@
+//! Fetches what a group lacks from a peer, and serves such requests: the catch-up of a replacement, and repair.
+
+use std::fmt::Display;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall::vfs::Vfs;
+use seawall::{Digest, Index, SnapshotReceiver};
+use serde::de::DeserializeOwned;
+use tokio::task::spawn_blocking;
+
+use crate::codec;
+use crate::entries::Types;
+use crate::group::{Group, io_error};
+use crate::transfer::if_any;
+use crate::transport::{Pull, Transport, pack, unpack};
+
+/// How often, and at what interval, a peer is asked for an entry that it does not yet know to be committed.
+const POLLS: u32 = 500;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+async fn ask<H: DeserializeOwned>(peer: &mut impl Transport, request: Pull) -> io::Result<(H, Vec<u8>)> {
+    let request = pack(&request, &[])?;
+    unpack(peer.call(request).await?)
+}
+
+/// `None` if the peer has purged `from`.
+async fn fetch<T: Types>(
+    peer: &mut impl Transport,
+    (from, to): (u64, u64),
+    committed_only: bool,
+) -> io::Result<Option<Vec<T::Entry>>> {
+    let (present, body): (bool, _) = ask(peer, Pull::Entries { from, to, committed_only }).await?;
+    present.then(|| codec::decode(&body)).transpose()
+}
+
+impl<V: Vfs> Group<V> {
+    fn next_index(&self) -> io::Result<u64> {
+        Ok(self.status()?.last.index.0)
+    }
+
+    /// Has the peer commit each rejoin token, and fetches the log up to it.
+    pub(crate) async fn rejoin<T: Types>(self: &Arc<Self>, mut peer: impl Transport) -> io::Result<()> {
+        let token = || self.engine.rejoin_token(self.id).map_err(io_error);
+        while let Some(current) = token()? {
+            let (index, _): (u64, _) = ask(&mut peer, Pull::Commit(current.clone())).await?;
+            let skipped = self.fetch_committed::<T>(&mut peer, index.saturating_add(1)).await?;
+            // A snapshot may have covered the token, which is then committed again.
+            if !skipped && token()? == Some(current) {
+                let message = format!(
+                    "entry {index} does not contain the rejoin token: the peer's command must hold it unchanged"
+                );
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Catches up to just below `end`. Returns whether a snapshot took the place of some entries.
+    async fn fetch_committed<T: Types>(
+        self: &Arc<Self>,
+        peer: &mut impl Transport,
+        end: u64,
+    ) -> io::Result<bool> {
+        let (mut skipped, mut polls) = (false, 0);
+        while self.next_index()? < end && self.status()?.recovering {
+            let next = self.next_index()?;
+            let entries = fetch::<T>(peer, (next, end), true).await?;
+            if let Some(committed) =
+                entries.map(|entries| self.encode_committed::<T>(&entries)).transpose()?
+            {
+                let group = self.clone();
+                spawn_blocking(move || group.catch_up(committed)).await??;
+            } else {
+                self.fetch_snapshot::<T>(peer).await?;
+                skipped = true;
+            }
+            polls = if self.next_index()? > next { 0 } else { polls + 1 };
+            if polls == POLLS {
+                let message = format!("the peer cannot supply the committed entry {next}: ask the leader");
+                return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+            } else if polls > 0 {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(skipped)
+    }
+
+    /// Repairs corrupt entries with the peer's copies, and whatever remains with its snapshot.
+    pub(crate) async fn repair_from<T: Types>(self: &Arc<Self>, mut peer: impl Transport) -> io::Result<()> {
+        for mut range in self.lost_entries() {
+            while !range.is_empty() {
+                let entries = fetch::<T>(&mut peer, (range.start, range.end), false).await?;
+                let Some(copies) = entries.and_then(|entries| self.encodings::<T>(&entries).ok()) else {
+                    break;
+                };
+                let (group, count) = (self.clone(), copies.len() as u64);
+                if count == 0 || spawn_blocking(move || group.repair(&copies)).await?.is_err() {
+                    break;
+                }
+                range.start += count;
+            }
+        }
+        let Some(lost) = self.lost().into_iter().next() else { return Ok(()) };
+        let remains = |why: &dyn Display| {
+            format!("{lost} could not be repaired ({why}): trigger a snapshot on the peer, and try again")
+        };
+        self.fetch_snapshot::<T>(&mut peer).await.map_err(|e| io::Error::new(e.kind(), remains(&e)))?;
+        if self.lost().is_empty() {
+            return Ok(());
+        }
+        Err(io::Error::new(io::ErrorKind::InvalidData, remains(&"the peer's snapshot is too old")))
+    }
+
+    /// Stores the peer's snapshot, unless the stored one is newer, and purges the log up to it.
+    async fn fetch_snapshot<T: Types>(self: &Arc<Self>, peer: &mut impl Transport) -> io::Result<()> {
+        let ((), manifest) = ask(peer, Pull::Manifest).await?;
+        let (group, offered) = (self.clone(), manifest.clone());
+        spawn_blocking(move || group.create_snapshot_group()).await?.map_err(io_error)?;
+        if let Some(missing) = self.receive(move |receiver| receiver.offer(&offered)).await? {
+            for part in missing {
+                let ((), chunk) = ask(peer, Pull::Chunk(part.hash.0)).await?;
+                self.receive(move |receiver| receiver.put(&chunk)).await?;
+            }
+            self.receive(move |receiver| receiver.install(receiver.finish(&manifest)?)).await?;
+        }
+        let stored = self.engine.snapshot_sender(self.snapshot_group()).map_err(io_error)?;
+        let last = T::snapshot_id(&self.node_ids, &stored.spec().membership)?;
+        let Some(last) = last else { return Ok(()) };
+        self.purge(last).await?;
+        self.sync().await
+    }
+
+    /// One step of receiving a snapshot. `None` if a newer one is stored.
+    pub(crate) async fn receive<R: Send + 'static>(
+        self: &Arc<Self>,
+        step: impl FnOnce(SnapshotReceiver<'_, V>) -> seawall::Result<R> + Send + 'static,
+    ) -> io::Result<Option<R>> {
+        self.status()?;
+        let group = self.clone();
+        if_any(spawn_blocking(move || step(group.engine.snapshot_receiver(group.snapshot_group()))).await?)
+    }
+
+    /// Answers a request of [`Self::rejoin`] or [`Self::repair_from`].
+    pub(crate) async fn serve<T: Types, E: Display, F: Future<Output = Result<u64, E>>>(
+        self: &Arc<Self>,
+        request: Vec<u8>,
+        commit: impl FnOnce(String) -> F,
+    ) -> io::Result<Vec<u8>> {
+        let (request, _): (Pull, _) = unpack(request)?;
+        let chunk = match request {
+            Pull::Commit(token) => {
+                return pack(&commit(token).await.map_err(|e| io::Error::other(e.to_string()))?, &[]);
+            }
+            Pull::Entries { from, to, committed_only } => {
+                return self.serve_entries::<T>(from, to, committed_only);
+            }
+            Pull::Manifest => None,
+            Pull::Chunk(hash) => Some(Digest(hash)),
+        };
+        let group = self.clone();
+        let read = move || {
+            let sender = group.engine.snapshot_sender(group.snapshot_group())?;
+            chunk.map_or_else(|| Ok(sender.manifest()), |hash| sender.chunk(hash))
+        };
+        pack(&(), &spawn_blocking(read).await?.map_err(io_error)?)
+    }
+
+    fn serve_entries<T: Types>(&self, from: u64, mut to: u64, committed_only: bool) -> io::Result<Vec<u8>> {
+        if committed_only {
+            to = to.min(self.committed()?.map_or(0, |id| id.index.saturating_add(1)));
+        }
+        let [from, to] = [from, to.max(from)].map(|index| Index(index.saturating_add(1)));
+        let entries = self.read_message(from, to)?;
+        // Checked after the read, which starts later if the log is purged meanwhile.
+        if from < self.status()?.first {
+            return pack(&false, &[]);
+        }
+        pack(&true, &codec::encode_message(&self.decode_all::<T>(&entries)?)?)
+    }
+}
