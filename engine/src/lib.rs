@@ -33,8 +33,6 @@
 
 #[cfg(not(target_pointer_width = "64"))]
 compile_error!("seawall needs 64-bit offsets: build it for a 64-bit target");
-#[cfg(windows)]
-compile_error!("seawall needs fsync of directories and POSIX rename, which Windows does not have");
 
 // The on-disk format.
 use seawall_format::{checksum, frame, record, segment, space, state, types};

@@ -59,13 +59,16 @@ pub(crate) fn is_full(e: &io::Error) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutOfDescriptors(&'static str);
 
-/// These errno values are the same on Linux and macOS.
-const ENFILE: i32 = 23;
-const EMFILE: i32 = 24;
+/// `EMFILE` and `ENFILE`, which have the same values on Linux, macOS and the BSDs.
+#[cfg(not(windows))]
 const LIMITS: [(i32, &str); 2] = [
-    (EMFILE, "too many open files in this process (`ulimit -n`, RLIMIT_NOFILE)"),
-    (ENFILE, "too many open files in the system (sysctl fs.file-max)"),
+    (24, "too many open files in this process (`ulimit -n`, RLIMIT_NOFILE)"),
+    (23, "too many open files in the system (sysctl fs.file-max)"),
 ];
+
+/// `ERROR_TOO_MANY_OPEN_FILES`. Windows uses 23 for a CRC error of the disk, which must not be retried.
+#[cfg(windows)]
+const LIMITS: [(i32, &str); 1] = [(4, "too many open files in this process")];
 
 impl OutOfDescriptors {
     /// Converts `EMFILE` and `ENFILE` to this type, and returns other errors unchanged. Use it only for calls that open or
@@ -299,7 +302,7 @@ pub fn read_exact_at(file: &(impl File + ?Sized), mut buf: &mut [u8], mut offset
 }
 
 /// The pages that begin in a range, which are those that [`File::forget`] drops.
-#[cfg(any(target_os = "linux", feature = "mem"))]
+#[cfg(any(all(target_os = "linux", not(seawall_portable)), feature = "mem"))]
 pub(crate) fn pages_begun(offset: u64, len: u64, page: u64) -> Range<u64> {
     offset.next_multiple_of(page)..(offset + len).next_multiple_of(page)
 }

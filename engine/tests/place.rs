@@ -50,6 +50,7 @@ fn last(dir: &Path) -> Index {
 
 /// The only test here that changes the process's own directory.
 #[test]
+#[cfg_attr(seawall_portable, ignore = "the portable backend opens files by path")]
 fn a_store_stays_the_directory_that_was_opened() {
     let home = tempfile::tempdir().unwrap();
     std::env::set_current_dir(home.path()).unwrap();
@@ -82,7 +83,7 @@ fn a_store_that_was_removed_says_so() {
     let engine = opened(&dir);
     assert!(!engine.status().removed);
     fs::rename(&dir, home.path().join("moved")).unwrap();
-    assert!(!engine.status().removed, "it is where it was, under another name");
+    assert_eq!(engine.status().removed, cfg!(seawall_portable), "only the Linux backend follows a rename");
     fs::remove_dir_all(home.path().join("moved")).unwrap();
     assert!(engine.status().removed);
     let refused = (11..=100).find_map(|index| engine.append(G, &[entry(index)]).err());
@@ -276,6 +277,7 @@ fn as_nobody(test: &str, prepare: impl FnOnce(&Path)) {
 }
 
 #[test]
+#[cfg_attr(seawall_portable, ignore = "the portable backend has no syncfs")]
 fn directories_that_may_not_be_read_may_hold_a_store() {
     let Some(home) = std::env::var_os(NOBODY).map(std::path::PathBuf::from) else {
         as_nobody("directories_that_may_not_be_read_may_hold_a_store", |home| {
@@ -325,6 +327,7 @@ fn prepared(dir: &Path) -> (usize, bool) {
 }
 
 #[test]
+#[cfg_attr(seawall_portable, ignore = "the portable backend does not detect holes")]
 fn a_sparse_copy_gets_its_reserve_back() {
     let home = tempfile::tempdir().unwrap();
     let (store, copy) = (home.path().join("store"), home.path().join("copy"));
@@ -343,6 +346,7 @@ fn a_sparse_copy_gets_its_reserve_back() {
 }
 
 #[test]
+#[cfg_attr(seawall_portable, ignore = "the portable backend has its own caveat")]
 fn a_file_system_in_memory_is_said_in_the_report() {
     let Ok(home) = tempfile::tempdir_in("/dev/shm") else {
         println!("SKIPPED 1 test: no file system in memory here");

@@ -97,18 +97,18 @@ struct Rule {
 
 const RULES: &[Rule] = &[
     Rule {
-        name: "only vfs/os.rs touches std::fs",
+        name: "only vfs/os touches std::fs",
         words: &["std::fs", "fs2::", " File::open("],
         within: &["engine/src"],
-        except: &["engine/src/vfs/os.rs"],
+        except: &["engine/src/vfs/os"],
         everywhere: false,
     },
     Rule {
-        name: "only vfs/os.rs is unsafe, an allocator that counts, a test that forks, recorded programs that use a mapping or a ring, a ring that is measured, and a peer's open",
+        name: "only vfs/os is unsafe, an allocator that counts, a test that forks, recorded programs that use a mapping or a ring, a ring that is measured, and a peer's open",
         words: &["unsafe {", "unsafe fn", "unsafe impl", "#[unsafe("],
         within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
         except: &[
-            "engine/src/vfs/os.rs",
+            "engine/src/vfs/os",
             "engine/tests/claims.rs",
             "engine/tests/forked.rs",
             "crashcheck/tests/program/roles.rs",

@@ -1,116 +1,34 @@
 //! The real file system. This module has the engine's only uses of `std::fs` and `unsafe`.
 //!
-//! Each method makes the few system calls that its contract needs, and never retries a sync. Descriptors are
-//! close-on-exec. A sync is fsync or fdatasync on Linux. On macOS the standard library issues `F_FULLFSYNC`
-//! for both, without which the data would stay in the drive's cache.
-#![expect(unsafe_code, reason = "sync_file_range and FIEMAP have no safe wrapper")]
+//! [`OsVfs`] has two backends: one on Linux's system calls, and [`PortableVfs`] for every other system. Building with
+//! `--cfg seawall_portable` selects the portable one on Linux too, which is how it is tested. This file has the rules that
+//! both follow.
 
-use std::fs::{self, DirBuilder};
-use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::fs::DirBuilder;
+use std::io;
+use std::path::Path;
 
-use rustix::process::{Pid, getpid};
+use super::{Access, Unusual};
 
-use super::{Access, File, Vfs};
-
-mod beneath;
 mod kind;
+#[cfg(all(target_os = "linux", not(seawall_portable)))]
+mod linux;
 mod one_or_two;
+mod portable;
 
-use beneath::Beneath;
-use kind::kind_of_open;
 pub use kind::{FileSystemKind, file_system_kind};
+#[cfg(all(target_os = "linux", not(seawall_portable)))]
+pub(crate) use linux::{DirFile, OsDir};
 pub use one_or_two::{OsFile, OsVfs};
+#[cfg(any(not(target_os = "linux"), seawall_portable))]
+pub(crate) use portable::{PortableFile as DirFile, PortableVfs as OsDir};
+pub use portable::{PortableFile, PortableVfs};
 
-#[cfg(not(target_pointer_width = "64"))]
-compile_error!("seawall needs a 64-bit target: lengths of files are counted in usize");
-
-#[cfg(not(unix))]
-compile_error!("seawall needs fsync of a directory, which Windows does not offer");
+#[cfg(not(any(unix, windows)))]
+compile_error!("seawall needs a file system: build it for Unix or Windows");
 
 /// The marker file of a store whose sealed files may be hard-linked into checkpoints.
 pub(crate) const SHARED: &str = "SHARED";
-
-/// One directory, which is opened once.
-#[derive(Clone, Debug)]
-pub(crate) struct OsDir {
-    root: Arc<Root>,
-}
-
-#[derive(Debug)]
-struct Root {
-    path: PathBuf,
-    dir: OnceLock<Beneath>,
-    /// The process that may write. A forked child may not.
-    owner: Pid,
-}
-
-impl Root {
-    fn dir(&self) -> io::Result<&Beneath> {
-        if let Some(dir) = self.dir.get() {
-            return Ok(dir);
-        }
-        let dir = Beneath::open(&self.path)?;
-        Ok(self.dir.get_or_init(|| dir))
-    }
-
-    /// The directory, after checking that this process may change it.
-    fn own(&self) -> io::Result<&Beneath> {
-        self.check_owner()?;
-        let dir = self.dir()?;
-        if dir.is_removed()? {
-            let why = "the store's directory was removed under the handle, so new writes would be lost";
-            return Err(io::Error::other(why));
-        }
-        Ok(dir)
-    }
-
-    fn check_owner(&self) -> io::Result<()> {
-        if getpid() == self.owner {
-            return Ok(());
-        }
-        let why = "a forked child cannot write: the store belongs to its parent";
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
-    }
-}
-
-impl OsDir {
-    pub(crate) fn at(dir: impl AsRef<Path>) -> Self {
-        let path = std::path::absolute(&dir).unwrap_or_else(|_| dir.as_ref().to_path_buf());
-        Self { root: Arc::new(Root { path, dir: OnceLock::new(), owner: getpid() }) }
-    }
-
-    /// The path that the directory was opened with.
-    #[must_use]
-    pub(crate) fn root(&self) -> &Path {
-        &self.root.path
-    }
-
-    /// Marks both directories as sharing files, if they are on one device. Only this directory's marker is
-    /// synced.
-    fn share_with(&self, other: &Self) -> io::Result<bool> {
-        let device =
-            |dir: &Self| dir.root.own().and_then(|dir| dir.inode(".")).map(|(device, _)| device).ok();
-        let mark =
-            |dir: &Self| dir.create(SHARED).err().is_none_or(|e| e.kind() == io::ErrorKind::AlreadyExists);
-        if device(self) == device(other) && mark(other) && mark(self) {
-            self.sync_dir("").map(|()| true)
-        } else {
-            Ok(false)
-        }
-    }
-
-    fn link(&self, path: &str, other: &Self) -> io::Result<()> {
-        self.root.own()?.link(plain(path), other.root.own()?)
-    }
-
-    fn opened(&self, file: io::Result<std::os::fd::OwnedFd>) -> io::Result<DirFile> {
-        Ok(DirFile { file: fs::File::from(file?), root: self.root.clone(), locked: AtomicBool::new(false) })
-    }
-}
 
 /// Asserts that a path is inside the store. The engine builds all paths, so a bad one is a bug.
 pub(super) fn plain(path: &str) -> &str {
@@ -120,428 +38,80 @@ pub(super) fn plain(path: &str) -> &str {
 
 /// Whether a path stays inside the store: `""`, or parts between single slashes.
 pub(crate) fn is_plain(path: &str) -> bool {
-    path.is_empty() || path.split('/').all(|part| !matches!(part, "" | "." | "..") && !part.contains('\0'))
+    // On Windows a backslash is a separator, and a colon selects a drive or a stream.
+    const FORBIDDEN: &[char] = if cfg!(windows) { &['\0', '\\', ':'] } else { &['\0'] };
+    path.is_empty()
+        || path.split('/').all(|part| !matches!(part, "" | "." | "..") && !part.contains(FORBIDDEN))
 }
 
-/// Syncs a directory outside the store.
-fn sync_directory(dir: &Path) -> io::Result<()> {
-    let directory = i32::try_from(rustix::fs::OFlags::DIRECTORY.bits()).expect("a flag of open(2)");
-    fs::File::options().read(true).custom_flags(directory).open(dir)?.sync_all()
-}
-
-impl Vfs for OsDir {
-    type File = DirFile;
-
-    const PIECE: usize = 1 << 20;
-
-    /// A fraction of the default descriptor limit, which is 1,024 on Linux and 256 on macOS.
-    const OPEN_FILES: usize = 128;
-
-    /// Creates the store's directory with mode 0700, and any parents with the default mode.
-    fn create_root(&self) -> io::Result<()> {
-        let path = &self.root.path;
-        let missing: Vec<&Path> = path.ancestors().take_while(|dir| !dir.is_dir()).collect();
-        // If a parent cannot be opened to sync it, sync the whole file system at the end instead.
-        let mut denied = false;
-        let mut sync_names_in = |dir: &Path| match sync_directory(dir) {
-            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
-                denied = true;
-                Ok(())
-            }
-            other => other,
-        };
-        for dir in missing.iter().rev() {
-            let mode = if dir == path { 0o700 } else { 0o777 };
-            match DirBuilder::new().mode(mode).create(dir) {
-                Err(e) if e.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
-                other => other?,
-            }
-            if dir != path {
-                sync_names_in(&parent(dir))?;
-            }
-        }
-        // Sync the parent even if the directory existed: an earlier run may have died between mkdir and its
-        // sync.
-        sync_names_in(&parent(path))?;
-        if denied { sync_all_of(self.root.dir()?) } else { Ok(()) }
-    }
-
-    fn create_dir(&self, path: &str) -> io::Result<()> {
-        self.root.own()?.create_dir(plain(path))
-    }
-
-    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        let dir = plain(dir);
-        self.root.dir()?.names(dir)
-    }
-
-    fn create(&self, path: &str) -> io::Result<DirFile> {
-        self.opened(self.root.own()?.create(plain(path)))
-    }
-
-    fn open(&self, path: &str, access: Access) -> io::Result<DirFile> {
-        let dir = if access == Access::ReadWrite { self.root.own()? } else { self.root.dir()? };
-        self.opened(dir.file(plain(path), access))
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.root.own()?.rename(plain(from), plain(to))
-    }
-
-    fn remove(&self, path: &str) -> io::Result<()> {
-        self.root.own()?.remove(plain(path))
-    }
-
-    fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.root.dir()?.sync(plain(dir))
-    }
-
-    fn available_space(&self) -> io::Result<u64> {
-        self.root.dir()?.available_space()
-    }
-
-    fn caveat(&self) -> io::Result<Option<&'static str>> {
-        Ok(kind_of_open(self.root.dir()?)?.caveat())
-    }
-
-    #[cfg(target_os = "linux")]
-    fn unshare_blocks(&self, path: &str) -> io::Result<()> {
-        use rustix::fs::{FallocateFlags, fallocate};
-
-        if kind_of_open(self.root.dir()?)? != FileSystemKind::Xfs {
-            return Ok(());
-        }
-        let file = &self.open(path, Access::Again)?.file;
-        let (mut from, len) = (0, file.metadata()?.len());
-        while let Some(extent) = next_extent(file, from..len)? {
-            if extent.is_shared {
-                let file = &self.open(path, Access::ReadWrite)?.file;
-                fallocate(file, FallocateFlags::UNSHARE_RANGE | FallocateFlags::KEEP_SIZE, 0, len)?;
-                return Ok(());
-            }
-            from = extent.bytes.end;
-        }
-        Ok(())
-    }
-
-    fn entropy(&self) -> io::Result<[u8; 16]> {
-        let mut bytes = [0; 16];
-        fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-        Ok(bytes)
+/// Decides whether a file with several hard links may be opened. It is never opened for writing, so no write can reach a
+/// file outside the store. `is_marked` returns whether the store has the file [`SHARED`].
+fn check_links(name: &str, access: Access, is_marked: impl FnOnce() -> bool) -> io::Result<()> {
+    let is_linked_by_checkpoints = [".seg", ".chunk", ".manifest"].iter().any(|end| name.ends_with(end));
+    match access {
+        Access::Again => Ok(()),
+        Access::Read if is_linked_by_checkpoints && is_marked() => Ok(()),
+        Access::Read | Access::ReadWrite => Err(Unusual("a file with a second name (hard link)").into()),
     }
 }
 
-fn parent(dir: &Path) -> PathBuf {
+/// Creates a store's directory and any missing parents, and calls `sync` for each directory that may have a new entry.
+fn create_durably(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
     // `/` has no parent, so sync it instead.
-    dir.parent().unwrap_or(dir).to_path_buf()
+    let mut sync_parent = |dir: &Path| sync(dir.parent().unwrap_or(dir));
+    let missing: Vec<&Path> = path.ancestors().take_while(|dir| !dir.is_dir()).collect();
+    for dir in missing.into_iter().rev() {
+        let builder = if dir == path { private_directory() } else { DirBuilder::new() };
+        match builder.create(dir) {
+            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
+            other => other?,
+        }
+        if dir != path {
+            sync_parent(dir)?;
+        }
+    }
+    // Sync the parent even if the directory existed: an earlier run may have died between mkdir and its sync.
+    sync_parent(path)
 }
 
-#[cfg(target_os = "linux")]
-fn sync_all_of(dir: &Beneath) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(dir.as_fd())?)
+#[cfg(unix)]
+fn private_directory() -> DirBuilder {
+    let mut builder = DirBuilder::new();
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder
 }
 
-#[cfg(not(target_os = "linux"))]
-fn sync_all_of(_dir: &Beneath) -> io::Result<()> {
-    Err(io::ErrorKind::PermissionDenied.into())
+/// A directory inherits its parent's access control list.
+#[cfg(windows)]
+fn private_directory() -> DirBuilder {
+    DirBuilder::new()
 }
 
-/// A path that reopens a file even after it was renamed or removed; see proc(5).
-#[cfg(target_os = "linux")]
-fn by_descriptor(file: &fs::File) -> String {
-    format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file))
+#[cfg(unix)]
+fn random_bytes() -> io::Result<[u8; 16]> {
+    let mut bytes = [0; 16];
+    io::Read::read_exact(&mut std::fs::File::open("/dev/urandom")?, &mut bytes)?;
+    Ok(bytes)
 }
 
-/// Whether the page cache may differ from the disk in this range. Compares it with an `O_DIRECT` read.
-#[cfg(target_os = "linux")]
-fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<bool> {
-    use super::PAGE;
-
-    let mut options = fs::File::options();
-    options.read(true).custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed());
-    let direct = options.open(by_descriptor(file))?;
-    let (start, end) = (bytes.start / PAGE * PAGE, bytes.end.min(file.metadata()?.len()));
-    let small = |n: u64| usize::try_from(n).expect("64-bit");
-    let piece = small(end.saturating_sub(start).clamp(1, 1 << 20).next_multiple_of(PAGE));
-    let (mut room, mut cache) = (vec![0; piece + small(PAGE)], vec![0; piece]);
-    // A direct read needs aligned memory.
-    let aligned = room.as_ptr().align_offset(small(PAGE));
-    let disk = &mut room[aligned..];
-    for at in (start..end).step_by(piece) {
-        let place = |offset: u64| small(offset.saturating_sub(at)).min(piece);
-        let (asked, len) = (place(bytes.start.min(end))..place(end), place(end.next_multiple_of(PAGE)));
-        file.read_exact_at(&mut cache[..asked.end], at)?;
-        // On ext4, a direct read past the end of the file can return the cached bytes.
-        if direct.read_at(&mut disk[..len], at)? < len || disk[asked.clone()] != cache[asked] {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+#[cfg(windows)]
+fn random_bytes() -> io::Result<[u8; 16]> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes)?;
+    Ok(bytes)
 }
 
-/// Whether the file is fully allocated from `from` on. `SEEK_HOLE` reports unwritten extents as holes.
-#[cfg(target_os = "linux")]
-fn is_allocated(file: &fs::File, mut from: u64) -> io::Result<bool> {
-    let about = file.metadata()?;
-    while from < about.len() {
-        match next_extent(file, from..about.len()) {
-            Ok(Some(extent)) if extent.bytes.contains(&from) => from = extent.bytes.end,
-            Ok(_) => return Ok(false),
-            // A less exact fallback, which also counts metadata blocks.
-            Err(_) => return Ok(about.blocks() * 512 >= about.len()),
-        }
-    }
-    Ok(true)
+fn a_directory() -> io::Error {
+    Unusual("a directory").of_kind(io::ErrorKind::IsADirectory)
 }
 
-/// A part of a file that has blocks.
-#[cfg(target_os = "linux")]
-struct Extent {
-    bytes: std::ops::Range<u64>,
-    /// Another file has the same blocks.
-    is_shared: bool,
+fn not_a_directory() -> io::Error {
+    Unusual("not a directory").of_kind(io::ErrorKind::NotADirectory)
 }
 
-/// The first extent that overlaps a range. Source: Documentation/filesystems/fiemap.rst of Linux.
-#[cfg(target_os = "linux")]
-fn next_extent(file: &fs::File, range: std::ops::Range<u64>) -> io::Result<Option<Extent>> {
-    use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
-
-    /// `struct fiemap` with one `struct fiemap_extent`.
-    #[derive(Default)]
-    #[repr(C)]
-    struct Map {
-        range: [u64; 2],
-        flags: u32,
-        mapped: u32,
-        room: u32,
-        reserved: u32,
-        extent: [u64; 5],
-        extent_flags: [u32; 4],
-    }
-    const FS_IOC_FIEMAP: Opcode = opcode::read_write::<[u64; 4]>(b'f', 11);
-    const FIEMAP_EXTENT_SHARED: u32 = 0x2000;
-
-    if range.is_empty() {
-        return Ok(None);
-    }
-    let mut map = Map { range: [range.start, range.end - range.start], room: 1, ..Map::default() };
-    // SAFETY: the kernel writes a header of 32 bytes and `room` extents of 56, and any bytes are a `Map`.
-    unsafe { ioctl(file, Updater::<FS_IOC_FIEMAP, Map>::new(&mut map)) }?;
-    let ([start, _, len, ..], [flags, ..]) = (map.extent, map.extent_flags);
-    Ok((map.mapped > 0)
-        .then_some(Extent { bytes: start..start + len, is_shared: flags & FIEMAP_EXTENT_SHARED != 0 }))
-}
-
-/// A file handle on the real file system.
-#[derive(Debug)]
-pub(crate) struct DirFile {
-    file: fs::File,
-    root: Arc<Root>,
-    locked: AtomicBool,
-}
-
-impl Drop for DirFile {
-    /// Unlocks explicitly, because a forked child shares the handle and would otherwise keep the lock.
-    fn drop(&mut self) {
-        if self.locked.load(Ordering::Relaxed) && self.root.check_owner().is_ok() {
-            drop(fs2::FileExt::unlock(&self.file));
-        }
-    }
-}
-
-impl File for DirFile {
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
-    }
-
-    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.file.read_at(buf, offset)
-    }
-
-    #[cfg(target_os = "linux")]
-    fn read_cached(&self, buf: &mut [u8], offset: u64) -> bool {
-        let (len, flags) = (buf.len(), rustix::io::ReadWriteFlags::NOWAIT);
-        let is_in_memory = || self.root.dir().and_then(kind_of_open).ok() == Some(FileSystemKind::Tmpfs);
-        // To preadv2 the highest offset means the current position.
-        match rustix::io::preadv2(
-            &self.file,
-            &mut [io::IoSliceMut::new(buf)],
-            offset.min(u64::MAX - 1),
-            flags,
-        ) {
-            Err(rustix::io::Errno::OPNOTSUPP) => {
-                is_in_memory() && self.read_at(buf, offset).ok() == Some(len)
-            }
-            read => read == Ok(len),
-        }
-    }
-
-    #[cfg(target_os = "linux")]
-    fn begin_read(&self, offset: u64, len: u64) {
-        // A length of zero would mean the rest of the file.
-        if let Ok(len) = len.try_into() {
-            _ = rustix::fs::fadvise(&self.file, offset, Some(len), rustix::fs::Advice::WillNeed);
-        }
-    }
-
-    /// The kernel keeps a folio that the range covers only in part, and a folio can be megabytes long. So if
-    /// the cache still differs from the disk afterwards, this evicts the whole file.
-    #[cfg(target_os = "linux")]
-    fn forget(&self, offset: u64, len: u64) {
-        // Best effort: if eviction fails, the next read returns the cached bytes.
-        let evict = |from, len| _ = rustix::fs::fadvise(&self.file, from, len, rustix::fs::Advice::DontNeed);
-        let is_stale = || cache_may_differ(&self.file, offset..offset + len).ok();
-        if is_stale() == Some(false) {
-            return;
-        }
-        let pages = super::pages_begun(offset, len, rustix::param::page_size() as u64);
-        // A length of zero would mean the rest of the file.
-        if let Ok(len) = (pages.end - pages.start).try_into() {
-            evict(pages.start, Some(len));
-        }
-        if is_stale() == Some(true) {
-            evict(0, None);
-        }
-    }
-
-    fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
-        self.root.check_owner()?;
-        self.file.write_at(buf, offset)
-    }
-
-    #[cfg(target_os = "linux")]
-    fn write_vectored_at(&self, slices: &[io::IoSlice<'_>], offset: u64) -> io::Result<usize> {
-        self.root.check_owner()?;
-        // One call takes at most `IOV_MAX` slices.
-        Ok(rustix::io::pwritev(&self.file, &slices[..slices.len().min(1024)], offset)?)
-    }
-
-    /// sync_file_range(2) with `SYNC_FILE_RANGE_WRITE` alone, which starts write-out and waits for none.
-    #[cfg(target_os = "linux")]
-    fn begin_sync(&self, offset: u64, len: u64) {
-        use std::os::fd::AsRawFd;
-        if let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) {
-            // SAFETY: the call takes a descriptor that is open and no address.
-            unsafe { libc::sync_file_range(self.file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE) };
-        }
-    }
-
-    #[cfg(target_os = "linux")]
-    fn allocate(&self, len: u64) -> io::Result<bool> {
-        use rustix::io::Errno;
-        self.root.check_owner()?;
-        match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, len) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => Ok(false),
-            allocated => Ok(allocated.map(|()| true)?),
-        }
-    }
-
-    #[cfg(target_os = "linux")]
-    fn release(&self) {
-        const PIECE: u64 = 4 << 20;
-        let Some(about) = self.file.metadata().ok().filter(|about| about.nlink() == 0) else { return };
-        // This handle may be read-only, so reopen the file. The last close frees whatever is left.
-        let Ok(file) = fs::File::options().write(true).open(by_descriptor(&self.file)) else { return };
-        let _ = (1..about.len().div_ceil(PIECE)).rev().try_for_each(|pieces| file.set_len(pieces * PIECE));
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.root.check_owner()?;
-        self.file.set_len(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
-    }
-
-    fn sync_all(&self) -> io::Result<()> {
-        self.file.sync_all()
-    }
-
-    fn try_lock(&self) -> io::Result<bool> {
-        match fs2::FileExt::try_lock_exclusive(&self.file) {
-            Ok(()) => {
-                self.locked.store(true, Ordering::Relaxed);
-                Ok(true)
-            }
-            Err(e) if e.raw_os_error() == fs2::lock_contended_error().raw_os_error() => Ok(false),
-            Err(e) => Err(e),
-        }
-    }
-
-    fn is_shared(&self) -> io::Result<bool> {
-        Ok(self.file.metadata()?.nlink() > 1)
-    }
-
-    #[cfg(target_os = "linux")]
-    fn has_hole(&self) -> io::Result<bool> {
-        match rustix::fs::seek(&self.file, rustix::fs::SeekFrom::Hole(0)) {
-            // Copy-on-write file systems reserve nothing either way, and some store zeros as holes. The
-            // caveat says so.
-            Ok(hole) if hole < self.len()? && !is_allocated(&self.file, hole)? => {
-                let kind = kind_of_open(self.root.dir()?)?;
-                Ok(!matches!(kind, FileSystemKind::Btrfs | FileSystemKind::Zfs))
-            }
-            Ok(_) => Ok(false),
-            // The file is empty, or the file system does not report holes.
-            Err(rustix::io::Errno::NXIO | rustix::io::Errno::INVAL) => Ok(false),
-            Err(e) => Err(e.into()),
-        }
-    }
-
-    fn is_named(&self, path: &str) -> io::Result<bool> {
-        let mine = self.file.metadata()?;
-        match self.root.dir()?.inode(plain(path)) {
-            Ok(named) => Ok((mine.dev(), mine.ino()) == named),
-            Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
-            Err(e) => Err(e),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// What a forked child has: the same descriptors, and another process id.
-    fn forked(vfs: &OsDir) -> OsDir {
-        let Root { path, .. } = &*vfs.root;
-        let dir = OnceLock::from(Beneath::open(path).unwrap());
-        OsDir { root: Arc::new(Root { path: path.clone(), dir, owner: Pid::INIT }) }
-    }
-
-    #[test]
-    fn a_forked_child_writes_nothing_and_lets_the_lock_be() {
-        let home = tempfile::tempdir().unwrap();
-        let vfs = OsDir::at(home.path());
-        let file = vfs.create("f").unwrap();
-        assert_eq!(file.write_at(b"mine", 0).unwrap(), 4);
-        assert!(file.try_lock().unwrap());
-        let child = forked(&vfs);
-        let shared = DirFile {
-            file: file.file.try_clone().unwrap(),
-            root: child.root.clone(),
-            locked: AtomicBool::new(true),
-        };
-        let refused = |result: io::Result<()>| {
-            assert_eq!(result.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
-        };
-        refused(shared.write_at(b"child", 0).map(drop));
-        #[cfg(target_os = "linux")]
-        refused(shared.write_vectored_at(&[io::IoSlice::new(b"child")], 0).map(drop));
-        refused(shared.set_len(0));
-        refused(child.create("g").map(drop));
-        refused(child.create_dir("d"));
-        refused(child.rename("f", "g"));
-        refused(child.remove("f"));
-        drop(shared);
-        let other = vfs.open("f", Access::ReadWrite).unwrap();
-        assert!(!other.try_lock().unwrap(), "the child gave the lock back");
-        // A descriptor that a child still holds must not keep the lock.
-        let kept = file.file.try_clone().unwrap();
-        drop(file);
-        assert!(other.try_lock().unwrap());
-        drop(kept);
-    }
+fn forked_child() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::PermissionDenied,
+        "a forked child cannot write: the store belongs to its parent",
+    )
 }

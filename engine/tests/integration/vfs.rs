@@ -1,6 +1,7 @@
 //! The `Vfs` contract on the real and the simulated file system, and the simulator's own features: recordings, faults,
 //! durable state, capacity and copies.
 
+mod portable;
 mod random;
 
 use std::collections::BTreeMap;
@@ -11,16 +12,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use seawall::vfs::mem::{
     Call, CallKind, Content, Fault, Faults, Image, Ino, MemFile, MemVfs, Op, PAGE, SyncFailure, Trace,
 };
-use seawall::vfs::os::{FileSystemKind, OsVfs, file_system_kind};
+use seawall::vfs::os::{FileSystemKind, OsVfs, PortableVfs, file_system_kind};
 use seawall::vfs::{Access, File, OutOfDescriptors, Vfs, read_exact_at, write_all_at, write_slices_at};
 
-/// Runs each contract on both implementations.
+/// Runs each contract on every implementation.
 macro_rules! contracts {
     ($($name:ident,)*) => {
         mod os {
             $(#[test] fn $name() {
                 let dir = tempfile::tempdir().unwrap();
                 let vfs = super::OsVfs::at(dir.path().join("deep/store"));
+                super::Vfs::create_root(&vfs).unwrap();
+                super::$name(&vfs);
+            })*
+        }
+        mod portable_os {
+            $(#[test] fn $name() {
+                let dir = tempfile::tempdir().unwrap();
+                let vfs = super::PortableVfs::at(dir.path().join("deep/store"));
                 super::Vfs::create_root(&vfs).unwrap();
                 super::$name(&vfs);
             })*
@@ -270,7 +279,7 @@ fn the_roots_directories_are_made_and_a_missing_root_is_seen() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", not(seawall_portable)))]
 fn a_file_is_released_only_when_its_last_name_is_gone() {
     let dir = tempfile::tempdir().unwrap();
     let (vfs, other) = (OsVfs::at(dir.path()), dir.path().join("other"));

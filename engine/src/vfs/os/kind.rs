@@ -3,8 +3,6 @@
 use std::path::Path;
 use std::{fmt, io};
 
-use super::Beneath;
-
 /// The type of a file system, as far as it affects durability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -35,6 +33,7 @@ pub enum FileSystemKind {
     OtherNetwork,
 }
 
+#[cfg(all(target_os = "linux", not(seawall_portable)))]
 impl FileSystemKind {
     /// What an operator should know before trusting a store to this file system.
     pub(super) fn caveat(self) -> Option<&'static str> {
@@ -77,7 +76,8 @@ impl fmt::Display for FileSystemKind {
     }
 }
 
-/// The type of the file system that holds `path`, or its nearest existing parent.
+/// The type of the file system that holds `path`, or its nearest existing parent. Outside Linux it is always
+/// [`FileSystemKind::Other`].
 pub fn file_system_kind(path: impl AsRef<Path>) -> io::Result<FileSystemKind> {
     let path = path.as_ref();
     let there = path.ancestors().find(|dir| dir.exists());
@@ -93,12 +93,7 @@ fn kind_of(path: &Path) -> io::Result<FileSystemKind> {
 }
 
 #[cfg(target_os = "linux")]
-pub(super) fn kind_of_open(dir: &Beneath) -> io::Result<FileSystemKind> {
-    Ok(kind(&rustix::fs::fstatfs(dir.as_fd())?))
-}
-
-#[cfg(target_os = "linux")]
-fn kind(stat: &rustix::fs::StatFs) -> FileSystemKind {
+pub(super) fn kind(stat: &rustix::fs::StatFs) -> FileSystemKind {
     // linux/magic.h, XFS_SUPER_MAGIC from the xfs headers, ZFS_SUPER_MAGIC from those of OpenZFS.
     match stat.f_type as u32 {
         0xEF53 => FileSystemKind::Ext4,
@@ -127,12 +122,7 @@ fn kind_of(_path: &Path) -> io::Result<FileSystemKind> {
     Ok(FileSystemKind::Other)
 }
 
-#[cfg(not(target_os = "linux"))]
-pub(super) fn kind_of_open(_dir: &Beneath) -> io::Result<FileSystemKind> {
-    Ok(FileSystemKind::Other)
-}
-
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(all(test, target_os = "linux", not(seawall_portable)))]
 mod tests {
     use super::*;
 

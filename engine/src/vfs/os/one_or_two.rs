@@ -8,7 +8,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{DirFile, OsDir};
+use super::{DirFile, OsDir, SHARED};
 use crate::vfs::{Access, File, Mirrored, MirroredFile, Vfs};
 
 #[derive(Clone)]
@@ -19,8 +19,10 @@ enum Sides<A, B> {
 
 use Sides::{One, Two};
 
-/// A store's directory on the real file system. The directory is opened once, on first use. Renaming it
-/// afterwards, or changing the working directory, does not affect the store.
+/// A store's directory on the real file system. The directory is opened once, on first use. Changing the
+/// working directory afterwards does not affect the store, and on Linux neither does renaming the directory.
+///
+/// On other systems this forwards to [`PortableVfs`](super::PortableVfs), which is for development.
 #[derive(Clone)]
 pub struct OsVfs(Sides<OsDir, Arc<Both>>);
 
@@ -50,10 +52,17 @@ impl OsVfs {
         Self(Two(Arc::new(Both { first: first.to_owned(), vfs })))
     }
 
-    /// Allows hard links between two directories, if possible. A mirror cannot, because it repairs files in
-    /// place.
+    /// Allows hard links between two directories, if they are on one device, by marking both as sharing files.
+    /// Only this directory's marker is synced. A mirror cannot share, because it repairs files in place.
     pub(crate) fn share_with(&self, other: &Self) -> io::Result<bool> {
-        if let (One(own), One(other)) = (&self.0, &other.0) { own.share_with(other) } else { Ok(false) }
+        let (One(own), One(other)) = (&self.0, &other.0) else { return Ok(false) };
+        let mark =
+            |dir: &OsDir| dir.create(SHARED).err().is_none_or(|e| e.kind() == io::ErrorKind::AlreadyExists);
+        if own.device().ok() == other.device().ok() && mark(other) && mark(own) {
+            own.sync_dir("").map(|()| true)
+        } else {
+            Ok(false)
+        }
     }
 
     /// Hard-links a file into a directory that it is shared with. Returns `false` on failure.

@@ -1,8 +1,10 @@
 //! Random calls that compare the simulated disk with the real one, and its durable state with one derived from the
 //! recording. A failure prints its seed.
 
+use std::path::Path;
+
 use seawall::vfs::mem::{Image, Ino, MemVfs, Op, PAGE, Trace};
-use seawall::vfs::os::OsVfs;
+use seawall::vfs::os::{OsVfs, PortableVfs};
 use seawall::vfs::{Access, File, Vfs};
 
 use super::contents;
@@ -65,9 +67,18 @@ fn tree<V: Vfs>(vfs: &V, dir: &str, into: &mut Image) {
 
 #[test]
 fn the_simulated_disk_does_what_the_real_one_does() {
+    compare_with_simulated(|dir| OsVfs::at(dir));
+}
+
+#[test]
+fn the_portable_backend_matches_the_simulated_disk() {
+    compare_with_simulated(|dir| PortableVfs::at(dir));
+}
+
+fn compare_with_simulated<V: Vfs>(at: fn(&Path) -> V) {
     for seed in 0..12 {
         let dir = tempfile::tempdir().unwrap();
-        let (real, simulated) = (OsVfs::at(dir.path()), MemVfs::new());
+        let (real, simulated) = (at(dir.path()), MemVfs::new());
         if seed % 2 == 0 {
             simulated.track();
         }

@@ -13,6 +13,7 @@ use std::path::Path;
 use rustix::fs::{self, AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
+use crate::vfs::os::{SHARED, a_directory, check_links, not_a_directory};
 use crate::vfs::{Access, OutOfDescriptors, Unusual};
 
 const FILE: Mode = Mode::RUSR.union(Mode::WUSR);
@@ -64,19 +65,14 @@ impl Beneath {
             let file = fs::openat(dir, name, flags, Mode::empty()).map_err(|e| unusual(dir, name, e))?;
             let stat = fs::fstat(&file)?;
             match FileType::from_raw_mode(stat.st_mode) {
-                FileType::RegularFile if stat.st_nlink <= 1 || access == Access::Again => Ok(file),
-                FileType::RegularFile if access == Access::Read && self.may_share(name) => Ok(file),
-                FileType::RegularFile => Err(Unusual("a file with a second name (hard link)").into()),
+                FileType::RegularFile if stat.st_nlink <= 1 => Ok(file),
+                FileType::RegularFile => {
+                    check_links(name, access, || self.inode(SHARED).is_ok()).map(|()| file)
+                }
                 FileType::Directory => Err(a_directory()),
                 _ => Err(Unusual("not a regular file").into()),
             }
         })
-    }
-
-    /// Whether a file's extra hard link may belong to a checkpoint.
-    fn may_share(&self, name: &str) -> bool {
-        [".seg", ".chunk", ".manifest"].iter().any(|end| name.ends_with(end))
-            && self.inode(super::SHARED).is_ok()
     }
 
     /// Hard-links a file into another directory under the same name.
@@ -157,17 +153,13 @@ impl Beneath {
     }
 }
 
-fn a_directory() -> io::Error {
-    Unusual("a directory").of_kind(io::ErrorKind::IsADirectory)
-}
-
 /// Converts an error of opening, and describes the file's type if that was the cause.
 fn unusual(dir: impl AsFd, name: &str, error: Errno) -> io::Error {
     let kind =
         || fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map(|s| FileType::from_raw_mode(s.st_mode));
     match error {
         Errno::LOOP | Errno::NOTDIR if kind() == Ok(FileType::Symlink) => Unusual("a symbolic link").into(),
-        Errno::NOTDIR => Unusual("not a directory").of_kind(io::ErrorKind::NotADirectory),
+        Errno::NOTDIR => not_a_directory(),
         Errno::ISDIR => a_directory(),
         Errno::NXIO => Unusual("not a regular file").into(),
         other => refused(other),
