@@ -83,13 +83,13 @@ impl Root {
 
     /// The full path of a subdirectory, after checking that each component is a real directory.
     fn directory(&self, dir: &str) -> io::Result<PathBuf> {
-        let opened = self.opened()?;
+        let (dir, opened) = (plain(dir), self.opened()?);
         if id_at(&opened.path)? != Some(opened.id) {
             // Not `NotFound`, which the engine would report as a lost file.
             return Err(io::Error::other("the store's directory was moved or removed under the handle"));
         }
         let mut path = opened.path.clone();
-        for part in plain(dir).split('/').filter(|part| !part.is_empty()) {
+        for part in dir.split('/').filter(|part| !part.is_empty()) {
             path.push(part);
             if !file_type(&path)?.is_dir() {
                 return Err(not_a_directory());
