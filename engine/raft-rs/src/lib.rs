@@ -87,6 +87,7 @@
 mod convert;
 mod error;
 mod group;
+mod import;
 mod records;
 mod terms;
 mod writer;
