@@ -1,0 +1,207 @@
+//! The hand-over: replaces one store by another, so that no crash leaves two current stores or a path without a marker.
+//!
+//! Every decision is made from the markers at the two paths, so there is no journal that could disagree with them.
+
+mod files;
+mod marker;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use crate::{Error, Result};
+use files::DirectoryLock;
+use marker::{Content, Marker, Role};
+
+/// Makes a copy of a store current in place of the original.
+///
+/// Many stores start empty if their path is missing, and a Raft node that starts empty can vote twice in one term. So
+/// a path that must not be used holds a *marker*, which no store can open: a text file in place of a directory, or a
+/// directory in place of a file.
+///
+/// | After | The source path holds | The target path holds | [`Handover::begin`] then |
+/// | --- | --- | --- | --- |
+/// | 1. The copy is built in `TARGET.migrating` | the store | what it held before | discards the copy |
+/// | 2. The copy is fsynced, and the target reserved | the store | a marker | discards the copy |
+/// | 3. The source is retired to `SOURCE.retired` | a marker | a marker | does step 4 |
+/// | 4. The copy is published | a marker | the store | does nothing |
+///
+/// Steps 3 and 4 each swap two names atomically (`RENAME_EXCHANGE`), and fsync the directory. This needs Linux or macOS,
+/// and neither path may be a mount point. The two paths may be on different file systems.
+///
+/// Dropping a hand-over before [`Handover::commit`] deletes the copy.
+#[derive(Debug)]
+#[must_use = "the copy is deleted unless it is committed"]
+pub struct Handover {
+    source: PathBuf,
+    target: PathBuf,
+    staging: PathBuf,
+    retired: PathBuf,
+    /// Whether the source is known to be current, so that the copy may be deleted.
+    owns_staging: bool,
+    _locks: Vec<DirectoryLock>,
+}
+
+impl Handover {
+    /// Starts a hand-over, or returns `None` if the target is already current. It finishes a hand-over that was
+    /// interrupted after the source was retired.
+    ///
+    /// Open the source only after this call. One hand-over at a time can run in each of the two parent directories.
+    ///
+    /// # Errors
+    /// [`Error::SourceMissing`], [`Error::InUse`], [`Error::TargetNotEmpty`], [`Error::Path`] or [`Error::Io`].
+    pub fn begin(source: impl AsRef<Path>, target: impl AsRef<Path>) -> Result<Option<Self>> {
+        let mut this = Self::lock(source.as_ref(), target.as_ref())?;
+        match Content::of(&this.source)? {
+            Content::Store => {}
+            Content::Marker(found) if found == this.retired_marker() => return this.resume().map(|()| None),
+            Content::Marker(found) => return Err(Error::path(&this.source, format!("it is {found}"))),
+            Content::Missing | Content::Empty => {
+                return Err(Error::SourceMissing { path: this.source.clone() });
+            }
+        }
+        this.check_source()?;
+        this.check_target()?;
+        // A kill may have left the source's name in place but not durable, by interrupting an earlier hand-over to it.
+        files::sync_parent(&this.source)?;
+        this.owns_staging = true;
+        files::remove_tree(&this.staging)?;
+        // Find out now, and not after the source is retired.
+        files::check_exchange(&this.source)?;
+        files::check_exchange(&this.target)?;
+        Ok(Some(this))
+    }
+
+    /// The source path, with symbolic links resolved.
+    #[must_use]
+    pub fn source(&self) -> &Path {
+        &self.source
+    }
+
+    /// Where to create the copy, as a directory or as a file. Nothing is there yet.
+    #[must_use]
+    pub fn staging(&self) -> &Path {
+        &self.staging
+    }
+
+    /// Retires the source and moves the copy to the target path. Durable on return.
+    ///
+    /// Close the copy first. Keep the source open until this returns, so that its lock keeps the old program out.
+    ///
+    /// # Errors
+    /// [`Error::InUse`] if the copy is still open, [`Error::TargetNotEmpty`] if something took the target path meanwhile,
+    /// [`Error::Path`] or [`Error::Io`]. Call [`Handover::begin`] again to continue.
+    pub fn commit(mut self) -> Result<()> {
+        self.reserve()?;
+        self.retire()?;
+        self.publish()
+    }
+
+    fn lock(source: &Path, target: &Path) -> Result<Self> {
+        let (source, target) = (files::resolve(source)?, files::resolve(target)?);
+        let (staging, retired) = (files::sibling(&target, "migrating"), files::sibling(&source, "retired"));
+        for (one, other) in [(&source, &target), (&source, &staging), (&retired, &target)] {
+            if one.starts_with(other) || other.starts_with(one) {
+                return Err(Error::path(
+                    one,
+                    format!("it overlaps {}; choose another target", other.display()),
+                ));
+            }
+        }
+        let mut parents = vec![files::parent(&source), files::parent(&target)];
+        parents.dedup();
+        let _locks = parents.into_iter().map(DirectoryLock::new).collect::<Result<_>>()?;
+        Ok(Self { source, target, staging, retired, owns_staging: false, _locks })
+    }
+
+    fn retired_marker(&self) -> Marker {
+        Marker::new(Role::Retired, &self.source, &self.target)
+    }
+
+    fn reserved_marker(&self) -> Marker {
+        Marker::new(Role::Reserved, &self.target, &self.source)
+    }
+
+    fn check_source(&self) -> Result<()> {
+        if self.source.extension().is_some_and(|extension| extension == "retired")
+            && matches!(Content::of(&self.source.with_extension(""))?, Content::Marker(_))
+        {
+            let why = "it is a retired store, and may lack votes and entries; migrate from the current one";
+            return Err(Error::path(&self.source, why));
+        }
+        if !matches!(Content::of(&self.retired)?, Content::Missing | Content::Marker(_)) {
+            let why =
+                "the source is retired to this path; delete or move what an earlier migration left there";
+            return Err(Error::path(&self.retired, why));
+        }
+        files::check_not_mount_point(&self.source)?;
+        files::check_unlocked(&self.source)
+    }
+
+    fn check_target(&self) -> Result<()> {
+        files::check_not_mount_point(&self.target)?;
+        let switching_back = Marker::new(Role::Retired, &self.target, &self.source);
+        let found = match Content::of(&self.target)? {
+            Content::Missing | Content::Empty => return Ok(()),
+            Content::Marker(found) if found == self.reserved_marker() || found == switching_back => {
+                return Ok(());
+            }
+            Content::Marker(found) => format!("a marker at {}, which is {found}", self.target.display()),
+            Content::Store => format!("data at {}", self.target.display()),
+        };
+        Err(Error::TargetNotEmpty { found })
+    }
+
+    /// Step 2. It also creates the source's marker, so that the remaining steps need no free space.
+    fn reserve(&self) -> Result<()> {
+        if Content::of(&self.staging)? != Content::Store {
+            return Err(Error::path(&self.staging, "no store was created there"));
+        }
+        files::check_unlocked(&self.staging)?;
+        files::sync_tree(&self.staging)?;
+        self.check_target()?;
+        self.retired_marker().place(&self.retired, &self.source)?;
+        self.reserved_marker().place(&self.target, &self.staging)
+    }
+
+    /// Step 3, the commit point.
+    fn retire(&mut self) -> Result<()> {
+        self.owns_staging = false;
+        files::exchange(&self.source, &self.retired)?;
+        files::sync_parent(&self.source)
+    }
+
+    /// Step 4.
+    fn publish(&self) -> Result<()> {
+        files::exchange(&self.target, &self.staging)?;
+        self.finish()
+    }
+
+    /// Makes step 4 durable, and removes the marker that it moved away from the target path.
+    fn finish(&self) -> Result<()> {
+        files::sync_parent(&self.target)?;
+        if Content::of(&self.staging)? == Content::Store { Ok(()) } else { marker::remove(&self.staging) }
+    }
+
+    /// Continues after step 3. A killed process may not have synced its last step.
+    fn resume(&self) -> Result<()> {
+        files::sync_parent(&self.source)?;
+        let found = match Content::of(&self.target)? {
+            Content::Store => return self.finish(),
+            Content::Marker(found) if found != self.reserved_marker() => format!("it is {found}"),
+            Content::Marker(_) if Content::of(&self.staging)? == Content::Store => return self.publish(),
+            _ => "the source was migrated to it, but the store is missing; restore it or replace the node"
+                .into(),
+        };
+        Err(Error::path(&self.target, found))
+    }
+}
+
+impl Drop for Handover {
+    fn drop(&mut self) {
+        if self.owns_staging {
+            // This frees the space of a copy that filled the disk. If it fails, the next `begin` reports why.
+            drop(files::remove_tree(&self.staging));
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! The steps of a migration in order, independent of the framework.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use crate::{BoxError, Error, Handover, Options, Result};
+
+/// Which store moves, and where to.
+#[derive(Debug)]
+#[must_use]
+pub struct Migration<'a> {
+    source: PathBuf,
+    target: PathBuf,
+    node: String,
+    options: Options<'a>,
+}
+
+/// An open source store, and the node that it belongs to.
+#[derive(Debug)]
+pub struct Source<S> {
+    store: S,
+    node: Option<String>,
+}
+
+impl<S> Source<S> {
+    /// A store that records its node. Pass the id that you read from the store, and not the one from the configuration.
+    pub fn of_node(store: S, node: impl Display) -> Self {
+        Self { store, node: Some(node.to_string()) }
+    }
+
+    /// A store that does not record its node. The migration cannot notice if it is the store of another node.
+    pub fn of_unknown_node(store: S) -> Self {
+        Self { store, node: None }
+    }
+}
+
+/// What a verification found in both stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The number of entries.
+    pub entries: u64,
+    /// Whether a snapshot was compared.
+    pub has_snapshot: bool,
+}
+
+/// How a migration ended. In both cases the target is now the node's store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// This call copied and verified the store.
+    Migrated(Summary),
+    /// An earlier call did. If it was interrupted during the hand-over, this call finished that.
+    AlreadyMigrated,
+}
+
+impl<'a> Migration<'a> {
+    /// A migration of the store of `node`. Each path is a directory or a single file that holds a whole store.
+    ///
+    /// The target's parent directory must exist. The target itself must be missing or empty, or be the path that the
+    /// source was migrated from.
+    pub fn new(source: impl Into<PathBuf>, target: impl Into<PathBuf>, node: impl Display) -> Self {
+        Self {
+            source: source.into(),
+            target: target.into(),
+            node: node.to_string(),
+            options: Options::default(),
+        }
+    }
+
+    /// Replaces the default options.
+    pub fn options(self, options: Options<'a>) -> Self {
+        Self { options, ..self }
+    }
+
+    /// `copy` returns whether the source has any state.
+    pub(crate) async fn run<S, T>(
+        mut self,
+        open_source: impl AsyncFnOnce(&Path) -> Result<Source<S>, BoxError>,
+        mut open_target: impl AsyncFnMut(&Path, bool) -> Result<T, BoxError>,
+        copy: impl AsyncFnOnce(&mut S, &mut T, &mut Options<'a>) -> Result<bool>,
+        verify: impl AsyncFnOnce(&mut S, &mut T, &mut Options<'a>) -> Result<Summary>,
+    ) -> Result<Outcome> {
+        let Some(handover) = Handover::begin(&self.source, &self.target)? else {
+            return Ok(Outcome::AlreadyMigrated);
+        };
+        // The source stays open until it is retired, so that its own lock keeps the old program out.
+        let mut source = open_source(handover.source()).await.map_err(Error::of_source("open"))?;
+        if let Some(found) = source.node.take().filter(|found| *found != self.node) {
+            return Err(Error::WrongNode { expected: self.node, found });
+        }
+        let mut target = open_target(handover.staging(), true).await.map_err(Error::of_target("create"))?;
+        if !copy(&mut source.store, &mut target, &mut self.options).await? {
+            return Err(Error::SourceEmpty);
+        }
+        // Verify what the node will find when it starts, and not what the target has cached.
+        drop(target);
+        let mut target = open_target(handover.staging(), false).await.map_err(Error::of_target("reopen"))?;
+        let summary = verify(&mut source.store, &mut target, &mut self.options).await?;
+        drop(target);
+        handover.commit()?;
+        Ok(Outcome::Migrated(summary))
+    }
+}

@@ -1,0 +1,13 @@
+//! Tests of copying and verification. `handover::tests` covers the hand-over, and the package in `peers` other stores.
+
+mod log;
+mod openraft;
+mod raft_rs;
+
+use std::fmt::Debug;
+
+#[track_caller]
+fn assert_fails<T: Debug>(result: crate::Result<T>, cause: &str) {
+    let message = result.expect_err(cause).to_string();
+    assert!(message.contains(cause), "expected {cause:?} in {message:?}");
+}
