@@ -9,10 +9,10 @@ use std::sync::Arc;
 use crate::admission::Shortage;
 use crate::commit::{CommitQueue, SpaceRequest, State};
 use crate::error::{Error, Result};
-use crate::evidence::Journal;
+use crate::evidence::AuditLog;
 use crate::highwater::{self, HighWater, HighWaterFile};
 use crate::log::merge::Merger;
-use crate::log::{GIVEN_UP, Log, Pace, Priority, Segments};
+use crate::log::{ABANDONED, Log, Priority, Segments, Urgency};
 use crate::options::{Driver, MergePolicy, Options, RESERVED_SEGMENTS};
 use crate::planted::Bug;
 use crate::snapshot::usage::ChunkUse;
@@ -31,7 +31,7 @@ pub(crate) struct Background<V: Vfs> {
     segments: Arc<Segments<V>>,
     merger: Merger<V>,
     snapshots: Arc<Mutex<ChunkUse>>,
-    journal: Arc<Journal<V>>,
+    audit_log: Arc<AuditLog<V>>,
     high_water: Arc<HighWaterFile<V>>,
     epoch: Epoch,
     has_threads: bool,
@@ -51,7 +51,7 @@ impl<V: Vfs> Background<V> {
             segments: log.segments.clone(),
             merger: Merger::new(log.segments.clone(), log.shape),
             snapshots,
-            journal: log.journal.clone(),
+            audit_log: log.audit_log.clone(),
             high_water: log.high.clone(),
             epoch: log.active.header.epoch,
             has_threads: options.driver == Driver::Threads,
@@ -68,8 +68,8 @@ impl<V: Vfs> Background<V> {
     /// Starts the threads and requests a first round of maintenance, unless the store runs without threads.
     pub(crate) fn start(self: &Arc<Self>) -> std::io::Result<()> {
         if self.queue.request_maintenance() {
-            self.spawn("seawall-driver", |this| this.queue.drive())?;
-            self.spawn("seawall-upkeep", Self::run_maintenance)?;
+            self.spawn("seawall-driver", |this| this.queue.run_driver())?;
+            self.spawn("seawall-maint", Self::run_maintenance)?;
             self.spawn("seawall-merge", Self::run_rewrites)?;
         }
         Ok(())
@@ -91,7 +91,8 @@ impl<V: Vfs> Background<V> {
     fn run_maintenance(&self) {
         // The successor is preallocated only on request, because until then a recycled segment may become available.
         while let Some(needs_successor) = self.queue.next_maintenance() {
-            match unwound(|| self.maintain(RESERVED_SEGMENTS + usize::from(needs_successor), Pace::Spread)) {
+            match unwound(|| self.maintain(RESERVED_SEGMENTS + usize::from(needs_successor), Urgency::Spread))
+            {
                 Ok(Ok(())) => {}
                 Ok(Err(e)) => tracing::warn!(%e, "the reserve is not full"),
                 Err(e) => self.queue.poison(&e.to_string()),
@@ -100,7 +101,7 @@ impl<V: Vfs> Background<V> {
     }
 
     /// One round of maintenance: reclaims space, stores the durable watermark, and preallocates up to `total` segments.
-    pub(crate) fn maintain(&self, total: usize, pace: Pace) -> Result<()> {
+    pub(crate) fn maintain(&self, total: usize, pace: Urgency) -> Result<()> {
         self.queue.read(State::check_poison)?;
         let reclaimed = self.recycle().and_then(|()| self.remove_retired_snapshots());
         // The watermark is stored before preallocation, which fails on a full disk.
@@ -113,7 +114,7 @@ impl<V: Vfs> Background<V> {
         result.inspect_err(|e| self.queue.poison_on(e))
     }
 
-    fn preallocate(&self, total: usize, pace: Pace) -> Result<()> {
+    fn preallocate(&self, total: usize, pace: Urgency) -> Result<()> {
         self.measure_snapshots();
         while !self.segments.add_spare(total, pace, Priority::Normal)? {}
         self.segments.follow_entries()?;
@@ -129,7 +130,7 @@ impl<V: Vfs> Background<V> {
             // No thread is writing, so the log ends in the segment that the catalog calls active.
             (is_idle && state.poison.is_none()).then(|| {
                 let (segment, position) = (self.segments.catalog().active, state.frames.written);
-                HighWater { epoch: self.epoch, segment, position, evidence: self.journal.newest() }
+                HighWater { epoch: self.epoch, segment, position, evidence: self.audit_log.newest() }
             })
         });
         let Some(high) = high else { return Ok(()) };
@@ -194,11 +195,11 @@ impl<V: Vfs> Background<V> {
             this.queue.finish_request(request);
         });
         let on_thread = work.clone();
-        if !self.has_threads || Worker::start("seawall-room", move || on_thread()).is_err() {
+        if !self.has_threads || Worker::start("seawall-alloc", move || on_thread()).is_err() {
             work();
         }
         self.queue.wait_for_request(request);
-        let result = result.try_recv().unwrap_or_else(|_| Err(Error::Poisoned { cause: GIVEN_UP.into() }));
+        let result = result.try_recv().unwrap_or_else(|_| Err(Error::Poisoned { cause: ABANDONED.into() }));
         result.inspect_err(|e| self.queue.poison_on(e))
     }
 
@@ -225,7 +226,7 @@ impl<V: Vfs> Background<V> {
                 self.segments.raise_floor(len, priority)?;
             }
             Shortage::Segments { total, open } => {
-                self.segments.provide(total, open, request.durable, priority)?;
+                self.segments.ensure_spares(total, open, request.durable, priority)?;
                 // Otherwise the maintenance thread does this.
                 if !self.has_threads {
                     self.segments.follow_entries()?;

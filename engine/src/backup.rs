@@ -128,7 +128,7 @@ impl Backup {
         let identified = identify(&vfs)?;
         let (mut before, mut lost, mut attempts) = (String::new(), Vec::new(), 1..ATTEMPTS);
         loop {
-            match Self::look_from_outside(&vfs, &identified, Origin::Directory, accepts_member) {
+            match Self::scan_unlocked(&vfs, &identified, Origin::Directory, accepts_member) {
                 Ok(found) if found.view.report.lost.is_empty() || found.view.report.lost == lost => {
                     let again = move || Self::of_directory(vfs.clone(), accepts_member);
                     return Ok(Self { again: Some(Box::new(again)), caveat, ..found });
@@ -144,7 +144,7 @@ impl Backup {
         }
     }
 
-    fn look_from_outside<V: Vfs>(
+    fn scan_unlocked<V: Vfs>(
         vfs: &V,
         identified: &Identified,
         origin: Origin,
@@ -153,7 +153,7 @@ impl Backup {
         let (shape, checksums) = (&identified.shape, identified.checksums());
         let found = look(vfs, shape, checksums)?;
         let Found { facts, view: View { newest, report, .. }, is_broken } = &found;
-        if facts.is_side && !accepts_member {
+        if facts.is_mirror_member && !accepts_member {
             return Err(Error::OneSide);
         }
         // Frames that are appended during the scan make earlier ones look corrupt. In that case the log has
@@ -183,7 +183,7 @@ impl Backup {
     /// Reconstructs a backup from its [files](Backup::files), and validates them as an open would.
     pub fn from_files(files: BTreeMap<String, BackupFile>) -> Result<Self> {
         let files = Files::from(files);
-        Self::look_from_outside(&files, &identify(&files)?, Origin::Backup, false)
+        Self::scan_unlocked(&files, &identify(&files)?, Origin::Backup, false)
     }
 
     /// Builds a backup from the segments up to `end` and the other files that a store needs. `known` is the

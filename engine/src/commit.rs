@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use crate::admission::Losses;
 use crate::error::{Error, Result};
-use crate::log::{GIVEN_UP, Log, Segments};
+use crate::log::{ABANDONED, Log, Segments};
 use crate::options::{Driver, Options};
 use crate::record::Record;
 use crate::space::Space;
@@ -168,7 +168,7 @@ impl<V: Vfs> CommitQueue<V> {
     /// is stuck in a system call itself.
     pub(crate) fn abandon(&self) {
         let mut state = self.lock();
-        state.set_poison(GIVEN_UP);
+        state.set_poison(ABANDONED);
         (state.closed, state.abandoned) = (true, true);
         self.segments.give_up();
         self.wake_threads();

@@ -7,12 +7,12 @@ use std::path::Path;
 
 use crate::control::{self, Groups};
 use crate::error::{Error, Result};
-use crate::evidence::{self, Act, Event, Journal};
+use crate::evidence::{self, Act, AuditLog, Event};
 use crate::facts::LOST_AND_FOUND;
 use crate::highwater::{self, HighWater};
 use crate::identity;
 use crate::log::file_cache::FileCache;
-use crate::log::spares::{description, zero_fill};
+use crate::log::spares::{sync_handle, zero_fill};
 use crate::log::{Log, start_segment};
 use crate::options::{CreateOptions, RESERVED_SEGMENTS};
 use crate::segment::{Header, Seal, file_name, spare_name};
@@ -73,20 +73,20 @@ pub(crate) fn unnamed<V: Vfs>(
         zero_fill(vfs, &spare_name(n), first.size)?;
     }
     zero_fill(vfs, &file_name(first.segment), first.size)?;
-    let journal = Journal::create(vfs, &identity.store, first.epoch);
-    let journal = journal.map_err(Error::space(doing, evidence::NAME))?;
+    let audit_log = AuditLog::create(vfs, &identity.store, first.epoch);
+    let audit_log = audit_log.map_err(Error::space(doing, evidence::NAME))?;
     let what = if options.replacement { " as a replacement" } else { "" };
     let how = if options.allow_any_file_system { " with allow_any_file_system" } else { "" };
-    journal.note(Event::new(Act::Created, format!("created{what}{how}"), 0..0))?;
-    let evidence = journal.newest();
+    audit_log.note(Event::new(Act::Created, format!("created{what}{how}"), 0..0))?;
+    let evidence = audit_log.newest();
     let mark = HighWater { epoch: first.epoch, segment: first.segment, position: first.cut, evidence };
     let high = highwater::HighWaterFile::create(vfs, &identity.store, &mark);
     let high = high.map_err(Error::space(doing, highwater::NAME))?;
     sync_names(vfs)?;
     let cache = FileCache::new(vfs);
-    let segment = description(&cache, &file_name(first.segment))?;
+    let segment = sync_handle(&cache, &file_name(first.segment))?;
     let active = start_segment(&cache, segment, first, control::encode(&Groups::new()), 0)?;
-    Log::new(shape, cache, active, 0, high, journal)?.seal(Seal::Closed, SegmentId(0))?;
+    Log::new(shape, cache, active, 0, high, audit_log)?.seal(Seal::Closed, SegmentId(0))?;
     Ok((file, identity))
 }
 

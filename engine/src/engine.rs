@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::facts::gather;
 use crate::identity;
 use crate::log::spares::{self, SHARED_BLOCKS};
-use crate::mirror::Tended;
+use crate::mirror::MirrorControl;
 use crate::options::{CreateOptions, Options};
 use crate::planted::failpoint;
 use crate::recovery::{self, Recovered};
@@ -77,7 +77,7 @@ pub struct Engine<V: Vfs = OsVfs> {
     claims: claim::Claims,
     /// Set if this store replaces a lost one.
     replacement: Option<replacement::Replacement>,
-    mirror: Option<Arc<dyn Tended>>,
+    mirror: Option<Arc<dyn MirrorControl>>,
 }
 
 impl Engine<OsVfs> {
@@ -126,14 +126,14 @@ impl<V: Vfs> Engine<V> {
         let space = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes));
         let (Recovered { log, mut report, blocking, usage }, suspects) = recovery::again_if_vanished(|| {
             let look = gather(&vfs, &shape, found.checksums())?;
-            if look.facts.is_side {
+            if look.facts.is_mirror_member {
                 return Err(Error::OneSide);
             }
             if look.facts.is_backup {
                 return Err(Error::IsBackup);
             }
             let mut verdict = recovery::decide::<V>(&look.facts, &shape)?;
-            let state = verdict.state_weight();
+            let state = verdict.state_size_bound();
             let misread = &mut verdict.report.misread;
             misread.extend(Misread::all(identity::NAME, &found.misread));
             let has_snapshots = look.facts.has_snapshots;

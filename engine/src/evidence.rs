@@ -52,7 +52,7 @@ fn missing() -> Evidence {
 }
 
 /// The audit log, open for appending from any thread.
-pub(crate) struct Journal<V: Vfs> {
+pub(crate) struct AuditLog<V: Vfs> {
     vfs: V,
     store: [u8; 16],
     epoch: Epoch,
@@ -73,7 +73,7 @@ struct AppendState {
     tried: Vec<Event>,
 }
 
-impl<V: Vfs> Journal<V> {
+impl<V: Vfs> AuditLog<V> {
     /// Creates the file. Its first event syncs it, and the caller syncs the directory.
     pub(crate) fn create(vfs: &V, store: &[u8; 16], epoch: Epoch) -> io::Result<Self> {
         Ok(Self::after(vfs, Some(Self::zero_fill(vfs)?), store, epoch, 0, AppendState::default()))
@@ -211,12 +211,12 @@ mod tests {
 
     const STORE: [u8; 16] = *b"evidence's store";
 
-    fn journal(events: u64) -> (MemVfs, Journal<MemVfs>) {
+    fn audit_log(events: u64) -> (MemVfs, AuditLog<MemVfs>) {
         let vfs = MemVfs::new();
-        let journal = Journal::create(&vfs, &STORE, Epoch(3)).unwrap();
+        let audit_log = AuditLog::create(&vfs, &STORE, Epoch(3)).unwrap();
         (1..=events)
-            .for_each(|n| journal.note(Event::new(Act::Cut, format!("number {n}"), n..n + 9)).unwrap());
-        (vfs, journal)
+            .for_each(|n| audit_log.note(Event::new(Act::Cut, format!("number {n}"), n..n + 9)).unwrap());
+        (vfs, audit_log)
     }
 
     fn damaged(vfs: &MemVfs, at: u64) -> Evidence {
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn events_come_back_in_order_and_the_oldest_gives_way() {
         for events in [0, 1, 5, SLOTS - 1, SLOTS, SLOTS + 1, 3 * SLOTS + 7] {
-            let (vfs, _) = journal(events);
+            let (vfs, _) = audit_log(events);
             let found = read(&vfs, &STORE).unwrap();
             assert_eq!(found.fault(events), None, "{events}");
             assert_eq!(found.newest(), events);
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn any_flipped_bit_leaves_every_event_and_is_noticed() {
-        let (vfs, _) = journal(5);
+        let (vfs, _) = audit_log(5);
         for bit in 0..4 * Slot::LEN as u64 * 8 {
             let copy = MemVfs::from_image(vfs.image());
             let file = copy.open(NAME, Access::ReadWrite).unwrap();
@@ -256,14 +256,14 @@ mod tests {
 
     #[test]
     fn what_is_gone_is_said() {
-        let (vfs, _) = journal(5);
+        let (vfs, _) = audit_log(5);
         let two = 2 * Slot::LEN as u64 + 50;
         damaged(&vfs, two);
         let found = damaged(&vfs, SECOND_RING + two);
         assert_eq!((found.gone.clone(), found.newest()), (vec![3], 5));
         assert!(found.fault(5).is_some_and(|what| what.contains("gone")));
         // The high-water file's event number reveals an older copy of the whole file.
-        let (older, _) = journal(4);
+        let (older, _) = audit_log(4);
         let found = read(&older, &STORE).unwrap();
         assert!(found.fault(4).is_none() && found.fault(5).is_some());
         assert!(read(&MemVfs::new(), &STORE).unwrap().missing);
@@ -272,17 +272,17 @@ mod tests {
 
     #[test]
     fn it_goes_on_after_a_gap_and_after_a_loss() {
-        let (vfs, journal) = journal(3);
-        drop(journal);
+        let (vfs, audit_log) = audit_log(3);
+        drop(audit_log);
         let found = read(&vfs, &STORE).unwrap();
-        let next = Journal::open(&vfs, &STORE, Epoch(4), &found, 5).unwrap();
+        let next = AuditLog::open(&vfs, &STORE, Epoch(4), &found, 5).unwrap();
         next.note(Event::new(Act::Mended, "after", 0..1)).unwrap();
         next.note(Event::new(Act::Mended, "and on", 0..1)).unwrap();
         let found = read(&vfs, &STORE).unwrap();
         assert_eq!((found.fault(7), found.newest(), found.events.len()), (None, 7, 5));
         vfs.remove(NAME).unwrap();
         let found = read(&vfs, &STORE).unwrap();
-        Journal::open(&vfs, &STORE, Epoch(5), &found, 7)
+        AuditLog::open(&vfs, &STORE, Epoch(5), &found, 7)
             .unwrap()
             .note(Event::new(Act::Cut, "", 0..0))
             .unwrap();
@@ -292,11 +292,11 @@ mod tests {
 
     #[test]
     fn a_copy_that_was_lost_is_back_with_the_next_event() {
-        let (vfs, journal) = journal(4);
-        drop(journal);
+        let (vfs, audit_log) = audit_log(4);
+        drop(audit_log);
         let found = damaged(&vfs, Slot::LEN as u64 + 9);
         assert_eq!(found.fault(4), Some("a copy of an event, from the other"));
-        let next = Journal::open(&vfs, &STORE, Epoch(4), &found, 4).unwrap();
+        let next = AuditLog::open(&vfs, &STORE, Epoch(4), &found, 4).unwrap();
         next.note(Event::new(Act::Mended, NAME, 0..FILE_LEN)).unwrap();
         assert_eq!(read(&vfs, &STORE).unwrap().fault(5), None);
     }

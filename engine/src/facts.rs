@@ -26,7 +26,7 @@ use crate::planted::Bug;
 use crate::quarantine;
 use crate::record::Name;
 use crate::report::Misread;
-use crate::scan::{Scan, Window, rotten, scan};
+use crate::scan::{Scan, Window, corrupt_payloads, scan};
 use crate::segment::{Header, HeaderFact, Run, Trailer, TrailerBytes, file_name, is_spare, parse_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::{Epoch, Position, SegmentId, Shape};
@@ -58,7 +58,7 @@ pub struct SegmentFact {
     /// The state at its end. Read only for a sealed segment that may be the newest.
     pub state: Option<Groups>,
     /// The corrupt entries of a sealed segment that is known to have some.
-    pub rotten: Vec<Name>,
+    pub corrupt_payloads: Vec<Name>,
     /// Its frames, if it has no valid footer.
     pub scan: Option<Scan>,
     /// Offsets outside the frames at which a first read returned wrong bytes.
@@ -157,7 +157,7 @@ pub(crate) struct Facts {
     /// Whether the snapshot directory exists.
     pub has_snapshots: bool,
     /// Whether the directory is a mirror member.
-    pub is_side: bool,
+    pub is_mirror_member: bool,
     /// Whether the directory is a backup (a checkpoint).
     pub is_backup: bool,
     /// The newest epoch in any header.
@@ -188,14 +188,14 @@ impl Facts {
 }
 
 /// The facts of a store, and its segment files for further reads.
-pub(crate) struct Look<V: Vfs> {
+pub(crate) struct StoreScan<V: Vfs> {
     pub cache: Arc<FileCache<V>>,
     /// The file of each segment, in the order of `facts.segments`.
     pub files: Vec<Arc<CachedFile<V>>>,
     pub facts: Facts,
 }
 
-impl<V: Vfs> Look<V> {
+impl<V: Vfs> StoreScan<V> {
     pub(crate) fn file(&self, at: usize) -> Result<Arc<V::File>> {
         self.files[at].open().map_err(Error::io("open", self.files[at].path()))
     }
@@ -242,7 +242,7 @@ impl<V: Vfs> Look<V> {
                 fact.misread = misread;
                 if fact.state.is_none() {
                     (fact.footer, fact.bad_footer) = (None, Some(trailer));
-                    fact.rotten.clear();
+                    fact.corrupt_payloads.clear();
                     fact.scan = fact.walk::<V>(&file, shape)?;
                 }
             }
@@ -272,7 +272,7 @@ pub(crate) const BACKUP: &str = "BACKUP";
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Reads the facts of every file in the directory.
-pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<Look<V>> {
+pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<StoreScan<V>> {
     let (cache, mut files) = (FileCache::accepting(vfs, checksums), Vec::new());
     let (mut in_high, mut in_evidence) = <(Vec<u64>, Vec<u64>)>::default();
     let mut facts = Facts {
@@ -283,7 +283,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
         stray: SegmentId(0),
         unknown: Vec::new(),
         has_snapshots: false,
-        is_side: false,
+        is_mirror_member: false,
         is_backup: false,
         epoch: Epoch(0),
         // Read these before the segments: a concurrent writer may advance the high-water file.
@@ -300,12 +300,12 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     let ids: Vec<_> = names.iter().filter_map(|name| parse_name(name)).collect();
     // Prefetch in batches: enough to overlap the reads, and few enough to stay in the file cache.
     for ids in ids.chunks(V::OPEN_FILES.div_ceil(4)) {
-        let some = ids.iter().map(|id| begin_look(&cache, *id, shape)).collect::<Result<Vec<_>>>()?;
+        let some = ids.iter().map(|id| begin_scan(&cache, *id, shape)).collect::<Result<Vec<_>>>()?;
         for (&id, cached) in ids.iter().zip(some) {
             let own = facts.high.filter(|high| high.segment == id);
             let floor = own.map_or(Position(0), |high| high.position);
             let file = cached.open().map_err(Error::io("open", cached.path()))?;
-            let fact = look_with::<V>(&file, id, shape, floor, suspects.contains(&id), checksums)?;
+            let fact = scan_with::<V>(&file, id, shape, floor, suspects.contains(&id), checksums)?;
             facts.epoch = fact.known_header().map_or(facts.epoch, |h| h.epoch.max(facts.epoch));
             // An unfinished file may be renamed to a higher number, but never to a lower one.
             if let HeaderFact::Recycled(from) = fact.header
@@ -319,27 +319,27 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     }
     for name in names.into_iter().filter(|name| parse_name(name).is_none()) {
         if is_spare(&name) {
-            look_at_spare(vfs, name, shape, &mut facts)?;
+            scan_spare(vfs, name, shape, &mut facts)?;
         } else if name == repair::NEW_NAME || name == seawall_format::merged::NEW_NAME {
             facts.stunted.push(name);
         } else if name == SNAPSHOTS {
             facts.has_snapshots = true;
         } else if name == seawall_format::mirror::NAME {
-            facts.is_side = true;
+            facts.is_mirror_member = true;
         } else if name == BACKUP {
             facts.is_backup = true;
         } else if !OTHERS.contains(&name.as_str()) && name != LOST_AND_FOUND {
             facts.unknown.push(name);
         }
     }
-    let mut look = Look { cache, files, facts };
+    let mut look = StoreScan { cache, files, facts };
     look.walk_to_cuts(shape)?;
     look.read_states(shape)?;
     Ok(look)
 }
 
 /// Opens a segment, and prefetches its header and trailer.
-fn begin_look<V: Vfs>(cache: &Arc<FileCache<V>>, id: SegmentId, shape: &Shape) -> Result<Arc<CachedFile<V>>> {
+fn begin_scan<V: Vfs>(cache: &Arc<FileCache<V>>, id: SegmentId, shape: &Shape) -> Result<Arc<CachedFile<V>>> {
     let (name, unit) = (file_name(id), u64::from(shape.unit));
     let cached = cache.find(name.clone()).map_err(Error::io("open", &name))?;
     let file = cached.open().map_err(Error::io("open", &name))?;
@@ -349,7 +349,7 @@ fn begin_look<V: Vfs>(cache: &Arc<FileCache<V>>, id: SegmentId, shape: &Shape) -
 }
 
 /// Classifies a preallocated segment as usable, sparse or unusable.
-fn look_at_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts) -> Result<()> {
+fn scan_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts) -> Result<()> {
     let file = match vfs.open(&name, Access::Read) {
         // Another user created it by running a command on the store. It cannot be used.
         Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
@@ -380,11 +380,11 @@ pub fn look<V: Vfs>(
     floor: Position,
     suspect: bool,
 ) -> Result<SegmentFact> {
-    look_with::<V>(file, id, shape, floor, suspect, Checksums::Current)
+    scan_with::<V>(file, id, shape, floor, suspect, Checksums::Current)
 }
 
 /// Like [`look`], in a store that may contain these payload checksums.
-pub(crate) fn look_with<V: Vfs>(
+pub(crate) fn scan_with<V: Vfs>(
     file: &V::File,
     id: SegmentId,
     shape: &Shape,
@@ -417,7 +417,7 @@ pub(crate) fn look_with<V: Vfs>(
         footer: None,
         bad_footer: None,
         state: None,
-        rotten: Vec::new(),
+        corrupt_payloads: Vec::new(),
         scan: None,
         misread,
         checksums,
@@ -469,9 +469,9 @@ fn read_footer<F: File>(fact: &mut SegmentFact, file: &F, header: &Header, suspe
         rows.sort_unstable_by_key(|row| place_of(row).offset);
         let entries = rows.iter().map(|row| (row.0.name.at(row.1), place_of(row)));
         let mut window = Window::new(file)?.accepting(fact.checksums);
-        let rotten = rotten(&mut window, entries, place.salt())?;
-        fact.rotten = rotten.into_iter().map(|(name, _)| name).collect();
-        fact.rotten.sort_unstable_by_key(|name| (name.group, name.id.index));
+        let corrupt_payloads = corrupt_payloads(&mut window, entries, place.salt())?;
+        fact.corrupt_payloads = corrupt_payloads.into_iter().map(|(name, _)| name).collect();
+        fact.corrupt_payloads.sort_unstable_by_key(|name| (name.group, name.id.index));
         misread.append(&mut window.misread);
     }
     fact.bad_footer = None;

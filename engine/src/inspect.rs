@@ -15,14 +15,14 @@ use serde::Serialize;
 use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
 use crate::evidence;
-use crate::facts::{self, Look, gather};
+use crate::facts::{self, StoreScan, gather};
 use crate::frame::Frame;
 use crate::identity::{self, Feature, Identified};
 use crate::index::{Index as EntryIndex, Location};
 use crate::log::Readable;
 use crate::recovery::{self, Verdict, owned};
 use crate::report::RecoveryReport;
-use crate::scan::{Scan, Window, places, records, rotten};
+use crate::scan::{Scan, Window, corrupt_payloads, places, records};
 use crate::segment::{EntryRef, Header, file_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::{Seen, SnapshotReader};
@@ -135,7 +135,7 @@ type Alarm<T> = (T, Option<Position>);
 ///
 /// # Errors
 /// Returns an inspection's error if the next attempt fails in the same way, or if the attempts run out.
-fn look_until_sure<T, A: Ord>(
+fn scan_until_stable<T, A: Ord>(
     mut look: impl FnMut() -> Result<T>,
     alarms: impl Fn(&T) -> BTreeSet<Alarm<A>>,
 ) -> Result<T> {
@@ -169,7 +169,7 @@ impl<V: Vfs> Store<V> {
             // A footer that a writer is still writing looks like one that needs repair.
             lost.chain(report.repaired.iter().map(|repaired| (format!("{repaired:?}"), None))).collect()
         };
-        look_until_sure(|| Self::look(&vfs, &identified), alarms)
+        scan_until_stable(|| Self::look(&vfs, &identified), alarms)
     }
 
     /// The position of a group's snapshot pointer.
@@ -179,7 +179,7 @@ impl<V: Vfs> Store<V> {
 
     fn look(vfs: &V, identified: &Identified) -> Result<(Self, RecoveryReport)> {
         let shape = &identified.shape;
-        let Look { facts, files, .. } = gather(vfs, shape, identified.checksums())?;
+        let StoreScan { facts, files, .. } = gather(vfs, shape, identified.checksums())?;
         let verdict = recovery::decide::<V>(&facts, shape)?;
         let mut view = recovery::view(&facts, verdict);
         let misread = &mut view.report.misread;
@@ -302,7 +302,7 @@ impl<V: Vfs> Store<V> {
             Err(e) if !is_sure(&e) => {}
             sure => return sure,
         }
-        look_until_sure(
+        scan_until_stable(
             || call(&Self::look(&self.vfs, &self.identified)?.0),
             |_| BTreeSet::<Alarm<()>>::new(),
         )
@@ -363,7 +363,7 @@ impl<V: Vfs> Store<V> {
             first = false;
             verify_in(&self.vfs, &self.identified.shape, again.as_ref().unwrap_or(&self.groups))
         };
-        let (report, _) = look_until_sure(look, |(_, alarms)| alarms.clone())?;
+        let (report, _) = scan_until_stable(look, |(_, alarms)| alarms.clone())?;
         Ok(report)
     }
 }
@@ -464,7 +464,7 @@ fn whole_file<V: Vfs>(vfs: &V, file: &str, what: String) -> Damage {
 
 /// Reports the corruption in a segment that a crash cannot explain, or all of it if there is no verdict.
 fn verify_segment<V: Vfs>(
-    look: &Look<V>,
+    look: &StoreScan<V>,
     at: usize,
     verdict: Option<&Verdict>,
     shape: &Shape,
@@ -494,7 +494,7 @@ fn verify_segment<V: Vfs>(
         }
         return Ok(());
     };
-    for (range, what) in recovery::mended(facts, at, newest, &scan) {
+    for (range, what) in recovery::repairs(facts, at, newest, &scan) {
         damage(range, &format!("damaged, but repairable: {what}"));
     }
     let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(|fact| fact.known_header());
@@ -504,11 +504,11 @@ fn verify_segment<V: Vfs>(
         if header.last() > proven {
             continue;
         }
-        if hollow.rotten.is_empty() {
+        if hollow.corrupt_payloads.is_empty() {
             let from = u64::from(header.offset);
             damage(from..from + u64::from(header.frame_len), "a batch's padding is not zero");
         }
-        for (name, EntryRef { offset, len, .. }) in &hollow.rotten {
+        for (name, EntryRef { offset, len, .. }) in &hollow.corrupt_payloads {
             let range = u64::from(*offset)..u64::from(*offset) + u64::from(*len);
             damage(range, &format!("entry {} of group {} is damaged", name.id, name.group));
         }
@@ -557,13 +557,13 @@ impl<V: Vfs> Records<V> {
     /// Reads a segment. Corruption counts only if two reads agree, as a concurrent writer may be recycling the segment.
     fn look(&self, id: SegmentId) -> Result<Found> {
         let is_damaged = |record: &&DumpRecord| record.state == Proof::Damaged;
-        look_until_sure(
-            || self.look_once(id),
+        scan_until_stable(
+            || self.scan_once(id),
             |found| found.records.iter().filter(is_damaged).map(|record| (record.position, None)).collect(),
         )
     }
 
-    fn look_once(&self, id: SegmentId) -> Result<Found> {
+    fn scan_once(&self, id: SegmentId) -> Result<Found> {
         let (path, nothing) = (file_name(id), Found { records: Vec::new(), last: self.last });
         let file = match self.vfs.open(&path, Access::Read) {
             Err(e) if is_moving(&e) => return Ok(nothing),
@@ -578,7 +578,7 @@ impl<V: Vfs> Records<V> {
     }
 
     fn read(&self, file: &V::File, id: SegmentId, mut found: Found) -> Result<Found> {
-        let mut fact = match facts::look_with::<V>(file, id, &self.shape, Position(0), false, self.checksums)
+        let mut fact = match facts::scan_with::<V>(file, id, &self.shape, Position(0), false, self.checksums)
         {
             Err(Error::Io { source, .. }) if is_moving(&source) => return Ok(found),
             other => other?,
@@ -611,7 +611,8 @@ impl<V: Vfs> Records<V> {
         let offset = u64::from(frame.header.offset);
         let mut position = frame.header.first;
         let (segment, salt, moved) = (header.segment, header.place().salt(), header.is_merged());
-        let bad = rotten(window, places(frame), salt).map_err(Error::io("read", file_name(segment)))?;
+        let bad =
+            corrupt_payloads(window, places(frame), salt).map_err(Error::io("read", file_name(segment)))?;
         for mut record in records(window, frame).map_err(Error::io("read", file_name(segment)))? {
             if position > found.last || moved {
                 found.last = position.max(found.last);

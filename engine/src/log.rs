@@ -15,7 +15,7 @@ use seawall_format::layout::Field;
 use crate::by_group::ByGroup;
 use crate::control::{self, Group};
 use crate::error::{Error, Result};
-use crate::evidence::Journal;
+use crate::evidence::AuditLog;
 use crate::frame::{self, Draft, Encoded, FrameKind, Room};
 use crate::highwater::{self, HighWater, HighWaterFile};
 use crate::options::RESERVED_SEGMENTS;
@@ -37,11 +37,11 @@ pub(crate) mod spares;
 mod start;
 
 pub(crate) use readable::Readable;
-pub(crate) use segments::{Catalog, GIVEN_UP, Pace, Priority, Segments};
+pub(crate) use segments::{ABANDONED, Catalog, Priority, Segments, Urgency};
 pub(crate) use start::start_segment;
 
 use file_cache::FileCache;
-use spares::{Opened, description};
+use spares::{Opened, sync_handle};
 
 /// The segment that is being appended to.
 pub(crate) struct Active<V: Vfs> {
@@ -107,7 +107,7 @@ pub(crate) struct Log<V: Vfs> {
     pub active: Active<V>,
     pub high: Arc<HighWaterFile<V>>,
     /// The audit log, in which a change to stored bytes is recorded before it is made.
-    pub journal: Arc<Journal<V>>,
+    pub audit_log: Arc<AuditLog<V>>,
     /// The highest segment number ever used.
     pub newest: SegmentId,
     /// A rotation started and did not finish. Only the next open can determine the state of the files.
@@ -121,12 +121,12 @@ impl<V: Vfs> Log<V> {
         shape: Shape,
         cache: Arc<FileCache<V>>,
         active: Active<V>,
-        descriptions: u32,
+        sync_handles: u32,
         high: HighWaterFile<V>,
-        journal: Journal<V>,
+        audit_log: AuditLog<V>,
     ) -> Result<Self> {
         let Header { segment, cut, .. } = active.header;
-        let segments = Segments::new(cache, shape, segment, active.reader.clone(), descriptions)?;
+        let segments = Segments::new(cache, shape, segment, active.reader.clone(), sync_handles)?;
         Ok(Self {
             segments: segments.into(),
             shape,
@@ -136,7 +136,7 @@ impl<V: Vfs> Log<V> {
             in_doubt: false,
             active,
             high: high.into(),
-            journal: journal.into(),
+            audit_log: audit_log.into(),
             room: Room::default(),
         })
     }
@@ -161,7 +161,7 @@ impl<V: Vfs> Log<V> {
 
     /// Whether the frame of these records fits, with the footer that the segment will need after it.
     #[must_use]
-    pub(crate) fn has_room(&self, encoded: &Encoded, records: &[Record]) -> bool {
+    pub(crate) fn fits_active(&self, encoded: &Encoded, records: &[Record]) -> bool {
         assert_eq!(encoded.header.segment, self.active.header.segment, "the frame was made for this segment");
         assert_eq!(encoded.header.offset, self.active.offset, "the frame was made for this place");
         let more = FooterBound::of(records, &encoded.directory);
@@ -227,16 +227,16 @@ impl<V: Vfs> Log<V> {
 
     /// A file handle for one flush. It is opened before the writes that it will sync, so that it sees their
     /// errors.
-    pub(crate) fn description(&self) -> Result<Arc<V::File>> {
+    pub(crate) fn sync_handle(&self) -> Result<Arc<V::File>> {
         let free = {
             let free = &mut self.segments.catalog().free;
             if V::planted(Bug::SharedDescription) { free.first().cloned() } else { free.pop() }
         };
-        free.map_or_else(|| self.fresh_description(), Ok)
+        free.map_or_else(|| self.open_sync_handle(), Ok)
     }
 
-    pub(crate) fn fresh_description(&self) -> Result<Arc<V::File>> {
-        description(&self.segments.cache, &self.active.reader.path)
+    pub(crate) fn open_sync_handle(&self) -> Result<Arc<V::File>> {
+        sync_handle(&self.segments.cache, &self.active.reader.path)
     }
 
     /// How many spares a batch must leave: the whole reserve for entries, and one for control records.
@@ -251,7 +251,7 @@ impl<V: Vfs> Log<V> {
         let segments = &self.segments;
         let (spares, open) = segments.catalog().prepared();
         if spares <= keep || open == 0 {
-            segments.add_spare(keep + 1, Pace::AtOnce, Priority::Urgent)?;
+            segments.add_spare(keep + 1, Urgency::AtOnce, Priority::Urgent)?;
             segments.open_spares(1)?;
         }
         Ok(segments.catalog().take_spare().expect("the writer alone takes one"))
@@ -315,7 +315,7 @@ impl<V: Vfs> Log<V> {
     #[must_use]
     pub(crate) fn high_water(&self, epoch: Epoch, segment: SegmentId) -> HighWater {
         assert!(self.active.header.cut <= self.position, "a log does not end before its last segment");
-        HighWater { epoch, segment, position: self.position, evidence: self.journal.newest() }
+        HighWater { epoch, segment, position: self.position, evidence: self.audit_log.newest() }
     }
 
     fn write_high_water(&self, high: HighWater) -> Result<()> {
@@ -328,7 +328,7 @@ impl<V: Vfs> Log<V> {
         let path = segment::file_name(id);
         let vfs = &self.segments.vfs;
         vfs.rename(spare, &path).map_err(Error::io("rename to", &path))?;
-        self.segments.catalog().give_back(spare);
+        self.segments.catalog().release_name(spare);
         vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
         self.newest = self.newest.max(id);
         Ok(())

@@ -39,7 +39,7 @@ pub(crate) type Note = Box<dyn Fn(Event) -> Result<()> + Send + Sync>;
 const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(60)];
 
 /// The engine's interface to its mirror, independent of the file system type.
-pub(crate) trait Tended: Send + Sync {
+pub(crate) trait MirrorControl: Send + Sync {
     fn status(&self) -> MirrorStatus;
     fn maintain(&self);
     /// Resyncs a member that is out of service, which may be empty if `is_new`. Otherwise compares all files.
@@ -51,7 +51,7 @@ pub(crate) trait Tended: Send + Sync {
 }
 
 /// Repairs and resyncs the members.
-pub(crate) struct Tender<V: Vfs> {
+pub(crate) struct MirrorWorker<V: Vfs> {
     stream: Arc<Stream<V>>,
     places: Places<V>,
     shape: Shape,
@@ -64,7 +64,7 @@ pub(crate) struct Tender<V: Vfs> {
     was_tried: AtomicBool,
 }
 
-impl<V: Vfs> Tender<V> {
+impl<V: Vfs> MirrorWorker<V> {
     pub(crate) fn new(opened: Opened<V>, note: Note) -> Arc<Self> {
         let Opened { stream, places, shape, healed, .. } = opened;
         let (turn, is_closed, was_tried) = Default::default();
@@ -113,7 +113,7 @@ impl<V: Vfs> Tender<V> {
     }
 }
 
-impl<V: Vfs> Tended for Tender<V> {
+impl<V: Vfs> MirrorControl for MirrorWorker<V> {
     fn status(&self) -> MirrorStatus {
         self.stream.status(self.healed.load(Ordering::Relaxed))
     }

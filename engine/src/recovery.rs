@@ -17,7 +17,7 @@ mod apply;
 mod decide;
 mod leftover;
 mod lost;
-mod mended;
+mod repairs;
 mod snapshots;
 mod stale;
 mod view;
@@ -25,7 +25,7 @@ mod view;
 pub(crate) use accept::accept;
 pub(crate) use apply::{Recovered, apply};
 pub(crate) use decide::{Verdict, decide};
-pub(crate) use mended::{mended, proven, was_rotated};
+pub(crate) use repairs::{proven, repairs, was_rotated};
 pub(crate) use snapshots::{check_chunks, check_snapshots, check_suspects, owned, unknown_format};
 pub(crate) use view::{View, view};
 

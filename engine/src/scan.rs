@@ -130,7 +130,7 @@ pub struct Hollow {
     /// Its index in `Scan::frames`.
     pub frame: usize,
     /// The corrupt entries and their locations. Empty if only the padding is corrupt.
-    pub rotten: Vec<(Name, EntryRef)>,
+    pub corrupt_payloads: Vec<(Name, EntryRef)>,
 }
 
 /// The result of scanning a segment.
@@ -291,7 +291,7 @@ impl Survey {
         Self { found, marks, twins }
     }
 
-    fn twin_of(&self, at: u32) -> Option<frame::Header> {
+    fn duplicate_of(&self, at: u32) -> Option<frame::Header> {
         self.twins.get(&at).copied()
     }
 
@@ -331,7 +331,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
             return Ok(true);
         }
         failpoint!(TwinIgnored, return Ok(false));
-        let twin = self.survey()?.twin_of(at);
+        let twin = self.survey()?.duplicate_of(at);
         if let Some(header) = twin.filter(|h| self.follows(h)) {
             match self.open(&header)? {
                 Ok(frame) => {
@@ -349,8 +349,8 @@ impl<V: Vfs> Walk<'_, '_, V> {
         if V::planted(Bug::RotTakenForTorn) || !marked {
             return Ok(false);
         }
-        let rotten = rotten(self.window, places(&frame), self.salt)?;
-        self.scan.hollow.push(Hollow { frame: self.scan.frames.len(), rotten });
+        let corrupt_payloads = corrupt_payloads(self.window, places(&frame), self.salt)?;
+        self.scan.hollow.push(Hollow { frame: self.scan.frames.len(), corrupt_payloads });
         self.accept(*frame, at)
     }
 
@@ -581,18 +581,18 @@ fn control_len(item: &Item) -> Option<u32> {
 }
 
 /// Returns the entries that fail their checksum.
-pub(crate) fn rotten<F: File>(
+pub(crate) fn corrupt_payloads<F: File>(
     window: &mut Window<'_, F>,
     entries: impl Iterator<Item = (Name, EntryRef)>,
     salt: u64,
 ) -> io::Result<Vec<(Name, EntryRef)>> {
-    let mut rotten = Vec::new();
+    let mut corrupt_payloads = Vec::new();
     for (name, at) in entries {
         if !holds(window, &name, at, salt)? {
-            rotten.push((name, at));
+            corrupt_payloads.push((name, at));
         }
     }
-    Ok(rotten)
+    Ok(corrupt_payloads)
 }
 
 /// The items of a frame, each with the offset of its payload.

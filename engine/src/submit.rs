@@ -273,7 +273,7 @@ impl<P: Present> Examined<'_, P> {
                 Op::Expect(expected) if self.group(group)?.incarnation != expected => {
                     return Err(Error::StaleHandle { group });
                 }
-                Op::Expect(_) | Op::Vouch | Op::Taken => {}
+                Op::Expect(_) | Op::Vouch | Op::AbortableGuard => {}
             }
             ops = &mut ops[1..];
         }
@@ -372,7 +372,8 @@ impl<P: Present> Examined<'_, P> {
         while let Some((_, op)) = ops.split_off_first_mut() {
             // Ruling out a reallocation lets the compiler build the record in place.
             assert!(records.len() < records.capacity(), "there is room for a record of each operation");
-            let Op::Append(Entry { leader, kind, data, .. }) = std::mem::replace(op, Op::Taken) else {
+            let Op::Append(Entry { leader, kind, data, .. }) = std::mem::replace(op, Op::AbortableGuard)
+            else {
                 unreachable!("just seen")
             };
             *bytes += data.len() as u64;

@@ -27,7 +27,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// A first-in, first-out lock that is held across calls that may hang. Withdrawing it fails all waiters.
 #[derive(Default)]
-pub(crate) struct Right {
+pub(crate) struct AbortableLock {
     state: Mutex<RightState>,
     changed: Condvar,
 }
@@ -39,15 +39,15 @@ struct RightState {
     is_withdrawn: bool,
 }
 
-impl Right {
+impl AbortableLock {
     /// Waits for the lock. `None` if it has been withdrawn.
-    pub(crate) fn take(&self) -> Option<Taken<'_>> {
+    pub(crate) fn take(&self) -> Option<AbortableGuard<'_>> {
         let mut state = lock(&self.state);
         let before = state.asked;
         state.asked += 1;
         let state = self.changed.wait_while(state, |state| state.given_back < before && !state.is_withdrawn);
         let is_withdrawn = state.unwrap_or_else(PoisonError::into_inner).is_withdrawn;
-        (!is_withdrawn).then(|| Taken(self))
+        (!is_withdrawn).then(|| AbortableGuard(self))
     }
 
     pub(crate) fn is_taken(&self) -> bool {
@@ -68,10 +68,10 @@ impl Right {
     }
 }
 
-/// The guard of a [`Right`].
-pub(crate) struct Taken<'a>(&'a Right);
+/// The guard of a [`AbortableLock`].
+pub(crate) struct AbortableGuard<'a>(&'a AbortableLock);
 
-impl Drop for Taken<'_> {
+impl Drop for AbortableGuard<'_> {
     fn drop(&mut self) {
         lock(&self.0.state).given_back += 1;
         self.0.changed.notify_all();

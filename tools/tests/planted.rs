@@ -11,7 +11,7 @@ use std::process::Command;
 use seawall::internals::Bug;
 
 /// The only type whose file system switches a bug on.
-const WRAPPER: &str = "PlantedVfs";
+const WRAPPER: &str = "FaultyVfs";
 
 /// What a binary shows of planted bugs.
 #[derive(Debug, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use seawall::{Outcome, Vote, Witness, WriteBatch};
 
 use crate::execute::{create_options, open_options};
 use crate::generate::Random;
+use crate::inject::FaultyVfs;
 use crate::misread::Finding;
-use crate::planted::PlantedVfs;
 use crate::quiet_result;
 
 const GROUP: GroupId = GroupId(7);
@@ -67,7 +67,7 @@ enum Role {
 
 struct Node {
     disk: MemVfs,
-    engine: Engine<PlantedVfs>,
+    engine: Engine<FaultyVfs>,
     role: Role,
     /// The disk before this open.
     backup: Image,
@@ -77,7 +77,7 @@ impl Node {
     fn create(id: usize, store: u64, replacement: bool) -> seawall::Result<Self> {
         let (disk, seed) = (MemVfs::new(), Some(u128::from(store).to_le_bytes()));
         let options = CreateOptions { cluster: 1, node: id as u64, seed, replacement, ..create_options(512) };
-        Engine::create_in(&PlantedVfs(disk.clone()), &options)?;
+        Engine::create_in(&FaultyVfs(disk.clone()), &options)?;
         let node = Self::open(id, disk.image(), None)?;
         node.engine.create_group(GROUP)?;
         Ok(node)
@@ -87,7 +87,7 @@ impl Node {
         let disk = MemVfs::from_image(image.clone());
         disk.track();
         let options = Options { expect: Some((1, id as u64)), witness, ..open_options() };
-        let (engine, _) = Engine::open_in(PlantedVfs(disk.clone()), options)?;
+        let (engine, _) = Engine::open_in(FaultyVfs(disk.clone()), options)?;
         Ok(Self { disk, engine, role: Role::Follower, backup: image })
     }
 

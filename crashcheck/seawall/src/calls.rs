@@ -13,8 +13,8 @@ use serde::Serialize;
 
 use crate::execute::{damages, execute};
 use crate::generate::{Plan, Sequence};
+use crate::inject::{Fault, SYNCS, Site, sites};
 use crate::mutants::{Kill, hints, hunt_in, hunt_in_backups, hunt_in_mirror};
-use crate::planted::{Fault, SYNCS, Site, sites};
 use crate::step::{Kind, Step};
 use crate::tally::{each, seconds};
 use crate::{backup, mirror, quiet_result};

@@ -13,8 +13,8 @@ use seawall::internals::Bug;
 
 use super::execute::{Run, execute};
 use super::generate::{Plan, Sequence};
+use super::inject::{Fault, with};
 use super::judge::{p26, silent};
-use super::planted::{Fault, with};
 use super::step::{Kind, Step};
 use super::subject::EngineSubject;
 use crashcheck_core::choices::Bounds;

@@ -18,11 +18,11 @@ use serde_json::Value;
 use crate::campaign::{self, Options, crash_failure};
 use crate::certificate;
 use crate::execute::execute;
-use crate::planted::Fault;
+use crate::inject::Fault;
 use crate::subject::EngineSubject;
 use crate::swept;
 use crate::tally::Piece;
-use crate::{flip, kill, planted, reader, replicas, spec};
+use crate::{flip, inject, kill, reader, replicas, spec};
 
 mod calls;
 mod killed;
@@ -85,7 +85,7 @@ enum Command {
         seed: u64,
         #[arg(long)]
         cycle: u64,
-        #[arg(long, value_parser = planted::parse)]
+        #[arg(long, value_parser = inject::parse)]
         bug: Option<Fault>,
     },
 }

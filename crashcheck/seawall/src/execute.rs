@@ -5,6 +5,7 @@
 //! it durable. After every step, the whole readable state is compared with the model.
 
 mod backup;
+mod corruption;
 mod faults;
 mod growth;
 mod merge;
@@ -12,7 +13,6 @@ mod options;
 mod overlap;
 mod records;
 mod restart;
-mod rot;
 mod snapshots;
 mod stalled;
 
@@ -25,17 +25,17 @@ use seawall::{CreateOptions, Engine, Error, Ticket, WriteBatch};
 use seawall::{Entry, GroupId, Index, Outcome, Position, SnapshotFault};
 
 use super::generate::Sequence;
+use super::inject::{FaultyVfs, forget_sites};
 use super::judge::{difference, false_alarm, p22, silent};
 use super::kept::Kept;
 use super::observe::observe;
 use super::oracle::{Act, Event, History, Moment, Refusal, State, What};
-use super::planted::{PlantedVfs, forget_sites};
 use super::step::{GROUPS, Kind, Planner, Step, payload};
 use super::{number_of, quiet_result};
+pub use corruption::{damages, heal};
 use crashcheck_core::subject::Violation;
 use crashcheck_core::trace::Trace;
 pub use options::{create_options, open, open_options};
-pub use rot::{damages, heal};
 use snapshots::receive_snapshot;
 pub(crate) use snapshots::write_snapshot;
 pub use stalled::{stall, stalls};
@@ -102,29 +102,29 @@ pub fn refusal(error: &Error) -> Option<Refusal> {
 
 /// Runs a sequence.
 pub fn execute(sequence: &Sequence) -> Run {
-    let mut host = Host::create(sequence, &options::of(sequence));
+    let mut app = App::create(sequence, &options::of(sequence));
     let mut last_step_at = 0;
     for step in &sequence.steps {
-        if host.engine.is_none() {
+        if app.engine.is_none() {
             break;
         }
-        last_step_at = host.history.events.len();
-        if let Err(panic) = quiet_result(|| host.step(*step)) {
-            host.panicked(&panic);
+        last_step_at = app.history.events.len();
+        if let Err(panic) = quiet_result(|| app.step(*step)) {
+            app.panicked(&panic);
         }
     }
-    host.finish(sequence, last_step_at)
+    app.finish(sequence, last_step_at)
 }
 
 /// The simulated application, which calls the engine and keeps the model in step with it.
 #[derive(Default)]
-pub(super) struct Host {
-    pub(super) disk: PlantedVfs,
+pub(super) struct App {
+    pub(super) disk: FaultyVfs,
     segment_bytes: u64,
     /// The ratio of the longest segment to the shortest in this sequence.
     stretch: u64,
     unit: u64,
-    pub(super) engine: Option<Engine<PlantedVfs>>,
+    pub(super) engine: Option<Engine<FaultyVfs>>,
     history: History,
     before: usize,
     kept: Vec<(usize, Arc<Kept>)>,
@@ -135,7 +135,7 @@ pub(super) struct Host {
     recording: bool,
     positions: Vec<Option<Position>>,
     /// Batches whose outcome is not known yet, with their tickets.
-    tickets: Vec<(usize, Ticket<PlantedVfs>)>,
+    tickets: Vec<(usize, Ticket<FaultyVfs>)>,
     /// Outcomes from callbacks, in order, that are marked in the trace but not yet added to the history.
     called: Arc<Mutex<Vec<(usize, Outcome)>>>,
     /// The number of outstanding callbacks.
@@ -153,10 +153,10 @@ pub(super) struct Host {
     wrong: Vec<Violation>,
 }
 
-impl Host {
+impl App {
     fn create(sequence: &Sequence, options: &CreateOptions) -> Self {
         let from_nothing = sequence.from_nothing;
-        let mut host = Self {
+        let mut app = Self {
             segment_bytes: options.segment_bytes,
             stretch: if options.first_segment_bytes < options.segment_bytes { 4 } else { 1 },
             unit: options.unit.into(),
@@ -164,21 +164,21 @@ impl Host {
             ..Self::default()
         };
         if from_nothing {
-            host.create_with_failures(options);
-            host.disk.0.record();
+            app.create_with_failures(options);
+            app.disk.0.record();
         }
-        match Engine::create_in(&host.disk, options) {
-            Ok(_) => host.event(Event::Created),
-            Err(e) => host.fault("P1", format!("create failed unexpectedly: {e}")),
+        match Engine::create_in(&app.disk, options) {
+            Ok(_) => app.event(Event::Created),
+            Err(e) => app.fault("P1", format!("create failed unexpectedly: {e}")),
         }
-        host.open();
-        if host.engine.is_some() {
-            host.prelude(sequence.groups);
+        app.open();
+        if app.engine.is_some() {
+            app.prelude(sequence.groups);
         }
         if !from_nothing {
-            host.record();
+            app.record();
         }
-        host
+        app
     }
 
     /// Restarts the recording, treating the current disk contents as durable.
@@ -291,7 +291,7 @@ impl Host {
         self.engine.is_some() && !self.poisoned
     }
 
-    pub(super) fn engine(&self) -> &Engine<PlantedVfs> {
+    pub(super) fn engine(&self) -> &Engine<FaultyVfs> {
         self.engine.as_ref().expect("steps run while a handle is open")
     }
 
@@ -578,7 +578,7 @@ impl Host {
 
     /// Appends until the set of files changes, which indicates a segment rotation.
     pub(super) fn rotate(&mut self, salt: u8) {
-        let names = |host: &Self| host.disk.0.image().files.into_keys().collect::<Vec<_>>();
+        let names = |app: &Self| app.disk.0.image().files.into_keys().collect::<Vec<_>>();
         let before = names(self);
         // A large state header can make a segment longer than the configured size.
         let newest = self.disk.0.image().files.into_iter().rfind(|(name, _)| name.ends_with(".seg"));

@@ -9,8 +9,8 @@ use seawall::Store;
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall_format::evidence::SLOTS;
 
+use super::inject::FaultyVfs;
 use super::number_of;
-use super::planted::PlantedVfs;
 
 /// Hashes of a store's quarantined files and audit events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -27,7 +27,7 @@ impl Kept {
     pub fn of(mem: &MemVfs) -> Self {
         let files = mem.image().files.into_iter().filter(|(name, _)| name.starts_with("quarantine/"));
         let copies = files.map(|(name, content)| (name, number_of(&content.to_bytes()))).collect();
-        let evidence = Store::evidence_in(&PlantedVfs(mem.clone())).unwrap_or_default();
+        let evidence = Store::evidence_in(&FaultyVfs(mem.clone())).unwrap_or_default();
         let event = |noted: &seawall::Noted| (noted.sequence, number_of(&format!("{noted:?}")));
         Self { copies, events: evidence.events.iter().map(event).collect() }
     }

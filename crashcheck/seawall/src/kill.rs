@@ -26,10 +26,10 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
 use super::execute::{write_batch, write_snapshot};
 use super::generate::Random;
+use super::inject::{Fault, FaultyVfs, with};
 use super::judge::difference;
 use super::observe::observe;
 use super::oracle::{Act, Moment, State};
-use super::planted::{Fault, PlantedVfs, with};
 use super::step::{self, GROUPS, Planner, Step};
 use super::swept::Swept;
 use super::tally::{Tally, seconds};
@@ -348,7 +348,7 @@ fn look(dir: &Path, moment: &Moment, tally: &mut Tally) -> Option<State> {
 /// # Errors
 /// If the engine refuses what the model allows, or fails.
 pub fn child(dir: &Path, seed: u64, cycle: u64, bug: Option<Fault>) -> Result<()> {
-    with(bug, || write(PlantedVfs(OsVfs::at(dir)), seed, cycle))
+    with(bug, || write(FaultyVfs(OsVfs::at(dir)), seed, cycle))
 }
 
 /// Makes all further thread creation fail, as if the process had reached `ulimit -u`.

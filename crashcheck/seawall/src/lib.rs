@@ -8,7 +8,7 @@
 //! - Individual features: [`mirror`], [`backup`], [`transfer`] and [`amnesia`] (node replacement).
 //! - Random combinations of features: [`scenario`]. Real processes and directories: [`kill`].
 //! - Independent checks: a second [`reader`] of the format, and traces for the TLA+ [`spec`].
-//! - Tests of the checker itself: [`planted`] injects bugs, and [`mutants`] shows that they are caught.
+//! - Tests of the checker itself: [`inject`] injects bugs, and [`mutants`] shows that they are caught.
 
 /// Declares an enum with a constant value attached to each variant.
 macro_rules! table {
@@ -41,6 +41,7 @@ pub mod cli;
 pub mod execute;
 pub mod flip;
 pub mod generate;
+pub mod inject;
 pub mod judge;
 pub mod kept;
 pub mod kill;
@@ -50,7 +51,6 @@ pub mod misread;
 pub mod mutants;
 pub mod observe;
 pub mod oracle;
-pub mod planted;
 pub mod reader;
 pub mod replicas;
 pub mod scenario;

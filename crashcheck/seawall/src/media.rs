@@ -20,9 +20,9 @@ use seawall_format::types;
 
 use super::execute::{create_options, execute, open, write_batch};
 use super::generate::Sequence;
+use super::inject::FaultyVfs;
 use super::observe::{observe, observe_each};
 use super::oracle::{Act, Group, State, What};
-use super::planted::PlantedVfs;
 use super::quiet_result;
 use super::step::{self, GROUPS, payload};
 use super::tally::Tally;
@@ -147,7 +147,7 @@ impl Known {
         };
         match (second.outcome, second.alarm) {
             (Outcome::Silent(text), _) => Outcome::Silent(format!("at the second open: {text}")),
-            (Outcome::Refused(text), _) => Outcome::Unhealed(format!("at the second open: {text}")),
+            (Outcome::Refused(text), _) => Outcome::Unrepaired(format!("at the second open: {text}")),
             (_, again) if !is_same(again.as_deref().unwrap_or_default()) => {
                 Outcome::Silent(format!("lost {lost:?}, and at the second open {again:?}"))
             }
@@ -172,7 +172,7 @@ impl Known {
                 let minor = |file| matches!(&e, Error::Corrupt { report } if is_minor(&report.lost, file));
                 let text = e.to_string();
                 let unhealed = sector.is_some_and(|file| !minor(file));
-                let outcome = if unhealed { Outcome::Unhealed(text) } else { Outcome::Refused(text) };
+                let outcome = if unhealed { Outcome::Unrepaired(text) } else { Outcome::Refused(text) };
                 return Opened { outcome, alarm: None, found_by_reads: Vec::new(), above, unknown: None };
             }
         };
@@ -181,7 +181,7 @@ impl Known {
         let above = above.or(report.maybe_acked.map(|m| m.above.max(proven)));
         let outcome = match self.compare(&engine, &report, above) {
             Outcome::Reported if sector.is_some_and(|file| !is_minor(&report.lost, file)) => {
-                Outcome::Unhealed(report.to_string())
+                Outcome::Unrepaired(report.to_string())
             }
             outcome => outcome,
         };
@@ -205,7 +205,7 @@ impl Known {
     /// Returns whether the corruption is handled correctly and is reported by the open or by `verify`.
     pub fn is_noticed(&self, image: &Image) -> bool {
         let verify = || {
-            let looked = Store::open_read_only_in(PlantedVfs(MemVfs::from_image(image.clone())));
+            let looked = Store::open_read_only_in(FaultyVfs(MemVfs::from_image(image.clone())));
             looked.and_then(|(store, _)| store.verify()).map_or(true, |report| !report.damage.is_empty())
         };
         match self.probe(image.clone()) {
@@ -217,7 +217,7 @@ impl Known {
     /// Compares the readable state with the states that are allowed if everything up to `above` must survive.
     fn compare(
         &self,
-        engine: &Engine<PlantedVfs>,
+        engine: &Engine<FaultyVfs>,
         report: &RecoveryReport,
         above: Option<Position>,
     ) -> Outcome {
@@ -276,7 +276,7 @@ pub enum Outcome {
     /// Data is missing or wrong, and nothing reports it.
     Silent(String),
     /// More was lost than this corruption is allowed to cost.
-    Unhealed(String),
+    Unrepaired(String),
     /// Open or a read panicked.
     Panic(String),
 }
@@ -285,7 +285,7 @@ impl Outcome {
     /// Returns whether this outcome is a violation.
     #[must_use]
     pub fn is_wrong(&self) -> bool {
-        matches!(self, Outcome::Silent(_) | Outcome::Unhealed(_) | Outcome::Panic(_))
+        matches!(self, Outcome::Silent(_) | Outcome::Unrepaired(_) | Outcome::Panic(_))
     }
 
     /// Counts one case with this outcome, and records a finding if it is a violation.
@@ -299,7 +299,7 @@ impl Outcome {
             Self::Reported => tally["reported"] = 1,
             Self::Refused(_) => tally["refused"] = 1,
             Self::Silent(text) => tally.wrong("silent", format!("SILENT {case}: {text}")),
-            Self::Unhealed(text) => tally.wrong("unhealed", format!("UNHEALED {case}: {text}")),
+            Self::Unrepaired(text) => tally.wrong("unhealed", format!("UNHEALED {case}: {text}")),
             Self::Panic(text) => tally.wrong("panics", format!("PANIC {case}: {text}")),
         }
         tally
@@ -585,7 +585,7 @@ pub fn torn_tail(known: &Known) -> (Image, State) {
 fn foreign() -> Vec<Image> {
     let mem = MemVfs::new();
     let options = CreateOptions { seed: Some(*b"some other store"), ..create_options(512) };
-    Engine::create_in(&PlantedVfs(mem.clone()), &options).expect("an empty disk");
+    Engine::create_in(&FaultyVfs(mem.clone()), &options).expect("an empty disk");
     let (engine, _) = open(&mem).expect("just created");
     for group in GROUPS {
         let mut batch = WriteBatch::new();

@@ -10,14 +10,14 @@ use seawall::{MirrorMode, Side};
 use crate::judge::p22;
 use crate::quiet_result;
 
+pub(crate) mod app;
 mod crashes;
-pub(crate) mod host;
 mod once;
 mod places;
 mod within;
 
-use crashes::{Crashes, Trouble};
-use places::{Mishap, Rot};
+use crashes::{Crashes, MemberFailure};
+use places::{MemberFault, Rot};
 
 const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby];
 
@@ -34,7 +34,7 @@ pub struct Case {
 
 #[derive(Clone, Debug)]
 enum What {
-    Mishap(Mishap),
+    MemberFault(MemberFault),
     Rot(Rot),
     Crashes(Crashes),
     FailsOnce(usize),
@@ -51,12 +51,12 @@ pub fn cases(stride: usize) -> Vec<Case> {
             all.extend(each(n * stride / 6, mode, side).into_iter().map(|what| Case { mode, side, what }));
         }
     };
-    add(&|_, _, _| Mishap::ALL.map(What::Mishap).into());
+    add(&|_, _, _| MemberFault::ALL.map(What::MemberFault).into());
     add(&|_, _, side| (side == Side::First).then_some(What::Crashes(Crashes::Calm)).into_iter().collect());
     add(&|first, _, _| Rot::all().skip(first / 4).step_by(stride.div_ceil(4)).map(What::Rot).collect());
     add(&|first, mode, side| {
-        let failing =
-            (0..crashes::calls(mode, side)).flat_map(|call| Trouble::ALL.map(|trouble| (trouble, call)));
+        let failing = (0..crashes::calls(mode, side))
+            .flat_map(|call| MemberFailure::ALL.map(|trouble| (trouble, call)));
         let failing = failing.skip(first).step_by(stride).enumerate();
         failing
             .map(|(n, (trouble, call))| {
@@ -65,8 +65,7 @@ pub fn cases(stride: usize) -> Vec<Case> {
             .collect()
     });
     add(&|first, _, side| {
-        let nested =
-            (first / 4..host::OPERATIONS).step_by(stride.div_ceil(4)).filter(|_| side == Side::First);
+        let nested = (first / 4..app::OPERATIONS).step_by(stride.div_ceil(4)).filter(|_| side == Side::First);
         nested.map(|operation| What::Crashes(Crashes::Nested { operation })).collect()
     });
     all
@@ -86,9 +85,9 @@ impl Case {
     #[must_use]
     pub fn run(&self, hurry: bool) -> (u64, Vec<Violation>) {
         let Self { mode, side, what } = self;
-        let one = |judged: host::Judged| (1, judged.err().into_iter().collect());
+        let one = |judged: app::Judged| (1, judged.err().into_iter().collect());
         let run = || match what {
-            What::Mishap(mishap) => one(mishap.judge(*mode, *side)),
+            What::MemberFault(mishap) => one(mishap.judge(*mode, *side)),
             What::FailsOnce(call) => one(once::judge(*call).map(drop)),
             What::Rot(rot) => one(rot.judge(*mode, *side)),
             What::Crashes(crashes) => {

@@ -1,7 +1,7 @@
 //! Tests transient read errors: each read of an open, a full scan and a scrub returns wrong bytes once.
 //!
 //! This must have no effect (P30): the state is the same, nothing is reported as lost or repaired, and nothing wrong is
-//! written to disk. [`crate::planted`] injects the bad read.
+//! written to disk. [`crate::inject`] injects the bad read.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use seawall::Store;
 use seawall::vfs::mem::MemVfs;
 
 use crate::execute::open;
+use crate::inject::{FaultyVfs, Harm, Misread, Source, with_misread};
 use crate::judge::difference;
 use crate::media::{Known, changed, torn_tail};
 use crate::observe::observe;
 use crate::oracle::State;
-use crate::planted::{Harm, Misread, PlantedVfs, Source, with_misread};
 use crate::quiet_result;
 use crate::truth::frames;
 
@@ -114,7 +114,7 @@ impl Case {
             return Err(("silent", difference(&[state], &seen)));
         }
         // The bad read must not have affected anything that was written.
-        let (store, report) = Store::open_read_only_in(PlantedVfs(mem))
+        let (store, report) = Store::open_read_only_in(FaultyVfs(mem))
             .map_err(|e| ("silent", format!("the next open failed: {e}")))?;
         let damage = store.verify().map_err(|e| ("silent", e.to_string()))?.damage;
         if report.is_alarm() || !damage.is_empty() {

@@ -16,8 +16,8 @@ use super::campaign::{first_failure, minimise};
 use super::certificate::sequence_text;
 use super::execute::{execute, stall, stalls};
 use super::generate::{Plan, Sequence};
+use super::inject::{Fault, Unchecked, with};
 use super::media::{Known, Outcome, damaged_files, damaged_sectors, flip};
-use super::planted::{Fault, Unchecked, with};
 use super::tally::{each, seconds};
 use super::{amnesia, backup, kill, mirror, misread, quiet_result, replicas, step, within};
 use crashcheck_core::choices::{Bounds, Tears};
@@ -149,7 +149,7 @@ pub const COVERED: &[(Fault, &str)] = &[
 
 /// The bugs that must be found.
 pub fn hunted() -> impl Iterator<Item = Fault> {
-    Fault::planted().filter(|bug| COVERED.iter().all(|(covered, _)| covered != bug))
+    Fault::named().filter(|bug| COVERED.iter().all(|(covered, _)| covered != bug))
 }
 
 /// Searches for each bug, calling `progress` with each result.
@@ -167,7 +167,7 @@ pub fn run(
 #[must_use]
 pub fn hunt(bug: Fault, seed: u64, limit: Duration) -> Row {
     let begun = Instant::now();
-    let killed = Hunter::new(bug, limit).search(seed);
+    let killed = BugSearch::new(bug, limit).search(seed);
     Row { bug: bug.name(), text: bug.text(), killed, seconds: seconds(begun, 100.0) }
 }
 
@@ -175,27 +175,27 @@ pub fn hunt(bug: Fault, seed: u64, limit: Duration) -> Row {
 /// and these sequences with crashes during recovery.
 #[must_use]
 pub fn hunt_in(fault: Fault, sequences: &[Sequence], limit: Duration) -> Option<Kill> {
-    let all = |nested| Hunter::new(fault, limit).all(sequences.iter().cloned(), nested);
-    all(0).or_else(|| Hunter::new(fault, limit).torn()).or_else(|| all(1))
+    let all = |nested| BugSearch::new(fault, limit).all(sequences.iter().cloned(), nested);
+    all(0).or_else(|| BugSearch::new(fault, limit).torn()).or_else(|| all(1))
 }
 
 /// Searches for a fault in a mirror on which one call fails.
 #[must_use]
 pub fn hunt_in_mirror(fault: Fault, limit: Duration) -> Option<Kill> {
-    Hunter::new(fault, limit).mirrored(mirror::failing_once())
+    BugSearch::new(fault, limit).mirrored(mirror::failing_once())
 }
 
 /// Searches for a fault in the backup tests.
 #[must_use]
 pub fn hunt_in_backups(fault: Fault, cases: Vec<backup::Case>) -> Option<Kill> {
-    let mut hunter = Hunter::new(fault, Duration::ZERO);
+    let mut hunter = BugSearch::new(fault, Duration::ZERO);
     cases.into_iter().find_map(|case| {
         let wrong = with(Some(fault), || case.run()).map(|states| hunter.states += states).err()?;
         case.run().is_ok().then(|| hunter.kill(wrong.property, wrong.text))
     })
 }
 
-struct Hunter {
+struct BugSearch {
     fault: Fault,
     states: u64,
     end: Instant,
@@ -213,7 +213,7 @@ fn bounds(nested_depth: u8) -> Bounds {
     Bounds { max_subset_units: 7, omissions: 1, nested_depth, ..Bounds::default() }
 }
 
-impl Hunter {
+impl BugSearch {
     fn new(fault: Fault, limit: Duration) -> Self {
         Self { fault, states: 0, end: Instant::now() + limit }
     }
@@ -445,7 +445,7 @@ impl Hunter {
 }
 
 /// A search that corrupts the stores of the buggy and the correct engine in the same way.
-type Search = fn(&mut Hunter, &Known, &Known) -> Option<Kill>;
+type Search = fn(&mut BugSearch, &Known, &Known) -> Option<Kill>;
 
 /// Corrupted images with their descriptions.
 type Damaged = Vec<(String, Image)>;

@@ -25,7 +25,7 @@ use bases::Bases;
 use cases::{Ask, Case};
 use pipe::Reader;
 
-use super::planted::PlantedVfs;
+use super::inject::FaultyVfs;
 use super::quiet_result;
 use super::tally::{Piece, Tally, seconds};
 
@@ -151,7 +151,7 @@ fn batch(bases: &Bases, reader: &mut Reader, seed: u64, numbers: Range<u64>) -> 
 /// Returns the engine's answer, with this thread's injected bug if there is one.
 fn answer_of(bases: &Bases, case: &Case) -> String {
     let shape = &bases.shapes[case.base];
-    let disk = || PlantedVfs(MemVfs::from_image(case.image.clone()));
+    let disk = || FaultyVfs(MemVfs::from_image(case.image.clone()));
     let answer = || match &case.ask {
         Ask::Directory => answer::store(disk()),
         Ask::Segment(name) => answer::segment(&disk(), name, shape),

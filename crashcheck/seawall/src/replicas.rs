@@ -14,8 +14,8 @@ use seawall::{Entry, GroupId, Index, Vote};
 
 use super::execute::{create_options, open};
 use super::generate::{Random, shuffle};
+use super::inject::FaultyVfs;
 use super::media::{flip_bit, overwrite};
-use super::planted::PlantedVfs;
 use super::quiet_result;
 use super::step::payload;
 use super::tally::{Piece, Tally};
@@ -87,7 +87,7 @@ impl Replica {
         let mut seed = *b"replica number 0";
         seed[15] += u8::try_from(node).expect("a few replicas");
         let options = CreateOptions { node: u64::from(node), seed: Some(seed), ..create_options(512) };
-        Engine::create_in(&PlantedVfs(mem.clone()), &options).expect("an empty disk");
+        Engine::create_in(&FaultyVfs(mem.clone()), &options).expect("an empty disk");
         let (engine, _) = open(&mem).expect("just created");
         engine.create_group(GROUP).expect("nothing fails");
         for index in 1..=ENTRIES {
@@ -190,7 +190,7 @@ impl Case {
 }
 
 /// Opens and scrubs every replica, and checks that each reports the losses in `wanted`.
-fn open_all(disks: &[MemVfs], wanted: &[BTreeSet<Index>]) -> Result<Vec<Engine<PlantedVfs>>, String> {
+fn open_all(disks: &[MemVfs], wanted: &[BTreeSet<Index>]) -> Result<Vec<Engine<FaultyVfs>>, String> {
     let opened: Result<Vec<_>, Error> = disks.iter().map(open).collect();
     let opened = opened.map_err(|e| format!("open refused: {e}"))?;
     for (replica, (engine, report)) in opened.iter().enumerate() {
@@ -219,7 +219,7 @@ fn named(lost: &[Lost]) -> BTreeSet<Index> {
 }
 
 /// Checks that each replica reports exactly the `lacking` entries as lost, and reads all others correctly.
-fn check_all(engines: &[Engine<PlantedVfs>], lacking: &[BTreeSet<Index>]) -> Result<(), String> {
+fn check_all(engines: &[Engine<FaultyVfs>], lacking: &[BTreeSet<Index>]) -> Result<(), String> {
     for (replica, (engine, lacking)) in engines.iter().zip(lacking).enumerate() {
         let said = named(&engine.lost());
         if said != *lacking {
@@ -237,7 +237,7 @@ fn check_all(engines: &[Engine<PlantedVfs>], lacking: &[BTreeSet<Index>]) -> Res
 }
 
 /// Checks that a replica with lost entries refuses a vote.
-fn refuses_votes(engine: &Engine<PlantedVfs>) -> Result<(), String> {
+fn refuses_votes(engine: &Engine<FaultyVfs>) -> Result<(), String> {
     match engine.save_vote(GROUP, Vote::new(8, 0, *b"early")) {
         Err(Error::Blocked { .. }) => Ok(()),
         other => Err(format!("a vote despite lost entries returned {other:?}")),
@@ -246,8 +246,8 @@ fn refuses_votes(engine: &Engine<PlantedVfs>) -> Result<(), String> {
 
 /// Repairs a replica from its peers, after checking that wrong bytes are refused. Returns the number repaired.
 fn exchange(
-    engine: &Engine<PlantedVfs>,
-    peers: &[Engine<PlantedVfs>],
+    engine: &Engine<FaultyVfs>,
+    peers: &[Engine<FaultyVfs>],
     lacking: &BTreeSet<Index>,
 ) -> Result<u64, String> {
     let mut repaired = 0;

@@ -12,11 +12,11 @@ use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, Store};
 
 use super::execute::{Run, heal, open};
+use super::inject::FaultyVfs;
 use super::judge::{self, Case, Exposed, silent};
 use super::kept::Kept;
 use super::observe::observe;
 use super::oracle::{Moment, State};
-use super::planted::PlantedVfs;
 use super::quiet_result;
 use crashcheck_core::image::Image;
 use crashcheck_core::subject::{Checked, Subject, Violation};
@@ -122,7 +122,7 @@ fn recover(run: &Run, cut: Cut, image: Image, exposed: Option<&Exposed>, record:
     let case = Case { run, events, moment, state: &state, report: &report, exposed };
     let mut violations = judge::judge(&case);
     if let Some(trace) = &trace {
-        let evidence = Store::evidence_in(&PlantedVfs(mem.clone())).map_err(|e| e.to_string());
+        let evidence = Store::evidence_in(&FaultyVfs(mem.clone())).map_err(|e| e.to_string());
         violations.extend(judge::p23(trace, &report, &evidence).map(|text| silent("P23", text)));
     }
     let promised = exposed.map_or_else(|| run.kept_after(events), |exposed| exposed.kept.as_ref());
@@ -156,7 +156,7 @@ fn p13(before: &Image, moment: &Moment) -> Option<Violation> {
 fn check_sampled(
     before: Image,
     mem: &MemVfs,
-    engine: Engine<PlantedVfs>,
+    engine: Engine<FaultyVfs>,
     state: &State,
     corrupted: bool,
 ) -> Vec<Violation> {
@@ -180,7 +180,7 @@ fn check_sampled(
     let p25 = judge::p25(same, again.image() == after);
 
     let looked = MemVfs::from_image(before.clone());
-    let seen = Store::open_read_only_in(PlantedVfs(looked.clone()));
+    let seen = Store::open_read_only_in(FaultyVfs(looked.clone()));
     let verified = seen.as_ref().ok().map(|(store, _)| store.verify().map_err(|e| e.to_string()));
     let seen = seen.map_err(|e| e.to_string()).and_then(|(store, _)| observe(&store).map_err(|e| e.text));
     let p27 = judge::p27(&seen, state, looked.image() != before);

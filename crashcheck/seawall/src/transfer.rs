@@ -15,7 +15,7 @@ use seawall_format::snapshot::FileName;
 
 use crate::generate::Random;
 use crate::judge::p22;
-use crate::mirror::host::{Judged, ensure, must};
+use crate::mirror::app::{Judged, ensure, must};
 use crate::quiet_result;
 
 mod node;

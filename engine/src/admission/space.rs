@@ -87,7 +87,7 @@ impl Admission {
         let after_entries = backlog.queued().rev().take_while(|control| *control).count();
         let is_covered = control && !content.is_control() && keep + after_entries < RESERVED_SEGMENTS;
         let fresh = if is_covered { fresh.min(spares.max(RESERVED_SEGMENTS) - keep) } else { fresh };
-        let are_open = catalog.open_in_turn() >= fresh || V::planted(Bug::OpenedWhenWritten);
+        let are_open = catalog.usable_spares() >= fresh || V::planted(Bug::OpenedWhenWritten);
         // Ask for one more segment at a time: it may be long enough for everything.
         let total = (keep + fresh).min(spares + 1);
         let open = total.saturating_sub(keep);
@@ -130,7 +130,7 @@ impl Admission {
 
     /// Treats the active segment as full until the next [`Admission::set_tail`], because it is about to be sealed. If the
     /// backlog would then lack space, changes nothing and returns the shortage.
-    pub(crate) fn give_up_tail<V: Vfs>(
+    pub(crate) fn treat_active_as_full<V: Vfs>(
         &mut self,
         segments: &Segments<V>,
         backlog: &impl Backlog,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::Background;
 use crate::commit::CommitQueue;
 use crate::error::{Error, Result};
-use crate::log::merge::Pace;
+use crate::log::merge::RewritePacer;
 use crate::log::spares::SHARED_BLOCKS;
 use crate::options::MergePolicy;
 use crate::sync::unwound;
@@ -27,7 +27,7 @@ struct RateLimiter<'a, V: Vfs> {
     since: Instant,
 }
 
-impl<V: Vfs> Pace for RateLimiter<'_, V> {
+impl<V: Vfs> RewritePacer for RateLimiter<'_, V> {
     fn since_rotation(&self) -> Duration {
         if self.has_threads { self.queue.since_rotation() } else { Duration::ZERO }
     }

@@ -45,7 +45,7 @@ impl Backup {
             return holds.map_err(Error::from);
         }
         let holds = match parse_name(path).and_then(|id| self.fact(id)) {
-            Some(known) => self.is_same(known, &self.look_at(copy, known, true)?),
+            Some(known) => self.is_same(known, &self.scan_segment(copy, known, true)?),
             None => {
                 own.to_vec().and_then(|own| Ok(own == copy.to_vec()?)).map_err(Error::io("read", path))?
             }
@@ -100,14 +100,19 @@ impl Backup {
     }
 
     /// Inspects a file that should hold a known segment.
-    fn look_at(&self, file: &BackupFile, known: &SegmentFact, reads_entries: bool) -> Result<SegmentFact> {
-        facts::look_with::<Files>(file, known.id, &self.shape, known.floor, reads_entries, known.checksums)
+    fn scan_segment(
+        &self,
+        file: &BackupFile,
+        known: &SegmentFact,
+        reads_entries: bool,
+    ) -> Result<SegmentFact> {
+        facts::scan_with::<Files>(file, known.id, &self.shape, known.floor, reads_entries, known.checksums)
     }
 
     /// Whether a segment's file still holds that segment.
     pub(super) fn is_unchanged(&self, known: &SegmentFact) -> Result<bool> {
         let file = &self.files[&file_name(known.id)];
-        Ok(self.look_at(file, known, false)?.header == known.header)
+        Ok(self.scan_segment(file, known, false)?.header == known.header)
     }
 
     /// Whether a copy of a segment has the same metadata, and all its live entries are intact.
@@ -121,9 +126,10 @@ impl Backup {
             Some(Location::Sealed(_, segment, _)) => segment == known.id,
             other => other.is_some(),
         };
-        let hollow = copy.scan.iter().flat_map(|scan| &scan.hollow).flat_map(|hollow| &hollow.rotten);
+        let hollow =
+            copy.scan.iter().flat_map(|scan| &scan.hollow).flat_map(|hollow| &hollow.corrupt_payloads);
         (&known.header, &known.footer, walk(known)) == (&copy.header, &copy.footer, walk(copy))
-            && !hollow.map(|(name, _)| name).chain(&copy.rotten).any(is_live)
+            && !hollow.map(|(name, _)| name).chain(&copy.corrupt_payloads).any(is_live)
     }
 }
 

@@ -131,8 +131,8 @@ impl<V: Vfs> Target<'_, V> {
         };
         let file = self.vfs.open(path, Access::ReadWrite).map_err(Error::io("open", path))?;
         let fact =
-            facts::look_with::<V>(&file, id, &backup.shape, Position(0), true, backup.newest().checksums)?;
-        flag_segment::<V>(&file, &fact, fact.rotten.len()).map(|()| true)
+            facts::scan_with::<V>(&file, id, &backup.shape, Position(0), true, backup.newest().checksums)?;
+        flag_segment::<V>(&file, &fact, fact.corrupt_payloads.len()).map(|()| true)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::footer;
 use crate::index::Location;
 use crate::record::Name;
 use crate::recovery::View;
-use crate::scan::{Window, places, rotten};
+use crate::scan::{Window, corrupt_payloads, places};
 use crate::segment::{EntryRef, file_name};
 use crate::types::{Entry, GroupId, Index, SegmentId, Shape};
 use crate::vfs::{Vfs, read_checked};
@@ -114,7 +114,7 @@ fn read(
     at: EntryRef,
     salt: u64,
 ) -> std::io::Result<(Entry, Option<Vec<u8>>)> {
-    let is_corrupt = !rotten(window, std::iter::once((*name, at)), salt)?.is_empty();
+    let is_corrupt = !corrupt_payloads(window, std::iter::once((*name, at)), salt)?.is_empty();
     let stored = window.get(at.offset.into(), at.len as usize)?;
     let (data, tail) = if is_corrupt {
         let (head, tail) = stored.split_at(stored.len().saturating_sub(4));

@@ -32,7 +32,7 @@ pub(super) fn forget<V: Vfs>(queue: &CommitQueue<V>, mut state: Guard<'_>, last:
 }
 
 pub(super) fn reopen<V: Vfs>(queue: &CommitQueue<V>, file: &mut Arc<V::File>) {
-    *file = queue.log().fresh_description().unwrap_or_else(|_| file.clone());
+    *file = queue.log().open_sync_handle().unwrap_or_else(|_| file.clone());
 }
 
 /// If the write has rotated, syncs the segment that was active `before` and declares the frame durable.

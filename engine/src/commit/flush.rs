@@ -102,16 +102,16 @@ impl<V: Vfs> CommitQueue<V> {
         let mut encoded = log.encode(records, FrameKind::Batch, watermark);
         let wrong_file = V::planted(Bug::SyncWrongFile).then(|| log.active.reader.clone());
         log.active.largest_state = largest_state;
-        if !log.has_room(&encoded, records) {
+        if !log.fits_active(&encoded, records) {
             log.rotate(content.is_control())?;
             log.active.largest_state = largest_state;
             encoded = log.encode(records, FrameKind::Batch, watermark);
-            assert!(log.has_room(&encoded, records), "an admitted frame fits a fresh segment");
+            assert!(log.fits_active(&encoded, records), "an admitted frame fits a fresh segment");
         }
         let frame::Header { directory_len, payload_len, .. } = encoded.header;
         assert_eq!(u64::from(payload_len), content.payload, "admission counted each byte");
         assert!(u64::from(directory_len + payload_len) <= content.bytes(), "admission's bound holds");
-        let (file, span) = (log.description()?, u64::from(encoded.header.span()));
+        let (file, span) = (log.sync_handle()?, u64::from(encoded.header.span()));
         log.put(encoded, records, &file).map_err(|e| Error::io("write", &log.active.reader.path)(e))?;
         assert_eq!(log.position, last, "the queue and the log agree on positions");
         metrics::histogram!("seawall_frame_bytes").record(span as f64);
@@ -179,7 +179,7 @@ impl<V: Vfs> CommitQueue<V> {
     pub(crate) fn try_seal(&self) -> Result<ControlFlow<Position, Shortage>> {
         let (exclusion, mut guard) = (self.exclude_writers()?, self.lock());
         let state = &mut *guard;
-        if let Some(shortage) = state.admission.give_up_tail(&self.segments, &state.frames) {
+        if let Some(shortage) = state.admission.treat_active_as_full(&self.segments, &state.frames) {
             return Ok(ControlFlow::Continue(shortage));
         }
         drop(guard);

@@ -180,14 +180,14 @@ impl<V: Vfs> CommitQueue<V> {
     }
 
     /// The main loop of the driver thread.
-    pub(crate) fn drive(self: &Arc<Self>) {
+    pub(crate) fn run_driver(self: &Arc<Self>) {
         let mut state = self.lock();
         while !state.closed {
             let (is_healthy, last) = (state.poison.is_none(), state.frames.submitted);
             state = if is_healthy && state.needs_driver {
                 self.lead(state, last)
             } else if is_healthy && state.has_deferred {
-                self.time_deferred(state)
+                self.wait_for_deferred(state)
             } else {
                 self.idle(state)
             };
@@ -196,7 +196,7 @@ impl<V: Vfs> CommitQueue<V> {
 
     /// Sleeps for `DEFER_INTERVAL`, then requests a commit if a batch from before the sleep is still unwritten. This repeats
     /// while new batches arrive, so that an application that defers continually does not have to wake the driver each time.
-    fn time_deferred<'a>(&'a self, state: Guard<'a>) -> Guard<'a> {
+    fn wait_for_deferred<'a>(&'a self, state: Guard<'a>) -> Guard<'a> {
         let (seen, interval) = (state.frames.submitted, BatchingPolicy::DEFER_INTERVAL);
         let waited =
             self.driver.wait_timeout_while(state, interval, |state| !state.needs_driver && !state.closed);

@@ -39,7 +39,7 @@ impl Engine<OsVfs> {
                 shares.get_or_init(|| agreed);
             }
             // A full disk releases pins. Link under the lock, so that recycling sees the new link and spares the file.
-            segments.undisturbed(|| shares.get() == Some(&true) && segments.vfs.link(path, &to))
+            segments.without_recycling(|| shares.get() == Some(&true) && segments.vfs.link(path, &to))
         };
         Target { vfs: &to, purpose: Purpose::Checkpoint, link: &link, progress: &|_, _| () }
             .write(&self.backup()?)
@@ -53,7 +53,7 @@ impl<V: Vfs> Engine<V> {
         let (shared, segments) = (&self.shared, &self.shared.segments);
         let submitted = shared.queue.read(|state| state.frames.submitted);
         self.await_position(submitted)?;
-        let everything = segments.undisturbed(|| segments.catalog().pins.hold(SegmentId(u64::MAX)))?;
+        let everything = segments.without_recycling(|| segments.catalog().pins.hold(SegmentId(u64::MAX)))?;
         let _snapshots = segments.catalog().pins.hold_snapshots();
         let end = shared.queue.read_log(|log| End {
             segment: log.active.header.segment,

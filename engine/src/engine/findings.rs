@@ -65,6 +65,6 @@ impl<V: Vfs> Shared<V> {
         if self.check_writable().is_err() {
             return Ok(());
         }
-        self.journal.note(event).inspect_err(|e| self.poison_on(e))
+        self.audit_log.note(event).inspect_err(|e| self.poison_on(e))
     }
 }

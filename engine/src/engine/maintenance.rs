@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Engine, Shared};
 use crate::error::{Error, Result};
-use crate::log::Pace;
+use crate::log::Urgency;
 use crate::log::spares::SHARED_BLOCKS;
 use crate::options::{Driver, RESERVED_SEGMENTS};
 use crate::types::Position;
@@ -26,7 +26,7 @@ impl<V: Vfs> Engine<V> {
         // Rewrite first, because that frees space on a full disk.
         let policy = self.shared.options.merge.filter(|_| self.shared.options.driver == Driver::Caller);
         let merged = policy.map_or(Ok(false), |policy| self.shared.background.rewrite(&policy));
-        self.shared.background.maintain(RESERVED_SEGMENTS, Pace::AtOnce).and(merged.map(drop))
+        self.shared.background.maintain(RESERVED_SEGMENTS, Urgency::AtOnce).and(merged.map(drop))
     }
 
     /// Reclaims the space that an acknowledged batch has freed. An error here does not fail the batch: it poisons the
@@ -40,7 +40,7 @@ impl<V: Vfs> Engine<V> {
             (catalog.has_dead(durable), catalog.has_retired(durable), catalog.dropped == position)
         };
         let retired = retired && !queue.request_maintenance();
-        let dead = dead && (has_dropped || !(queue.request_maintenance() || segments.is_tended()));
+        let dead = dead && (has_dropped || !(queue.request_maintenance() || segments.is_maintained()));
         let recycled = if dead { background.recycle() } else { Ok(()) };
         let dropped =
             recycled.and_then(|()| if retired { background.remove_retired_snapshots() } else { Ok(()) });

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::Engine;
 use crate::error::{Error, Result};
-use crate::mirror::{self, Places, Tended, Tender};
+use crate::mirror::{self, MirrorControl, MirrorWorker, Places};
 use crate::options::{Driver, Options};
 use crate::report::{RecoveryReport, Repair};
 use crate::sides::{Side, SideFault};
@@ -73,19 +73,19 @@ impl<V: Vfs> Engine<V> {
         let shared = Arc::downgrade(&engine.shared);
         let note = move |event| {
             let shared = shared.upgrade().ok_or(Error::Closed)?;
-            shared.journal.note(event).inspect_err(|e| shared.poison_on(e))
+            shared.audit_log.note(event).inspect_err(|e| shared.poison_on(e))
         };
-        let tender = Tender::new(opened, Box::new(note));
-        engine.mirror = Some(tender.clone());
-        tender.discard_kept_files();
-        events.into_iter().try_for_each(|event| engine.shared.journal.note(event))?;
+        let worker = MirrorWorker::new(opened, Box::new(note));
+        engine.mirror = Some(worker.clone());
+        worker.discard_kept_files();
+        events.into_iter().try_for_each(|event| engine.shared.audit_log.note(event))?;
         if engine.shared.options.driver == Driver::Threads {
-            tender.start().map_err(Error::io("start", "the mirror's thread"))?;
+            worker.start().map_err(Error::io("start", "the mirror's thread"))?;
         }
         Ok((engine, report))
     }
 
-    fn tended(&self) -> Result<&dyn Tended> {
+    fn tended(&self) -> Result<&dyn MirrorControl> {
         self.mirror.as_deref().ok_or(NOT_SET)
     }
 

@@ -63,17 +63,17 @@ impl<V: Vfs> Engine<V> {
     fn repair_entries(&self, entries: &[(GroupId, &Entry)]) -> Result<u64> {
         let (shared, mut repaired) = (&self.shared, 0);
         loop {
-            let exchanging = shared.segments.exclude_merges()?;
+            let replace_lock = shared.segments.exclude_merges()?;
             shared.check_writable()?;
             let plan = self.plan(entries);
             if plan.needs_seal {
-                drop(exchanging);
+                drop(replace_lock);
                 shared.seal()?;
                 continue;
             }
             for (segment, patches) in plan.patches {
                 let patches: Vec<_> = patches.into_values().collect();
-                let replaced = shared.segments.repair(&exchanging, &shared.journal, segment, &patches);
+                let replaced = shared.segments.repair(&replace_lock, &shared.audit_log, segment, &patches);
                 // Poisoned before another repair or a merge can build on the files.
                 if replaced.inspect_err(|e| shared.poison_on(e))? {
                     patches
@@ -136,7 +136,7 @@ impl<V: Vfs> Engine<V> {
             Ok(file) => drop(quarantine::keep(&vfs, path, &file, 0..u64::MAX)?),
         }
         let event = Event::new(Act::RestoredChunk, path, 0..u64::from(part.raw_len));
-        shared.journal.note(Event { group, ..event })?;
+        shared.audit_log.note(Event { group, ..event })?;
         let spec = reader.spec().clone();
         let builder = SnapshotBuilder::new(vfs, spec, None, part.raw_len.max(1), shared.snapshots.clone());
         builder.and_then(|builder| builder.restore(raw)).map_err(Error::space("repairing a chunk", path))?;

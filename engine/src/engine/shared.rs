@@ -8,7 +8,7 @@ use crate::admission::Losses;
 use crate::background::Background;
 use crate::commit::CommitQueue;
 use crate::error::{Error, Result};
-use crate::evidence::Journal;
+use crate::evidence::AuditLog;
 use crate::log::{Log, Priority, Segments};
 use crate::options::Options;
 use crate::planted::failpoint;
@@ -24,7 +24,7 @@ pub(super) struct Shared<V: Vfs> {
     pub(super) queue: Arc<CommitQueue<V>>,
     pub(super) background: Arc<Background<V>>,
     pub(super) segments: Arc<Segments<V>>,
-    pub(super) journal: Arc<Journal<V>>,
+    pub(super) audit_log: Arc<AuditLog<V>>,
     pub(super) options: Options,
     /// The capacity of the longest segment that this store may have.
     pub(super) space: Space,
@@ -44,7 +44,7 @@ impl<V: Vfs> Shared<V> {
         (snapshots, suspect_chunks): (ChunkUse, BTreeSet<Digest>),
         locked: V::File,
     ) -> Result<Arc<Self>> {
-        let (segments, journal) = (log.segments.clone(), log.journal.clone());
+        let (segments, audit_log) = (log.segments.clone(), log.audit_log.clone());
         let (snapshots, store_lock) = (Arc::new(Mutex::new(snapshots)), Arc::new(StoreLock::new(locked)));
         let queue = Arc::new(CommitQueue::new(log, space, losses, options.clone(), store_lock.clone()));
         let background =
@@ -53,7 +53,7 @@ impl<V: Vfs> Shared<V> {
             queue,
             background: Arc::new(background),
             segments,
-            journal,
+            audit_log,
             options,
             space,
             snapshots,

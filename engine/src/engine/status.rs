@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Engine, Shared};
 use crate::commit::State;
 use crate::error::{Error, Result};
-use crate::mirror::Tended;
+use crate::mirror::MirrorControl;
 use crate::status::{GroupStatus, Status};
 use crate::submit::SubmittedGroup;
 use crate::types::GroupId;
@@ -76,7 +76,7 @@ impl<V: Vfs> Engine<V> {
         });
         // The system call and the sorting happen without the queue's lock.
         status.removed = !store_lock.is_in_place();
-        status.mirror = self.mirror.as_deref().map(Tended::status);
+        status.mirror = self.mirror.as_deref().map(MirrorControl::status);
         status.groups = groups.into_iter().collect();
         status
     }

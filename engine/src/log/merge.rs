@@ -29,11 +29,11 @@ mod weigh;
 mod write;
 
 use choose::{Candidate, Choice, choose};
-use sources::Decay;
+use sources::DropRate;
 use weigh::LiveSize;
 
 /// The caller's clock and throttle for a rewrite. An error aborts the rewrite.
-pub(crate) trait Pace {
+pub(crate) trait RewritePacer {
     fn since_rotation(&self) -> Duration;
     /// As [`LogTail::quarter`](super::LogTail::quarter).
     fn quarter(&self) -> u64;
@@ -73,7 +73,7 @@ pub(crate) struct Merger<V: Vfs> {
     segments: Arc<Segments<V>>,
     shape: Shape,
     weighed: Mutex<BTreeMap<SegmentId, LiveSize<V>>>,
-    decays: Mutex<BTreeMap<SegmentId, Decay>>,
+    decays: Mutex<BTreeMap<SegmentId, DropRate>>,
     status: Mutex<MergeStatus>,
 }
 
@@ -98,8 +98,8 @@ impl<V: Vfs> Merger<V> {
 
     /// Does one rewrite if one is due, and returns whether more may be. Only `Error::Io` leaves the files in
     /// doubt.
-    pub(crate) fn step(&self, policy: &MergePolicy, pace: &mut dyn Pace) -> Result<bool> {
-        let _alone = alone(&self.segments.merging)?;
+    pub(crate) fn step(&self, policy: &MergePolicy, pace: &mut dyn RewritePacer) -> Result<bool> {
+        let _alone = alone(&self.segments.rewrite_lock)?;
         let all = self.sources(policy, pace);
         let weighed = &mut *lock(&self.weighed);
         let find = |id: &SegmentId| all.binary_search_by_key(id, |source| source.trailer.segment).ok();
@@ -144,7 +144,7 @@ impl<V: Vfs> Merger<V> {
         all: &[Source<V>],
         weighed: &mut BTreeMap<SegmentId, LiveSize<V>>,
         policy: &MergePolicy,
-        pace: &mut dyn Pace,
+        pace: &mut dyn RewritePacer,
     ) -> Attempt<bool> {
         let mut candidates = Vec::new();
         for source in all {

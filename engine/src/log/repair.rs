@@ -14,7 +14,7 @@ use seawall_format::layout::Field;
 use super::Readable;
 use super::segments::{Segments, alone};
 use crate::error::{Error, Result};
-use crate::evidence::Journal;
+use crate::evidence::AuditLog;
 use crate::footer;
 use crate::frame::Place;
 use crate::index::Location;
@@ -23,7 +23,7 @@ use crate::quarantine;
 use crate::record::Kind;
 use crate::scan::Window;
 use crate::segment::{self, EntryRef, Trailer, TrailerBytes};
-use crate::sync::Taken;
+use crate::sync::AbortableGuard;
 use crate::types::{Entry, GroupId, SegmentId};
 use crate::vfs::{File, Vfs, read_checked, tell_misread, write_all_at};
 
@@ -52,8 +52,8 @@ pub(crate) struct Tables(Option<(SegmentId, Vec<EntryRef>)>);
 
 impl<V: Vfs> Segments<V> {
     /// Keeps merges and other repairs from replacing a sealed segment.
-    pub(crate) fn exclude_merges(&self) -> Result<Taken<'_>> {
-        alone(&self.exchanging)
+    pub(crate) fn exclude_merges(&self) -> Result<AbortableGuard<'_>> {
+        alone(&self.replace_lock)
     }
 
     /// Checks a peer's copy against the entry at `location`. `None` if the stored entry is intact.
@@ -112,8 +112,8 @@ impl<V: Vfs> Segments<V> {
     /// compaction has recycled the segment meanwhile. After `NoSpace` the segment is unchanged.
     pub(crate) fn repair(
         &self,
-        _no_merge: &Taken<'_>,
-        journal: &Journal<V>,
+        _no_merge: &AbortableGuard<'_>,
+        audit_log: &AuditLog<V>,
         segment: SegmentId,
         patches: &[Patch<'_>],
     ) -> Result<bool> {
@@ -129,7 +129,11 @@ impl<V: Vfs> Segments<V> {
         }
         for patch in patches {
             let (group, index) = (patch.group, patch.entry.id.index);
-            journal.note(Event { group, index, ..Event::new(Act::Restored, &reader.path, patch.bytes()) })?;
+            audit_log.note(Event {
+                group,
+                index,
+                ..Event::new(Act::Restored, &reader.path, patch.bytes())
+            })?;
         }
         let is_replaced = self.replace(&reader, segment, patches)?;
         if is_replaced {
@@ -157,7 +161,7 @@ impl<V: Vfs> Segments<V> {
         let trailer = reader.trailer.map(|t| Trailer { lost: t.lost.saturating_sub(repaired), ..t });
         let written = write_copy(vfs, reader, patches, trailer);
         // Nothing recycles the segment from here on.
-        let keeping = alone(&self.keeping)?;
+        let spares_lock = alone(&self.spares_lock)?;
         let is_recycled = !self.catalog().sealed.contains_key(&segment);
         if is_recycled || matches!(written, Err(Error::NoSpace { .. })) {
             drop(vfs.remove(NEW_NAME));
@@ -172,7 +176,7 @@ impl<V: Vfs> Segments<V> {
         let before =
             self.catalog().sealed.insert(segment, Arc::new(Readable::new(cached, reader.salt, trailer)));
         // Freeing the old file may take long.
-        drop(keeping);
+        drop(spares_lock);
         drop(before);
         Ok(true)
     }

@@ -18,7 +18,7 @@ use crate::index::{Index, Location};
 use crate::options::SEGMENTS_KEPT;
 use crate::planted::Bug;
 use crate::segment::{self, Seal};
-use crate::sync::{Mutex, MutexGuard, Right, Taken, lock};
+use crate::sync::{AbortableGuard, AbortableLock, Mutex, MutexGuard, lock};
 use crate::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Shape};
 use crate::vfs::{File, Vfs};
 
@@ -29,8 +29,8 @@ mod zeros;
 use headroom::Headroom;
 pub(crate) use headroom::Priority;
 use reserve::Lengths;
-pub(crate) use zeros::Pace;
 use zeros::Traffic;
+pub(crate) use zeros::Urgency;
 
 /// Dead segments, each with the position of the record that emptied it.
 type Dead<V> = Vec<(SegmentId, Position, Arc<Readable<V>>)>;
@@ -53,7 +53,7 @@ pub(crate) struct Catalog<V: Vfs> {
     pub lengths: Lengths,
     pub traffic: Traffic,
     /// Spare names that are reserved while a file is being created or renamed.
-    moving: Vec<String>,
+    reserved_names: Vec<String>,
     /// Segments without live entries, each with the position of the record that emptied it.
     pub dead: BTreeMap<SegmentId, Position>,
     /// The last record that may have dropped entries.
@@ -93,7 +93,7 @@ impl<V: Vfs> Catalog<V> {
     }
 
     /// Whether a segment must be kept until it is archived, or for a running backup. An unpinned segment cannot
-    /// become pinned while the caller holds the `keeping` lock.
+    /// become pinned while the caller holds the `spares_lock` lock.
     #[must_use]
     pub(crate) fn is_pinned(&self, id: SegmentId) -> bool {
         self.pins.holds(id)
@@ -160,44 +160,44 @@ impl<V: Vfs> Catalog<V> {
         taken
     }
 
-    /// Reserves a name for a spare, until [`Catalog::give_back`].
-    pub(crate) fn name_spare(&mut self) -> String {
+    /// Reserves a name for a spare, until [`Catalog::release_name`].
+    pub(crate) fn reserve_name(&mut self) -> String {
         let is_spare = |name: &String| self.spares.iter().any(|spare| spare.name == *name);
-        let path = free_name(|name| is_spare(name) || self.moving.contains(name));
-        self.moving.push(path.clone());
+        let path = free_name(|name| is_spare(name) || self.reserved_names.contains(name));
+        self.reserved_names.push(path.clone());
         path
     }
 
-    /// Takes the longest open spare. Its name stays reserved until [`Catalog::give_back`].
+    /// Takes the longest open spare. Its name stays reserved until [`Catalog::release_name`].
     pub(crate) fn take_spare(&mut self) -> Option<(String, u64, Opened<V>)> {
         let at = self.spares.iter().rposition(|spare| spare.opened.is_some())?;
         let Spare { name, len, settled, opened } = self.spares.remove(at);
         assert!(settled, "a length is durable before a byte is written");
-        self.moving.push(name.clone());
+        self.reserved_names.push(name.clone());
         self.lengths.taken = Some((self.active, len));
         Some((name, len, opened?))
     }
 
     /// Adds a spare whose name is durable.
     pub(crate) fn add(&mut self, spare: Spare<V>) {
-        self.give_back(&spare.name);
+        self.release_name(&spare.name);
         assert!(self.spares.iter().all(|other| other.name != spare.name), "a name is one segment's");
         self.spares.insert(self.spares.partition_point(|other| other.len <= spare.len), spare);
     }
 
     /// Releases a reserved spare name.
-    pub(crate) fn give_back(&mut self, path: &str) {
-        let before = self.moving.len();
-        self.moving.retain(|name| name != path);
-        assert_eq!(self.moving.len() + 1, before, "a name is given back by who took it");
+    pub(crate) fn release_name(&mut self, path: &str) {
+        let before = self.reserved_names.len();
+        self.reserved_names.retain(|name| name != path);
+        assert_eq!(self.reserved_names.len() + 1, before, "a name is given back by who took it");
     }
 }
 
 /// The reason that `Error::Poisoned` gives after the application has called `Engine::abandon`.
-pub(crate) const GIVEN_UP: &str = "the application abandoned the store";
+pub(crate) const ABANDONED: &str = "the application abandoned the store";
 
-pub(super) fn alone(right: &Right) -> Result<Taken<'_>> {
-    right.take().ok_or_else(|| Error::Poisoned { cause: GIVEN_UP.into() })
+pub(super) fn alone(right: &AbortableLock) -> Result<AbortableGuard<'_>> {
+    right.take().ok_or_else(|| Error::Poisoned { cause: ABANDONED.into() })
 }
 
 /// The segment state that the writer, readers and background work share.
@@ -209,14 +209,14 @@ pub(crate) struct Segments<V: Vfs> {
     /// The space that is left free for the next snapshot.
     pub headroom: Headroom,
     /// How many file handles to open for each segment, so that concurrent fsyncs each have their own.
-    descriptions: u32,
+    sync_handles: u32,
     catalog: Mutex<Catalog<V>>,
     /// Held while segments are preallocated or recycled.
-    pub(super) keeping: Right,
-    pub(super) merging: Right,
-    /// Held while a sealed segment's file is replaced. Taken before `keeping`.
-    pub(super) exchanging: Right,
-    opening: Right,
+    pub(super) spares_lock: AbortableLock,
+    pub(super) rewrite_lock: AbortableLock,
+    /// Held while a sealed segment's file is replaced. Taken before `spares_lock`.
+    pub(super) replace_lock: AbortableLock,
+    opening: AbortableLock,
     /// When preallocation, recycling or opening last made progress.
     moved: Mutex<Instant>,
 }
@@ -227,9 +227,9 @@ impl<V: Vfs> Segments<V> {
         shape: Shape,
         active: SegmentId,
         reader: Arc<Readable<V>>,
-        descriptions: u32,
+        sync_handles: u32,
     ) -> Result<Self> {
-        let Opened { free, .. } = Opened::of(&cache, &reader.path, descriptions)?;
+        let Opened { free, .. } = Opened::of(&cache, &reader.path, sync_handles)?;
         let catalog = Catalog {
             index: Index::default(),
             active,
@@ -239,25 +239,25 @@ impl<V: Vfs> Segments<V> {
             spares: Vec::new(),
             lengths: Lengths::new(shape),
             traffic: Traffic::default(),
-            moving: Vec::new(),
+            reserved_names: Vec::new(),
             dead: BTreeMap::new(),
             dropped: Position(0),
             retired: Vec::new(),
             pins: Pins::default(),
         };
         let (vfs, catalog) = (cache.vfs.clone(), Mutex::new(catalog));
-        let (headroom, keeping, merging, exchanging, opening) = Default::default();
+        let (headroom, spares_lock, rewrite_lock, replace_lock, opening) = Default::default();
         let moved = Mutex::new(Instant::now());
         Ok(Self {
             vfs,
             cache,
             shape,
             headroom,
-            descriptions,
+            sync_handles,
             catalog,
-            keeping,
-            merging,
-            exchanging,
+            spares_lock,
+            rewrite_lock,
+            replace_lock,
             opening,
             moved,
         })
@@ -269,21 +269,21 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Runs `call` while no segment can be recycled or replaced.
-    pub(crate) fn undisturbed<T>(&self, call: impl FnOnce() -> T) -> Result<T> {
-        alone(&self.keeping).map(|_alone| call())
+    pub(crate) fn without_recycling<T>(&self, call: impl FnOnce() -> T) -> Result<T> {
+        alone(&self.spares_lock).map(|_alone| call())
     }
 
     /// Whether a thread is preallocating or recycling segments.
-    pub(crate) fn is_tended(&self) -> bool {
-        self.keeping.is_taken()
+    pub(crate) fn is_maintained(&self) -> bool {
+        self.spares_lock.is_taken()
     }
 
-    /// Fails all threads that wait for the `keeping`, `merging`, `exchanging` or `opening` lock, because its holder
+    /// Fails all threads that wait for the `spares_lock`, `rewrite_lock`, `replace_lock` or `opening` lock, because its holder
     /// may be stuck in a system call.
     pub(crate) fn give_up(&self) {
-        self.keeping.withdraw();
-        self.merging.withdraw();
-        self.exchanging.withdraw();
+        self.spares_lock.withdraw();
+        self.rewrite_lock.withdraw();
+        self.replace_lock.withdraw();
         self.opening.withdraw();
     }
 
@@ -292,14 +292,14 @@ impl<V: Vfs> Segments<V> {
         *lock(&self.moved)
     }
 
-    fn note_move(&self) {
+    fn note_progress(&self) {
         *lock(&self.moved) = Instant::now();
     }
 
     /// Preallocates one spare, durably, unless there are `most` already. Returns whether there are that many
     /// now.
-    pub(crate) fn add_spare(&self, most: usize, pace: Pace, priority: Priority) -> Result<bool> {
-        let _alone = alone(&self.keeping)?;
+    pub(crate) fn add_spare(&self, most: usize, pace: Urgency, priority: Priority) -> Result<bool> {
+        let _alone = alone(&self.spares_lock)?;
         let (len, floor) = {
             let catalog = self.catalog();
             if catalog.spares.len() >= most {
@@ -324,15 +324,15 @@ impl<V: Vfs> Segments<V> {
                 let catalog = self.catalog();
                 let closed = catalog.spares.iter().rfind(|spare| spare.opened.is_none());
                 closed
-                    .filter(|_| catalog.open_in_turn() < most)
+                    .filter(|_| catalog.usable_spares() < most)
                     .map(|spare| (spare.name.clone(), spare.len, spare.settled))
             };
             let Some((path, len, settled)) = next else { return Ok(()) };
-            let opened = Opened::of(&self.cache, &path, self.descriptions)?;
+            let opened = Opened::of(&self.cache, &path, self.sync_handles)?;
             if !settled {
                 settle::<V>(&opened.file, &path, len)?;
             }
-            self.note_move();
+            self.note_progress();
             let mut catalog = self.catalog();
             // Only open spares can be taken, so this one is still there.
             let spare = catalog.spares.iter_mut().find(|spare| spare.name == path).expect("it was not open");
@@ -348,7 +348,7 @@ impl<V: Vfs> Segments<V> {
 
     /// Ensures that there are `most` spares, `open` of them open. Recycles dead segments before it creates
     /// new ones.
-    pub(crate) fn provide(
+    pub(crate) fn ensure_spares(
         &self,
         most: usize,
         open: usize,
@@ -360,10 +360,10 @@ impl<V: Vfs> Segments<V> {
             if self.catalog().prepared().0 >= most {
                 return self.open_ahead(open);
             }
-            if self.recycle_some(&alone(&self.keeping)?, durable)? {
+            if self.recycle_some(&alone(&self.spares_lock)?, durable)? {
                 continue;
             }
-            match self.add_spare(most, Pace::AtOnce, priority) {
+            match self.add_spare(most, Urgency::AtOnce, priority) {
                 Err(Error::NoSpace { .. }) if self.catalog().unpin_dead() => {}
                 added => drop(added?),
             }
@@ -373,13 +373,13 @@ impl<V: Vfs> Segments<V> {
     /// Turns dead segments into spares, oldest first, or removes them once there are enough spares. A segment
     /// qualifies when the record that emptied it is at or below `durable`.
     pub(crate) fn recycle(&self, durable: Position) -> Result<()> {
-        while self.recycle_some(&alone(&self.keeping)?, durable)? {}
+        while self.recycle_some(&alone(&self.spares_lock)?, durable)? {}
         Ok(())
     }
 
     /// Like [`Segments::recycle`], but stops after the first removal, which can be slow, so that a waiting
     /// writer can proceed. Returns whether segments remain to be recycled.
-    pub(super) fn recycle_some(&self, _keeping: &Taken<'_>, durable: Position) -> Result<bool> {
+    pub(super) fn recycle_some(&self, _keeping: &AbortableGuard<'_>, durable: Position) -> Result<bool> {
         let dead = self.catalog().take_dead(durable);
         let mut renamed = Vec::new();
         let (mut result, mut removed) = (Ok(()), None);
@@ -392,7 +392,7 @@ impl<V: Vfs> Segments<V> {
                 }
                 Ok(())
             });
-            self.note_move();
+            self.note_progress();
             if result.is_err() {
                 let mut catalog = self.catalog();
                 catalog.dead.insert(id, at);
@@ -445,7 +445,7 @@ impl<V: Vfs> Segments<V> {
             self.vfs.remove(&path).map_err(Error::io("remove", &path))?;
             return Ok(None);
         }
-        let spare = self.catalog().name_spare();
+        let spare = self.catalog().reserve_name();
         self.vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;
         // A close or recovery may have truncated the file without that length being durable.
         let settled = len == self.shape.longest() || sealed.trailer.is_some_and(|t| t.seal == Seal::Rotated);

@@ -40,15 +40,15 @@ pub(crate) struct Opened<V: Vfs> {
 
 impl<V: Vfs> Opened<V> {
     /// Opens the main handle and the flush handles.
-    pub(crate) fn of(cache: &FileCache<V>, path: &str, descriptions: u32) -> Result<Self> {
-        let open = || description(cache, path);
-        let free = (0..descriptions).map(|_| open()).collect::<Result<_>>()?;
+    pub(crate) fn of(cache: &FileCache<V>, path: &str, sync_handles: u32) -> Result<Self> {
+        let open = || sync_handle(cache, path);
+        let free = (0..sync_handles).map(|_| open()).collect::<Result<_>>()?;
         Ok(Self { file: open()?, free })
     }
 }
 
 /// Opens a read-write handle to a segment.
-pub(crate) fn description<V: Vfs>(cache: &FileCache<V>, path: &str) -> Result<Arc<V::File>> {
+pub(crate) fn sync_handle<V: Vfs>(cache: &FileCache<V>, path: &str) -> Result<Arc<V::File>> {
     let file = cache.make_way(|| cache.vfs.open(path, Access::ReadWrite));
     Ok(Arc::new(file.map_err(Error::io("open", path))?))
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use seawall_format::snapshot::MAX_MANIFEST_BYTES;
 
-use super::Tender;
+use super::MirrorWorker;
 use super::claim::{is_set_aside, tree};
 use super::patches::{of_snapshot, patches};
 use super::preview::{Overlay, Preview};
@@ -28,7 +28,7 @@ use crate::vfs::{Access, File, OutOfDescriptors, Vfs, write_all_at};
 const CHUNK_FILE_BYTES: u64 = 65 << 20;
 
 /// A file that an open repaired.
-pub(crate) struct Healed {
+pub(crate) struct RepairedFile {
     pub file: String,
     pub event: Event,
     /// The path of its quarantined bytes.
@@ -142,9 +142,18 @@ fn planned_repairs<V: Vfs>(
 
 /// Repairs a member before the store is opened. A failed repair is ignored, and the next scan reports the
 /// damage.
-pub(super) fn heal_closed<V: Vfs>(sides: &[V; 2], side: Side, shape: &Shape, in_step: bool) -> Vec<Healed> {
+pub(super) fn heal_closed<V: Vfs>(
+    sides: &[V; 2],
+    side: Side,
+    shape: &Shape,
+    in_step: bool,
+) -> Vec<RepairedFile> {
     let heal = |repair: PlannedRepair| {
-        Some(Healed { copy: repair.apply(&sides[side]).ok()?, event: repair.event(), file: repair.path })
+        Some(RepairedFile {
+            copy: repair.apply(&sides[side]).ok()?,
+            event: repair.event(),
+            file: repair.path,
+        })
     };
     planned_repairs(sides, side, shape, in_step).filter_map(heal).collect()
 }
@@ -157,7 +166,7 @@ pub(super) fn heal_preview<V: Vfs>(sides: &[Preview<V>; 2], side: Side, shape: &
     }
 }
 
-impl<V: Vfs> Tender<V> {
+impl<V: Vfs> MirrorWorker<V> {
     /// Compares both copies of every file, while both members are in service.
     pub(super) fn compare_all(&self) -> io::Result<()> {
         let mut files = std::collections::BTreeSet::new();

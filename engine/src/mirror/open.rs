@@ -10,7 +10,7 @@ use seawall_format::mirror::{Badge, JOURNAL, Journal, Role};
 
 use super::choose::{Reach, by_badges, by_looks};
 use super::claim::{Claimed, bind, claim, is_set_aside, tree};
-use super::heal::{Healed, heal_closed, heal_preview};
+use super::heal::{RepairedFile, heal_closed, heal_preview};
 use super::preview::Preview;
 use super::{Places, refused};
 use crate::error::{Error, Result};
@@ -23,7 +23,7 @@ use crate::space::Space;
 use crate::types::{Position, Shape};
 use crate::vfs::Vfs;
 use crate::vfs::mirrored::dir::Dir;
-use crate::vfs::mirrored::previous::{Rollback, read_journal};
+use crate::vfs::mirrored::previous::{Rollback, read_resync_log};
 use crate::vfs::mirrored::stream::Stream;
 use crate::vfs::os::SHARED;
 use crate::{identity, recovery};
@@ -34,7 +34,7 @@ pub(crate) struct Opened<V: Vfs> {
     pub places: Places<V>,
     pub shape: Shape,
     pub out: Option<SideOut>,
-    pub healed: Vec<Healed>,
+    pub healed: Vec<RepairedFile>,
     /// Whether a checkpoint may have hard links to files of the first member.
     pub has_links: bool,
 }
@@ -100,7 +100,7 @@ impl<'a> Chooser<'a> {
         let named = by_badges(&badges, go_on_with.unwrap_or(Side::First));
         let chosen = go_on_with.filter(|side| named.as_ref().is_some_and(|out| out.side != *side));
         let journal = match chosen.map(|side| (&sides[side], &badges[side])) {
-            Some((vfs, Ok(badge))) => read_journal(vfs, badge).map_err(Error::io("read", JOURNAL))?,
+            Some((vfs, Ok(badge))) => read_resync_log(vfs, badge).map_err(Error::io("read", JOURNAL))?,
             _ => None,
         };
         let mut chooser = Self { badges, named: None, go_on_with, journal, options };
@@ -154,12 +154,12 @@ impl<'a> Chooser<'a> {
 
     /// Inspects the members and repairs damaged ones. Returns the store's shape and the member to leave out.
     fn choose<V: Vfs>(&self, sides: &[V; 2], heal: Heal<'_>) -> Result<(Shape, Option<SideOut>)> {
-        let look_at = |side| match (&self.badges[side], &self.named) {
+        let scan_segment = |side| match (&self.badges[side], &self.named) {
             (_, Some(out)) if out.side == side => None,
             (badge, _) => Some(look(&sides[side], badge.as_ref().ok()?, self.options)),
         };
         let roles = self.badges.each_ref().map(|badge| badge.as_ref().map_or(Role::Copy, |badge| badge.role));
-        let mut looks = Side::BOTH.map(look_at);
+        let mut looks = Side::BOTH.map(scan_segment);
         if let Some(Err(e)) =
             looks.iter_mut().find_map(|look| look.take_if(|look| look.as_ref().is_err_and(is_of_both)))
         {
@@ -172,12 +172,12 @@ impl<'a> Chooser<'a> {
                 looks.iter().flatten().flatten().map(|look| look.shape).next().filter(|_| is_damaged)
             {
                 heal(side, &shape, roles == [Role::Closed; 2])?;
-                looks[side] = look_at(side);
+                looks[side] = scan_segment(side);
                 // Filling gaps was not enough. Both ran the same calls, so the other may have the missing
                 // tail.
                 if self.named.is_none() && looks[side].as_ref().is_some_and(|look| reach(look).is_err()) {
                     heal(side, &shape, true)?;
-                    looks[side] = look_at(side);
+                    looks[side] = scan_segment(side);
                 }
             }
         }
@@ -218,7 +218,7 @@ fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 
                 Err(fault) => Err(fault),
             };
             usable.map_err(|fault| refused(Side::Second, fault))?;
-            look_locked(&sides[Side::First], &found, options)?.accepted?;
+            scan_locked(&sides[Side::First], &found, options)?.accepted?;
             let second = bound(Side::Second, Role::Copy).map_err(|fault| refused(Side::Second, fault))?;
             Ok([bound(Side::First, Role::Alone), Ok(second)])
         }
@@ -231,11 +231,11 @@ fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<InspectedMe
     if found.shape.identity.store != badge.store {
         return Err(refused(badge.side, SideFault::Foreign));
     }
-    look_locked(vfs, &found, options)
+    scan_locked(vfs, &found, options)
 }
 
 /// Makes every check with which [`Engine::open`](crate::Engine::open) refuses a store before it writes.
-fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options) -> Result<InspectedMember> {
+fn scan_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options) -> Result<InspectedMember> {
     let shape = found.shape;
     options.check_expected(&shape.identity)?;
     let facts = gather(vfs, &shape, found.checksums())?.facts;
@@ -260,7 +260,7 @@ fn look_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options)
         evidence: facts.evidence.newest(),
     };
     let reach = report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. })).then_some(reach);
-    let size = verdict.state_weight();
+    let size = verdict.state_size_bound();
     let limit = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes)).state();
     let fits = if size > limit { Err(Error::StateFull { size, limit }) } else { Ok(()) };
     let accepted = recovery::accept(verdict, &facts, snapshots, options).and(fits);

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 
 use seawall_format::mirror::{Badge, Role};
 
-use super::Tender;
+use super::MirrorWorker;
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
 use super::heal::read_up_to;
@@ -36,7 +36,7 @@ struct FileCopy<F> {
     to: OnceLock<(F, bool)>,
 }
 
-impl<V: Vfs> Tender<V> {
+impl<V: Vfs> MirrorWorker<V> {
     /// Locks a member that is out of service, and makes it follow the other's calls.
     pub(super) fn begin(&self, side: Side, is_new: bool) -> io::Result<()> {
         let stream = &self.stream;

@@ -10,16 +10,16 @@ use std::sync::atomic::Ordering;
 
 use seawall_format::mirror::{Badge, Journal, Role};
 
-use super::Tender;
+use super::MirrorWorker;
 use super::claim::{is_set_aside, tree};
 use crate::segment::is_spare;
 use crate::sides::Side;
 use crate::sync::lock;
 use crate::vfs::mirrored::dir::Dir;
-use crate::vfs::mirrored::previous::{discard, read_journal, sync_dirs, write_journal};
+use crate::vfs::mirrored::previous::{discard, read_resync_log, sync_dirs, write_resync_log};
 use crate::vfs::{Access, File, OutOfDescriptors, Vfs};
 
-impl<V: Vfs> Tender<V> {
+impl<V: Vfs> MirrorWorker<V> {
     /// Changes the badge of a member from `found` to `copy`, after recording the state that it has.
     pub(super) fn become_copy(&self, found: Badge, copy: Badge) -> io::Result<()> {
         let side = copy.side;
@@ -84,7 +84,7 @@ fn discard_all<V: Vfs>(dir: &Dir<V>) -> io::Result<()> {
 /// Writes the journal of a member: for its present files, or for those that an interrupted resync has recorded.
 fn record<V: Vfs>(dir: &Dir<V>, found: &Badge, copy: &Badge) -> io::Result<()> {
     let (vfs, present) = (&dir.vfs, tree(&dir.vfs)?);
-    let files = if let Some(earlier) = read_journal(vfs, found)? {
+    let files = if let Some(earlier) = read_resync_log(vfs, found)? {
         // The earlier process may have died before it synced the kept files' names.
         sync_dirs(vfs, &present.dirs)?;
         earlier.files
@@ -99,7 +99,7 @@ fn record<V: Vfs>(dir: &Dir<V>, found: &Badge, copy: &Badge) -> io::Result<()> {
         measured.collect::<io::Result<BTreeMap<_, _>>>()?
     };
     let journal = Journal::new(found, copy, files);
-    write_journal(vfs, &journal)?;
+    write_resync_log(vfs, &journal)?;
     let untouched = tree(vfs)?.rollback(&journal).untouched();
     lock(&dir.recorded).untouched = untouched;
     Ok(())

@@ -24,7 +24,7 @@ pub(crate) fn accept(
     options: &Options,
 ) -> Result<Plan> {
     let (files, snapshots): (Vec<Lost>, _) = snapshots.into_iter().partition(|l| l.group().is_none());
-    let mut blocking = lost::repairable(&verdict.rotten);
+    let mut blocking = lost::repairable(&verdict.corrupt_payloads);
     blocking.extend(snapshots);
     let lost = &mut verdict.report.lost;
     lost.extend(files);

@@ -19,17 +19,17 @@ use seawall_format::legacy::Checksums;
 use super::accept::Plan;
 use super::decide::{Unsealed, Verdict};
 use super::leftover::leftovers;
-use super::mended::FOOTER_MENDED;
 use super::owned;
+use super::repairs::FOOTER_MENDED;
 use crate::control;
 use crate::error::{Error, Result};
-use crate::evidence::{self, Act, Event, Journal, Noted};
-use crate::facts::{Facts, Look, SegmentFact};
+use crate::evidence::{self, Act, AuditLog, Event, Noted};
+use crate::facts::{Facts, SegmentFact, StoreScan};
 use crate::frame::FrameKind;
 use crate::highwater::{self, HighWater};
 use crate::identity::{self, Identified};
 use crate::log::pins::Pins;
-use crate::log::spares::{Spare, Zeros, description, fill_holes, prepare, settle, zero_fill};
+use crate::log::spares::{Spare, Zeros, fill_holes, prepare, settle, sync_handle, zero_fill};
 use crate::log::{Log, Readable, Segments, start_segment};
 use crate::options::Options;
 use crate::planted::{Bug, failpoint};
@@ -71,7 +71,7 @@ pub(crate) struct Recovered<V: Vfs> {
 pub(crate) fn apply<V: Vfs>(
     vfs: &V,
     (lock, identified): (&V::File, &Identified),
-    look: &Look<V>,
+    look: &StoreScan<V>,
     plan: Plan,
     options: &Options,
 ) -> Result<Recovered<V>> {
@@ -89,9 +89,9 @@ pub(crate) fn apply<V: Vfs>(
         if !is_upgraded {
             keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut report)?;
         }
-        log.journal.note(Event::new(Act::Mended, format!("{}: {what}", identity::NAME), IDENTITY))?;
+        log.audit_log.note(Event::new(Act::Mended, format!("{}: {what}", identity::NAME), IDENTITY))?;
         report.repaired.push(Repair { file: identity::NAME.into(), what });
-        if if_room(identity::mend::<V>(lock, whole))?.is_none() {
+        if if_space(identity::mend::<V>(lock, whole))?.is_none() {
             postpone(identity::NAME, &mut report);
         }
     }
@@ -113,10 +113,10 @@ pub(crate) fn apply<V: Vfs>(
     if let Some(Misread { file, offset }) = report.misread.first() {
         // One event covers all misreads, so that they do not push scrub findings out of the audit log.
         let text = format!("{file}: misread once; {} such places", report.misread.len());
-        log.journal.note(Event::new(Act::Misread, text, *offset..*offset))?;
+        log.audit_log.note(Event::new(Act::Misread, text, *offset..*offset))?;
         report.misread.iter().for_each(|Misread { file, offset }| tell_misread(file, &[*offset]));
     }
-    if log.journal.is_incomplete() {
+    if log.audit_log.is_incomplete() {
         postpone(evidence::NAME, &mut report);
     }
     if log.high.is_incomplete() {
@@ -128,7 +128,7 @@ pub(crate) fn apply<V: Vfs>(
 }
 
 /// Maps `NoSpace` to `None`, for a step that the open can skip.
-fn if_room<T>(result: Result<T>) -> Result<Option<T>> {
+fn if_space<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(Error::NoSpace { doing }) => {
             tracing::warn!(doing, "the disk is full; the open goes on without this step");
@@ -155,7 +155,7 @@ fn keep_copy<V: Vfs>(
     bytes: Range<u64>,
     report: &mut RecoveryReport,
 ) -> Result<()> {
-    match if_room(quarantine::keep(vfs, path, file, bytes))? {
+    match if_space(quarantine::keep(vfs, path, file, bytes))? {
         Some(copy) => report.quarantined.push(copy),
         None if V::planted(Bug::DamageNeedsRoom) => return Err(Error::NoSpace { doing: "opening" }),
         None => report.caveat = Some(DISK_FULL),
@@ -166,7 +166,7 @@ fn keep_copy<V: Vfs>(
 /// Continues the log in a new segment, then seals or recycles the old ones.
 fn carry<V: Vfs>(
     vfs: &V,
-    look: &Look<V>,
+    look: &StoreScan<V>,
     mut verdict: Verdict,
     shape: &Shape,
     options: &Options,
@@ -182,13 +182,13 @@ fn carry<V: Vfs>(
         vfs.remove(name).map_err(Error::io("remove", name))?;
     }
     keep_small_files(vfs, &mut verdict.report)?;
-    let journal = open_journal(vfs, facts, shape, epoch)?;
-    let (position, evidence) = (verdict.mark, journal.newest());
+    let audit_log = open_audit_log(vfs, facts, shape, epoch)?;
+    let (position, evidence) = (verdict.mark, audit_log.newest());
     let reached = HighWater { epoch: facts.epoch, segment: old.id, position, evidence };
     let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store, &reached);
     let high = high.map_err(Error::space("opening", highwater::NAME))?;
-    failpoint!(EvidenceAfterAct skips set_aside(vfs, &journal, look, &verdict.unsealed, &mut verdict.report)?);
-    let weight = verdict.state_weight();
+    failpoint!(EvidenceAfterAct skips set_aside(vfs, &audit_log, look, &verdict.unsealed, &mut verdict.report)?);
+    let weight = verdict.state_size_bound();
     let space = |len| Space::of(shape, len, u64::MAX);
     let floor = shape.shortest(|len| space(len).state() >= weight);
     let above = if V::planted(Bug::RecoveryTakesShortest) { &[] } else { &verdict.above[..] };
@@ -204,10 +204,10 @@ fn carry<V: Vfs>(
     let recovered_to = verdict.above.last().map_or(cut, |f| f.header.last());
     let header =
         Header { size, segment, epoch, previous: old.id, cut, chain, recovered_to, ..Header::first(shape) };
-    let file = description(&look.cache, &file_name(segment))?;
+    let file = sync_handle(&look.cache, &file_name(segment))?;
     let active =
         start_segment(&look.cache, file, header, control::encode(&verdict.groups), verdict.groups.len())?;
-    let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, journal)?;
+    let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, audit_log)?;
     log.groups = std::mem::take(&mut verdict.groups).into_iter().collect();
     log.segments.catalog().begin(std::mem::take(&mut verdict.index), spares, floor);
     log.segments.catalog().lengths.ask_for(old.known_header().map_or(0, |old| old.size).max(size + 1));
@@ -223,7 +223,12 @@ fn carry<V: Vfs>(
 
 /// Syncs the new segment, and only then seals or recycles the segments that it replaces. `reused` is the
 /// unfinished segment whose file it took over, if any.
-fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: Option<usize>) -> Result<()> {
+fn replace<V: Vfs>(
+    log: &Log<V>,
+    look: &StoreScan<V>,
+    verdict: &mut Verdict,
+    reused: Option<usize>,
+) -> Result<()> {
     let Verdict { newest, mark, unsealed, unfinished, report, .. } = verdict;
     let (facts, vfs, id) = (&look.facts, &log.segments.vfs, log.active.header.segment);
     assert!(!unfinished.contains(newest), "what the log ends in is no spare");
@@ -248,7 +253,7 @@ fn replace<V: Vfs>(log: &Log<V>, look: &Look<V>, verdict: &mut Verdict, reused: 
     failpoint!(MergedNameBelieved skips finish_merges(log, facts)?);
     log.segments.recycle(log.position)?;
     clear_unfinished(log, look, unfinished, reused)?;
-    failpoint!(EvidenceAfterAct, set_aside(vfs, &log.journal, look, unsealed, report)?);
+    failpoint!(EvidenceAfterAct, set_aside(vfs, &log.audit_log, look, unsealed, report)?);
     Ok(())
 }
 
@@ -288,18 +293,18 @@ fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
     Ok(())
 }
 
-fn open_journal<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -> Result<Journal<V>> {
+fn open_audit_log<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -> Result<AuditLog<V>> {
     let store = &shape.identity.store;
-    let journal = Journal::open(vfs, store, epoch, &facts.evidence, facts.evidence_reached());
-    let journal = journal.map_err(Error::space("opening", evidence::NAME))?;
-    assert!(facts.evidence_reached() <= journal.newest(), "no event gets a number that was given");
+    let audit_log = AuditLog::open(vfs, store, epoch, &facts.evidence, facts.evidence_reached());
+    let audit_log = audit_log.map_err(Error::space("opening", evidence::NAME))?;
+    assert!(facts.evidence_reached() <= audit_log.newest(), "no event gets a number that was given");
     // Repeat unresolved scrub findings before the ring overwrites them.
     let fades = |noted: &&Noted| noted.sequence + evidence::SLOTS / 2 <= facts.evidence.newest();
     let is_there = |noted: &&Noted| facts.segments.iter().any(|s| file_name(s.id) == noted.event.text);
     for noted in facts.evidence.unanswered().filter(fades).filter(is_there) {
-        journal.note(noted.event.clone())?;
+        audit_log.note(noted.event.clone())?;
     }
-    Ok(journal)
+    Ok(audit_log)
 }
 
 const IDENTITY: Range<u64> = 0..identity::FILE_LEN as u64;
@@ -326,8 +331,8 @@ fn keep_small_files<V: Vfs>(vfs: &V, report: &mut RecoveryReport) -> Result<()> 
 /// Records the torn tail and each repair in the audit log, and quarantines the corrupt bytes of segments.
 fn set_aside<V: Vfs>(
     vfs: &V,
-    journal: &Journal<V>,
-    look: &Look<V>,
+    audit_log: &AuditLog<V>,
+    look: &StoreScan<V>,
     unsealed: &[Unsealed],
     report: &mut RecoveryReport,
 ) -> Result<()> {
@@ -336,7 +341,7 @@ fn set_aside<V: Vfs>(
     if let Some(Unsealed { at, ending, .. }) = newest {
         let fact = &segments[*at];
         let event = Event::new(Act::Cut, file_name(fact.id), u64::from(ending.cut)..fact.len);
-        journal.note(Event { position: report.position, ..event })?;
+        audit_log.note(Event { position: report.position, ..event })?;
     }
     for repair in report.repaired.clone() {
         let segment = unsealed.iter().find(|old| file_name(segments[old.at].id) == repair.file);
@@ -349,7 +354,7 @@ fn set_aside<V: Vfs>(
             let file = look.file(old.at)?;
             keep_copy(vfs, &repair.file, &*file, bytes.clone(), report)?;
         }
-        journal.note(Event::new(Act::Mended, format!("{}: {}", repair.file, repair.what), bytes))?;
+        audit_log.note(Event::new(Act::Mended, format!("{}: {}", repair.file, repair.what), bytes))?;
     }
     Ok(())
 }
@@ -368,7 +373,7 @@ fn damaged_part(fact: &SegmentFact, old: &Unsealed, footer: bool) -> Range<u64> 
 /// length.
 fn place_fresh<V: Vfs>(
     vfs: &V,
-    look: &Look<V>,
+    look: &StoreScan<V>,
     unfinished: &[usize],
     spares: &mut Vec<(String, u64)>,
     (id, least): (SegmentId, u64),
@@ -418,7 +423,7 @@ fn place_fresh<V: Vfs>(
 }
 
 /// Rewrites the frames above the durable watermark into the new segment. Records keep their positions.
-fn rewrite<V: Vfs>(log: &mut Log<V>, look: &Look<V>, verdict: &mut Verdict) -> Result<()> {
+fn rewrite<V: Vfs>(log: &mut Log<V>, look: &StoreScan<V>, verdict: &mut Verdict) -> Result<()> {
     let Verdict { newest, above, mark, report, .. } = verdict;
     let fact = &look.facts.segments[*newest];
     let (path, read) = (file_name(fact.id), look.file(*newest)?);
@@ -429,7 +434,7 @@ fn rewrite<V: Vfs>(log: &mut Log<V>, look: &Look<V>, verdict: &mut Verdict) -> R
         let records = whole_records(&mut window, frame, salt).map_err(Error::io("read", &path))?;
         report.rewritten += records.len() as u64;
         let encoded = log.encode(&records, FrameKind::Rewritten, *mark);
-        if !log.has_room(&encoded, &records) {
+        if !log.fits_active(&encoded, &records) {
             return Err(Error::NoSpace { doing: "rewriting the records above the durable watermark" });
         }
         log.put(encoded, &records, &file).map_err(Error::io("write", &reader.path))?;
@@ -498,7 +503,7 @@ fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: Segmen
 }
 
 /// Whether an unfinished segment can become a spare: it has a valid length and no holes.
-fn is_whole<V: Vfs>(look: &Look<V>, at: usize, shape: &Shape) -> Result<bool> {
+fn is_whole<V: Vfs>(look: &StoreScan<V>, at: usize, shape: &Shape) -> Result<bool> {
     let SegmentFact { id, len, .. } = look.facts.segments[at];
     let has_hole = || look.file(at)?.has_hole().map_err(Error::io("stat", file_name(id)));
     Ok(shape.has_length(len) && !has_hole()?)
@@ -507,7 +512,7 @@ fn is_whole<V: Vfs>(look: &Look<V>, at: usize, shape: &Shape) -> Result<bool> {
 /// Adds the old segments to the catalog as sealed, and marks those without live entries as dead.
 fn adopt<V: Vfs>(
     log: &Log<V>,
-    look: &Look<V>,
+    look: &StoreScan<V>,
     resealed: &Resealed,
     segments: impl IntoIterator<Item = usize>,
     mark: Position,
@@ -548,7 +553,7 @@ fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts, floor: u64) -> Result<()> {
 /// Turns unfinished segments into spares, or removes them.
 fn clear_unfinished<V: Vfs>(
     log: &Log<V>,
-    look: &Look<V>,
+    look: &StoreScan<V>,
     unfinished: &[usize],
     reused: Option<usize>,
 ) -> Result<()> {
@@ -559,7 +564,7 @@ fn clear_unfinished<V: Vfs>(
         let len = look.facts.segments[*at].len;
         let keep = log.segments.catalog().wants(len, &renamed);
         if keep && is_whole(look, *at, &log.shape)? {
-            let spare = log.segments.catalog().name_spare();
+            let spare = log.segments.catalog().reserve_name();
             vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;
             renamed.push(Spare::found(spare, len));
         } else {
@@ -575,7 +580,12 @@ fn clear_unfinished<V: Vfs>(
 }
 
 /// Counts one leftover segment of at least `least` bytes as unfinished, so that its file becomes the new segment.
-fn give_up_leftover<V: Vfs>(look: &Look<V>, verdict: &mut Verdict, least: u64, shape: &Shape) -> Result<()> {
+fn give_up_leftover<V: Vfs>(
+    look: &StoreScan<V>,
+    verdict: &mut Verdict,
+    least: u64,
+    shape: &Shape,
+) -> Result<()> {
     for at in leftovers(&look.facts, verdict) {
         let SegmentFact { id, len, .. } = look.facts.segments[at];
         // A checkpoint may hold a hard link to the file.

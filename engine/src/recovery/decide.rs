@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::lost::{self, CorruptPayload};
-use super::mended;
+use super::repairs;
 use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
 use crate::evidence;
@@ -35,7 +35,7 @@ pub(crate) struct Candidate {
 
 /// The classification of a [`Candidate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum SegmentClass {
     /// The log ends in it.
     Newest,
     /// A rotation or recovery was interrupted before the segment entered service. Its contents are ignored.
@@ -53,20 +53,20 @@ pub(crate) enum Standing {
 ///   so a crash cannot have torn them.
 /// - Neither: the crash happened while the segment was being started.
 #[must_use]
-pub(crate) fn standing(candidate: Candidate) -> Standing {
+pub(crate) fn classify(candidate: Candidate) -> SegmentClass {
     match candidate {
-        Candidate { sealed: true, .. } | Candidate { complete: true, .. } => Standing::Newest,
-        Candidate { exposed: true, .. } => Standing::Damaged,
-        Candidate { exposed: false, .. } => Standing::Unfinished,
+        Candidate { sealed: true, .. } | Candidate { complete: true, .. } => SegmentClass::Newest,
+        Candidate { exposed: true, .. } => SegmentClass::Damaged,
+        Candidate { exposed: false, .. } => SegmentClass::Unfinished,
     }
 }
 
-/// [`standing`], with the failpoints of injected bugs.
-fn standing_of<V: Vfs>(candidate: Candidate) -> Standing {
-    match standing(candidate) {
-        Standing::Unfinished if V::planted(Bug::InterruptedStartIsDamage) => Standing::Damaged,
-        Standing::Damaged if V::planted(Bug::DamagedStartForgiven) => Standing::Unfinished,
-        standing => standing,
+/// [`classify`], with the failpoints of injected bugs.
+fn classify_with_bugs<V: Vfs>(candidate: Candidate) -> SegmentClass {
+    match classify(candidate) {
+        SegmentClass::Unfinished if V::planted(Bug::InterruptedStartIsDamage) => SegmentClass::Damaged,
+        SegmentClass::Damaged if V::planted(Bug::DamagedStartForgiven) => SegmentClass::Unfinished,
+        classify => classify,
     }
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct Verdict {
     pub(super) above: Vec<Frame>,
     pub(super) unsealed: Vec<Unsealed>,
     /// Acknowledged entries with corrupt payloads.
-    pub(super) rotten: Vec<CorruptPayload>,
+    pub(super) corrupt_payloads: Vec<CorruptPayload>,
     /// Segments that a crash left unfinished, as indexes into `Facts::segments`.
     pub(super) unfinished: Vec<usize>,
     pub report: RecoveryReport,
@@ -107,12 +107,12 @@ pub(crate) struct Verdict {
 impl Verdict {
     /// Whether any acknowledged entry has a corrupt payload.
     pub(crate) fn has_corrupt_entries(&self) -> bool {
-        !self.rotten.is_empty()
+        !self.corrupt_payloads.is_empty()
     }
 
     /// An upper bound on the encoded size of all groups' state, both at the watermark and after the last frame.
     #[must_use]
-    pub(crate) fn state_weight(&self) -> u64 {
+    pub(crate) fn state_size_bound(&self) -> u64 {
         let weight = |groups: &Groups| groups.values().map(Group::weight).sum::<u64>();
         weight(&self.groups).max(weight(&self.after))
     }
@@ -125,7 +125,7 @@ impl Verdict {
 pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     let mut report = RecoveryReport {
         caveat: facts
-            .is_side
+            .is_mirror_member
             .then_some("this is one member of a mirror, and the other may hold newer writes")
             .or(facts.is_backup.then_some("this is a backup: restore it before a node starts from it")),
         side_out: None,
@@ -144,13 +144,13 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     let mut unfinished = Vec::new();
     let mut found = None;
     for at in (0..facts.segments.len()).rev() {
-        match standing_of::<V>(candidate::<V>(facts, at, shape)) {
-            Standing::Newest => {
+        match classify_with_bugs::<V>(candidate::<V>(facts, at, shape)) {
+            SegmentClass::Newest => {
                 found = Some(at);
                 break;
             }
-            Standing::Unfinished => unfinished.push(at),
-            Standing::Damaged => {
+            SegmentClass::Unfinished => unfinished.push(at),
+            SegmentClass::Damaged => {
                 report.lost.push(Lost::State { segment: facts.segments[at].id });
                 return refuse(report);
             }
@@ -169,14 +169,14 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
         chain: 0,
         above: Vec::new(),
         unsealed: Vec::new(),
-        rotten: Vec::new(),
+        corrupt_payloads: Vec::new(),
         unfinished,
         report,
     };
     older_segments::<V>(facts, &mut verdict);
     newest_segment::<V>(facts, &mut verdict);
-    successor_must_exist::<V>(facts, &mut verdict);
-    reach_high_water::<V>(facts, &mut verdict);
+    check_successor::<V>(facts, &mut verdict);
+    check_high_water::<V>(facts, &mut verdict);
     if let Some(what) = facts.evidence.fault(facts.evidence_reached()) {
         verdict.report.repaired.push(Repair { file: evidence::NAME.into(), what });
     }
@@ -185,7 +185,7 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     failpoint!(HolesUnseen skips verdict.report.lost.extend(holes));
     let stale = super::stale::stale(facts, &verdict);
     failpoint!(BackupResurrects skips verdict.report.lost.extend(stale));
-    verdict.report.repaired.extend(mended::repairs(facts, verdict.newest));
+    verdict.report.repaired.extend(repairs::repairs(facts, verdict.newest));
     lost::keep_live(&mut verdict);
     assert!(verdict.mark <= verdict.report.position, "a log ends at its mark or above");
     Ok(verdict)
@@ -237,7 +237,7 @@ fn older_segments<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
         let fact = &facts.segments[at];
         if let Some(footer) = &fact.footer {
             verdict.index.add_sealed(fact.id, &footer.runs);
-            verdict.rotten.extend(lost::of_table(fact));
+            verdict.corrupt_payloads.extend(lost::of_table(fact));
             continue;
         }
         let Some(scan) = fact.scan.as_ref().filter(|_| fact.known_header().is_some()) else {
@@ -293,7 +293,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let fact = &facts.segments[verdict.newest];
     if let Some(footer) = &fact.footer {
         verdict.index.add_sealed(fact.id, &footer.runs);
-        verdict.rotten.extend(lost::of_table(fact));
+        verdict.corrupt_payloads.extend(lost::of_table(fact));
         verdict.mark = footer.trailer.position;
         verdict.chain = footer.trailer.chain;
         verdict.report.clean = footer.trailer.seal == Seal::Closed;
@@ -345,7 +345,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
 }
 
 /// Reports a missing successor. A footer refers to the next segment only once that file is durable, so it must exist.
-fn successor_must_exist<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
+fn check_successor<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let Some(footer) = &facts.segments[verdict.newest].footer else { return };
     let next = footer.trailer.next;
     let highest = facts.segments.last().expect("there is a newest").id;
@@ -355,7 +355,7 @@ fn successor_must_exist<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
 }
 
 /// Reports a log that ends before the segment or position that the high-water file records as durable.
-fn reach_high_water<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
+fn check_high_water<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let report = &mut verdict.report;
     let Some(high) = facts.high else {
         // Without the high-water file, nothing proves that this is the end of the log.

@@ -25,34 +25,34 @@ pub(super) struct CorruptPayload {
 
 /// The corrupt entries of a sealed segment.
 pub(super) fn of_table(fact: &SegmentFact) -> impl Iterator<Item = CorruptPayload> {
-    fact.rotten.iter().map(|name| CorruptPayload { segment: fact.id, name: *name })
+    fact.corrupt_payloads.iter().map(|name| CorruptPayload { segment: fact.id, name: *name })
 }
 
 /// Adds to the verdict the corrupt entries of the first `taken` frames that are still indexed. Returns how
 /// many.
 pub(super) fn of_frames<V: Vfs>(segment: SegmentId, scan: &Scan, taken: usize, verdict: &mut Verdict) -> u32 {
-    let before = verdict.rotten.len();
+    let before = verdict.corrupt_payloads.len();
     for hollow in scan.hollow.iter().filter(|hollow| hollow.frame < taken) {
         let index = &verdict.index;
-        let owned = hollow.rotten.iter().map(|(name, _)| *name).filter(|name| {
+        let owned = hollow.corrupt_payloads.iter().map(|(name, _)| *name).filter(|name| {
             let there = index.locate(name.group, name.id.index);
             matches!(there, Some(Location::Sealed(n, s, _)) if n == *name && s == segment)
         });
-        verdict.rotten.extend(owned.map(|name| CorruptPayload { segment, name }));
-        if hollow.rotten.is_empty() {
+        verdict.corrupt_payloads.extend(owned.map(|name| CorruptPayload { segment, name }));
+        if hollow.corrupt_payloads.is_empty() {
             let what = "a batch's padding, which holds nothing";
             verdict.report.repaired.push(Repair { file: file_name(segment), what });
         }
     }
     failpoint!(RotForgotten, return 0);
-    u32::try_from(verdict.rotten.len() - before).expect("fits a segment")
+    u32::try_from(verdict.corrupt_payloads.len() - before).expect("fits a segment")
 }
 
 /// Keeps only the corrupt entries that are live in the final state.
 pub(super) fn keep_live(verdict: &mut Verdict) {
     let above = entries_above(&verdict.above);
     let (index, after) = (&verdict.index, &verdict.after);
-    verdict.rotten.retain(|CorruptPayload { segment, name }| {
+    verdict.corrupt_payloads.retain(|CorruptPayload { segment, name }| {
         let owned = matches!(index.locate(name.group, name.id.index),
             Some(Location::Sealed(n, s, _)) if n == *name && s == *segment);
         let overwritten =
@@ -65,9 +65,9 @@ pub(super) fn keep_live(verdict: &mut Verdict) {
 }
 
 /// Coalesces corrupt entries into ranges of one group and term, which a peer can repair.
-pub(super) fn repairable(rotten: &[CorruptPayload]) -> Vec<Lost> {
+pub(super) fn repairable(corrupt_payloads: &[CorruptPayload]) -> Vec<Lost> {
     let mut lost: Vec<Lost> = Vec::new();
-    for name in rotten.iter().map(|r| &r.name) {
+    for name in corrupt_payloads.iter().map(|r| &r.name) {
         match lost.last_mut() {
             Some(Lost::Entries { group, to, term, .. })
                 if *group == name.group && to.next() == name.id.index && *term == Some(name.id.term) =>

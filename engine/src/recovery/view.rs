@@ -25,8 +25,9 @@ pub(crate) struct View {
 
 /// Builds the read-only view of a verdict. Does no I/O.
 pub(crate) fn view(facts: &Facts, verdict: Verdict) -> View {
-    let Verdict { after: groups, mut index, newest, above, unsealed, rotten, mut report, .. } = verdict;
-    report.lost.extend(lost::repairable(&rotten));
+    let Verdict { after: groups, mut index, newest, above, unsealed, corrupt_payloads, mut report, .. } =
+        verdict;
+    report.lost.extend(lost::repairable(&corrupt_payloads));
     above.iter().for_each(|frame| decide::take_entries(frame, &mut index));
     index.settle(&groups);
     let tables = unsealed.into_iter().map(|u| (facts.segments[u.at].id, u.entries)).collect();

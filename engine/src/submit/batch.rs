@@ -26,7 +26,7 @@ pub(crate) enum Op {
     /// Rejects the batch unless the group has this incarnation. Writes no record.
     Expect(Incarnation),
     /// An append whose entry has been moved into a record.
-    Taken,
+    AbortableGuard,
 }
 
 impl Op {

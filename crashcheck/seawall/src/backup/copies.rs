@@ -12,10 +12,10 @@ use seawall::{Error, Position, Store};
 
 use super::life::{Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
 use crate::execute::{self, create_options};
+use crate::inject::FaultyVfs;
 use crate::judge::difference;
 use crate::observe::observe;
 use crate::oracle::State;
-use crate::planted::PlantedVfs;
 
 /// After this many operations the store has sealed segments, a snapshot, and committed and uncommitted entries.
 pub(super) const TAKEN: usize = 21;
@@ -23,7 +23,7 @@ const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
 fn write(backup: &Backup, disk: &MemVfs, purpose: Purpose) -> seawall::Result<Position> {
-    backup.write_in(&PlantedVfs(disk.clone()), purpose, &|_, _| ())
+    backup.write_in(&FaultyVfs(disk.clone()), purpose, &|_, _| ())
 }
 
 /// Writes a backup and checks that it holds `state`.
@@ -50,7 +50,7 @@ fn committed(state: &State) -> State {
 
 fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged {
     let (is_empty, disk) = (image.files.is_empty(), MemVfs::from_image(image));
-    let (store, report) = match Store::open_read_only_in(PlantedVfs(disk.clone())) {
+    let (store, report) = match Store::open_read_only_in(FaultyVfs(disk.clone())) {
         Err(Error::CreationIncomplete) if !is_done => return Ok(()),
         Err(Error::NotAStore { .. }) if !is_done && is_empty => return Ok(()),
         looked => must("open read-only", looked)?,
@@ -131,7 +131,7 @@ pub(super) fn beside(operations: usize) -> Judged<u64> {
         disk.set_faults(Some(Arc::new(move |call: &Call| {
             (call.kind == CallKind::Remove && !can_remove).then_some(Fault::Errno(EIO))
         })));
-        let written = Backup::of_vfs(PlantedVfs(source.clone()))
+        let written = Backup::of_vfs(FaultyVfs(source.clone()))
             .and_then(|backup| write(&backup, &disk, Purpose::Original));
         source.set_faults(None);
         if can_remove || written.is_ok() {

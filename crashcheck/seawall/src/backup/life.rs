@@ -12,10 +12,10 @@ use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{Engine, Entry, GroupId, Index, LogId, MergePolicy, Options, Position, Vote};
 
 use crate::execute::{create_options, open_options};
-pub(super) use crate::mirror::host::{Judged, ensure, holds, must};
+use crate::inject::{FaultyVfs, with};
+pub(super) use crate::mirror::app::{Judged, ensure, holds, must};
 use crate::observe::observe;
 use crate::oracle::State;
-use crate::planted::{PlantedVfs, with};
 
 pub(super) const GROUP: GroupId = GroupId(1);
 /// A group that never compacts.
@@ -40,7 +40,7 @@ pub(super) static PAST: LazyLock<(Vec<Position>, Vec<State>)> = LazyLock::new(||
 /// A store that is partway through the workload.
 pub(super) struct Workload {
     pub disk: MemVfs,
-    engine: Option<Engine<PlantedVfs>>,
+    engine: Option<Engine<FaultyVfs>>,
     pinned: u32,
     /// The letters of operations to skip. They must not change the state.
     pub skips: &'static [u8],
@@ -48,16 +48,16 @@ pub(super) struct Workload {
 }
 
 /// Opens a store that must recover without an alarm.
-pub(super) fn open(disk: &MemVfs, unarchived_segments: u32) -> Judged<Engine<PlantedVfs>> {
+pub(super) fn open(disk: &MemVfs, unarchived_segments: u32) -> Judged<Engine<FaultyVfs>> {
     let options = Options { unarchived_segments, ..open_options() };
-    let (engine, report) = must("open", Engine::open_in(PlantedVfs(disk.clone()), options))?;
+    let (engine, report) = must("open", Engine::open_in(FaultyVfs(disk.clone()), options))?;
     must("open", if report.is_alarm() { Err(report) } else { Ok(engine) })
 }
 
 impl Workload {
     pub(super) fn new(pinned: u32) -> Judged<Self> {
         let disk = MemVfs::new();
-        must("create", Engine::create_in(&PlantedVfs(disk.clone()), &create_options(512)))?;
+        must("create", Engine::create_in(&FaultyVfs(disk.clone()), &create_options(512)))?;
         Ok(Self { engine: Some(open(&disk, pinned)?), disk, pinned, skips: &[], done: 0 })
     }
 
@@ -66,7 +66,7 @@ impl Workload {
         life.run_to(operations).map(|()| life)
     }
 
-    pub(super) fn engine(&self) -> &Engine<PlantedVfs> {
+    pub(super) fn engine(&self) -> &Engine<FaultyVfs> {
         self.engine.as_ref().expect("it is open between operations")
     }
 

@@ -10,7 +10,7 @@ use seawall::{Error, Vote};
 
 use super::copies::restores;
 use super::life::{GROUP, Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
-use crate::planted::PlantedVfs;
+use crate::inject::FaultyVfs;
 
 /// More segments than the workload creates.
 const ALL: u32 = 1_000;
@@ -66,7 +66,7 @@ pub(super) fn crashed(operation: usize) -> Judged<u64> {
     life.run_to(operation + 1)?;
     life.disk.mark(0);
     crashes(&life.disk, &|image, is_done| {
-        let unopened = must("backup", Backup::of_vfs(PlantedVfs(MemVfs::from_image(image.clone()))))?;
+        let unopened = must("backup", Backup::of_vfs(FaultyVfs(MemVfs::from_image(image.clone()))))?;
         let engine = open(&MemVfs::from_image(image), ALL)?;
         let state =
             holds(&engine, &PAST.1[operation + usize::from(is_done)..=operation + 1], "P1", "the store")?;

@@ -10,7 +10,7 @@ use seawall::internals::Bug;
 use crate::campaign::{all_failures, crash_failure};
 use crate::execute::execute;
 use crate::generate::Sequence;
-use crate::planted::{Fault, with};
+use crate::inject::{Fault, with};
 use crate::step::{Kind, Step};
 
 /// The steps of the workload, each with its description.

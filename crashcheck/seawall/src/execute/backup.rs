@@ -6,9 +6,9 @@
 use seawall::backup::Continuity;
 use seawall::{Error, MergePolicy, Position};
 
-use super::Host;
+use super::App;
 use crate::backup::restores;
-use crate::mirror::host::{Judged, must};
+use crate::mirror::app::{Judged, must};
 use crate::observe::observe;
 use crate::oracle::State;
 use crate::step::{Kind, Step};
@@ -25,7 +25,7 @@ const MEANWHILE: [Kind; 8] = [
     Kind::Maintain,
 ];
 
-impl Host {
+impl App {
     pub(super) fn back_up(&mut self, salt: u8) {
         if self.works()
             && !self.is_damaged()

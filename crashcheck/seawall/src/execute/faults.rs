@@ -10,7 +10,7 @@ use seawall::Vote;
 use seawall::vfs::mem::{Call, CallKind, Fault, Faults, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs};
 
-use super::Host;
+use super::App;
 use crate::oracle::{Act, Event, What};
 use crate::step::{GROUPS, Kind, Step, payload};
 
@@ -51,14 +51,14 @@ pub(super) fn leave_free(mem: &MemVfs, blocks: u8) {
     mem.set_capacity(Some(used + u64::from(blocks)));
 }
 
-impl Host {
+impl App {
     /// Runs a step that injects an error.
     pub(super) fn inject(&mut self, step: Step) {
         self.faulty = true;
         match step.kind {
-            Kind::FailSync => self.fail_sync(step.salt, |host| host.inner(step.salt >> 5)),
-            Kind::FailMerge if step.salt >= 192 => self.fail_sync(step.salt, |host| host.merge(0)),
-            Kind::FailMerge => self.fail(step.salt.into(), |host| host.merge(0)),
+            Kind::FailSync => self.fail_sync(step.salt, |app| app.inner(step.salt >> 5)),
+            Kind::FailMerge if step.salt >= 192 => self.fail_sync(step.salt, |app| app.merge(0)),
+            Kind::FailMerge => self.fail(step.salt.into(), |app| app.merge(0)),
             Kind::Interrupt => self.disturb_write(step.salt, Fault::Errno(EINTR)),
             Kind::ShortWrite => self.disturb_write(step.salt, Fault::ShortWrite(700)),
             Kind::NoSpace => self.no_space(step.salt),
@@ -67,7 +67,7 @@ impl Host {
             Kind::SecondErrno => self.second = Some(step.salt),
             Kind::Fail => {
                 let nth = u64::from(self.errno >> 4) * 32 + u64::from(step.salt >> 3);
-                self.fail(nth, |host| host.failing(step.salt));
+                self.fail(nth, |app| app.failing(step.salt));
             }
             other => unreachable!("{other:?} injects nothing"),
         }

@@ -8,7 +8,7 @@ use seawall::{Entry, GroupId, Vote};
 use seawall_format::segment::{is_spare, parse_name};
 
 use super::faults::{EIO, leave_free};
-use super::{Host, open};
+use super::{App, open};
 use crate::media::changed;
 use crate::observe::observe;
 use crate::oracle::{Act, What};
@@ -19,7 +19,7 @@ use crate::truth::frames;
 const CHANGING: &[CallKind] =
     &[CallKind::Create, CallKind::Write, CallKind::SyncAll, CallKind::SyncDir, CallKind::Remove];
 
-impl Host {
+impl App {
     /// The salt's two low bits select what grows. Salts 32 to 63 grow the state until its header is split into parts.
     /// Salts 64 to 127 leave few free blocks, and higher ones make a call fail.
     pub(super) fn grow(&mut self, salt: u8) {
@@ -74,7 +74,7 @@ impl Host {
     fn checkpoint_in_parts(&mut self) {
         let bytes = usize::try_from(self.segment_bytes / 4 - 700).expect("small");
         let newest =
-            |host: &Self| host.disk.0.image().files.into_keys().rfind(|name| parse_name(name).is_some());
+            |app: &Self| app.disk.0.image().files.into_keys().rfind(|name| parse_name(name).is_some());
         let mut before = None;
         for (n, id) in GROUPS[..2].iter().cycle().take(12).enumerate() {
             self.vote_and_append(*id, bytes, None);

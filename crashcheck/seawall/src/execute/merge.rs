@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 
 use seawall::{Index, MergePolicy};
 
-use super::Host;
+use super::App;
 use crate::observe::observe;
 use crate::oracle::{Act, What};
 use crate::step::{GROUPS, Kind, Step};
 
-impl Host {
+impl App {
     /// Repeats one to four times: one group appends a little, then the other fills the segment and discards its
     /// entries.
     pub(super) fn scatter(&mut self, salt: u8) {
@@ -22,7 +22,7 @@ impl Host {
             self.planned(Step::new(if salt & 8 == 0 { Kind::Append } else { Kind::Overwrite }, slow + 2));
             // The first change in the directory may be a preallocation rather than a rotation.
             let newest =
-                |host: &Self| host.disk.0.image().files.into_keys().rfind(|name| name.ends_with(".seg"));
+                |app: &Self| app.disk.0.image().files.into_keys().rfind(|name| name.ends_with(".seg"));
             let before = newest(self);
             self.rotate(fast);
             if newest(self) == before {

@@ -6,7 +6,7 @@ use seawall_format::space::{self, Space};
 
 use super::CHUNK;
 use crate::generate::Sequence;
-use crate::planted::PlantedVfs;
+use crate::inject::FaultyVfs;
 use crate::step::Kind;
 
 /// Returns creation options with a fixed seed and the smallest segments that the alignment unit allows.
@@ -52,6 +52,6 @@ pub fn open_options() -> Options {
 ///
 /// # Errors
 /// If recovery fails.
-pub fn open(mem: &MemVfs) -> seawall::Result<(Engine<PlantedVfs>, RecoveryReport)> {
-    Engine::open_in(PlantedVfs(mem.clone()), open_options())
+pub fn open(mem: &MemVfs) -> seawall::Result<(Engine<FaultyVfs>, RecoveryReport)> {
+    Engine::open_in(FaultyVfs(mem.clone()), open_options())
 }

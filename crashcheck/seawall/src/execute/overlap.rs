@@ -2,13 +2,13 @@
 
 use seawall::{CreateOptions, Flush, GroupId, Synced, Vote};
 
-use super::{Host, create_options};
+use super::{App, create_options};
 use crate::generate::Sequence;
+use crate::inject::FaultyVfs;
 use crate::oracle::{Act, What};
-use crate::planted::PlantedVfs;
 use crate::step::{Kind, payload};
 
-impl Host {
+impl App {
     /// Runs two overlapping flushes.
     pub(crate) fn overlap(&mut self, salt: u8) {
         let mut flushes = Vec::new();
@@ -77,11 +77,11 @@ impl Host {
     pub(crate) fn stall(&mut self, salt: u8) {
         let kinds =
             [Kind::Storm, Kind::Append, Kind::Overwrite, Kind::Vote, Kind::CompactExternal, Kind::Group];
-        self.behind_a_sync(salt, |host| {
+        self.behind_a_sync(salt, |app| {
             for n in 0..4 {
                 let kind = kinds[usize::from(salt.wrapping_add(n)) % kinds.len()];
-                for acts in host.plan((salt >> 3).wrapping_add(n), |planner| planner.plan(kind)) {
-                    host.issue(acts);
+                for acts in app.plan((salt >> 3).wrapping_add(n), |planner| planner.plan(kind)) {
+                    app.issue(acts);
                 }
             }
         });
@@ -95,10 +95,10 @@ impl Host {
         let mut other = Self::create(&Sequence::of(Vec::new()), &options);
         let groups: Vec<GroupId> = (0..2_000).map(|n| GroupId(1_000 + n)).collect();
         other.batch(groups.iter().map(|id| Act::new(*id, What::Create(None))).collect());
-        other.behind_a_sync(salt, |host| {
+        other.behind_a_sync(salt, |app| {
             for some in groups.chunks(groups.len() >> (salt & 3)) {
                 let vote = |id: &GroupId| Act::new(*id, What::Vote(Vote::new(2, 0, payload(id.0, 11))));
-                host.issue(some.iter().map(vote).collect());
+                app.issue(some.iter().map(vote).collect());
             }
         });
         other.lose_power();
@@ -118,19 +118,19 @@ impl Host {
     }
 
     /// Begins a flush if anything is queued. An engine error is recorded and returned as `Err(())`.
-    pub(super) fn begin_flush(&mut self) -> Result<Option<Flush<PlantedVfs>>, ()> {
+    pub(super) fn begin_flush(&mut self) -> Result<Option<Flush<FaultyVfs>>, ()> {
         self.engine().begin_flush().map_err(|e| self.surprise("begin_flush", &e))
     }
 
     /// Completes a flush, and then any batches that were submitted during it.
-    pub(super) fn end_flush(&mut self, flush: Option<Flush<PlantedVfs>>) {
+    pub(super) fn end_flush(&mut self, flush: Option<Flush<FaultyVfs>>) {
         let synced: Vec<_> = flush.into_iter().map(|flush| flush.sync()).collect();
         self.poll();
         self.acknowledge(synced);
         self.settle();
     }
 
-    pub(super) fn acknowledge(&mut self, synced: impl IntoIterator<Item = Synced<PlantedVfs>>) {
+    pub(super) fn acknowledge(&mut self, synced: impl IntoIterator<Item = Synced<FaultyVfs>>) {
         for one in synced {
             let result = one.acknowledge();
             self.poll();

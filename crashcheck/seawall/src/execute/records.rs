@@ -5,7 +5,7 @@
 use seawall::Feature;
 use seawall::vfs::mem::{CallKind, Fault, SyncFailure};
 
-use super::Host;
+use super::App;
 use super::faults::{EIO, leave_free};
 use crate::step::{GROUPS, Step};
 
@@ -20,7 +20,7 @@ const CHANGING: &[CallKind] = &[
     CallKind::SyncData,
 ];
 
-impl Host {
+impl App {
     /// The salt's low four bits select the group and the variant. Salts 112 to 127 fill the disk, 128 to 191 make a call
     /// fail, and higher ones an fsync.
     pub(super) fn change_records(&mut self, step: Step) {
@@ -42,7 +42,7 @@ impl Host {
 
     /// Runs the step, and checks that refused batches do not enable the format feature.
     fn without_needless_feature(&mut self, step: Step) {
-        let has_feature = |host: &Self| host.engine().has_feature(Feature::ApplicationRecords);
+        let has_feature = |app: &Self| app.engine().has_feature(Feature::ApplicationRecords);
         let (had_feature, issued) = (has_feature(self), self.history.now().issued);
         self.planned(step);
         if has_feature(self) && !had_feature && self.history.now().issued == issued {
@@ -52,9 +52,9 @@ impl Host {
 
     /// Checks that a record can be overwritten on a full disk, as a vote can (P17), for more than one segment.
     fn overwrite_on_full_disk(&mut self, salt: u8) {
-        let put = |host: &mut Self| {
-            let act = host.plan(0, |planner| planner.put_record(GROUPS[usize::from(salt & 1)], 0, 30));
-            host.batch(vec![act])
+        let put = |app: &mut Self| {
+            let act = app.plan(0, |planner| planner.put_record(GROUPS[usize::from(salt & 1)], 0, 30));
+            app.batch(vec![act])
         };
         if !put(self) {
             return self.go_on();

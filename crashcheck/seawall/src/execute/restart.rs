@@ -6,18 +6,18 @@ use seawall::Epoch;
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{Engine, Error, RecoveryReport};
 
-use super::{Host, heal, open};
+use super::{App, heal, open};
+use crate::inject::FaultyVfs;
 use crate::judge::difference;
 use crate::kept::false_copy;
 use crate::observe::observe;
 use crate::oracle::Event;
-use crate::planted::PlantedVfs;
 use crate::step::{GROUPS, content};
 
 /// The number of restarts in a `restarts` step.
 const RESTARTS: usize = 8;
 
-impl Host {
+impl App {
     /// Drops the handle with nothing queued.
     pub(crate) fn close_quietly(&mut self) {
         self.engine = None;
@@ -58,7 +58,7 @@ impl Host {
     pub(super) fn lose_power(&mut self) {
         let image = self.disk.0.durable_image();
         self.close_quietly();
-        self.disk = PlantedVfs(MemVfs::from_image(image));
+        self.disk = FaultyVfs(MemVfs::from_image(image));
         self.open();
     }
 
@@ -88,7 +88,7 @@ impl Host {
 
     /// Restarts repeatedly with an append each time, and checks that a restart does not cost a whole segment.
     pub(crate) fn restarts(&mut self) {
-        let taken = |host: &Self| host.disk.0.image().files.values().map(|file| file.len).sum::<u64>();
+        let taken = |app: &Self| app.disk.0.image().files.values().map(|file| file.len).sum::<u64>();
         let mut after = Vec::new();
         for _ in 0..RESTARTS {
             if !self.works() {
@@ -123,7 +123,7 @@ impl Host {
         }
     }
 
-    pub(crate) fn try_open(&mut self) -> Result<(Engine<PlantedVfs>, RecoveryReport), Error> {
+    pub(crate) fn try_open(&mut self) -> Result<(Engine<FaultyVfs>, RecoveryReport), Error> {
         self.before_open = self.is_damaged().then(|| [self.disk.0.image(), self.disk.0.durable_image()]);
         open(&self.disk.0)
     }
@@ -132,7 +132,7 @@ impl Host {
         open(&MemVfs::from_image(self.disk.0.image())).is_ok_and(|(_, report)| report.is_alarm())
     }
 
-    pub(crate) fn opened(&mut self, engine: Engine<PlantedVfs>, report: &RecoveryReport) {
+    pub(crate) fn opened(&mut self, engine: Engine<FaultyVfs>, report: &RecoveryReport) {
         let moment = self.history.now().clone();
         if moment.lied {
             self.poisoned = false;

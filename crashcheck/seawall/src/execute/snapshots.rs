@@ -8,8 +8,8 @@ use seawall::vfs::Vfs;
 use seawall::{CreateOptions, Engine, Error, SnapshotPointer};
 
 use super::{create_options, open};
+use crate::inject::FaultyVfs;
 use crate::oracle::{Act, What};
-use crate::planted::PlantedVfs;
 
 /// Publishes or installs the operation's snapshot through a writer.
 pub(crate) fn write_snapshot<V: Vfs>(
@@ -31,11 +31,11 @@ pub(crate) fn write_snapshot<V: Vfs>(
 
 /// Installs the snapshot on a peer and transfers it from there.
 pub(super) fn receive_snapshot(
-    engine: &Engine<PlantedVfs>,
+    engine: &Engine<FaultyVfs>,
     act: &Act,
     issue: impl FnOnce(),
 ) -> Result<SnapshotPointer, Error> {
-    let disk = PlantedVfs::default();
+    let disk = FaultyVfs::default();
     Engine::create_in(&disk, &CreateOptions { node: 4, seed: Some([4; 16]), ..create_options(512) })?;
     let (peer, _) = open(&disk.0)?;
     peer.create_group(act.group)?;

@@ -8,9 +8,9 @@ use std::thread;
 use seawall::vfs::mem::{Call, CallKind, MemVfs};
 use seawall::{Error, WriteBatch};
 
-use super::{Host, create_options, open};
+use super::{App, create_options, open};
 use crate::generate::Sequence;
-use crate::planted::{PlantedVfs, current, with};
+use crate::inject::{FaultyVfs, current, with};
 use crate::step::{Kind, Step};
 use crashcheck_core::subject::Violation;
 
@@ -56,16 +56,16 @@ fn hang(disk: &MemVfs, nth: u64, tell: Sender<bool>) -> Sender<()> {
 /// Returns `None` if the workload makes fewer calls.
 #[must_use]
 pub fn stall(nth: u64, answer: Answer) -> Option<Vec<Violation>> {
-    let mut host = Host::create(&Sequence::of(Vec::new()), &create_options(512));
+    let mut app = App::create(&Sequence::of(Vec::new()), &create_options(512));
     // A call that only returns late is not a fault.
-    host.faulty = answer != Answer::Waits;
+    app.faulty = answer != Answer::Waits;
     for salt in 0..BATCHES {
-        let acts = host.plan(salt, |planner| planner.filler());
-        host.issue(acts);
+        let acts = app.plan(salt, |planner| planner.filler());
+        app.issue(acts);
     }
-    let last = host.engine().write(WriteBatch::new()).expect("an empty batch is taken");
+    let last = app.engine().write(WriteBatch::new()).expect("an empty batch is taken");
     let (tell, heard) = channel();
-    let let_go = hang(&host.disk.0, nth, tell.clone());
+    let let_go = hang(&app.disk.0, nth, tell.clone());
     let fault = current();
     let writer = thread::spawn(move || {
         let _ = with(fault, || last.wait());
@@ -76,21 +76,21 @@ pub fn stall(nth: u64, answer: Answer) -> Option<Vec<Violation>> {
         return None;
     }
     assert!(nth + 1 < CALLS, "every call is tried");
-    let left = host.answer(answer);
+    let left = app.answer(answer);
     drop(let_go);
     writer.join().expect("it does not panic");
-    host.disarm();
-    host.disk = left.map_or(host.disk.clone(), PlantedVfs);
-    host.poll();
-    host.reopen(false);
-    if host.works() {
-        host.planned(Step::new(Kind::Batch, 0));
-        host.compare();
+    app.disarm();
+    app.disk = left.map_or(app.disk.clone(), FaultyVfs);
+    app.poll();
+    app.reopen(false);
+    if app.works() {
+        app.planned(Step::new(Kind::Batch, 0));
+        app.compare();
     }
-    Some(host.wrong)
+    Some(app.wrong)
 }
 
-impl Host {
+impl App {
     /// Responds to the hung call. If the process dies, returns the disk as it was at that moment.
     fn answer(&mut self, answer: Answer) -> Option<MemVfs> {
         if answer == Answer::Waits {

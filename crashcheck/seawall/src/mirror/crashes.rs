@@ -14,7 +14,7 @@ use crashcheck_core::trace::{Cut, Op, Trace};
 use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
 use seawall::{Error, MirrorMode, Side};
 
-use super::host::{
+use super::app::{
     Judged, OPERATIONS, STATES, created, ends_alike, ensure, holds, must, open, open_calmly, replaced, run,
     side_out,
 };
@@ -33,7 +33,7 @@ const OUTAGE: usize = 2;
 
 /// How a member fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum MemberFailure {
     /// Every call fails.
     Dies,
     /// Nothing can be written.
@@ -42,7 +42,7 @@ pub(super) enum Trouble {
     LosesWrites,
 }
 
-impl Trouble {
+impl MemberFailure {
     pub(super) const ALL: [Self; 3] = [Self::Dies, Self::Fills, Self::LosesWrites];
 
     fn of(self, call: CallKind) -> Option<Fault> {
@@ -63,7 +63,7 @@ pub(super) enum Crashes {
     /// No member fails. Crashes occur anywhere.
     Calm,
     /// A member fails from the given call on. Crashes occur in that operation, or also in all later ones.
-    Failing { trouble: Trouble, call: usize, to_the_end: bool },
+    Failing { trouble: MemberFailure, call: usize, to_the_end: bool },
     /// No member fails. One crash occurs at the end of an operation, and another anywhere in the recovery.
     Nested { operation: usize },
 }
@@ -83,11 +83,11 @@ struct Recording {
 
 /// Returns the number of calls at which a member can start to fail.
 pub(super) fn calls(mode: MirrorMode, side: Side) -> usize {
-    Recording::of(mode, side, Trouble::Dies, usize::MAX).map_or(0, |life| life.calls)
+    Recording::of(mode, side, MemberFailure::Dies, usize::MAX).map_or(0, |life| life.calls)
 }
 
 impl Recording {
-    fn of(mode: MirrorMode, side: Side, trouble: Trouble, first: usize) -> Judged<Self> {
+    fn of(mode: MirrorMode, side: Side, trouble: MemberFailure, first: usize) -> Judged<Self> {
         let disk = created(&create_options(512));
         let (may_fail, calls) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let (is_on, counted, prefix) = (may_fail.clone(), calls.clone(), at(side, ""));
@@ -238,7 +238,7 @@ impl Crashes {
     pub(super) fn judge(self, mode: MirrorMode, side: Side, hurry: bool) -> Judged<(u64, Vec<Violation>)> {
         let mut life = match self {
             Self::Failing { trouble, call, .. } => Recording::of(mode, side, trouble, call)?,
-            _ => Recording::of(mode, side, Trouble::Dies, usize::MAX)?,
+            _ => Recording::of(mode, side, MemberFailure::Dies, usize::MAX)?,
         };
         let end = life.trace.steps.len();
         let steps = match self {

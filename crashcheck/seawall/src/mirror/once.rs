@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
 use seawall::{MirrorMode, Side};
 
+use super::app::{Judged, OPERATIONS, Pair, ensure, joined, must, open_calmly, side_of};
 use super::crashes::EIO;
-use super::host::{Judged, OPERATIONS, Pair, ensure, joined, must, open_calmly, side_of};
 use super::places::{harm, paired};
 use super::within::at;
 use crate::execute::create_options;

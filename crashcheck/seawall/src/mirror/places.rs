@@ -7,14 +7,14 @@ use std::sync::Arc;
 use seawall::vfs::mem::{Call, Fault, Image, MemVfs, PAGE};
 use seawall::{CreateOptions, Engine, Error, Mirror, MirrorMode, Options, Side, SideFault};
 
-use super::crashes::EIO;
-use super::host::{
+use super::app::{
     Judged, OPERATIONS, Pair, STATES, created, ends_alike, ensure, holds, joined, must, open, open_calmly,
     replaced, run, side_of, side_out,
 };
+use super::crashes::EIO;
 use super::within::{Within, at};
 use crate::execute::{self, create_options, open_options};
-use crate::planted::PlantedVfs;
+use crate::inject::FaultyVfs;
 
 const HALF: usize = OPERATIONS / 2;
 
@@ -61,7 +61,7 @@ fn is_left_alone(disk: &MemVfs, mode: MirrorMode, side: Side) -> Judged<Pair> {
 
 /// A fault that affects a whole member.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Mishap {
+pub(super) enum MemberFault {
     SecondWriter,
     OpenedAlone,
     NotMounted,
@@ -77,7 +77,7 @@ pub(super) enum Mishap {
     RotBeside,
 }
 
-impl Mishap {
+impl MemberFault {
     pub(super) const ALL: [Self; 10] = [
         Self::SecondWriter,
         Self::OpenedAlone,
@@ -172,8 +172,8 @@ fn second_writer(disk: &MemVfs, mode: MirrorMode, side: Side) -> Judged {
     let disks =
         Side::BOTH.map(|place| if place == side { disk.clone() } else { MemVfs::from_image(disk.image()) });
     let options = Options { mirror: Some(Mirror::new("second", mode)), ..open_options() };
-    let said = Engine::open_mirrored_in(move |side| PlantedVfs(Within(disks[side].clone(), side)), options)
-        .map(drop);
+    let said =
+        Engine::open_mirrored_in(move |side| FaultyVfs(Within(disks[side].clone(), side)), options).map(drop);
     ensure(matches!(said, Err(Error::Locked)), "P19", || format!("a second open says {said:?}"))
 }
 
@@ -208,7 +208,7 @@ pub(super) struct Rot {
 }
 
 impl Rot {
-    /// Returns each file and each used sector. A missing `MIRROR` file makes a member foreign, which [`Mishap`] covers.
+    /// Returns each file and each used sector. A missing `MIRROR` file makes a member foreign, which [`MemberFault`] covers.
     pub(super) fn all() -> impl Iterator<Item = Self> {
         let image = paired(&create_options(512), MirrorMode::Both, OPERATIONS).map(|(disk, _)| disk.image());
         let mut places = Vec::new();

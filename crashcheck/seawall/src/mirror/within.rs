@@ -6,7 +6,7 @@ use seawall::Side;
 use seawall::vfs::mem::{MemFile, MemVfs};
 use seawall::vfs::{Access, File, Vfs};
 
-use crate::planted::Anew;
+use crate::inject::Reresolve;
 
 /// The directory `first` or `second`.
 #[derive(Clone)]
@@ -18,7 +18,7 @@ pub(super) fn at(side: Side, path: &str) -> String {
     [["first", "second"][side], if path.is_empty() { "" } else { "/" }, path].concat()
 }
 
-impl Anew for Within {}
+impl Reresolve for Within {}
 
 impl Vfs for Within {
     type File = FileWithin;

@@ -21,8 +21,8 @@ use seawall_format::segment::{self, HeaderFact, Trailer};
 use seawall_format::types::Shape;
 use seawall_format::{checksum, identity};
 
+use crate::inject::FaultyVfs;
 use crate::list;
-use crate::planted::PlantedVfs;
 
 /// The maximum number of entries to read from each group.
 const MOST_ENTRIES: u64 = 512;
@@ -117,9 +117,9 @@ pub(super) fn frame(bytes: &[u8], place: &Place, at: u32) -> String {
     text
 }
 
-pub(super) fn identity(vfs: &PlantedVfs) -> String {
+pub(super) fn identity(vfs: &FaultyVfs) -> String {
     let file = vfs.open(identity::NAME, Access::Read).expect("the case has the file");
-    match read_identity::<PlantedVfs>(&file) {
+    match read_identity::<FaultyVfs>(&file) {
         Ok(found) => {
             let (s, i) = (found.shape, found.shape.identity);
             let mend = u8::from(found.mend.is_some());
@@ -143,7 +143,7 @@ fn refusal(error: &Error) -> String {
     word.into()
 }
 
-pub(super) fn high_water(vfs: &PlantedVfs, store: &[u8; 16]) -> String {
+pub(super) fn high_water(vfs: &FaultyVfs, store: &[u8; 16]) -> String {
     match read_high_water(vfs, store) {
         Ok(Some(high)) => {
             format!("{} {} {} {}", high.epoch, high.segment, high.position, high.evidence)
@@ -154,7 +154,7 @@ pub(super) fn high_water(vfs: &PlantedVfs, store: &[u8; 16]) -> String {
 }
 
 /// The audit log.
-pub(super) fn events(vfs: &PlantedVfs, store: &[u8; 16]) -> String {
+pub(super) fn events(vfs: &FaultyVfs, store: &[u8; 16]) -> String {
     let found = match read_evidence(vfs, store) {
         Ok(found) if found.missing => return "missing".into(),
         Ok(found) => found,
@@ -169,13 +169,13 @@ pub(super) fn events(vfs: &PlantedVfs, store: &[u8; 16]) -> String {
     format!("[{noted}] gone {:?} half {:?}", found.gone, found.half)
 }
 
-pub(super) fn segment(vfs: &PlantedVfs, name: &str, shape: &Shape) -> String {
+pub(super) fn segment(vfs: &FaultyVfs, name: &str, shape: &Shape) -> String {
     let id = segment::parse_name(name).expect("the case names a segment");
     let file = vfs.open(name, Access::Read).expect("the case has the segment");
-    let looked = look::<PlantedVfs>(&file, id, shape, Position(0), false).and_then(|mut fact| {
+    let looked = look::<FaultyVfs>(&file, id, shape, Position(0), false).and_then(|mut fact| {
         let text = ends(&fact, &file)?;
         let scan =
-            fact.scan.take().map_or_else(|| fact.walk::<PlantedVfs>(&file, shape), |scan| Ok(Some(scan)));
+            fact.scan.take().map_or_else(|| fact.walk::<FaultyVfs>(&file, shape), |scan| Ok(Some(scan)));
         Ok((text, scan?))
     });
     match looked {
@@ -185,7 +185,7 @@ pub(super) fn segment(vfs: &PlantedVfs, name: &str, shape: &Shape) -> String {
     }
 }
 
-fn ends(fact: &SegmentFact, file: &<PlantedVfs as Vfs>::File) -> seawall::Result<String> {
+fn ends(fact: &SegmentFact, file: &<FaultyVfs as Vfs>::File) -> seawall::Result<String> {
     let mut text = match &fact.header {
         HeaderFact::Ours(h) => format!("ours {}", header(h)),
         HeaderFact::Recycled(from) => format!("recycled {from}"),
@@ -240,7 +240,7 @@ fn walk(scan: &Scan) -> String {
 }
 
 /// Describes an owned snapshot's manifest and any faults in its chunks.
-pub(super) fn snapshot(vfs: &PlantedVfs, shape: &Shape, digest: Digest) -> String {
+pub(super) fn snapshot(vfs: &FaultyVfs, shape: &Shape, digest: Digest) -> String {
     match SnapshotReader::open(vfs, &shape.identity, digest) {
         Ok(reader) => {
             let bad = list(verify_snapshot(vfs, &shape.identity, digest), ", ", |fault| {
@@ -267,7 +267,7 @@ fn fault_text(fault: &SnapshotFault) -> &'static str {
 }
 
 /// Describes a whole store, opened read-only.
-pub(super) fn store(vfs: PlantedVfs) -> String {
+pub(super) fn store(vfs: FaultyVfs) -> String {
     match Store::open_read_only_in(vfs) {
         Ok((store, report)) => {
             let mut text = report_text(&report);
@@ -336,7 +336,7 @@ fn losses(lost: &[Lost]) -> String {
     format!("[{}]", list(lost, ", ", one))
 }
 
-fn group(store: &Store<PlantedVfs>, id: GroupId, g: &GroupStatus) -> String {
+fn group(store: &Store<FaultyVfs>, id: GroupId, g: &GroupStatus) -> String {
     let vote = g.vote.as_ref().map_or("-".into(), vote_text);
     let snapshot = g.snapshot.as_ref().map_or("-".into(), pointer_text);
     let first = g.first.0;
@@ -362,7 +362,7 @@ fn group(store: &Store<PlantedVfs>, id: GroupId, g: &GroupStatus) -> String {
 }
 
 /// The bytes of an owned snapshot: length and checksum.
-fn content(store: &Store<PlantedVfs>, id: GroupId) -> Option<String> {
+fn content(store: &Store<FaultyVfs>, id: GroupId) -> Option<String> {
     let mut reader = store.snapshot_reader(id).ok()?;
     let mut raw = Vec::new();
     reader.read_to_end(&mut raw).ok()?;

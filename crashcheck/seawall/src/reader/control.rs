@@ -10,7 +10,7 @@ use super::bases::Bases;
 use super::cases::{self, Case};
 use super::pipe::Reader;
 use super::{BATCH, answer_of, unavailable};
-use crate::planted::{Fault, Unchecked, with};
+use crate::inject::{Fault, Unchecked, with};
 
 /// Runs with fewer cases skip the control.
 pub(super) const LEAST: u64 = 10_000;

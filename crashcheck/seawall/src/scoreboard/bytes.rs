@@ -93,7 +93,7 @@ fn open_pairs(known: &Known, first: u64) -> Tally {
     for second in first + 1..OPENED as u64 * 8 {
         let outcome = match known.probe(flip(&once, &file, start + second)) {
             // The flips may hit two sectors, so the single-sector guarantee does not apply.
-            Outcome::Unhealed(_) => Outcome::Reported,
+            Outcome::Unrepaired(_) => Outcome::Reported,
             outcome => outcome,
         };
         tally.add(outcome.tally(&format!("{file}: bits {} and {}", start + first, start + second)));

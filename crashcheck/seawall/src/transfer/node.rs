@@ -17,11 +17,11 @@ use seawall::{CreateOptions, Digest, Engine, Entry, Error, GroupId, LogId, Optio
 use seawall_format::snapshot::{DIR, FileName};
 
 use crate::execute::{create_options, open_options};
+use crate::inject::FaultyVfs;
 use crate::judge::silent;
-use crate::mirror::host::{Judged, ensure, holds, must};
+use crate::mirror::app::{Judged, ensure, holds, must};
 use crate::observe::observe;
 use crate::oracle::State;
-use crate::planted::PlantedVfs;
 
 pub(super) const GROUP: GroupId = GroupId(1);
 pub(super) const CHUNK: usize = 512;
@@ -40,7 +40,7 @@ fn membership(id: LogId) -> Vec<u8> {
 
 impl Version {
     /// Runs a whole transfer over a reliable network, and returns the chunks that were requested.
-    pub(super) fn send_to(&self, engine: &Engine<PlantedVfs>) -> seawall::Result<BTreeSet<Digest>> {
+    pub(super) fn send_to(&self, engine: &Engine<FaultyVfs>) -> seawall::Result<BTreeSet<Digest>> {
         let receiver = engine.snapshot_receiver(GROUP);
         let missing: BTreeSet<_> = receiver.offer(&self.manifest)?.iter().map(|part| part.hash).collect();
         missing.iter().try_for_each(|hash| receiver.put(&self.chunks[hash]).map(drop))?;
@@ -48,7 +48,7 @@ impl Version {
     }
 
     /// Checks that the engine's snapshot content, membership and log boundary are those of this snapshot.
-    pub(super) fn is_in(&self, engine: &Engine<PlantedVfs>) -> Judged {
+    pub(super) fn is_in(&self, engine: &Engine<FaultyVfs>) -> Judged {
         let (mut reader, mut content) = (must("read", engine.snapshot_reader(GROUP))?, Vec::new());
         let read = reader.read_to_end(&mut content);
         let found = (content, reader.membership().to_vec(), must("look", engine.group(GROUP))?.purged);
@@ -67,7 +67,7 @@ pub(super) struct Promise {
 
 pub(super) struct Node {
     pub(super) disk: MemVfs,
-    engine: Option<Engine<PlantedVfs>>,
+    engine: Option<Engine<FaultyVfs>>,
     pub(super) promise: Promise,
     /// The promise at the start of the recording and at each marker.
     promises: Vec<Promise>,
@@ -80,7 +80,7 @@ impl Node {
     pub(super) fn create(cluster: u64, node: u8, groups: &[GroupId], entries: u64) -> Judged<Self> {
         let (disk, seed) = (MemVfs::new(), Some([node; 16]));
         let options = CreateOptions { cluster, node: node.into(), seed, ..create_options(512) };
-        must("create", Engine::create_in(&PlantedVfs(disk.clone()), &options))?;
+        must("create", Engine::create_in(&FaultyVfs(disk.clone()), &options))?;
         let mut node = Self::on(disk)?;
         for group in groups.iter().rev() {
             must("create", node.engine().create_group(*group))?;
@@ -97,14 +97,14 @@ impl Node {
         node.reopen().map(|()| node)
     }
 
-    pub(super) fn engine(&self) -> &Engine<PlantedVfs> {
+    pub(super) fn engine(&self) -> &Engine<FaultyVfs> {
         self.engine.as_ref().expect("it is open")
     }
 
     pub(super) fn reopen(&mut self) -> Judged {
         self.engine = None;
         let options = Options { zstd_level: Some(1), ..open_options() };
-        let (engine, report) = must("open", Engine::open_in(PlantedVfs(self.disk.clone()), options))?;
+        let (engine, report) = must("open", Engine::open_in(FaultyVfs(self.disk.clone()), options))?;
         self.engine = Some(engine);
         must("open", if report.is_alarm() { Err(report) } else { Ok(()) })
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Attempt, Merger, Pace, Source};
+use super::{Attempt, Merger, RewritePacer, Source};
 use crate::error::Error;
 use crate::footer;
 use crate::frame::Place;
@@ -25,7 +25,7 @@ const LAST_FEW: u64 = 8;
 const RUNS_AT_ONCE: usize = 256;
 
 /// Tracks how fast a segment's entries are dropped.
-pub(super) struct Decay {
+pub(super) struct DropRate {
     /// The log's progress at the last sample, and the live entries then.
     quarter: u64,
     entries: u64,
@@ -34,7 +34,7 @@ pub(super) struct Decay {
     is_awaited: Option<bool>,
 }
 
-impl Decay {
+impl DropRate {
     fn update(&mut self, quarter: u64, entries: u64) -> bool {
         if quarter > self.quarter {
             let died = self.entries.saturating_sub(entries) * SOON / (quarter - self.quarter);
@@ -47,7 +47,7 @@ impl Decay {
 
 impl<V: Vfs> Merger<V> {
     /// The sealed segments with live entries. Empty if their total size is within `policy.dead_bytes`.
-    pub(super) fn sources(&self, policy: &MergePolicy, pace: &dyn Pace) -> Vec<Source<V>> {
+    pub(super) fn sources(&self, policy: &MergePolicy, pace: &dyn RewritePacer) -> Vec<Source<V>> {
         let (is_busy, quarter) = (pace.since_rotation() < policy.age, pace.quarter());
         let (catalog, mut decays) = (self.segments.catalog(), lock(&self.decays));
         decays.retain(|id, _| catalog.index.is_live(*id));
@@ -59,7 +59,7 @@ impl<V: Vfs> Merger<V> {
         let source = |(id, reader): (&SegmentId, &Arc<Readable<V>>)| {
             let (entries, trailer) = (catalog.index.live_entries(*id)?, reader.trailer?);
             let decay =
-                decays.entry(*id).or_insert(Decay { quarter, entries, is_fast: true, is_awaited: None });
+                decays.entry(*id).or_insert(DropRate { quarter, entries, is_fast: true, is_awaited: None });
             let is_dying = decay.update(quarter, entries) && is_busy;
             Some(Source {
                 entries,

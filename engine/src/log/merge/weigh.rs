@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use seawall_format::merged::{ENTRY_WEIGHT, RUN_WEIGHT};
 
-use super::{Attempt, Merger, Pace, Source};
+use super::{Attempt, Merger, RewritePacer, Source};
 use crate::log::readable::{Ahead, Readable};
 use crate::segment::{ENTRY_LEN, RUN_LEN};
 use crate::vfs::Vfs;
@@ -41,7 +41,7 @@ impl<V: Vfs> LiveSize<V> {
 
 impl<V: Vfs> Merger<V> {
     /// Measures a segment's live entries from its entry table.
-    pub(super) fn weigh(&self, source: &Source<V>, pace: &mut dyn Pace) -> Attempt<LiveSize<V>> {
+    pub(super) fn weigh(&self, source: &Source<V>, pace: &mut dyn RewritePacer) -> Attempt<LiveSize<V>> {
         let (mut weight, mut heaviest, mut ahead) = (0, 0, Ahead::default());
         for run in self.live_runs(source)? {
             for n in 0..run.count {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use seawall_format::merged::{ENTRY_WEIGHT, NEW_NAME, RECOVERED_TO};
 
-use super::{Attempt, Merger, Pace, Source, Stop};
+use super::{Attempt, Merger, RewritePacer, Source, Stop};
 use crate::control::{self, Groups};
 use crate::error::{Error, Result};
 use crate::frame::{self, Draft, FrameKind};
@@ -70,7 +70,7 @@ impl<V: Vfs> Output<V> {
 impl<V: Vfs> Merger<V> {
     /// Rewrites adjacent segments. Returns the bytes written, or `None` if that must wait or is no longer
     /// needed.
-    pub(super) fn merge(&self, sources: &[&Source<V>], pace: &mut dyn Pace) -> Attempt<Option<u64>> {
+    pub(super) fn merge(&self, sources: &[&Source<V>], pace: &mut dyn RewritePacer) -> Attempt<Option<u64>> {
         let last = sources.last().expect("a merge has a source");
         let _span =
             tracing::debug_span!("merge", into = last.trailer.segment.0, of = sources.len()).entered();
@@ -104,7 +104,7 @@ impl<V: Vfs> Merger<V> {
         file: V::File,
         sources: &[&Source<V>],
         runs: &[(&Source<V>, Run)],
-        pace: &mut dyn Pace,
+        pace: &mut dyn RewritePacer,
     ) -> Attempt<(Trailer, Vec<Run>)> {
         let (last, others) = sources.split_last().expect("a merge has a source");
         let previous = others.first().map_or(SegmentId(0), |first| first.trailer.segment);
@@ -168,8 +168,8 @@ impl<V: Vfs> Merger<V> {
     /// pinned.
     fn publish(&self, sources: &[&Source<V>], trailer: Trailer, runs: &[Run]) -> Attempt<bool> {
         let (segments, id) = (&*self.segments, trailer.segment);
-        let no_repair = alone(&segments.exchanging)?;
-        let keeping = alone(&segments.keeping)?;
+        let no_repair = alone(&segments.replace_lock)?;
+        let spares_lock = alone(&segments.spares_lock)?;
         let old = segments.catalog().sealed.get(&id).cloned();
         let Some(old) = old.as_ref().filter(|_| !segments.catalog().is_pinned(id)) else { return Ok(false) };
         // Pin the old file's handle, because its name is about to refer to the output.
@@ -184,7 +184,7 @@ impl<V: Vfs> Merger<V> {
         segments.catalog().merged(&ids, runs, Arc::new(new));
         segments.note_gone(id, true);
         loop {
-            match segments.recycle_some(&keeping, Position(0)) {
+            match segments.recycle_some(&spares_lock, Position(0)) {
                 Ok(true) => {}
                 Err(e @ Error::Io { .. }) => return Err(e.into()),
                 // Any remaining sources are dead, and a later pass recycles them.
@@ -192,7 +192,7 @@ impl<V: Vfs> Merger<V> {
             }
         }
         // Freeing the old file is slow, so release the locks first.
-        drop((keeping, no_repair));
+        drop((spares_lock, no_repair));
         file.release();
         Ok(true)
     }

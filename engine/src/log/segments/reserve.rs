@@ -5,7 +5,7 @@
 //! spare is replaced only after its longer replacement exists, and is open if the old one was, so an admitted
 //! batch never loses its space. A rotation takes the longest spare.
 
-use super::zeros::Pace;
+use super::zeros::Urgency;
 use super::{Catalog, Priority, Segments, alone};
 use crate::error::{Error, Result};
 use crate::log::spares::{Opened, Spare, prepare, unshare};
@@ -57,7 +57,7 @@ impl<V: Vfs> Catalog<V> {
 
     /// How many of the longest spares, which rotations take first, are open.
     #[must_use]
-    pub(crate) fn open_in_turn(&self) -> usize {
+    pub(crate) fn usable_spares(&self) -> usize {
         let closed = self.spares.iter().rfind(|spare| spare.opened.is_none()).map_or(0, |spare| spare.len);
         self.spares.iter().filter(|spare| spare.opened.is_some() && spare.len >= closed).count()
     }
@@ -89,13 +89,13 @@ impl<V: Vfs> Catalog<V> {
 
 impl<V: Vfs> Segments<V> {
     /// Preallocates a spare. Its name is reserved until it is added to the catalog. The caller holds
-    /// `keeping`.
-    pub(super) fn make_spare(&self, len: u64, pace: Pace, priority: Priority) -> Result<Spare<V>> {
+    /// `spares_lock`.
+    pub(super) fn make_spare(&self, len: u64, pace: Urgency, priority: Priority) -> Result<Spare<V>> {
         self.check_headroom(len, priority)?;
-        let name = self.catalog().name_spare();
+        let name = self.catalog().reserve_name();
         let prepared = prepare(&self.vfs, &name, len, &self.zeros(len, pace));
-        self.note_move();
-        prepared.inspect_err(|_| self.catalog().give_back(&name))?;
+        self.note_progress();
+        prepared.inspect_err(|_| self.catalog().release_name(&name))?;
         Ok(Spare { name, len, settled: true, opened: None })
     }
 
@@ -114,7 +114,7 @@ impl<V: Vfs> Segments<V> {
         if self.catalog().lengths.floor >= floor {
             return Ok(());
         }
-        let _alone = alone(&self.keeping)?;
+        let _alone = alone(&self.spares_lock)?;
         loop {
             let mut catalog = self.catalog();
             let mut shortest = catalog.spares.first();
@@ -128,7 +128,7 @@ impl<V: Vfs> Segments<V> {
             }
             failpoint!(ReserveGivenUpFirst, catalog.spares.retain(|spare| spare.len >= floor));
             drop(catalog);
-            self.exchange(self.make_spare(floor, Pace::AtOnce, priority)?)?;
+            self.exchange(self.make_spare(floor, Urgency::AtOnce, priority)?)?;
         }
     }
 
@@ -138,7 +138,7 @@ impl<V: Vfs> Segments<V> {
         let len = longer.len;
         // A rotation may take a spare meanwhile, but no other thread opens one.
         let is_open = self.catalog().spares.first().is_some_and(|spare| spare.opened.is_some());
-        let opened = is_open.then(|| Opened::of(&self.cache, &longer.name, self.descriptions)).transpose();
+        let opened = is_open.then(|| Opened::of(&self.cache, &longer.name, self.sync_handles)).transpose();
         let opened = opened.map(|opened| longer.opened = opened);
         let mut catalog = self.catalog();
         let is_surplus = catalog.spares.len() >= RESERVED_SEGMENTS && catalog.spares[0].len < len;
@@ -149,10 +149,10 @@ impl<V: Vfs> Segments<V> {
             }
             catalog.spares.remove(0)
         } else {
-            catalog.give_back(&longer.name);
+            catalog.release_name(&longer.name);
             longer
         };
-        // The name cannot be reused before the deletion, because the caller holds `keeping`.
+        // The name cannot be reused before the deletion, because the caller holds `spares_lock`.
         drop((catalog, opening));
         self.delete(&gone)?;
         opened
@@ -180,7 +180,7 @@ impl<V: Vfs> Segments<V> {
     pub(crate) fn trim<G>(&self, idle: impl Fn() -> Option<G>) -> Result<()> {
         self.catalog().lengths.is_busy = false;
         while self.catalog().has_surplus() {
-            let (_alone, opening) = (alone(&self.keeping)?, alone(&self.opening)?);
+            let (_alone, opening) = (alone(&self.spares_lock)?, alone(&self.opening)?);
             let Some(idle) = idle().filter(|_| self.catalog().has_surplus()) else { break };
             let gone = self.catalog().spares.pop().expect("nobody takes one");
             drop((idle, opening));

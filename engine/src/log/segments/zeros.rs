@@ -30,7 +30,7 @@ const LATE: f64 = 0.875;
 
 /// How urgently a spare is needed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pace {
+pub(crate) enum Urgency {
     /// A thread may be waiting for it.
     AtOnce,
     /// It is made in the background.
@@ -78,11 +78,11 @@ impl Traffic {
 impl<V: Vfs> Segments<V> {
     /// Returns a callback that waits until the next piece of a `len`-byte spare is due, and says how to fill
     /// it.
-    pub(super) fn zeros(&self, len: u64, pace: Pace) -> impl Fn(u64) -> Zeros {
+    pub(super) fn zeros(&self, len: u64, pace: Urgency) -> impl Fn(u64) -> Zeros {
         // The frame count at the last pause. If it has not changed since, the log is idle.
         let idle_at = Cell::new(None);
         move |written| {
-            self.note_move();
+            self.note_progress();
             let before = self.catalog().traffic.frames;
             for _ in 0..RESTS {
                 let (traffic, spares, active) = {
@@ -91,7 +91,7 @@ impl<V: Vfs> Segments<V> {
                 };
                 if traffic.waiting > 0 || traffic.payload >= V::PIECE {
                     return Zeros::Allocated;
-                } else if pace == Pace::AtOnce || idle_at.get() == Some(traffic.frames) {
+                } else if pace == Urgency::AtOnce || idle_at.get() == Some(traffic.frames) {
                     return Zeros::Written;
                 }
                 match traffic
@@ -99,7 +99,7 @@ impl<V: Vfs> Segments<V> {
                     .filter(|_| spares >= RESERVED_SEGMENTS)
                 {
                     Some(zeros) => return zeros,
-                    None if !self.keeping.is_wanted() => thread::sleep(REST),
+                    None if !self.spares_lock.is_wanted() => thread::sleep(REST),
                     // A compaction or rewrite is waiting for the lock, so don't pause.
                     None if traffic.payload < LARGE => return Zeros::Written,
                     None => return Zeros::Allocated,
@@ -126,13 +126,13 @@ mod tests {
         assert_eq!([0.4, 0.6].map(|written| urge(256, 65, written)), [Some(Zeros::Spread), None]);
         assert_eq!(urge(256, 81, 0.99), Some(Zeros::Spread));
         assert_eq!(urge(100_000, 81, 0.0), Some(Zeros::Written));
-        let merging = |id| Traffic {
+        let rewrite_lock = |id| Traffic {
             payload: LARGE,
             filled: (81, 100),
             merged_in: Some(SegmentId(id)),
             ..Traffic::default()
         };
-        assert_eq!([5, 6].map(|id| merging(id).urge(0.0, SegmentId(9))), [Some(Zeros::Written), None]);
+        assert_eq!([5, 6].map(|id| rewrite_lock(id).urge(0.0, SegmentId(9))), [Some(Zeros::Written), None]);
         assert_eq!([256, 100_000].map(|payload| urge(payload, 88, 0.5)), [Some(Zeros::Allocated); 2]);
     }
 }

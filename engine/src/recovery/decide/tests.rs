@@ -90,7 +90,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
         footer: sealed.then(|| FooterFact { trailer, runs: Vec::new() }),
         bad_footer: (found == Found::Damaged).then_some(trailer),
         state: sealed.then(Groups::new),
-        rotten: Vec::new(),
+        corrupt_payloads: Vec::new(),
         scan: (!sealed).then_some(scan),
         misread: Vec::new(),
         checksums: Default::default(),
@@ -112,7 +112,7 @@ fn facts(found: [Found; 3], reached: Option<u64>) -> Facts {
         stray: SegmentId(0),
         unknown: Vec::new(),
         has_snapshots: true,
-        is_side: false,
+        is_mirror_member: false,
         is_backup: false,
         epoch: Epoch(1),
         high: reached.map(high),
@@ -169,13 +169,13 @@ fn the_decision_table_is_total() {
     for bits in 0..8 {
         let candidate = Candidate { sealed: bits & 1 != 0, complete: bits & 2 != 0, exposed: bits & 4 != 0 };
         let expected = if bits & 3 != 0 {
-            Standing::Newest
+            SegmentClass::Newest
         } else if bits & 4 != 0 {
-            Standing::Damaged
+            SegmentClass::Damaged
         } else {
-            Standing::Unfinished
+            SegmentClass::Unfinished
         };
-        assert_eq!(standing(candidate), expected, "{candidate:?}");
+        assert_eq!(classify(candidate), expected, "{candidate:?}");
         counts[expected as usize] += 1;
     }
     assert_eq!(counts, [6, 1, 1]);

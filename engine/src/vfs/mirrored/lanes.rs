@@ -81,7 +81,7 @@ impl<V: Vfs> Task<V> {
 pub(crate) enum Phase {
     Out,
     /// It runs only calls that are addressed to it.
-    Taken,
+    AbortableGuard,
     /// It repeats the other member's completed calls, and no caller waits for it.
     Following,
     /// Like `Following`, but callers wait for it.
@@ -122,7 +122,7 @@ impl<V: Vfs> Lane<V> {
     }
 
     fn owes(&self, task: &Arc<Task<V>>) -> bool {
-        let least = if task.kind.only().is_some() { Phase::Taken } else { Phase::Joining };
+        let least = if task.kind.only().is_some() { Phase::AbortableGuard } else { Phase::Joining };
         self.phase >= least
             && task.on(self.dir.side).is_none()
             && self.queue.iter().rev().any(|queued| Arc::ptr_eq(queued, task))
@@ -265,12 +265,12 @@ impl<V: Vfs> Lanes<V> {
             self.lanes[other].take(0);
         }
         if was >= Phase::Joining && !V::planted(Bug::MirrorOutUnsaid) {
-            self.say_alone(other);
+            self.record_degraded(other);
         }
     }
 
     /// Queues the badge that records that this member is alone.
-    fn say_alone(&mut self, side: Side) {
+    fn record_degraded(&mut self, side: Side) {
         metrics::gauge!("seawall_mirror_sides_in").set(1.0);
         self.generation += 1;
         self.fence = Some(self.issue_badge(side, Role::Alone));

@@ -54,7 +54,7 @@ fn publish<V: Vfs>(vfs: &V, path: &str, fill: impl FnOnce(&V::File) -> io::Resul
 }
 
 /// The journal of a member with this badge, if it has a valid one.
-pub(crate) fn read_journal<V: Vfs>(vfs: &V, badge: &Badge) -> io::Result<Option<Journal>> {
+pub(crate) fn read_resync_log<V: Vfs>(vfs: &V, badge: &Badge) -> io::Result<Option<Journal>> {
     if badge.role != Role::Copy {
         return Ok(None);
     }
@@ -67,7 +67,7 @@ pub(crate) fn read_journal<V: Vfs>(vfs: &V, badge: &Badge) -> io::Result<Option<
     Ok(Journal::decode(&raw).filter(|journal| journal.is_valid_for(badge)))
 }
 
-pub(crate) fn write_journal<V: Vfs>(vfs: &V, journal: &Journal) -> io::Result<()> {
+pub(crate) fn write_resync_log<V: Vfs>(vfs: &V, journal: &Journal) -> io::Result<()> {
     publish(vfs, JOURNAL, |file| write_all_at::<V>(file, &journal.encode(), 0))
 }
 

@@ -109,16 +109,16 @@ impl<V: Vfs> Stream<V> {
 
     /// Applies `change`, and wakes the threads that it affects.
     fn change<T>(&self, lanes: &mut Lanes<V>, change: impl FnOnce(&mut Lanes<V>) -> T) -> T {
-        let standing =
+        let classify =
             |lanes: &Lanes<V>| (lanes.lanes.each_ref().map(|lane| lane.phase), lanes.stopped.is_some());
-        let before = standing(lanes);
+        let before = classify(lanes);
         let done = change(lanes);
         for side in
             Side::BOTH.into_iter().filter(|side| lanes.next(*side).is_some() || lanes.stopped.is_some())
         {
             self.work[side].notify_one();
         }
-        if standing(lanes) != before {
+        if classify(lanes) != before {
             self.moved.notify_all();
             self.troubled.notify_all();
         }
@@ -291,7 +291,7 @@ impl<V: Vfs> Stream<V> {
         let undone = std::mem::take(&mut lane.queue);
         let last = (!lane.busy && !is_stopped).then(|| {
             let dir = Dir::new(side, vfs, lane.dir.life + 1, lock(&lane.dir.lock).take());
-            std::mem::replace(lane, Lane::new(dir, Phase::Taken, lane.fault.clone()))
+            std::mem::replace(lane, Lane::new(dir, Phase::AbortableGuard, lane.fault.clone()))
         });
         drop(lanes);
         drop(undone);
@@ -302,7 +302,7 @@ impl<V: Vfs> Stream<V> {
     /// member.
     pub(crate) fn follow(&self, side: Side, first: Run<V>) {
         self.change(&mut lock(&self.lanes), |lanes| {
-            if lanes.lanes[side].phase == Phase::Taken {
+            if lanes.lanes[side].phase == Phase::AbortableGuard {
                 lanes.lanes[side].phase = Phase::Following;
                 lanes.issue(Kind::Own(side), first);
             }

@@ -12,12 +12,12 @@ use seawall::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Lost, SnapshotOwner, Vote};
 
 use super::faults::{EIO, FULL_DISK_RESTARTS, leave_free};
-use super::{CHUNK, Host, open};
+use super::{App, CHUNK, open};
+use crate::inject::FaultyVfs;
 use crate::kept::Kept;
 use crate::media::flip;
 use crate::observe::observe;
 use crate::oracle::{Event, State};
-use crate::planted::PlantedVfs;
 use crate::step::{GROUPS, Kind, Step};
 
 /// Salts from this value up corrupt the store itself rather than a copy.
@@ -165,7 +165,7 @@ fn lacking<V: Vfs>(engine: &Engine<V>) -> BTreeSet<(GroupId, Index)> {
     engine.lost().into_iter().flat_map(of).collect()
 }
 
-impl Host {
+impl App {
     /// Returns whether there is corruption that has not been repaired yet.
     pub(crate) fn is_damaged(&self) -> bool {
         self.history.now().damaged
@@ -250,7 +250,7 @@ impl Host {
             let fails =
                 move |_: &Call| (seen.fetch_add(1, Ordering::Relaxed) == call).then_some(Fault::Errno(EIO));
             mem.set_faults(Some(Arc::new(fails)));
-            let created = Engine::create_in(&PlantedVfs(mem.clone()), options);
+            let created = Engine::create_in(&FaultyVfs(mem.clone()), options);
             mem.set_faults(None);
             let left = MemVfs::from_image(mem.durable_image());
             if let (Ok(_), Err(e)) = (created, open(&left)) {

@@ -1,6 +1,6 @@
 //! Bug injection: a file-system wrapper that makes the engine misbehave in one chosen way.
 //!
-//! A [`Fault`] is enabled for one thread and takes effect only on a [`PlantedVfs`]. On any other file system the
+//! A [`Fault`] is enabled for one thread and takes effect only on a [`FaultyVfs`]. On any other file system the
 //! engine's failpoints are constant `false`. Faults that skip a call or ignore its error need no failpoint, because
 //! `#[track_caller]` identifies the call site.
 
@@ -48,7 +48,7 @@ pub enum Fault {
 
 impl Fault {
     /// Returns every named bug.
-    pub fn planted() -> impl Iterator<Item = Self> {
+    pub fn named() -> impl Iterator<Item = Self> {
         let once = [FrameKind::Batch, FrameKind::Checkpoint].map(Self::Once);
         let of_bytes =
             Unchecked::ALL.iter().copied().map(Self::Unchecked).chain(once).chain([Self::Believed]);
@@ -95,35 +95,35 @@ pub struct Site {
 pub const SYNCS: [&str; 3] = ["sync_data", "sync_all", "sync_dir"];
 
 /// A file system whose root path can be resolved again.
-pub trait Anew: Vfs {
+pub trait Reresolve: Vfs {
     /// Returns the file system at whatever the root path refers to now.
     #[must_use]
-    fn anew(&self) -> Self {
+    fn reresolve(&self) -> Self {
         self.clone()
     }
 }
 
-impl Anew for MemVfs {}
+impl Reresolve for MemVfs {}
 
-impl Anew for OsVfs {
-    fn anew(&self) -> Self {
+impl Reresolve for OsVfs {
+    fn reresolve(&self) -> Self {
         Self::at(self.root())
     }
 }
 
 /// Wraps a file system and applies the current thread's [`Fault`].
 #[derive(Clone, Default)]
-pub struct PlantedVfs<V = MemVfs>(pub V);
+pub struct FaultyVfs<V = MemVfs>(pub V);
 
-/// A file of a [`PlantedVfs`], and the name under which it was opened.
-pub struct PlantedFile<F> {
+/// A file of a [`FaultyVfs`], and the name under which it was opened.
+pub struct FaultyFile<F> {
     file: F,
     name: String,
 }
 
-impl<V: Anew> PlantedVfs<V> {
+impl<V: Reresolve> FaultyVfs<V> {
     fn vfs(&self) -> V {
-        if Self::planted(Bug::ResolvedAnew) { self.0.anew() } else { self.0.clone() }
+        if Self::planted(Bug::ResolvedAnew) { self.0.reresolve() } else { self.0.clone() }
     }
 }
 
@@ -132,7 +132,7 @@ impl<V: Anew> PlantedVfs<V> {
 /// # Errors
 /// If there is no such bug.
 pub fn parse(name: &str) -> Result<Fault, String> {
-    Fault::planted().find(|bug| bug.name() == name).ok_or_else(|| format!("unknown bug {name:?}"))
+    Fault::named().find(|bug| bug.name() == name).ok_or_else(|| format!("unknown bug {name:?}"))
 }
 
 /// Returns this thread's fault, so that it can be passed on to a spawned thread.
@@ -157,7 +157,7 @@ pub fn with<T>(fault: Option<Fault>, f: impl FnOnce() -> T) -> T {
     f()
 }
 
-/// Returns the sites from which `f` called a [`PlantedVfs`] in this thread, each with whether the call failed. A site
+/// Returns the sites from which `f` called a [`FaultyVfs`] in this thread, each with whether the call failed. A site
 /// that both failed and succeeded appears twice.
 pub fn sites(f: impl FnOnce()) -> BTreeSet<(Site, bool)> {
     SEEN.set(Some(BTreeSet::new()));
@@ -195,8 +195,8 @@ fn call<T>(
     if CURRENT.get() == Some(Fault::Ignored(site)) { result.or(Ok(done)) } else { result }
 }
 
-impl<V: Anew> Vfs for PlantedVfs<V> {
-    type File = PlantedFile<V::File>;
+impl<V: Reresolve> Vfs for FaultyVfs<V> {
+    type File = FaultyFile<V::File>;
 
     const PIECE: usize = V::PIECE;
 
@@ -215,11 +215,11 @@ impl<V: Anew> Vfs for PlantedVfs<V> {
     }
 
     fn create(&self, path: &str) -> io::Result<Self::File> {
-        self.vfs().create(path).map(|file| PlantedFile { file, name: path.to_owned() })
+        self.vfs().create(path).map(|file| FaultyFile { file, name: path.to_owned() })
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<Self::File> {
-        self.vfs().open(path, access).map(|file| PlantedFile { file, name: path.to_owned() })
+        self.vfs().open(path, access).map(|file| FaultyFile { file, name: path.to_owned() })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -247,7 +247,7 @@ impl<V: Anew> Vfs for PlantedVfs<V> {
     }
 }
 
-impl<F: File> PlantedFile<F> {
+impl<F: File> FaultyFile<F> {
     /// Reads the file with the checksums of `what` recomputed, so that they always match.
     fn read_believed(&self, what: Unchecked, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut bytes = vec![0; usize::try_from(self.file.len()?).expect("stores under test are small")];
@@ -267,7 +267,7 @@ fn twin(bytes: &[u8]) -> Option<FrameKind> {
     frame::Header::take(&mut &raw[..]).filter(|header| header.is_twin).map(|header| header.kind)
 }
 
-impl<F: File> File for PlantedFile<F> {
+impl<F: File> File for FaultyFile<F> {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }

@@ -14,12 +14,12 @@ use seawall::{
 
 use super::within::{Within, at};
 use crate::execute::{self, create_options, open_options};
+use crate::inject::FaultyVfs;
 use crate::judge::{difference, false_alarm, silent};
 use crate::observe::{View, observe};
 use crate::oracle::State;
-use crate::planted::PlantedVfs;
 
-pub(super) type Pair = Engine<Mirrored<PlantedVfs<Within>>>;
+pub(super) type Pair = Engine<Mirrored<FaultyVfs<Within>>>;
 pub(crate) type Judged<T = ()> = Result<T, Violation>;
 
 const GROUP: GroupId = GroupId(1);
@@ -29,7 +29,7 @@ pub(super) const OPERATIONS: usize = 24;
 /// The state before each operation, and after the last.
 pub(super) static STATES: LazyLock<Vec<State>> = LazyLock::new(|| {
     let disk = MemVfs::new();
-    Engine::create_in(&PlantedVfs(disk.clone()), &create_options(512)).expect("an empty disk");
+    Engine::create_in(&FaultyVfs(disk.clone()), &create_options(512)).expect("an empty disk");
     let (engine, _) = execute::open(&disk).expect("a new store");
     let after = (0..OPERATIONS).map(|n| {
         operate(&engine, n).expect("nothing fails");
@@ -74,7 +74,7 @@ pub(super) fn run(engine: &Pair, mut operations: Range<usize>) -> Judged {
 /// Creates a store, with an empty directory for its second member.
 pub(super) fn created(options: &CreateOptions) -> MemVfs {
     let first = MemVfs::new();
-    Engine::create_in(&PlantedVfs(first.clone()), options).expect("an empty disk");
+    Engine::create_in(&FaultyVfs(first.clone()), options).expect("an empty disk");
     joined([&first.image(), &Image::default()])
 }
 
@@ -85,7 +85,7 @@ pub(super) fn open(
 ) -> seawall::Result<(Pair, RecoveryReport)> {
     let (disk, mirror) = (disk.clone(), Some(Mirror { go_on_with, ..Mirror::new("second", mode) }));
     Engine::open_mirrored_in(
-        move |side| PlantedVfs(Within(disk.clone(), side)),
+        move |side| FaultyVfs(Within(disk.clone(), side)),
         Options { mirror, ..open_options() },
     )
 }
@@ -150,7 +150,7 @@ pub(super) fn ends_alike(engine: Pair, disk: &MemVfs, state: &State) -> Judged {
     ensure(alone.is_none(), "P34", || format!("only one member has {alone:?}"))?;
     for side in Side::BOTH {
         let when = format!("the {side} side by itself");
-        let durable = PlantedVfs(MemVfs::from_image(side_of(&disk.durable_image(), side)));
+        let durable = FaultyVfs(MemVfs::from_image(side_of(&disk.durable_image(), side)));
         let (store, _) =
             Store::open_read_only_in(durable).map_err(|e| silent("P34", format!("{when}: {e}")))?;
         holds(&store, std::slice::from_ref(state), "P34", &when)?;
