@@ -21,6 +21,7 @@ const LIBRARIES: &[&str] = &[
     "seawall_archive",
     "seawall_conformance",
     "seawall_format",
+    "seawall_migrate",
     "seawall_monitor",
     "seawall_openraft",
     "seawall_raft",
