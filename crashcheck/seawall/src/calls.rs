@@ -73,8 +73,8 @@ the first sync of a frame makes the length durable; this one keeps that short
 keeps the syncs of others short; all of the file is synced in the end
     log/spares.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
     the absence of log/merge/write.rs put sync_data; log/repair.rs copy sync_data
-no sequence enables a feature: engine/tests/operations/features.rs judges each crash state and each failing call of that
-    identity.rs replace sync_all; identity.rs sync_name sync_dir
+engine/tests/operations/features.rs checks each crash state and each failing call of enabling a feature
+    identity.rs sync_name sync_dir
 no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
     identity.rs upgrade sync_data
 to sync a directory makes its own name durable on the file systems that are known
