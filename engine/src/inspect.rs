@@ -494,7 +494,7 @@ fn verify_segment<V: Vfs>(
         }
         return Ok(());
     };
-    for (range, what) in recovery::repairs(facts, at, newest, &scan) {
+    for (range, what) in recovery::repairable_ranges(facts, at, newest, &scan) {
         damage(range, &format!("damaged, but repairable: {what}"));
     }
     let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(|fact| fact.known_header());

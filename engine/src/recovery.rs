@@ -25,7 +25,7 @@ mod view;
 pub(crate) use accept::accept;
 pub(crate) use apply::{Recovered, apply};
 pub(crate) use decide::{Verdict, decide};
-pub(crate) use repairs::{proven, repairs, was_rotated};
+pub(crate) use repairs::{proven, repairable_ranges, was_rotated};
 pub(crate) use snapshots::{check_chunks, check_snapshots, check_suspects, owned, unknown_format};
 pub(crate) use view::{View, view};
 

@@ -21,8 +21,8 @@ const PLACE: Place = Place { store: [7; 16], segment: SegmentId(3), epoch: Epoch
 pub fn decode_frame(bytes: &[u8]) {
     let mut bytes = bytes.to_vec();
     bytes.resize(bytes.len().next_multiple_of(512).max(512), 0);
-    for repairs in [false, true] {
-        if repairs {
+    for fix_checksums in [false, true] {
+        if fix_checksums {
             mend::lone_frame(&mut bytes, 512, &PLACE);
         }
         if let Probe::Frame(header) = frame::probe(&bytes, &PLACE, 512) {

@@ -16,10 +16,10 @@ pub(super) fn repairs(facts: &Facts, newest: usize) -> Vec<Repair> {
     let mut repairs = Vec::new();
     for (at, fact) in facts.segments.iter().enumerate().take(newest + 1) {
         let Some(scan) = &fact.scan else { continue };
-        let mut repairs = repairs(facts, at, newest, scan);
+        let mut ranges = repairable_ranges(facts, at, newest, scan);
         // Report all repaired batches of a segment as one item.
-        repairs.dedup_by_key(|(_, what)| *what);
-        repairs.extend(repairs.into_iter().map(|(_, what)| Repair { file: file_name(fact.id), what }));
+        ranges.dedup_by_key(|(_, what)| *what);
+        repairs.extend(ranges.into_iter().map(|(_, what)| Repair { file: file_name(fact.id), what }));
     }
     repairs
 }
@@ -28,7 +28,7 @@ pub(super) fn repairs(facts: &Facts, newest: usize) -> Vec<Repair> {
 pub(super) const FOOTER_MENDED: &str = "the footer, from the segment's frames";
 
 /// The repairable byte ranges of segment `at`, each with the report's text. `scan` is that segment's scan.
-pub(crate) fn repairs(
+pub(crate) fn repairable_ranges(
     facts: &Facts,
     at: usize,
     newest: usize,
@@ -37,30 +37,30 @@ pub(crate) fn repairs(
     let fact = &facts.segments[at];
     assert_eq!(scan.header.segment, fact.id, "the walk was through this segment");
     let unit = scan.header.unit;
-    let mut repairs = Vec::new();
+    let mut ranges = Vec::new();
     let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(SegmentFact::known_header);
     // A segment without a header had no footer read. A dead segment that was being recycled may have been
     // resized, and then have got its old name back in a crash.
     let looked =
         matches!(&fact.header, HeaderFact::Ours(header) if header.size == fact.len || header.is_merged());
     if looked && fact.footer.is_none() && was_rotated(fact, next) {
-        repairs.push((u64::from(scan.offset)..fact.len, FOOTER_MENDED));
+        ranges.push((u64::from(scan.offset)..fact.len, FOOTER_MENDED));
     }
     let exposed = fact.footer.is_some() || scan.was_live();
     if exposed && !scan.header_good && !matches!(fact.header, HeaderFact::Recycled(_)) {
-        repairs.push((0..u64::from(unit), "the header, from the state header"));
+        ranges.push((0..u64::from(unit), "the header, from the state header"));
     }
     let unit_at = |offset: u32| u64::from(offset)..u64::from(offset + unit);
     if exposed && scan.from_twin.contains(&unit) {
-        repairs.push((unit_at(unit), "the state header, from its duplicate"));
+        ranges.push((unit_at(unit), "the state header, from its duplicate"));
     }
     let parts = scan.rebuilt.iter().filter(|_| exposed);
-    repairs.extend(parts.map(|part| (part.clone(), "a part of the state header, from parity")));
+    ranges.extend(parts.map(|part| (part.clone(), "a part of the state header, from parity")));
     let limit = proven(fact, scan, next);
     let twins = scan.frames.iter().filter(|f| f.header.is_twin && f.header.last() <= limit);
     let first_copy = |frame: &Frame| frame.header.offset - frame.header.twin;
-    repairs.extend(twins.map(|twin| (unit_at(first_copy(twin)), "a batch, from its duplicate")));
-    repairs
+    ranges.extend(twins.map(|twin| (unit_at(first_copy(twin)), "a batch, from its duplicate")));
+    ranges
 }
 
 /// Whether a segment's footer must have been durable. A rotation syncs it before writing to the successor,
