@@ -125,9 +125,9 @@ impl Backup {
 const MAX_QUEUED_BYTES: u64 = 1 << 20;
 /// About what admission counts for a record besides its payload.
 const RECORD_BYTES: u64 = 256;
-/// The prefix of the only application records that a replacement keeps. They say how its entries are encoded. Any other
+/// The prefix of the only application records that a replacement keeps. Its entries cannot be decoded without them. Any other
 /// record may describe a vote, an uncommitted entry or a state machine that the new node does not have.
-const KEPT_RECORDS: &[u8] = b"seawall/codec";
+const KEPT_RECORDS: &[u8] = b"seawall/openraft/";
 
 /// Fills an empty replacement from a backup.
 struct Loader<'a, V: Vfs> {

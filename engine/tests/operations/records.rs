@@ -222,15 +222,17 @@ fn a_flood_of_records_cannot_block_a_vote() {
 }
 
 #[test]
-fn a_replacement_keeps_only_the_codec_and_other_copies_keep_all() {
+fn a_replacement_keeps_only_the_encoding_and_other_copies_keep_all() {
     let (_, engine) = store();
-    for key in ["own", "seawall/applied", "seawall/codec"] {
+    for key in ["own", "seawall/applied", "seawall/openraft/encoding"] {
         put(&engine, key, "1").unwrap();
     }
-    let all = "own=1 seawall/applied=1 seawall/codec=1";
-    for (purpose, expected) in
-        [(Purpose::Checkpoint, all), (Purpose::Original, all), (Purpose::Replacement, "seawall/codec=1")]
-    {
+    let all = "own=1 seawall/applied=1 seawall/openraft/encoding=1";
+    for (purpose, expected) in [
+        (Purpose::Checkpoint, all),
+        (Purpose::Original, all),
+        (Purpose::Replacement, "seawall/openraft/encoding=1"),
+    ] {
         let copy = MemVfs::new();
         engine.backup().unwrap().write_in(&copy, purpose, &|_, _| ()).unwrap();
         let (store, _) = Store::open_read_only_in(copy.clone()).unwrap();

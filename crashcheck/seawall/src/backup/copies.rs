@@ -38,7 +38,7 @@ fn committed(state: &State) -> State {
     let mut state = state.clone();
     for group in state.groups.values_mut() {
         (group.incarnation, group.vote) = (None, None);
-        group.records.retain(|key, _| key.starts_with(b"seawall/codec"));
+        group.records.retain(|key, _| key.starts_with(b"seawall/openraft/"));
         if let Some(snapshot) = &mut group.snapshot {
             (group.purged, group.first, snapshot.digest) = (snapshot.id, snapshot.id.index.next(), None);
         }
