@@ -22,13 +22,15 @@ use seawall_openraft::Node;
 pub use machine::Set;
 pub use network::{Call, Network, Peer, Progress, Server};
 
+type Task<T> = BoxFuture<'static, Result<T>>;
+
 /// A version of openraft.
 #[derive(Clone, Copy)]
 pub struct Version {
     /// Starts a Raft node.
-    pub start: fn(Setup) -> BoxFuture<'static, Result<Arc<dyn Server>>>,
+    pub start: fn(Setup) -> Task<Arc<dyn Server>>,
     /// Lets a replacement store catch up with the leader.
-    catch_up: fn(Node, Peer) -> BoxFuture<'static, Result<()>>,
+    catch_up: fn(Node, Peer) -> Task<()>,
 }
 
 /// openraft 0.9.
