@@ -65,8 +65,10 @@ fn sources(dir: &str) -> String {
 fn the_recovery_table_cites_existing_tests() {
     let page = include_str!("../../docs/design/recovery.md");
     let (_, table) = page.split_once("| Tested by |").expect("the table of findings");
-    let (tests, scoreboard) =
-        (sources("tests") + &sources("tests/integration"), sources("../crashcheck/seawall/src"));
+    let (tests, scoreboard) = (
+        ["tests", "tests/integration", "tests/operations"].map(sources).concat(),
+        sources("../crashcheck/seawall/src"),
+    );
     let mut rows = 0;
     for row in table.lines().skip(2).take_while(|line| line.starts_with('|')) {
         let by = row.trim_end_matches('|').rsplit('|').next().expect("a last column").trim();

@@ -20,7 +20,10 @@ use std::path::Path;
 use seawall::internals::hostile;
 use seawall::{CreateOptions, Engine, Entry, GroupId, Index, LogId, Options, Vote, WriteBatch};
 
-const MUTATIONS: u64 = 10_000;
+/// How many mutations each test runs. The long suite sets `SEAWALL_MUTATIONS` to a larger number.
+fn mutations() -> u64 {
+    std::env::var("SEAWALL_MUTATIONS").map_or(1500, |count| count.parse().expect("a number"))
+}
 
 /// The next number of splitmix64.
 fn random(state: &mut u64) -> u64 {
@@ -147,7 +150,7 @@ fn decoders_end_on_any_bytes() {
             hostile::decode_frame(frame);
         }
     }
-    for n in 0..MUTATIONS {
+    for n in 0..mutations() {
         let mut bytes = seeds[usize::try_from(n).expect("a small number") % seeds.len()].clone();
         for _ in 0..=random(&mut state) % 3 {
             mutate(&mut bytes, &mut state);
@@ -165,7 +168,7 @@ fn recovery_ends_on_any_files() {
     for store in &stores {
         open_directory(store);
     }
-    for n in 0..MUTATIONS {
+    for n in 0..mutations() {
         let mut files = stores[usize::try_from(n).expect("a small number") % stores.len()].clone();
         let victim = below(&mut state, files.len());
         match random(&mut state) % 8 {
@@ -182,7 +185,7 @@ fn recovery_ends_on_any_files() {
 fn what_is_taken_of_forged_files_is_consistent() {
     let stores = stores();
     let mut state = 4;
-    for n in 0..MUTATIONS {
+    for n in 0..mutations() {
         let files = &stores[usize::try_from(n).expect("a small number") % stores.len()];
         let mut bytes = pack::pack(files);
         for _ in 0..=random(&mut state) % 3 {

@@ -167,7 +167,7 @@ const RULES: &[Rule] = &[
         within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
         except: &[
             "engine/src/vfs.rs",
-            "crashcheck/seawall/src/planted.rs",
+            "crashcheck/seawall/src/inject.rs",
             "engine/src/snapshot/tests/bugs.rs",
             "engine/tests/schedules.rs",
         ],
