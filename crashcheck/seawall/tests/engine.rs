@@ -128,6 +128,7 @@ fn the_engine_passes_short_sequences() {
 
 /// Regression: a crash tore the footer that a recovery wrote, leaving a valid trailer over an incomplete table.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "takes minutes unoptimised; the gate runs it with --release")]
 fn a_torn_footer_never_counts() {
     let bounds = Bounds { nested_depth: 1, tears: Tears::One, ..Bounds::default() };
     for text in ["!", "reopen.0"] {
@@ -169,6 +170,7 @@ fn what_once_failed_passes() {
 
 /// Corrupts the high-water file together with each other file.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "takes minutes unoptimised; the gate runs it with --release")]
 fn two_damaged_files_are_never_silent() {
     for known in [Known::clean(), Known::unclean()] {
         let damages = damaged_files(&known);
