@@ -22,15 +22,20 @@ struct Shown {
 
 fn look(path: &Path) -> Shown {
     let bytes = std::fs::read(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-    let loaded = loaded(&bytes);
-    Shown {
-        wrapper: contains(&bytes, WRAPPER),
-        texts: Bug::ALL.iter().filter(|bug| loaded.iter().any(|part| contains(part, bug.text()))).count(),
-    }
+    let texts: Vec<&str> = Bug::ALL.iter().map(|bug| bug.text()).collect();
+    Shown { wrapper: count(&bytes, &[WRAPPER]) == 1, texts: count(&loaded(&bytes).concat(), &texts) }
 }
 
-fn contains(bytes: &[u8], text: &str) -> bool {
-    bytes.windows(text.len()).any(|window| window == text.as_bytes())
+/// How many of the texts occur in `bytes`. grep is far quicker than an unoptimised search.
+fn count(bytes: &[u8], texts: &[&str]) -> usize {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, bytes).unwrap();
+    let mut grep = Command::new("grep");
+    grep.env("LC_ALL", "C").args(["-aoF", "-e", &texts.join("\n")]).arg(file.path());
+    let output = grep.output().unwrap();
+    assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
+    let found = String::from_utf8(output.stdout).unwrap();
+    texts.iter().filter(|text| found.contains(**text)).count()
 }
 
 /// The parts of an ELF file that a run loads: not the debug information, which names every type.

@@ -140,7 +140,7 @@ fn the_readme_has_the_table() {
         format!("| `{}` | {} | {} |\n", m.name, if m.of_process { "process" } else { "store" }, m.help)
     };
     let table: String = METRICS.iter().map(row).collect();
-    assert!(include_str!("../README.md").contains(&format!("--- |\n{table}\n")), "it should be:\n{table}");
+    assert!(include_str!("../README.md").ends_with(&format!("--- |\n{table}")), "it should be:\n{table}");
 }
 
 #[test]
