@@ -362,7 +362,7 @@ fn scan_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts) -
     if let HeaderFact::Recycled(from) = read_header(&file, &name, len, SegmentId(0), shape)? {
         facts.stray = facts.stray.max(from);
     }
-    let has_hole = file.has_hole().map_err(Error::io("stat", &name))?;
+    let has_hole = file.has_hole().map_err(Error::io("stat", &name))? && !V::planted(Bug::HolesBelieved);
     match (shape.has_length(len), has_hole) {
         (true, false) => facts.spares.push((name, len)),
         (true, true) => facts.sparse.push((name, len)),

@@ -369,6 +369,7 @@ pub fn write_slices_at<V: Vfs>(
         };
         match written {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(_) if V::planted(Bug::ShortWriteIgnored) => return Ok(()),
             Ok(n) => {
                 offset += n as u64;
                 IoSlice::advance_slices(&mut slices, n);

@@ -332,7 +332,7 @@ impl<F: File> File for FaultyFile<F> {
     }
 
     fn has_hole(&self) -> io::Result<bool> {
-        Ok(self.file.has_hole()? && current_bug() != Some(Bug::HolesBelieved))
+        self.file.has_hole()
     }
 
     fn is_named(&self, path: &str) -> io::Result<bool> {

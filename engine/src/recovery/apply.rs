@@ -488,8 +488,12 @@ fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: Segmen
         }
         let (tables, last) = bytes.split_at(bytes.len() - TrailerBytes::LEN);
         let len = at + bytes.len() as u64;
-        write_all_at::<V>(file, tables, at)?;
-        file.sync_data()?;
+        if V::planted(Bug::TrailerWithTables) {
+            write_all_at::<V>(file, &bytes, at)?;
+        } else {
+            write_all_at::<V>(file, tables, at)?;
+            file.sync_data()?;
+        }
         write_all_at::<V>(file, last, len - last.len() as u64)?;
         file.set_len(len)?;
         file.sync_all()

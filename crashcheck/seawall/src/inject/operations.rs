@@ -15,7 +15,6 @@ pub(super) fn omits(bug: Bug, site: Site, previous: &str, name: &str) -> bool {
     match bug {
         Bug::AckWithoutSync => site.is_commit_sync(),
         Bug::RotationNameNotSynced => at("log.rs", "sync_dir"),
-        Bug::TrailerWithTables => at("recovery/apply.rs", "sync_data"),
         Bug::EvidenceNotSynced => at("evidence.rs", "sync_data"),
         Bug::CreateNamesNotSynced => at("create.rs", "sync_dir") && previous == "rename",
         Bug::BackupNamedEarly => at("backup/copy.rs", "sync_dir") && previous == "sync_dir",
@@ -58,7 +57,6 @@ pub(super) fn write_at(
     }
     let is_interrupt = |error: &io::Error| error.kind() == io::ErrorKind::Interrupted;
     match (file.write_at(buf, at), bug) {
-        (Ok(1..), Some(Bug::ShortWriteIgnored)) => Ok(buf.len()),
         (Err(error), Some(Bug::WriteErrorIgnored)) if !is_interrupt(&error) => Ok(buf.len()),
         (Err(error), Some(Bug::OffsetLostAfterInterrupt)) if is_interrupt(&error) => {
             file.write_at(buf, at + buf.len() as u64)
