@@ -15,7 +15,7 @@ use seawall_openraft::v0_10::{AnyConfig, Log, Snapshots};
 use seawall_openraft::{Intent, Node, v0_9};
 
 use crate::codecs::{Cipher, Postcard};
-use crate::contract::rot;
+use crate::contract::corrupted;
 use crate::types::{Name, Named, Own, Uuid, nine};
 
 type Numbered = seawall_conformance::for_openraft::Types;
@@ -289,7 +289,8 @@ async fn a_corrupt_entry_is_repaired_with_every_codec() {
             (Store::<Named>::filled(encoding).await, Store::<Named>::filled(encoding).await);
         store.log.save_vote(&vote::<Named>(4, 4, false)).await.unwrap();
         let stored = store.node.engine().read(GroupId(1), Index(8)..Index(9), u64::MAX).unwrap();
-        let mut store = Store::<Named>::open(rot(&store.vfs, &stored[0].data), Intent::Restart, encoding);
+        let mut store =
+            Store::<Named>::open(corrupted(&store.vfs, &stored[0].data), Intent::Restart, encoding);
         assert_eq!(store.log.lost_entries().into_iter().flatten().collect::<Vec<_>>(), [7]);
         let mut expected = peer.entries().await;
         if encoding == Encoding::Random {

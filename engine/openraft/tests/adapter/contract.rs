@@ -355,7 +355,7 @@ async fn membership_entries_are_marked_as_such() {
 }
 
 /// Changes a byte of the only file that holds `text`.
-pub(crate) fn rot(vfs: &MemVfs, text: &[u8]) -> MemVfs {
+pub(crate) fn corrupted(vfs: &MemVfs, text: &[u8]) -> MemVfs {
     let mut image = vfs.durable_image();
     let mut hits = 0;
     for content in image.files.values_mut() {
@@ -377,7 +377,7 @@ async fn a_group_with_named_damage_does_not_vote_until_a_peer_gave_the_entry_bac
     // What follows says that the entries were acknowledged.
     log.save_vote(&VoteOf::<Types>::new(1, 7)).await.unwrap();
     log.save_vote(&VoteOf::<Types>::new_committed(1, 7)).await.unwrap();
-    let vfs = rot(&vfs, b"entry 5 of term 1");
+    let vfs = corrupted(&vfs, b"entry 5 of term 1");
     drop((log, node));
     let (node, report) = open(&vfs);
     assert!(!report.lost.is_empty(), "{report}");
