@@ -13,6 +13,7 @@ pub use crate::console::Exit;
 use crate::console::{self, EXIT_CODES, complain, escape};
 use crate::explore::worker::{self, WORK};
 use crate::record::ptrace::{self, TRACED};
+use crate::record::served::{self, SERVE};
 use crate::sandbox::namespaces::{self, SUPERVISE, TIED, die_with_parent};
 use crate::sandbox::privileges::{self, AS, leave_machine};
 
@@ -26,6 +27,7 @@ mod moved;
 mod mutate;
 mod record;
 mod replay;
+mod server;
 mod setup;
 mod show;
 mod subjects;
@@ -33,7 +35,7 @@ mod test;
 
 /// The first arguments with which crashcheck re-executes itself. A program that embeds crashcheck must pass them to
 /// [`main`].
-pub const INNER: [&str; 5] = [SUPERVISE, TRACED, AS, WORK, TIED];
+pub const INNER: [&str; 6] = [SUPERVISE, TRACED, AS, WORK, TIED, SERVE];
 
 /// Printed when the command is run without arguments.
 const FIRST: &str = "\
@@ -175,6 +177,7 @@ fn inner() -> Option<ExitCode> {
         namespaces::SUPERVISE => namespaces::supervise(&rest),
         ptrace::TRACED => ptrace::traced(&rest),
         privileges::AS => privileges::step_down(&rest),
+        SERVE => served::serve(&rest),
         WORK => worker::serve(&rest).map(|()| 0),
         _ => return None,
     };

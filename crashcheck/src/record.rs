@@ -3,6 +3,7 @@
 pub mod fuse;
 pub mod power;
 pub mod ptrace;
+pub(crate) mod served;
 pub mod session;
 pub mod stacks;
 pub mod stalling;

@@ -2,6 +2,9 @@
 
 pub mod multi_dir;
 pub mod namespaces;
+pub(crate) mod network;
 pub mod pipes;
 pub mod privileges;
+pub(crate) mod server;
 pub mod temp_dirs;
+pub(crate) mod user_namespace;

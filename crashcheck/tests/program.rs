@@ -25,12 +25,15 @@ mod program {
     pub(crate) mod kills;
     pub(crate) mod mount;
     pub(crate) mod one_step;
+    pub(crate) mod ordinary_user;
     pub(crate) mod output_limits;
     pub(crate) mod ptrace;
     pub(crate) mod reports;
     pub(crate) mod roles;
     pub(crate) mod search;
+    pub(crate) mod servers;
     pub(crate) mod sparse_files;
+    pub(crate) mod stopped;
     pub(crate) mod subjects;
     pub(crate) mod unmapping;
     pub(crate) mod usage;
@@ -121,6 +124,8 @@ const CASES: &[(&str, fn())] = cases![
     one_step::matches_record_and_explore,
     one_step::failed_or_idle_command_does_not_pass,
     one_step::example_in_the_usage_finds_a_bug,
+    ordinary_user::keeps_their_ids_and_gains_no_capabilities,
+    ordinary_user::missing_user_namespaces_are_explained,
     output_limits::checker_that_does_not_read_times_out,
     output_limits::unsolicited_answer_is_rejected,
     output_limits::checker_output_is_bounded,
@@ -150,8 +155,18 @@ const CASES: &[(&str, fn())] = cases![
     search::random_stage_ends_without_new_states,
     search::resume_continues_the_search,
     search::incomplete_search_does_not_pass,
+    servers::finding_keeps_the_output,
+    servers::each_state_has_its_own_network,
+    servers::refusal_to_start_fails_the_state,
+    servers::server_that_does_not_start_is_reported,
+    servers::daemon_is_reported,
+    servers::ignored_sigterm_is_reported,
+    servers::hanging_client_is_reported,
+    servers::dying_server_is_reported,
     sparse_files::holes_take_no_memory,
     sparse_files::limit_counts_all_data,
+    stopped::time_limit_keeps_the_recording,
+    stopped::signal_keeps_the_recording,
     subjects::run_without_privileges,
     subjects::die_with_crashcheck,
     unmapping::concurrent_unmapping_is_recorded,

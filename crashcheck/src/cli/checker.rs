@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use anyhow::bail;
 use clap::Args;
 
+use super::server::ServerArgs;
 use crate::console::{Usage, names, values};
-use crate::explore::checker::{self, CheckerOptions};
+use crate::explore::checker::{self, CheckerOptions, Serving};
 use crate::explore::expect::Expect;
 use crate::sandbox::privileges::{self, Rights};
 use crate::trace::recording::Origin;
@@ -23,7 +24,7 @@ pub(super) struct CheckArgs {
     #[arg(long, value_name = "COMMAND")]
     pub(super) then: Option<String>,
     /// Start the checker once and send it every state
-    #[arg(long, requires = "check", conflicts_with_all = ["expect", "then"])]
+    #[arg(long, requires = "check", conflicts_with_all = ["expect", "then", "server"])]
     pub(super) persistent: bool,
     /// Run commands as this unprivileged user, who also owns the files of each state
     #[arg(long, value_name = "NAME", value_parser = Rights::of)]
@@ -31,12 +32,14 @@ pub(super) struct CheckArgs {
     /// Time limit for checking one state; a plain number is milliseconds
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = values::whole_millis)]
     pub(super) check_limit: u64,
+    #[command(flatten)]
+    pub(super) serving: ServerArgs,
 }
 
 impl CheckArgs {
     /// Whether the user chose a checker.
     pub(super) fn is_given(&self) -> bool {
-        self.check.is_some() || self.expect.is_some()
+        self.check.is_some() || self.expect.is_some() || self.serving.server.is_some()
     }
 }
 
@@ -51,6 +54,8 @@ pub(super) fn checker_options(args: &CheckArgs, origin: &Origin) -> anyhow::Resu
         (Some(Expect::Sqlite(path)), None) => checker::sqlite(path)?,
         (_, Some(text)) => words(text),
         (Some(Expect::Files), None) => Vec::new(),
+        // The server only has to start.
+        (None, None) if args.serving.server.is_some() => words("true"),
         (_, None) => bail!(Usage("a checker is needed: --check COMMAND, or --expect files".into())),
     };
     let confined = |words: Vec<String>| match words.is_empty() {
@@ -66,5 +71,6 @@ pub(super) fn checker_options(args: &CheckArgs, origin: &Origin) -> anyhow::Resu
         user: args.user,
         persistent: args.persistent,
         limit_millis: args.check_limit,
+        server: args.serving.options(args.user)?.map(Serving::new).transpose()?,
     })
 }

@@ -96,7 +96,7 @@ pub(super) struct SearchArgs {
     blocks: bool,
     /// Time budget, such as 90 or 10m, including the explanation of failures; spare time goes to random states
     #[arg(long, value_parser = budget)]
-    seconds: Option<Duration>,
+    pub(super) seconds: Option<Duration>,
     /// Budget in states; what the systematic search leaves over goes to random states
     #[arg(long)]
     states: Option<u64>,
@@ -104,7 +104,7 @@ pub(super) struct SearchArgs {
     #[arg(long)]
     fail_fast: bool,
     /// Also crash during recovery, for this many passing states that the checker modifies
-    #[arg(long, default_value_t = 0, value_name = "STATES", conflicts_with = "persistent")]
+    #[arg(long, default_value_t = 0, value_name = "STATES", conflicts_with_all = ["persistent", "server"])]
     nested: usize,
     /// Seed for the random states
     #[arg(long, default_value_t = 1)]
@@ -208,6 +208,7 @@ pub(super) fn print_report(
     write(args.junit.as_ref(), || report::junit(explored, compared.as_ref()))?;
     let mut machine = report::machine(explored, options);
     machine["ratchet"] = json!(compared);
+    super::server::report(explored, options, &mut machine)?;
     print_json(args.json, &machine)?;
     let mut counted = explored.classes.iter().filter(|class| !class.only_torn);
     let is_known = compared.is_some_and(|compared| counted.all(|class| compared.knows(class)));

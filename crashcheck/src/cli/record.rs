@@ -9,16 +9,19 @@ use anyhow::bail;
 use clap::Args;
 use serde_json::json;
 
+use super::server::{ERROR_LINES, ServerArgs, excerpt};
 use super::setup::{check_output_dirs, stop_flag};
 use crate::console::{Exit, Usage, complain, names, print_json, values};
 use crate::escape;
 use crate::explain::report;
 use crate::record::ptrace::{self, Stops};
+use crate::record::served::{Phase, Served};
 use crate::record::session::{self, End, Options, Recorded};
 use crate::record::trace_writer::Onward;
 use crate::sandbox::namespaces;
 use crate::sandbox::privileges::Rights;
-use crate::trace::recording::Recording;
+use crate::sandbox::server::ServerOptions;
+use crate::trace::recording::{Gap, Recording};
 use crate::trace::{file, location};
 
 pub(super) const RECORD_HELP: &str = "\
@@ -28,7 +31,12 @@ changes DIR instead, which is slower but needs only permission to trace a child.
 The command acknowledges a write as durable by printing `durable-ack TEXT` to stdout or stderr, or by looking up \
 DIR/.crashcheck/ack/TEXT. For --expect, it announces a write beforehand by printing `durable-begin TEXT`.
 Exit codes: 0 recorded; 1 recorded, but the command failed; 2 usage error; 3 recording is not possible here; 4 the \
-recording reached a limit or was interrupted, and was not written.";
+recording is incomplete. After --time-limit or a signal, what was recorded is written; after --limit, nothing is.";
+
+/// The default time limit for a server and its client.
+const SERVER_TIME: Duration = Duration::from_secs(60);
+/// The exit code of a command that was killed with SIGKILL.
+const KILLED: i32 = 128 + 9;
 
 #[derive(Args, Debug)]
 pub(super) struct RecordArgs {
@@ -40,6 +48,8 @@ pub(super) struct RecordArgs {
     /// Run the command as this unprivileged user
     #[arg(long, value_name = "NAME", value_parser = Rights::of)]
     user: Option<Rights>,
+    #[command(flatten)]
+    serving: ServerArgs,
     /// Print a JSON summary as the last line
     #[arg(long)]
     json: bool,
@@ -54,9 +64,10 @@ pub(super) struct WorkloadArgs {
     /// Size limit of the recording: DIR's initial data plus all writes, excluding holes; a plain number is MiB
     #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes)]
     limit: u64,
-    /// Time limit for the command; a plain number is seconds
+    /// Kill the command after this time, and keep what was recorded; a plain number is seconds. With --server the
+    /// default is 60
     #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
-    time_limit: Option<Duration>,
+    pub(super) time_limit: Option<Duration>,
     /// How to record: with a FUSE file system over DIR, or with ptrace alone
     #[arg(long, value_enum, default_value = "fuse")]
     by: Recorder,
@@ -112,48 +123,122 @@ fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
 pub(super) fn record(args: &RecordArgs) -> anyhow::Result<Exit> {
     args.workload.validate()?;
     check_output_dirs([Some(&args.output)])?;
-    if args.workload.by == Recorder::Fuse {
+    let server = args.serving.options(args.user)?;
+    if args.workload.by == Recorder::Fuse || server.is_some() {
         namespaces::enter()?;
     }
     let stop = stop_flag()?;
-    let Some(recording) = run(&args.workload, args.user, args.json, &stop)? else {
-        return Ok(Exit::NotMeasured);
+    let Recorded { recording, end } = match run(&args.workload, args.user, server.as_ref(), args.json, &stop)?
+    {
+        Ok(recorded) => recorded,
+        Err(exit) => return Ok(exit),
     };
     let bytes = file::write(&recording, &args.output)?;
-    for gap in &recording.gaps {
+    for gap in recording.gaps.iter().skip(usize::from(end != End::Ended)) {
         complain(&report::gap(gap))?;
     }
     let exit = recording.origin.exit;
     if !args.json {
         complain(&format!("{} to {}{}", recorded(&recording), escape::path(&args.output), ended(exit)))?;
     }
-    print_json(
-        args.json,
-        &json!({
-            "verdict": "RECORDED", "exit": exit, "steps": recording.trace.steps.len(),
-            "syncs": recording.syncs(), "acks": recording.acks().count(), "gaps": recording.gaps.len(),
-            "bytes": bytes, "file": names::text(args.output.as_os_str()),
-        }),
-    )?;
-    Ok(if exit == 0 { Exit::Pass } else { Exit::Finding })
+    let mut summary = json!({
+        "verdict": "RECORDED", "exit": exit, "steps": recording.trace.steps.len(),
+        "syncs": recording.syncs(), "acks": recording.acks().count(), "gaps": recording.gaps.len(),
+        "bytes": bytes, "file": names::text(args.output.as_os_str()),
+    });
+    if end != End::Ended {
+        summary["verdict"] = json!("NOT-MEASURED");
+        summary["reason"] = json!(recording.gaps[0].reason);
+    }
+    print_json(args.json, &summary)?;
+    Ok(match (end, exit) {
+        (End::Ended, 0) => Exit::Pass,
+        (End::Ended, _) => Exit::Finding,
+        _ => Exit::NotMeasured,
+    })
 }
 
-/// Records the command. If the recording is incomplete, prints why and returns `None`.
+/// Records the command, with its server if it has one. If the command was killed, the recording's first gap says so.
+/// If there is no usable recording, prints why and returns the exit code.
 pub(super) fn run(
     args: &WorkloadArgs,
     user: Option<Rights>,
+    server: Option<&ServerOptions>,
     json: bool,
     stop: &AtomicBool,
-) -> anyhow::Result<Option<Recording>> {
+) -> anyhow::Result<Result<Recorded, Exit>> {
     if args.by == Recorder::Ptrace && !ptrace::is_supported() {
         bail!("--by ptrace needs x86_64 or aarch64: use --by fuse");
     }
-    let _claim = location::claim(&session::directory(&args.dir)?)?;
-    let recorded = session::record(&options(args, user), stop)?;
-    let Some(why) = incomplete(&recorded, args) else { return Ok(Some(recorded.recording)) };
-    complain(&format!("NOT-MEASURED: {why}; nothing was written"))?;
-    print_json(json, &json!({ "verdict": "NOT-MEASURED", "reason": why }))?;
-    Ok(None)
+    let dir = session::directory(&args.dir)?;
+    let _claim = location::claim(&dir)?;
+    let mut options = options(args, user);
+    let mut served = None;
+    if let Some(server) = server {
+        let (run, command) = Served::new(server, &dir, &options.command)?;
+        (served, options.command) = (Some(run), command);
+        options.patience = options.patience.or(Some(SERVER_TIME));
+    }
+    let mut recorded = session::record(&options, stop)?;
+    if recorded.end == End::Full {
+        let most = args.limit as f64 / f64::from(1 << 20);
+        let why = format!("the recording reached its limit of {most} MiB: raise --limit, or record less");
+        complain(&format!("NOT-MEASURED: {why}; nothing was written"))?;
+        print_json(json, &json!({ "verdict": "NOT-MEASURED", "reason": why }))?;
+        return Ok(Err(Exit::NotMeasured));
+    }
+    if let Some(served) = served {
+        recorded.recording.origin.command = args.command.iter().map(|word| names::text(word)).collect();
+        if let Some(exit) = report_server(served, &recorded, json)? {
+            return Ok(Err(exit));
+        }
+    }
+    if recorded.end != End::Ended {
+        let reason = match (recorded.end, server) {
+            (End::TooLong, Some(_)) => "the run was killed at --time-limit: raise that limit, or write less",
+            (End::TooLong, None) => {
+                "the command was killed at --time-limit, so the rest of its work was not tested: raise that limit, \
+                 or use --server if it never exits"
+            }
+            _ => "the recording was interrupted, so the rest of the command's work was not tested",
+        };
+        complain(reason)?;
+        recorded.recording.origin.exit = KILLED;
+        recorded.recording.gaps.insert(0, Gap { path: String::new(), reason: reason.to_owned() });
+    }
+    Ok(Ok(recorded))
+}
+
+/// Prints what went wrong with a server or its client, if anything did. Returns an exit code if the recording is useless.
+fn report_server(served: Served, recorded: &Recorded, json: bool) -> anyhow::Result<Option<Exit>> {
+    let (phase, output) = served.finish()?;
+    let (why, exit) = match (&phase, recorded.end) {
+        (Phase::Starting, End::Interrupted) => {
+            ("interrupted before the server was ready", Some(Exit::NotMeasured))
+        }
+        (_, End::Interrupted) => return Ok(None),
+        (Phase::Failed(why), _) => (why.as_str(), Some(Exit::HarnessBroken)),
+        (Phase::Starting, End::TooLong) => {
+            ("the server did not start: it was not ready within --time-limit", Some(Exit::HarnessBroken))
+        }
+        (Phase::Writing, End::TooLong) => ("the client did not finish within --time-limit", None),
+        (Phase::Starting | Phase::Writing, _) => {
+            ("the process that runs the server and its client died", Some(Exit::HarnessBroken))
+        }
+        (Phase::Stopping, _) => {
+            ("the server or a process that it forked did not exit after SIGTERM, and was killed", None)
+        }
+        (Phase::Done, _) if recorded.recording.origin.exit != 0 => ("the client failed", None),
+        (Phase::Done, _) => return Ok(None),
+    };
+    let verdict = exit.map(|exit| if exit == Exit::NotMeasured { "NOT-MEASURED" } else { "HARNESS-BROKEN" });
+    let prefix = verdict.map_or(String::new(), |verdict| format!("{verdict}: "));
+    complain(&format!("{prefix}{}\n{}", escape::word(why), excerpt("server output", &output, ERROR_LINES)))?;
+    print_json(
+        json && exit.is_some(),
+        &json!({ "verdict": verdict, "reason": why, "server_output": output }),
+    )?;
+    Ok(exit)
 }
 
 /// A one-line summary of a recording.
@@ -168,19 +253,4 @@ pub(super) fn recorded(recording: &Recording) -> String {
 /// A note on the exit code, unless it is 0.
 pub(super) fn ended(exit: i32) -> String {
     if exit == 0 { String::new() } else { format!("; the command exited with code {exit}") }
-}
-
-/// Why a recording is incomplete, if it is.
-fn incomplete(recorded: &Recorded, args: &WorkloadArgs) -> Option<String> {
-    match recorded.end {
-        End::Ended => None,
-        End::Full => Some(format!(
-            "the recording reached its limit of {} MiB: raise --limit, or record less",
-            args.limit as f64 / f64::from(1 << 20)
-        )),
-        End::TooLong => Some(
-            "the command exceeded --time-limit and was killed: raise that limit, or record less".to_owned(),
-        ),
-        End::Interrupted => Some("interrupted, and the command was killed".to_owned()),
-    }
 }

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
 
 use anyhow::Context;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -14,16 +16,33 @@ use crate::sandbox::multi_dir::Part;
 use crate::sandbox::namespaces;
 use crate::trace::location;
 
-/// A flag that SIGINT, SIGTERM and SIGHUP set, so that a command can stop cleanly.
+/// Signals that arrive within this time count as one. `timeout`, for example, signals both its child and its group.
+const SAME_SIGNAL: Duration = Duration::from_millis(200);
+
+/// A flag that SIGINT, SIGTERM and SIGHUP set, so that a command can stop cleanly. This starts a thread.
 pub(super) fn stop_flag() -> anyhow::Result<Arc<AtomicBool>> {
-    let stop = Arc::new(AtomicBool::new(false));
+    let [stop, is_stopping] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         // A second signal terminates the process at once. The kernel then removes its mounts.
-        flag::register_conditional_default(signal, Arc::clone(&stop))
+        flag::register_conditional_default(signal, Arc::clone(&is_stopping))
             .and_then(|_| flag::register(signal, Arc::clone(&stop)))
             .context("handling signals")?;
     }
+    let watched = Arc::clone(&stop);
+    thread::Builder::new().name("signals".to_owned()).spawn(move || {
+        loop {
+            let was_set = watched.load(Ordering::Relaxed);
+            thread::sleep(SAME_SIGNAL);
+            is_stopping.store(was_set && watched.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
+    })?;
     Ok(stop)
+}
+
+/// Clears a [`stop_flag`], so that the next stage runs until another signal arrives.
+pub(super) fn resume(stop: &AtomicBool) {
+    thread::sleep(SAME_SIGNAL);
+    stop.store(false, Ordering::Relaxed);
 }
 
 /// Checks before any work is done that the directory of each output file exists.

@@ -4,6 +4,9 @@
 //! check is dropped if the command cannot be rerun even without a crash.
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread;
 use std::time::Duration;
 
 use clap::Args;
@@ -11,26 +14,30 @@ use clap::Args;
 use super::checker::{CheckArgs, checker_options};
 use super::explore::{SearchArgs, print_report, search};
 use super::record::{WorkloadArgs, ended, recorded, run};
-use super::setup::{check_output_dirs, guard, stop_flag};
+use super::setup::{check_output_dirs, guard, resume, stop_flag};
 use crate::campaign::explore;
 use crate::console::{Exit, complain, names};
 use crate::escape;
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
-use crate::record::session;
+use crate::record::session::{self, End};
 use crate::sandbox::{namespaces, privileges};
 use crate::trace::recording::{Origin, Recording};
 use crate::trace::{file, location};
 
 /// The default time budget.
 const TIME: Duration = Duration::from_secs(60);
+/// How long an unlimited recording may take before the user is told how to end it.
+const QUIET: Duration = Duration::from_secs(10);
 
 pub(super) const TEST_HELP: &str = "\
 Without --check or --expect, three things must hold after each crash: a file that was written under a temporary name \
 and renamed is complete; a line that the command wrote to a file and acknowledged (`durable-ack LINE` on stdout) is \
 still in a file; and the command succeeds when run again. See also `record --help` and `explore --help`.
+With --server and --ready, COMMAND is the server's client. The server is started for the recording and on each state, \
+where it must become ready and pass the check. After --time-limit or a signal, what was recorded is explored.
 Exit codes: 0 no state failed, or --ratchet lists every finding; 1 a finding; 2 usage error; 3 recording is not \
-possible here, or the checker fails without a crash; 4 too little was checked for a pass: the command failed or \
+possible here, or the checker fails without a crash; 4 too little was checked for a pass: the command failed, was killed or \
 changed nothing, or too few states were tried.";
 
 #[derive(Args, Debug)]
@@ -52,13 +59,16 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     check_output_dirs([args.output.as_ref()])?;
     // Report bad arguments before running anything.
     location::allow(&session::directory(&args.workload.dir)?)?;
-    if args.checker.is_given() {
-        checker_options(&args.checker, &Origin::default())?;
+    if args.checker.check.is_some() || args.checker.expect.is_some() {
+        let mut alone = args.checker.clone();
+        alone.serving.server = None;
+        checker_options(&alone, &Origin::default())?;
     }
     namespaces::enter()?;
     let stop = stop_flag()?;
-    let Some(recording) = run(&args.workload, args.checker.user, args.search.json, &stop)? else {
-        return Ok(Exit::NotMeasured);
+    let recording = match record(args, &stop)? {
+        Ok(recording) => recording,
+        Err(exit) => return Ok(exit),
     };
     complain(&format!("{}{}", recorded(&recording), ended(recording.origin.exit)))?;
     let mut held = None;
@@ -96,6 +106,29 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         "no --check: renamed files must be complete and acknowledged lines must survive; {asked}"
     ))?;
     print_report(&args.search, &explored, &options)
+}
+
+/// Records the workload. A signal ends only the recording, which is how a command that never exits is stopped.
+fn record(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Result<Recording, Exit>> {
+    let server = args.checker.serving.options(args.checker.user)?;
+    let is_bounded = server.is_some() || args.workload.time_limit.is_some();
+    let quiet = args.search.seconds.map_or(QUIET, |time| time.clamp(Duration::from_secs(1), QUIET));
+    let (recording, finished) = channel::<()>();
+    thread::Builder::new().name("reminder".to_owned()).spawn(move || {
+        if !is_bounded && finished.recv_timeout(quiet) == Err(RecvTimeoutError::Timeout) {
+            let _ = complain(
+                "still recording; --seconds limits only the search. If the command never exits, press Ctrl-C to \
+                 explore what was recorded, or use --time-limit or --server",
+            );
+        }
+    })?;
+    let recorded = run(&args.workload, args.checker.user, server.as_ref(), args.search.json, stop)?;
+    drop(recording);
+    if recorded.as_ref().is_ok_and(|recorded| recorded.end == End::Interrupted) {
+        resume(stop);
+        complain("exploring what was recorded; another signal stops that too")?;
+    }
+    Ok(recorded.map(|recorded| recorded.recording))
 }
 
 /// Uses the recorded command as the checker, in its original working directory.

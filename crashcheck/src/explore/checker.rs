@@ -28,8 +28,11 @@ use crate::trace::recording::Note;
 use crashcheck_console::names;
 
 mod forked;
+mod served;
 
 use forked::Forked;
+use served::Host;
+pub use served::Serving;
 
 /// How much of the end of stderr is kept.
 const TAIL: usize = 8192;
@@ -64,6 +67,8 @@ pub struct CheckerOptions {
     pub limit_millis: u64,
     /// The user that owns the states. The commands must already be [`confined`](privileges::confined) to that user.
     pub user: Option<Rights>,
+    /// The server that runs on each state while it is checked, if any. The checker must not be persistent.
+    pub server: Option<Serving>,
 }
 
 /// Splits a checker command into arguments, and wraps it in `sh -c` if it needs a shell. An argument equal to `given`,
@@ -138,6 +143,7 @@ pub struct Checker {
     acks: (MemoryFile, usize),
     process: Option<Process>,
     forked: Option<Forked>,
+    host: Option<Host>,
     /// How often the command was run.
     runs: u64,
 }
@@ -164,7 +170,8 @@ impl Checker {
     /// If there is no memory for its file.
     pub fn new(options: CheckerOptions, dir: &Path) -> anyhow::Result<Self> {
         let acks = (MemoryFile::new(&[])?, 0);
-        Ok(Self { options, dir: dir.to_owned(), acks, process: None, forked: None, runs: 0 })
+        let host = options.server.as_ref().map(|serving| Host::new(serving, dir)).transpose()?;
+        Ok(Self { options, dir: dir.to_owned(), acks, process: None, forked: None, host, runs: 0 })
     }
 
     /// Checks the mounted state. `acks` are the acknowledgements before the crash, `history` is the input of an oracle,
@@ -187,6 +194,14 @@ impl Checker {
         if self.options.persistent {
             return self.ask(acks, pending);
         }
+        let Some(mut host) = self.host.take() else { return self.run_all(acks, history) };
+        let outcome = host.around(pending, || self.run_all(acks, history));
+        self.host = Some(host);
+        outcome
+    }
+
+    /// Runs a one-shot checker, and then the second command.
+    fn run_all(&mut self, acks: &[String], history: &[Note]) -> anyhow::Result<Result<(), Reason>> {
         let first = match self.options.expect.clone() {
             None => self.run_own(Keep::Last(0))?.map(drop),
             Some(expect) => self.expected(&expect, !acks.is_empty(), history)?,
@@ -254,8 +269,8 @@ impl Checker {
     /// Runs the checker command: directly the first time, then through a fork server if possible.
     fn run_own(&mut self, keep: Keep) -> anyhow::Result<Result<String, Reason>> {
         self.runs += 1;
-        // A `--then` command is followed by killing all processes, which would include the fork server.
-        if self.runs == 2 && self.options.then.is_none() {
+        // After a `--then` command or a server, all processes are killed, which would include the fork server.
+        if self.runs == 2 && self.options.then.is_none() && self.options.server.is_none() {
             self.forked = Forked::start(self)?;
         }
         let limit = self.limit();
@@ -276,8 +291,10 @@ impl Checker {
             command.stdin(Stdio::null()).stdout(output_end).stderr(errors_end);
         })?;
         let ended = wait(&mut child, &mut streams, self.limit()).context("watching the checker")?;
-        // Leftover processes would disturb the next state.
-        namespaces::end_all_others();
+        // Leftover processes would disturb the next state. A server must outlive this command, and is killed later.
+        if self.options.server.is_none() {
+            namespaces::end_all_others();
+        }
         Ok(self.outcome(ended, streams))
     }
 

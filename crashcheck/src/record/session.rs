@@ -299,6 +299,8 @@ fn run(
         scope.spawn(|| pump(trace, &watched, &done));
         let ended = wait(options, trace, &running, stop);
         if !matches!(ended, Ok((End::Ended, _))) {
+            // Processes die one by one. What a survivor does after another's death is not part of the run.
+            trace.lock().freeze();
             // It may fork while it is being killed.
             for _ in 0..100 {
                 kill(options, &running);
@@ -344,7 +346,9 @@ fn wait(
     let started = Instant::now();
     loop {
         if let Some(code) = running.wait(Duration::from_millis(20))? {
-            let end = if trace.lock().is_full() { End::Full } else { End::Ended };
+            // A signal to the whole process group ends the command too.
+            let end = if stop.load(Ordering::Relaxed) { End::Interrupted } else { End::Ended };
+            let end = if trace.lock().is_full() { End::Full } else { end };
             return Ok((end, code));
         }
         if stop.load(Ordering::Relaxed) {

@@ -286,6 +286,12 @@ impl TraceWriter {
         self.recording.trace.steps.push(step);
     }
 
+    /// Ignores all further notes and steps.
+    pub(super) fn freeze(&mut self) {
+        self.stop_listening();
+        self.full = true;
+    }
+
     /// Ignores all further notes.
     pub(super) fn stop_listening(&mut self) {
         self.is_deaf = true;

@@ -21,6 +21,7 @@ use crate::record::ptrace::{Registers, Stops, TRACED};
 use crate::record::syscalls::{Calls, Change, Go};
 use crate::record::trace_writer::SharedTrace;
 use crate::sandbox::namespaces::{ProcessSet, Supervised, starter};
+use crate::sandbox::user_namespace;
 
 /// Starts a traced command and records its changes to `dir` in `trace`. `prepare` sets up its streams. With
 /// [`Stops::Syncs`] the command becomes PID 1 of a new PID namespace.
@@ -41,6 +42,9 @@ pub fn start(
     Supervised::by(threads.clone(), move || {
         if stops == Stops::Syncs {
             unshare(CloneFlags::CLONE_NEWPID).context("a process namespace")?;
+        }
+        if command.first().is_some_and(|program| user_namespace::is_helper(program)) {
+            user_namespace::pass_on()?;
         }
         let mut tracer = Tracer::start(stops, &command, prepare, threads, calls)?;
         let code = tracer.run()?;

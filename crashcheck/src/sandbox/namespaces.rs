@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -31,6 +31,7 @@ use serde::{Deserialize, Serialize};
 use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::privileges::{self, Rights};
 use crate::sandbox::temp_dirs::{TempDirs, at};
+use crate::sandbox::user_namespace;
 use crashcheck_console::names;
 
 /// The internal subcommand that runs a supervisor.
@@ -44,22 +45,12 @@ pub const TIED: &str = "__tied";
 /// # Errors
 /// If this process may not do that.
 pub fn enter() -> anyhow::Result<()> {
-    if !nix::unistd::geteuid().is_root() {
-        enter_as_user()?;
-    }
-    unshare(CloneFlags::CLONE_NEWNS)
-        .context("this needs a mount namespace of its own: run it as root, or allow user namespaces")?;
-    make_private()
-}
-
-/// Becomes root of a new user namespace.
-fn enter_as_user() -> anyhow::Result<()> {
-    let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
-    unshare(CloneFlags::CLONE_NEWUSER)
-        .context("this needs root, or user namespaces, which are disabled for this user")?;
-    fs::write("/proc/self/setgroups", "deny").context("/proc/self/setgroups")?;
-    fs::write("/proc/self/uid_map", format!("0 {uid} 1")).context("/proc/self/uid_map")?;
-    fs::write("/proc/self/gid_map", format!("0 {gid} 1")).context("/proc/self/gid_map")
+    let mounts = || {
+        unshare(CloneFlags::CLONE_NEWNS)
+            .context("this needs a mount namespace of its own, which takes CAP_SYS_ADMIN")?;
+        make_private()
+    };
+    if nix::unistd::geteuid().is_root() { mounts() } else { user_namespace::enter(mounts) }
 }
 
 /// Stops mounts from propagating out of this namespace.
@@ -174,6 +165,7 @@ impl Supervised {
         let first = processes.clone();
         // Both the namespace and the parent-death signal belong to the spawning thread.
         let program = Self::by(processes, move || {
+            user_namespace::pass_on()?;
             let spawn = || {
                 unshare(CloneFlags::CLONE_NEWPID)?;
                 let mut command = Command::new("/proc/self/exe");
@@ -211,8 +203,15 @@ impl Supervised {
 }
 
 /// The exit code of a status: its own, or 128 and the signal's number.
-fn code(status: ExitStatus) -> i32 {
+pub(crate) fn code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
+}
+
+/// Takes over a pipe or file that this process inherited for appending, so that its own children do not inherit it.
+pub(crate) fn inherited(fd: RawFd) -> io::Result<File> {
+    let file = File::options().append(true).open(format!("/proc/self/fd/{fd}"))?;
+    nix::unistd::close(fd)?;
+    Ok(file)
 }
 
 /// Makes this process die with its parent, which must be reading its stdout through a pipe.
@@ -280,6 +279,9 @@ pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
         std::env::set_current_dir(&cwd).with_context(|| Path::new(&cwd).display().to_string())?;
     }
     let (program, arguments) = command.split_first().context("no command")?;
+    if !user_namespace::is_helper(program) {
+        user_namespace::withhold()?;
+    }
     let acks = acks.as_ref().map(|acks| (privileges::ACKS, format!("/proc/1/fd/{}", acks.as_raw_fd())));
     let child = match Command::new(program).args(arguments).envs(acks).spawn() {
         Ok(child) => Pid::from_raw(child.id().cast_signed()),

@@ -22,6 +22,8 @@ use rustix::thread::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::sandbox::user_namespace;
+
 /// The internal subcommand that drops privileges and executes a command.
 pub const AS: &str = "__as";
 /// In place of an ID: keep the current one.
@@ -193,6 +195,7 @@ pub fn step_down(arguments: &[OsString]) -> anyhow::Result<i32> {
     } else {
         take_ids(uid, gid)?
     }
+    user_namespace::withhold()?;
     let e = command.exec();
     bail!("{}: {e}", Path::new(program).display())
 }

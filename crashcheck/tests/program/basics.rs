@@ -251,7 +251,7 @@ pub(crate) fn interrupt_leaves_nothing_behind() {
     });
     explore.wait().unwrap();
     fixture.leaves_nothing();
-    assert!(!fixture.path("no.trace").exists());
+    assert!(fixture.path("no.trace").exists(), "an interrupted recording is kept");
 }
 
 pub(crate) fn kill_leaves_nothing_behind() {

@@ -134,7 +134,7 @@ pub(crate) fn leaves_nothing_behind() {
         signal(&child, name);
         assert_eq!(child.wait().unwrap().code(), code);
         until("a process is left", || traces_of(fixture.home.path()).0 == 0);
-        assert!(!fixture.path("no.trace").exists());
+        assert_eq!(fixture.path("no.trace").exists(), name == "INT");
     }
     let ran = Fixture::new().record_with(&["--by", "ptrace", "--no-ptrace"], "publish");
     ran.ends(2).err_has("requires --by fuse");
