@@ -27,6 +27,10 @@ enum Kind {
     Lmdb,
     Leveldb,
     Rocksdb,
+    Postgres,
+    Redis,
+    Etcd,
+    Server,
     Pytest,
     NodeTest,
     GoTest,
@@ -53,7 +57,18 @@ impl Kind {
             package,
             command: "mkdir -p data && crashcheck test --dir data --check ./check.py -- ./workload.py data",
         };
+        let server = |(_, text), more: &[(&'static str, &'static str)]| Start {
+            files: [&[("crash-test", text)], more].concat(),
+            package: None,
+            command: "./crash-test",
+        };
         match self {
+            Self::Postgres => server(start!("servers/postgres"), &[]),
+            Self::Redis => server(start!("servers/redis"), &[]),
+            Self::Etcd => server(start!("servers/etcd"), &[]),
+            Self::Server => {
+                server(start!("servers/generic"), &[("example.py", start!("servers/example.py").1)])
+            }
             Self::Config => store(start!("stores/config.py"), None),
             Self::Log => store(start!("stores/log.py"), None),
             Self::Sqlite => store(start!("stores/sqlite.py"), None),
