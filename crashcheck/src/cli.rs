@@ -5,10 +5,12 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
+use crate::advice;
 use crate::block;
 use crate::block::command::BlockArgs;
 use crate::calibrate;
 use crate::calibrate::command::CalibrateArgs;
+use crate::campaign::power_loss;
 pub use crate::console::Exit;
 use crate::console::{self, EXIT_CODES, complain, escape};
 use crate::explore::worker::{self, WORK};
@@ -18,6 +20,7 @@ use crate::sandbox::namespaces::{self, SUPERVISE, TIED, die_with_parent};
 use crate::sandbox::privileges::{self, AS, leave_machine};
 
 mod checker;
+mod cluster;
 mod explore;
 mod fault;
 mod fuzz;
@@ -25,6 +28,7 @@ mod init;
 mod mount;
 mod moved;
 mod mutate;
+mod node;
 mod record;
 mod replay;
 mod server;
@@ -88,6 +92,12 @@ enum Command {
     /// Simulate power losses under a running program or cluster, restarting it after each
     #[command(after_help = mount::MOUNT_HELP)]
     Mount(mount::MountArgs),
+    /// Run nodes that lose power one at a time, under the control of your test harness
+    #[command(after_help = cluster::CLUSTER_HELP)]
+    Cluster(cluster::ClusterArgs),
+    /// Power a node of a running cluster on or off, or make its disk fail
+    #[command(after_help = node::NODE_HELP)]
+    Node(node::NodeArgs),
     /// Write one crash state of a recording to a directory
     #[command(after_help = EXIT_CODES)]
     Replay(replay::ReplayArgs),
@@ -112,6 +122,8 @@ enum Command {
     #[command(hide = true)]
     CalibrateControl,
     #[command(hide = true)]
+    ClusterNode,
+    #[command(hide = true)]
     BlockMounter,
     #[command(hide = true)]
     BlockServer {
@@ -135,6 +147,7 @@ pub fn main() -> ExitCode {
     if words.len() == 1 {
         return console::end(console::print(FIRST).map(|()| Exit::Usage));
     }
+    advice::set_subcommand(words[1].to_string_lossy().into_owned(), Cli::command);
     let cli: Cli = match console::parse(words, EXAMPLES) {
         Ok(cli) => cli,
         Err(exit) => return exit,
@@ -151,6 +164,9 @@ pub fn main() -> ExitCode {
         Command::MutateSyncs(args) => mutate::mutate(&args),
         Command::Fault(args) => fault::fault(&args),
         Command::Mount(args) => mount::mount(&args),
+        Command::Cluster(args) => cluster::cluster(&args),
+        Command::Node(args) => node::node(&args),
+        Command::ClusterNode => power_loss::node::serve().map(|()| Exit::Pass),
         Command::Replay(args) => replay::replay(&args),
         Command::Show(args) => show::show(&args),
         Command::Subjects(args) => subjects::subjects(&args),

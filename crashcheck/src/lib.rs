@@ -8,6 +8,7 @@
 //! `explore`, `explain` and `campaign`.
 #![deny(missing_docs)]
 
+mod advice;
 pub mod block;
 pub mod calibrate;
 mod campaign;

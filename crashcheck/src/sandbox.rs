@@ -1,5 +1,6 @@
 //! Isolation of the programs that crashcheck runs: namespaces, privileges, private temporary directories and bounded pipes.
 
+pub(crate) mod ipc;
 pub mod multi_dir;
 pub mod namespaces;
 pub(crate) mod network;

@@ -12,8 +12,10 @@ use libtest_mimic::{Arguments, Completion, Trial};
 mod common;
 
 mod program {
+    pub(crate) mod advice;
     pub(crate) mod basics;
     pub(crate) mod classes;
+    pub(crate) mod cluster;
     pub(crate) mod controls;
     pub(crate) mod escaping;
     pub(crate) mod fixture;
@@ -21,6 +23,7 @@ mod program {
     pub(crate) mod fuzz;
     pub(crate) mod hardening;
     pub(crate) mod interpreters;
+    pub(crate) mod ipc;
     pub(crate) mod isolation;
     pub(crate) mod kills;
     pub(crate) mod mount;
@@ -48,6 +51,7 @@ macro_rules! cases {
 
 /// A case that is missing here is reported as dead code.
 const CASES: &[(&str, fn())] = cases![
+    advice::names_only_options_of_the_subcommand,
     basics::rename_without_sync_is_found,
     basics::file_sync_alone_can_lose_the_rename,
     basics::rename_with_both_syncs_passes,
@@ -80,6 +84,15 @@ const CASES: &[(&str, fn())] = cases![
     classes::random_file_names_match_the_baseline,
     classes::finding_lists_the_profiles_of_its_state,
     classes::torn_sectors_are_reported_separately,
+    cluster::one_node_fails_while_another_runs,
+    cluster::nothing_is_acknowledged_after_the_cut,
+    cluster::seed_decides_what_is_lost,
+    cluster::disk_faults_affect_one_node,
+    cluster::nodes_join_network_namespaces,
+    cluster::bad_requests_are_refused,
+    cluster::stalled_clients_delay_nobody,
+    cluster::nothing_outlives_the_harness,
+    cluster::incomplete_run_does_not_pass,
     controls::correct_stores_pass,
     controls::repair_of_a_torn_state_is_explored,
     escaping::control_characters_never_reach_the_output,
@@ -106,6 +119,8 @@ const CASES: &[(&str, fn())] = cases![
     interpreters::call_sites_in_python,
     interpreters::call_sites_in_node,
     interpreters::fork_server_matches_a_fresh_process,
+    ipc::no_boot_or_state_finds_earlier_objects,
+    ipc::data_may_be_in_dev_shm,
     isolation::temporary_directories_are_private,
     isolation::mounts_in_temporary_directories_stay_visible,
     isolation::missing_overlay_is_reported,

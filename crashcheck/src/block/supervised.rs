@@ -39,6 +39,7 @@ pub fn run(
         dir: MOUNTED.into(),
         parts: Vec::new(),
         own_temp_dirs: false,
+        is_boot: false,
         cwd: Some(MOUNTED.to_owned()),
     };
     let prepare =

@@ -1,6 +1,6 @@
-//! A simulated machine that loses power repeatedly, for `crashcheck mount`.
+//! A simulated machine that loses power repeatedly, for `crashcheck mount` and each node of `crashcheck cluster`.
 //!
-//! Each boot is one recording of all processes and directories, so all nodes of a cluster fail at the same instant. The
+//! Each boot is one recording of all of the machine's processes and directories, which fail at the same instant. The
 //! next boot starts from an in-memory copy of the state that the checker saw, without the checker's changes but with
 //! any flipped bits. Acknowledgements carry over to all later boots.
 
@@ -13,7 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use serde::{Deserialize, Serialize};
 
+use crate::advice;
 use crate::campaign::explore::{self, Failure, Tally};
 use crate::console::{Missing, Usage};
 use crate::explain::classes::{self, Class};
@@ -40,8 +42,26 @@ use crashcheck_core::micro::tear_places;
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::Ino;
 
+pub(crate) mod cluster;
+pub(crate) mod control;
+pub(crate) mod node;
+pub(crate) mod protocol;
+
 /// The time budget for classifying a failure.
 const EXPLAINING: Duration = Duration::from_secs(60);
+
+/// Which unsynced changes a power loss drops.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Lose {
+    /// A subset that the seed selects
+    #[default]
+    Random,
+    /// All of them
+    All,
+    /// None, as if only the processes were killed
+    None,
+}
 
 /// What is run, and what a power loss does to it.
 #[derive(Debug)]
@@ -53,8 +73,7 @@ pub(crate) struct Options {
     pub(crate) after: Option<RangeInclusive<u32>>,
     pub(crate) seed: u64,
     pub(crate) profile: Profile,
-    /// Whether every unsynced change is lost.
-    pub(crate) lose_all: bool,
+    pub(crate) lose: Lose,
     /// Whether a sector may be torn inside.
     pub(crate) tears: bool,
     /// How many bits are flipped between two boots.
@@ -80,6 +99,8 @@ pub(crate) struct Machine<'m> {
     dir: PathBuf,
     stop: &'m AtomicBool,
     boots: u64,
+    /// The random choices of the current boot.
+    draw: Draw,
     /// The last boot.
     pub(crate) recording: Recording,
     micro: MicroTrace,
@@ -100,36 +121,68 @@ impl<'m> Machine<'m> {
         };
         let micro = MicroTrace::of(&recording, options.profile, Unit::Sector);
         let (loss, flipped) = Default::default();
-        Ok(Self { options, dir, stop, boots: 0, recording, micro, loss, flipped, has_hung: false })
+        Ok(Self {
+            options,
+            dir,
+            stop,
+            boots: 0,
+            draw: Draw(0),
+            recording,
+            micro,
+            loss,
+            flipped,
+            has_hung: false,
+        })
     }
 
     /// Runs the command until the power fails, at the latest when it exits. Returns its exit code, or 0 if it was
     /// killed.
     pub(crate) fn boot(&mut self) -> anyhow::Result<i32> {
         let options = self.options;
-        self.boots += 1;
-        let mut draw = Draw(mix(options.seed.into(), self.boots));
+        self.begin_boot();
         let after = options.after.as_ref().map(|range| {
-            u64::from(*range.start()) + draw.below((range.end() - range.start()) as usize + 1) as u64
+            u64::from(*range.start()) + self.draw.below((range.end() - range.start()) as usize + 1) as u64
         });
         let power = Arc::new(Power::new(Plan { after, ..options.plan.clone() }));
+        let disk = self.mount_disk()?;
+        let exit = self.run(&options.record, &power, &disk)?;
+        self.lose(options.lose);
+        self.has_hung = power.has_hung();
+        Ok(exit)
+    }
+
+    /// The first step of a boot. It is followed by `mount_disk`, `run` and `lose`.
+    fn begin_boot(&mut self) {
+        self.boots += 1;
+        self.draw = Draw(mix(self.options.seed.into(), self.boots));
+    }
+
+    /// Mounts a new file system with the state after the last power loss.
+    fn mount_disk(&mut self) -> anyhow::Result<File> {
+        let disk = namespaces::mount_states(&self.dir, self.options.user)?;
+        self.lay_out(&named(&disk)).inspect_err(|_| namespaces::unmount(&self.dir))?;
+        Ok(disk)
+    }
+
+    /// Records a command until all of its processes are gone, and unmounts the disk. Returns as [`boot`](Self::boot).
+    fn run(&mut self, how: &session::Options, power: &Arc<Power>, disk: &File) -> anyhow::Result<i32> {
         let before = [&self.recording.before[..], &self.recording.notes].concat();
         let carried: u64 = before.iter().map(|note| STEP + note.text().len() as u64).sum();
-        let limit = options.record.limit.saturating_sub(carried);
-        let how = session::Options { power: Some(Arc::clone(&power)), limit, ..options.record.clone() };
-        let disk = namespaces::mount_states(&self.dir, options.user)?;
-        let recorded = self
-            .lay_out(&named(&disk), &mut draw)
-            .and_then(|()| session::record_in(&how, self.dir.clone(), &disk, self.stop));
+        let limit = how.limit.saturating_sub(carried);
+        let how = session::Options { power: Some(Arc::clone(power)), limit, ..how.clone() };
+        let recorded = session::record_in(&how, self.dir.clone(), disk, self.stop);
         namespaces::unmount(&self.dir);
         self.check_interrupt()?;
         self.recording = Recording { before, ..whole(recorded?)? };
-        self.micro = MicroTrace::of(&self.recording, options.profile, Unit::Sector);
-        self.loss = self.draw_loss(&mut draw);
-        self.has_hung = power.has_hung();
         // A killed or failed command must not stop `explore` from reaching a verdict on the recording.
         let exit = std::mem::take(&mut self.recording.origin.exit);
         Ok(if power.has_failed() { 0 } else { exit })
+    }
+
+    /// Chooses the state that the last boot leaves on the disk.
+    fn lose(&mut self, lose: Lose) {
+        self.micro = MicroTrace::of(&self.recording, self.options.profile, Unit::Sector);
+        self.loss = self.draw_loss(lose);
     }
 
     fn check_interrupt(&self) -> anyhow::Result<()> {
@@ -139,29 +192,30 @@ impl<'m> Machine<'m> {
         Ok(())
     }
 
-    fn lay_out(&mut self, disk: &Path, draw: &mut Draw) -> anyhow::Result<()> {
+    fn lay_out(&mut self, disk: &Path) -> anyhow::Result<()> {
         let mut stage = StateDir::new(disk, self.recording.modes.clone())?.owned_by(self.options.user, false);
         let mut point = CrashPoint::at(&self.micro, self.loss.cut);
         let state = point.state(&self.loss);
         stage.show(&state).context("materializing the state after the power loss")?;
         if self.boots > 1 && self.options.flips > 0 {
-            self.flipped = flip(self.options, &state, disk, draw).context("flipping a bit")?;
+            self.flipped = flip(self.options, &state, disk, &mut self.draw).context("flipping a bit")?;
         }
         namespaces::resize(disk, self.options.disk)
     }
 
     /// Randomly loses few, half or all of the unsynced micro-operations, or of a suffix of them.
-    fn draw_loss(&self, draw: &mut Draw) -> Loss {
-        let cut = self.micro.steps.len();
+    fn draw_loss(&mut self, lose: Lose) -> Loss {
+        let (cut, draw) = (self.micro.steps.len(), &mut self.draw);
         let point = CrashPoint::at(&self.micro, cut);
         let free = point.free();
-        let (share, from) = match self.options.lose_all {
-            true => (256, 0),
-            false => ([8, 128, 256][draw.below(3)], draw.below(2) * draw.below(free.len() + 1)),
+        let (share, from) = match lose {
+            Lose::None => (0, 0),
+            Lose::All => (256, 0),
+            Lose::Random => ([8, 128, 256][draw.below(3)], draw.below(2) * draw.below(free.len() + 1)),
         };
         let lost = free[from..].iter().copied().filter(|_| draw.below(256) < share);
         let loss = point.losing(lost).expect("nothing durable needs what is in doubt");
-        if !self.options.tears {
+        if !self.options.tears || lose != Lose::Random {
             return loss;
         }
         // Tear the newest sector that would be kept, since everything that it depends on is present.
@@ -272,10 +326,11 @@ fn whole(Recorded { recording, end }: Recorded) -> Result<Recording, Missing> {
         (End::Ended, None) => return Ok(recording),
         (End::Ended, Some(gap)) => report::gap(gap),
         (End::Full, _) => {
-            "a boot reached the limit of a recording: raise --limit, or lower --after".to_owned()
+            let sooner = if advice::offers("--after") { "with --after" } else { "in the harness" };
+            format!("a boot reached the limit of a recording: raise --limit, or cut the power sooner {sooner}")
         }
         (End::TooLong, _) => {
-            "no power loss occurred within --time-limit: raise that limit, or lower --after".to_owned()
+            "no power loss occurred within --time-limit: raise that limit, or cut the power sooner with --after".to_owned()
         }
         (End::Interrupted, _) => "interrupted".to_owned(),
     }))

@@ -19,7 +19,7 @@ use super::checker::{CheckArgs, checker_options};
 use super::fault::errno;
 use super::record::{ended, recorded};
 use super::setup::{check_output_dirs, isolate};
-use crate::campaign::power_loss::{Finding, Machine, Options};
+use crate::campaign::power_loss::{Finding, Lose, Machine, Options};
 use crate::console::{Exit, Missing, Usage, print, print_json};
 use crate::escape;
 use crate::explain::classes::Class;
@@ -40,7 +40,7 @@ use crashcheck_core::profile::Profile;
 pub(super) const MOUNT_HELP: &str = "\
 The power fails after --after calls, on SIGUSR1, on a lookup of DIR/.crashcheck/power-loss, or when the command \
 exits. Its processes are killed, some unsynced changes are dropped, the checker runs (see `explore --help`), and the \
-command restarts on the result. For a cluster, give one DIR per node: all lose power at the same instant. No DIR is \
+command restarts on the result. With several DIRs, all lose power at the same instant; `cluster` fails them one at a time. No DIR is \
 modified: the command sees an in-memory copy at the same path.
 Exit codes: 0 nothing failed; 1 the checker or the command failed after a power loss; 2 usage error; 3 mounting is \
 not possible here, or the checker never passes; 4 the command failed on its first start or changed nothing, a limit \
@@ -201,7 +201,7 @@ fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
         after: args.after.clone(),
         seed: args.seed,
         profile: args.profile,
-        lose_all: args.lose_all,
+        lose: if args.lose_all { Lose::All } else { Lose::Random },
         tears: args.tears == 1,
         flips: args.flip,
         // Preallocated space uses memory but does not count against the recording's limit.
@@ -259,23 +259,20 @@ fn run(
             (summary.reason, summary.classes) = (Some(reason + more), classes);
         }
     }
+    let later = if args.after.is_some() { ", or raise --after" } else { "" };
     if summary.reason.is_some() {
         print(&report)?;
     } else if !has_changed {
-        bail!(Missing(
-            "the command changed nothing: name the directory that it writes to, or raise --after".into()
-        ));
+        bail!(Missing(format!("the command changed nothing: name the directory that it writes to{later}")));
     } else if is_to_fail() {
         bail!(Missing(
-            "the call given to --fail was never made: `crashcheck show` lists the calls of a recording"
+            "the call given to --fail was never made: keep a recording with -o, and `crashcheck show` lists its calls"
                 .into()
         ));
     } else if args.hang.is_some() && summary.hung == 0 {
-        bail!(Missing(
-            "the sync given to --hang was never made: name an earlier one, or raise --after".into()
-        ));
+        bail!(Missing(format!("the sync given to --hang was never made: name an earlier one{later}")));
     } else if args.flip > 0 && summary.flipped == 0 {
-        bail!(Missing("no later boot found data for --flip: raise --losses, or --after".into()));
+        bail!(Missing(format!("no later boot found data for --flip: raise --losses{later}")));
     }
     Ok(summary)
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 
+use crate::advice;
 use crate::console::Exit;
 pub use crate::console::count;
 use crate::escape;
@@ -82,7 +83,8 @@ pub fn unmeasured(explored: &Explored) -> Option<String> {
         path => format!("{path}: {}", gap.reason),
     });
     let stage = unfinished(&explored.stages).map(|stage| {
-        format!("the search did not finish the stage `{}`: raise --seconds or --states", stage.name())
+        let seconds = advice::with("--seconds", "--seconds or ");
+        format!("the search did not finish the stage `{}`: raise {seconds}--states", stage.name())
     });
     let short = explored.nested_short;
     let nested = (short > 0)
@@ -166,7 +168,10 @@ pub fn certificate(explored: &Explored, options: &Options) -> String {
         (*nested > 0)
             .then(|| format!("crashes within {nested} recoveries of the checker: {nested_states} states")),
         (*put_off > 0).then(|| format!("{put_off} skipped as similar to known failures")),
-        next.map(|next| format!("continue with --resume {next}")),
+        next.map(|next| match advice::offers("--resume") {
+            true => format!("continue with --resume {next}"),
+            false => format!("with a recording from -o, continue with `crashcheck explore --resume {next}`"),
+        }),
         (resume > 0).then(|| format!("the first {resume} states were left to an earlier run")),
         interrupted.then(|| "interrupted".to_owned()),
         (exit != 0).then(|| format!("the recorded command exited with code {exit}")),

@@ -119,6 +119,9 @@ impl Recorder {
 
     /// Counts a call, and returns the errno to inject if it is the chosen one.
     fn meet(&self, call: &str) -> Option<i32> {
+        if let Some(errno) = self.power.as_ref().and_then(|power| power.error(call)) {
+            return Some(errno);
+        }
         let fault = self.fault.as_ref().filter(|fault| fault.call == call)?;
         let nth = fault.met.fetch_add(1, Ordering::Relaxed) + 1;
         (fault.nth == nth).then_some(fault.errno)

@@ -2,15 +2,40 @@
 //!
 //! Once the power fails, no new change or sync starts; those in progress finish and are recorded. Later calls block
 //! until the program is killed, so that it cannot react to an error, unless the plan asks for EIO. A hanging sync has
-//! not started yet, and covers nothing if the power fails or its caller is killed.
+//! not started yet, and covers nothing if the power fails or its caller is killed. A [`DiskFault`] lasts
+//! until it is replaced.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use nix::libc::SIGKILL;
+use nix::libc::{EIO, ENOSPC, SIGKILL};
+use nix::sys::signal::{Signal, kill};
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+use crate::sandbox::namespaces::ProcessSet;
+
+/// How long the kernel may take to signal all processes of a PID namespace.
+const KILLING: Duration = Duration::from_secs(2);
+
+/// A lasting fault of the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum DiskFault {
+    /// The disk works
+    #[default]
+    None,
+    /// Every change and sync fails with EIO
+    Eio,
+    /// Every sync fails with EIO, and what it covered may be lost even if a later sync succeeds
+    SyncEio,
+    /// The disk has no free space
+    Full,
+    /// Every change and sync blocks
+    Hang,
+}
 
 /// When and how the power fails.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +55,10 @@ pub(crate) struct Plan {
 pub struct Power {
     plan: Plan,
     state: Mutex<State>,
-    killed: Condvar,
+    /// Notified when the program is killed or the disk fault changes.
+    changed: Condvar,
+    /// The program's live threads.
+    threads: OnceLock<ProcessSet>,
 }
 
 #[derive(Debug, Default)]
@@ -41,11 +69,20 @@ struct State {
     is_up: bool,
     failed: Option<Instant>,
     is_killed: bool,
+    disk: DiskFault,
+    /// How many calls failed or blocked because of a disk fault.
+    faulted: u64,
+}
+
+impl State {
+    fn is_hanging(&self) -> bool {
+        self.disk == DiskFault::Hang && !self.is_killed
+    }
 }
 
 impl Power {
     pub(crate) fn new(plan: Plan) -> Self {
-        Self { plan, state: Mutex::default(), killed: Condvar::new() }
+        Self { plan, state: Mutex::default(), changed: Condvar::new(), threads: OnceLock::new() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -57,8 +94,46 @@ impl Power {
         self.state().is_up = true;
     }
 
-    /// Lets a change or a sync begin, if there is power.
+    /// Connects the threads of the program, which must run in a PID namespace of its own.
+    pub(crate) fn supplies(&self, threads: &ProcessSet) {
+        self.threads.get_or_init(|| threads.clone());
+    }
+
+    /// Whether the program has a process besides its supervisor.
+    pub(crate) fn is_running(&self) -> bool {
+        self.threads.get().is_some_and(|threads| threads.lock().len() > 1)
+    }
+
+    /// Replaces the disk fault. The caller implements [`DiskFault::Full`] by shrinking the file system.
+    pub(crate) fn set_disk(&self, fault: DiskFault) {
+        self.state().disk = fault;
+        self.changed.notify_all();
+    }
+
+    /// The errno with which the disk fault fails a call, if it does.
+    pub(crate) fn error(&self, call: &str) -> Option<i32> {
+        let mut state = self.state();
+        let fails =
+            state.disk == DiskFault::Eio || (state.disk == DiskFault::SyncEio && call.ends_with("sync"));
+        state.faulted += u64::from(fails);
+        fails.then_some(EIO)
+    }
+
+    /// Counts an error of the backing file system, if it is out of space.
+    pub(crate) fn observe(&self, errno: Option<i32>) {
+        self.state().faulted += u64::from(errno == Some(ENOSPC));
+    }
+
+    /// How many calls failed or blocked because of a disk fault.
+    pub(crate) fn faulted(&self) -> u64 {
+        self.state().faulted
+    }
+
+    /// Lets a change or a sync begin, if there is power. Blocks while the disk hangs.
     pub(crate) fn admit(&self) -> io::Result<()> {
+        let mut state = self.state();
+        state.faulted += u64::from(state.is_hanging());
+        drop(self.changed.wait_while(state, |state| state.is_hanging()));
         if self.count() { Ok(()) } else { Err(self.fail()) }
     }
 
@@ -96,8 +171,32 @@ impl Power {
     pub(crate) fn fail(&self) -> io::Error {
         let mut state = self.state();
         state.failed.get_or_insert_with(Instant::now);
-        drop(self.killed.wait_while(state, |state| self.plan.eio.is_none() && !state.is_killed));
+        drop(self.changed.wait_while(state, |state| self.plan.eio.is_none() && !state.is_killed));
         Errno::IO.into()
+    }
+
+    /// Cuts the power, and kills the program at once.
+    pub(crate) fn cut(&self) {
+        self.state().failed.get_or_insert_with(Instant::now);
+        self.kill_together();
+    }
+
+    /// Kills PID 1 of the program's namespace, and waits until the kernel has signalled the other processes, which it
+    /// does in one pass. If they were killed one at a time, a survivor could mistake another's exit for success and
+    /// acknowledge it.
+    pub(crate) fn kill_together(&self) {
+        let Some(threads) = self.threads.get() else { return };
+        let ours = std::process::id().to_string();
+        let is_first = |tid: u32| field(&status(tid), "PPid") == Some(ours.as_str());
+        if let Some(first) = threads.lock().iter().find(|tid| is_first(tid.as_raw().cast_unsigned())) {
+            // It may have ended already.
+            let _ = kill(*first, Signal::SIGKILL);
+        }
+        let is_spared = || threads.lock().iter().any(|tid| !is_dying(tid.as_raw().cast_unsigned()));
+        let begun = Instant::now();
+        while is_spared() && begun.elapsed() < KILLING {
+            thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Polls the switch, and returns whether the program should be killed now.
@@ -112,7 +211,7 @@ impl Power {
     /// Unblocks the pending calls after the kill. The program cannot exit until they are answered.
     pub(crate) fn release(&self) {
         self.state().is_killed = true;
-        self.killed.notify_all();
+        self.changed.notify_all();
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -120,12 +219,18 @@ impl Power {
     }
 }
 
-/// Whether a thread has a pending SIGKILL.
+/// A thread's `/proc/TID/status`, which is empty if the thread is gone.
+fn status(tid: u32) -> String {
+    String::from_utf8_lossy(&fs::read(format!("/proc/{tid}/status")).unwrap_or_default()).into_owned()
+}
+
+fn field<'s>(status: &'s str, name: &str) -> Option<&'s str> {
+    status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(":\t"))
+}
+
+/// Whether a thread or its process has a pending SIGKILL.
 fn is_dying(tid: u32) -> bool {
-    let status = fs::read(format!("/proc/{tid}/status")).unwrap_or_default();
-    let pending = |line: &str| u128::from_str_radix(line.strip_prefix("SigPnd:\t")?, 16).ok();
-    String::from_utf8_lossy(&status)
-        .lines()
-        .find_map(pending)
-        .is_some_and(|set| set & (1 << (SIGKILL - 1)) != 0)
+    let status = status(tid);
+    let pending = |name| u128::from_str_radix(field(&status, name)?, 16).ok();
+    ["SigPnd", "ShdPnd"].into_iter().filter_map(pending).any(|set| set & (1 << (SIGKILL - 1)) != 0)
 }

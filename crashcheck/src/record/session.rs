@@ -21,6 +21,7 @@ use anyhow::{Context, bail};
 use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use crate::advice;
 use crate::record::fuse::{Fault, Recorder};
 use crate::record::power::Power;
 use crate::record::ptrace::{self, Stops};
@@ -205,6 +206,7 @@ fn on_file_system(
         dir: dir.to_owned(),
         parts: options.parts.clone(),
         own_temp_dirs: options.own_temp_dirs,
+        is_boot: options.power.is_some(),
         cwd: options.cwd.as_ref().map(|cwd| names::text(cwd.as_os_str())),
     };
     let arguments = how.of(&options.command)?;
@@ -257,12 +259,12 @@ pub(crate) fn mount(recorder: Recorder, dir: &Path, threads: usize) -> anyhow::R
 fn cannot_mount(dir: &Path, e: &io::Error) -> anyhow::Error {
     let fuse = Path::new("/dev/fuse");
     let why = if fuse.exists() {
-        "this user may lack permission to open /dev/fuse or to mount: run as root, or record with --by ptrace"
+        "this user may lack permission to open /dev/fuse or to mount: allow that (chmod 666 /dev/fuse), or run as root"
     } else {
-        "there is no /dev/fuse here: load the kernel's module `fuse`, give the device to the container, or \
-         record with --by ptrace"
+        "there is no /dev/fuse here: load the kernel's module `fuse`, or give the device to the container"
     };
-    anyhow::anyhow!("cannot mount a recording file system over {}: {e}; {why}", dir.display())
+    let instead = advice::with("--by", "; or record with --by ptrace");
+    anyhow::anyhow!("cannot mount a recording file system over {}: {e}; {why}{instead}", dir.display())
 }
 
 /// The recorder keeps a descriptor open for every file that it knows.
@@ -333,6 +335,7 @@ fn pump(trace: &SharedTrace, streams: &[io::PipeReader; 2], done: &AtomicBool) {
 }
 
 fn kill(options: &Options, running: &Supervised) {
+    options.power.iter().for_each(|power| power.kill_together());
     running.kill();
     options.power.iter().for_each(|power| power.release());
 }

@@ -14,6 +14,7 @@ use anyhow::Context;
 use nix::unistd::Pid;
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
+use crate::advice;
 use crate::record::power::Power;
 use crate::record::ptrace::Stops;
 use crate::record::trace_writer::SharedTrace;
@@ -122,7 +123,12 @@ impl Calls {
     /// Records a gap for a signal that could not be delivered.
     pub(super) fn lost(&self, signal: i32) {
         let instead = if self.stops == Stops::Syncs { "with --no-ptrace" } else { "without --by ptrace" };
-        self.miss(&format!("real-time signal {signal} was not passed on: record {instead}"));
+        let next = if advice::offers("--by") {
+            format!("record {instead}")
+        } else {
+            "run the program without it".into()
+        };
+        self.miss(&format!("real-time signal {signal} was not passed on: {next}"));
     }
 
     /// Records a gap that affects all files.

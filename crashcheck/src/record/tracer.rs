@@ -16,6 +16,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use rustix::process::{WaitOptions, WaitStatus};
 
+use crate::advice;
 use crate::record::power::Power;
 use crate::record::ptrace::{Registers, Stops, TRACED};
 use crate::record::syscalls::{Calls, Change, Go};
@@ -36,8 +37,9 @@ pub fn start(
     power: Option<Arc<Power>>,
     prepare: impl FnOnce(&mut Command) + Send + 'static,
 ) -> anyhow::Result<Supervised> {
-    let calls = Calls::new(trace, power, stops, dir)?;
     let (command, threads) = (command.to_vec(), ProcessSet::default());
+    power.iter().for_each(|power| power.supplies(&threads));
+    let calls = Calls::new(trace, power, stops, dir)?;
     // Only the thread that spawns a program can trace it.
     Supervised::by(threads.clone(), move || {
         if stops == Stops::Syncs {
@@ -50,10 +52,10 @@ pub fn start(
         let code = tracer.run()?;
         match stops {
             _ if tracer.is_met => {}
-            Stops::Syncs => tracer.calls.miss(
-                "the program may not be traced here, so sync and syncfs are not seen: record with --no-ptrace if it \
-                 uses neither",
-            ),
+            Stops::Syncs => tracer.calls.miss(&format!(
+                "the program may not be traced here, so sync and syncfs are not seen: allow ptrace{}",
+                advice::with("--no-ptrace", ", or record with --no-ptrace if it uses neither")
+            )),
             _ => bail!("ptrace is not permitted here: record it as root, or without --by ptrace"),
         }
         // Kill the processes that it left behind.

@@ -28,6 +28,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
+use crate::sandbox::ipc;
 use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::privileges::{self, Rights};
 use crate::sandbox::temp_dirs::{TempDirs, at};
@@ -273,6 +274,10 @@ pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     let acks = std::env::var_os(privileges::ACKS).and_then(|acks| File::open(acks).ok());
     become_first()?;
     let how: Supervision = serde_json::from_slice(how.as_encoded_bytes()).context("how to supervise")?;
+    if !how.own_temp_dirs {
+        // Only a boot depends on this.
+        ipc::isolate(!how.is_boot).or_else(|e| if how.is_boot { Err(e) } else { Ok(()) })?;
+    }
     let _places = how.own_temp_dirs.then(|| TempDirs::new(&how.dir, multi_dir::above(&how.parts)));
     multi_dir::show(&how.parts, &how.dir)?;
     if let Some(cwd) = how.cwd.as_deref().map(names::name) {
@@ -321,6 +326,8 @@ pub struct Supervision {
     pub parts: Vec<Part>,
     /// Whether the command gets private temporary directories.
     pub own_temp_dirs: bool,
+    /// Whether the command runs on a machine that was just powered on, and so finds no shared memory.
+    pub is_boot: bool,
     /// The working directory, as an encoded name, if not ours. The supervisor changes into it, because a forked child
     /// holds our FUSE descriptor until it executes, and must not access that file system.
     pub cwd: Option<String>,

@@ -14,8 +14,9 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, unshare};
 use rustix::fs::OFlags;
+
+use crate::sandbox::ipc;
 
 /// The directories that programs use regardless of `TMPDIR`.
 const USUAL: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
@@ -49,7 +50,7 @@ impl TempDirs {
     #[must_use]
     pub fn new(shown: &Path, more: Vec<PathBuf>) -> Self {
         // Best effort: few programs use System V IPC.
-        let _ = unshare(CloneFlags::CLONE_NEWIPC);
+        let _ = ipc::new_namespace();
         let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
         let wanted = USUAL.iter().map(PathBuf::from).chain(named).chain(shown.parent().map(Path::to_owned));
         let mut wanted: Vec<PathBuf> =
@@ -80,6 +81,7 @@ impl TempDirs {
     /// # Errors
     /// If an overlay cannot be remounted.
     pub fn renew(&mut self, shown: &Path) -> io::Result<()> {
+        ipc::renew();
         self.layers.iter_mut().try_for_each(|layer| layer.renew(shown))
     }
 }

@@ -206,7 +206,8 @@ impl Row {
         let why = |why: Option<String>| why.unwrap_or_else(|| "no reason was given".to_owned());
         let reason = match answer.verdict {
             Verdict::Pass | Verdict::Fail => None,
-            Verdict::NotMeasured => Some(why(answer.reason)),
+            // The advice is for options that `subjects` does not have.
+            Verdict::NotMeasured => why(answer.reason).split(": raise --").next().map(str::to_owned),
             Verdict::HarnessBroken => {
                 Some(format!("the checker fails on the complete state: {}", why(answer.broken)))
             }

@@ -19,6 +19,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent};
 use rustix::fs::{AtFlags, CWD, MemfdFlags, Mode, OFlags, linkat, memfd_create};
 use rustix::io::Errno;
 
+use crate::advice;
 use crate::trace::recording::Recording;
 use crashcheck_console::names;
 
@@ -130,14 +131,15 @@ pub fn choose(recording: &Recording, trace: &Path, at: Option<&Path>) -> anyhow:
 /// If it does not exist, or the system or this run needs its contents.
 pub fn allow(dir: &Path) -> anyhow::Result<()> {
     let shown = dir.display();
-    let real = fs::canonicalize(dir)
-        .with_context(|| format!("cannot mount states over {shown} (for a recording, use --at DIR)"))?;
+    let next = || {
+        let option = [advice::with("--dir", " with --dir"), advice::with("--at", " with --at DIR")].concat();
+        format!("cannot mount states over {shown}: name a directory of yours{option}")
+    };
+    let real = fs::canonicalize(dir).with_context(next)?;
     let is_shared = real.starts_with("/dev/shm") && real.components().count() > 3;
     let is_systems = real.components().count() < 3 || SYSTEM.iter().any(|system| real.starts_with(system));
     if (is_systems && !is_shared) || !dir.is_absolute() || !real.is_dir() {
-        bail!(
-            "cannot mount states over {shown}: name a directory of yours (--dir; for a recording, --at DIR)"
-        );
+        bail!(next());
     }
     let searched = SEARCHED.iter().filter_map(std::env::var_os);
     let searched: Vec<PathBuf> =

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::advice;
 use crate::sandbox::multi_dir::Part;
 use crashcheck_core::trace::{Ino, Op, Trace};
 
@@ -226,8 +227,9 @@ impl Recording {
             ));
         }
         let idle = || {
+            let next = if advice::offers("--dir") { "give --dir" } else { "record" };
             format!(
-                "the recorded command changed nothing in {}: give --dir the directory that it writes to",
+                "the recorded command changed nothing in {}: {next} the directory that it writes to",
                 self.origin.dir
             )
         };

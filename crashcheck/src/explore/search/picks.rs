@@ -177,6 +177,7 @@ fn sets(groups: &Rc<[Vec<u32>]>, count: usize, first: usize) -> Box<dyn Iterator
 }
 
 /// A seeded pseudo-random generator.
+#[derive(Debug)]
 pub(crate) struct Draw(pub(crate) u128);
 
 impl Draw {

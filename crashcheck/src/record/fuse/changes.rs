@@ -57,7 +57,7 @@ impl Recorder {
             Some(0) => &bytes[..bytes.len().div_ceil(2)],
             Some(errno) => return Err(io::Error::from_raw_os_error(errno)),
         };
-        let (mut done, mut error) = (0, None);
+        let (mut done, mut error) = (0, None::<io::Error>);
         while done < bytes.len() && error.is_none() {
             match file.write_at(&bytes[done..], offset + done as u64) {
                 Ok(0) => error = Some(Errno::IO.into()),
@@ -69,6 +69,7 @@ impl Recorder {
         if let Some(ino) = writer.ino(node.backing_ino).filter(|_| done > 0) {
             writer.note_write(who, ino, offset, &bytes[..done]);
         }
+        self.power.iter().zip(&error).for_each(|(power, e)| power.observe(e.raw_os_error()));
         match error {
             Some(error) if done == 0 => Err(error),
             _ => Ok(u32::try_from(done).expect("a request is short")),
@@ -94,7 +95,8 @@ impl Recorder {
         let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
         let (mut writer, who) = self.begin(req, "fallocate")?;
         let before = file.metadata()?.len();
-        rustix::fs::fallocate(file, mode, range.start, range.end - range.start)?;
+        rustix::fs::fallocate(file, mode, range.start, range.end - range.start)
+            .inspect_err(|e| self.power.iter().for_each(|power| power.observe(Some(e.raw_os_error()))))?;
         writer.allocated(who, node.backing_ino, range, mode, [before, file.metadata()?.len()]);
         Ok(())
     }
