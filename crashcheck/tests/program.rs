@@ -21,6 +21,7 @@ mod program {
     pub(crate) mod fixture;
     pub(crate) mod forged_recordings;
     pub(crate) mod fuzz;
+    pub(crate) mod go;
     pub(crate) mod hardening;
     pub(crate) mod interpreters;
     pub(crate) mod ipc;
@@ -104,6 +105,8 @@ const CASES: &[(&str, fn())] = cases![
     forged_recordings::second_recorder_is_refused,
     fuzz::finds_the_minimal_program,
     fuzz::broken_adapter_is_not_a_finding,
+    go::call_sites_in_every_kind_of_build,
+    go::call_sites_through_cgo,
     hardening::needed_directories_are_not_mounted_over,
     hardening::working_directory_is_not_interpreted,
     hardening::small_recording_takes_little_memory,

@@ -1,8 +1,8 @@
 //! Resolves call sites to functions and lines for reports.
 //!
-//! Debug information or symbols are used if the file is still the recorded one; otherwise a frame is shown as file and
-//! address. A stack is represented by its innermost frame outside system and standard libraries. Script frames were
-//! already resolved during recording.
+//! Debug information, symbols or Go's function table are used if the file is still the recorded one; otherwise a frame
+//! is shown as file and address. A stack is represented by its innermost frame outside system and standard libraries.
+//! Script frames were already resolved during recording.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
@@ -13,6 +13,7 @@ use addr2line::Loader;
 use object::Object;
 use object::read::ReadCache;
 
+use crate::record::stacks::go;
 use crate::trace::recording::{Frame, Module, Recording};
 
 /// File name prefixes of system libraries.
@@ -41,6 +42,7 @@ pub struct Symbols<'r> {
     recording: &'r Recording,
     /// Opened when they are first asked for.
     files: Vec<OnceCell<Option<Loader>>>,
+    go_tables: Vec<OnceCell<Option<go::Table>>>,
     known: RefCell<HashMap<Frame, Vec<Place>>>,
 }
 
@@ -49,6 +51,13 @@ pub struct Symbols<'r> {
 struct Place {
     text: String,
     is_own: bool,
+}
+
+impl From<go::Call> for Place {
+    fn from(go::Call { function, file, line, is_language }: go::Call) -> Self {
+        let file = file.rsplit('/').next().unwrap_or_default();
+        Self { text: format!("{function} ({file}:{line})"), is_own: !is_language }
+    }
 }
 
 impl std::fmt::Debug for Symbols<'_> {
@@ -62,7 +71,8 @@ impl<'r> Symbols<'r> {
     #[must_use]
     pub fn new(recording: &'r Recording) -> Self {
         let files = recording.modules.iter().map(|_| OnceCell::new()).collect();
-        Self { recording, files, known: RefCell::default() }
+        let go_tables = recording.modules.iter().map(|_| OnceCell::new()).collect();
+        Self { recording, files, go_tables, known: RefCell::default() }
     }
 
     /// The frame that best represents a step's call site, if that is known.
@@ -98,13 +108,22 @@ impl<'r> Symbols<'r> {
             let is_own = !is_installed || path.contains("-packages/");
             return vec![Place { text: format!("{function} ({file}{line})"), is_own }];
         }
+        let read =
+            || go::Table::read(&is_same(module).then(|| File::open(&module.path))?.ok()?, go::MOST_BYTES);
+        let go = self.go_tables[frame.module as usize].get_or_init(read).as_ref();
+        if let Some(calls) = go.and_then(|table| table.calls(frame.at)) {
+            return calls.into_iter().map(Place::from).collect();
+        }
         let is_system = SYSTEM_FILES.iter().any(|system| file.starts_with(system));
         let place = |function: Option<String>, source: &str, line: Option<String>| {
             let is_language = function.iter().any(|name| LANGUAGE.iter().any(|own| name.starts_with(own)))
                 || LANGUAGE_SOURCES.iter().any(|own| source.contains(own));
+            // For C code in a Go program, the Go caller is more useful than cgo's glue or a bare address.
+            let is_glue = go.is_some()
+                && (line.is_none() || function.as_ref().is_some_and(|name| name.starts_with("_cgo_")));
             let at = line.unwrap_or_else(|| format!("{file}+{:#x}", frame.at));
             let text = function.map_or_else(|| at.clone(), |name| format!("{name} ({at})"));
-            Place { text, is_own: !is_system && !is_language }
+            Place { text, is_own: !is_system && !is_language && !is_glue }
         };
         let load = || is_same(module).then(|| Loader::new(&module.path).ok()).flatten();
         let Some(loader) = self.files[frame.module as usize].get_or_init(load) else {

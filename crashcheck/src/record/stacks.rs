@@ -1,9 +1,9 @@
 //! Captures the call site of a system call: the stack of the thread that is blocked in it.
 //!
 //! `/proc/TID/syscall` gives the stack pointer and program counter. On x86-64 the stack is unwound with call frame
-//! information, or with frame pointers where that is missing; elsewhere only the innermost frame is kept. Frames are
-//! relative to their module, so sites are stable across runs, and script frames come first. This is best effort: a
-//! failure gives a shorter stack or none, never an error.
+//! information, Go's function table, or frame pointers where both are missing; elsewhere only the innermost frame is
+//! kept. Frames are relative to their module, so sites are stable across runs, and script frames come first. This is
+//! best effort: a failure gives a shorter stack or none, never an error.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use crate::trace::recording::{Frame, Module};
 
+pub(crate) mod go;
 mod interpreter;
 mod modules;
 mod process;

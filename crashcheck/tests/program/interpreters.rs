@@ -20,7 +20,7 @@ pub(crate) fn with(variable: &str, usual: &str, name: &str, source: &str) -> Opt
 
 /// Both recorders must report these call sites, in order.
 #[track_caller]
-fn has_places(fixture: &Fixture, command: &[&str], wanted: &[&str]) {
+pub(crate) fn has_places(fixture: &Fixture, command: &[&str], wanted: &[&str]) {
     for by in RECORDERS {
         fixture.clear_data();
         fixture.record_command(&by, command).ends(0);

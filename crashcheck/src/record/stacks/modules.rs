@@ -14,12 +14,15 @@ use object::read::elf::ElfFile64;
 use object::read::{ReadCache, ReadRef};
 use object::{Endianness, Object, ObjectSection, ObjectSegment, ObjectSymbol, SymbolKind};
 
+use super::go;
 use super::script::{self, Call};
 use crate::sandbox::temp_dirs::named;
 use crate::trace::recording::{Frame, Module};
 
 /// The limit on script functions, which a program can generate endlessly.
 const MOST_FUNCTIONS: usize = 1 << 14;
+/// The limit on the total size of Go function tables.
+const MOST_GO_BYTES: u64 = 2 * go::MOST_BYTES;
 
 /// The modules seen so far.
 #[derive(Debug)]
@@ -31,6 +34,8 @@ pub(super) struct Modules {
     known: HashMap<(u64, u64, u64), Option<Arc<Code>>>,
     /// The functions of scripts, by file and name.
     functions: HashMap<(String, String), u32>,
+    /// The total size of the Go function tables in `known`.
+    go_bytes: u64,
 }
 
 /// A file's code.
@@ -42,6 +47,8 @@ pub(super) struct Code {
     segments: Vec<(Range<u64>, u64)>,
     /// Its call frame information.
     pub(super) frames: ExplicitModuleSectionInfo<Arc<[u8]>>,
+    /// For a Go program, its function table.
+    pub(super) go: Option<go::Table>,
     /// For an interpreter, the symbols that describe its internals.
     pub(super) symbols: Vec<(String, u64)>,
 }
@@ -72,7 +79,7 @@ impl Code {
 
 impl Modules {
     pub(super) fn new(recorded: Vec<(PathBuf, File)>) -> Self {
-        Self { recorded, list: Vec::new(), known: HashMap::new(), functions: HashMap::new() }
+        Self { recorded, list: Vec::new(), known: HashMap::new(), functions: HashMap::new(), go_bytes: 0 }
     }
 
     /// A path to a recorded file that bypasses the FUSE mount, all of whose threads may be waiting for this unwind.
@@ -108,8 +115,10 @@ impl Modules {
             return known.clone();
         }
         let module = u32::try_from(self.list.len()).ok()?;
+        let go = go::Table::read(&file, MOST_GO_BYTES - self.go_bytes);
+        self.go_bytes += go.as_ref().map_or(0, go::Table::size);
         let cache = ReadCache::new(file);
-        let read = read(&cache, module);
+        let read = read(&cache, module, go);
         if let Some((_, id)) = &read {
             self.list.push(Module { path: path.to_owned(), id: id.clone(), len: meta.len(), function: None });
         }
@@ -120,16 +129,16 @@ impl Modules {
 }
 
 /// Reads a file's unwind information and build ID.
-fn read<'f>(file: impl ReadRef<'f>, module: u32) -> Option<(Code, Vec<u8>)> {
+fn read<'f>(file: impl ReadRef<'f>, module: u32, go: Option<go::Table>) -> Option<(Code, Vec<u8>)> {
     let elf = object::File::parse(file).ok()?;
     let segments = elf.segments().map(|segment| {
         let (offset, len) = segment.file_range();
-        (offset..offset + len, segment.address())
+        (offset..offset.saturating_add(len), segment.address())
     });
     let section = |name: &str| {
         let section = elf.section_by_name(name)?;
         let bytes: Arc<[u8]> = Arc::from(section.data().ok()?);
-        Some((section.address()..section.address() + bytes.len() as u64, bytes))
+        Some((section.address()..section.address().checked_add(bytes.len() as u64)?, bytes))
     };
     let (eh_frame_svma, eh_frame) = section(".eh_frame").unzip();
     let (eh_frame_hdr_svma, eh_frame_hdr) = section(".eh_frame_hdr").unzip();
@@ -141,7 +150,8 @@ fn read<'f>(file: impl ReadRef<'f>, module: u32) -> Option<(Code, Vec<u8>)> {
         ..ExplicitModuleSectionInfo::default()
     };
     let symbols = if let object::File::Elf64(elf) = &elf { symbols(elf) } else { None };
-    let code = Code { module, segments: segments.collect(), frames, symbols: symbols.unwrap_or_default() };
+    let code =
+        Code { module, segments: segments.collect(), frames, go, symbols: symbols.unwrap_or_default() };
     Some((code, elf.build_id().ok().flatten().unwrap_or_default().to_vec()))
 }
 

@@ -1,4 +1,4 @@
-//! Unwinds a native stack with framehop.
+//! Unwinds a native stack with framehop, and Go frames with the program's function table.
 //!
 //! `/proc` does not report the frame pointer of a blocked thread. Most functions do not need it, or have a callee that
 //! saved it. For the rest it is guessed: a stack slot followed by a return address, preferably from a call to that
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use framehop::x86_64::{CacheX86_64, UnwindRegsX86_64, UnwinderX86_64};
 use framehop::{FrameAddress, MayAllocateDuringUnwind, Unwinder};
 
+use super::go::Caller;
 use super::interpreter::Interpreter;
 use super::modules::{Code, Modules};
 use super::script::Memory;
@@ -106,21 +107,14 @@ impl Process {
         let mut regs = UnwindRegsX86_64::new(registers.pc, registers.sp, UNKNOWN);
         // Only x86-64 is unwound.
         while cfg!(target_arch = "x86_64") && frames.len() < MOST_FRAMES {
-            let mut read = |address| word(registers.sp, stack, address).ok_or(());
-            let mut next = regs;
-            let mut found = self.unwinder.unwind_frame(at, &mut next, &mut self.cache, &mut read);
-            if found.is_err()
-                && regs.bp() == UNKNOWN
-                && let Some(fp) =
-                    self.frame_pointer(at.address_for_lookup(), &regs, registers.sp, stack, memory)
-            {
-                regs.set_bp(fp);
-                next = regs;
-                found = self.unwinder.unwind_frame(at, &mut next, &mut self.cache, &mut read);
-            }
-            let Some(address) = found.ok().flatten().and_then(FrameAddress::from_return_address) else {
-                break;
+            let found = match self.go_caller(at.address_for_lookup()) {
+                Some(caller) => leave_go(caller, regs.sp(), |address| {
+                    word(registers.sp, stack, address).or_else(|| number(memory, address))
+                }),
+                None => self.leave_native(at, regs, registers.sp, stack, memory),
             };
+            let Some((back, next)) = found else { break };
+            let Some(address) = FrameAddress::from_return_address(back) else { break };
             let Some(frame) = self.frame(address.address_for_lookup()) else {
                 stray = Some(address.address());
                 break;
@@ -136,6 +130,32 @@ impl Process {
             (at, regs) = (address, next);
         }
         Walk { frames, returns, generated, stray }
+    }
+
+    /// Leaves a frame by its call frame information. Returns the return address and the caller's registers.
+    fn leave_native(
+        &mut self,
+        at: FrameAddress,
+        mut regs: UnwindRegsX86_64,
+        sp: u64,
+        stack: &[u8],
+        memory: &File,
+    ) -> Option<(u64, UnwindRegsX86_64)> {
+        let mut read = |address| word(sp, stack, address).ok_or(());
+        let mut next = regs;
+        let mut found = self.unwinder.unwind_frame(at, &mut next, &mut self.cache, &mut read);
+        if found.is_err() && regs.bp() == UNKNOWN {
+            regs.set_bp(self.frame_pointer(at.address_for_lookup(), &regs, sp, stack, memory)?);
+            next = regs;
+            found = self.unwinder.unwind_frame(at, &mut next, &mut self.cache, &mut read);
+        }
+        Some((found.ok()??, next))
+    }
+
+    /// How to leave the frame at an address, if that is in Go code.
+    fn go_caller(&self, address: u64) -> Option<Caller> {
+        let Mapped { code, bias, .. } = self.mapped(address)?;
+        code.as_ref()?.go.as_ref()?.caller(address.wrapping_sub(*bias))
     }
 
     /// The frame of an address; `None` if there is no code.
@@ -190,6 +210,22 @@ impl Process {
         }
         best.map(|(_, at)| at)
     }
+}
+
+/// Leaves a Go frame. Returns the return address and the caller's registers.
+fn leave_go(caller: Caller, sp: u64, read: impl Fn(u64) -> Option<u64>) -> Option<(u64, UnwindRegsX86_64)> {
+    let slot = match caller {
+        Caller::Above(depth) => sp.checked_add(depth)?,
+        Caller::OnGoroutine(depth) => {
+            // Before it calls C, the runtime saves how much of the goroutine's stack is in use, and the goroutine,
+            // whose second word is the top of that stack.
+            let (used, goroutine) = (read(sp)?, read(sp.checked_add(8)?)?);
+            read(goroutine.checked_add(8)?)?.checked_sub(used)?.checked_add(depth)?
+        }
+        Caller::Unknown => return None,
+    };
+    let back = read(slot)?;
+    Some((back, UnwindRegsX86_64::new(back, slot.checked_add(8)?, UNKNOWN)))
 }
 
 /// How well a stack slot fits as a function's saved frame pointer, best first.
