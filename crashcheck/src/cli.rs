@@ -13,7 +13,7 @@ use crate::calibrate::command::CalibrateArgs;
 use crate::campaign::power_loss;
 pub use crate::console::Exit;
 use crate::console::{self, EXIT_CODES, complain, escape};
-use crate::explore::worker::{self, WORK};
+use crate::explore::worker::{self, WORK, corruption};
 use crate::record::ptrace::{self, TRACED};
 use crate::record::served::{self, SERVE};
 use crate::sandbox::namespaces::{self, SUPERVISE, TIED, die_with_parent};
@@ -21,6 +21,7 @@ use crate::sandbox::privileges::{self, AS, leave_machine};
 
 mod checker;
 mod cluster;
+mod corrupt;
 mod explore;
 mod fault;
 mod fuzz;
@@ -89,6 +90,9 @@ enum Command {
     /// Run a program repeatedly, injecting an error into one system call each time
     #[command(after_help = fault::FAULT_HELP)]
     Fault(fault::FaultArgs),
+    /// Corrupt each file in turn, and report whether the program notices or returns wrong data
+    #[command(after_help = corrupt::CORRUPT_HELP)]
+    Corrupt(corrupt::CorruptArgs),
     /// Simulate power losses under a running program or cluster, restarting it after each
     #[command(after_help = mount::MOUNT_HELP)]
     Mount(mount::MountArgs),
@@ -163,6 +167,7 @@ pub fn main() -> ExitCode {
         Command::Fuzz(args) => fuzz::fuzz(&args),
         Command::MutateSyncs(args) => mutate::mutate(&args),
         Command::Fault(args) => fault::fault(&args),
+        Command::Corrupt(args) => corrupt::corrupt(&args),
         Command::Mount(args) => mount::mount(&args),
         Command::Cluster(args) => cluster::cluster(&args),
         Command::Node(args) => node::node(&args),
@@ -194,6 +199,9 @@ fn inner() -> Option<ExitCode> {
         ptrace::TRACED => ptrace::traced(&rest),
         privileges::AS => privileges::step_down(&rest),
         SERVE => served::serve(&rest),
+        WORK if rest.first().is_some_and(|kind| kind == corruption::CORRUPT) => {
+            corruption::serve(&rest[1..]).map(|()| 0)
+        }
         WORK => worker::serve(&rest).map(|()| 0),
         _ => return None,
     };

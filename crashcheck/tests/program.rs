@@ -17,6 +17,7 @@ mod program {
     pub(crate) mod classes;
     pub(crate) mod cluster;
     pub(crate) mod controls;
+    pub(crate) mod corruption;
     pub(crate) mod escaping;
     pub(crate) mod fixture;
     pub(crate) mod forged_recordings;
@@ -96,6 +97,12 @@ const CASES: &[(&str, fn())] = cases![
     cluster::incomplete_run_does_not_pass,
     controls::correct_stores_pass,
     controls::repair_of_a_torn_state_is_explored,
+    corruption::checksums_pass_and_their_absence_is_found,
+    corruption::case_is_written_to_a_directory,
+    corruption::crashes_and_hangs_are_not_refusals,
+    corruption::finding_must_repeat_between_right_controls,
+    corruption::server_that_exits_refuses_and_one_that_is_killed_crashes,
+    corruption::unsuitable_command_is_an_error,
     escaping::control_characters_never_reach_the_output,
     forged_recordings::replaced_directory_is_untouched,
     forged_recordings::foreign_recording_needs_at,

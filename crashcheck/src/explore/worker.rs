@@ -31,6 +31,8 @@ use crate::trace::file;
 use crate::trace::recording::{Note, Recording};
 use crate::trace::state_dir::StateDir;
 
+pub(crate) mod corruption;
+
 /// The internal subcommand that runs a worker.
 pub const WORK: &str = "__work";
 
