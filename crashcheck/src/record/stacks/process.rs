@@ -108,7 +108,7 @@ impl Process {
         // Only x86-64 is unwound.
         while cfg!(target_arch = "x86_64") && frames.len() < MOST_FRAMES {
             let found = match self.go_caller(at.address_for_lookup()) {
-                Some(caller) => leave_go(caller, regs.sp(), |address| {
+                Some(caller) => self.leave_go(caller, regs.sp(), |address| {
                     word(registers.sp, stack, address).or_else(|| number(memory, address))
                 }),
                 None => self.leave_native(at, regs, registers.sp, stack, memory),
@@ -150,6 +150,31 @@ impl Process {
             found = self.unwinder.unwind_frame(at, &mut next, &mut self.cache, &mut read);
         }
         Some((found.ok()??, next))
+    }
+
+    /// Leaves a Go frame. Returns the return address and the caller's registers.
+    fn leave_go(
+        &self,
+        caller: Caller,
+        sp: u64,
+        read: impl Fn(u64) -> Option<u64>,
+    ) -> Option<(u64, UnwindRegsX86_64)> {
+        let leave = |sp: u64, depth: u64| {
+            let slot = sp.checked_add(depth)?;
+            let back = read(slot)?;
+            Some((back, UnwindRegsX86_64::new(back, slot.checked_add(8)?, UNKNOWN)))
+        };
+        match caller {
+            Caller::Above(depth) => leave(sp, depth),
+            // Before it calls C, the runtime saves how much of the goroutine's stack is in use, and then the goroutine,
+            // whose second word is the top of that stack. Older runtimes save them 40 bytes further up.
+            Caller::OnGoroutine(depth) => [0, 40].into_iter().find_map(|saved| {
+                let (used, goroutine) = (read(sp.checked_add(saved)?)?, read(sp.checked_add(saved + 8)?)?);
+                let found = leave(read(goroutine.checked_add(8)?)?.checked_sub(used)?, depth)?;
+                self.go_caller(found.0).map(|_| found)
+            }),
+            Caller::Unknown => None,
+        }
     }
 
     /// How to leave the frame at an address, if that is in Go code.
@@ -210,22 +235,6 @@ impl Process {
         }
         best.map(|(_, at)| at)
     }
-}
-
-/// Leaves a Go frame. Returns the return address and the caller's registers.
-fn leave_go(caller: Caller, sp: u64, read: impl Fn(u64) -> Option<u64>) -> Option<(u64, UnwindRegsX86_64)> {
-    let slot = match caller {
-        Caller::Above(depth) => sp.checked_add(depth)?,
-        Caller::OnGoroutine(depth) => {
-            // Before it calls C, the runtime saves how much of the goroutine's stack is in use, and the goroutine,
-            // whose second word is the top of that stack.
-            let (used, goroutine) = (read(sp)?, read(sp.checked_add(8)?)?);
-            read(goroutine.checked_add(8)?)?.checked_sub(used)?.checked_add(depth)?
-        }
-        Caller::Unknown => return None,
-    };
-    let back = read(slot)?;
-    Some((back, UnwindRegsX86_64::new(back, slot.checked_add(8)?, UNKNOWN)))
 }
 
 /// How well a stack slot fits as a function's saved frame pointer, best first.
