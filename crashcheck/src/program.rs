@@ -12,7 +12,7 @@ pub use crate::sandbox::{
     multi_dir as parts, namespaces as sandbox, pipes as stream, privileges as rights, temp_dirs,
 };
 pub use crate::trace::{
-    crash_states, file, location as place, recording, sparse as holes, state_dir as present,
+    crash_states, file, location as place, metadata, recording, sparse as holes, state_dir as present,
 };
 
 /// Recording through ptrace.

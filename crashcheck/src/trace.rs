@@ -4,6 +4,7 @@ pub mod crash_states;
 pub(crate) mod encoding;
 pub mod file;
 pub mod location;
+pub mod metadata;
 pub mod recording;
 pub mod sparse;
 pub mod state_dir;

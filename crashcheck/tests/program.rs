@@ -28,6 +28,7 @@ mod program {
     pub(crate) mod ipc;
     pub(crate) mod isolation;
     pub(crate) mod kills;
+    pub(crate) mod metadata;
     pub(crate) mod mount;
     pub(crate) mod one_step;
     pub(crate) mod ordinary_user;
@@ -136,6 +137,11 @@ const CASES: &[(&str, fn())] = cases![
     isolation::missing_overlay_is_reported,
     kills::kill_at_any_moment_leaves_nothing_behind,
     kills::orphan_does_not_ask_to_be_traced,
+    metadata::states_have_what_the_program_saw,
+    metadata::changes_apply_from_their_crash_point,
+    metadata::boots_have_what_the_program_saw,
+    metadata::checker_cannot_change_later_states,
+    metadata::forged_recording_grants_nothing,
     mount::finds_only_the_injected_bug,
     mount::restarts_on_the_crash_state,
     mount::checks_acknowledgements_of_earlier_boots,

@@ -65,7 +65,7 @@ fn findings(recording: &Recording) -> anyhow::Result<usize> {
     let mut point = CrashPoint::at(&micro, micro.steps.len());
     let loss = point.losing(point.free()).context("what is not synced can be lost")?;
     namespaces::mount_states(Path::new(MOUNTED), None)?;
-    StateDir::new(Path::new(MOUNTED), recording.modes.clone())?.show(&point.state(&loss))?;
+    StateDir::new(Path::new(MOUNTED), recording)?.show(&point.state(&loss))?;
     let all = programs(1).into_iter().enumerate();
     Ok(all.filter_map(|program| judge(&program, observed(program.0), Profile::PosixStrict)).count())
 }

@@ -27,12 +27,13 @@ use crate::explore::worker::WorkerPool;
 use crate::record::power::{Plan, Power};
 use crate::record::session::{self, End, Recorded};
 use crate::record::trace_writer::STEP;
-use crate::sandbox::multi_dir::Part;
+use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::namespaces;
 use crate::sandbox::privileges::Rights;
 use crate::sandbox::temp_dirs::named;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State, Torn};
 use crate::trace::file;
+use crate::trace::metadata::Metadata;
 use crate::trace::recording::Recording;
 use crate::trace::state_dir::StateDir;
 use crashcheck_console::names;
@@ -193,7 +194,7 @@ impl<'m> Machine<'m> {
     }
 
     fn lay_out(&mut self, disk: &Path) -> anyhow::Result<()> {
-        let mut stage = StateDir::new(disk, self.recording.modes.clone())?.owned_by(self.options.user, false);
+        let mut stage = StateDir::new(disk, &self.recording)?.owned_by(self.options.user, false);
         let mut point = CrashPoint::at(&self.micro, self.loss.cut);
         let state = point.state(&self.loss);
         stage.show(&state).context("materializing the state after the power loss")?;
@@ -295,6 +296,8 @@ fn read_parts(parts: &[Part], mut limit: u64) -> anyhow::Result<Recording> {
         all.trace.inos.extend(trace.inos.into_iter().map(|(path, ino)| (moved(path), number(ino))));
         all.modes.extend(modes.into_iter().map(|(ino, mode)| (number(ino), mode)));
     }
+    all.metadata = Metadata::read(&all.trace, &multi_dir::top(parts).unwrap_or_else(|| "/".into()))?;
+    all.origin.here = true;
     Ok(all)
 }
 

@@ -49,7 +49,7 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
     };
     let mut point = CrashPoint::at(&micro, loss.cut);
     std::fs::create_dir(&args.into).with_context(|| args.into.display().to_string())?;
-    let mut stage = StateDir::new(&args.into, recording.modes.clone())?;
+    let mut stage = StateDir::new(&args.into, &recording)?;
     stage.show(&point.state(&loss)).with_context(|| args.into.display().to_string())?;
     let seen =
         format!("{} of {} acknowledgements", recording.acks_before(loss.cut), recording.acks().count());

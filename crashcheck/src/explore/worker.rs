@@ -87,7 +87,7 @@ struct Worker<'w> {
     recording: &'w Recording,
     /// All acknowledgements, from before the recording too.
     acks: Vec<String>,
-    stage: StateDir,
+    stage: StateDir<'w>,
     checker: Checker,
     /// The temporary directories to reset after each state.
     places: Option<TempDirs>,
@@ -121,7 +121,8 @@ impl<'w> Worker<'w> {
             options,
             recording,
             acks: acks.map(str::to_owned).collect(),
-            stage: StateDir::new(Path::new("."), recording.modes.clone())?.owned_by(user, persistent),
+            // Unlike `.`, this path needs no permission on the directory itself.
+            stage: StateDir::new(Path::new("/proc/self/cwd"), recording)?.owned_by(user, persistent),
             checker: Checker::new(options.checker.clone(), dir)?,
             // A persistent checker may keep files there.
             places: (!persistent).then_some(places),

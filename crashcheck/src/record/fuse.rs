@@ -6,7 +6,7 @@
 //! - The kernel sends an `O_DSYNC` write as a write followed by a sync. It implements `copy_file_range` and locks
 //!   itself.
 //! - A lookup in `.crashcheck/ack` is an acknowledgement, and one of `.crashcheck/power-loss` cuts the [`Power`].
-//! - Special files, owners, times and extended attributes are passed through without being recorded.
+//! - Metadata is read back after each change. Special files are passed through without being recorded.
 //! - `sync` and `syncfs` never reach FUSE; ptrace catches them.
 
 use std::ffi::OsStr;
@@ -288,11 +288,7 @@ impl Filesystem for Recorder {
             if let Some(len) = size {
                 self.set_len(req, &node, len)?;
             }
-            node.set(mode, uid, gid)?;
-            if let Some(mode) = mode {
-                self.trace.lock().set_mode(node.backing_ino, mode);
-            }
-            set_times(&node, atime, mtime)?;
+            self.alter(&node, || node.set(mode, uid, gid).and_then(|()| set_times(&node, atime, mtime)))?;
             self.get_attr(ino)
         };
         answer!(reply, set(), attr => reply.attr(&TTL, &attr));
@@ -462,8 +458,10 @@ impl Filesystem for Recorder {
         reply: ReplyEmpty,
     ) {
         let flags = rustix::fs::XattrFlags::from_bits_retain(flags.cast_unsigned());
-        let set = || Ok(rustix::fs::setxattr(self.nodes.get(ino)?.proc_path(), name, value, flags)?);
-        answer!(reply, set(), _done => reply.ok());
+        let set = |node: Arc<Node>| {
+            self.alter(&node, || Ok(rustix::fs::setxattr(node.proc_path(), name, value, flags)?))
+        };
+        answer!(reply, self.nodes.get(ino).and_then(set), _done => reply.ok());
     }
 
     fn getxattr(&self, _req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -475,8 +473,9 @@ impl Filesystem for Recorder {
     }
 
     fn removexattr(&self, _req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let remove = || Ok(rustix::fs::removexattr(self.nodes.get(ino)?.proc_path(), name)?);
-        answer!(reply, remove(), _done => reply.ok());
+        let remove =
+            |node: Arc<Node>| self.alter(&node, || Ok(rustix::fs::removexattr(node.proc_path(), name)?));
+        answer!(reply, self.nodes.get(ino).and_then(remove), _done => reply.ok());
     }
 
     fn create(

@@ -32,7 +32,9 @@ macro_rules! numbers {
 pub const SEEN: &[i64] = numbers!(
     SYS_openat SYS_openat2 SYS_write SYS_pwrite64 SYS_writev SYS_pwritev SYS_pwritev2
     SYS_sendfile SYS_splice SYS_copy_file_range SYS_ftruncate SYS_truncate SYS_fallocate
-    SYS_mkdirat SYS_mknodat SYS_unlinkat SYS_linkat SYS_symlinkat SYS_renameat2 SYS_renameat SYS_fchmod SYS_fchmodat
+    SYS_mkdirat SYS_mknodat SYS_unlinkat SYS_linkat SYS_symlinkat SYS_renameat2 SYS_renameat
+    SYS_fchmod SYS_fchmodat SYS_fchown SYS_fchownat SYS_utimensat
+    SYS_setxattr SYS_lsetxattr SYS_fsetxattr SYS_removexattr SYS_lremovexattr SYS_fremovexattr
     SYS_fsync SYS_fdatasync SYS_sync SYS_syncfs SYS_msync SYS_mmap SYS_ioctl
     SYS_newfstatat SYS_statx SYS_faccessat SYS_faccessat2
 );
@@ -40,11 +42,13 @@ pub const SEEN: &[i64] = numbers!(
 #[cfg(target_arch = "x86_64")]
 pub const OLDER: &[i64] = numbers!(
     SYS_open SYS_creat SYS_mkdir SYS_mknod SYS_unlink SYS_rmdir SYS_link SYS_symlink SYS_rename SYS_chmod
-    SYS_stat SYS_lstat SYS_access
+    SYS_chown SYS_lchown SYS_utime SYS_utimes SYS_futimesat SYS_stat SYS_lstat SYS_access
 );
 /// Legacy forms of [`SEEN`]: none on this architecture.
 #[cfg(not(target_arch = "x86_64"))]
 pub const OLDER: &[i64] = &[];
+/// `fchmodat2`, `setxattrat` and `removexattrat`, which have these numbers on every architecture.
+pub const NEWER: &[i64] = &[452, 463, 466];
 /// The calls that set up `io_uring` or AIO, whose writes ptrace cannot see.
 pub const RINGS: &[i64] = numbers!(SYS_io_uring_setup SYS_io_setup);
 
@@ -70,7 +74,7 @@ impl Stops {
     fn filters(self) -> anyhow::Result<Vec<BpfProgram>> {
         let refused = SeccompAction::Errno(libc::ENOSYS.cast_unsigned());
         let trace = |calls: &[i64]| filter(calls, SeccompAction::Trace(0));
-        let seen = [SEEN, OLDER].concat();
+        let seen = [SEEN, OLDER, NEWER].concat();
         Ok(match self {
             Self::Syncs => vec![trace(&[libc::SYS_sync, libc::SYS_syncfs])?],
             Self::Calls => vec![filter(RINGS, refused)?, trace(&seen)?],

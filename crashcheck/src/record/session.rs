@@ -34,6 +34,7 @@ use crate::sandbox::namespaces::{self, Supervised, Supervision};
 use crate::sandbox::privileges::{self, Rights};
 use crate::sandbox::temp_dirs::{at, named};
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::metadata::Metadata;
 use crate::trace::recording::{Gap, Origin, Recording};
 use crate::trace::sparse;
 use crate::trace::state_dir::StateDir;
@@ -170,7 +171,7 @@ pub fn record_on(
 ) -> anyhow::Result<Recorded> {
     let dir = directory(&options.dir)?;
     let states = namespaces::mount_states(&dir, owner)?;
-    let laid_out = StateDir::new(&named(&states), recording.modes.clone())
+    let laid_out = StateDir::new(&named(&states), recording)
         .and_then(|stage| stage.owned_by(owner, false).show(&CrashPoint::at(micro, loss.cut).state(loss)));
     let recorded = laid_out
         .context("materializing the initial state")
@@ -407,6 +408,8 @@ pub fn read_start(dir: &Path, limit: u64) -> anyhow::Result<Start> {
         }
         Ok(())
     })?;
+    start.recording.metadata = Metadata::read(&start.recording.trace, dir)?;
+    start.recording.origin.here = true;
     Ok(start)
 }
 

@@ -18,6 +18,7 @@ use crate::trace::recording::{Gap, Meta, Note, Recording, Task, names};
 use crashcheck_core::trace::{Ino, Op, Step};
 
 mod arena;
+mod metadata;
 mod sync_all;
 pub mod tree;
 
@@ -47,6 +48,9 @@ pub struct TraceWriter {
     inos: HashMap<u64, Ino>,
     /// The parent and name of each directory, by host inode number.
     dirs: HashMap<u64, (u64, String)>,
+    /// The number of each directory in the recording's metadata, by host inode number.
+    dir_numbers: HashMap<u64, u32>,
+    next_dir: u32,
     root: u64,
     next: u32,
     calls: HashMap<&'static str, u32>,
@@ -137,11 +141,13 @@ impl SharedTrace {
     #[must_use]
     pub fn new(start: Start, limit: u64, walker: Option<Walker>) -> Self {
         let Start { recording, inos, dirs, root, bytes } = start;
-        let writer = TraceWriter {
+        let mut writer = TraceWriter {
             recording,
             next: u32::try_from(inos.len()).expect("fewer files than 2^32"),
             inos,
             dirs,
+            dir_numbers: HashMap::new(),
+            next_dir: 0,
             root,
             calls: HashMap::new(),
             tasks: HashMap::new(),
@@ -152,6 +158,7 @@ impl SharedTrace {
             is_deaf: false,
             started: Instant::now(),
         };
+        writer.number_initial_dirs();
         Self { inner: Mutex::new(writer), pipes: Mutex::default(), walker }
     }
 
@@ -337,11 +344,10 @@ impl TraceWriter {
     }
 
     /// Assigns a fresh [`Ino`] to a host inode number, which may have been reused.
-    pub fn new_ino(&mut self, backing_ino: u64, mode: u32) -> Ino {
+    pub fn new_ino(&mut self, backing_ino: u64) -> Ino {
         let ino = Ino(self.next);
         self.next += 1;
         self.inos.insert(backing_ino, ino);
-        self.set_mode(backing_ino, mode);
         ino
     }
 
@@ -349,13 +355,6 @@ impl TraceWriter {
     #[must_use]
     pub fn ino(&self, backing_ino: u64) -> Option<Ino> {
         self.inos.get(&backing_ino).copied()
-    }
-
-    /// Notes the mode of one of the host's files, if it is one of the recording.
-    pub fn set_mode(&mut self, backing_ino: u64, mode: u32) {
-        if let Some(ino) = self.ino(backing_ino) {
-            self.recording.modes.insert(ino, mode & 0o7777);
-        }
     }
 
     /// The path of a name in a directory; `None` if the directory itself has lost its name.

@@ -4,7 +4,7 @@
 //! state by its crash point (the "cut"), its lost micro-operations and at most one torn one. Whatever depends on a lost
 //! micro-operation is lost too, and synced ones cannot be lost. A crash point may have thousands of unsynced ones.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
 
@@ -90,6 +90,8 @@ pub struct MicroTrace {
     pub split: Micro,
     /// The call site of each step. 0, or an empty list, means unknown.
     pub sites: Vec<u32>,
+    /// The files that some micro-operation changes.
+    changing: BTreeSet<Ino>,
 }
 
 impl MicroTrace {
@@ -98,7 +100,8 @@ impl MicroTrace {
     pub fn new(trace: &Trace, profile: Profile, unit: Unit) -> Self {
         let tree = Tree::initial(trace);
         let split = split(&tree, &trace.steps, profile, unit);
-        Self { tree, steps: trace.steps.clone(), split, sites: Vec::new() }
+        let changing = split.ops.iter().filter_map(|op| op.effect.file()).collect();
+        Self { tree, steps: trace.steps.clone(), split, sites: Vec::new(), changing }
     }
 
     /// Splits a recording, and keeps its call sites.
@@ -170,6 +173,10 @@ pub struct CrashPoint<'a> {
 pub struct State<'s> {
     /// The directory entries, parents first.
     pub list: Arc<Vec<Listed>>,
+    /// The crash point.
+    pub(crate) cut: usize,
+    /// The files whose contents can differ in another state of the trace.
+    pub(crate) changing: &'s BTreeSet<Ino>,
     touched: BTreeMap<Ino, Body>,
     base: &'s BTreeMap<Ino, Body>,
 }
@@ -292,7 +299,7 @@ impl<'a> CrashPoint<'a> {
             }
         }
         touched.values_mut().for_each(Body::clip);
-        State { list, touched, base: &self.doubt.base.bodies }
+        State { list, cut: self.at, changing: &self.micro.changing, touched, base: &self.doubt.base.bodies }
     }
 
     /// The directory entries of a state.

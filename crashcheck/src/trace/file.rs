@@ -1,9 +1,10 @@
 //! The file format of recordings.
 //!
-//! Format 6 is little-endian: 8 bytes of magic, a 4-byte version, the BLAKE3 hash of the payload (32 bytes), a seal (32
+//! Format 7 is little-endian: 8 bytes of magic, a 4-byte version, the BLAKE3 hash of the payload (32 bytes), a seal (32
 //! bytes: a keyed hash of that hash under the user's key, or zeros), then the payload, a zstd frame with the recording
-//! in postcard encoding. Every released format can be read (see `format_2`); any other is reported as unsupported, not
-//! as damaged. Invalid traces are neither read nor written.
+//! in postcard encoding, followed by its metadata. Format 6 is the same without the metadata, and is still written for a
+//! recording that has none. Every released format can be read (see `format_2`); any other is reported as unsupported,
+//! not as damaged. Invalid traces are neither read nor written.
 //!
 //! To stop decompression bombs, a payload may expand to at most 4 MiB plus 64 times its size. The writer pads one that
 //! compresses better with a skippable zstd frame.
@@ -21,7 +22,8 @@ use crashcheck_core::sound;
 mod format_2;
 
 const MAGIC: [u8; 8] = *b"ccTRACE\n";
-const VERSION: u32 = 6;
+const VERSION: u32 = 7;
+const WITHOUT_METADATA: u32 = 6;
 const VERSION_AT: Range<usize> = MAGIC.len()..MAGIC.len() + 4;
 const HASH_AT: Range<usize> = VERSION_AT.end..VERSION_AT.end + 32;
 const SEAL_AT: Range<usize> = HASH_AT.end..HASH_AT.end + 32;
@@ -41,7 +43,11 @@ const MOST: usize = 8 << 30;
 /// If memory runs out.
 #[must_use]
 pub fn encode(recording: &Recording) -> Vec<u8> {
-    let bytes = postcard::to_allocvec(recording).expect("a recording has an encoding");
+    let (version, bytes) = match recording.metadata.is_empty() {
+        true => (WITHOUT_METADATA, postcard::to_allocvec(recording)),
+        false => (VERSION, postcard::to_allocvec(&(recording, &recording.metadata))),
+    };
+    let bytes = bytes.expect("a recording has an encoding");
     let mut packed = zstd::bulk::compress(&bytes, LEVEL).expect("memory is compressed into memory");
     let mut out = MAGIC.to_vec();
     let need = bytes.len().saturating_sub(FREE).div_ceil(UNPACKS);
@@ -50,7 +56,7 @@ pub fn encode(recording: &Recording) -> Vec<u8> {
         packed.extend_from_slice(&u32::try_from(more).expect("a part of 8 GiB").to_le_bytes());
         packed.resize(packed.len() + more, 0);
     }
-    out.extend_from_slice(&VERSION.to_le_bytes());
+    out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(blake3::hash(&packed).as_bytes());
     out.extend_from_slice(&[0; 32]);
     out.extend_from_slice(&packed);
@@ -72,9 +78,9 @@ pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<Recording> {
     let damaged = |what: anyhow::Error| anyhow!("{path} is damaged: {what}; record it again");
     let version = version(bytes).ok_or_else(|| damaged(anyhow!("its header is truncated")))?;
     let header_len = match version {
-        VERSION => SEAL_AT.end,
+        VERSION | WITHOUT_METADATA => SEAL_AT.end,
         format_2::VERSION => HASH_AT.end,
-        ..VERSION => bail!(
+        ..WITHOUT_METADATA => bail!(
             "{path} is a recording of the unreleased format {version}, which this program does not read any more: \
              record it again"
         ),
@@ -94,7 +100,7 @@ pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<Recording> {
             .map_err(Into::into)
             .and_then(|bytes| format_2::decode(&bytes, most))
     } else {
-        unpack(packed, Some(len).filter(|len| *len <= most))
+        unpack(version, packed, Some(len).filter(|len| *len <= most))
     };
     recording.and_then(sanitized).map_err(damaged)
 }
@@ -110,15 +116,19 @@ fn verified(bytes: &[u8], header_len: usize) -> anyhow::Result<&[u8]> {
     Ok(packed)
 }
 
-/// Decodes the current format. `len` is its unpacked length, if that is within the limit.
-fn unpack(packed: &[u8], len: Option<usize>) -> anyhow::Result<Recording> {
+/// Decodes format 6 or 7. `len` is its unpacked length, if that is within the limit.
+fn unpack(version: u32, packed: &[u8], len: Option<usize>) -> anyhow::Result<Recording> {
     let bytes = zstd::bulk::decompress(packed, len.context("its decompressed size exceeds the limit")?)?;
-    Ok(postcard::from_bytes(&bytes)?)
+    let (mut recording, rest) = postcard::take_from_bytes::<Recording>(&bytes)?;
+    if version != WITHOUT_METADATA {
+        recording.metadata = postcard::from_bytes(rest)?;
+    }
+    Ok(recording)
 }
 
 /// Makes a decoded recording safe to materialize, or rejects it.
 fn sanitized(mut recording: Recording) -> anyhow::Result<Recording> {
-    // Strip setuid, setgid and sticky bits, so that a state cannot grant privileges.
+    // Strip setuid, setgid and sticky bits, so that a state cannot grant privileges. `state_dir` restricts `metadata`.
     recording.modes.values_mut().for_each(|mode| *mode &= 0o777);
     check(&recording)?;
     Ok(recording)
@@ -143,7 +153,7 @@ pub fn read(path: &Path) -> anyhow::Result<Recording> {
     let read = crashcheck_console::values::open(path).and_then(|mut file| file.read_to_end(&mut bytes));
     read.with_context(|| path.display().to_string())?;
     let mut recording = decode(&bytes, path)?;
-    recording.origin.here = version(&bytes) == Some(VERSION)
+    recording.origin.here = version(&bytes) != Some(format_2::VERSION)
         && location::key(false).is_some_and(|key| bytes[SEAL_AT] == seal(&key, &bytes[HASH_AT]));
     Ok(recording)
 }

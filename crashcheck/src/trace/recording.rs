@@ -1,7 +1,7 @@
 //! A recording: a trace of file operations, with the caller and call site of each step.
 //!
-//! The trace alone determines the crash states; the rest serves reports and checkers. Every state uses each file's last
-//! recorded mode. What could not be recorded is a [`Gap`], which rules out a pass.
+//! The trace alone determines the crash states; the rest serves reports and checkers. What could not be recorded is a
+//! [`Gap`], which rules out a pass.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::advice;
 use crate::sandbox::multi_dir::Part;
+use crate::trace::metadata::Metadata;
 use crashcheck_core::trace::{Ino, Op, Trace};
 
 /// A recorded run.
@@ -31,12 +32,15 @@ pub struct Recording {
     pub sites: Vec<Vec<Frame>>,
     /// The files that frames are in.
     pub modules: Vec<Module>,
-    /// The permission bits of each file.
+    /// The last permission bits of each file. States use them only if there is no `metadata`.
     pub modes: BTreeMap<Ino, u32>,
     /// What could not be recorded.
     pub gaps: Vec<Gap>,
     /// Where the recording is from.
     pub origin: Origin,
+    /// Modes, owners, modification times and extended attributes. The file stores them after the other fields.
+    #[serde(skip)]
+    pub metadata: Metadata,
 }
 
 /// A message from the program about its writes.

@@ -1,106 +1,102 @@
-//! Materializes crash states in a real directory, rewriting only the names and pages that differ from the last state.
+//! Materializes the crash states of one recording in a real directory, changing only what differs from the last state.
 //!
-//! inotify reports what the checker changed, which is then rebuilt; if events may have been lost, everything is. A
-//! checker must therefore not keep files open between states. Hard links are preserved. If a persistent checker runs as
-//! another user, the directory is updated with that user's permissions, so that a symbolic link cannot lead anywhere
-//! that the checker could not reach itself.
+//! The `watcher` reports what the checker touched. Entries that it created, removed or replaced are rebuilt, and files
+//! that it may have written are compared and repaired; if events were lost, everything is rebuilt. Hard links are
+//! preserved. Directories get their metadata last, children first, so nobody else can enter a new tree before it is
+//! complete. If a persistent checker runs as another user, the directory is updated with that user's permissions, so
+//! that a symbolic link cannot lead anywhere that the checker could not reach itself.
 
-use std::collections::{BTreeMap, HashMap};
-use std::fs::{self, File, OpenOptions};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, fchown, lchown, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nix::errno::Errno;
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
+use nix::sys::inotify::WatchDescriptor;
 
 use crate::sandbox::privileges::{Acting, Rights};
 use crate::trace::crash_states::State;
+use crate::trace::metadata::Node;
+use crate::trace::recording::{Recording, parent};
 use crashcheck_console::names;
-use crashcheck_core::body::{Body, Dir, Entry};
-use crashcheck_core::image::PAGE;
-use crashcheck_core::sparse::Sparse;
+use crashcheck_core::body::{Body, Dir, Entry, Listed};
 use crashcheck_core::trace::Ino;
 
-/// How many pages are written at once.
-const MOST_PAGES: usize = 2048;
+mod attributes;
+mod contents;
+mod watcher;
+
+use attributes::{Attributes, Policy, UNLOCKED, if_possible, unlock};
+use contents::Contents;
+use watcher::{Target, Touched, Watcher};
+
+/// Directory entries by path. A directory sorts before its entries.
+type Entries = BTreeMap<Arc<str>, Entry>;
 
 /// A directory that holds one crash state at a time.
 #[derive(Debug)]
-pub struct StateDir {
+pub struct StateDir<'r> {
     root: PathBuf,
-    modes: BTreeMap<Ino, u32>,
-    owner: Option<Rights>,
-    /// Whether the owner's processes may be running while a state is written.
-    is_watched: bool,
-    shown: BTreeMap<Arc<str>, Entry>,
-    held: HashMap<Ino, Held>,
-    inotify: Inotify,
-    watches: HashMap<WatchDescriptor, String>,
-    /// Whether inotify events may have been lost, so that everything must be rebuilt.
-    reset: bool,
+    policy: Policy<'r>,
+    /// The files whose metadata differs between states.
+    changing: BTreeSet<Ino>,
+    watcher: Watcher,
+    /// The entries of the last state, or `None` before the first.
+    list: Option<Arc<Vec<Listed>>>,
+    /// Those of them that are in place.
+    shown: Entries,
+    /// Every directory, including the root, with its metadata if that is known.
+    dirs: BTreeMap<Arc<str>, Option<Attributes<'r>>>,
+    files: HashMap<Ino, Held<'r>>,
+    /// The files to look at for the next state, besides those that differ between states.
+    stale: BTreeSet<Ino>,
 }
 
-/// What is in a file.
+/// A file in the directory. Its contents and metadata are `None` if they are unknown.
 #[derive(Debug)]
-struct Held {
-    len: u64,
-    sum: u128,
-    terms: Sparse<u128>,
-    path: Arc<str>,
+struct Held<'r> {
+    paths: Vec<Arc<str>>,
+    contents: Option<Contents>,
+    attributes: Option<Attributes<'r>>,
+    watch: Option<WatchDescriptor>,
 }
 
-/// An entry for comparison, with all directories equal.
-fn shown(entry: &Entry) -> Entry {
-    if matches!(entry, Entry::Dir(_)) { Entry::Dir(Dir::ROOT) } else { entry.clone() }
-}
-
-impl StateDir {
-    /// Uses the empty directory `root`. Files get the given modes.
+impl<'r> StateDir<'r> {
+    /// Uses the empty directory `root` for the states of a recording. `root` gets the recorded directory's metadata.
     ///
     /// # Errors
     /// If it cannot be watched.
-    pub fn new(root: &Path, modes: BTreeMap<Ino, u32>) -> io::Result<Self> {
-        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-        let mut stage = Self {
+    pub fn new(root: &Path, recording: &'r Recording) -> io::Result<Self> {
+        Ok(Self {
+            policy: Policy { recording, user: None, dir_mode: root.metadata()?.mode() & 0o777 },
             root: root.to_owned(),
-            modes,
-            owner: None,
-            is_watched: false,
-            shown: BTreeMap::new(),
-            held: HashMap::new(),
-            inotify,
-            watches: HashMap::new(),
-            reset: false,
-        };
-        stage.watch("")?;
-        Ok(stage)
+            changing: recording.metadata.changing_files().collect(),
+            watcher: Watcher::new(false)?,
+            list: None,
+            shown: Entries::new(),
+            dirs: BTreeMap::new(),
+            files: HashMap::new(),
+            stale: BTreeSet::new(),
+        })
     }
 
-    /// Sets the owner of the files, and whether that user's processes may run while a state is written.
+    /// Gives everything to `owner` in place of the recorded owners. `is_persistent` is whether the checker keeps running
+    /// between states.
     #[must_use]
-    pub fn owned_by(mut self, owner: Option<Rights>, is_watched: bool) -> Self {
-        (self.owner, self.is_watched) = (owner, is_watched);
+    pub fn owned_by(mut self, owner: Option<Rights>, is_persistent: bool) -> Self {
+        (self.policy.user, self.watcher.counts_opens) = (owner, is_persistent);
         self
+    }
+
+    /// Whether every state is rebuilt in full, because the limit on inotify watches was reached.
+    #[must_use]
+    pub fn lacks_watches(&self) -> bool {
+        self.watcher.is_incomplete
     }
 
     fn path(&self, path: &str) -> PathBuf {
         if path.is_empty() { self.root.clone() } else { self.root.join(names::name(path)) }
-    }
-
-    fn watch(&mut self, path: &str) -> io::Result<()> {
-        let what = AddWatchFlags::IN_CLOSE_WRITE
-            | AddWatchFlags::IN_MODIFY
-            | AddWatchFlags::IN_ATTRIB
-            | AddWatchFlags::IN_CREATE
-            | AddWatchFlags::IN_DELETE
-            | AddWatchFlags::IN_MOVE
-            | AddWatchFlags::IN_DELETE_SELF
-            | AddWatchFlags::IN_MOVE_SELF;
-        let watch = self.inotify.add_watch(&self.path(path), what)?;
-        self.watches.insert(watch, path.to_owned());
-        Ok(())
     }
 
     /// Updates the directory to match a state.
@@ -108,224 +104,219 @@ impl StateDir {
     /// # Errors
     /// If it cannot be made.
     pub fn show(&mut self, state: &State<'_>) -> io::Result<()> {
-        let _acting = self.owner.filter(|_| self.is_watched).map(Acting::begin).transpose()?;
-        self.undo_foreign()?;
-        let wanted: HashMap<&str, Entry> =
-            state.list.iter().map(|listed| (&*listed.path, shown(&listed.entry))).collect();
-        let gone: Vec<Arc<str>> = self
-            .shown
-            .iter()
-            .filter(|(path, shown)| wanted.get(&***path) != Some(shown))
-            .map(|(path, _)| Arc::clone(path))
-            .collect();
-        // Children before their directories.
-        for path in gone.into_iter().rev() {
-            self.take_away(&path)?;
-        }
-        for listed in state.list.iter() {
-            match &listed.entry {
-                Entry::File(ino) => self.show_file(&listed.path, *ino, state.body(*ino))?,
-                _ if self.shown.contains_key(&listed.path) => {}
-                Entry::Dir(_) => {
-                    fs::create_dir(self.path(&listed.path))?;
-                    if let Some(Rights { uid, gid }) = self.owner {
-                        lchown(self.path(&listed.path), Some(uid), Some(gid))?;
-                    }
-                    self.watch(&listed.path)?;
-                }
-                Entry::Link(target) => symlink(names::name(target), self.path(&listed.path))?,
-            }
-            self.shown.entry(Arc::clone(&listed.path)).or_insert_with(|| shown(&listed.entry));
-        }
+        let _acting =
+            self.policy.user.filter(|_| self.watcher.counts_opens).map(Acting::begin).transpose()?;
+        let (touched, mut missing) = (self.watcher.take()?, Entries::new());
+        let last = self.list.take().filter(|_| !touched.everything);
+        if last.is_some() { self.undo(&touched, &mut missing) } else { self.clear() }?;
+        self.remove_unwanted(last.as_ref().map_or(&[], |last| last), &state.list, &mut missing)?;
+        missing.into_iter().try_for_each(|(path, entry)| self.create(path, entry, state.cut))?;
+        let stale = std::mem::take(&mut self.stale);
+        let files: Vec<Ino> = self.changing.iter().chain(state.changing).chain(&stale).copied().collect();
+        files.into_iter().try_for_each(|ino| self.update_file(ino, state))?;
+        self.update_dirs(state.cut)?;
         // Discard the events of our own changes, including an overflow.
-        self.events()?;
-        self.reset = false;
+        self.watcher.take()?;
+        self.list = Some(Arc::clone(&state.list));
         Ok(())
     }
 
-    fn take_away(&mut self, path: &Arc<str>) -> io::Result<()> {
+    /// Empties the directory.
+    fn clear(&mut self) -> io::Result<()> {
+        if !self.dirs.is_empty() {
+            self.watcher = Watcher::new(self.watcher.counts_opens)?;
+        }
+        (self.shown, self.files) = Default::default();
+        self.dirs = BTreeMap::from([("".into(), None)]);
+        let root = self.path("");
+        unlock(&root)?;
+        fs::read_dir(&root)?.try_for_each(|entry| remove(&entry?.path()))?;
+        self.watcher.add(&root, Target::Dir("".into())).map(drop)
+    }
+
+    /// Removes the entries that the checker touched, and adds those of the last state to `missing`. Directories that
+    /// their owner cannot change are unlocked.
+    fn undo(&mut self, touched: &Touched, missing: &mut Entries) -> io::Result<()> {
+        let is_locked =
+            |known: &Option<Attributes<'_>>| known.is_none_or(|known| !known.mode & UNLOCKED != 0);
+        let dirs =
+            self.dirs.iter().filter(|(dir, known)| is_locked(known) || touched.dirs.contains_key(*dir));
+        // Parents come first, so no path leads through an entry that the checker replaced.
+        for dir in dirs.map(|(dir, _)| Arc::clone(dir)).collect::<Vec<_>>() {
+            let Some(known) = self.dirs.get_mut(&dir) else { continue };
+            *known = None;
+            unlock(&self.path(&dir))?;
+            for path in touched.dirs.get(&dir).into_iter().flatten() {
+                missing.extend(self.remove(path)?);
+            }
+        }
+        // A file that is still open may be locked, or change without an event, so a new one takes its place.
+        for (ino, _) in touched.open.iter().filter(|(_, count)| **count != 0) {
+            for path in self.files.get(ino).map(|held| held.paths.clone()).unwrap_or_default() {
+                missing.extend(self.remove(&path)?);
+            }
+        }
+        for ino in &touched.files {
+            if let Some(held) = self.files.get_mut(ino) {
+                (held.contents, held.attributes) = (None, None);
+                self.stale.insert(*ino);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the entries of the last state that the next one lacks, and adds the new ones to `missing`.
+    fn remove_unwanted(&mut self, last: &[Listed], next: &[Listed], missing: &mut Entries) -> io::Result<()> {
+        let (last, next) = differing(last, next);
+        let wanted: HashMap<&str, &Entry> =
+            next.iter().map(|listed| (&*listed.path, &listed.entry)).collect();
+        for Listed { path, entry, .. } in last {
+            match (entry, wanted.get(&**path)) {
+                // Another directory in the same place needs only other metadata and entries.
+                (Entry::Dir(_), Some(Entry::Dir(_))) => {}
+                (_, Some(wanted)) if entry == *wanted => {}
+                _ => {
+                    missing.remove(path);
+                    if self.shown.contains_key(path) {
+                        self.remove(path)?;
+                    }
+                }
+            }
+        }
+        for Listed { path, entry, .. } in next {
+            match self.shown.get_mut(path) {
+                Some(shown) => shown.clone_from(entry),
+                None => drop(missing.insert(Arc::clone(path), entry.clone())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes whatever is at a path, and returns the entries of the state that were there or below.
+    fn remove(&mut self, path: &str) -> io::Result<Entries> {
+        remove(&self.path(path))?;
+        self.touch_parent(path);
+        let below: Arc<str> = format!("{path}/").into();
+        let within = self.shown.range(Arc::clone(&below)..).take_while(|(path, _)| path.starts_with(&*below));
+        let within = within.chain(self.shown.get_key_value(path));
+        let removed: Entries = within.map(|(path, entry)| (Arc::clone(path), entry.clone())).collect();
+        for (path, entry) in &removed {
+            self.shown.remove(path);
+            self.dirs.remove(path);
+            if let Entry::File(ino) = entry {
+                let held = self.files.get_mut(ino).expect("a file that is shown is held");
+                held.paths.retain(|other| other != path);
+                if held.paths.is_empty() {
+                    held.watch.into_iter().for_each(|watch| self.watcher.forget(watch));
+                    self.files.remove(ino);
+                }
+            }
+        }
+        Ok(removed)
+    }
+
+    /// Notes that the modification time of an entry's directory has changed.
+    fn touch_parent(&mut self, path: &str) {
+        if let Some(known) = self.dirs.get_mut(parent(path)) {
+            *known = None;
+        }
+    }
+
+    /// Creates an entry. A new file is empty.
+    fn create(&mut self, path: Arc<str>, entry: Entry, cut: usize) -> io::Result<()> {
+        let at = self.path(&path);
+        match &entry {
+            Entry::Dir(_) => {
+                DirBuilder::new().mode(UNLOCKED).create(&at)?;
+                self.watcher.add(&at, Target::Dir(Arc::clone(&path)))?;
+                self.dirs.insert(Arc::clone(&path), None);
+            }
+            Entry::Link(target) => {
+                symlink(names::name(target), &at)?;
+                let Rights { uid, gid } = self.dir_attributes(parent(&path), cut).owner;
+                if_possible(lchown(&at, Some(uid), Some(gid)))?;
+                self.watcher.add(&at, Target::Link(Arc::clone(&path)))?;
+            }
+            Entry::File(ino) => self.create_file(&path, *ino)?,
+        }
+        self.touch_parent(&path);
+        self.shown.insert(path, entry);
+        Ok(())
+    }
+
+    fn create_file(&mut self, path: &Arc<str>, ino: Ino) -> io::Result<()> {
         let at = self.path(path);
-        match self.shown.remove(path) {
-            Some(Entry::Dir(_)) => fs::remove_dir(at)?,
-            Some(Entry::File(ino)) => {
-                fs::remove_file(at)?;
-                let other = self.shown.iter().find(|(_, shown)| **shown == Entry::File(ino));
-                match other.map(|(path, _)| Arc::clone(path)) {
-                    Some(other) => {
-                        self.held.get_mut(&ino).expect("a file that is shown is held").path = other
-                    }
-                    None => drop(self.held.remove(&ino)),
-                }
-            }
-            Some(Entry::Link(_)) => fs::remove_file(at)?,
-            None => {}
+        if let Some(other) = self.files.get(&ino).map(|held| self.path(&held.paths[0])) {
+            self.files.entry(ino).and_modify(|held| held.paths.push(Arc::clone(path)));
+            return fs::hard_link(other, at);
         }
+        File::options().write(true).create_new(true).mode(0o600).open(&at)?;
+        let watch = self.watcher.add(&at, Target::File(ino))?;
+        let contents = Some(Contents::default());
+        self.files.insert(ino, Held { paths: vec![Arc::clone(path)], contents, attributes: None, watch });
+        self.stale.insert(ino);
         Ok(())
     }
 
-    fn show_file(&mut self, path: &Arc<str>, ino: Ino, body: Option<&Body>) -> io::Result<()> {
-        if !self.shown.contains_key(path) {
-            match self.held.get(&ino) {
-                Some(held) => fs::hard_link(self.path(&held.path), self.path(path))?,
-                None => {
-                    let mode = self.modes.get(&ino).copied().unwrap_or(0o644) & 0o777;
-                    let mut options = OpenOptions::new();
-                    let file = options.write(true).create_new(true).mode(0o600).open(self.path(path))?;
-                    if let Some(Rights { uid, gid }) = self.owner {
-                        fchown(&file, Some(uid), Some(gid))?;
-                    }
-                    // Override the umask.
-                    file.set_permissions(fs::Permissions::from_mode(mode))?;
-                    let held = Held { len: 0, sum: 0, terms: Sparse::default(), path: Arc::clone(path) };
-                    self.held.insert(ino, held);
-                }
-            }
+    /// Gives a file its contents and metadata, if it is part of the state.
+    fn update_file(&mut self, ino: Ino, state: &State<'_>) -> io::Result<()> {
+        let Some(held) = self.files.get_mut(&ino) else { return Ok(()) };
+        let (empty, path) = (Body::default(), || self.root.join(names::name(&held.paths[0])));
+        let body = state.body(ino).unwrap_or(&empty);
+        if !held.contents.as_ref().is_some_and(|contents| contents.is(body)) {
+            let open = || File::options().read(true).write(true).open(path());
+            let file = open().or_else(|_| unlock(&path()).and_then(|()| open()))?;
+            held.contents = Some(Contents::write(&file, held.contents.take(), body)?);
+            held.attributes = None;
         }
-        let empty = Body::default();
-        self.fill(ino, body.unwrap_or(&empty))
+        let wanted = self.policy.of(Node::File(ino), state.cut);
+        if held.attributes.replace(wanted) == Some(wanted) { Ok(()) } else { wanted.apply(&path()) }
     }
 
-    /// Writes the pages of a file that differ.
-    fn fill(&mut self, ino: Ino, body: &Body) -> io::Result<()> {
-        let held = self.held.get_mut(&ino).expect("a file that is shown is held");
-        if (held.sum, held.len) == (body.sum, body.len) {
-            return Ok(());
-        }
-        let path = self.root.join(names::name(&held.path));
-        let open = || OpenOptions::new().write(true).open(&path);
-        let file = match open() {
-            // The file is read-only, but its owner can make it writable.
-            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
-                let mode = self.modes.get(&ino).copied().unwrap_or(0o644) & 0o777;
-                fs::set_permissions(&path, fs::Permissions::from_mode(mode | 0o200))?;
-                let file = open()?;
-                file.set_permissions(fs::Permissions::from_mode(mode))?;
-                file
-            }
-            opened => opened?,
-        };
-        if body.len < held.len {
-            // Truncate to a page boundary, or a partial page would keep old data where the new state has zeros.
-            let within = usize::try_from(body.len).expect("a file fits in memory") / PAGE;
-            file.set_len((within * PAGE) as u64)?;
-            held.terms.truncate(within);
-        }
-        if held.len != body.len {
-            file.set_len(body.len)?;
-        }
-        write_pages(&file, &held.terms, body)?;
-        held.terms.clone_from(&body.terms);
-        (held.sum, held.len) = (body.sum, body.len);
-        Ok(())
+    fn dir_attributes(&self, path: &str, cut: usize) -> Attributes<'r> {
+        let dir = if let Some(Entry::Dir(dir)) = self.shown.get(path) { *dir } else { Dir::ROOT };
+        self.policy.of(Node::Dir(dir.0), cut)
     }
 
-    /// Removes whatever the checker changed since the last state was written.
-    fn undo_foreign(&mut self) -> io::Result<()> {
-        let events = self.events()?;
-        for event in &events {
-            let dir = self.watches.get(&event.wd).cloned();
-            match (dir, &event.name) {
-                (Some(dir), Some(name)) => {
-                    let name = names::text(name);
-                    self.undo(&if dir.is_empty() { name } else { format!("{dir}/{name}") });
-                }
-                // The watch ended with its directory.
-                _ if event.mask.contains(AddWatchFlags::IN_IGNORED) => {}
-                _ => self.reset = true,
-            }
-        }
-        if !self.reset {
-            return Ok(());
-        }
-        self.shown.clear();
-        self.held.clear();
-        for entry in fs::read_dir(&self.root)? {
-            remove(&entry?.path())?;
-        }
-        self.events()?;
-        self.reset = false;
-        Ok(())
-    }
-
-    fn undo(&mut self, path: &str) {
-        let within =
-            |other: &str| other.strip_prefix(path).is_some_and(|r| r.is_empty() || r.starts_with('/'));
-        let paths: Vec<Arc<str>> = self.shown.keys().filter(|other| within(other)).cloned().collect();
-        for path in paths {
-            if let Some(Entry::File(ino)) = self.shown.remove(&path)
-                && self.held.remove(&ino).is_some()
-            {
-                // Remove the file's other hard links too, since they share the changed data.
-                let others: Vec<Arc<str>> = self
-                    .shown
-                    .iter()
-                    .filter(|(_, shown)| **shown == Entry::File(ino))
-                    .map(|(path, _)| Arc::clone(path))
-                    .collect();
-                others.iter().for_each(|other| self.undo(other));
-            }
-        }
-        if let Err(e) = remove(&self.path(path)) {
-            self.reset |= e.kind() != io::ErrorKind::NotFound;
-        }
-    }
-
-    /// Reads all pending inotify events.
-    fn events(&mut self) -> io::Result<Vec<InotifyEvent>> {
-        let mut all = Vec::new();
-        loop {
-            match self.inotify.read_events() {
-                Ok(events) => all.extend(events),
-                Err(Errno::EAGAIN) => break,
-                Err(Errno::EINTR) => {}
-                Err(e) => return Err(e.into()),
-            }
-        }
-        self.reset |= all.iter().any(|event| event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW));
-        Ok(all)
+    /// Gives the directories their metadata, children first.
+    fn update_dirs(&mut self, cut: usize) -> io::Result<()> {
+        let mut dirs = std::mem::take(&mut self.dirs);
+        let updated = dirs.iter_mut().rev().try_for_each(|(path, known)| {
+            let wanted = self.dir_attributes(path, cut);
+            if known.replace(wanted) == Some(wanted) { Ok(()) } else { wanted.apply(&self.path(path)) }
+        });
+        self.dirs = dirs;
+        updated
     }
 }
 
-/// Writes the pages that differ, coalescing adjacent ones.
-fn write_pages(file: &File, held: &Sparse<u128>, body: &Body) -> io::Result<()> {
-    let len = usize::try_from(body.len).expect("a file fits in memory");
-    let pages = held.differing(&body.terms);
-    for run in pages.chunk_by(|one, next| one + 1 == *next).flat_map(|run| run.chunks(MOST_PAGES)) {
-        let mut bytes = run.iter().map(|page| &body.bytes(*page)[..]).collect::<Vec<_>>().concat();
-        bytes.truncate(len.saturating_sub(run[0] * PAGE));
-        file.write_all_at(&bytes, (run[0] * PAGE) as u64)?;
+/// Two lists without the entries that they have in common at their beginning and at their end.
+fn differing<'l>(one: &'l [Listed], other: &'l [Listed]) -> (&'l [Listed], &'l [Listed]) {
+    if std::ptr::eq(one, other) {
+        return (&[], &[]);
     }
-    Ok(())
+    let is_same = |(one, other): &(&Listed, &Listed)| one.path == other.path && one.entry == other.entry;
+    let head = one.iter().zip(other).take_while(is_same).count();
+    let (one, other) = (&one[head..], &other[head..]);
+    let tail = one.iter().rev().zip(other.iter().rev()).take_while(is_same).count();
+    (&one[..one.len() - tail], &other[..other.len() - tail])
 }
 
-/// Removes a file or a whole directory.
+/// Removes a file or a whole directory, whatever its modes are. It need not exist.
 fn remove(path: &Path) -> io::Result<()> {
-    if fs::symlink_metadata(path)?.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+    match fs::symlink_metadata(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        Ok(meta) if meta.is_dir() => match fs::remove_dir_all(path) {
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
+                unlock(path)?;
+                fs::read_dir(path)?.try_for_each(|entry| remove(&entry?.path()))?;
+                fs::remove_dir(path)
+            }
+            removed => removed,
+        },
+        _ => fs::remove_file(path),
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
-    use crashcheck_core::micro::Effect;
-    use crashcheck_core::profile::{Profile, Unit};
-    use crashcheck_core::trace::{Op, Step, Trace};
-
-    #[test]
-    fn a_shorter_file_keeps_no_data_of_the_previous_state() {
-        let write = |offset, byte| Op::Write { ino: Ino(0), offset, data: Arc::from([byte; 8]) };
-        let ops = [Op::Create { path: "f".to_owned(), ino: Ino(0) }, write(0, 1), write(8, 2)];
-        let trace = Trace { steps: ops.map(Step::from).to_vec(), ..Trace::default() };
-        let micro = MicroTrace::new(&trace, Profile::PosixStrict, Unit::Sector);
-        let data = micro.ops(1).find(|op| matches!(micro.op(*op).effect, Effect::Data { .. }));
-        let dir = tempfile::tempdir().unwrap();
-        let mut stage = StateDir::new(dir.path(), BTreeMap::new()).unwrap();
-        let mut check = |cut: usize, lost: Vec<u32>, bytes: &[u8]| {
-            stage.show(&CrashPoint::at(&micro, cut).state(&Loss { cut, lost, torn: None })).unwrap();
-            assert_eq!(fs::read(dir.path().join("f")).unwrap(), bytes);
-        };
-        check(3, Vec::new(), &[[1; 8], [2; 8]].concat());
-        check(2, data.into_iter().collect(), &[0; 8]);
-        check(3, Vec::new(), &[[1; 8], [2; 8]].concat());
-    }
-}
+mod tests;

@@ -134,7 +134,7 @@ fn a_new_baseline_has_the_bytes_that_7ededbd_writes() {
 }
 
 #[test]
-fn a_new_recording_has_the_encoding_that_7ededbd_reads() {
+fn a_recording_without_metadata_has_the_encoding_that_7ededbd_reads() {
     // Another version of zstd may compress the same bytes differently, and the hash and the seal depend on that.
     let parts = |file: &[u8]| (file[..12].to_vec(), zstd::decode_all(&file[76..]).unwrap());
     for name in ["operations.trace", "rename.trace"] {
@@ -148,12 +148,12 @@ fn a_new_recording_has_the_encoding_that_7ededbd_reads() {
 #[test]
 fn a_recording_of_an_unknown_format_is_not_called_damaged() {
     let recording = fs::read(golden("7ededbd", "rename.trace")).unwrap();
-    for version in [0, 1, 3, 4, 5, 7, u32::MAX] {
+    for version in [0, 1, 3, 4, 5, 8, u32::MAX] {
         for rest in [&recording[12..], &[]] {
             let bytes = [&recording[..8], &version.to_le_bytes(), rest].concat();
             let error = file::decode(&bytes, Path::new("run")).unwrap_err().to_string();
             assert!(error.contains(&format!("format {version}")) && !error.contains("damaged"), "{error}");
-            assert_eq!(error.contains("use a newer one"), version > 6, "{error}");
+            assert_eq!(error.contains("use a newer one"), version > 7, "{error}");
         }
     }
 }

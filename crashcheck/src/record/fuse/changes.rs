@@ -8,7 +8,7 @@ use std::fs::{self, Metadata};
 use std::io;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::{Arc, MutexGuard};
 
@@ -21,6 +21,8 @@ use super::nodes::{Handle, Node};
 use crate::record::trace_writer::tree::At;
 use crate::record::trace_writer::{TraceWriter, Who};
 use crashcheck_console::names;
+
+const SETGID: u32 = 0o2000;
 
 impl Recorder {
     /// Locks the trace for a change, or returns the injected error.
@@ -68,12 +70,21 @@ impl Recorder {
         }
         if let Some(ino) = writer.ino(node.backing_ino).filter(|_| done > 0) {
             writer.note_write(who, ino, offset, &bytes[..done]);
+            writer.saw_open(file);
         }
         self.power.iter().zip(&error).for_each(|(power, e)| power.observe(e.raw_os_error()));
         match error {
             Some(error) if done == 0 => Err(error),
             _ => Ok(u32::try_from(done).expect("a request is short")),
         }
+    }
+
+    /// Changes the metadata of a file or directory, and records the result.
+    pub(super) fn alter(&self, node: &Node, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let mut writer = self.trace.lock();
+        let changed = change();
+        writer.read_metadata(Path::new(&node.proc_path()));
+        changed
     }
 
     pub(super) fn set_len(&self, req: &Request, node: &Node, len: u64) -> io::Result<()> {
@@ -98,10 +109,12 @@ impl Recorder {
         rustix::fs::fallocate(file, mode, range.start, range.end - range.start)
             .inspect_err(|e| self.power.iter().for_each(|power| power.observe(Some(e.raw_os_error()))))?;
         writer.allocated(who, node.backing_ino, range, mode, [before, file.metadata()?.len()]);
+        writer.saw_open(file);
         Ok(())
     }
 
     /// Creates a directory entry. It gets the caller's ownership and the requested mode, regardless of our own umask.
+    /// In a setgid directory it keeps the group that it inherited, and a directory keeps the bit too.
     pub(super) fn make(
         &self,
         req: &Request,
@@ -114,12 +127,17 @@ impl Recorder {
         let parent = self.nodes.parent(parent)?;
         let (mut writer, who) = self.begin(req, call)?;
         make(&parent)?;
-        let (node, _) = self.nodes.find(&parent, name)?;
+        let (node, fresh) = self.nodes.find(&parent, name)?;
+        let above = parent.fd.metadata()?;
         let ours = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
         let theirs = Some((req.uid(), req.gid())).filter(|theirs| *theirs != ours);
-        node.set(mode, theirs.map(|(uid, _)| uid), theirs.map(|(_, gid)| gid))?;
+        let mode = mode.map(|mode| if fresh.is_dir() { mode | fresh.mode() & SETGID } else { mode });
+        let gid = theirs.map(|(_, gid)| gid).filter(|_| above.mode() & SETGID == 0);
+        node.set(mode, theirs.map(|(uid, _)| uid), gid)?;
         let made = node.fd.metadata()?;
         note(&mut writer, who, At { dir: parent.backing_ino, name: &names::text(name) }, &made);
+        writer.read_metadata(Path::new(&node.proc_path()));
+        writer.saw(&above);
         Ok((node, self.nodes.attr(&made)))
     }
 
@@ -141,6 +159,7 @@ impl Recorder {
         } else {
             writer.linked(who, at, &linked);
         }
+        writer.saw_open(&parent.fd);
         Ok(self.nodes.attr(&linked))
     }
 
@@ -151,6 +170,7 @@ impl Recorder {
         let flags = if dir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
         rustix::fs::unlinkat(&parent.fd, name, flags)?;
         writer.removed(who, At { dir: parent.backing_ino, name: &names::text(name) }, &was);
+        writer.saw_open(&parent.fd);
         Ok(())
     }
 
@@ -173,6 +193,8 @@ impl Recorder {
         let names = [At { dir: old.backing_ino, name: &from }, At { dir: new.backing_ino, name: &to }];
         let exchanged = flags.contains(RenameFlags::RENAME_EXCHANGE);
         writer.renamed(who, names, &moved, was.as_ref(), exchanged);
+        writer.saw_open(&old.fd);
+        writer.saw_open(&new.fd);
         Ok(())
     }
 }

@@ -16,6 +16,7 @@ use rustix::fs::FallocateFlags;
 
 use super::thread::{Open, Thread, descriptor};
 use super::{Calls, device};
+use crate::record::ptrace::NEWER;
 use crate::record::stacks::Mapping;
 use crate::record::trace_writer::tree::At;
 use crate::record::trace_writer::{ACK, TraceWriter, Who};
@@ -79,13 +80,16 @@ impl Change {
         })
     }
 
-    /// The file at a path gets another mode.
-    fn mode(path: PathBuf) -> Self {
-        Self::new("chmod", move |_, writer, _, _| {
-            if let Ok(file) = fs::metadata(&path) {
-                writer.set_mode(file.ino(), file.mode());
+    /// Also records the metadata at these paths once the call has succeeded.
+    fn altering(self, paths: impl IntoIterator<Item = PathBuf>) -> Self {
+        let (effect, paths) = (self.note, paths.into_iter().collect::<Vec<_>>());
+        let note = move |calls: &mut Calls, writer: &mut TraceWriter, who: Who, result: i64| {
+            effect(calls, writer, who, result);
+            for path in paths.iter().filter(|path| result >= 0 && device(path) == Ok(calls.device)) {
+                writer.read_metadata(path);
             }
-        })
+        };
+        Self { note: Box::new(note), ..self }
     }
 }
 
@@ -115,6 +119,12 @@ impl Name {
 
     fn stat(&self) -> Option<Metadata> {
         fs::symlink_metadata(&self.path).ok()
+    }
+
+    /// Records the modification time that its directory got from a change to this name.
+    fn changed(&self, writer: &mut TraceWriter) {
+        let dir = self.path.parent().and_then(|dir| fs::metadata(dir).ok());
+        dir.iter().filter(|dir| dir.ino() == self.dir).for_each(|dir| writer.saw(dir));
     }
 }
 
@@ -154,19 +164,15 @@ impl Calls {
                 let place = if d == 0 { Place::Position } else { Place::Pointer(d) };
                 self.writing(thread, call, 2, place, 0)
             }
-            libc::SYS_ftruncate => Some(Change::cut(self.file(&thread.stat(0)?)?, b)),
+            libc::SYS_ftruncate => Some(
+                Change::cut(self.file(&thread.stat(0)?)?, b)
+                    .altering([descriptor(thread.pid, thread.int(0))]),
+            ),
             libc::SYS_truncate => {
-                let there = Thread { arguments: [at_here(), thread.arguments[0], b, 0, 0, 0], ..thread };
-                Some(Change::cut(self.file(&fs::metadata(there.path(0, 1)?).ok()?)?, b))
+                let path = first_path(thread)?;
+                Some(Change::cut(self.file(&fs::metadata(&path).ok()?)?, b).altering([path]))
             }
             libc::SYS_fallocate => self.allocating(thread, c..c.saturating_add(d)),
-            libc::SYS_fchmod => {
-                self.file(&thread.stat(0)?).map(|_| Change::mode(descriptor(thread.pid, thread.int(0))))
-            }
-            libc::SYS_fchmodat => {
-                let path = thread.path(0, 1)?;
-                self.file(&fs::metadata(&path).ok()?).map(|_| Change::mode(path))
-            }
             libc::SYS_fsync | libc::SYS_fdatasync => {
                 let stat = thread.stat(0).filter(|stat| self.is_ours(stat))?;
                 let data = thread.call == libc::SYS_fdatasync;
@@ -192,8 +198,28 @@ impl Calls {
                 self.miss("the program has a ring, through which writes go that no call tells of");
                 None
             }
-            _ => self.naming(thread),
+            _ => self.naming(thread).or_else(|| self.altering(thread)),
         }
+    }
+
+    /// A call that changes metadata. If it alters a symbolic link and not its target, nothing new is read back.
+    fn altering(&self, thread: Thread) -> Option<Change> {
+        let open = || descriptor(thread.pid, thread.int(0));
+        let path = match thread.call {
+            libc::SYS_fchmod | libc::SYS_fchown | libc::SYS_fsetxattr | libc::SYS_fremovexattr => open(),
+            libc::SYS_setxattr | libc::SYS_lsetxattr | libc::SYS_removexattr | libc::SYS_lremovexattr => {
+                first_path(thread)?
+            }
+            call if [libc::SYS_fchmodat, libc::SYS_fchownat, libc::SYS_utimensat].contains(&call)
+                || NEWER.contains(&call) =>
+            {
+                // A null path stands for the descriptor.
+                if thread.arguments[1] == 0 { open() } else { thread.path(0, 1)? }
+            }
+            _ => return None,
+        };
+        fs::metadata(&path).ok().filter(|stat| self.is_ours(stat))?;
+        Some(Change::new("chmod", |_, _, _, _| ()).altering([path]))
     }
 
     /// A call that makes, removes or changes a name.
@@ -203,6 +229,8 @@ impl Calls {
                 let name = self.name(thread.path(0, 1)?)?;
                 Some(Change::new("mkdir", move |_, writer, who, _| {
                     name.stat().iter().for_each(|stat| writer.made_dir(who, name.at(), stat));
+                    writer.read_metadata(&name.path);
+                    name.changed(writer);
                 }))
             }
             libc::SYS_mknodat => {
@@ -219,14 +247,18 @@ impl Calls {
             libc::SYS_symlinkat => {
                 let (target, name) = (names::text(&thread.string(0)?), self.name(thread.path(1, 2)?)?);
                 Some(Change::new("symlink", move |_, writer, who, _| {
-                    writer.made_symlink(who, name.at(), target)
+                    writer.made_symlink(who, name.at(), target);
+                    name.changed(writer);
                 }))
             }
             libc::SYS_unlinkat => {
                 let name = self.name(thread.path(0, 1)?)?;
                 let was = name.stat()?;
                 let call = if thread.int(2) & libc::AT_REMOVEDIR != 0 { "rmdir" } else { "unlink" };
-                Some(Change::new(call, move |_, writer, who, _| writer.removed(who, name.at(), &was)))
+                Some(Change::new(call, move |_, writer, who, _| {
+                    writer.removed(who, name.at(), &was);
+                    name.changed(writer);
+                }))
             }
             libc::SYS_renameat2 => self.renaming(thread),
             _ => None,
@@ -294,6 +326,7 @@ impl Calls {
                     calls.created(writer, who, &at, &file);
                 } else if flags & libc::O_TRUNC != 0 {
                     writer.cut(who, file.ino(), 0);
+                    writer.saw(&file);
                     calls.mappings.emptied(file.ino(), 0..u64::MAX);
                 }
             })
@@ -350,6 +383,7 @@ impl Calls {
             };
             if let Some(at) = at {
                 calls.wrote(writer, who, backing_ino, &file, at..at + len);
+                writer.saw_open(&file);
             }
             if syncs {
                 let entered = writer.steps();
@@ -363,7 +397,7 @@ impl Calls {
         let stat = thread.stat(0)?;
         let backing_ino = self.file(&stat)?;
         let mode = FallocateFlags::from_bits_retain(thread.int(1).cast_unsigned());
-        Some(Change::new("fallocate", move |calls, writer, who, _| {
+        let change = Change::new("fallocate", move |calls, writer, who, _| {
             let path = descriptor(thread.pid, thread.int(0));
             if mode.intersects(MOVING) {
                 return gap(writer, &calls.dir, &path, "a range of it was collapsed or inserted");
@@ -374,7 +408,8 @@ impl Calls {
             if mode.intersects(FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE) {
                 calls.mappings.emptied(backing_ino, range);
             }
-        }))
+        });
+        Some(change.altering([descriptor(thread.pid, thread.int(0))]))
     }
 
     /// A rename. Either path may be outside the recorded directory.
@@ -384,8 +419,9 @@ impl Calls {
         let was = fs::symlink_metadata(&to).ok();
         let exchanged = thread.int(4).cast_unsigned() & libc::RENAME_EXCHANGE != 0;
         let (from, to) = (self.name(from), self.name(to));
-        let is_ours = from.is_some() || to.is_some();
-        is_ours.then(|| {
+        let dirs: Vec<PathBuf> =
+            from.iter().chain(&to).filter_map(|name| Some(name.path.parent()?.into())).collect();
+        (!dirs.is_empty()).then(|| {
             Change::new("rename", move |calls, writer, who, _| {
                 if let (Some(from), Some(to)) = (&from, &to) {
                     return writer.renamed(who, [from.at(), to.at()], &moved, was.as_ref(), exchanged);
@@ -400,6 +436,7 @@ impl Calls {
                 let come = to.iter().chain(from.iter().filter(|_| exchanged));
                 come.for_each(|name| calls.linked(writer, who, name));
             })
+            .altering(dirs)
         })
     }
 
@@ -441,6 +478,8 @@ impl Calls {
     fn made(&mut self, writer: &mut TraceWriter, who: Who, name: &Name, file: &Metadata) {
         self.forget(file.ino());
         writer.made_file(who, name.at(), file);
+        writer.read_metadata(&name.path);
+        name.changed(writer);
     }
 
     /// Records a new name, for a known file or for one that comes from outside.
@@ -460,6 +499,7 @@ impl Calls {
                 gap(writer, &self.dir, &name.path, "it came from outside and cannot be read");
             }
         }
+        name.changed(writer);
     }
 
     /// Reads back and records a range that was just written.
@@ -511,8 +551,10 @@ impl Calls {
     }
 }
 
-fn at_here() -> u64 {
-    i64::from(libc::AT_FDCWD).cast_unsigned()
+/// The path in the first argument of a call that takes no directory.
+fn first_path(thread: Thread) -> Option<PathBuf> {
+    let here = i64::from(libc::AT_FDCWD).cast_unsigned();
+    Thread { arguments: [here, thread.arguments[0], 0, 0, 0, 0], ..thread }.path(0, 1)
 }
 
 /// Records a gap for the file at `path`.

@@ -80,6 +80,7 @@ impl Mappings {
             let Some(ino) = writer.ino(*backing_ino) else { continue };
             // A read error leaves a difference, which the final comparison reports as a gap.
             let _ = mapped.stores(&mut |at, bytes| writer.note_piece(writer.who("store", 0), ino, at, bytes));
+            writer.saw_open(&mapped.file);
         }
     }
 }

@@ -52,6 +52,9 @@ fn newer(call: i64, [a, b, c, d, e, f]: [u64; 6]) -> (i64, [u64; 6]) {
         libc::SYS_rename => (libc::SYS_renameat2, [here, a, here, b, 0, 0]),
         libc::SYS_renameat => (libc::SYS_renameat2, [a, b, c, d, 0, 0]),
         libc::SYS_chmod => (libc::SYS_fchmodat, [here, a, b, 0, 0, 0]),
+        libc::SYS_chown | libc::SYS_lchown => (libc::SYS_fchownat, [here, a, b, c, 0, 0]),
+        libc::SYS_utime | libc::SYS_utimes => (libc::SYS_utimensat, [here, a, 0, 0, 0, 0]),
+        libc::SYS_futimesat => (libc::SYS_utimensat, [a, b, 0, 0, 0, 0]),
         libc::SYS_stat | libc::SYS_lstat | libc::SYS_access => (libc::SYS_newfstatat, [here, a, 0, 0, 0, 0]),
         _ => (call, [a, b, c, d, e, f]),
     }

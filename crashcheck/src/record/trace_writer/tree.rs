@@ -28,22 +28,26 @@ impl TraceWriter {
     /// A new file.
     pub fn made_file(&mut self, who: Who, at: At<'_>, file: &Metadata) {
         if let Some(path) = self.path(at.dir, at.name) {
-            let ino = self.new_ino(file.ino(), file.mode());
+            let ino = self.new_ino(file.ino());
             self.note(who, Op::Create { path, ino });
+            self.saw(file);
         }
     }
 
     /// A new file without a name.
     pub fn made_unnamed(&mut self, who: Who, file: &Metadata) {
-        let ino = self.new_ino(file.ino(), file.mode());
+        let ino = self.new_ino(file.ino());
         self.note(who, Op::CreateUnnamed { ino });
+        self.saw(file);
     }
 
     /// A new directory.
     pub fn made_dir(&mut self, who: Who, at: At<'_>, dir: &Metadata) {
         if let Some(path) = self.path(at.dir, at.name) {
             self.place_dir(dir.ino(), at.dir, at.name);
+            self.number_dir(dir.ino());
             self.note(who, Op::CreateDir { path });
+            self.saw(dir);
         }
     }
 

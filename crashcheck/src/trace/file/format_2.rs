@@ -74,7 +74,6 @@ pub(super) fn decode(bytes: &[u8], max_list_bytes: usize) -> anyhow::Result<Reco
         trace: initial.with_steps(steps),
         metas,
         notes,
-        before: Vec::new(),
         calls,
         tasks,
         sites,
@@ -82,6 +81,7 @@ pub(super) fn decode(bytes: &[u8], max_list_bytes: usize) -> anyhow::Result<Reco
         modes,
         gaps,
         origin: origin.into(),
+        ..Recording::default()
     })
 }
 
