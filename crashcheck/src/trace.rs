@@ -1,10 +1,12 @@
 //! Recordings: their contents, their file format, the crash states that they allow, and how a state becomes a directory.
 
+mod checkpoints;
 pub mod crash_states;
 pub(crate) mod encoding;
 pub mod file;
 pub mod location;
 pub mod metadata;
 pub mod recording;
+pub(crate) mod shared;
 pub mod sparse;
 pub mod state_dir;

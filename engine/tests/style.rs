@@ -105,13 +105,15 @@ const RULES: &[Rule] = &[
         everywhere: false,
     },
     Rule {
-        name: "only vfs/os is unsafe, an allocator that counts, a test that forks, recorded programs that use a mapping or a ring, a ring that is measured, and a peer's open",
+        name: "only vfs/os is unsafe, an allocator that counts, a test that forks, the mapping of a sealed recording, recorded programs and checkers that use a mapping or a ring, a ring that is measured, and a peer's open",
         words: &["unsafe {", "unsafe fn", "unsafe impl", "#[unsafe("],
         within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
         except: &[
             "engine/src/vfs/os",
             "engine/tests/claims.rs",
             "engine/tests/forked.rs",
+            "crashcheck/src/trace/shared.rs",
+            "crashcheck/src/trace/state_dir/tests.rs",
             "crashcheck/tests/program/roles.rs",
             "bench/peers/src/more/heed.rs",
             "bench/src/ring.rs",

@@ -38,7 +38,7 @@ pub fn explore(
     let (time, states) = (options.time.map(|time| time / parts), options.states);
     let own = Options { time, states: states.map(|most| most.div_ceil(parts.into())), ..options.clone() };
     let recording = file::read(&options.trace)?;
-    let mut workers = WorkerPool::start(options)?;
+    let mut workers = WorkerPool::start_on(&recording, options)?;
     workers.until(time.map(|time| begun + time + GRACE));
     let micro = MicroTrace::of(&recording, options.profile, options.unit);
     let complete = Loss { cut: micro.steps.len(), ..Loss::default() };

@@ -1,8 +1,8 @@
 //! Worker processes, which materialize states and run the checker.
 //!
 //! [`WorkerPool`] runs in the exploring process and [`serve`] in each worker. They exchange one JSON line per state. A
-//! worker is PID 1 of a namespace, with a tmpfs over the recorded directory and private temporary directories. It reads
-//! the recording itself. Harness errors are kept separate from failing states.
+//! worker is PID 1 of a namespace, with a tmpfs over the recorded directory and private temporary directories. It maps
+//! the recording from a file that all workers share. Harness errors are kept separate from failing states.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
@@ -28,7 +28,9 @@ use crate::sandbox::namespaces::{self, Supervised};
 use crate::sandbox::temp_dirs::{self, TempDirs};
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::file;
+use crate::trace::location::MemoryFile;
 use crate::trace::recording::{Note, Recording};
+use crate::trace::shared;
 use crate::trace::state_dir::StateDir;
 
 pub(crate) mod corruption;
@@ -59,8 +61,9 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     let given = arguments.first().context("a worker has options")?.as_encoded_bytes();
     let (options, warns): (Options, bool) = serde_json::from_slice(given).context("a worker's options")?;
     // Read it first: the mounts made next may hide it, and so may the new `/proc`.
-    let recording = file::read(&options.trace)?;
+    let (recording, constant) = shared::open(&options.trace)?;
     let mut worker = Worker::new(&options, &recording, warns)?;
+    worker.stage.fill_from(&constant);
     let lines = io::stdin().lock().lines();
     let mut jobs = lines.map(|line| anyhow::Ok(serde_json::from_str::<Job>(&line?).context("a job")?));
     let mut next = jobs.next().transpose()?;
@@ -91,6 +94,8 @@ struct Worker<'w> {
     checker: Checker,
     /// The temporary directories to reset after each state.
     places: Option<TempDirs>,
+    /// Whether the warning about inotify watches is still to be printed.
+    warns: bool,
 }
 
 impl<'w> Worker<'w> {
@@ -126,6 +131,7 @@ impl<'w> Worker<'w> {
             checker: Checker::new(options.checker.clone(), dir)?,
             // A persistent checker may keep files there.
             places: (!persistent).then_some(places),
+            warns,
         })
     }
 
@@ -143,6 +149,11 @@ impl<'w> Worker<'w> {
             _ => Vec::new(),
         };
         self.stage.show(&point.state(loss)).with_context(|| format!("materializing state {loss}"))?;
+        if self.stage.lacks_watches() && std::mem::take(&mut self.warns) {
+            let slow =
+                "every state is rebuilt in full, which is slow: raise the sysctl fs.inotify.max_user_watches";
+            writeln!(io::stderr(), "crashcheck: {slow}")?;
+        }
         still_shown(&options.at)?;
         multi_dir::show(&options.checker.parts, Path::new("."))?;
         let outcome = self.checker.check(&self.acks[..acks], &history, &loss.to_string());
@@ -168,6 +179,8 @@ pub struct WorkerPool {
     jobs: Option<SyncSender<(u64, Job)>>,
     done: Receiver<(u64, Outcome)>,
     processes: Vec<Supervised>,
+    /// The recording, which a worker opens when it starts.
+    shared: Option<MemoryFile>,
     waiting: usize,
     next: u64,
     most: usize,
@@ -181,7 +194,15 @@ impl WorkerPool {
     /// # Errors
     /// If one cannot be started.
     pub fn start(options: &Options) -> anyhow::Result<Self> {
-        let options = &Options { trace: std::path::absolute(&options.trace)?, ..options.clone() };
+        Self::start_on(&file::read(&options.trace)?, options)
+    }
+
+    /// The same, for a recording that was already read.
+    pub(crate) fn start_on(recording: &Recording, options: &Options) -> anyhow::Result<Self> {
+        // That check reads the files from the recording, so it needs all of their data.
+        let whole = options.checker.expect == Some(Expect::Files);
+        let shared = shared::share(recording, whole).context("sharing the recording with the workers")?;
+        let options = &Options { trace: shared.path(), ..options.clone() };
         let most = options.jobs * 4;
         let (jobs, source) = sync_channel(most);
         let source = Arc::new(Mutex::new(source));
@@ -205,13 +226,23 @@ impl WorkerPool {
             processes.push(program);
         }
         let mut workers = Self::new(jobs, done, most);
-        workers.processes = processes;
+        (workers.processes, workers.shared) = (processes, Some(shared));
         Ok(workers)
     }
 
     fn new(jobs: SyncSender<(u64, Job)>, done: Receiver<(u64, Outcome)>, most: usize) -> Self {
         let (processes, end) = (Vec::new(), None);
-        Self { jobs: Some(jobs), done, processes, waiting: 0, next: 0, most, dropped: None, end }
+        Self {
+            jobs: Some(jobs),
+            done,
+            processes,
+            shared: None,
+            waiting: 0,
+            next: 0,
+            most,
+            dropped: None,
+            end,
+        }
     }
 
     /// Whether another job can be submitted before a result is taken.

@@ -10,12 +10,16 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::trace::checkpoints::Checkpoints;
 use crate::trace::recording::Recording;
-use crashcheck_core::body::{Body, Listed, Tree};
-use crashcheck_core::doubt::{Doubt, Pending};
+use crashcheck_core::body::{Body, Entry, Listed, Tree};
+use crashcheck_core::doubt::{Advance, Doubt, Pending};
 use crashcheck_core::micro::{Micro, MicroOp, split, tear_places};
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::{Ino, Step, Trace};
+
+/// How many directory entries a crash point keeps in its cache of listings.
+const MOST_LISTED: usize = 1 << 16;
 
 /// Identifies a crash state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -92,6 +96,8 @@ pub struct MicroTrace {
     pub sites: Vec<u32>,
     /// The files that some micro-operation changes.
     changing: BTreeSet<Ino>,
+    /// The micro-operations that change directories, ascending.
+    naming: Vec<usize>,
 }
 
 impl MicroTrace {
@@ -101,7 +107,16 @@ impl MicroTrace {
         let tree = Tree::initial(trace);
         let split = split(&tree, &trace.steps, profile, unit);
         let changing = split.ops.iter().filter_map(|op| op.effect.file()).collect();
-        Self { tree, steps: trace.steps.clone(), split, sites: Vec::new(), changing }
+        let naming = (0..split.ops.len()).filter(|op| split.ops[*op].effect.file().is_none()).collect();
+        Self { tree, steps: trace.steps.clone(), split, sites: Vec::new(), changing, naming }
+    }
+
+    /// The position before the first step. It leaves out the files that never change, so that it is cheap to copy.
+    fn start(&self) -> Doubt<'_> {
+        let bodies = self.changing.iter().filter_map(|ino| Some((*ino, self.tree.bodies.get(ino)?.clone())));
+        let tree =
+            Tree { names: self.tree.names.clone(), bodies: bodies.collect(), newest: self.tree.newest };
+        Doubt::new(tree, &self.steps, &self.split)
     }
 
     /// Splits a recording, and keeps its call sites.
@@ -165,7 +180,20 @@ pub struct CrashPoint<'a> {
     micro: &'a MicroTrace,
     doubt: Doubt<'a>,
     at: usize,
-    lists: HashMap<Vec<u32>, Arc<Vec<Listed>>>,
+    /// Kept once the cursor has moved backwards.
+    checkpoints: Option<Checkpoints<'a>>,
+    /// Listings, by the number of directory changes before the crash and the lost ones among them.
+    listings: HashMap<(usize, Vec<u32>), Arc<Listing>>,
+}
+
+/// The directory entries that several states have in common.
+#[derive(Debug)]
+struct Listing {
+    list: Arc<Vec<Listed>>,
+    /// The positions in `list` of the files whose contents differ between states.
+    changing: Vec<usize>,
+    /// What all other entries add to a state's hash.
+    fixed: u128,
 }
 
 /// One crash state.
@@ -179,20 +207,23 @@ pub struct State<'s> {
     pub(crate) changing: &'s BTreeSet<Ino>,
     touched: BTreeMap<Ino, Body>,
     base: &'s BTreeMap<Ino, Body>,
+    initial: &'s BTreeMap<Ino, Body>,
+    listing: Arc<Listing>,
 }
 
 impl State<'_> {
     /// A file's bytes; `None` if it is empty.
     #[must_use]
     pub fn body(&self, ino: Ino) -> Option<&Body> {
-        self.touched.get(&ino).or_else(|| self.base.get(&ino))
+        self.touched.get(&ino).or_else(|| self.base.get(&ino)).or_else(|| self.initial.get(&ino))
     }
 
     /// The hash of the state's bytes and names.
     #[must_use]
     pub fn hash(&self) -> u128 {
         let file = |ino| self.body(ino).map_or((0, 0), |body| (body.sum, body.len));
-        self.list.iter().map(|listed| listed.term(file)).fold(0, u128::wrapping_add)
+        let Listing { list, changing, fixed } = &*self.listing;
+        changing.iter().map(|at| list[*at].term(file)).fold(*fixed, u128::wrapping_add)
     }
 }
 
@@ -200,8 +231,7 @@ impl<'a> CrashPoint<'a> {
     /// The crash point before the first step.
     #[must_use]
     pub fn new(micro: &'a MicroTrace) -> Self {
-        let doubt = Doubt::new(micro.tree.clone(), &micro.steps, &micro.split);
-        Self { micro, doubt, at: 0, lists: HashMap::new() }
+        Self { micro, doubt: micro.start(), at: 0, checkpoints: None, listings: HashMap::new() }
     }
 
     /// The crash point after `cut` steps.
@@ -212,20 +242,26 @@ impl<'a> CrashPoint<'a> {
         point
     }
 
-    /// Moves to a crash point. Moving backwards replays the trace from the start.
+    /// Moves to a crash point. Moving backwards replays the trace from the nearest checkpoint.
     ///
     /// # Panics
     /// If the trace is shorter.
     pub fn go(&mut self, cut: usize) {
         if cut < self.at {
-            *self = Self::new(self.micro);
+            self.checkpoints.get_or_insert_with(Checkpoints::new);
         }
-        if cut != self.at {
-            self.lists.clear();
+        match self.checkpoints.as_ref().and_then(|saved| saved.before(cut)) {
+            Some((at, doubt)) if cut < self.at || at > self.at => (self.at, self.doubt) = (at, doubt.clone()),
+            None if cut < self.at => (self.at, self.doubt) = (0, self.micro.start()),
+            _ => {}
         }
         while self.at < cut {
-            self.doubt.advance();
+            let Advance { settled, added } = self.doubt.advance();
             self.at += 1;
+            if let Some(saved) = &mut self.checkpoints {
+                let scanned = if settled || added == 0 { self.doubt.pending.len() } else { 0 };
+                saved.passed(self.at, &self.doubt, 1 + added + scanned);
+            }
         }
     }
 
@@ -277,7 +313,7 @@ impl<'a> CrashPoint<'a> {
 
     /// Builds the state of a loss, which must be valid at this crash point.
     pub fn state(&mut self, loss: &Loss) -> State<'_> {
-        let list = self.list(loss);
+        let listing = self.listing(loss);
         let mut touched: BTreeMap<Ino, Body> = BTreeMap::new();
         let mut lost = loss.lost.iter().copied().peekable();
         let file = |pending: &Pending| self.doubt.op(pending).effect.file();
@@ -299,26 +335,38 @@ impl<'a> CrashPoint<'a> {
             }
         }
         touched.values_mut().for_each(Body::clip);
-        State { list, cut: self.at, changing: &self.micro.changing, touched, base: &self.doubt.base.bodies }
+        let (list, base) = (Arc::clone(&listing.list), &self.doubt.base.bodies);
+        let MicroTrace { changing, tree, .. } = self.micro;
+        State { list, cut: self.at, changing, touched, base, initial: &tree.bodies, listing }
     }
 
     /// The directory entries of a state.
-    fn list(&mut self, loss: &Loss) -> Arc<Vec<Listed>> {
+    fn listing(&mut self, loss: &Loss) -> Arc<Listing> {
         let lost: Vec<u32> =
             loss.lost.iter().copied().filter(|op| self.micro.op(*op).effect.file().is_none()).collect();
-        if let Some(known) = self.lists.get(&lost) {
+        let key = (self.micro.naming.partition_point(|op| *op < self.micro.split.starts[self.at]), lost);
+        if let Some(known) = self.listings.get(&key) {
             return Arc::clone(known);
         }
         let mut tree = Tree { names: self.doubt.base.names.clone(), ..Tree::default() };
-        let mut missing = lost.iter().peekable();
+        let mut missing = key.1.iter().peekable();
         for pending in &self.doubt.pending {
             if missing.next_if_eq(&&number(pending)).is_none() {
                 self.doubt.op(pending).effect.apply_to_names(&mut tree);
             }
         }
-        let list = Arc::new(tree.list());
-        self.lists.insert(lost, Arc::clone(&list));
-        list
+        let (list, mut changing, mut fixed) = (Arc::new(tree.list()), Vec::new(), 0_u128);
+        let initial = |ino| self.micro.tree.bodies.get(&ino).map_or((0, 0), |body| (body.sum, body.len));
+        for (at, listed) in list.iter().enumerate() {
+            match listed.entry {
+                Entry::File(ino) if self.micro.changing.contains(&ino) => changing.push(at),
+                _ => fixed = fixed.wrapping_add(listed.term(initial)),
+            }
+        }
+        if self.listings.len() * (list.len() + key.1.len() / 16 + 16) > MOST_LISTED {
+            self.listings.clear();
+        }
+        Arc::clone(self.listings.entry(key).or_insert(Arc::new(Listing { list, changing, fixed })))
     }
 }
 

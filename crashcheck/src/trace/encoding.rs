@@ -8,23 +8,23 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A trace's parts, as stored.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct Stored<B> {
     dirs: BTreeSet<String>,
     names: BTreeMap<String, Ino>,
-    files: BTreeMap<Ino, Held>,
+    files: BTreeMap<Ino, Held<B>>,
     links: BTreeMap<String, String>,
     steps: Vec<Step>,
 }
 
-/// The initial contents of a file, as stored.
+/// The initial contents of a file, as stored. `B` holds bytes, which are borrowed while reading.
 #[derive(Serialize, Deserialize)]
-struct Held {
+struct Held<B> {
     len: u64,
     /// The offset and bytes of each run of pages between holes.
-    runs: Vec<(u64, Vec<u8>)>,
+    runs: Vec<(u64, B)>,
 }
 
-impl From<&Content> for Held {
+impl From<&Content> for Held<Vec<u8>> {
     fn from(content: &Content) -> Self {
         let mut runs: Vec<(u64, Vec<u8>)> = Vec::new();
         for (index, page) in content.pages.from(0) {
@@ -40,8 +40,8 @@ impl From<&Content> for Held {
     }
 }
 
-impl From<Held> for Content {
-    fn from(held: Held) -> Self {
+impl From<Held<&[u8]>> for Content {
+    fn from(held: Held<&[u8]>) -> Self {
         let mut content = Self::default();
         held.runs.iter().for_each(|(at, run)| content.write(*at, run));
         // The last page may go beyond the end.
@@ -56,7 +56,7 @@ pub(super) fn serialize<S: Serializer>(trace: &Trace, to: S) -> Result<S::Ok, S:
 }
 
 pub(super) fn deserialize<'d, D: Deserializer<'d>>(from: D) -> Result<Trace, D::Error> {
-    let Stored { dirs, names, files, links, steps } = Stored::deserialize(from)?;
+    let Stored { dirs, names, files, links, steps } = Stored::<&'d [u8]>::deserialize(from)?;
     let contents: BTreeMap<Ino, Content> = files.into_iter().map(|(ino, held)| (ino, held.into())).collect();
     let content = |ino: &Ino| contents.get(ino).cloned().unwrap_or_default();
     let files = names.iter().map(|(path, ino)| (path.clone(), content(ino))).collect();

@@ -193,6 +193,12 @@ fn make_whole(path: &Path, bytes: &[u8], replace: bool) -> io::Result<()> {
 #[derive(Debug)]
 pub struct MemoryFile(File);
 
+impl From<File> for MemoryFile {
+    fn from(file: File) -> Self {
+        Self(file)
+    }
+}
+
 impl MemoryFile {
     /// Creates the file with these contents.
     ///

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown, symlink};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use crate::sandbox::privileges::{Acting, Rights};
 use crate::trace::crash_states::State;
 use crate::trace::metadata::Node;
 use crate::trace::recording::{Recording, parent};
+use crate::trace::shared::Constant;
 use crashcheck_console::names;
 use crashcheck_core::body::{Body, Dir, Entry, Listed};
 use crashcheck_core::trace::Ino;
@@ -41,6 +42,8 @@ pub struct StateDir<'r> {
     policy: Policy<'r>,
     /// The files whose metadata differs between states.
     changing: BTreeSet<Ino>,
+    /// The blocks that the recording leaves out, if it is a worker's.
+    constant: Option<&'r Constant>,
     watcher: Watcher,
     /// The entries of the last state, or `None` before the first.
     list: Option<Arc<Vec<Listed>>>,
@@ -72,6 +75,7 @@ impl<'r> StateDir<'r> {
             policy: Policy { recording, user: None, dir_mode: root.metadata()?.mode() & 0o777 },
             root: root.to_owned(),
             changing: recording.metadata.changing_files().collect(),
+            constant: None,
             watcher: Watcher::new(false)?,
             list: None,
             shown: Entries::new(),
@@ -87,6 +91,11 @@ impl<'r> StateDir<'r> {
     pub fn owned_by(mut self, owner: Option<Rights>, is_persistent: bool) -> Self {
         (self.policy.user, self.watcher.counts_opens) = (owner, is_persistent);
         self
+    }
+
+    /// Adds the blocks that a worker's recording leaves out. Call it before the first state.
+    pub(crate) fn fill_from(&mut self, constant: &'r Constant) {
+        self.constant = Some(constant);
     }
 
     /// Whether every state is rebuilt in full, because the limit on inotify watches was reached.
@@ -222,7 +231,7 @@ impl<'r> StateDir<'r> {
         }
     }
 
-    /// Creates an entry. A new file is empty.
+    /// Creates an entry. A new file has only its constant blocks.
     fn create(&mut self, path: Arc<str>, entry: Entry, cut: usize) -> io::Result<()> {
         let at = self.path(&path);
         match &entry {
@@ -250,7 +259,9 @@ impl<'r> StateDir<'r> {
             self.files.entry(ino).and_modify(|held| held.paths.push(Arc::clone(path)));
             return fs::hard_link(other, at);
         }
-        File::options().write(true).create_new(true).mode(0o600).open(&at)?;
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&at)?;
+        let mut constant = self.constant.into_iter().flat_map(|constant| constant.of(ino));
+        constant.try_for_each(|(offset, bytes)| file.write_all_at(bytes, offset))?;
         let watch = self.watcher.add(&at, Target::File(ino))?;
         let contents = Some(Contents::default());
         self.files.insert(ino, Held { paths: vec![Arc::clone(path)], contents, attributes: None, watch });
@@ -266,7 +277,8 @@ impl<'r> StateDir<'r> {
         if !held.contents.as_ref().is_some_and(|contents| contents.is(body)) {
             let open = || File::options().read(true).write(true).open(path());
             let file = open().or_else(|_| unlock(&path()).and_then(|()| open()))?;
-            held.contents = Some(Contents::write(&file, held.contents.take(), body)?);
+            let constant = self.constant.into_iter().flat_map(|constant| constant.of(ino));
+            held.contents = Some(Contents::write(&file, held.contents.take(), body, constant)?);
             held.attributes = None;
         }
         let wanted = self.policy.of(Node::File(ino), state.cut);

@@ -9,6 +9,7 @@ use rustix::fs::{FallocateFlags, XattrFlags, fallocate, setxattr};
 use super::*;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::metadata::{Stat, Xattrs, read_xattrs};
+use crate::trace::shared;
 use crashcheck_core::micro::Effect;
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::sound;
@@ -16,7 +17,7 @@ use crashcheck_core::trace::{Op, Step, Trace};
 
 const PATHS: [&str; 9] = ["a", "b", "d", "d.x", "d/a", "d/e", "d/e/a", "e", "e/a"];
 /// How many numbers the files and directories of a trace can have.
-const NODES: u32 = 60;
+const NODES: u32 = 80;
 
 fn pick<T: Copy>(rng: &mut Rng, all: &[T]) -> T {
     all[rng.usize(..all.len())]
@@ -44,8 +45,13 @@ fn operation(rng: &mut Rng, files: u32) -> Op {
 
 /// A random recording, in which all metadata changes once. `has_xattrs` is whether the file system supports them.
 fn recording(rng: &mut Rng, has_xattrs: bool) -> Recording {
-    let (mut recording, mut files) = (Recording::default(), 0);
-    while recording.trace.steps.len() < NODES as usize - 1 {
+    let (mut recording, mut files) = (Recording::default(), 2);
+    for (path, ino) in [("a", 0), ("d/a", 0), ("b", 1)] {
+        let bytes = [vec![7; 9000], vec![0; 9000], vec![8; 20_000 + 2960 * ino as usize]].concat();
+        recording.trace.initial.put(path, &bytes);
+        recording.trace.inos.insert(path.to_owned(), Ino(ino));
+    }
+    while recording.trace.steps.len() < NODES as usize - 2 {
         let op = operation(rng, files);
         let creates = matches!(op, Op::Create { .. });
         recording.trace.steps.push(op.into());
@@ -173,11 +179,15 @@ fn run(seed: u64) {
     fs::write(outside.join("a"), "not part of any state").unwrap();
     let recording = recording(rng, setxattr(&outside, "user.a", b"", XattrFlags::empty()).is_ok());
     let micro = MicroTrace::new(&recording.trace, Profile::PosixStrict, Unit::Sector);
+    // The directory is built as a worker builds it, and compared with a fresh replay of the whole recording.
+    let (workers, constant) = shared::open(&shared::share(&recording, false).unwrap().path()).unwrap();
+    let workers_micro = MicroTrace::new(&workers.trace, Profile::PosixStrict, Unit::Sector);
     let is_persistent = rng.bool();
-    let mut stage = StateDir::new(&root, &recording).unwrap().owned_by(None, is_persistent);
-    let (mut point, mut kept) = (CrashPoint::new(&micro), Vec::new());
+    let mut stage = StateDir::new(&root, &workers).unwrap().owned_by(None, is_persistent);
+    stage.fill_from(&constant);
+    let (mut point, mut kept) = (CrashPoint::new(&workers_micro), Vec::new());
     for round in 0..30 {
-        let cut = rng.usize(micro.steps.len() / 2..=micro.steps.len());
+        let cut = rng.usize(..=micro.steps.len());
         point.go(cut);
         let loss = point.losing(point.free().into_iter().filter(|_| rng.u8(..16) == 0)).unwrap();
         stage
@@ -243,4 +253,17 @@ fn a_shorter_file_keeps_no_data_of_the_previous_state() {
     check(3, Vec::new(), &[[1; 8], [2; 8]].concat());
     check(2, data.into_iter().collect(), &[0; 8]);
     check(3, Vec::new(), &[[1; 8], [2; 8]].concat());
+}
+
+#[test]
+fn workers_share_the_blocks_that_no_step_changes() {
+    let mut recording = Recording::default();
+    recording.trace.initial.put("f", &[1; 5 * 4096]);
+    recording.trace.inos.insert("f".to_owned(), Ino(0));
+    let write = Op::Write { ino: Ino(0), offset: 5000, data: Arc::from([2]) };
+    recording.trace.steps = [write, Op::SetLen { ino: Ino(0), len: 17_000 }].map(Step::from).to_vec();
+    let (workers, constant) = shared::open(&shared::share(&recording, false).unwrap().path()).unwrap();
+    let runs: Vec<_> = constant.of(Ino(0)).map(|(at, bytes)| (at, bytes.len())).collect();
+    assert_eq!(runs, [(0, 4096), (8192, 8192)]);
+    assert_eq!(workers.trace.initial.files["f"].pages.from(0).count(), 16);
 }
