@@ -29,6 +29,7 @@ use rustix::io::Errno;
 use crate::record::power::Power;
 use crate::record::trace_writer::{SharedTrace, TraceWriter, Who};
 use crate::sandbox::multi_dir;
+use crate::trace::metadata::MOST_XATTR;
 use crate::trace::recording::Note;
 use crate::trace::sparse;
 use crashcheck_console::names;
@@ -224,7 +225,8 @@ impl Recorder {
         reply: ReplyXattr,
         get: impl FnOnce(String, &mut [u8]) -> rustix::io::Result<usize>,
     ) {
-        let mut bytes = vec![0; size as usize];
+        // With an empty buffer, rustix returns 0 and not the length.
+        let mut bytes = vec![0; if size == 0 { MOST_XATTR } else { size as usize }];
         let got = self.nodes.get(ino).and_then(|node| Ok(get(node.proc_path(), &mut bytes)?));
         answer!(reply, got, len => match size {
             0 => reply.size(u32::try_from(len).unwrap_or(u32::MAX)),

@@ -20,6 +20,9 @@ use crashcheck_core::trace::{Ino, Trace};
 /// The security label belongs to the mount and its policy, so it is neither recorded nor changed.
 const LABEL: &[u8] = b"security.selinux";
 
+/// The longest value, and the longest list of names, that Linux allows.
+pub(crate) const MOST_XATTR: usize = 1 << 16;
+
 /// A file or directory, whatever its name is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -144,14 +147,13 @@ impl Metadata {
     }
 }
 
-/// Calls `get` for the length of a value, and then for the value.
+/// Reads a value or a list of names, with a larger buffer if a small one is not enough.
 fn sized(get: impl Fn(&mut [u8]) -> rustix::io::Result<usize>) -> rustix::io::Result<Vec<u8>> {
-    let mut bytes = vec![0; get(&mut [])?];
-    if !bytes.is_empty() {
-        let len = get(&mut bytes)?;
-        bytes.truncate(len);
-    }
-    Ok(bytes)
+    let within = |most: usize| {
+        let mut bytes = vec![0; most];
+        get(&mut bytes).map(|len| bytes[..len].to_vec())
+    };
+    within(256).or_else(|_| within(MOST_XATTR))
 }
 
 /// The names of a file's extended attributes. A file system that does not support them has none.

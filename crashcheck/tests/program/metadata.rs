@@ -85,9 +85,11 @@ pub(crate) fn boots_have_what_the_program_saw() {
     {
         let fixture = prepared();
         shell(&fixture, "", "mkdir -m 710 second; chown 5:6 second");
-        let list = format!("stat -c '%a %u %g' second; cd data; {LIST}");
+        shell(&fixture, "data", ": >busy; chown 65534 busy");
+        let list = format!("stat -c '%a %u %g' second; cd data; {LIST} | grep -v busy");
         fixture.write("expected", shell(&fixture, "", &list));
-        let command = ["--losses", "2", "--", "sh", "-c", &format!("({list}) | diff expected - >&2")];
+        let boot = format!("({list}) | diff expected - >&2 && echo x >data/busy");
+        let command = ["--losses", "2", "--", "sh", "-c", &boot];
         fixture.run(&[&["mount"], dirs, user, &command].concat()).ends(0);
     }
 }

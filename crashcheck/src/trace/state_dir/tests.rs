@@ -78,7 +78,7 @@ type Seen = (Vec<u8>, u64, Option<(Stat, Xattrs)>);
 
 fn read_tree(at: &Path, path: &str, all: &mut BTreeMap<String, Seen>) {
     let meta = fs::symlink_metadata(at).unwrap();
-    let metadata = Some((Stat::from(&meta), read_xattrs(at)));
+    let metadata = (!meta.is_symlink()).then(|| (Stat::from(&meta), read_xattrs(at)));
     let seen = if meta.is_dir() {
         for name in fs::read_dir(at).unwrap().map(|entry| entry.unwrap().file_name()) {
             let below = format!("{path}/{}", name.display());
