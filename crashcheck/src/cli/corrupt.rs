@@ -188,7 +188,7 @@ fn write_case(intact: &Recording, case: &Damage, dir: &Path, into: &Path) -> any
     ensure!(!parent.starts_with(dir), Usage(format!("--into {}: name a place outside --dir", shown())));
     fs::create_dir(into).with_context(shown)?;
     let micro = MicroTrace::new(&intact.trace, Profile::PosixStrict, Unit::Block);
-    let mut stage = StateDir::new(into, intact.modes.clone())?;
+    let mut stage = StateDir::new(into, intact)?;
     stage.show(&CrashPoint::at(&micro, 0).state(&Loss::default())).with_context(shown)?;
     case.apply(into).with_context(shown)
 }
