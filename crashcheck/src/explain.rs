@@ -3,6 +3,7 @@
 pub mod baseline;
 pub mod classes;
 pub mod html;
+mod random_names;
 pub mod report;
 pub(crate) mod summary;
 pub mod symbols;

@@ -4,5 +4,6 @@ pub mod checker;
 pub(crate) mod damage;
 pub mod expect;
 pub(crate) mod options;
+pub mod rerun;
 pub mod search;
 pub mod worker;

@@ -4,7 +4,7 @@
 
 pub use crate::campaign::{explore, faults, mutate};
 pub use crate::explain::{baseline as ratchet, classes, html as page, report, symbols};
-pub use crate::explore::{checker, expect, search, worker};
+pub use crate::explore::{checker, expect, rerun, search, worker};
 pub use crate::record::{
     fuse, power, ptrace as tracer, session as record, stacks as sites, stalling, trace_writer,
 };

@@ -14,6 +14,7 @@ mod common;
 mod program {
     pub(crate) mod advice;
     pub(crate) mod basics;
+    pub(crate) mod causes;
     pub(crate) mod classes;
     pub(crate) mod cluster;
     pub(crate) mod controls;
@@ -82,6 +83,14 @@ const CASES: &[(&str, fn())] = cases![
     basics::directory_can_stall_again_at_once,
     basics::program_may_be_inside_the_directory,
     basics::kill_leaves_nothing_behind,
+    causes::every_needed_sync_is_named_and_no_other,
+    causes::cause_is_unconfirmed_when_time_runs_out,
+    causes::torn_overwrite_is_one_class_without_a_sync,
+    causes::append_can_both_tear_and_lack_a_sync,
+    causes::flaky_checker_is_its_own_verdict,
+    causes::random_directories_match_the_baseline,
+    causes::short_budget_is_announced,
+    causes::narrow_races_and_incomplete_profiles_are_labelled,
     classes::unsynced_mapping_is_one_class,
     classes::varying_messages_are_one_class,
     classes::random_file_names_match_the_baseline,

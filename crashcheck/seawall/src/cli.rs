@@ -162,7 +162,7 @@ struct States {
     /// Number of consecutive recoveries to interrupt with another crash
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=3))]
     nested: u8,
-    /// File-system ordering model: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs or btrfs
+    /// File-system ordering model: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs or btrfs (incomplete)
     #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
     profile: Profile,
 }

@@ -58,7 +58,7 @@ pub struct Run {
     pub stopped: Option<String>,
     /// The verdict on the crash states.
     pub verdict: Option<Verdict>,
-    /// Why the verdict is "not measured", if it is.
+    /// Why the verdict is "not measured" or "flaky", if it is.
     pub reason: Option<String>,
     /// The classes of failures.
     pub classes: Vec<Class>,
@@ -123,21 +123,26 @@ fn judge(options: &Options, nth: u64, recorded: Recorded, stop: &AtomicBool) -> 
     let Some(checker) = options.check.clone().filter(|_| done.stopped.is_none()) else { return Ok(done) };
     let held = file::held(&recorded.recording)?;
     let at = PathBuf::from(names::name(&recorded.recording.origin.dir));
-    let mut explored = explore::explore(
-        &explore::Options {
-            profile: options.profile,
-            states: Some(options.states),
-            jobs: 2,
-            ..explore::Options::new(held.path(), at, checker)
-        },
-        stop,
-        &mut |_| (),
-    )?;
+    let options = explore::Options {
+        profile: options.profile,
+        states: Some(options.states),
+        jobs: 2,
+        ..explore::Options::new(held.path(), at, checker)
+    };
+    let mut explored = explore::explore(&options, stop, &mut |_| ())?;
+    // A failure of the final state is a finding here, so it must repeat even if it was a timeout.
+    if let Some(reason) = explored.broken.take() {
+        explored = explore::explore(&options, stop, &mut |_| ())?;
+        if explored.broken.is_none() {
+            explored.flakes.note(&reason);
+        }
+    }
     // Exiting on an injected error is correct behaviour.
     explored.idle = None;
     // A final state that fails after an injected error is a finding, not a broken harness.
     done.verdict = Some(if explored.broken.is_some() { Verdict::Fail } else { report::verdict(&explored) });
-    done.reason = report::unmeasured(&explored).filter(|_| done.verdict == Some(Verdict::NotMeasured));
+    done.reason = report::unmeasured(&explored)
+        .filter(|_| matches!(done.verdict, Some(Verdict::NotMeasured | Verdict::Flaky)));
     (done.states, done.classes, done.left) = (explored.distinct, explored.classes, explored.broken);
     Ok(done)
 }

@@ -3,12 +3,14 @@
 //! Only states that the removal makes possible are tried, until one fails or the budget for that sync is spent.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::bail;
 use serde::Serialize;
 
 use crate::campaign::explore::Options;
 use crate::explain::classes::{kinds, words};
+use crate::explore::rerun::{Rerun, Reruns};
 use crate::explore::search::{Search, Space, Stage};
 use crate::explore::worker::WorkerPool;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
@@ -36,6 +38,8 @@ pub struct Dropped {
     pub states: u64,
     /// Whether the budget ended during the first stage, in which case the absence of failures means nothing.
     pub cut_short: bool,
+    /// The message of a failure that did not repeat, and so does not count as a detection.
+    pub flaky: Option<String>,
 }
 
 /// Drops each sync of a recording in turn; at most `budget` states are tried for each.
@@ -51,7 +55,9 @@ pub fn mutate(
     let recording = &file::read(&options.trace)?;
     let mut workers = WorkerPool::start(options)?;
     let whole = micro(&recording.trace, options);
-    if let Some(Err(reason)) = workers.ask(&Loss { cut: whole.steps.len(), ..Loss::default() })? {
+    let (mut reruns, limit) = (Reruns::default(), Duration::from_millis(options.checker.limit_millis));
+    let complete = Loss { cut: whole.steps.len(), ..Loss::default() };
+    if let Some(Err(reason)) = reruns.control(complete, limit, &mut |loss| workers.ask(loss))? {
         bail!("the checker fails on the complete state: {reason}; make it pass there first");
     }
     let kinds = kinds(recording, &whole);
@@ -67,7 +73,9 @@ pub fn mutate(
             Dropped { step, sync: words(recording, &done.op, step, &paths), ..Dropped::default() };
         workers.drop_sync(Some(step));
         let space = Space::new(&without, &kinds, step + 1, options.reach);
-        find_failure(&mut dropped, Search::new(&space), CrashPoint::new(&whole), &mut workers, budget)?;
+        let search = Search::new(&space);
+        find_failure(&mut dropped, search, CrashPoint::new(&whole), (&mut workers, &mut reruns), budget)?;
+        dropped.flaky = reruns.flakes.first.take();
         each(&dropped);
         all.push(dropped);
     }
@@ -83,7 +91,7 @@ fn find_failure(
     dropped: &mut Dropped,
     mut search: Search<'_>,
     mut whole: CrashPoint<'_>,
-    workers: &mut WorkerPool,
+    (workers, reruns): (&mut WorkerPool, &mut Reruns),
     budget: u64,
 ) -> anyhow::Result<()> {
     for stages in STAGES {
@@ -98,7 +106,9 @@ fn find_failure(
                 return Ok(());
             }
             dropped.states += 1;
-            if let Some(Err(reason)) = workers.ask(&loss)? {
+            if let Some(Err(reason)) = workers.ask(&loss)?
+                && reruns.settle(&loss, &reason, &mut |loss| workers.ask(loss))? == Rerun::Repeats
+            {
                 (dropped.symptom, dropped.state) = (Some(reason), Some(loss.to_string()));
                 return Ok(());
             }

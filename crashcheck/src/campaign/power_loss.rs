@@ -22,6 +22,7 @@ use crate::explain::classes::{self, Class};
 use crate::explain::report;
 use crate::explore::checker::{CheckerOptions, Reason};
 use crate::explore::expect::Expect;
+use crate::explore::rerun::{Rerun, Reruns};
 use crate::explore::search::picks::Draw;
 use crate::explore::worker::WorkerPool;
 use crate::record::power::{Plan, Power};
@@ -110,6 +111,8 @@ pub(crate) struct Machine<'m> {
     pub(crate) flipped: Vec<String>,
     /// Whether a sync hung in it.
     pub(crate) has_hung: bool,
+    /// The reliability of the checker, over all boots.
+    pub(crate) reruns: Reruns,
 }
 
 impl<'m> Machine<'m> {
@@ -123,6 +126,7 @@ impl<'m> Machine<'m> {
         let micro = MicroTrace::of(&recording, options.profile, Unit::Sector);
         let (loss, flipped) = Default::default();
         Ok(Self {
+            reruns: Reruns::default(),
             options,
             dir,
             stop,
@@ -244,7 +248,14 @@ impl<'m> Machine<'m> {
     }
 
     /// Runs the checker on the current state.
-    pub(crate) fn check(&self, checker: &CheckerOptions) -> anyhow::Result<Option<Finding>> {
+    pub(crate) fn check(&mut self, checker: &CheckerOptions) -> anyhow::Result<Option<Finding>> {
+        let mut reruns = std::mem::take(&mut self.reruns);
+        let finding = self.finding(checker, &mut reruns);
+        self.reruns = reruns;
+        finding
+    }
+
+    fn finding(&self, checker: &CheckerOptions, reruns: &mut Reruns) -> anyhow::Result<Option<Finding>> {
         let held = file::held(&self.recording)?;
         let options = explore::Options::new(held.path(), self.dir.clone(), checker.clone());
         let options = explore::Options { profile: self.options.profile, ..options };
@@ -264,7 +275,13 @@ impl<'m> Machine<'m> {
                 "--expect needs to know which writes were in progress: print `durable-begin TEXT` before each write".into()
             ));
         }
-        if let Some(Err(_)) = ask(&Loss { cut: self.loss.cut, ..Loss::default() })? {
+        if reruns.settle(&self.loss, &reason, &mut ask)? != Rerun::Repeats {
+            return Ok(None);
+        }
+        let lossless = Loss { cut: self.loss.cut, ..Loss::default() };
+        if let Some(Err(other)) = ask(&lossless)?
+            && reruns.settle(&lossless, &other, &mut ask)? == Rerun::Repeats
+        {
             if self.boots == 1 && matches!(ask(&Loss::default())?, Some(Err(_))) {
                 bail!(
                     "the checker fails even before the command has run ({reason}): make it pass there first"

@@ -50,8 +50,8 @@ pub(super) struct ClusterArgs {
     /// Seed for what each power loss drops; the harness gets it in CRASHCHECK_SEED
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The file system whose ordering guarantees to assume
-    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    /// The file system whose ordering guarantees to assume; the btrfs profile is incomplete
+    #[arg(long, value_parser = super::explore::profile, default_value = "posix-strict")]
     profile: Profile,
     /// 1 also tears a write within a sector
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=1))]

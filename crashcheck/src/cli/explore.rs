@@ -11,7 +11,7 @@ use serde_json::json;
 use super::checker::{CheckArgs, checker_options};
 use super::setup::{check_output_dirs, isolate};
 use crate::campaign::explore;
-use crate::console::{Exit, Usage, bar, names, print, print_json, values};
+use crate::console::{Exit, Usage, bar, complain, names, print, print_json, values};
 use crate::explain::{baseline, html, report};
 use crate::explore::search::{Reach, Tears};
 use crate::trace::file;
@@ -35,7 +35,7 @@ announced and acknowledged operations. log: one line per entry. kv: `KEY VALUE` 
 DATA` and `truncate INDEX`.
 Exit codes: 0 no state failed, or --ratchet lists every finding; 1 a finding; 2 usage error; 3 the harness is broken \
 (the checker cannot run or fails without a crash, or the operations cannot be parsed); 4 too little was checked for \
-a pass: the recording has gaps, or the first two search stages did not finish.";
+a pass: the recording has gaps, the first two search stages did not finish, or the checker is flaky.";
 
 #[derive(Args, Debug)]
 pub(super) struct ExploreArgs {
@@ -81,8 +81,9 @@ impl RecordingArgs {
 /// The bounds of the search, and the reports to write.
 #[derive(Args, Debug)]
 pub(super) struct SearchArgs {
-    /// The ordering guarantees to assume: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs, btrfs
-    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    /// The ordering guarantees to assume: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs, or btrfs
+    /// (incomplete: real btrfs leaves further states)
+    #[arg(long, value_parser = profile, default_value = "posix-strict")]
     profile: Profile,
     /// Try combinations of up to this many lost operations
     #[arg(short, long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=4))]
@@ -155,6 +156,15 @@ fn write(path: Option<&PathBuf>, text: impl FnOnce() -> String) -> anyhow::Resul
     std::fs::write(path, text()).with_context(|| path.display().to_string())
 }
 
+/// Parses a profile, and warns if it is known to lack states.
+pub(super) fn profile(name: &str) -> Result<Profile, String> {
+    let profile = Profile::parse(name)?;
+    if profile == Profile::Btrfs {
+        complain(report::BTRFS_IS_INCOMPLETE).map_err(|e| e.to_string())?;
+    }
+    Ok(profile)
+}
+
 /// Parses the time that a search may take.
 pub(super) fn budget(text: &str) -> Result<Duration, String> {
     let range = Duration::ZERO..=Duration::from_secs(u32::MAX.into());
@@ -188,7 +198,17 @@ pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
 /// Explores with a progress bar.
 pub(super) fn search(options: &explore::Options, stop: &AtomicBool) -> anyhow::Result<explore::Explored> {
     let bar = bar(0);
+    let mut has_warned = false;
     let explored = explore::explore(options, stop, &mut |explored| {
+        if let Some(needed) = explored.needs_seconds.filter(|_| !has_warned) {
+            has_warned = true;
+            let warning = format!(
+                "the time budget can find failures, but is too short for a pass: at this rate, that needs about \
+                 --seconds {needed}"
+            );
+            // A closed stderr must not end the search.
+            let _ = bar.suspend(|| complain(&warning));
+        }
         bar.set_position(explored.distinct);
         bar.set_message(format!("states, {} failed", explored.failed));
     })?;
@@ -210,10 +230,14 @@ pub(super) fn print_report(
     machine["ratchet"] = json!(compared);
     super::server::report(explored, options, &mut machine)?;
     print_json(args.json, &machine)?;
-    let mut counted = explored.classes.iter().filter(|class| !class.only_torn);
-    let is_known = compared.is_some_and(|compared| counted.all(|class| compared.knows(class)));
+    let counted = || explored.classes.iter().filter(|class| !class.only_torn);
+    let is_known = compared.is_some_and(|compared| {
+        !compared.written && counted().all(|class| !class.has_cause() || compared.knows(class))
+    });
+    // Without its cause, a failure cannot be compared with the baseline.
+    let is_open = report::unmeasured(explored).is_some() || !counted().all(|class| class.has_cause());
     Ok(match report::verdict(explored) {
-        report::Verdict::Fail if is_known && report::unmeasured(explored).is_some() => Exit::NotMeasured,
+        report::Verdict::Fail if is_known && is_open => Exit::NotMeasured,
         report::Verdict::Fail if is_known => Exit::Pass,
         verdict => verdict.into(),
     })
@@ -227,7 +251,10 @@ fn ratchet(
 ) -> anyhow::Result<Option<baseline::Compared>> {
     let is_measured = matches!(report::verdict(explored), report::Verdict::Pass | report::Verdict::Fail);
     let Some(path) = args.ratchet.as_deref().filter(|_| is_measured) else { return Ok(None) };
-    let whole = options.resume == 0 && explored.next.is_none() && !explored.interrupted;
+    let whole = options.resume == 0
+        && explored.next.is_none()
+        && !explored.interrupted
+        && explored.classes.iter().all(|class| class.has_cause());
     let compared = baseline::compare(path, &explored.classes, whole)?;
     print(&baseline::text(&compared, path))?;
     Ok(Some(compared))

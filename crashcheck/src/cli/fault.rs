@@ -24,7 +24,7 @@ pub(super) const FAULT_HELP: &str = "\
 DIR is not modified: each run sees an in-memory copy at the same path. With --check, the crash states of each run \
 are explored. Data covered by a failed sync may be lost permanently, even if a later sync succeeds.
 Exit codes: 0 no state failed; 1 a finding; 2 usage error; 3 fault injection is not possible here; 4 the command \
-never makes that call, or a run was not explored far enough for a pass.";
+never makes that call, the checker is flaky, or a run was not explored far enough for a pass.";
 
 #[derive(Args, Debug)]
 pub(super) struct FaultArgs {
@@ -48,8 +48,8 @@ pub(super) struct FaultArgs {
     /// Number of crash states to check per run
     #[arg(long, default_value_t = 300)]
     states: u64,
-    /// The file system whose ordering guarantees to assume
-    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    /// The file system whose ordering guarantees to assume; the btrfs profile is incomplete
+    #[arg(long, value_parser = super::explore::profile, default_value = "posix-strict")]
     profile: Profile,
     /// Time limit for one run; a plain number is seconds
     #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = values::seconds)]
@@ -122,7 +122,7 @@ pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
     )?;
     // With a checker, a run without a verdict counts as not measured.
     let short = |run: &Run| match run.verdict {
-        Some(verdict) => verdict == Verdict::NotMeasured,
+        Some(verdict) => matches!(verdict, Verdict::NotMeasured | Verdict::Flaky),
         None => options.check.is_some(),
     };
     let is_short = done.runs.iter().any(short) || stop.load(Ordering::Relaxed);

@@ -68,8 +68,8 @@ pub(super) struct FuzzArgs {
     /// Time limit for one run of the adapter; a plain number is milliseconds
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = values::whole_millis)]
     check_limit: u64,
-    /// The file system whose ordering guarantees to assume
-    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    /// The file system whose ordering guarantees to assume; the btrfs profile is incomplete
+    #[arg(long, value_parser = super::explore::profile, default_value = "posix-strict")]
     profile: Profile,
     /// Seed for the random programs
     #[arg(long, default_value_t = 1)]

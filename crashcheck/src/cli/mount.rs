@@ -26,6 +26,7 @@ use crate::explain::classes::Class;
 use crate::explain::report::{class_text, count};
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
+use crate::explore::rerun::Flakes;
 use crate::record::fuse::Fault;
 use crate::record::power::Plan;
 use crate::record::ptrace;
@@ -60,8 +61,8 @@ pub(super) struct MountArgs {
     /// Seed for when the power fails and what is lost
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The file system whose ordering guarantees to assume
-    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    /// The file system whose ordering guarantees to assume; the btrfs profile is incomplete
+    #[arg(long, value_parser = super::explore::profile, default_value = "posix-strict")]
     profile: Profile,
     /// Lose every unsynced change, instead of a random subset
     #[arg(long)]
@@ -151,6 +152,8 @@ struct Summary {
     lost: Vec<String>,
     reason: Option<String>,
     classes: Vec<Class>,
+    /// The failures of the checker that did not repeat.
+    flaky: Flakes,
 }
 
 /// Runs a command through power losses.
@@ -169,12 +172,19 @@ pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
     let mut summary = run(args, Machine::new(&options, &stop)?, checker.as_ref())?;
     summary.verdict = match (&summary.reason, is_checked) {
         (Some(_), _) => "FAIL",
+        (None, true) if summary.flaky.count > 0 => "FLAKY",
         (None, true) => "PASS",
         (None, false) => "UNCHECKED",
     };
     print(&text(args, &summary))?;
     print_json(args.json, &serde_json::to_value(&summary)?)?;
-    Ok(if summary.reason.is_some() { Exit::Finding } else { Exit::Pass })
+    Ok(if summary.reason.is_some() {
+        Exit::Finding
+    } else if summary.flaky.count > 0 {
+        Exit::NotMeasured
+    } else {
+        Exit::Pass
+    })
 }
 
 fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
@@ -274,7 +284,7 @@ fn run(
     } else if args.flip > 0 && summary.flipped == 0 {
         bail!(Missing(format!("no later boot found data for --flip: raise --losses{later}")));
     }
-    Ok(summary)
+    Ok(Summary { flaky: machine.reruns.flakes, ..summary })
 }
 
 fn text(args: &MountArgs, summary: &Summary) -> String {
@@ -288,6 +298,7 @@ fn text(args: &MountArgs, summary: &Summary) -> String {
         None if reason.is_some() => text += "to replay and explore it, keep the recording with -o FILE\n",
         None => {}
     }
+    text.extend(summary.flaky.text().map(|flaky| format!("{}\n", escape::word(&flaky))));
     if summary.gave_up > 0 {
         text += &format!("the command exited on an injected fault in {}\n", count(summary.gave_up, "boot"));
     }

@@ -15,14 +15,14 @@ pub(super) const MUTATE_HELP: &str = "\
 If no state fails without a sync, either the sync is redundant or the workload and checker do not test what it \
 protects.
 Exit codes: 0 every removal was detected; 1 some were not; 2 usage error; 3 the harness is broken; 4 the recording \
-has no sync, or some removals were not explored far enough.";
+has no sync, the checker is flaky, or some removals were not explored far enough.";
 
 #[derive(Args, Debug)]
 pub(super) struct MutateArgs {
     #[command(flatten)]
     recording: RecordingArgs,
-    /// The file system whose ordering guarantees to assume
-    #[arg(long, value_parser = Profile::parse, default_value = "posix-strict")]
+    /// The file system whose ordering guarantees to assume; the btrfs profile is incomplete
+    #[arg(long, value_parser = super::explore::profile, default_value = "posix-strict")]
     profile: Profile,
     /// Maximum number of states to try for each removed sync
     #[arg(long, default_value_t = 500)]
@@ -46,6 +46,10 @@ pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
     let unmeasured = recording.syncs_that_returned() - killed - survivors;
     let rows: String = all.iter().map(row).collect();
     print(&format!("{rows}{killed} of {} sync removals were detected\n", all.len()))?;
+    let flaky = all.iter().find_map(|dropped| dropped.flaky.as_ref());
+    if let Some(reason) = flaky {
+        print(&format!("FLAKY: a failure did not repeat on the same state: {}\n", escape::word(reason)))?;
+    }
     if unmeasured > 0 {
         print(&format!("NOT-MEASURED: {unmeasured} syncs were not tried far enough\n"))?;
     } else if all.is_empty() {
@@ -57,13 +61,13 @@ pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
     )?;
     Ok(match survivors {
         1.. => Exit::Finding,
-        0 if all.is_empty() || unmeasured > 0 => Exit::NotMeasured,
+        0 if all.is_empty() || unmeasured > 0 || flaky.is_some() => Exit::NotMeasured,
         0 => Exit::Pass,
     })
 }
 
 fn row(dropped: &Dropped) -> String {
-    let Dropped { step, sync, symptom, state, states, cut_short } = dropped;
+    let Dropped { step, sync, symptom, state, states, cut_short, .. } = dropped;
     let sync = escape::word(sync);
     match (symptom, state) {
         (Some(symptom), Some(state)) => {

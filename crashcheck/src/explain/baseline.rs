@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::console::count;
 use crate::escape;
 use crate::explain::classes::{Class, normalised};
+use crate::explain::random_names::may_be_same;
 
 mod by_symptom;
 
@@ -68,7 +69,7 @@ impl Compared {
     /// Whether a class was in the file.
     #[must_use]
     pub fn knows(&self, class: &Class) -> bool {
-        !self.written && !self.new.contains_key(&class.cause)
+        !self.written && class.has_cause() && !self.new.contains_key(&class.cause)
     }
 }
 
@@ -78,18 +79,35 @@ fn without(classes: &Known, others: &Known) -> Known {
     own.map(|(cause, symptom)| (cause.clone(), symptom.clone())).collect()
 }
 
+/// Whether an entry that no class has by name is an earlier name of a new class.
+fn is_renamed(entry: &str, cause: &str) -> bool {
+    // Release 7ededbd reported a torn write as a missing sync, unless its search reached the crash right after the write.
+    let torn = cause.strip_suffix(" in place").zip(entry.split_once(" after "));
+    may_be_same(entry, cause) || torn.is_some_and(|(write, (_, after))| may_be_same(write, after))
+}
+
 /// Compares findings with a baseline file, or creates it. A known finding counts as gone only if the search was
 /// `whole`.
 ///
 /// # Errors
 /// If the file cannot be read or written, or is not such a file.
 pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Compared> {
-    let found = classes.iter().map(|class| (class.cause.clone(), normalised(&class.symptom)));
+    let found = classes
+        .iter()
+        .filter(|class| class.has_cause())
+        .map(|class| (class.cause.clone(), normalised(&class.symptom)));
     let found: Known = found.collect();
+    let behind: Vec<&String> =
+        classes.iter().filter(|class| class.behind_others).map(|class| &class.cause).collect();
     match fs::read_to_string(path) {
         Ok(text) => {
             let classes = parse(&text, path, classes)?;
-            let (new, missed) = (without(&found, &classes), without(&classes, &found));
+            let (mut new, mut missed) = (without(&found, &classes), without(&classes, &found));
+            let entries: Vec<String> = missed.keys().cloned().collect();
+            missed.retain(|entry, _| !new.keys().any(|cause| is_renamed(entry, cause)));
+            new.retain(|cause, _| !entries.iter().any(|entry| is_renamed(entry, cause)));
+            // The failures of such a class belong to other classes too, and earlier releases listed only those.
+            new.retain(|cause, _| !behind.contains(&cause));
             let (gone, unseen) = if whole { (missed, Known::new()) } else { (Known::new(), missed) };
             Ok(Compared { written: false, known: found.len() - new.len(), new, gone, unseen })
         }

@@ -1,11 +1,12 @@
 //! Groups failing states into classes, one per cause, regardless of the checker's message.
 //!
-//! The smallest failures are minimized first, and what each still loses identifies its cause. Any other failure that
-//! loses an operation with a known cause joins that class. A failure that loses nothing, or only part of the last step,
-//! is due to a non-atomic update. Finally, a class is merged into another if that one's syncs prevent all of its
-//! failures.
+//! The smallest failures are diagnosed first (see `diagnose`). Any other failure that loses an operation with a known
+//! cause joins that class. A class is then merged into another if that one's syncs prevent all of its failures. Finally
+//! each sync is confirmed by a second exploration (see `confirm`). A cause that was not shown is labelled unconfirmed.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Instant;
 
 use serde::Serialize;
 
@@ -13,32 +14,43 @@ use crate::escape;
 use crate::explain::symbols::Symbols;
 use crate::explore::checker::Reason;
 use crate::explore::options::{Failure, Options, Tally};
+pub use crate::explore::rerun::Ask;
+use crate::explore::rerun::{Rerun, Reruns};
 use crate::explore::search::Tears;
-use crate::explore::worker::Answer;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::recording::Recording;
-use crashcheck_core::minimise::ddmin;
 use crashcheck_core::profile::Profile;
 use crashcheck_core::replay::{Paths, step_text};
 use crashcheck_core::trace::Op;
 
+mod answers;
 mod cause;
+mod confirm;
+mod diagnose;
 mod names;
+mod race;
 mod spans;
+mod synced;
 mod timeline;
 
+use answers::Answers;
+pub use answers::{AskAll, Checks};
 pub use cause::kinds;
-use cause::{Causes, STORE};
+use cause::{Causes, Object, STORE};
+pub use confirm::UNORDERED_STORES;
+use confirm::{NO_TIME, UNCLEAR};
+use diagnose::Diagnosis;
 use spans::Span;
 use timeline::{Timeline, words_of};
 
 /// The maximum number of classes. Further failures are counted with the last one.
 const MOST_CLASSES: usize = 24;
-/// The maximum number of checker runs to minimize one state.
-const MOST_MINIMISING_RUNS: usize = 200;
+/// How often a diagnosis is tried, if flakes mislead it.
+const MOST_ATTEMPTS: usize = 3;
 /// The advice for a non-atomic update.
-const NOT_ATOMIC: &str =
-    "is not atomic: write a temporary file and rename it, or make the reader detect a partial update";
+const MAKE_ATOMIC: &str = "write a temporary file and rename it, or make the reader detect a partial update";
+/// The name of the class of failures whose cause was not found.
+const UNKNOWN: &str = "unknown cause";
 /// The label of a class that only fails with a torn sector.
 pub const ONLY_TORN: &str = "only where a sector can be torn";
 /// How many additional checker messages a class lists.
@@ -55,10 +67,18 @@ pub struct Class {
     pub also: Vec<String>,
     /// The cause, normalized so that it is the same in every recording.
     pub cause: String,
-    /// The sync that rules out every failure of the class.
+    /// The sync that rules out every failure of the class. It is only a suspicion unless `confirmed` is set.
     pub missing_sync: Option<String>,
     /// What to change if no sync helps.
     pub instead: Option<String>,
+    /// Whether the cause was shown by experiment.
+    pub confirmed: bool,
+    /// Why it was not, if so.
+    pub unconfirmed: Option<&'static str>,
+    /// A note, if a file system that allows the smallest state produces it only in a narrow race.
+    pub narrow_race: Option<&'static str>,
+    /// Whether it showed only once the syncs of other classes were inserted.
+    pub behind_others: bool,
     /// Whether it needs a torn sector, and so does not count towards the verdict.
     pub only_torn: bool,
     /// The call site after which the sync belongs. If no sync helps, that of the last call before the crash.
@@ -99,12 +119,25 @@ impl Class {
         class
     }
 
+    /// Whether a cause was found, confirmed or not.
+    #[must_use]
+    pub fn has_cause(&self) -> bool {
+        self.missing_sync.is_some() || self.instead.is_some()
+    }
+
     /// The suggested fix.
     #[must_use]
     pub fn cure(&self) -> String {
-        match (&self.missing_sync, &self.instead) {
-            (Some(sync), _) => format!("missing: {sync}"),
-            (None, instead) => format!("no sync helps: {}", instead.as_deref().unwrap_or_default()),
+        let places = match self.after.len() {
+            0 | 1 => String::new(),
+            places => format!(", and at {}", crate::console::count(places - 1, "more place")),
+        };
+        match (&self.missing_sync, &self.instead, self.unconfirmed) {
+            (Some(sync), _, None) => format!("missing: {sync}{places}"),
+            (Some(sync), _, Some(why)) => format!("unconfirmed: perhaps it needs {sync}{places} ({why})"),
+            (None, Some(instead), None) => format!("no sync helps: {instead}"),
+            (None, Some(instead), Some(why)) => format!("unconfirmed: perhaps {instead} ({why})"),
+            (None, None, why) => format!("unconfirmed: {}", why.unwrap_or(UNCLEAR)),
         }
     }
 }
@@ -160,9 +193,6 @@ impl Fate {
     }
 }
 
-/// Runs the checker on a state. Returns `None` when time has run out.
-pub type Ask<'a> = dyn FnMut(&Loss) -> Answer + 'a;
-
 /// Removes numbers and quoted text from a message, since these differ between states.
 #[must_use]
 pub fn normalised(reason: &str) -> String {
@@ -184,7 +214,7 @@ pub fn normalised(reason: &str) -> String {
     out
 }
 
-/// Groups failures into classes, the most important first.
+/// Groups failures into classes, the most important first, with a checker that takes one state at a time.
 ///
 /// # Errors
 /// If the checker cannot be run.
@@ -195,8 +225,24 @@ pub fn classify(
     tally: &Tally,
     ask: &mut Ask<'_>,
 ) -> anyhow::Result<Vec<Class>> {
+    let mut ask_all = |losses: &[Loss]| losses.iter().map_while(|loss| ask(loss).transpose()).collect();
+    let checks = Checks { ask_all: &mut ask_all, reruns: &mut Reruns::default(), end: None };
+    Ok(classify_with(recording, micro, options, tally, checks)?.0)
+}
+
+/// Returns the classes, the most important first, and the failures that turned out to be flakes.
+///
+/// # Errors
+/// If the checker cannot be run.
+pub fn classify_with<'f>(
+    recording: &Recording,
+    micro: &MicroTrace,
+    options: &Options,
+    tally: &'f Tally,
+    checks: Checks<'_>,
+) -> anyhow::Result<(Vec<Class>, Vec<&'f Failure>)> {
     if tally.failures.is_empty() || micro.steps.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Default::default());
     }
     let mut failures: Vec<&Failure> = tally.failures.iter().collect();
     // Sort, so that the result does not depend on the timing of the workers.
@@ -204,22 +250,38 @@ pub fn classify(
         let Loss { cut, lost, torn } = &failure.loss;
         (torn.is_some(), lost.len(), *cut, lost, *torn)
     });
-    let spans = Span::all(micro, &tally.boundaries, &failures, ask)?;
-    let causes = Causes::new(recording, micro);
-    let journals =
-        [Profile::Ext4, Profile::Xfs].map(|profile| MicroTrace::new(&recording.trace, profile, options.unit));
-    let mut sorter = Sorter { recording, micro, options, ask, journals, causes, spans, found: Vec::new() };
-    for failure in failures {
-        sorter.take(failure)?;
+    let mut sorter = Sorter {
+        recording,
+        micro,
+        options,
+        answers: Answers::new(micro, tally, checks),
+        journals: [Profile::Ext4, Profile::Xfs]
+            .map(|profile| MicroTrace::new(&recording.trace, profile, options.unit)),
+        causes: Causes::new(recording, micro),
+        kinds: kinds(recording, micro),
+        spans: Vec::new(),
+        found: Vec::new(),
+    };
+    sorter.find_spans(tally, &failures)?;
+    while !failures.is_empty() {
+        failures = sorter.take(failures)?;
+        sorter.join();
+        sorter.confirm()?;
     }
-    sorter.join();
-    Ok(sorter.classes())
+    let flakes = tally.failures.iter().filter(|failure| sorter.answers.is_dismissed(failure));
+    Ok((sorter.classes(), flakes.collect()))
 }
 
-/// The fix for a cause that is not a sync missing after a step.
+/// The fix for a class.
 enum Cure {
-    Sync(String),
+    /// A sync after the steps in `Found::after`.
+    After,
+    /// A sync among stores to a mapping.
+    Stores(String),
+    /// No sync helps.
     Other(String),
+    /// The cause was not found.
+    Unknown,
 }
 
 /// A class under construction.
@@ -229,44 +291,128 @@ struct Found<'f> {
     /// Its smallest state; `symptom` is the checker's message for it.
     state: Loss,
     symptom: Reason,
-    cure: Option<Cure>,
+    cure: Cure,
+    unconfirmed: Option<&'static str>,
+    /// Its failures in the search. A class that a second exploration found may have none.
     failures: Vec<&'f Failure>,
+    /// The normalized messages of the failures that were diagnosed.
+    messages: BTreeSet<String>,
     /// The steps after which a sync is missing, that of the smallest state first.
     after: Vec<usize>,
 }
 
-struct Sorter<'s, 'f, 'a> {
+struct Sorter<'s, 'f, 'c> {
     recording: &'s Recording,
     micro: &'s MicroTrace,
     options: &'s Options,
-    ask: &'s mut Ask<'a>,
+    answers: Answers<'s, 'c>,
     /// The recording split under the strictest profiles, the strictest first.
     journals: [MicroTrace; 2],
     causes: Causes<'s>,
+    kinds: Vec<u32>,
     spans: Vec<Span>,
     found: Vec<Found<'f>>,
 }
 
 impl<'f> Sorter<'_, 'f, '_> {
-    /// Assigns a failure to a class.
-    fn take(&mut self, failure: &'f Failure) -> anyhow::Result<()> {
-        let names = self.names(failure);
-        let is_full = self.found.len() >= MOST_CLASSES;
-        // If several classes fit, prefer one with the same message.
-        let message = normalised(&failure.reason);
-        let known = (0..self.found.len()).filter(|at| names.contains(&self.found[*at].name));
-        let known = known.min_by_key(|at| normalised(&self.found[*at].symptom) != message);
-        if let Some(at) = known.or_else(|| is_full.then(|| self.found.len() - 1)) {
-            self.found[at].failures.push(failure);
-            return Ok(());
-        }
-        let found = self.explain(failure)?;
-        // Minimizing may have reduced it to a known cause.
-        match self.found.iter_mut().find(|known| known.name == found.name) {
-            Some(known) => known.failures.push(failure),
-            None => self.found.push(found),
+    /// Finds the non-atomic updates. A span must not rest on a flake, so its first state is run again.
+    fn find_spans(&mut self, tally: &Tally, failures: &[&Failure]) -> anyhow::Result<()> {
+        for _ in 0..MOST_ATTEMPTS {
+            let mut failures = failures.to_vec();
+            failures.retain(|failure| !self.answers.is_dismissed(failure));
+            let mut spans =
+                Span::all(self.micro, &tally.boundaries, &failures, &mut |loss| self.answers.ask(loss))?;
+            let (count, mut checked) = (spans.len(), BTreeSet::new());
+            for span in std::mem::take(&mut spans) {
+                // A program repeats its updates, so one span of each name and message is enough.
+                let key = (self.causes.between(span.ends()), normalised(&span.symptom));
+                let first = Loss { cut: span.from, ..Loss::default() };
+                if checked.contains(&key) || self.answers.settle(&first, &span.symptom)? != Rerun::Flake {
+                    checked.insert(key);
+                    spans.push(span);
+                }
+            }
+            self.spans = spans;
+            if self.spans.len() == count {
+                break;
+            }
         }
         Ok(())
+    }
+
+    /// Assigns failures to classes. To leave time for confirming them, no diagnosis starts after a third of the
+    /// remaining time. Returns the failures that were postponed.
+    fn take(&mut self, failures: Vec<&'f Failure>) -> anyhow::Result<Vec<&'f Failure>> {
+        let now = Instant::now();
+        let pause = self.answers.end().map(|end| now + end.saturating_duration_since(now) / 3);
+        let mut postponed = Vec::new();
+        for (turn, failure) in failures.into_iter().enumerate() {
+            let is_paused =
+                turn > 0 && pause.is_some_and(|pause| Instant::now() >= pause) && !self.answers.is_late();
+            if is_paused && self.known(failure).is_none() {
+                postponed.push(failure);
+                continue;
+            }
+            let class = self.class_of(failure)?;
+            if !self.answers.is_dismissed(failure) {
+                let at = class.unwrap_or_else(|| self.found.len().saturating_sub(1));
+                self.found.get_mut(at).into_iter().for_each(|found| found.failures.push(failure));
+            }
+        }
+        Ok(postponed)
+    }
+
+    /// The class that a failure fits without an experiment.
+    fn known(&self, failure: &Failure) -> Option<usize> {
+        let message = normalised(&failure.reason);
+        // A write that is known to tear with this message explains a state that keeps part of it.
+        let parts: Vec<String> =
+            self.causes.partial(&failure.loss).into_iter().map(|step| self.causes.part(step)).collect();
+        let torn = self.found.iter().position(|found| {
+            let is_alike = found.messages.contains(&message) || self.answers.is_late();
+            matches!(found.cure, Cure::Other(_)) && parts.contains(&found.name) && is_alike
+        });
+        let names = self.names(failure);
+        let named = (0..self.found.len()).filter(|at| names.contains(&self.found[*at].name));
+        // If several classes fit, prefer one with the same message.
+        torn.or_else(|| named.min_by_key(|at| normalised(&self.found[*at].symptom) != message))
+    }
+
+    /// The class of a failure, which is created if necessary. Returns `None` for a flake, or if there are too many.
+    fn class_of(&mut self, failure: &Failure) -> anyhow::Result<Option<usize>> {
+        if self.answers.is_dismissed(failure) {
+            return Ok(None);
+        }
+        let known = self.known(failure);
+        if known.is_some() || self.found.len() >= MOST_CLASSES {
+            return Ok(known);
+        }
+        for _ in 0..MOST_ATTEMPTS {
+            let (diagnosis, simplest) = self.diagnose(failure)?;
+            let name = self.name(&diagnosis, &simplest.loss);
+            // The diagnosis may have led to a known cause.
+            if let Some(at) = self.found.iter().position(|known| known.name == name) {
+                self.found[at].messages.insert(normalised(&failure.reason));
+                return Ok(Some(at));
+            }
+            let rerun = self.answers.settle(&simplest.loss, &simplest.reason)?;
+            if rerun != Rerun::Flake {
+                let mut found = self.found(name, diagnosis, simplest)?;
+                found.messages.insert(normalised(&failure.reason));
+                found.unconfirmed = found.unconfirmed.or((rerun == Rerun::Untried).then_some(NO_TIME));
+                self.found.push(found);
+                return Ok(Some(self.found.len() - 1));
+            }
+            if self.answers.settle(&failure.loss, &failure.reason)? == Rerun::Flake {
+                return Ok(None);
+            }
+        }
+        let name = self.name(&Diagnosis::Unknown, &failure.loss);
+        if self.found.iter().all(|known| known.name != name) {
+            let found = self.found(name.clone(), Diagnosis::Unknown, failure.clone())?;
+            self.found.push(found);
+        }
+        Ok(self.found.iter().position(|known| known.name == name))
     }
 
     /// The non-atomic update that explains a failure, if any.
@@ -297,68 +443,42 @@ impl<'f> Sorter<'_, 'f, '_> {
         }
     }
 
-    /// Minimizes a failure and names its cause.
-    fn explain(&mut self, failure: &'f Failure) -> anyhow::Result<Found<'f>> {
-        let micro = self.micro;
-        let span = self.span(failure).cloned();
-        let (mut state, mut symptom) = match &span {
-            Some(span) => (Loss { cut: span.from, ..Loss::default() }, span.symptom.clone()),
-            None => self.smallest(failure)?,
+    /// The name of the cause that a state shows.
+    fn name(&self, diagnosis: &Diagnosis, state: &Loss) -> String {
+        let name = match diagnosis {
+            Diagnosis::Sync(after) => return self.causes.after(*after).to_owned(),
+            Diagnosis::Span(span) => return self.causes.between(span.ends()),
+            Diagnosis::Part => self.causes.part(state.cut - 1),
+            Diagnosis::Unknown => UNKNOWN.to_owned(),
         };
-        // The span may be unknown because a resumed search skipped it.
-        let is_whole = state.lost.is_empty();
-        let span = span.or_else(|| is_whole.then(|| Span::at(micro, state.cut, &symptom)));
-        let lost = self.causes.lost(&state);
-        let (name, cure) = match (&span, lost.first()) {
-            (Some(span), _) => (self.causes.between(span.ends()), Some(self.order(span)?)),
-            (None, Some(lost)) => {
-                let name = self.causes.name(lost.change.cause).to_owned();
-                (state, symptom) = self.likely(state, symptom)?;
-                (name, None)
-            }
-            (None, None) => {
-                let part = self.causes.part(state.cut - 1);
-                let name = if state.torn.is_some() { self.torn(&part) } else { part };
-                (name, Some(self.whole(state.cut - 1)))
-            }
-        };
-        Ok(Found { name, state, symptom, cure, failures: vec![failure], after: Vec::new() })
+        if state.torn.is_some() { self.torn(&name) } else { name }
     }
 
-    /// Minimizes what a failing state loses, at the same crash point. Returns the state and the checker's message.
-    fn smallest(&mut self, failure: &Failure) -> anyhow::Result<(Loss, Reason)> {
-        let cut = failure.loss.cut;
-        // If the checker fails here even with nothing lost, a smaller state must fail with the same message.
-        let is_within = Span::near(&self.spans, cut).is_some_and(|span| cut < span.to);
-        let message = is_within.then(|| normalised(&failure.reason));
-        let point = CrashPoint::at(self.micro, cut);
-        let mut smallest = (failure.loss.clone(), failure.reason.clone());
-        let (mut asked, mut broken) = (0, None);
-        let mut fails = |lost: &[u32]| {
-            let Some(mut loss) = point.losing(lost.iter().copied()) else { return false };
-            loss.torn = failure.loss.torn.filter(|torn| lost.contains(&torn.op));
-            asked += 1;
-            if asked > MOST_MINIMISING_RUNS || broken.is_some() {
-                return false;
+    /// A new class.
+    fn found(&mut self, name: String, diagnosis: Diagnosis, simplest: Failure) -> anyhow::Result<Found<'f>> {
+        let (mut state, mut symptom, mut after) = (simplest.loss, simplest.reason, Vec::new());
+        let messages = BTreeSet::from([normalised(&symptom)]);
+        let cure = match diagnosis {
+            Diagnosis::Sync(step) => {
+                (state, symptom) = self.likely(state, symptom)?;
+                after.push(step);
+                Cure::After
             }
-            match (self.ask)(&loss) {
-                Ok(Some(Err(reason)))
-                    if message.as_ref().is_none_or(|message| *message == normalised(&reason)) =>
-                {
-                    smallest = (loss, reason);
-                    true
-                }
-                Ok(_) => false,
-                Err(e) => {
-                    broken = Some(e);
-                    false
-                }
+            Diagnosis::Span(span) => {
+                (state, symptom) = (Loss { cut: span.from, ..Loss::default() }, span.symptom.clone());
+                self.order(&span)?
             }
+            Diagnosis::Part => self.whole(state.cut - 1),
+            Diagnosis::Unknown => Cure::Unknown,
         };
-        if !failure.loss.lost.is_empty() {
-            ddmin(&failure.loss.lost, &mut fails);
-        }
-        broken.map_or(Ok(smallest), Err)
+        let unconfirmed = match cure {
+            Cure::Other(_) => None,
+            Cure::Stores(_) => Some(UNORDERED_STORES),
+            Cure::Unknown if !self.answers.is_late() => Some(UNCLEAR),
+            // `confirm` clears this for a sync.
+            Cure::After | Cure::Unknown => Some(NO_TIME),
+        };
+        Ok(Found { name, state, symptom, cure, unconfirmed, failures: Vec::new(), messages, after })
     }
 
     /// Widens a state to one that a journaling file system can produce, if that fails too.
@@ -371,7 +491,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             if wider == state {
                 break;
             }
-            if let Some(Err(reason)) = (self.ask)(&wider)? {
+            if let Some(Err(reason)) = self.answers.ask(&wider)? {
                 return Ok((wider, reason));
             }
         }
@@ -386,7 +506,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             let before = begin.filter(|begin| self.recording.call(*begin) == STORE);
             let before =
                 before.map_or(String::new(), |begin| format!(", before those of {}", self.step_label(begin)));
-            return Ok(Cure::Sync(format!("{} after the stores of {last}{before}", self.sync(end))));
+            return Ok(Cure::Stores(format!("{} after the stores of {last}{before}", self.sync(end))));
         }
         let Some(begin) = begin else {
             return Ok(Cure::Other(format!("what was there before fails the checker until {last}")));
@@ -400,11 +520,11 @@ impl<'f> Sorter<'_, 'f, '_> {
         let other = other.filter(|loss| {
             !self.causes.begins(begin, end) && loss.lost.iter().copied().eq(self.micro.ops(begin))
         });
-        let answer = other.map_or(Ok(None), |other| (self.ask)(&other))?;
+        let answer = other.map_or(Ok(None), |other| self.answers.ask(&other))?;
         let is_order = answer.is_some_and(|outcome| outcome.is_ok());
         Ok(Cure::Other(match is_order {
             true => format!("{last} must come before {first}, with a sync between them"),
-            false => format!("the update from {first} to {last} {NOT_ATOMIC}"),
+            false => format!("the update from {first} to {last} is not atomic: {MAKE_ATOMIC}"),
         }))
     }
 
@@ -412,12 +532,14 @@ impl<'f> Sorter<'_, 'f, '_> {
     fn whole(&self, step: usize) -> Cure {
         let label = self.step_label(step);
         if self.recording.call(step) == STORE {
-            return Cure::Sync(format!(
+            return Cure::Stores(format!(
                 "{} between the stores that are seen together in {label}",
                 self.sync(step)
             ));
         }
-        Cure::Other(format!("{label} {NOT_ATOMIC}"))
+        let is_write = matches!(self.causes.object(step), Some(Object::File(_)));
+        let how = if is_write { "can tear, even if a sync follows at once" } else { "is not atomic" };
+        Cure::Other(format!("{label} {how}: {MAKE_ATOMIC}"))
     }
 
     fn step_label(&self, step: usize) -> String {
@@ -429,26 +551,35 @@ impl<'f> Sorter<'_, 'f, '_> {
         self.causes.sync(step, &self.recording.trace, self.recording.call(step))
     }
 
+    /// Adds the place at which a class needs its sync to prevent a state, unless a known place does that.
+    fn place(&mut self, at: usize, state: &Loss) {
+        let (found, lost) = (&mut self.found[at], self.causes.lost(state));
+        let own = lost.iter().find(|lost| self.causes.name(lost.change.cause) == found.name);
+        if matches!(found.cure, Cure::After)
+            && !found.after.iter().rev().any(|after| self.causes.saves(*after, &lost))
+        {
+            found.after.extend(own.map(|own| self.causes.latest(own)));
+        }
+    }
+
     /// Finds the fewest syncs for each cause, then merges each class into one whose syncs prevent all of its failures.
     fn join(&mut self) {
-        for found in self.found.iter_mut().filter(|found| found.cure.is_none()) {
-            let losses =
-                std::iter::once(&found.state).chain(found.failures.iter().map(|failure| &failure.loss));
-            for lost in losses.map(|loss| self.causes.lost(loss)) {
-                let own = lost.iter().find(|lost| self.causes.name(lost.change.cause) == found.name);
-                if !found.after.iter().rev().any(|after| self.causes.saves(*after, &lost)) {
-                    found.after.extend(own.map(|own| self.causes.latest(own)));
-                }
-            }
+        for at in 0..self.found.len() {
+            self.found[at].failures.clone().into_iter().for_each(|failure| self.place(at, &failure.loss));
         }
         let mut at = 0;
         while at < self.found.len() {
+            let found = &self.found[at];
+            // A confirmed sync stays, because other confirmations may have relied on it.
+            let is_open = matches!(found.cure, Cure::After)
+                && found.unconfirmed.is_some()
+                && !found.failures.is_empty();
             let is_part = |other: &Found<'_>| {
-                let mut losses =
-                    self.found[at].failures.iter().map(|failure| self.causes.lost(&failure.loss));
+                let mut losses = found.failures.iter().map(|failure| self.causes.lost(&failure.loss));
                 losses.all(|lost| other.after.iter().any(|after| self.causes.saves(*after, &lost)))
             };
-            let whole = (0..self.found.len()).find(|other| *other != at && is_part(&self.found[*other]));
+            let whole =
+                (0..self.found.len()).find(|other| is_open && *other != at && is_part(&self.found[*other]));
             let Some(whole) = whole else {
                 at += 1;
                 continue;
@@ -473,7 +604,13 @@ impl<'f> Sorter<'_, 'f, '_> {
                 }
             }
         }
-        classes.sort_by_key(|class| (class.only_torn, Reverse((class.profiles.len(), class.states))));
+        for class in classes.iter_mut().filter(|class| class.profiles.contains(&Profile::Ext4.name())) {
+            let is_race = class.has_cause() && race::overtakes_writeback(self.micro, &class.state);
+            class.narrow_race = is_race.then_some(race::RENAME_RACE);
+        }
+        classes.sort_by_key(|class| {
+            (class.only_torn, !class.has_cause(), Reverse((class.profiles.len(), class.states)))
+        });
         classes
     }
 
@@ -481,16 +618,19 @@ impl<'f> Sorter<'_, 'f, '_> {
         let story = Timeline::new(self.recording, self.micro, &found.state);
         let (lost, survived) = story.losses();
         let (missing_sync, instead) = match &found.cure {
-            Some(Cure::Sync(sync)) => (Some(sync.clone()), None),
-            Some(Cure::Other(instead)) => (None, Some(instead.clone())),
-            None => {
+            Cure::Stores(sync) => (Some(sync.clone()), None),
+            Cure::Other(instead) => (None, Some(instead.clone())),
+            Cure::Unknown => (None, None),
+            Cure::After => {
                 let after = found.after[0];
                 (Some(format!("{} after {}", self.sync(after), self.step_label(after))), None)
             }
         };
         let is_apart = |state: &Loss| state.torn.is_some() && self.options.reach.tears == Tears::Apart;
         let only_torn = is_apart(&found.state);
-        let failures = || found.failures.iter().filter(|failure| is_apart(&failure.loss) == only_torn);
+        let counts =
+            |failure: &&&Failure| is_apart(&failure.loss) == only_torn && !self.answers.is_dismissed(failure);
+        let failures = || found.failures.iter().filter(counts);
         let mut messages = vec![normalised(&found.symptom)];
         let mut also = Vec::new();
         for failure in failures() {
@@ -509,11 +649,15 @@ impl<'f> Sorter<'_, 'f, '_> {
             cause: found.name.clone(),
             missing_sync,
             instead,
+            confirmed: found.unconfirmed.is_none(),
+            unconfirmed: found.unconfirmed,
+            narrow_race: None,
+            behind_others: found.failures.is_empty(),
             only_torn,
             call_site: step.and_then(|step| symbols.place(step)),
             after: found.after.clone(),
             profiles: Vec::new(),
-            states: failures().count() as u64,
+            states: failures().count().max(1) as u64,
             lost,
             survived,
             timeline: story.timeline(symbols),

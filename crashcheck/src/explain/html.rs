@@ -51,6 +51,7 @@ pub fn html(explored: &Explored, options: &Options, compared: Option<&Compared>)
             body {
                 (head(explored, options, verdict))
                 main {
+                    @if let Some(flaky) = explored.flakes.text().filter(|_| verdict == Verdict::Fail) { p { "Note: " (escape::word(&flaky)) "." } }
                     (overview(explored))
                     @for (number, class) in explored.classes.iter().enumerate() {
                         (finding(number + 1, &class.shown(), options, compared.is_some_and(|compared| compared.knows(class))))
@@ -70,7 +71,7 @@ fn head(explored: &Explored, options: &Options, verdict: Verdict) -> Markup {
     let tone = match verdict {
         Verdict::Pass => "good",
         Verdict::Fail => "bad",
-        Verdict::NotMeasured | Verdict::HarnessBroken => "unsure",
+        Verdict::NotMeasured | Verdict::HarnessBroken | Verdict::Flaky => "unsure",
     };
     let rate = report::per_second(explored);
     let first = explored.first_failure.map_or("none".to_owned(), |first| format!("{first:.2} s"));
@@ -101,6 +102,9 @@ fn sentence(explored: &Explored, options: &Options, verdict: Verdict) -> String 
             let why = report::unmeasured(explored).unwrap_or_default();
             format!("Nothing failed, but not enough was measured: {}.", escape::word(&why))
         }
+        Verdict::Flaky => {
+            format!("No verdict: {}.", escape::word(&explored.flakes.text().unwrap_or_default()))
+        }
         Verdict::HarnessBroken => format!(
             "The checker fails on the complete state, in which nothing is lost: {}",
             escape::word(explored.broken.as_deref().unwrap_or_default())
@@ -111,7 +115,9 @@ fn sentence(explored: &Explored, options: &Options, verdict: Verdict) -> String 
             let unit = if classes == 1 { "reason" } else { "reasons" };
             let syncs = counted().filter(|class| class.missing_sync.is_some()).count();
             let profile = options.profile.name();
+            let unconfirmed = counted().filter(|class| !class.confirmed).count();
             let cured = match syncs {
+                _ if unconfirmed > 0 => format!("the cause is unconfirmed for {unconfirmed} of them"),
                 0 => "no sync helps".to_owned(),
                 _ if syncs == classes => "a missing sync for each".to_owned(),
                 _ => format!("a missing sync for {syncs} of them"),
@@ -129,7 +135,7 @@ fn overview(explored: &Explored) -> Markup {
         section {
             h2 { "What was found" }
             div.scroll { table.overview {
-                thead { tr { th { "" } th { "symptom" } th { "missing" } th { "profiles" } th.number { "states" } } }
+                thead { tr { th { "" } th { "symptom" } th { "cause" } th { "profiles" } th.number { "states" } } }
                 tbody {
                     @for (number, class) in explored.classes.iter().enumerate() {
                         tr {
@@ -160,6 +166,7 @@ fn finding(number: usize, class: &Class, options: &Options, is_known: bool) -> M
                 @if is_nested { " of what the checker itself does" } ", under " (class.profiles.join(", ")) "."
             }
             (cure(class))
+            @if let Some(note) = class.narrow_race { p.facts { "Likelihood: " (note) } }
             div.columns {
                 (list("Lost", "lost", &class.lost, "Nothing: the program was only cut short."))
                 (list("Survived, although it came later", "kept", &class.survived, "Nothing that came later."))
@@ -194,13 +201,15 @@ fn cure(class: &Class) -> Markup {
     let more = class.after.len().saturating_sub(1);
     html! {
         @match &class.missing_sync {
+            _ if !class.confirmed => div.cure.none {
+                p.label { "The cause is unconfirmed" }
+                p { (class.cure().trim_start_matches("unconfirmed: ")) "." }
+            },
             Some(sync) => div.cure {
                 p.label { "The sync that is missing" }
                 p { (sync) @if more > 0 { ", and at " (more) " more places" } "." }
                 @if let Some(site) = &class.call_site { p.why { "That call is made in " code { (site) } "." } }
-                @if !class.after.is_empty() {
-                    p.why { "With this sync added to the recording, no crash can leave any of these states." }
-                }
+                p.why { "With this sync added to the recording, no crash can leave these states, and a second exploration found no failure with this cause." }
             },
             None => div.cure.none {
                 p.label { "No sync helps" }
@@ -232,7 +241,7 @@ fn timeline(class: &Class) -> Markup {
                     }
                     @if line.step == cut { (crash()) }
                     (row(line))
-                    @if class.after.first() == Some(&line.step) && class.missing_sync.is_some() {
+                    @if class.after.first() == Some(&line.step) && class.confirmed {
                         tr.cure { td {} td colspan="5" { "the missing sync belongs here" } }
                     }
                 }

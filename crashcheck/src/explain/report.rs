@@ -22,9 +22,13 @@ use crate::explore::search::{STAGES, Stage, Tears};
 use crate::sandbox::privileges;
 use crate::trace::recording::Gap;
 use crashcheck_core::image::PAGE;
+use crashcheck_core::profile::Profile;
 
 /// How many classes the text report shows in full. The rest are abbreviated.
 const MOST_SHOWN: usize = 10;
+
+/// The caveat in every report under the btrfs profile.
+pub(crate) const BTRFS_IS_INCOMPLETE: &str = "the btrfs profile is incomplete: real btrfs leaves states that it lacks, so also run `crashcheck block --fs btrfs`";
 
 /// The outcome of an exploration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
@@ -40,6 +44,8 @@ pub enum Verdict {
     NotMeasured,
     /// The checker fails where nothing is lost.
     HarnessBroken,
+    /// No failure repeated, but the checker failed on states that it also passes.
+    Flaky,
 }
 
 impl Verdict {
@@ -55,7 +61,7 @@ impl From<Verdict> for Exit {
         match verdict {
             Verdict::Pass => Self::Pass,
             Verdict::Fail => Self::Finding,
-            Verdict::NotMeasured => Self::NotMeasured,
+            Verdict::NotMeasured | Verdict::Flaky => Self::NotMeasured,
             Verdict::HarnessBroken => Self::HarnessBroken,
         }
     }
@@ -68,6 +74,8 @@ pub fn verdict(explored: &Explored) -> Verdict {
         Verdict::HarnessBroken
     } else if explored.failed > 0 {
         Verdict::Fail
+    } else if explored.flakes.count > 0 {
+        Verdict::Flaky
     } else if unmeasured(explored).is_some() {
         Verdict::NotMeasured
     } else {
@@ -84,13 +92,26 @@ pub fn unmeasured(explored: &Explored) -> Option<String> {
     });
     let stage = unfinished(&explored.stages).map(|stage| {
         let seconds = advice::with("--seconds", "--seconds or ");
-        format!("the search did not finish the stage `{}`: raise {seconds}--states", stage.name())
+        let needed =
+            explored.needs_seconds.map_or(String::new(), |needed| format!(" (about {needed} s are needed)"));
+        format!("the search did not finish the stage `{}`: raise {seconds}--states{needed}", stage.name())
     });
     let short = explored.nested_short;
     let nested = (short > 0)
         .then(|| format!("{short} recoveries of the checker were not explored far enough for a pass"));
     let nothing = (explored.distinct == 0).then(|| "no state was checked".to_owned());
-    gap.or(stage).or_else(|| explored.idle.clone()).or(nested).or(nothing)
+    let not_rerun = explored.not_rerun.as_ref().map(|reason| {
+        format!("a state failed ({reason}), but no time was left to check it again: raise --seconds")
+    });
+    explored
+        .flakes
+        .text()
+        .or(not_rerun)
+        .or(gap)
+        .or(stage)
+        .or_else(|| explored.idle.clone())
+        .or(nested)
+        .or(nothing)
 }
 
 /// Describes a gap in one line.
@@ -115,6 +136,7 @@ pub fn machine(explored: &Explored, options: &Options) -> Value {
         "states": explored.states,
         "distinct_states": explored.distinct,
         "failed_states": explored.failed,
+        "flaky": explored.flakes,
         "torn_states": explored.torn,
         "states_per_second": per_second(explored),
         "seconds": explored.seconds,
@@ -165,6 +187,7 @@ pub fn certificate(explored: &Explored, options: &Options) -> String {
     let Explored { nested, nested_states, put_off, next, interrupted, recording, .. } = explored;
     let (resume, exit) = (options.resume, recording.origin.exit);
     let more = [
+        (options.profile == Profile::Btrfs).then(|| BTRFS_IS_INCOMPLETE.to_owned()),
         (*nested > 0)
             .then(|| format!("crashes within {nested} recoveries of the checker: {nested_states} states")),
         (*put_off > 0).then(|| format!("{put_off} skipped as similar to known failures")),
@@ -189,10 +212,11 @@ pub fn junit(explored: &Explored, compared: Option<&Compared>) -> String {
     };
     let known = explored.classes.iter().filter(|class| skipped(class).is_some()).count();
     // An incomplete run is an error even if all of its findings are known.
+    let label = if explored.flakes.count > 0 { Verdict::Flaky } else { Verdict::NotMeasured };
     let why = explored
         .broken
         .clone()
-        .or_else(|| unmeasured(explored).map(|why| format!("{}: {why}", Verdict::NotMeasured.name())));
+        .or_else(|| unmeasured(explored).map(|why| format!("{}: {why}", label.name())));
     let escaped = |text: &str| escape::xml(&escape::word(text));
     let error = why.map_or(String::new(), |why| format!("<error message=\"{}\"/>", escaped(&why)));
     let mut text = format!(
@@ -263,7 +287,9 @@ pub fn text(explored: &Explored, options: &Options) -> String {
             count(torn, "class")
         );
     }
-    if verdict(explored) == Verdict::NotMeasured
+    if let Some(flaky) = explored.flakes.text() {
+        let _ = writeln!(text, "{}", escape::word(&flaky));
+    } else if verdict(explored) == Verdict::NotMeasured
         && let Some(why) = unmeasured(explored)
     {
         let _ = writeln!(text, "no verdict: {}", escape::word(&why));
@@ -282,12 +308,9 @@ pub(crate) fn class_text(number: usize, class: &Class) -> String {
     let mut text = format!("class {number}{torn}: {}\n{}", class.symptom, rows("also", &class.also));
     let states = count(class.states, "state");
     let _ = writeln!(text, "  {states}; the smallest is {}, under {profiles}", class.id);
-    let again = match class.after.len() {
-        0 | 1 => String::new(),
-        places => format!(", and at {}", count(places - 1, "more place")),
-    };
-    let _ = writeln!(text, "  {}{again}", class.cure());
+    let _ = writeln!(text, "  {}", class.cure());
     text.push_str(&rows("called from", class.call_site.as_slice()));
+    text.extend(class.narrow_race.map(|note| format!("  likelihood: {note}\n")));
     text.push_str(&rows("lost", &class.lost));
     text.push_str(&rows("survived", &class.survived));
     for line in &class.timeline {

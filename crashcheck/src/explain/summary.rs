@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use crate::explain::classes::Class;
 use crate::explore::checker::Reason;
+use crate::explore::rerun::Flakes;
 use crate::explore::search::Stage;
 use crate::trace::recording::Recording;
 
@@ -50,6 +51,12 @@ pub struct Explored {
     pub failed: u64,
     /// How many more failed with a torn sector, if those are counted separately.
     pub torn: u64,
+    /// The failures that did not repeat. They are not counted as failed.
+    pub flakes: Flakes,
+    /// The message of a failure that does not count, because no time was left to run it again.
+    pub not_rerun: Option<Reason>,
+    /// An estimate of the time budget in seconds that a pass needs, if that is more than the run has.
+    pub needs_seconds: Option<u64>,
     /// When the first failed, in seconds from the start.
     pub first_failure: Option<f64>,
     /// How long all of it took, in seconds.

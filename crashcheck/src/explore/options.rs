@@ -86,6 +86,10 @@ pub struct Failure {
 pub struct Tally {
     /// The first failures.
     pub failures: Vec<Failure>,
+    /// The hash of the failure that was run again and repeated. The others have been checked only once.
+    pub repeated: Option<u128>,
+    /// The hashes of the states that passed.
+    pub passing: Vec<u128>,
     /// The hash of the lossless state at each crash point.
     pub boundaries: BTreeMap<usize, u128>,
     /// How many were checked of each stage.

@@ -116,6 +116,20 @@ pub struct Met {
     pub state: u128,
 }
 
+/// The number of notes before each crash point.
+pub(crate) fn notes_before(micro: &MicroTrace) -> Vec<u64> {
+    let mut notes = vec![0];
+    for step in &micro.steps {
+        notes.push(notes[notes.len() - 1] + u64::from(matches!(step.op, Op::Mark(_))));
+    }
+    notes
+}
+
+/// A hash of all that a checker sees of a state: its contents and the notes before it.
+pub(crate) fn state_hash(point: &mut CrashPoint<'_>, loss: &Loss, notes: &[u64]) -> u128 {
+    mix(point.state(loss).hash(), notes[loss.cut])
+}
+
 /// The search space of a recording.
 #[derive(Debug)]
 pub struct Space<'s> {
@@ -134,11 +148,14 @@ impl<'s> Space<'s> {
     /// The states of all crash points starting at `from`.
     #[must_use]
     pub fn new(micro: &'s MicroTrace, kinds: &'s [u32], from: usize, reach: Reach) -> Self {
-        let mut notes = vec![0];
-        for step in &micro.steps {
-            notes.push(notes[notes.len() - 1] + u64::from(matches!(step.op, Op::Mark(_))));
+        Self {
+            micro,
+            kinds,
+            reach,
+            from,
+            groups: order::groups(micro, kinds, from),
+            notes: notes_before(micro),
         }
-        Self { micro, kinds, reach, from, groups: order::groups(micro, kinds, from), notes }
     }
 
     /// How many cuts there are.
@@ -201,6 +218,12 @@ impl<'s> Search<'s> {
         self.streams.iter().map(|stream| (stream.stage, share(stream))).collect()
     }
 
+    /// The fraction of crash points at which the state with nothing lost was generated.
+    #[must_use]
+    pub fn boundary_share(&self) -> f64 {
+        self.boundaries.len() as f64 / self.space.cuts() as f64
+    }
+
     /// A hash of the kinds of steps that a state loses. States with equal hashes are expected to fail for the same
     /// reason.
     #[must_use]
@@ -226,7 +249,7 @@ impl Iterator for Search<'_> {
         stream.due += stream.stage.pause();
         let Some(loss) = stream.next(self.space) else { return Some(None) };
         self.made += 1;
-        let state = mix(stream.point.state(&loss).hash(), self.space.notes[loss.cut]);
+        let state = state_hash(&mut stream.point, &loss, &self.space.notes);
         if stream.stage == Stage::Boundary {
             self.boundaries.insert(loss.cut, state);
         }

@@ -1,6 +1,7 @@
 //! The manifest of subjects, and the table that compares their verdicts with the expected ones.
 //!
-//! The table passes only if every row is as expected. An expected failure must show each cause that the manifest lists.
+//! The table passes only if every row is as expected. An expected failure must show each cause that the manifest lists,
+//! and each sync that it names as missing must have been confirmed.
 
 use std::fmt::Write;
 
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::escape;
+use crate::explain::classes::UNORDERED_STORES;
 use crate::explain::report::{Verdict, count};
 
 /// How many classes per subject the text table shows. JSON has all.
@@ -164,6 +166,11 @@ pub struct Finding {
     pub lost: Vec<String>,
     /// The sync that rules the class out, if one does.
     pub missing_sync: Option<String>,
+    /// Whether the cause was shown by experiment.
+    #[serde(default)]
+    pub confirmed: bool,
+    /// Why it was not, if so.
+    pub unconfirmed: Option<String>,
     /// The profiles under which it fails.
     pub profiles: Vec<String>,
     /// Whether it needs a torn unit: then it is no part of the verdict.
@@ -208,6 +215,7 @@ impl Row {
             Verdict::Pass | Verdict::Fail => None,
             // The advice is for options that `subjects` does not have.
             Verdict::NotMeasured => why(answer.reason).split(": raise --").next().map(str::to_owned),
+            Verdict::Flaky => why(answer.reason).split("; make the checker").next().map(str::to_owned),
             Verdict::HarnessBroken => {
                 Some(format!("the checker fails on the complete state: {}", why(answer.broken)))
             }
@@ -235,8 +243,22 @@ impl Row {
     }
 
     fn is_as_expected(&self) -> bool {
-        self.verdict == self.expected.verdict() && self.not_found.is_empty()
+        self.verdict == self.expected.verdict()
+            && self.not_found.is_empty()
+            && self.syncs().all(|sync| sync.confirmed)
     }
+
+    /// The findings that name a missing sync. Suggestions for mapped stores are not such claims, and cannot be tested.
+    fn syncs(&self) -> impl Iterator<Item = &Finding> {
+        let is_testable = |finding: &&Finding| finding.unconfirmed.as_deref() != Some(UNORDERED_STORES);
+        self.findings.iter().filter(|finding| finding.missing_sync.is_some()).filter(is_testable)
+    }
+}
+
+/// How many syncs are named as missing, and how many of those were confirmed.
+fn syncs(rows: &[Row]) -> (usize, usize) {
+    let all = || rows.iter().flat_map(Row::syncs);
+    (all().count(), all().filter(|sync| sync.confirmed).count())
 }
 
 /// The table's verdict: `Pass` if every row is as expected, `Fail` if a verdict or a cause differs.
@@ -247,7 +269,7 @@ pub fn verdict(rows: &[Row]) -> Verdict {
         Verdict::Fail
     } else if wrong(Verdict::HarnessBroken) {
         Verdict::HarnessBroken
-    } else if rows.is_empty() || wrong(Verdict::NotMeasured) {
+    } else if rows.is_empty() || wrong(Verdict::NotMeasured) || wrong(Verdict::Flaky) {
         Verdict::NotMeasured
     } else {
         Verdict::Pass
@@ -257,7 +279,8 @@ pub fn verdict(rows: &[Row]) -> Verdict {
 /// The table as JSON.
 #[must_use]
 pub fn machine(rows: &[Row]) -> Value {
-    json!({ "verdict": verdict(rows).name(), "subjects": rows })
+    let (named, confirmed) = syncs(rows);
+    json!({ "verdict": verdict(rows).name(), "subjects": rows, "named_syncs": named, "confirmed_syncs": confirmed })
 }
 
 /// The first profile, and how many more there are; JSON names all.
@@ -296,9 +319,18 @@ pub fn text(rows: &[Row]) -> String {
         for cause in &row.not_found {
             let _ = writeln!(text, "    not found: {}", escape::word(cause));
         }
-        for Finding { symptom, cause, id, missing_sync, .. } in row.findings.iter().take(SHOWN_FINDINGS) {
+        if let (named @ 1.., confirmed) = syncs(std::slice::from_ref(row)) {
+            let _ = writeln!(text, "    {} named as missing, {confirmed} confirmed", count(named, "sync"));
+        }
+        for Finding { symptom, cause, id, missing_sync, confirmed, .. } in
+            row.findings.iter().take(SHOWN_FINDINGS)
+        {
             let id = if id.len() > SHOWN_ID_BYTES { "(see --json)" } else { id };
-            let cure = if missing_sync.is_some() { "missing" } else { "no sync helps" };
+            let cure = match (confirmed, missing_sync) {
+                (false, _) => "unconfirmed",
+                (true, Some(_)) => "missing",
+                (true, None) => "no sync helps",
+            };
             let _ =
                 writeln!(text, "    {}", escape::word(&format!("state {id}: {symptom}; {cure}: {cause}")));
         }
@@ -306,6 +338,12 @@ pub fn text(rows: &[Row]) -> String {
             let _ = writeln!(text, "    and {}", count(more, "more class"));
         }
     }
+    let (named, confirmed) = syncs(rows);
+    let _ = writeln!(
+        text,
+        "{} named as missing, {confirmed} confirmed by a second exploration",
+        count(named, "sync")
+    );
     let expected = rows.iter().filter(|row| row.is_as_expected()).count();
     let _ = writeln!(text, "{}: {expected} of {} verdicts as expected", verdict(rows).name(), rows.len());
     text
@@ -428,6 +466,20 @@ mod tests {
         check("fsync of a after write of a", false, Verdict::Pass);
         check("fsync of a after write of a", true, Verdict::Fail);
         check("fsync of b after write of b", false, Verdict::Fail);
+    }
+
+    #[test]
+    fn a_sync_that_is_named_must_be_confirmed() {
+        for (confirmed, expected) in [(true, Verdict::Pass), (false, Verdict::Fail)] {
+            let class = json!({
+                "symptom": "gone", "cause": "", "id": "1", "lost": [], "profiles": [], "missing_sync": "fsync of a",
+                "confirmed": confirmed,
+            });
+            let rows = [Row::of(&subject(Expected::Fail), &line("FAIL", &class.to_string()), 1.0)];
+            assert_eq!(verdict(&rows), expected);
+            let counts = format!("\n1 sync named as missing, {} confirmed by", u8::from(confirmed));
+            assert!(text(&rows).contains(&counts), "{}", text(&rows));
+        }
     }
 
     #[test]

@@ -21,9 +21,9 @@ pub(crate) fn finds_a_bug_without_a_checker() {
     // The program itself runs as the recovery, in its original working directory.
     let safe = "echo new > data/tmp && sync data/tmp && mv data/tmp data/conf && sync data";
     test(&fixture, &["--nested", "2"], safe).ends(0).out_has("crashes within 2 recoveries");
-    // A line that was acknowledged, and a program that does not start on what a crash leaves.
+    // An acknowledged line in a new file, which needs two syncs, and a program that does not start on what a crash leaves.
     let ran = test(&fixture, &[], "echo one >> data/log; echo durable-ack one");
-    assert_eq!((ran.code, symptoms(&ran.json()).len()), (1, 1), "{}{}", ran.out, ran.err);
+    assert_eq!((ran.code, symptoms(&ran.json()).len()), (1, 2), "{}{}", ran.out, ran.err);
     assert!(ran.out.contains("acknowledged, but in no file any more: \"one\""), "{}", ran.out);
     let starts =
         "test ! -e data/size || test -s data/size || { echo no size >&2; exit 1; }; echo 1 > data/size";
@@ -47,7 +47,7 @@ pub(crate) fn matches_record_and_explore() {
     let explored = fixture.explore_with(&["--check", check]).json();
     assert_eq!(ran.json()["classes"], explored["classes"]);
     let page = || fixture.read("page.html");
-    assert!(page().contains("crashcheck replay 3-2 run.trace --into state"));
+    assert!(page().contains("crashcheck replay 3-1x2 run.trace --into state"));
     // Without a saved recording, no state can be replayed.
     test(&fixture, &["--check", check, "--html", "page.html"], REPLACE).ends(1);
     assert!(!page().contains("crashcheck replay") && page().contains("keep the recording"));

@@ -84,10 +84,13 @@ pub(crate) fn baseline_accepts_only_known_findings() {
     assert!(junit.contains("failures=\"0\"") && !junit.contains("<failure"), "{junit}");
     assert_eq!(page.matches(">known</span>").count(), classes);
     // A finding that the search did not reach does not count as gone.
-    let cut = fixture.explore("check-publish", &["--ratchet", "known.json", "--states", "2"]);
+    fixture.write(
+        "more.json",
+        fixture.read("known.json").replacen("\"fsync of", "\"other\": \"\", \"fsync of", 1),
+    );
+    let cut = fixture.explore("check-publish", &["--ratchet", "more.json", "--states", "2"]);
     assert!(!cut.out.contains("ratchet: gone"), "{}", cut.out);
-    let unseen = cut.json()["ratchet"]["unseen"].as_object().unwrap().len();
-    assert!(unseen > 0 && unseen < classes, "{}", cut.out);
+    assert_eq!(cut.json()["ratchet"]["unseen"], serde_json::json!({ "other": "" }), "{}", cut.out);
     // Another recording of the same program: other steps, the same classes.
     fixture.record("publish-file-sync");
     explore().ends(0).out_has("gone, remove it from known.json: conf holds");

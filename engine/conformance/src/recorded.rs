@@ -108,16 +108,19 @@ fn judge(store: &str, case: &str) -> Verdict {
         report::Verdict::Fail => Err(Miss::Failed(findings(&row))),
         // No state was explored, so recording is unavailable.
         report::Verdict::NotMeasured if row.states == 0 => Err(Miss::NotMeasured(reason)),
-        report::Verdict::NotMeasured | report::Verdict::HarnessBroken => Err(Miss::Failed(reason)),
+        report::Verdict::NotMeasured | report::Verdict::HarnessBroken | report::Verdict::Flaky => {
+            Err(Miss::Failed(reason))
+        }
     }
 }
 
 /// Summarizes the classes of failures in one line, merging those that differ only in details.
 fn findings(row: &Row) -> String {
     let mut told: Vec<String> = Vec::new();
-    for Finding { symptom, missing_sync, profiles, .. } in &row.findings {
+    for Finding { symptom, missing_sync, unconfirmed, profiles, .. } in &row.findings {
         let symptom = symptom.split(": ").take(2).collect::<Vec<_>>().join(": ");
         let sync = missing_sync.as_deref().unwrap_or("no sync helps");
+        let sync = if unconfirmed.is_some() { "cause unconfirmed" } else { sync };
         let text = format!("{symptom} ({sync}; under {})", profiles.join(", "));
         if !told.contains(&text) {
             told.push(text);

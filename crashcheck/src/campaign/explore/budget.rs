@@ -2,17 +2,19 @@
 //!
 //! A state that loses the same kinds of operations as several known failures is deferred until the search ends, unless its
 //! stage must finish for a `PASS` verdict. A failure is known only once `LAG` more states have been submitted, so that the
-//! workers' timing cannot change what is deferred. After a failure, the last quarter of the time is kept to diagnose it.
+//! workers' timing cannot change what is deferred. Failures are run again until one repeats. From then on, the end
+//! of the time budget is kept for diagnosis.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
 use super::nested;
 use crate::explain::summary::{Explored, Progress};
 use crate::explore::options::{Failure, Options, Tally};
+use crate::explore::rerun::{Rerun, Reruns};
 use crate::explore::search::{Met, STAGES, STAGES_OF_A_PASS, Search, Space, Stage, Tears};
 use crate::explore::worker::WorkerPool;
 use crate::trace::crash_states::Loss;
@@ -27,6 +29,23 @@ const LAG: u64 = 128;
 /// Bounds the memory of deferred states: the approximate total length of their lists of lost operations.
 const MOST_DEFERRED: usize = 1 << 22;
 
+/// The time kept for diagnosis is that of this many checks, within a quarter and three quarters of the budget.
+const DIAGNOSIS: u32 = 150;
+/// If a check takes longer than this, no states are queued, because they would have to finish before the diagnosis.
+const SLOW: Duration = Duration::from_millis(50);
+/// The time for a pass is estimated after this long, or after a quarter of the budget.
+const ESTIMATE_AFTER: Duration = Duration::from_secs(5);
+
+/// The count to which the failure of a state belongs.
+pub(super) fn counter<'e>(explored: &'e mut Explored, options: &Options, state: &Loss) -> &'e mut u64 {
+    if is_apart(options, state) { &mut explored.torn } else { &mut explored.failed }
+}
+
+/// Whether the failure of a state is reported separately from the verdict.
+fn is_apart(options: &Options, state: &Loss) -> bool {
+    state.torn.is_some() && options.reach.tears == Tears::Apart
+}
+
 pub(super) struct Run<'r> {
     options: &'r Options,
     begun: Instant,
@@ -37,6 +56,11 @@ pub(super) struct Run<'r> {
     search: Search<'r>,
     /// How many states were given to the workers.
     given: u64,
+    /// How far the pool's job numbers are ahead of ours, because of reruns.
+    ahead: u64,
+    /// When the search began, and how long it has spent on reruns.
+    started: Instant,
+    rerunning: Duration,
     /// The states that workers are checking, by job number (the order of submission).
     asked: BTreeMap<u64, Met>,
     /// For each kind of loss, the job numbers of its first failures.
@@ -67,6 +91,9 @@ impl<'r> Run<'r> {
             explored,
             search: Search::new(space),
             given: 0,
+            ahead: 0,
+            started: Instant::now(),
+            rerunning: Duration::ZERO,
             asked: BTreeMap::new(),
             failed: FastMap::default(),
             deferred: BTreeMap::new(),
@@ -76,14 +103,15 @@ impl<'r> Run<'r> {
     }
 
     /// Runs the search and records its progress.
-    pub(super) fn run(mut self) -> anyhow::Result<(WorkerPool, Tally)> {
+    pub(super) fn run(mut self, reruns: &mut Reruns) -> anyhow::Result<(WorkerPool, Tally)> {
         self.search.add(&STAGES);
-        let mut is_done = self.check_states()? && self.check_deferred()?;
+        let mut is_done = self.check_states(reruns)? && self.check_deferred(reruns)?;
         if is_done && (self.options.time.is_some() || self.options.states.is_some()) {
             self.search.add(&[Stage::Random]);
-            is_done = self.check_states()?;
+            is_done = self.check_states(reruns)?;
         }
         while self.take()? {}
+        self.rerun(reruns)?;
         let untried = self.asked.values().map(|met| met.number).min();
         let next = untried.or((!is_done).then(|| self.search.met()));
         let stages = self.progress();
@@ -107,8 +135,8 @@ impl<'r> Run<'r> {
     }
 
     /// Checks states until the budget ends. Returns whether the search finished.
-    fn check_states(&mut self) -> anyhow::Result<bool> {
-        while !self.is_budget_spent() {
+    fn check_states(&mut self, reruns: &mut Reruns) -> anyhow::Result<bool> {
+        while self.may_continue(reruns)? {
             match self.search.next() {
                 None => return Ok(true),
                 Some(None) => {}
@@ -153,8 +181,8 @@ impl<'r> Run<'r> {
     }
 
     /// Checks the deferred states. Returns whether all were submitted.
-    fn check_deferred(&mut self) -> anyhow::Result<bool> {
-        while !self.is_budget_spent()
+    fn check_deferred(&mut self, reruns: &mut Reruns) -> anyhow::Result<bool> {
+        while self.may_continue(reruns)?
             && let Some((_, met)) = self.deferred.pop_first()
         {
             self.give(met)?;
@@ -162,10 +190,76 @@ impl<'r> Run<'r> {
         Ok(self.deferred.is_empty())
     }
 
+    /// Waits until a worker can take a state, and returns whether the budget allows one.
+    fn may_continue(&mut self, reruns: &mut Reruns) -> anyhow::Result<bool> {
+        while self.asked.len() >= self.options.jobs
+            && self.pace().is_none_or(|pace| pace > SLOW)
+            && self.take()?
+        {}
+        self.rerun(reruns)?;
+        Ok(!self.is_budget_spent())
+    }
+
+    /// How long a worker takes for one state, once that is known.
+    fn pace(&self) -> Option<Duration> {
+        let rounds = self.explored.distinct.div_ceil(self.options.jobs as u64);
+        self.started
+            .elapsed()
+            .saturating_sub(self.rerunning)
+            .checked_div(u32::try_from(rounds).unwrap_or(u32::MAX))
+    }
+
+    /// Runs failures again until one repeats, and withdraws those that do not.
+    fn rerun(&mut self, reruns: &mut Reruns) -> anyhow::Result<()> {
+        if self.tally.repeated.is_some() || self.explored.failed == 0 {
+            return Ok(());
+        }
+        while self.take()? {}
+        let begun = Instant::now();
+        while self.tally.repeated.is_none() {
+            let counted =
+                self.tally.failures.iter().enumerate().filter(|(_, one)| !is_apart(self.options, &one.loss));
+            let Some((at, failure)) = counted.min_by_key(|(_, one)| (one.loss.lost.len(), one.loss.cut))
+            else {
+                break;
+            };
+            let rerun = reruns.settle(&failure.loss, &failure.reason, &mut |loss| self.workers.ask(loss))?;
+            if rerun == Rerun::Repeats {
+                self.tally.repeated = Some(failure.state);
+                break;
+            }
+            let failure = self.tally.failures.remove(at);
+            self.explored.failed -= 1;
+            match rerun {
+                Rerun::Untried => self.explored.not_rerun = Some(failure.reason),
+                _ => self.tally.passing.push(failure.state),
+            }
+        }
+        self.explored.first_failure = self.explored.first_failure.filter(|_| self.explored.failed > 0);
+        self.rerunning += begun.elapsed();
+        Ok(())
+    }
+
+    /// Extrapolates the time that the stages of a pass need, and records it if it exceeds the budget.
+    fn estimate(&mut self) {
+        let (Some(time), spent) = (self.options.time, self.started.elapsed()) else { return };
+        // Some of the generated states are still waiting for their results.
+        let share = self.search.boundary_share() * self.explored.distinct as f64 / self.given as f64;
+        if spent >= ESTIMATE_AFTER.min(time / 4) && share > 0.0 {
+            let needed = (self.started - self.begun).as_secs_f64() + spent.as_secs_f64() / share;
+            let parts = if self.options.nested > 0 { 2.0 } else { 1.0 };
+            let is_short = needed > time.as_secs_f64()
+                && self.search.boundary_share() < 1.0
+                && self.explored.failed == 0;
+            self.explored.needs_seconds = is_short.then_some((needed * parts).ceil() as u64);
+        }
+    }
+
     fn is_budget_spent(&self) -> bool {
         let (time, failed) = (self.options.time, self.explored.failed > 0);
-        // The last quarter is left to explain what failed.
-        let time = if failed { time.map(|time| time * 3 / 4) } else { time };
+        let kept =
+            |time: Duration| (self.pace().unwrap_or_default() * DIAGNOSIS).clamp(time / 4, time * 3 / 4);
+        let time = if failed { time.map(|time| time - kept(time)) } else { time };
         self.stop.load(Ordering::Relaxed)
             || (self.options.fail_fast && failed)
             || time.is_some_and(|time| self.begun.elapsed() >= time)
@@ -174,20 +268,27 @@ impl<'r> Run<'r> {
 
     fn give(&mut self, met: Met) -> anyhow::Result<()> {
         while !self.workers.has_room() && self.take()? {}
+        self.ahead = self.workers.give(&met.loss)? - self.given;
+        self.asked.insert(self.given, met);
         self.given += 1;
-        self.asked.insert(self.workers.give(&met.loss)?, met);
         Ok(())
     }
 
     /// Waits for one worker's result and records it. Returns `false` if no job is pending, or at the deadline.
     fn take(&mut self) -> anyhow::Result<bool> {
         let Some((number, outcome)) = self.workers.take()? else { return Ok(false) };
+        // A rerun that missed the deadline may still deliver its result.
+        let number = number - self.ahead;
+        if number >= self.given {
+            return Ok(true);
+        }
         let Met { loss, stage, state, .. } =
             self.asked.remove(&number).context("an answer without a question")?;
         self.explored.distinct += 1;
         *self.tally.stages.entry(stage).or_default() += 1;
         match outcome {
             Ok(()) => {
+                self.tally.passing.push(state);
                 // `--nested` starts from passing states. Keep the earliest jobs, so that the workers' timing does not matter.
                 let passed = self.tally.passed.entry(stage).or_default();
                 passed.insert(number, loss);
@@ -203,13 +304,14 @@ impl<'r> Run<'r> {
                 self.fail(Failure { loss, reason, state });
             }
         }
+        self.estimate();
         (self.watch)(self.explored);
         Ok(true)
     }
 
     fn fail(&mut self, failure: Failure) {
-        let is_apart = failure.loss.torn.is_some() && self.options.reach.tears == Tears::Apart;
-        let count = if is_apart { &mut self.explored.torn } else { &mut self.explored.failed };
+        let is_apart = is_apart(self.options, &failure.loss);
+        let count = counter(self.explored, self.options, &failure.loss);
         *count += 1;
         if *count <= KEPT_FAILURES {
             self.tally.failures.push(failure);

@@ -142,6 +142,7 @@ fn add(explored: &mut Explored, outer: &Loss, inner: Explored) {
     explored.nested += 1;
     explored.nested_states += inner.distinct;
     explored.nested_short += u64::from(inner.broken.is_none() && report::unmeasured(&inner).is_some());
+    explored.flakes.add(inner.flakes);
     explored.failed += inner.failed;
     explored.torn += inner.torn;
     explored.distinct += inner.distinct;

@@ -57,6 +57,8 @@ pub(super) struct Causes<'s> {
     micro: &'s MicroTrace,
     changes: Vec<Option<Change>>,
     objects: Vec<Object>,
+    /// For each object, the first step that changes it.
+    firsts: Vec<usize>,
     /// What a step does, and the name of the cause if that is lost.
     names: Vec<Name>,
     /// The step and the object of each failed sync.
@@ -68,20 +70,21 @@ impl<'s> Causes<'s> {
         let alike = Alike::new(&recording.trace);
         let mut paths = Paths::new(&recording.trace);
         let (mut objects, mut names) = (BTreeMap::new(), BTreeMap::new());
-        let mut changes = Vec::new();
+        let (mut changes, mut firsts) = (Vec::new(), Vec::new());
         for (at, step) in micro.steps.iter().enumerate() {
             paths.pass(step);
             let change = object(&step.op).map(|object| {
                 let name = name(&object, &step.op, recording.call(at), &paths, &alike);
                 let (next_object, next_name) = (objects.len(), names.len());
                 let object = *objects.entry(object).or_insert(next_object);
+                firsts.extend((object == next_object).then_some(at));
                 Change { object, cause: *names.entry(name).or_insert(next_name) }
             });
             changes.push(change);
         }
         let failed = micro.steps.iter().enumerate().filter(|(_, step)| step.failed);
         let failed = failed.filter_map(|(at, step)| Some((at, synced(&step.op)?))).collect();
-        Self { micro, changes, objects: in_order(objects), names: in_order(names), failed }
+        Self { micro, changes, objects: in_order(objects), firsts, names: in_order(names), failed }
     }
 
     /// The name of a cause.
@@ -105,6 +108,24 @@ impl<'s> Causes<'s> {
             }
         }
         all
+    }
+
+    /// The steps of which a state loses some parts and keeps others.
+    pub(super) fn partial(&self, loss: &Loss) -> BTreeSet<usize> {
+        let step = |op: u32| self.micro.op(op).step;
+        let steps = loss.lost.chunk_by(|one, next| step(*one) == step(*next));
+        let partial = steps.filter(|ops| ops.len() < self.micro.ops(step(ops[0])).len());
+        partial.map(|ops| ops[0]).chain(loss.torn.map(|torn| torn.op)).map(step).collect()
+    }
+
+    /// The first step that changes the same object as this one.
+    pub(super) fn first_change(&self, step: usize) -> usize {
+        self.changes[step].map_or(step, |change| self.firsts[change.object])
+    }
+
+    /// The name of the cause when a sync is missing after a step.
+    pub(super) fn after(&self, step: usize) -> &str {
+        self.changes[step].map_or("", |change| self.name(change.cause))
     }
 
     /// The step before which `object` must be synced to protect `step`.

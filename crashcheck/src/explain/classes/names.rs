@@ -2,15 +2,14 @@
 //!
 //! A long name that is created and then renamed or linked becomes the final name plus `*`. One that is created and
 //! removed keeps only its short parts. Hashes, UUIDs, `mktemp` names and the hexadecimal fan-out directories above
-//! hashes become `*`. Numbers are left to [`normalised`](super::normalised).
+//! hashes become `*`, and so does whatever else is spelled like a random string, in any component.
+//! Numbers are left to [`normalised`](super::normalised).
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::explain::random_names::{RANDOM, masked};
 use crashcheck_core::replay::Paths;
 use crashcheck_core::trace::{Op, Trace};
-
-/// The shortest random part that `mkstemp` and its like make.
-const RANDOM: usize = 6;
 
 /// The names of a recording.
 #[derive(Debug)]
@@ -107,11 +106,11 @@ fn is_companion(part: &str) -> bool {
         && words.next().is_none_or(|first| first.len() < RANDOM)
 }
 
-/// Replaces each part of a name for which `is_star` holds with `*`.
+/// Replaces each part of a name for which `is_star` holds with `*`, and masks what looks random in the others.
 fn parts(name: &str, is_star: impl Fn(&str) -> bool) -> String {
     let starred = name.split_inclusive(|c| !is_of_part(c)).map(|piece| {
         let part = piece.trim_end_matches(|c| !is_of_part(c));
-        if is_star(part) { format!("*{}", &piece[part.len()..]) } else { piece.to_owned() }
+        (if is_star(part) { "*".to_owned() } else { masked(part) }) + &piece[part.len()..]
     });
     starred.collect()
 }
@@ -157,6 +156,7 @@ mod tests {
         let value = "5a/c4/2a81726e6d52242e89.val";
         check(&[create(value, 0)], value, "*/*/*.val");
         check(&[], "f81d4fae-7dec-11d0-a765-00a0c91e6bf6.json", "*.json");
+        check(&[], "run.x7Kq2Z/seg-qWhzKp.log", "run.*/seg-*.log");
         for name in ["database", "my-store-2", "facade", "tmp", "segment-000001", "log", "db/db"] {
             check(&[], name, name);
         }

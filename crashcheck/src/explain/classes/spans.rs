@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::explain::classes::cause::{Causes, Object};
-use crate::explain::classes::{Ask, normalised};
+use crate::explain::classes::normalised;
 use crate::explore::checker::Reason;
 use crate::explore::options::Failure;
+use crate::explore::rerun::Ask;
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crashcheck_core::state::FastMap;
 

@@ -1,0 +1,171 @@
+//! Finds the cause of one failure by experiment.
+//!
+//! The failure is minimized first. A sync is then proposed only if two states pass: the same losses in a crash just
+//! before that sync, and the failing state with the sync in place. If either fails, it is a simpler failure, and the
+//! diagnosis continues from there. That is how a torn write is traced back to the moment at which no sync can help.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::spans::Span;
+use super::synced::Synced;
+use super::{Sorter, normalised};
+use crate::explore::options::Failure;
+use crate::trace::crash_states::{CrashPoint, Loss};
+use crashcheck_core::minimise::ddmin;
+
+/// The maximum number of checker runs to minimize one state.
+const MOST_MINIMISING_RUNS: usize = 200;
+/// How often a diagnosis may continue from a simpler failure.
+const MOST_ROUNDS: usize = 12;
+/// How many of a state's losses are tried as the place of the sync.
+const MOST_PLACES: usize = 4;
+
+/// Why a state fails.
+pub(super) enum Diagnosis {
+    /// A sync is missing after this step.
+    Sync(usize),
+    /// An update of several steps is not atomic.
+    Span(Span),
+    /// The last step is not atomic.
+    Part,
+    /// The experiments did not finish.
+    Unknown,
+}
+
+impl Sorter<'_, '_, '_> {
+    /// Returns the cause of a failure, and the simplest failure that shows it.
+    pub(super) fn diagnose(&mut self, failure: &Failure) -> anyhow::Result<(Diagnosis, Failure)> {
+        let (diagnosis, simplest) = self.simplify(failure, false)?;
+        // Minimizing can turn the loss of a whole update into a partial update, which is a different bug.
+        if matches!(diagnosis, Diagnosis::Span(_) | Diagnosis::Part)
+            && normalised(&simplest.reason) != normalised(&failure.reason)
+            && let other @ (Diagnosis::Sync(_), _) = self.simplify(failure, true)?
+        {
+            return Ok(other);
+        }
+        Ok((diagnosis, simplest))
+    }
+
+    fn simplify(&mut self, failure: &Failure, keeps_message: bool) -> anyhow::Result<(Diagnosis, Failure)> {
+        let mut failure = failure.clone();
+        for _ in 0..MOST_ROUNDS {
+            if self.span(&failure).is_none() {
+                failure = self.smallest(failure, keeps_message)?;
+            }
+            if let Some(span) = self.span(&failure) {
+                return Ok((Diagnosis::Span(span.clone()), failure));
+            }
+            if failure.loss.lost.is_empty() {
+                // The search did not reach this span.
+                let span = Span::at(self.micro, failure.loss.cut, &failure.reason);
+                return Ok((Diagnosis::Span(span), failure));
+            }
+            let (lost, mut simpler) = (self.causes.lost(&failure.loss), None);
+            if lost.is_empty() {
+                return Ok((Diagnosis::Part, failure));
+            }
+            for lost in lost.iter().take(MOST_PLACES) {
+                let after = self.causes.latest(lost);
+                match self.try_sync(&failure, after)? {
+                    Some(Ok(())) => return Ok((Diagnosis::Sync(after), failure)),
+                    Some(Err(other)) => simpler = simpler.or(Some(other)),
+                    None => return Ok((Diagnosis::Unknown, failure)),
+                }
+            }
+            match simpler.filter(|simpler| simpler.loss != failure.loss) {
+                Some(simpler) if simpler.loss.cut < failure.loss.cut => failure = self.earliest(simpler)?,
+                Some(simpler) => failure = simpler,
+                None => break,
+            }
+        }
+        Ok((Diagnosis::Unknown, failure))
+    }
+
+    /// Tests a sync after a step. Returns the failure that remains despite it, or `None` when time has run out.
+    fn try_sync(&mut self, failure: &Failure, after: usize) -> anyhow::Result<Option<Result<(), Failure>>> {
+        if self.answers.is_late() {
+            return Ok(None);
+        }
+        match self.answers.check(self.moved(&failure.loss, after + 1))? {
+            Some(Ok(())) => {}
+            // Within a non-atomic update every state fails, which says nothing about a failure with another message.
+            Some(Err(early))
+                if normalised(&early.reason) != normalised(&failure.reason)
+                    && Span::near(&self.spans, after + 1).is_some_and(|span| after + 1 < span.to) => {}
+            other => return Ok(other),
+        }
+        let synced = Synced::new(self.micro, &BTreeSet::from([after]), failure.loss.cut);
+        self.answers.check(synced.remainder(&failure.loss))
+    }
+
+    /// The same losses in a crash at an earlier point.
+    fn moved(&self, state: &Loss, cut: usize) -> Loss {
+        let lost: Vec<u32> = state.lost.iter().copied().filter(|op| self.micro.op(*op).step < cut).collect();
+        Loss { cut, torn: state.torn.filter(|torn| lost.contains(&torn.op)), lost }
+    }
+
+    /// Bisects for the earliest crash point at which the same losses fail, trying the first possible one first.
+    fn earliest(&mut self, mut failure: Failure) -> anyhow::Result<Failure> {
+        let Some(first) = failure.loss.lost.first() else { return Ok(failure) };
+        let mut passes = self.micro.op(*first).step;
+        let mut cut = passes + 1;
+        while passes + 1 < failure.loss.cut {
+            match self.answers.check(self.moved(&failure.loss, cut))? {
+                Some(Ok(())) => passes = cut,
+                Some(Err(earlier)) => failure = earlier,
+                None => break,
+            }
+            cut = passes.midpoint(failure.loss.cut);
+        }
+        Ok(failure)
+    }
+
+    /// Minimizes what a failing state loses at its crash point: first by file, then by step. Steps that are lost in part
+    /// are minimized further, and those that are lost completely stay so, to keep them distinct from torn writes.
+    fn smallest(&mut self, mut failure: Failure, keeps_message: bool) -> anyhow::Result<Failure> {
+        if self.answers.is_late() {
+            return Ok(failure);
+        }
+        let (micro, cut) = (self.micro, failure.loss.cut);
+        // If the checker fails here even with nothing lost, a smaller state must fail with the same message.
+        let is_within = Span::near(&self.spans, cut).is_some_and(|span| cut < span.to);
+        let message = (is_within || keeps_message).then(|| normalised(&failure.reason));
+        let (point, torn) = (CrashPoint::at(micro, cut), failure.loss.torn);
+        let (mut needed, mut asked, mut broken) = (failure.loss.lost.clone(), 0, None);
+        for level in 0..3 {
+            let partial = self.causes.partial(&failure.loss);
+            let mut groups: BTreeMap<_, Vec<u32>> = BTreeMap::new();
+            for op in needed {
+                let step = micro.op(op).step;
+                let key = match level {
+                    0 => (self.causes.first_change(step), 0),
+                    2 if partial.contains(&step) => (step, op),
+                    _ => (step, 0),
+                };
+                groups.entry(key).or_default().push(op);
+            }
+            let groups: Vec<&[u32]> = groups.values().map(Vec::as_slice).collect();
+            let fewest = ddmin(&groups, |groups| {
+                asked += 1;
+                if asked > MOST_MINIMISING_RUNS || broken.is_some() || self.answers.is_late() {
+                    return false;
+                }
+                let lost = groups.concat();
+                let Some(loss) = point.losing(lost.iter().copied()) else { return false };
+                match self.answers.check(Loss { torn: torn.filter(|torn| lost.contains(&torn.op)), ..loss }) {
+                    Ok(Some(Err(smaller)))
+                        if message.as_ref().is_none_or(|own| *own == normalised(&smaller.reason)) =>
+                    {
+                        failure = smaller;
+                        return true;
+                    }
+                    Ok(_) => {}
+                    Err(e) => broken = Some(e),
+                }
+                false
+            });
+            needed = fewest.concat();
+        }
+        broken.map_or(Ok(failure), Err)
+    }
+}

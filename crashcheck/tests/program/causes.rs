@@ -1,0 +1,166 @@
+//! A cause is stated only after it was shown, and a failure counts only if it repeats.
+
+use serde_json::{Value, json};
+
+use crate::common::{Fixture, Ran};
+
+/// A correct program, and its checker.
+const SAVE: &str = "cd data; echo new >tmp; sync tmp; mv tmp conf; sync .";
+const IS_WHOLE: &str = "grep -Eqx 'old|new' conf";
+/// Appends to many files without a sync, and acknowledges that.
+const APPEND: &str =
+    "cd data; for name in a b c d log e f index g; do echo one >>$name; done; echo durable-ack one";
+
+/// Records a script in a directory that holds `files`, each with `contents`.
+fn recorded(files: &str, contents: &str, script: &str) -> Fixture {
+    let fixture = Fixture::new();
+    files.split(' ').for_each(|name| fixture.write(&format!("data/{name}"), contents));
+    fixture.record_shell(&[], script).ends(0);
+    fixture
+}
+
+fn appended() -> Fixture {
+    recorded("a b c d log e f index g", "", APPEND)
+}
+
+/// A checker that requires the acknowledged line in these files.
+fn needs(files: &str) -> String {
+    format!(
+        "[ -s $CRASHCHECK_ACKS ] || exit 0; for f in {files}; do grep -q one $f || {{ echo gone >&2; exit 1; }}; done"
+    )
+}
+
+/// The causes of the classes that count, each of which must be confirmed.
+#[track_caller]
+fn confirmed(ran: &Ran) -> Vec<String> {
+    let json = ran.json();
+    let classes = json["classes"].as_array().unwrap().iter().filter(|class| class["only_torn"] == false);
+    let cause = |class: &Value| {
+        assert_eq!(class["confirmed"], true, "{}", ran.out);
+        class["cause"].as_str().unwrap().to_owned()
+    };
+    let mut causes: Vec<String> = classes.map(cause).collect();
+    causes.sort();
+    causes
+}
+
+pub(crate) fn every_needed_sync_is_named_and_no_other() {
+    let fixture = appended();
+    let [index, log] = ["index", "log"].map(|name| format!("fsync of {name} after write of {name}"));
+    // The only failure of so short a search loses everything.
+    let explore = |files| fixture.explore_with(&["--check", &needs(files), "--states", "2"]).ends(1);
+    assert_eq!(confirmed(&explore("log")), [&*log]);
+    assert_eq!(confirmed(&explore("log index")), [&*index, &*log]);
+    // A baseline from a release without the second exploration lists only the first of them.
+    fixture.write("known.json", json!({ "classes": { index: "gone" } }).to_string());
+    fixture
+        .explore_with(&["--check", &needs("log index"), "--states", "2", "--ratchet", "known.json"])
+        .out_has(" 0 new");
+}
+
+pub(crate) fn cause_is_unconfirmed_when_time_runs_out() {
+    // It hangs on every state that keeps some of the appends, so no experiment finishes.
+    let check = format!(
+        "[ -s $CRASHCHECK_ACKS ] && case $(cat * | wc -l) in 0|9) ;; *) sleep 99;; esac; {}",
+        needs("log")
+    );
+    let reports = ["--junit", "junit.xml", "--html", "page.html", "--ratchet", "known.json"];
+    let fixture = appended();
+    let ran = fixture
+        .explore_with(&[&["--check", &check, "--states", "2", "--seconds", "2"][..], &reports].concat());
+    let json = ran.json();
+    let ran = ran.ends(1);
+    assert_eq!(
+        (&json["classes"][0]["confirmed"], &json["classes"][0]["missing_sync"]),
+        (&json!(false), &json!(null))
+    );
+    for report in [ran.out, fixture.read("junit.xml"), fixture.read("page.html")] {
+        assert!(report.contains("unconfirmed") && report.contains("time ran out"), "{report}");
+        assert!(!report.contains("fsync of") && !report.contains("sync helps"), "{report}");
+    }
+    assert!(!fixture.read("known.json").contains("gone"), "a failure without a cause is not accepted");
+}
+
+pub(crate) fn torn_overwrite_is_one_class_without_a_sync() {
+    let write =
+        "printf %01024d 0 | tr 0 b | dd of=data/page bs=1024 iflag=fullblock conv=notrunc status=none";
+    let check = "[ $(fold -w1 page | uniq | wc -l) = 1 ]";
+    let later = "echo 1 >>data/other; echo durable-ack 1; echo 2 >>data/other; sync data/page";
+    for rest in [later, "sync data/page"] {
+        let fixture = recorded("page", &"a".repeat(1024), &format!("{write}; {rest}"));
+        for options in [&[][..], &["--fail-fast", "--jobs", "1"]] {
+            let ran = fixture.explore_with(&[&["--check", check], options].concat()).ends(1);
+            assert_eq!(confirmed(&ran), ["write of page in place"]);
+            ran.out_has("no sync helps: ").out_has("can tear");
+        }
+    }
+}
+
+pub(crate) fn append_can_both_tear_and_lack_a_sync() {
+    let check = format!("[ ! -s log ] || grep -q one log || {{ echo torn >&2; exit 1; }}; {}", needs("log"));
+    let fixture = recorded("log", "", "echo one >>data/log; echo durable-ack one");
+    for options in [&[][..], &["--states", "2"]] {
+        let ran = fixture.explore_with(&[&["--check", &check], options].concat()).ends(1);
+        assert_eq!(confirmed(&ran), ["fsync of log after write of log", "write of log in place"]);
+    }
+}
+
+pub(crate) fn flaky_checker_is_its_own_verdict() {
+    // A persistent checker can count its runs in `n`.
+    let run = |fixture: &Fixture, fails: &str, check: &str, words: &[&str]| {
+        let check = format!(
+            r#"n=0; while read -r state; do n=$((n + 1)); ok=true reason=damaged; {check} || ok=false
+            [ $(({fails})) = 0 ] || ok=false reason='port taken'
+            printf '{{"ok": %s, "reason": "%s"}}\n' $ok "$reason"; done"#
+        );
+        fixture.run(&[words, &["run.trace", "--json", "--persistent", "--check", &check]].concat())
+    };
+    let explore = ["explore", "--jobs", "1", "--fail-fast", "--junit", "junit.xml"];
+    let correct = recorded("conf", "old\n", SAVE);
+    for fails in ["n == 1", "n == 3", "n % 2 == 0", "n > 2 && n < 7"] {
+        let ran = run(&correct, fails, IS_WHOLE, &explore).ends(4).json_has("verdict", "FLAKY");
+        ran.json_has("classes", json!([])).json_has("failed_states", 0).out_has("port taken");
+        assert!(correct.read("junit.xml").contains("<error message=\"FLAKY"));
+    }
+    run(&correct, "n == 2", "true", &["mutate-syncs"]).json_has("missed", 0).out_has("FLAKY");
+    // A real fault is found next to a flake, and if it shows in only three runs of four.
+    let faulty = recorded("conf", "old\n", "cd data; echo new >tmp; mv tmp conf");
+    for (fails, check) in
+        [("n == 2", IS_WHOLE.to_owned()), ("0", format!("[ $((n % 4)) = 0 ] || {IS_WHOLE}"))]
+    {
+        let ran = run(&faulty, fails, &check, &["explore", "--jobs", "1"]).ends(1);
+        assert_eq!(confirmed(&ran), ["fsync of tmp after write of tmp"]);
+    }
+}
+
+pub(crate) fn random_directories_match_the_baseline() {
+    let fixture = Fixture::new();
+    // The last name is too much like a word to be masked.
+    for (name, code) in [("x7Kq2Z", 1), ("pLm9wQ", 0), ("datqer", 0)] {
+        fixture.clear_data();
+        let script = format!(
+            "cd data; mkdir job.{name}; cd job.*; touch log; sync . ..; echo one >log; echo durable-ack one"
+        );
+        fixture.record_shell(&[], &script).ends(0);
+        let ran = fixture.explore_with(&["--check", &needs("*/log"), "--ratchet", "known.json"]).ends(code);
+        assert_eq!(ran.json()["ratchet"]["gone"], json!({}));
+    }
+    assert!(fixture.read("known.json").contains("fsync of job.*/log after write of job.*/log"));
+}
+
+pub(crate) fn short_budget_is_announced() {
+    let fixture = recorded("log", "", "for n in $(seq 200); do echo $n >>data/log; done");
+    let ran = fixture.explore_with(&["--check", "sleep 0.05", "--seconds", "2", "--jobs", "1"]).ends(4);
+    ran.err_has("too short for a pass: at this rate, that needs about --seconds ").out_has(" s are needed");
+}
+
+pub(crate) fn narrow_races_and_incomplete_profiles_are_labelled() {
+    let check = "[ ! -e conf ] || grep -Eqx 'old|new' conf";
+    for (existing, is_race) in [("conf", true), ("other", false)] {
+        let fixture = recorded(existing, "old\n", "cd data; echo new >tmp; mv tmp conf");
+        let ran = fixture.explore_with(&["--check", check, "--profile", "btrfs"]).ends(1);
+        assert_eq!(ran.json()["classes"][0]["narrow_race"].is_string(), is_race, "{}", ran.out);
+        assert_eq!(ran.out.contains("likelihood: on ext4"), is_race);
+        ran.out_has("the btrfs profile is incomplete");
+    }
+}
