@@ -101,6 +101,7 @@ const CASES: &[(&str, fn())] = cases![
     cluster::seed_decides_what_is_lost,
     cluster::disk_faults_affect_one_node,
     cluster::nodes_join_network_namespaces,
+    cluster::ordinary_user_keeps_ids_and_modes,
     cluster::bad_requests_are_refused,
     cluster::stalled_clients_delay_nobody,
     cluster::nothing_outlives_the_harness,

@@ -241,6 +241,25 @@ pub(crate) fn nodes_join_network_namespaces() {
     assert_eq!(fixture.read("own").trim(), fs::metadata("/proc/self/ns/net").unwrap().ino().to_string());
 }
 
+pub(crate) fn ordinary_user_keeps_ids_and_modes() {
+    let fixture = Fixture::new();
+    fixture.open_to_all();
+    fs::copy(CRASHCHECK, fixture.path("crashcheck")).unwrap();
+    let boot =
+        |script| format!("./crashcheck node power-on data -- sh -ec '{script}'; ./crashcheck node wait");
+    let script = format!(
+        "{}; ./crashcheck node power-off data --lose all; ./crashcheck node disk data --fault full; {}",
+        boot("mkdir -m 700 data/d; sync data"),
+        boot("test $(stat -c %a.%u data/d).$(id -u) = 700.65534.65534; ! cp /bin/sh data")
+    );
+    // The host's /dev/fuse may be for root only.
+    let as_nobody = "mount -t tmpfs none /dev; mknod -m 666 /dev/null c 1 3; mknod -m 666 /dev/fuse c 10 229; shift; \
+        exec setpriv --reuid 65534 --regid 65534 --clear-groups env TMPDIR=/tmp ./crashcheck \"$@\"";
+    let wrapper = ["unshare", "-m", "sh", "-ec", as_nobody, "-"];
+    let mut command = fixture.wrapped(&wrapper, &["cluster", "data", "--", "sh", "-ec", &script]);
+    finish(&mut command).ends(0).err_has("No space left").out_has("PASS");
+}
+
 pub(crate) fn bad_requests_are_refused() {
     let cluster = Cluster::start(&[]);
     assert_eq!(fs::metadata(cluster.fixture.path("control")).unwrap().permissions().mode() & 0o777, 0o600);

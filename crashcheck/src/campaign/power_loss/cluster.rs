@@ -117,7 +117,7 @@ impl Cluster {
     fn answer(&self, node: &Node, input: &mut BufReader<UnixStream>) -> Answer {
         let answer: Answer = receive(input).unwrap_or_else(|e| {
             Code::Broken
-                .refuse(format!("its process does not answer ({e}): check that memory did not run out"))
+                .refuse(format!("its process does not answer ({e}): check that memory has not run out, and that the output of crashcheck is being read"))
         });
         let answer =
             answer.map_err(|e| Refusal { message: format!("node {}: {}", node.name, e.message), ..e });
