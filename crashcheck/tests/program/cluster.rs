@@ -311,8 +311,13 @@ pub(crate) fn stalled_clients_delay_nobody() {
     let flood = std::thread::spawn(move || while deaf.write_all(b"{\"op\":\"status\"}\n").is_ok() {});
     cluster.boot("data", "touch data/a", "all");
     flood.join().unwrap();
-    let idle: Vec<UnixStream> = (0..64).map(|_| cluster.connect()).collect();
-    assert_eq!(reply(&cluster.connect())["error"], "busy");
+    let is_served = |mut socket: &UnixStream| {
+        // A refused connection may be closed already.
+        let _ = socket.write_all(b"{\"op\":\"status\"}\n");
+        reply(socket)["error"] != "busy"
+    };
+    let idle: Vec<_> = (0..100).map(|_| cluster.connect()).take_while(|socket| is_served(socket)).collect();
+    assert!(idle.len() < 64, "connections are limited");
     drop(idle);
     slow.write_all(b"\"status\"}\n").unwrap();
     assert_eq!(reply(&slow)["nodes"][0]["losses"], 1);
