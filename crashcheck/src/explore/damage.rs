@@ -17,8 +17,9 @@ use strum::IntoStaticStr;
 use crashcheck_console::names;
 use crashcheck_core::image::{Content, PAGE, bytes_of};
 
-/// The size of a block that is zeroed.
-const BLOCK: u64 = PAGE as u64;
+/// The sizes of what is zeroed: a disk's sector, and a file system's block.
+const SECTOR: u64 = 512;
+const BLOCK: u64 = 4096;
 /// A run of this many aligned bytes counts as data if any of them is nonzero, like the high bytes of a length.
 const WORD: usize = 8;
 
@@ -48,18 +49,19 @@ pub(crate) struct Damage {
     /// The file's path in the directory, as an encoded name.
     pub(crate) path: String,
     pub(crate) kind: Kind,
-    /// The flipped byte, the new length, or the start of the zeroed block.
+    /// The flipped byte, the new length, or the start of the zeroed range.
     pub(crate) offset: u64,
-    /// The flipped bit, where 0 is the least significant.
-    bit: u8,
+    /// The flipped bit, where 0 is the least significant, or the number of zeroed bytes.
+    extent: u64,
 }
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { path, kind, offset, bit } = self;
+        let Self { path, kind, offset, extent } = self;
         match kind {
-            Kind::Flip => write!(f, "flip:{offset}.{bit}:{path}"),
-            Kind::Truncate | Kind::Zero => write!(f, "{}:{offset}:{path}", kind.name()),
+            Kind::Flip => write!(f, "flip:{offset}.{extent}:{path}"),
+            Kind::Truncate => write!(f, "truncate:{offset}:{path}"),
+            Kind::Zero => write!(f, "zero:{offset}+{extent}:{path}"),
             Kind::Remove => write!(f, "remove:{path}"),
         }
     }
@@ -73,18 +75,25 @@ impl FromStr for Damage {
             let (name, rest) = text.split_once(':')?;
             let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name)?;
             let (place, path) = if kind == Kind::Remove { ("0", rest) } else { rest.split_once(':')? };
-            let (offset, bit) = if kind == Kind::Flip { place.split_once('.')? } else { (place, "0") };
-            let (offset, bit) = (offset.parse().ok()?, bit.parse().ok().filter(|bit| *bit < 8)?);
-            names::is_plain(path).then(|| Self { path: path.to_owned(), kind, offset, bit })
+            let ((offset, extent), allowed) = match kind {
+                Kind::Flip => (place.split_once('.')?, 0..=7),
+                Kind::Zero => (place.split_once('+')?, 1..=BLOCK),
+                Kind::Truncate | Kind::Remove => ((place, "0"), 0..=0),
+            };
+            let (offset, extent) =
+                (offset.parse().ok()?, extent.parse().ok().filter(|n| allowed.contains(n))?);
+            names::is_plain(path).then(|| Self { path: path.to_owned(), kind, offset, extent })
         };
-        parse().ok_or("expected flip:OFFSET.BIT:FILE, truncate:LENGTH:FILE, zero:OFFSET:FILE or remove:FILE")
+        parse().ok_or(
+            "expected flip:OFFSET.BIT:FILE, truncate:LENGTH:FILE, zero:OFFSET+LENGTH:FILE or remove:FILE",
+        )
     }
 }
 
 impl Damage {
     /// The removal of a file.
     pub(crate) fn removal(path: &str) -> Self {
-        Self { path: path.to_owned(), kind: Kind::Remove, offset: 0, bit: 0 }
+        Self { path: path.to_owned(), kind: Kind::Remove, offset: 0, extent: 0 }
     }
 
     /// Whether it lies within a file with these contents.
@@ -103,12 +112,12 @@ impl Damage {
             Kind::Flip => {
                 let (file, mut byte) = (open()?, [0]);
                 file.read_exact_at(&mut byte, self.offset)?;
-                file.write_all_at(&[byte[0] ^ (1 << self.bit)], self.offset)?;
+                file.write_all_at(&[byte[0] ^ (1 << self.extent)], self.offset)?;
             }
             Kind::Truncate => open()?.set_len(self.offset)?,
             Kind::Zero => {
-                let len = before.len().saturating_sub(self.offset).min(BLOCK);
-                open()?.write_all_at(&[0; PAGE][..len as usize], self.offset)?;
+                let len = before.len().saturating_sub(self.offset).min(self.extent);
+                open()?.write_all_at(&vec![0; len as usize], self.offset)?;
             }
             Kind::Remove => fs::remove_file(&path)?,
         }
@@ -124,7 +133,7 @@ pub(crate) fn plan(path: &str, content: &Content, places: u64, seed: u64) -> BTr
         let hash = blake3::hash(format!("{seed} {purpose} {index} {path}").as_bytes());
         u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
     };
-    let damage = |kind, offset, bit| Damage { path: path.to_owned(), kind, offset, bit };
+    let damage = |kind, offset, extent| Damage { path: path.to_owned(), kind, offset, extent };
     let mut all = BTreeSet::from([Damage::removal(path)]);
     all.extend((content.len > 0).then(|| damage(Kind::Truncate, 0, 0)));
     let data = Data::new(content);
@@ -143,11 +152,12 @@ pub(crate) fn plan(path: &str, content: &Content, places: u64, seed: u64) -> BTr
             _ if index % 2 == 0 && block > 0 => block,
             _ => offset,
         };
-        let bit = (random("bit", index) % 8) as u8;
+        let size = if index >= 2 && index % 2 == 0 { SECTOR } else { BLOCK };
+        let zeroed = offset - offset % size;
         all.extend([
-            damage(Kind::Flip, offset, bit),
+            damage(Kind::Flip, offset, random("bit", index) % 8),
             damage(Kind::Truncate, length, 0),
-            damage(Kind::Zero, block, 0),
+            damage(Kind::Zero, zeroed, size.min(content.len - zeroed)),
         ]);
     }
     all
@@ -163,8 +173,9 @@ impl<'c> Data<'c> {
     fn new(content: &'c Content) -> Self {
         let (mut pages, mut total) = (Vec::new(), 0);
         for (index, page) in content.pages.from(0) {
-            let offset = index as u64 * BLOCK;
-            let bytes = &bytes_of(page.as_ref())[..content.len.saturating_sub(offset).min(BLOCK) as usize];
+            let offset = (index * PAGE) as u64;
+            let bytes =
+                &bytes_of(page.as_ref())[..content.len.saturating_sub(offset).min(PAGE as u64) as usize];
             let count = nonzero_words(bytes).count() as u64;
             total += count;
             pages.extend((count > 0).then_some((offset, bytes, total)));
@@ -218,7 +229,7 @@ mod tests {
                 "{flips:?}"
             );
         }
-        assert_eq!(offsets(Kind::Zero), [4096, 1 << 30]);
+        assert_eq!(offsets(Kind::Zero), [4096, 4608, 1 << 30, 1 << 30]);
         assert!(offsets(Kind::Truncate).iter().all(|len| *len < (1 << 30) + 100));
         assert_eq!(all, plan("log", &content, 12, 1));
         assert_ne!(all, plan("log", &content, 12, 2));
@@ -236,7 +247,9 @@ mod tests {
                 assert_eq!(damage.to_string().parse(), Ok(damage));
             }
         }
-        for wrong in ["", "flip:1:a", "flip:1.8:a", "zero:a", "remove:../a", "remove:/a", "cut:1:a"] {
+        for wrong in
+            ["", "flip:1:a", "flip:1.8:a", "zero:a", "zero:0+9999:a", "remove:../a", "remove:/a", "cut:1:a"]
+        {
             assert!(wrong.parse::<Damage>().is_err(), "{wrong}");
         }
     }
