@@ -87,6 +87,7 @@ const CASES: &[(&str, fn())] = cases![
     causes::cause_is_unconfirmed_when_time_runs_out,
     causes::torn_overwrite_is_one_class_without_a_sync,
     causes::append_can_both_tear_and_lack_a_sync,
+    causes::torn_write_does_not_hide_a_sync_with_the_same_message,
     causes::flaky_checker_is_its_own_verdict,
     causes::random_directories_match_the_baseline,
     causes::short_budget_is_announced,

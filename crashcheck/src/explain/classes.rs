@@ -8,9 +8,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use serde::Serialize;
-
-use crate::escape;
 use crate::explain::symbols::Symbols;
 use crate::explore::checker::Reason;
 use crate::explore::options::{Failure, Options, Tally};
@@ -25,6 +22,7 @@ use crashcheck_core::trace::Op;
 
 mod answers;
 mod cause;
+mod class;
 mod confirm;
 mod diagnose;
 mod names;
@@ -37,6 +35,7 @@ use answers::Answers;
 pub use answers::{AskAll, Checks};
 pub use cause::kinds;
 use cause::{Causes, Object, STORE};
+pub use class::{Class, Fate, Line};
 pub use confirm::UNORDERED_STORES;
 use confirm::{NO_TIME, UNCLEAR};
 use diagnose::Diagnosis;
@@ -47,6 +46,8 @@ use timeline::{Timeline, words_of};
 const MOST_CLASSES: usize = 24;
 /// How often a diagnosis is tried, if flakes mislead it.
 const MOST_ATTEMPTS: usize = 3;
+/// How many failures must be traced back to a write that tears, before similar ones join its class unchecked.
+const ENOUGH_TEARS: usize = 24;
 /// The advice for a non-atomic update.
 const MAKE_ATOMIC: &str = "write a temporary file and rename it, or make the reader detect a partial update";
 /// The name of the class of failures whose cause was not found.
@@ -55,143 +56,6 @@ const UNKNOWN: &str = "unknown cause";
 pub const ONLY_TORN: &str = "only where a sector can be torn";
 /// How many additional checker messages a class lists.
 const MOST_MESSAGES: usize = 3;
-
-/// Failing states that have the same cause.
-#[derive(Clone, Debug, Serialize)]
-pub struct Class {
-    /// The ID of its smallest state, for `replay`.
-    pub id: String,
-    /// The checker's message for that state.
-    pub symptom: String,
-    /// Some different messages for other states of the class.
-    pub also: Vec<String>,
-    /// The cause, normalized so that it is the same in every recording.
-    pub cause: String,
-    /// The sync that rules out every failure of the class. It is only a suspicion unless `confirmed` is set.
-    pub missing_sync: Option<String>,
-    /// What to change if no sync helps.
-    pub instead: Option<String>,
-    /// Whether the cause was shown by experiment.
-    pub confirmed: bool,
-    /// Why it was not, if so.
-    pub unconfirmed: Option<&'static str>,
-    /// A note, if a file system that allows the smallest state produces it only in a narrow race.
-    pub narrow_race: Option<&'static str>,
-    /// Whether it showed only once the syncs of other classes were inserted.
-    pub behind_others: bool,
-    /// Whether it needs a torn sector, and so does not count towards the verdict.
-    pub only_torn: bool,
-    /// The call site after which the sync belongs. If no sync helps, that of the last call before the crash.
-    pub call_site: Option<String>,
-    /// The steps after which a sync is missing, starting with the one in the smallest state. Empty if the sync belongs
-    /// between two stores that were recorded as one step.
-    pub after: Vec<usize>,
-    /// The profiles under which a crash can leave its smallest state.
-    pub profiles: Vec<&'static str>,
-    /// How many failures belong to it.
-    pub states: u64,
-    /// The steps that the smallest state lost.
-    pub lost: Vec<String>,
-    /// Later steps that survived.
-    pub survived: Vec<String>,
-    /// The steps around the crash.
-    pub timeline: Vec<Line>,
-    /// The smallest state.
-    #[serde(skip)]
-    pub state: Loss,
-}
-
-impl Class {
-    /// A copy with every text escaped for display on one line.
-    #[must_use]
-    pub fn shown(&self) -> Self {
-        let mut class = self.clone();
-        let Self { symptom, also, cause, missing_sync, instead, call_site, lost, survived, timeline, .. } =
-            &mut class;
-        let lines = timeline.iter_mut().flat_map(|line| {
-            let texts = [&mut line.about, &mut line.call, &mut line.task, &mut line.text];
-            texts.into_iter().chain(&mut line.site).chain(&mut line.stack)
-        });
-        let texts = [symptom, cause].into_iter().chain(missing_sync).chain(instead).chain(call_site);
-        for text in texts.chain(also).chain(lost).chain(survived).chain(lines) {
-            *text = escape::word(text).into_owned();
-        }
-        class
-    }
-
-    /// Whether a cause was found, confirmed or not.
-    #[must_use]
-    pub fn has_cause(&self) -> bool {
-        self.missing_sync.is_some() || self.instead.is_some()
-    }
-
-    /// The suggested fix.
-    #[must_use]
-    pub fn cure(&self) -> String {
-        let places = match self.after.len() {
-            0 | 1 => String::new(),
-            places => format!(", and at {}", crate::console::count(places - 1, "more place")),
-        };
-        match (&self.missing_sync, &self.instead, self.unconfirmed) {
-            (Some(sync), _, None) => format!("missing: {sync}{places}"),
-            (Some(sync), _, Some(why)) => format!("unconfirmed: perhaps it needs {sync}{places} ({why})"),
-            (None, Some(instead), None) => format!("no sync helps: {instead}"),
-            (None, Some(instead), Some(why)) => format!("unconfirmed: perhaps {instead} ({why})"),
-            (None, None, why) => format!("unconfirmed: {}", why.unwrap_or(UNCLEAR)),
-        }
-    }
-}
-
-/// A line of a timeline.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Line {
-    /// The step.
-    pub step: usize,
-    /// Whether it survived the crash.
-    pub fate: Fate,
-    /// The affected file, or the directory whose entries change.
-    pub about: String,
-    /// The call.
-    pub call: String,
-    /// The process and thread.
-    pub task: String,
-    /// A description of the operation.
-    pub text: String,
-    /// The call site, if known.
-    pub site: Option<String>,
-    /// The stack there, the innermost function first.
-    pub stack: Vec<String>,
-}
-
-/// What a crash did to a step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Fate {
-    /// A sync made it durable.
-    Durable,
-    /// It survived, but was not synced.
-    Kept,
-    /// Part of it survived.
-    Partly,
-    /// It was lost.
-    Lost,
-    /// It is a sync.
-    Sync,
-    /// It is an acknowledgement.
-    Ack,
-    /// It is an announcement.
-    Begin,
-    /// It comes after the crash.
-    After,
-}
-
-impl Fate {
-    /// Its name in JSON.
-    #[must_use]
-    pub fn word(self) -> String {
-        format!("{self:?}").to_lowercase()
-    }
-}
 
 /// Removes numbers and quoted text from a message, since these differ between states.
 #[must_use]
@@ -297,6 +161,8 @@ struct Found<'f> {
     failures: Vec<&'f Failure>,
     /// The normalized messages of the failures that were diagnosed.
     messages: BTreeSet<String>,
+    /// How many further diagnoses led to it.
+    diagnosed: usize,
     /// The steps after which a sync is missing, that of the smallest state first.
     after: Vec<usize>,
 }
@@ -375,7 +241,12 @@ impl<'f> Sorter<'_, 'f, '_> {
         let names = self.names(failure);
         let named = (0..self.found.len()).filter(|at| names.contains(&self.found[*at].name));
         // If several classes fit, prefer one with the same message.
-        torn.or_else(|| named.min_by_key(|at| normalised(&self.found[*at].symptom) != message))
+        let named = named.min_by_key(|at| normalised(&self.found[*at].symptom) != message);
+        // Other parts of the same write may be harmless until a later write, which a sync would order after them.
+        let is_sure = |at: &usize| {
+            named.is_some() || self.found[*at].diagnosed >= ENOUGH_TEARS || self.answers.is_late()
+        };
+        torn.filter(is_sure).or(named)
     }
 
     /// The class of a failure, which is created if necessary. Returns `None` for a flake, or if there are too many.
@@ -393,6 +264,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             // The diagnosis may have led to a known cause.
             if let Some(at) = self.found.iter().position(|known| known.name == name) {
                 self.found[at].messages.insert(normalised(&failure.reason));
+                self.found[at].diagnosed += 1;
                 return Ok(Some(at));
             }
             let rerun = self.answers.settle(&simplest.loss, &simplest.reason)?;
@@ -478,7 +350,17 @@ impl<'f> Sorter<'_, 'f, '_> {
             // `confirm` clears this for a sync.
             Cure::After | Cure::Unknown => Some(NO_TIME),
         };
-        Ok(Found { name, state, symptom, cure, unconfirmed, failures: Vec::new(), messages, after })
+        Ok(Found {
+            name,
+            state,
+            symptom,
+            cure,
+            unconfirmed,
+            failures: Vec::new(),
+            messages,
+            diagnosed: 0,
+            after,
+        })
     }
 
     /// Widens a state to one that a journaling file system can produce, if that fails too.

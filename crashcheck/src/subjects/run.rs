@@ -20,17 +20,24 @@ use crate::subjects::table::{Expected, Row};
 const WORKLOAD_SECONDS: &str = "60";
 /// How many milliseconds a checker may take for one state.
 const CHECK_MILLIS: &str = "30000";
+/// How many times longer the budget is for confirming the causes, if the usual one was too short.
+const LONGER: u64 = 4;
 /// The maximum length of an adapter, which backs the claim that they are quick to write.
 const ADAPTER_LINES: usize = 40;
 /// The flag that tells both `explore` and the checker to run persistently.
 const PERSISTENT: &str = "--persistent";
 
-/// Records a subject and explores it for at most `seconds`, as `user` if given.
+/// Records a subject and explores it for at most `seconds`, as `user` if given. If a sync is still unconfirmed then, it
+/// is explored once more with a longer budget.
 #[must_use]
 pub fn run(ready: &Ready, seconds: u64, user: Option<Rights>) -> Row {
     let started = Instant::now();
     let recorded = prepare(ready, user).and_then(|()| record(ready, user));
-    row(ready, started, recorded.and_then(|()| explore(ready, seconds, user)))
+    let first = row(ready, started, recorded.and_then(|()| explore(ready, seconds, user)));
+    if first.is_confirmed() {
+        return first;
+    }
+    row(ready, started, explore(ready, seconds.saturating_mul(LONGER), user))
 }
 
 /// Fuzzes a subject through its adapter, starting from an empty, durable store.

@@ -243,9 +243,12 @@ impl Row {
     }
 
     fn is_as_expected(&self) -> bool {
-        self.verdict == self.expected.verdict()
-            && self.not_found.is_empty()
-            && self.syncs().all(|sync| sync.confirmed)
+        self.verdict == self.expected.verdict() && self.not_found.is_empty() && self.is_confirmed()
+    }
+
+    /// Whether every sync that it names as missing was confirmed.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.syncs().all(|sync| sync.confirmed)
     }
 
     /// The findings that name a missing sync. Suggestions for mapped stores are not such claims, and cannot be tested.

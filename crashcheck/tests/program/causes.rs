@@ -105,6 +105,17 @@ pub(crate) fn append_can_both_tear_and_lack_a_sync() {
     }
 }
 
+/// A record of two sectors is appended and then committed. Losing its first sector is fatal at once, and losing its
+/// second only after the commit.
+pub(crate) fn torn_write_does_not_hide_a_sync_with_the_same_message() {
+    let write = "printf %01024d 0 | tr 0 b | dd of=data/log bs=1024 iflag=fullblock status=none";
+    let check = "[ ! -s log ] || [ $(head -c 512 log | tr -cd b | wc -c) = 512 ] || exit 1
+        [ ! -s commit ] || [ ! -s log ] || [ -z \"$(tr '\\0' x <log | tr -d b)\" ]";
+    let fixture = recorded("log commit", "", &format!("{write}; echo >>data/commit"));
+    let ran = fixture.explore_with(&["--check", check]).ends(1);
+    assert_eq!(confirmed(&ran), ["fsync of log after write of log", "write of log in place"]);
+}
+
 pub(crate) fn flaky_checker_is_its_own_verdict() {
     // A persistent checker can count its runs in `n`.
     let run = |fixture: &Fixture, fails: &str, check: &str, words: &[&str]| {
@@ -123,6 +134,10 @@ pub(crate) fn flaky_checker_is_its_own_verdict() {
         assert!(correct.read("junit.xml").contains("<error message=\"FLAKY"));
     }
     run(&correct, "n == 2", "true", &["mutate-syncs"]).json_has("missed", 0).out_has("FLAKY");
+    let once = r#"ok=false; while read -r state; do echo "{\"ok\": $ok}"; ok=true; done"#;
+    let mount =
+        ["mount", "data", "--json", "--losses", "1", "--persistent", "--check", once, "--", "sh", "-c", SAVE];
+    correct.run(&mount).ends(4).json_has("verdict", "FLAKY");
     // A real fault is found next to a flake, and if it shows in only three runs of four.
     let faulty = recorded("conf", "old\n", "cd data; echo new >tmp; mv tmp conf");
     for (fails, check) in
