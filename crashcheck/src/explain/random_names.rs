@@ -85,6 +85,8 @@ fn is_random(token: &str) -> bool {
     match pieces[..] {
         // A counter, such as `q00012`.
         [_, number] if number.len() >= 3 && number[0].is_ascii_digit() => false,
+        // A timestamp, such as `20240131T120000Z`.
+        [_, b"T", _] | [_, b"T", _, b"Z"] if words * 2 <= pieces.len() => false,
         [_, _, ..] if is_hex => true,
         // A word with a short label, such as `nodeB1`.
         [word, ..] if word.len() >= 4 && token.len() - word.len() < RANDOM && piece_oddity(word) == 0 => {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::explore::checker::Reason;
+use crate::explore::search::picks::Draw;
 use crate::explore::worker::Answer;
 use crate::trace::crash_states::Loss;
 
@@ -152,9 +153,10 @@ impl Reruns {
 
     /// A sequential probability ratio test of the state against the control.
     fn compare(&mut self, state: &Loss, runs: &mut Runs, ask: &mut Ask<'_>) -> anyhow::Result<Rerun> {
-        for pair in 0..MOST_PAIRS {
-            // The order within a pair has no period, so a checker that fails every nth time hits both alike.
-            let has_run = match pair.count_ones() % 2 {
+        let mut draw = Draw(self.controls.into());
+        for _ in 0..MOST_PAIRS {
+            // The order within a pair is random, so a checker that fails every nth time hits both alike.
+            let has_run = match draw.below(2) {
                 0 => runs.run(state, ask)? && self.run_control(ask)?,
                 _ => self.run_control(ask)? && runs.run(state, ask)?,
             };
@@ -203,7 +205,6 @@ impl Runs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::explore::search::picks::Draw;
 
     /// How many of 200 failures count, if `fails` decides each run from its number and whether it is the control.
     fn counted(mut fails: impl FnMut(usize, bool) -> bool) -> usize {
