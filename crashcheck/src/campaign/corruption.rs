@@ -3,14 +3,16 @@
 //! The comparison is meaningful only if the read command is deterministic and depends on the files, so both are checked
 //! first. A finding must repeat before it counts, alternating with reads of the intact directory that must stay right.
 
+use std::ffi::OsStr;
 use std::ops::ControlFlow;
+use std::os::unix::ffi::OsStrExt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{bail, ensure};
 use strum::IntoStaticStr;
 
-use crate::console::count;
+use crate::console::{count, names};
 use crate::explore::checker::reading::{End, Reading};
 use crate::explore::damage::Damage;
 use crate::explore::options::Options;
@@ -177,7 +179,7 @@ fn difference(intact: &[u8], got: &[u8]) -> String {
         let line = text[from..].split(|byte| *byte == b'\n').next().unwrap_or_default();
         let (before, after) =
             (if from > start { "..." } else { "" }, if line.len() > QUOTED { "..." } else { "" });
-        format!("\"{before}{}{after}\"", line[..line.len().min(QUOTED)].escape_ascii())
+        format!("\"{before}{}{after}\"", names::text(OsStr::from_bytes(&line[..line.len().min(QUOTED)])))
     };
     let number = lines(&intact[..start]) + 1;
     let right = if start == intact.len() { "the end of the output".to_owned() } else { quote(intact) };
@@ -198,7 +200,7 @@ mod tests {
             (&b""[..], "the output ends after 0 of 2 lines"),
             (b"a\n", "the output ends after 1 of 2 lines"),
             (b"a\nb", r#"line 2 is "b" instead of "bc""#),
-            (b"a\nb\xff\n", r#"line 2 is "b\xff" instead of "bc""#),
+            (b"a\nb\xff\n", "line 2 is \"b\u{f7ff}\" instead of \"bc\""),
             (b"bc\n", r#"line 1 is "bc" instead of "a", with 1 line instead of 2"#),
             (b"a\nbc\nd\n", r#"line 3 is "d" instead of the end of the output, with 3 lines instead of 2"#),
         ] {
