@@ -140,6 +140,8 @@ pub struct Space<'s> {
     /// The first crash point.
     from: usize,
     groups: Vec<Vec<usize>>,
+    /// The same crash points, in the order of [`Stage::Part`].
+    part_groups: Vec<Vec<usize>>,
     /// The number of notes before each crash point.
     notes: Vec<u64>,
 }
@@ -154,6 +156,7 @@ impl<'s> Space<'s> {
             reach,
             from,
             groups: order::groups(micro, kinds, from),
+            part_groups: order::part_groups(micro, kinds, from),
             notes: notes_before(micro),
         }
     }
@@ -285,7 +288,11 @@ impl<'s> Stream<'s> {
             stage,
             due: 0,
             point: CrashPoint::new(space.micro),
-            visits: Box::new(order::visits(&space.groups)),
+            visits: Box::new(order::visits(if stage == Stage::Part {
+                &space.part_groups
+            } else {
+                &space.groups
+            })),
             cut: 0,
             picks: none.peekable(),
             left: 0,

@@ -4,16 +4,37 @@
 //! end of the recording and the points after a note or before a sync come first: there the most is promised or
 //! unsynced. The rest follow by repeated bisection from the end, so that any budget covers the recording evenly.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 
 use crate::trace::crash_states::MicroTrace;
 use crate::trace::recording::is_sync;
+use crashcheck_core::micro::Effect;
 use crashcheck_core::trace::Op;
 
 /// The crash points starting at `from`, in sorted groups of size 1, 2, 4 and so on.
 pub(super) fn groups(micro: &MicroTrace, kinds: &[u32], from: usize) -> Vec<Vec<usize>> {
-    let (mut cuts, mut groups) = (cuts(micro, kinds, from), Vec::new());
+    doubling(cuts(micro, kinds, from))
+}
+
+/// Like [`groups`], but first comes the point after the last multi-unit overwrite of each kind. That is where a page
+/// tears, and in a server's recording such points are few among many.
+pub(super) fn part_groups(micro: &MicroTrace, kinds: &[u32], from: usize) -> Vec<Vec<usize>> {
+    let overwrites = |step: usize| {
+        micro.ops(step).len() > 1
+            && micro.ops(step).all(|op| matches!(micro.op(op).effect, Effect::Data { .. }))
+    };
+    let mut met = HashSet::new();
+    let last_first = (from.max(1)..=micro.steps.len()).rev();
+    let mut all: Vec<usize> =
+        last_first.filter(|cut| overwrites(cut - 1) && met.insert(kinds[cut - 1])).collect();
+    let first: HashSet<usize> = all.iter().copied().collect();
+    all.extend(cuts(micro, kinds, from).into_iter().filter(|cut| !first.contains(cut)));
+    doubling(all)
+}
+
+fn doubling(mut cuts: Vec<usize>) -> Vec<Vec<usize>> {
+    let mut groups = Vec::new();
     while !cuts.is_empty() {
         let mut group: Vec<usize> = cuts.drain(..cuts.len().min(1 << groups.len())).collect();
         group.sort_unstable();
@@ -61,6 +82,20 @@ mod tests {
     use super::*;
     use crashcheck_core::profile::{Profile, Unit};
     use crashcheck_core::trace::{Ino, Step, Trace};
+
+    #[test]
+    fn partial_writes_are_tried_first_where_a_page_is_overwritten() {
+        let write =
+            |page: u64, byte| Op::Write { ino: Ino(0), offset: page * 1024, data: [byte; 1024].into() };
+        let mut ops = vec![Op::Create { path: "a".to_owned(), ino: Ino(0) }, write(0, 1), write(0, 2)];
+        ops.extend((1..20).map(|page| write(page, 1)));
+        let trace = Trace { steps: ops.into_iter().map(Step::from).collect(), ..Trace::default() };
+        let micro = MicroTrace::new(&trace, Profile::PosixStrict, Unit::Sector);
+        let mut order = part_groups(&micro, &[0; 22], 0).concat();
+        assert_eq!(order[0], 3);
+        order.sort_unstable();
+        assert_eq!(order, (0..=22).collect::<Vec<_>>(), "each crash point is there once");
+    }
 
     #[test]
     fn crash_points_are_ordered_by_priority_kind_and_bisection() {
