@@ -20,7 +20,7 @@ use crate::console::{Exit, complain, names};
 use crate::escape;
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
-use crate::record::session::{self, End};
+use crate::record::session::{self, End, Recorded};
 use crate::sandbox::{namespaces, privileges};
 use crate::trace::recording::{Origin, Recording};
 use crate::trace::{file, location};
@@ -66,8 +66,8 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     }
     namespaces::enter()?;
     let stop = stop_flag()?;
-    let recording = match record(args, &stop)? {
-        Ok(recording) => recording,
+    let Recorded { recording, end } = match record(args, &stop)? {
+        Ok(recorded) => recorded,
         Err(exit) => return Ok(exit),
     };
     complain(&format!("{}{}", recorded(&recording), ended(recording.origin.exit)))?;
@@ -87,8 +87,13 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         return print_report(&args.search, &search(&options, &stop)?, &options);
     }
     let mut options = options(again(args, &recording)?);
+    if end != End::Ended {
+        // It would not exit this time either.
+        options.checker.command.clear();
+    }
     let mut explored = search(&options, &stop)?;
     let asked = match explored.broken.take() {
+        None if end != End::Ended => "the command is not run again",
         None => "the command must succeed when run again",
         Some(reason) => {
             options.checker.command.clear();
@@ -109,7 +114,7 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
 }
 
 /// Records the workload. A signal ends only the recording, which is how a command that never exits is stopped.
-fn record(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Result<Recording, Exit>> {
+fn record(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Result<Recorded, Exit>> {
     let server = args.checker.serving.options(args.checker.user)?;
     let is_bounded = server.is_some() || args.workload.time_limit.is_some();
     let quiet = args.search.seconds.map_or(QUIET, |time| time.clamp(Duration::from_secs(1), QUIET));
@@ -128,7 +133,7 @@ fn record(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Result<Recording
         resume(stop);
         complain("exploring what was recorded; another signal stops that too")?;
     }
-    Ok(recorded.map(|recorded| recorded.recording))
+    Ok(recorded)
 }
 
 /// Uses the recorded command as the checker, in its original working directory.

@@ -19,7 +19,8 @@ pub(crate) fn time_limit_keeps_the_recording() {
     for by in RECORDERS {
         let fixture = prepared();
         let head = ["test", "--json", "--time-limit", "1500ms", "--dir", "data", "-o", "run.trace"];
-        let ran = fixture.run(&[&head[..], &by, &CHECK, &["--", "sh", "-c", ENDLESS]].concat());
+        let ran = fixture.run(&[&head[..], &by, &["--", "sh", "-c", ENDLESS]].concat());
+        assert!(!ran.err.contains("fails when run again"), "an endless command is no checker: {}", ran.err);
         ran.ends(1).finds("", "fsync of tmp");
         // The rest of the command's work is unknown, so there is no pass.
         fixture.explore_with(&["--check", "true"]).ends(4).out_has("killed at --time-limit");
