@@ -1,8 +1,8 @@
 //! Finds what a subject needs on this machine, and installs its pinned packages into a cache, one directory each.
 //!
 //! Commands in the manifest may use these placeholders: `{dir}` for the recorded directory, `{subjects}` for the
-//! workloads' directory, `{node}` and `{python}` for the interpreters, `{crates}` for the built Rust subjects, and
-//! `{seawall}` for the `seawall` command.
+//! workloads' directory, `{node}` and `{python}` for the interpreters, `{crates}` for the built Rust subjects,
+//! `{seawall}` for the `seawall` command, and `{servers}` for the server templates of `crashcheck init`.
 
 use std::env;
 use std::fs;
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::block::tools::find;
+use crate::escape;
 pub use crate::sandbox::pipes::last_line;
 use crate::subjects::table::{Expected, Subject};
 
@@ -43,6 +44,16 @@ pub struct Ready {
     pub environment: Vec<(&'static str, String)>,
     /// Directories in which there is something that it runs.
     pub needed: Vec<PathBuf>,
+}
+
+impl Ready {
+    /// The options of `record` and `explore` that run its server, if it has one.
+    pub(super) fn serving(&self) -> Vec<String> {
+        let Subject { server, ready, .. } = &self.subject;
+        let given =
+            [("--server", server), ("--ready", ready)].into_iter().filter(|(_, words)| !words.is_empty());
+        given.flat_map(|(option, words)| [option.to_owned(), escape::shell(words)]).collect()
+    }
 }
 
 impl Places {
@@ -87,8 +98,20 @@ impl Places {
             needed.extend(seawall.parent().map(Path::to_owned));
             known.push(("{seawall}", text(&seawall)?));
         }
+        if needs("{servers}") {
+            let servers = self.subjects.with_file_name("starts").join("servers");
+            if !servers.is_dir() {
+                return Err(format!(
+                    "there is no {}: give --from a directory in a checkout",
+                    servers.display()
+                ));
+            }
+            known.push(("{servers}", text(&servers)?));
+            needed.push(servers);
+        }
         let mut subject = subject.clone();
-        for words in [&mut subject.prepare, &mut subject.workload, &mut subject.check, &mut subject.adapter] {
+        let Subject { prepare, workload, check, adapter, server, ready, .. } = &mut subject;
+        for words in [prepare, workload, check, adapter, server, ready] {
             *words = filled(words, &known);
         }
         let states = subject.states.unwrap_or(STATES[usize::from(subject.expected == Expected::Fail)]);

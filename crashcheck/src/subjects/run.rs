@@ -115,6 +115,7 @@ fn prepare(ready: &Ready, user: Option<Rights>) -> Result<(), Why> {
 fn record(ready: &Ready, user: Option<Rights>) -> Result<(), Why> {
     let mut command = own("record", ready, user)?;
     command.arg("--dir").arg(&ready.dir).arg("--output").arg(&ready.trace);
+    command.args(ready.serving());
     command.args(["--time-limit", WORKLOAD_SECONDS, "--json", "--"]).args(&ready.subject.workload);
     let done = output(&mut command)?;
     match done.status.code() {
@@ -135,7 +136,8 @@ fn explore(ready: &Ready, seconds: u64, user: Option<Rights>) -> Result<String, 
     }
     command.arg(&ready.trace).arg("--check").arg(escape::shell(&check));
     command.args(["--check-limit", CHECK_MILLIS, "--states", &ready.states.to_string(), "--json"]);
-    command.args(["--seconds", &seconds.to_string()]);
+    command.args(["--seconds", &seconds.max(ready.subject.seconds.unwrap_or(0)).to_string()]);
+    command.args(ready.serving());
     command.args(ready.subject.profile.iter().flat_map(|profile| ["--profile", profile]));
     let done = output(&mut command)?;
     last_line(&done.stdout).ok_or_else(|| broken(failure("the exploration failed", &done)))

@@ -79,6 +79,14 @@ pub struct Subject {
     /// What checks a state.
     #[serde(default)]
     pub check: Vec<String>,
+    /// A server to start for the workload and on each state.
+    #[serde(default)]
+    pub server: Vec<String>,
+    /// That server's readiness test.
+    #[serde(default)]
+    pub ready: Vec<String>,
+    /// The least time budget, in seconds, where the usual one is too short for a verdict.
+    pub seconds: Option<u64>,
     /// The command of its key-value fuzzing adapter, if any. The last argument is the adapter's source file.
     #[serde(default)]
     pub adapter: Vec<String>,
