@@ -6,9 +6,11 @@
 //!   8 MiB. `operations.txt` is what `crashcheck show` printed for it.
 //! - `rename.trace` records a script that replaces `conf` without any sync, and `rename.baseline` is what
 //!   `crashcheck explore --ratchet` wrote for it with [`CHECKER`].
+//!
+//! `golden/format-7.trace` never changes either. It records a script that sets modes and times.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 
@@ -143,6 +145,24 @@ fn a_recording_without_metadata_has_the_encoding_that_7ededbd_reads() {
         assert!(parts(&written) == parts(&released), "{name}");
         assert_eq!(&written[12..44], blake3::hash(&written[76..]).as_bytes());
     }
+}
+
+#[test]
+fn format_7_keeps_its_encoding_and_its_metadata() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/format-7.trace");
+    let (golden, home) = (fs::read(path).unwrap(), Fixture::new());
+    let written = file::encode(&file::decode(&golden, Path::new(path)).unwrap());
+    let parts = |file: &[u8]| (file[8], zstd::decode_all(&file[76..]).unwrap());
+    assert!(golden[8] == 7 && parts(&written) == parts(&golden));
+
+    run(&home, &["replay", "6", path, "--into", "last"], 0);
+    let meta = |name: &str| fs::metadata(home.path("last").join(name)).unwrap();
+    // `new/f` was setuid, but this user did not make the recording.
+    assert_eq!(["", "sticky", "new/f"].map(|name| meta(name).mode() & 0o5777), [0o750, 0o1777, 0o640]);
+    assert_eq!(
+        (meta("old").mtime(), meta("new/f").mtime(), meta("new/f").mtime_nsec()),
+        (1000, 2000, 500_000_000)
+    );
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! redb: each entry is a transaction, in a database that an earlier run made.
 //!
-//! An acknowledgement follows a commit with the default, `Durability::Immediate`.
+//! An acknowledgement follows a commit with the default, `Durability::Immediate`. With `REDB_FILLER_MIB` set, `prepare`
+//! also writes that much to another table, for measurements on a large file.
 
 use std::error::Error;
 use std::path::Path;
@@ -10,6 +11,7 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use subjects::{ENTRIES, acknowledge, entry, main as run};
 
 const TABLE: TableDefinition<u64, &[u8]> = TableDefinition::new("entries");
+const FILLER: TableDefinition<u64, &[u8]> = TableDefinition::new("filler");
 
 fn main() -> ExitCode {
     run(
@@ -23,6 +25,12 @@ fn prepare(dir: &Path) -> Result<(), Box<dyn Error>> {
     let database = Database::create(dir.join("db"))?;
     let transaction = database.begin_write()?;
     transaction.open_table(TABLE)?;
+    if let Ok(mib) = std::env::var("REDB_FILLER_MIB") {
+        let mut filler = transaction.open_table(FILLER)?;
+        for key in 0..mib.parse::<u64>()? * 1024 {
+            filler.insert(key, &[b'f'; 1024][..])?;
+        }
+    }
     Ok(transaction.commit()?)
 }
 
