@@ -8,8 +8,8 @@ use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{ChildStdin, ChildStdout, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use anyhow::{Context, anyhow, ensure};
@@ -34,6 +34,9 @@ use crate::trace::shared;
 use crate::trace::state_dir::StateDir;
 
 pub(crate) mod corruption;
+mod queue;
+
+use queue::{MOST_EXTRA, Pace, Queue};
 
 /// The internal subcommand that runs a worker.
 pub const WORK: &str = "__work";
@@ -183,7 +186,9 @@ pub struct WorkerPool {
     shared: Option<MemoryFile>,
     waiting: usize,
     next: u64,
+    /// How many jobs may be pending, besides those that the pace allows.
     most: usize,
+    pace: Arc<Pace>,
     dropped: Option<usize>,
     end: Option<Instant>,
 }
@@ -204,14 +209,16 @@ impl WorkerPool {
         let shared = shared::share(recording, whole).context("sharing the recording with the workers")?;
         let options = &Options { trace: shared.path(), ..options.clone() };
         let most = options.jobs * 4;
-        let (jobs, source) = sync_channel(most);
-        let source = Arc::new(Mutex::new(source));
+        let (jobs, source) = sync_channel(most + MOST_EXTRA);
+        let (source, pace) = (Arc::new(Queue::new(source)), Arc::<Pace>::default());
         let (results, done) = channel();
         let mut processes = Vec::new();
         for worker in 0..options.jobs {
             let given = serde_json::to_string(&(options, worker == 0))?;
             let arguments = vec![OsString::from(WORK), OsString::from(given)];
             let (source, results) = (Arc::clone(&source), results.clone());
+            // A single worker keeps to the order of the search, so that its runs are repeatable.
+            let pace = (options.jobs > 1).then(|| Arc::clone(&pace));
             let program = Supervised::start(
                 arguments,
                 |command| {
@@ -219,14 +226,14 @@ impl WorkerPool {
                 },
                 move |child| {
                     if let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) {
-                        attend(input, output, &source, &results);
+                        attend(input, output, &source, pace.as_deref(), &results);
                     }
                 },
             )?;
             processes.push(program);
         }
         let mut workers = Self::new(jobs, done, most);
-        (workers.processes, workers.shared) = (processes, Some(shared));
+        (workers.processes, workers.shared, workers.pace) = (processes, Some(shared), pace);
         Ok(workers)
     }
 
@@ -240,6 +247,7 @@ impl WorkerPool {
             waiting: 0,
             next: 0,
             most,
+            pace: Arc::default(),
             dropped: None,
             end,
         }
@@ -248,7 +256,7 @@ impl WorkerPool {
     /// Whether another job can be submitted before a result is taken.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.waiting < self.most
+        self.waiting < self.most + self.pace.extra()
     }
 
     /// Sets the deadline for results.
@@ -327,14 +335,16 @@ impl Drop for WorkerPool {
 fn attend(
     mut input: ChildStdin,
     output: ChildStdout,
-    source: &Mutex<Receiver<(u64, Job)>>,
+    source: &Queue,
+    pace: Option<&Pace>,
     results: &Sender<(u64, Outcome)>,
 ) {
-    let mut output = BufReader::new(output);
-    loop {
-        let job = source.lock().expect("no thread panics with it").recv();
-        let Ok((number, job)) = job else { return };
+    let (mut output, mut last) = (BufReader::new(output), None);
+    while let Some((number, job)) = source.take(last.filter(|_| pace.is_some_and(|pace| pace.extra() > 0))) {
+        let begun = Instant::now();
         let outcome = converse(&mut input, &mut output, &job);
+        pace.into_iter().for_each(|pace| pace.answered(begun.elapsed()));
+        last = Some(job.loss.cut);
         let broken = outcome.is_err();
         if results.send((number, outcome)).is_err() || broken {
             return;

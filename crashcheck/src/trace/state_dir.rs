@@ -121,7 +121,7 @@ impl<'r> StateDir<'r> {
         self.remove_unwanted(last.as_ref().map_or(&[], |last| last), &state.list, &mut missing)?;
         missing.into_iter().try_for_each(|(path, entry)| self.create(path, entry, state.cut))?;
         let stale = std::mem::take(&mut self.stale);
-        let files: Vec<Ino> = self.changing.iter().chain(state.changing).chain(&stale).copied().collect();
+        let files: Vec<Ino> = self.changing.union(state.changing).chain(&stale).copied().collect();
         files.into_iter().try_for_each(|ino| self.update_file(ino, state))?;
         self.update_dirs(state.cut)?;
         // Discard the events of our own changes, including an overflow.
