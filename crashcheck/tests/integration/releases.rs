@@ -157,7 +157,6 @@ fn format_7_keeps_its_encoding_and_its_metadata() {
 
     run(&home, &["replay", "6", path, "--into", "last"], 0);
     let meta = |name: &str| fs::metadata(home.path("last").join(name)).unwrap();
-    // `new/f` was setuid, but this user did not make the recording.
     assert_eq!(["", "sticky", "new/f"].map(|name| meta(name).mode() & 0o5777), [0o750, 0o1777, 0o640]);
     assert_eq!(
         (meta("old").mtime(), meta("new/f").mtime(), meta("new/f").mtime_nsec()),
