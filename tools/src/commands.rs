@@ -21,7 +21,7 @@ pub(crate) mod verify;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use seawall::{GroupId, GroupStatus, RecoveryReport, Store};
+use seawall::{GroupId, GroupStatus, Lost, RecoveryReport, Store};
 use seawall_monitor::Reading;
 
 use crate::exit::{Exit, Failure};
@@ -33,6 +33,33 @@ pub(crate) const READ_BYTES: u64 = 1 << 20;
 pub(crate) fn open_read_only(dir: &Path) -> Result<(Store, RecoveryReport), Failure> {
     let _busy = crashcheck_console::busy("reading the log");
     Store::open_read_only(dir).map_err(|e| Failure::store(dir, e))
+}
+
+/// Runs a command that prints from a store. A corrupt store yields what is intact, so that it can be salvaged. If
+/// `affects` is true for a loss, the output may be incomplete or outdated, and the command then fails with [`Exit::Damage`].
+pub(crate) fn print_from(
+    dir: &Path,
+    affects: impl Fn(&Lost) -> bool,
+    print: impl FnOnce(&Store) -> Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
+    let (store, report) = open_read_only(dir)?;
+    match (print(&store), report.lost.iter().find(|lost| affects(lost))) {
+        // The loss may also be why a requested group, entry or snapshot does not exist.
+        (Ok(_) | Err(Failure { exit: Exit::Usage, .. }), Some(lost)) => Err(Failure::new(
+            Exit::Damage,
+            format!(
+                "{}: the store has lost {lost}, so the output may be incomplete or outdated",
+                dir.display()
+            ),
+            "`seawall verify` lists the damaged byte ranges",
+        )),
+        (result, _) => result,
+    }
+}
+
+/// Whether a loss is, or may be, in a group.
+pub(crate) fn may_concern(lost: &Lost, group: GroupId) -> bool {
+    lost.group().is_none_or(|of| of == group)
 }
 
 /// Queries the monitor of the process that has the store open.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use seawall::{DumpRecord, GroupId, Proof, Store};
 use serde::Serialize;
 
-use super::open_read_only;
+use super::{may_concern, print_from};
 use crate::exit::{Exit, Failure};
 use crate::print::{Data, base16, json, name};
 
@@ -61,10 +61,15 @@ struct View<'a> {
 
 impl Args {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        let (store, _) = open_read_only(&self.dir)?;
         if self.records {
-            return self.application_records(&store, out);
+            // Recovery stops at a lost frame, so any loss may hide a later change.
+            return print_from(&self.dir, |_| true, |store| self.application_records(store, out));
         }
+        let affects = |lost: &_| self.group.is_none_or(|group| may_concern(lost, GroupId(group)));
+        print_from(&self.dir, affects, |store| self.log(store, out))
+    }
+
+    fn log(&self, store: &Store, out: &mut impl Write) -> Result<Exit, Failure> {
         let mut exit = Exit::Ok;
         for record in store.records().map_err(|e| Failure::store(&self.dir, e))? {
             let record = record.map_err(|e| Failure::store(&self.dir, e))?;
@@ -94,11 +99,7 @@ impl Args {
                 }
             }
         }
-        // Recovery stops at a lost frame, so any loss may hide a later change.
-        let Some(lost) = store.report().lost.first() else { return Ok(Exit::Ok) };
-        let what =
-            format!("{}: the store has lost {lost}, so these records may be outdated", self.dir.display());
-        Err(Failure::new(Exit::Damage, what, "`seawall verify` lists the damaged byte ranges"))
+        Ok(Exit::Ok)
     }
 }
 

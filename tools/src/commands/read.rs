@@ -3,9 +3,9 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use seawall::{GroupId, Index};
+use seawall::{GroupId, Index, Lost, Store};
 
-use super::{READ_BYTES, group_of, open_read_only};
+use super::{READ_BYTES, group_of, may_concern, print_from};
 use crate::exit::{Exit, Failure};
 
 /// Print the payloads of a group's entries, one per line (read-only).
@@ -32,9 +32,23 @@ pub(crate) struct Args {
 
 impl Args {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        let (store, _) = open_read_only(&self.dir)?;
+        print_from(&self.dir, |lost| self.is_affected_by(lost), |store| self.print(store, out))
+    }
+
+    fn is_affected_by(&self, lost: &Lost) -> bool {
+        may_concern(lost, GroupId(self.group))
+            && match lost {
+                Lost::Entries { from, to, .. } => {
+                    self.from.is_none_or(|first| first <= to.0) && self.to.is_none_or(|last| from.0 <= last)
+                }
+                Lost::Vote { .. } | Lost::Commit { .. } | Lost::SnapshotPointer { .. } => false,
+                _ => true,
+            }
+    }
+
+    fn print(&self, store: &Store, out: &mut impl Write) -> Result<Exit, Failure> {
         let group = GroupId(self.group);
-        let status = group_of(&store, &self.dir, group)?;
+        let status = group_of(store, &self.dir, group)?;
         let (first, last) = (status.first.0, status.last.index.0);
         let from = self.from.unwrap_or(first);
         let to = self.to.unwrap_or(last);

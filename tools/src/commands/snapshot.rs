@@ -11,10 +11,12 @@ use crashcheck_console::escape::word;
 use crashcheck_console::values;
 use indicatif::{ProgressBar, ProgressStyle};
 use seawall::vfs::os::OsVfs;
-use seawall::{Engine, Error, GroupId, Index, LogId, Options, SnapshotFault, SnapshotOwner, SnapshotReader};
+use seawall::{
+    Engine, Error, GroupId, Index, LogId, Lost, Options, SnapshotFault, SnapshotOwner, SnapshotReader, Store,
+};
 use serde_json::json;
 
-use super::{group_of, open_read_only};
+use super::{group_of, may_concern, open_read_only, print_from};
 use crate::exit::{Exit, Failure};
 use crate::print::{self, Data};
 
@@ -110,13 +112,18 @@ struct Publish {
 
 impl Args {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
+        let ok = |()| Exit::Ok;
         match &self.command {
-            Command::List { dir, json } => return list(dir, *json, out),
-            Command::Verify(report) => return report.verify(out),
-            Command::Show(report) => report.show(out)?,
-            Command::Read(place) => place.read(out)?,
+            Command::List { dir, json } => {
+                return print_from(dir, may_hide_snapshot, |store| list(store, dir, *json, out));
+            }
+            Command::Verify(report) => return report.place.print(|reader| report.verify(&reader, out)),
+            Command::Show(report) => return report.place.print(|reader| report.show(&reader, out).map(ok)),
+            Command::Read(place) => return place.print(|reader| place.read(reader, out).map(ok)),
+            Command::Export { place, only } => {
+                return place.print(|reader| stream::export(place, reader, only.as_deref(), out).map(ok));
+            }
             Command::Write(publish) => publish.run(out)?,
-            Command::Export { place, only } => stream::export(place, only.as_deref(), out)?,
             Command::Import { report, file, ask, rate } => {
                 stream::import(report, file.as_deref(), ask.as_deref(), *rate, out)?
             }
@@ -129,8 +136,20 @@ impl Args {
     }
 }
 
-fn list(dir: &Path, as_json: bool, out: &mut impl Write) -> Result<Exit, Failure> {
-    let ((store, _), mut exit) = (open_read_only(dir)?, Exit::Ok);
+/// Whether a loss may include a newer snapshot than the one that the store shows.
+fn may_hide_snapshot(lost: &Lost) -> bool {
+    !matches!(
+        lost,
+        Lost::Entries { .. }
+            | Lost::Vote { .. }
+            | Lost::Truncate { .. }
+            | Lost::Purge { .. }
+            | Lost::Commit { .. }
+    )
+}
+
+fn list(store: &Store, dir: &Path, as_json: bool, out: &mut impl Write) -> Result<Exit, Failure> {
+    let mut exit = Exit::Ok;
     for group in store.groups() {
         let Some(pointer) = store.group(group).map_err(|e| Failure::store(dir, e))?.snapshot else {
             continue;
@@ -157,8 +176,7 @@ fn list(dir: &Path, as_json: bool, out: &mut impl Write) -> Result<Exit, Failure
 }
 
 impl Report {
-    fn show(&self, out: &mut impl Write) -> Result<(), Failure> {
-        let reader = self.place.reader()?;
+    fn show(&self, reader: &SnapshotReader<OsVfs>, out: &mut impl Write) -> Result<(), Failure> {
         let (id, bytes, membership) = (reader.id(), reader.len(), Data::new(reader.membership()));
         if self.json {
             let chunks: Vec<_> =
@@ -170,8 +188,7 @@ impl Report {
         Ok(reader.chunks().iter().try_for_each(|part| writeln!(out, "{} {}", part.hash, part.raw_len))?)
     }
 
-    fn verify(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        let reader = self.place.reader()?;
+    fn verify(&self, reader: &SnapshotReader<OsVfs>, out: &mut impl Write) -> Result<Exit, Failure> {
         let mut parts = reader.chunks().to_vec();
         parts.sort_unstable_by_key(|part| part.hash);
         parts.dedup();
@@ -236,8 +253,8 @@ impl Publish {
 }
 
 impl Place {
-    fn read(&self, out: &mut impl Write) -> Result<(), Failure> {
-        let mut reader = self.reader()?.on_threads(2);
+    fn read(&self, reader: SnapshotReader<OsVfs>, out: &mut impl Write) -> Result<(), Failure> {
+        let mut reader = reader.on_threads(2);
         let (id, bar) = (reader.id(), self.bar(Some(reader.len())));
         let failed = |e| self.check_unreplaced(id).err().unwrap_or_else(|| self.failed("reading", e));
         while let piece @ [_, ..] = reader.fill_buf().map_err(failed)? {
@@ -253,17 +270,25 @@ impl Place {
         GroupId(self.group)
     }
 
-    fn reader(&self) -> Result<SnapshotReader<OsVfs>, Failure> {
-        let (store, _) = open_read_only(&self.dir)?;
-        group_of(&store, &self.dir, self.group())?;
+    fn reader(&self, store: &Store) -> Result<SnapshotReader<OsVfs>, Failure> {
+        group_of(store, &self.dir, self.group())?;
         self.context(store.snapshot_reader(self.group()))
+    }
+
+    /// Runs a command that prints from the group's snapshot.
+    fn print(
+        &self,
+        print: impl FnOnce(SnapshotReader<OsVfs>) -> Result<Exit, Failure>,
+    ) -> Result<Exit, Failure> {
+        let affects = |lost: &_| may_concern(lost, self.group()) && may_hide_snapshot(lost);
+        print_from(&self.dir, affects, |store| print(self.reader(store)?))
     }
 
     /// A running node deletes a snapshot's files when it publishes a newer one. Do not report that as damage.
     fn check_unreplaced(&self, id: LogId) -> Result<(), Failure> {
         let what =
             format!("{}: snapshot {id} was replaced by a newer one during the read", self.dir.display());
-        if self.reader()?.id() == id {
+        if self.reader(&open_read_only(&self.dir)?.0)?.id() == id {
             Ok(())
         } else {
             Err(Failure::new(Exit::Refused, what, "run it again"))

@@ -36,3 +36,31 @@ fn damage_is_not_read_as_data() {
     assert_eq!(ran.output.status.code(), Some(1), "{}", ran.all());
     assert!("first line\nsecond line\n".starts_with(&ran.out()), "{}", ran.all());
 }
+
+#[test]
+fn no_command_succeeds_on_a_store_that_lost_its_newest_segment() {
+    let line = format!("{}\n", "x".repeat(200));
+    let bench = Bench::with_lines(&line);
+    let store = bench.store();
+    let snapshot = |command| crate::run(&["snapshot", command, store.to_str().unwrap()], b"state");
+    snapshot("write").expect_code(0);
+    bench.run("append", &["--batch", "100"], line.repeat(1000).as_bytes()).expect_code(0);
+    let segments = crate::files(&store).into_iter().filter(|path| path.extension() == Some("seg".as_ref()));
+    std::fs::remove_file(segments.max().unwrap()).unwrap();
+
+    let salvaged = bench.run("read", &[], b"").expect_code(1);
+    assert!(salvaged.out().starts_with(&line) && salvaged.err().contains("has lost"), "{}", salvaged.err());
+    bench.run("read", &["--to", "1001"], b"").expect_code(1);
+    bench.run("dump", &[], b"").expect_code(1);
+    for command in ["list", "show", "verify", "read", "export"] {
+        snapshot(command).expect_code(1);
+    }
+}
+
+#[test]
+fn entries_before_a_corrupt_one_are_read_without_an_error() {
+    let bench = Bench::with_lines("first line\n");
+    bench.run("append", &[], b"second line\n").expect_code(0);
+    bench.damage(b"second line");
+    assert_eq!(bench.run("read", &["--to", "1"], b"").expect_code(0).out(), "first line\n");
+}

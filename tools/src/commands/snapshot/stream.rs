@@ -9,7 +9,8 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use seawall::{ChunkRef, Digest, Engine, Error, Options, SnapshotSender};
+use seawall::vfs::os::OsVfs;
+use seawall::{ChunkRef, Digest, Engine, Error, Options, SnapshotReader, SnapshotSender};
 
 use super::{Input, Place, Report};
 use crate::exit::{Exit, Failure};
@@ -21,7 +22,12 @@ pub(super) fn raw_bytes(parts: &[ChunkRef]) -> u64 {
     parts.iter().map(|part| u64::from(part.raw_len)).sum()
 }
 
-pub(super) fn export(place: &Place, only: Option<&Path>, out: &mut impl Write) -> Result<(), Failure> {
+pub(super) fn export(
+    place: &Place,
+    reader: SnapshotReader<OsVfs>,
+    only: Option<&Path>,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
     // Open this first: if it is a FIFO, the other process is blocked until then.
     let only = only.map(|path| Input::open(Some(path))).transpose()?;
     if io::stdout().is_terminal() {
@@ -30,7 +36,7 @@ pub(super) fn export(place: &Place, only: Option<&Path>, out: &mut impl Write) -
             "redirect it to a file, or to `seawall snapshot import`",
         ));
     }
-    let sender = SnapshotSender::from(place.reader()?);
+    let sender = SnapshotSender::from(reader);
     send(out, &sender.manifest())?;
     let parts = only.map_or_else(|| Ok(sender.chunks().to_vec()), |only| asked(only, sender.chunks()))?;
     let bar = place.bar(Some(raw_bytes(&parts)));
