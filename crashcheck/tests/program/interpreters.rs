@@ -115,7 +115,8 @@ if NAMES == ['a', 'b']: raise KeyError('b')
     };
     let [forked, anew] = ["", "env "].map(|before| explore(before, "ends").ends(1).json());
     assert_eq!((&forked["classes"], &forked["failed_states"]), (&anew["classes"], &4.into()));
+    // This checker fails in every fork, so it passes only its first run and counts as flaky.
     let json = explore("", "parent").json();
-    assert_eq!(json["failed_states"], 7, "each state is a fork's: {json}");
+    assert_eq!(json["flaky"]["count"], 7, "each state is a fork's: {json}");
     explore("", "child").ends(0);
 }
