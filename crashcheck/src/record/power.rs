@@ -2,7 +2,7 @@
 //!
 //! Once the power fails, no new change or sync starts; those in progress finish and are recorded. Later calls block
 //! until the program is killed, so that it cannot react to an error, unless the plan asks for EIO. A hanging sync has
-//! not started yet, and covers nothing if the power fails or its caller is killed. A [`DiskFault`] lasts
+//! not started yet, and covers nothing if the power fails or its caller is killed. A disk fault lasts
 //! until it is replaced.
 
 use std::sync::atomic::{AtomicBool, Ordering};
