@@ -7,6 +7,7 @@ pub mod drive;
 pub mod flight;
 pub mod fresh;
 pub mod grouped;
+pub mod json;
 pub mod raw;
 pub mod reopen;
 pub mod role;
