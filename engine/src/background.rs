@@ -1,5 +1,6 @@
 //! Background work: preallocating and recycling segments, removing old snapshots and storing the durable watermark.
-//! Segment rewrites (`rewrite`) and stall detection (`stall`) have their own threads.
+//! Segment rewrites (`rewrite`) and stall detection (`stall`) have their own threads. The rewrite thread also shrinks an
+//! idle store (`shrink`).
 //!
 //! No batch waits for the maintenance thread: a batch that lacks disk space gets it from [`Background::serve`]. With
 //! `Driver::Caller` no threads are started, and the application runs the same work through `Engine::maintain`.
@@ -23,6 +24,7 @@ use crate::types::{Digest, Epoch, Position};
 use crate::vfs::Vfs;
 
 mod rewrite;
+mod shrink;
 mod stall;
 mod uptime;
 
@@ -36,6 +38,8 @@ pub(crate) struct Background<V: Vfs> {
     epoch: Epoch,
     has_threads: bool,
     merge_policy: Option<MergePolicy>,
+    /// Unset for a store with an archive, where additional rotations could unpin a segment that is not archived yet.
+    may_shrink: bool,
     threads: Mutex<Vec<Worker>>,
     queue: Arc<CommitQueue<V>>,
 }
@@ -56,6 +60,7 @@ impl<V: Vfs> Background<V> {
             epoch: log.active.header.epoch,
             has_threads: options.driver == Driver::Threads,
             merge_policy: options.merge,
+            may_shrink: options.unarchived_segments == 0,
             threads: Mutex::default(),
             queue,
         }

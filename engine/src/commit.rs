@@ -10,7 +10,7 @@
 //!   were written are then `Unknown`, the others `NotDurable`, and no further batch becomes `Durable`.
 //! - Every callback is called once, in position order, with no lock held.
 //!
-//! Lock order: the queue's mutex before the segment catalog or a delivery; the log before the catalog.
+//! Lock order: the queue's mutex before the segment catalog or a delivery; the log before the queue's mutex.
 
 use std::sync::{Arc, LockResult, PoisonError};
 use std::time::Duration;
@@ -41,6 +41,7 @@ mod ticket;
 pub(crate) use background::SpaceRequest;
 use callbacks::{Callback, Callbacks};
 use delivery::{Delivery, call_waiting};
+pub(crate) use flush::Rotation;
 pub use flush::{Flush, Synced};
 use frames::Frame;
 pub(crate) use frames::Frames;

@@ -140,7 +140,7 @@ pub struct MergePolicy {
     /// The target space amplification: disk bytes per live byte, at least 1.25. The default is 2. Lower values rewrite
     /// more.
     pub amplification: f64,
-    /// The amount of garbage that is always tolerated. The default is 32 MiB.
+    /// The amount of garbage that is tolerated. The default is 32 MiB. An [idle](MergePolicy::age) store tolerates an eighth.
     pub dead_bytes: u64,
     /// The store counts as busy until no segment has been sealed for this long, or the disk has no space for another. The
     /// default is 10 s. With [`Driver::Caller`] this time never elapses, so pass zero when you know that the store is idle.
@@ -148,7 +148,11 @@ pub struct MergePolicy {
     /// A busy store skips segments that compaction is likely to free soon. These are segments that would be empty eight
     /// segments later at the current rate (unless few entries remain and a slow group has some of them), and the last four
     /// segments if all their groups have compacted within them. With [`Driver::Threads`], a busy store also keeps up to
-    /// four free segments for reuse unless the disk is nearly full. An idle or closed store keeps one.
+    /// four free segments for reuse unless the disk is nearly full. A quiet or closed store keeps one.
+    ///
+    /// With [`Driver::Threads`], a store is idle once nothing has been written for three times this long. It then
+    /// [shrinks](crate::Engine::shrink) if that frees more than an eighth of `dead_bytes`, and more than its entries take.
+    /// A store with [`unarchived_segments`](Options::unarchived_segments) does not.
     pub age: Duration,
     /// The rate limit for rewrites with [`Driver::Threads`]. The default is 128 MiB/s. Appends are never throttled: if
     /// rewriting falls behind, the store grows.

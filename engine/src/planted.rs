@@ -188,4 +188,8 @@ bugs! {
     StateBoundOfFrame: "the footer's size bound grows quadratically with the votes in a frame",
     StaleDescription: "a repaired segment is read through the handle of the corrupt file",
     NoLastIndex: "a snapshot at the maximum index is accepted",
+    MappedReadUnchecked: "an entry that is read through a mapping is not verified",
+    MappedFileTruncated: "a deleted segment is truncated while a reader has it mapped",
+    ShrunkBelowState: "the reserve shrinks to segments that cannot hold the state",
+    ShrunkBeforeSeal: "the reserve shrinks while recovery may still have to copy a large frame",
 }

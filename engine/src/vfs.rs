@@ -225,6 +225,12 @@ pub trait File: Send + Sync + 'static {
     /// the page in which the range starts also stays, unless it is wrong within the range.
     fn forget(&self, _offset: u64, _len: u64) {}
 
+    /// Maps the whole file for reading (mmap(2)), or returns `None` if that is unsupported or fails. The mapping outlives
+    /// the handle and the file's name. The caller must not shorten the file while it is mapped.
+    fn map(&self) -> Option<Box<dyn Mapping>> {
+        None
+    }
+
     /// Writes up to `buf.len()` bytes. A short write is not an error. After a crash, each alignment unit that was written
     /// since the last sync may be old, new or torn, regardless of the order of the writes.
     #[track_caller]
@@ -282,6 +288,19 @@ pub trait File: Send + Sync + 'static {
 
     /// Whether `path` still refers to this file's inode.
     fn is_named(&self, path: &str) -> io::Result<bool>;
+}
+
+/// A read-only memory mapping of a file. It shows later writes to the file, so its bytes can only be copied.
+pub trait Mapping: Send + Sync {
+    /// The length that the file had when it was mapped.
+    fn size(&self) -> u64;
+
+    /// Fills `buf` from `offset`, or returns `false` if the range is not mapped. If the disk fails the read, or the file has
+    /// been shortened, the process receives `SIGBUS`.
+    fn copy_to(&self, buf: &mut [u8], offset: u64) -> bool;
+
+    /// Drops the mapping's references to cached pages, which would otherwise keep [`File::forget`] from evicting them.
+    fn unpin(&self) {}
 }
 
 /// Reads exactly `buf.len()` bytes, continuing after `EINTR` and short reads. Fails with `UnexpectedEof` at the end of the

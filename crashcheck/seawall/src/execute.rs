@@ -8,6 +8,7 @@ mod backup;
 mod corruption;
 mod faults;
 mod growth;
+mod mapped;
 mod merge;
 mod options;
 mod overlap;
@@ -305,6 +306,8 @@ impl App {
             Kind::Stall => self.stall(step.salt),
             Kind::Crowd => self.crowd(step.salt),
             Kind::Grow => self.grow(step.salt),
+            Kind::Shrink => self.shrink(step.salt),
+            Kind::Map => self.map(step.salt),
             Kind::Backup => self.back_up(step.salt),
             Kind::Record => self.change_records(step),
             Kind::Rot => self.rot(step.salt),

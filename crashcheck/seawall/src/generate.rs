@@ -213,6 +213,15 @@ impl Plan {
             let after = *random.pick(&[Kind::Overwrite, Kind::CompactExternal, Kind::Install]);
             steps.splice(at..at, [Kind::Record, after].map(|kind| Step::new(kind, random.salt())));
         }
+        // Half of the stores that grow shrink again later.
+        if let Some(at) =
+            steps.iter().position(|step| step.kind == Kind::Grow).filter(|_| random.below(2) == 0)
+        {
+            steps.insert(at + 1 + random.index(steps.len() - at), Step::new(Kind::Shrink, random.salt()));
+        }
+        if random.below(8) == 0 {
+            steps.insert(random.index(steps.len()), Step::new(Kind::Map, random.salt()));
+        }
         Sequence { from_nothing, unit, ..Sequence::of(steps) }
     }
 }

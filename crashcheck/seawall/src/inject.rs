@@ -307,6 +307,10 @@ impl<F: File> File for FaultyFile<F> {
         call("allocate", &self.name, true, |_| self.file.allocate(len))
     }
 
+    fn map(&self) -> Option<Box<dyn seawall::vfs::Mapping>> {
+        self.file.map()
+    }
+
     fn release(&self) {
         self.file.release();
     }

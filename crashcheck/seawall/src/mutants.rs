@@ -67,6 +67,8 @@ const OF_GROWTH: &[Bug] = &[
     Bug::PartsWithoutParity,
     Bug::PartsNotRebuilt,
 ];
+/// Sequences in which a store shrinks after its state or a frame has grown, or reads through mappings.
+const SHRINK_OR_MAP: &str = "map.6 grow.1,shrink.0 grow.3,shrink.0 grow.3,grow.3,shrink.0 grow.3,shrink.64";
 /// Sequences with application records.
 const RECORDS: &str = "record.0 record.8 record.2,append.0,reopen.0 record.2,close.0";
 const OF_RECORDS: &[Bug] = &[Bug::CarryForgetsRecords, Bug::RefusedRecordKept, Bug::RecordWithoutFeature];
@@ -238,6 +240,9 @@ impl BugSearch {
             Fault::Bug(bug) if OF_GROWTH.contains(&bug) => return self.all(GROWTH.split(' ').map(parsed), 0),
             Fault::Bug(bug) if OF_RECORDS.contains(&bug) => {
                 return self.all(RECORDS.split(' ').map(parsed), 0);
+            }
+            Fault::Bug(bug) if bug.name().starts_with("Shrunk") || bug.name().starts_with("Mapped") => {
+                return self.all(SHRINK_OR_MAP.split(' ').map(parsed), 0);
             }
             Fault::Believed => return self.misread(),
             Fault::Bug(bug) if bug.name().starts_with("Mirror") => {

@@ -146,6 +146,8 @@ pub const ROWS: &[(&str, Make)] = &[
     ("full disk", full_disk),
     ("merge", merges),
     ("growth", growth),
+    ("shrinking", shrinking),
+    ("mapped reads", mapped_reads),
     ("application records", records::crashes),
     ("corrupt application records", records::corruption),
     ("torn, rotten, maybe", matrix::matrix),
@@ -336,6 +338,25 @@ fn merges(row: &mut Row, size: Size, piece: &Piece) {
         format!("scatter.{scatter},{rest}")
     };
     sequences(row, piece, (0..runs).map(run));
+}
+
+fn shrinking(row: &mut Row, size: Size, piece: &Piece) {
+    row.what = "after segments, the state or a frame have grown, the store shrinks with ample space, with 0 to 240 free \
+                blocks, and with each of 32 calls failing; power loss at every step"
+        .into();
+    let after = size.pick(&[""][..], &["", ",grow.3", ",no-space.0", ",close.0", ",merge.0,backup.5"]);
+    let salts = || [0].into_iter().chain((64..=255).step_by(4));
+    let shrunk = salts().flat_map(|salt| [0, 1, 3].map(|grown| format!("grow.{grown},shrink.{salt}")));
+    sequences(row, piece, shrunk.flat_map(|first| after.iter().map(move |then| format!("{first}{then}"))));
+}
+
+fn mapped_reads(row: &mut Row, size: Size, piece: &Piece) {
+    row.what = "reads through mappings while segments are rewritten, recycled, corrupted and repaired; power loss at \
+                every step"
+        .into();
+    let after = ["", ",compact.6,compact.7,rotate.0,rotate.1", ",rot.141,maintain.0", ",fail-merge.200"];
+    let salts = size.pick(5..8, 0..32);
+    sequences(row, piece, salts.flat_map(|salt| after.map(|then| format!("map.{salt}{then}"))));
 }
 
 fn growth(row: &mut Row, size: Size, piece: &Piece) {

@@ -77,6 +77,10 @@ table! {
         Backup = ("backup", 0),
         /// Sets or deletes application records. With a salt of 112 or more, on a full disk or while a call fails.
         Record = ("record", 0),
+        /// Turns on mapped reads for the open handle, and reads while segments are rewritten and entries are corrupt.
+        Map = ("map", 0),
+        /// Returns to the shortest segments. With a salt of 64 or more, on a nearly full disk or while a call fails.
+        Shrink = ("shrink", 0),
         /// An fsync fails in one of four ways. The application keeps writing and then reopens the store.
         FailSync = ("fail-sync", 4),
         /// A write is interrupted.

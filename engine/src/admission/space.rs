@@ -175,6 +175,13 @@ impl Admission {
         self.is_in_headroom = is_in_headroom;
     }
 
+    /// The shortest segment length that holds every state since the open.
+    pub(crate) fn shortest_segment<V: Vfs>(&self, segments: &Segments<V>) -> u64 {
+        let (shape, mut state) = (&segments.shape, self.peak_state_bytes.unwrap_or(0));
+        failpoint!(ShrunkBelowState, state = 0);
+        shape.shortest(|len| Space::of(shape, len, self.longest.frame).state() >= state)
+    }
+
     /// Adopts the current minimum length of the preallocated segments.
     pub(crate) fn update_segment_size<V: Vfs>(&mut self, segments: &Segments<V>) {
         self.space = Space::of(&segments.shape, segments.catalog().lengths.floor, self.longest.frame);

@@ -18,6 +18,11 @@ use crate::vfs::Vfs;
 /// The thread checks whether a rewrite is due at this interval, and after each quarter of a segment is written.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A store is idle when nothing has been written for this multiple of [`MergePolicy::age`].
+const IDLE_AGES: u32 = 3;
+/// An idle store tolerates this fraction of [`MergePolicy::dead_bytes`] as garbage, and as much again as preallocated space.
+const IDLE_SHARE: u64 = 8;
+
 /// Keeps a rewrite to its rate, and stops it when the store closes. Without threads it never sleeps or depends on time.
 struct RateLimiter<'a, V: Vfs> {
     queue: &'a CommitQueue<V>,
@@ -70,7 +75,14 @@ impl<V: Vfs> Background<V> {
     pub(super) fn run_rewrites(&self) {
         let Some(policy) = &self.merge_policy else { return };
         let (mut seen, mut was_unshared) = (self.queue.read(|state| state.admission.tail().quarter()), true);
+        let idle_policy = MergePolicy { dead_bytes: policy.dead_bytes / IDLE_SHARE, ..*policy };
+        // The durable position, since when it has been that, and whether the store has tried to shrink since.
+        let mut quiet = (Position(0), Instant::now(), false);
         while let Ok((quarter, durable)) = self.queue.wait_for_progress(Some(seen), CHECK_INTERVAL) {
+            if quiet.0 != durable {
+                quiet = (durable, Instant::now(), false);
+            }
+            let is_idle = quiet.1.elapsed() >= policy.age.saturating_mul(IDLE_AGES).max(CHECK_INTERVAL);
             if std::mem::replace(&mut seen, quarter) == quarter {
                 // The store is quiet. A compaction inside a batch would otherwise go unnoticed until a segment is needed.
                 let has_dead = self.segments.catalog().has_dead(durable);
@@ -84,7 +96,16 @@ impl<V: Vfs> Background<V> {
                 }
             }
             // Errors are reported through the status.
-            while let Ok(true) = self.rewrite(policy) {}
+            while let Ok(true) = self.rewrite(if is_idle { &idle_policy } else { policy }) {}
+            if is_idle && self.may_shrink && !quiet.2 && self.is_oversized(idle_policy.dead_bytes) {
+                quiet.2 = true;
+                // A panic may leave the catalog and the directory inconsistent.
+                match unwound(|| self.shrink()) {
+                    Ok(Ok(())) => {}
+                    Ok(Err(e)) => tracing::info!(%e, "the idle store keeps its preallocated segments"),
+                    Err(e) => self.queue.poison(&e.to_string()),
+                }
+            }
         }
     }
 }

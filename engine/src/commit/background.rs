@@ -42,12 +42,21 @@ pub(super) struct BackgroundState {
     last_start: Instant,
     /// The start of each unfinished [`SpaceRequest`].
     space_requests: Vec<Instant>,
+    /// The start of a rotation in progress that no frame caused. Batches wait behind it.
+    pub(super) rotation: Option<Instant>,
 }
 
 impl BackgroundState {
     pub(super) fn new(watermark: Position) -> Self {
         let (successor_of, last_start) = (SegmentId(0), Instant::now());
-        Self { needs_maintenance: false, successor_of, watermark, last_start, space_requests: Vec::new() }
+        Self {
+            needs_maintenance: false,
+            successor_of,
+            watermark,
+            last_start,
+            space_requests: Vec::new(),
+            rotation: None,
+        }
     }
 
     /// Returns the start time of an operation that may stall. No two are equal, so it also identifies the operation.
@@ -81,11 +90,15 @@ impl State {
     }
 
     /// The operations that wait for the disk, as pairs of their start and their last progress. These are the frames that
-    /// the engine itself commits, and the space requests, which last advanced at `preallocated`.
+    /// the engine itself commits, a rotation, and the space requests, which last advanced at `preallocated`.
     pub(crate) fn disk_operations(&self, preallocated: Instant) -> impl Iterator<Item = (Instant, Instant)> {
         let frames = self.frames.in_flight.iter().filter(|sent| !sent.by_application && !sent.is_synced);
         let requests = self.background.space_requests.iter().map(move |at| (*at, preallocated.max(*at)));
-        frames.filter_map(|sent| sent.started).map(|start| (start, start)).chain(requests)
+        frames
+            .filter_map(|sent| sent.started)
+            .chain(self.background.rotation)
+            .map(|start| (start, start))
+            .chain(requests)
     }
 }
 
@@ -171,6 +184,21 @@ impl<V: Vfs> CommitQueue<V> {
     /// Lets admission know that the preallocated segments may have become longer.
     pub(crate) fn update_segment_size(&self) {
         self.lock().admission.update_segment_size(&self.segments);
+    }
+
+    /// Lowers the minimum segment size as far as the state allows, and returns it. Returns `None` unless the log still ends
+    /// at `sealed`, the end of a sealed segment, because later frames were admitted for longer segments.
+    pub(crate) fn lower_segment_size(&self, sealed: Position) -> Option<u64> {
+        let mut state =
+            Some(self.lock()).filter(|state| state.frames.is_idle() && state.frames.submitted == sealed)?;
+        let floor = {
+            let lengths = &mut self.segments.catalog().lengths;
+            lengths.floor = lengths.floor.min(state.admission.shortest_segment(&self.segments));
+            lengths.forget_growth();
+            lengths.floor
+        };
+        state.admission.update_segment_size(&self.segments);
+        Some(floor)
     }
 
     pub(crate) fn set_in_headroom(&self, is_in_headroom: bool) {

@@ -33,6 +33,13 @@ pub(super) struct WriteJob {
     largest_state: u64,
 }
 
+/// Whether [`CommitQueue::try_seal`] rotates a segment without records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rotation {
+    UnlessEmpty,
+    Always,
+}
+
 /// The handle that a frame was written through, the frame's length in the segment, and the new end of the log.
 pub(super) type Appended<V> = (Arc<<V as Vfs>::File>, u64, LogTail);
 
@@ -174,22 +181,26 @@ impl<V: Vfs> CommitQueue<V> {
         Ok(read(&log))
     }
 
-    /// Rotates to a fresh segment unless the active one has no record, and returns the last sealed position. Queued frames
+    /// Rotates to a fresh segment, and returns the last sealed position. Queued frames
     /// may be counting on the rest of the active segment: if they would not fit without it, returns the shortage to resolve first.
-    pub(crate) fn try_seal(&self) -> Result<ControlFlow<Position, Shortage>> {
+    pub(crate) fn try_seal(&self, when: Rotation) -> Result<ControlFlow<Position, Shortage>> {
         let (exclusion, mut guard) = (self.exclude_writers()?, self.lock());
         let state = &mut *guard;
         if let Some(shortage) = state.admission.treat_active_as_full(&self.segments, &state.frames) {
             return Ok(ControlFlow::Continue(shortage));
         }
+        state.background.rotation = Some(state.background.start_operation());
         drop(guard);
         let mut log = self.log();
-        let has_records = log.position > log.active.header.cut;
-        let rotated = unwound(|| if has_records { log.rotate(false) } else { Ok(()) });
+        let is_due = when == Rotation::Always || log.position > log.active.header.cut;
+        // A close may have sealed the segment while this thread waited for the log.
+        let rotated =
+            unwound(|| self.check_writable().and_then(|()| if is_due { log.rotate(false) } else { Ok(()) }));
         let sealed = rotated.unwrap_or_else(|e| Err(Error::io("seal", "a segment")(e)));
         let (last, tail) = (log.position, log.tail());
         drop(log);
         let mut state = self.lock();
+        state.background.rotation = None;
         state.admission.set_tail(tail, &Content::default());
         // The files are in doubt, so poison the queue before another thread can write. Waiters are woken below.
         if let Err(e @ Error::Io { .. }) = &sealed {
@@ -213,6 +224,10 @@ impl<V: Vfs> CommitQueue<V> {
     pub(crate) fn seal_closed(&self) -> Result<()> {
         self.lock().closed = true;
         let mut log = self.log();
+        // The store may have begun to shrink since it was drained.
+        if log.in_doubt {
+            return Err(Error::Poisoned { cause: self.read(State::failure) });
+        }
         log.seal(Seal::Closed, SegmentId(0))?;
         log.raise_high_water()
     }

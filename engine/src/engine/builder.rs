@@ -38,6 +38,7 @@ pub struct Builder {
     feature_bits: u32,
     readable_by: Option<Release>,
     snapshot_headroom: u64,
+    mapped_reads: bool,
 }
 
 impl Engine<OsVfs> {
@@ -74,6 +75,13 @@ impl Builder {
     /// Keeps at least this many bytes free for the next snapshot: see [`Engine::set_snapshot_headroom`].
     pub fn snapshot_headroom(mut self, bytes: u64) -> Self {
         self.snapshot_headroom = bytes;
+        self
+    }
+
+    /// Reads sealed segments through memory mappings. This is off by default, because a disk error then kills the process
+    /// with `SIGBUS`: see [`Engine::enable_mapped_reads`].
+    pub fn mapped_reads(mut self, is_enabled: bool) -> Self {
+        self.mapped_reads = is_enabled;
         self
     }
 
@@ -125,6 +133,9 @@ impl Builder {
     fn configure<V: Vfs>(&self, opened: (Engine<V>, RecoveryReport)) -> Result<(Engine<V>, RecoveryReport)> {
         let (engine, _) = &opened;
         engine.set_snapshot_headroom(self.snapshot_headroom);
+        if self.mapped_reads {
+            engine.enable_mapped_reads();
+        }
         for feature in Feature::all_in(self.feature_bits) {
             engine.enable_feature(feature)?;
         }

@@ -29,6 +29,19 @@ impl<V: Vfs> Engine<V> {
         self.shared.background.maintain(RESERVED_SEGMENTS, Urgency::AtOnce).and(merged.map(drop))
     }
 
+    /// Returns preallocated disk space: seals the active segment, and replaces it and the reserve with the shortest segments.
+    /// They grow again with use. [`Engine::merge`] can then shrink the sealed segment.
+    ///
+    /// With [`Driver::Threads`], an [idle](crate::MergePolicy::age) store does both by itself. This does nothing if segments
+    /// have a fixed size, and stops early if a batch is submitted. It seals up to two segments, which count against
+    /// [`unarchived_segments`](crate::Options::unarchived_segments).
+    ///
+    /// # Errors
+    /// [`Error::NoSpace`] if the disk has no room for one more segment. An I/O error poisons the handle.
+    pub fn shrink(&self) -> Result<()> {
+        self.shared.background.shrink()
+    }
+
     /// Reclaims the space that an acknowledged batch has freed. An error here does not fail the batch: it poisons the
     /// handle, and the next call reports it. Replaced snapshots, which may have thousands of files, and segments freed by
     /// other batches are left to the background thread if there is one.

@@ -40,7 +40,7 @@ impl<V: Vfs> Engine<V> {
     /// which is added to [`Engine::lost`] and blocks its group until it is repaired.
     pub fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        let mut ahead = Ahead::default();
+        let mut ahead = Ahead::for_application(&self.shared.segments.cache);
         let mut left = max_bytes;
         let mut at = range.start;
         let mut first_cut = None;
@@ -96,7 +96,7 @@ impl<V: Vfs> Engine<V> {
         range: Range<Index>,
         mut each: impl FnMut(EntryView<'_>) -> ControlFlow<()>,
     ) -> Result<()> {
-        let mut ahead = Ahead::default();
+        let mut ahead = Ahead::for_application(&self.shared.segments.cache);
         let mut at = range.start;
         while at < range.end {
             let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
@@ -121,6 +121,16 @@ impl<V: Vfs> Engine<V> {
             end?;
         }
         Ok(())
+    }
+
+    /// Makes [`Engine::read`] and [`Engine::scan`] copy from memory mappings of sealed segments, until this handle is closed.
+    /// That saves two system calls for each random read. Checksums are verified as before.
+    ///
+    /// **If the disk fails a read, or another process truncates a segment, the process is killed by `SIGBUS`**, where it
+    /// would otherwise get an error. Deleted segments are also freed in one step instead of gradually, which can delay an
+    /// fsync on a disk that discards blocks. This has no effect on a mirrored store, or on systems other than Linux.
+    pub fn enable_mapped_reads(&self) {
+        self.shared.segments.cache.allow_mapping();
     }
 
     /// Like [`Engine::read`], but clamps the range to the entries that the log has. The result may be empty.

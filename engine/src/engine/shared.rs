@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::admission::Losses;
 use crate::background::Background;
 use crate::commit::CommitQueue;
+use crate::commit::Rotation;
 use crate::error::{Error, Result};
 use crate::evidence::AuditLog;
 use crate::log::{Log, Priority, Segments};
@@ -85,7 +86,7 @@ impl<V: Vfs> Shared<V> {
     /// Seals the active segment, first preallocating what the queued frames need. Returns the last sealed position.
     pub(super) fn seal(&self) -> Result<Position> {
         loop {
-            let request = match self.queue.try_seal()? {
+            let request = match self.queue.try_seal(Rotation::UnlessEmpty)? {
                 ControlFlow::Break(sealed) => return Ok(sealed),
                 ControlFlow::Continue(shortage) => self.queue.request_space(shortage),
             };

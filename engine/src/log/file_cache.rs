@@ -5,16 +5,20 @@
 //! Segment names are never reused, so reopening by name finds the same segment, a repaired or rewritten
 //! version of it, or nothing. A reader keeps its handle, and reads the same file until that file is reused or
 //! truncated.
+//!
+//! With mapped reads, a segment is mapped on first use and stays mapped until its last reader is gone. From then on the
+//! engine truncates no segment, because a reader of the mapping would receive `SIGBUS`.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use seawall_format::legacy::Checksums;
 
+use crate::planted::Bug;
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, OutOfDescriptors, Vfs};
+use crate::vfs::{Access, File, Mapping, OutOfDescriptors, Vfs};
 
 /// The open handles of a store's segments.
 pub(crate) struct FileCache<V: Vfs> {
@@ -23,6 +27,8 @@ pub(crate) struct FileCache<V: Vfs> {
     checksums: Checksums,
     /// The eviction queue, oldest first.
     open: Mutex<VecDeque<Weak<CachedFile<V>>>>,
+    /// Whether reads may map segments. Never cleared.
+    allows_mapping: AtomicBool,
 }
 
 /// A file that is opened on demand.
@@ -31,6 +37,8 @@ pub(crate) struct CachedFile<V: Vfs> {
     path: String,
     file: Mutex<Option<Arc<V::File>>>,
     used: AtomicBool,
+    /// Holds `None` if the file cannot be mapped.
+    mapping: OnceLock<Option<Box<dyn Mapping>>>,
 }
 
 impl<V: Vfs> FileCache<V> {
@@ -41,7 +49,22 @@ impl<V: Vfs> FileCache<V> {
 
     /// Like [`FileCache::new`], for a store that may contain these payload checksums.
     pub(crate) fn accepting(vfs: &V, checksums: Checksums) -> Arc<Self> {
-        Arc::new(Self { vfs: vfs.clone(), checksums, open: Mutex::default() })
+        Arc::new(Self { vfs: vfs.clone(), checksums, open: Mutex::default(), allows_mapping: false.into() })
+    }
+
+    pub(crate) fn allow_mapping(&self) {
+        self.allows_mapping.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn allows_mapping(&self) -> bool {
+        self.allows_mapping.load(Ordering::SeqCst)
+    }
+
+    /// Calls [`File::release`] for a segment that has left the catalog, unless a reader may have mapped it.
+    pub(crate) fn release(&self, file: &V::File) {
+        if !self.allows_mapping() || V::planted(Bug::MappedFileTruncated) {
+            file.release();
+        }
     }
 
     /// Registers a file without opening it.
@@ -70,6 +93,7 @@ impl<V: Vfs> FileCache<V> {
             path,
             file: Mutex::new(file),
             used: AtomicBool::new(false),
+            mapping: OnceLock::new(),
         })
     }
 
@@ -124,6 +148,21 @@ impl<V: Vfs> CachedFile<V> {
             .map(|vfs| FileCache::accepting(&vfs, self.checksums()).hold(self.path.clone()))
     }
 
+    /// Maps the file if necessary. `None` if it cannot be opened or mapped.
+    #[inline]
+    pub(crate) fn mapping(self: &Arc<Self>) -> Option<&dyn Mapping> {
+        if self.mapping.get().is_none() {
+            // Another thread may have mapped it in the meantime.
+            drop(self.mapping.set(self.open().ok()?.map()));
+        }
+        self.mapping.get()?.as_deref()
+    }
+
+    /// See [`Mapping::unpin`].
+    pub(crate) fn unpin_pages(&self) {
+        self.mapping.get().and_then(Option::as_ref).inspect(|mapping| mapping.unpin());
+    }
+
     /// Returns a handle to the file, which stays valid after eviction.
     pub(crate) fn open(self: &Arc<Self>) -> io::Result<Arc<V::File>> {
         if let Some(file) = &*lock(&self.file) {
@@ -147,7 +186,7 @@ mod tests {
 
     use super::*;
     use crate::vfs::mem::{Call, CallKind, Fault, MemVfs};
-    use crate::vfs::{File, write_all_at};
+    use crate::vfs::write_all_at;
 
     fn counted(vfs: &MemVfs, fault: Option<Fault>) -> Arc<AtomicUsize> {
         let opens = Arc::new(AtomicUsize::new(0));

@@ -1,20 +1,20 @@
 //! Reads entries from one segment, and verifies each against its checksum.
 //!
-//! Segments are read with system calls and never mapped: on a disk error or a truncated file, a mapped access
-//! would kill the process. A missing file or overwritten bytes may mean that the segment was recycled after
+//! Segments are read with system calls unless the application asks for mapped reads: on a disk error or a truncated
+//! file, a mapped access kills the process. A missing file or overwritten bytes may mean that the segment was recycled after
 //! the lookup, so the caller repeats the lookup before it reports corruption.
 
 use std::io;
 use std::sync::Arc;
 
-use super::file_cache::CachedFile;
+use super::file_cache::{CachedFile, FileCache};
 use crate::error::{Error, Result};
 use crate::index::Location;
-use crate::planted::Bug;
+use crate::planted::{Bug, failpoint};
 use crate::record::Name;
 use crate::segment::{self, EntryRef, Trailer};
 use crate::types::{Entry, EntryKind};
-use crate::vfs::{File, Vfs, forget_around, read_exact_at, tell_misread};
+use crate::vfs::{File, Mapping, Vfs, forget_around, read_exact_at, tell_misread};
 
 /// Reads up to this size allocate their buffer without checking the file's length first.
 const UNASKED: usize = 64 << 10;
@@ -118,6 +118,7 @@ impl<V: Vfs> Readable<V> {
 
     fn read_again(&self, location: &Location) -> Result<Entry> {
         let file = self.file()?;
+        self.cached.unpin_pages();
         if let (Location::Sealed(_, _, n), Some(_)) = (location, &self.trailer) {
             forget_around(&*file, self.row(*n)..self.row(*n) + segment::ENTRY_LEN as u64);
         }
@@ -139,7 +140,13 @@ impl<V: Vfs> Readable<V> {
             Location::Active(name, at) => (name, *at),
             Location::Sealed(name, _, n) => (name, self.table_ahead(*n, ahead)?),
         };
-        let data = ahead.data.get(self, u64::from(at.offset), at.len as usize)?;
+        let (offset, len) = (u64::from(at.offset), at.len as usize);
+        if self.mapping(ahead).is_some_and(|mapping| ahead.data.copy(mapping, offset, len)) {
+            let data = &ahead.data.bytes[..len];
+            failpoint!(MappedReadUnchecked, return Ok((name.kind.entry().expect("an entry"), data)));
+            return Ok((self.check(name, at, data)?, data));
+        }
+        let data = ahead.data.get(self, offset, len)?;
         Ok((self.check(name, at, data)?, data))
     }
 
@@ -149,8 +156,19 @@ impl<V: Vfs> Readable<V> {
         if self.trailer.is_none() {
             return self.table(n);
         }
+        let mut row = [0; segment::ENTRY_LEN];
+        if self.mapping(ahead).is_some_and(|mapping| mapping.copy_to(&mut row, self.row(n))) {
+            return Ok(EntryRef::decode(&row));
+        }
         let raw = ahead.table.get(self, self.row(n), segment::ENTRY_LEN)?;
         Ok(EntryRef::decode(raw.try_into().expect("as many as were asked for")))
+    }
+
+    /// The segment's mapping, if this reader wants it. Only sealed segments are mapped, because the active one is shortened
+    /// when the store closes.
+    #[inline]
+    fn mapping(&self, ahead: &Ahead) -> Option<&dyn Mapping> {
+        if ahead.is_mapped && self.trailer.is_some() { self.cached.mapping() } else { None }
     }
 
     /// Where a row of the entry table starts in the file.
@@ -190,6 +208,14 @@ impl<V: Vfs> Readable<V> {
 pub(crate) struct Ahead {
     table: Block,
     data: Block,
+    is_mapped: bool,
+}
+
+impl Ahead {
+    /// Buffers for a read by the application. Background work never uses mappings, so that a bad sector is only an error.
+    pub(crate) fn for_application<V: Vfs>(cache: &FileCache<V>) -> Self {
+        Self { is_mapped: cache.allows_mapping(), ..Self::default() }
+    }
 }
 
 /// The read-ahead size.
@@ -221,6 +247,18 @@ impl Block {
         Ok(&self.bytes[at..at + len])
     }
 
+    /// Copies a range of a mapping to the start of `bytes`, and discards what was read ahead.
+    #[inline]
+    fn copy(&mut self, mapping: &dyn Mapping, offset: u64, len: usize) -> bool {
+        // A corrupt length must not cause a large allocation.
+        if offset + len as u64 > mapping.size() {
+            return false;
+        }
+        (self.salt, self.len) = (0, 0);
+        self.bytes.resize(self.bytes.len().max(len), 0);
+        mapping.copy_to(&mut self.bytes[..len], offset)
+    }
+
     #[inline(never)]
     fn read<V: Vfs>(&mut self, of: &Readable<V>, offset: u64, len: usize) -> Result<()> {
         let follows = self.salt == of.salt && (self.end..self.end + GAP).contains(&offset);
@@ -235,7 +273,6 @@ impl Block {
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use super::super::file_cache::FileCache;
     use super::*;
     use crate::vfs::mem::{CallKind, MemVfs};
     use crate::vfs::write_all_at;

@@ -415,7 +415,7 @@ impl<V: Vfs> Segments<V> {
         synced.map_err(Error::io("sync", "the directory"))?;
         renamed.into_iter().for_each(|spare| catalog.add(spare));
         drop(catalog);
-        removed.inspect(|file| file.release());
+        removed.inspect(|file| self.cache.release(file));
         result.map(|()| has_more)
     }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crashcheck_core::disk::{self, Disk};
 
 use super::os::plain;
-use super::{Access, File, OutOfDescriptors, Vfs};
+use super::{Access, File, Mapping, OutOfDescriptors, Vfs};
 
 pub use crashcheck_core::disk::{Call, CallKind, Fault, Faults, SyncFailure};
 pub use crashcheck_core::image::{Content, Image, PAGE};
@@ -89,12 +89,12 @@ impl Vfs for MemVfs {
 
     fn create(&self, path: &str) -> io::Result<MemFile> {
         let file = self.disk.create_new(plain(path)).map_err(OutOfDescriptors::of_opening)?;
-        Ok(MemFile { file, access: Access::ReadWrite })
+        Ok(MemFile { file: file.into(), access: Access::ReadWrite })
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<MemFile> {
         let file = self.disk.open(plain(path)).map_err(OutOfDescriptors::of_opening)?;
-        Ok(MemFile { file, access })
+        Ok(MemFile { file: file.into(), access })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -126,7 +126,7 @@ impl Vfs for MemVfs {
 /// A file handle on a simulated disk. It keeps working after the file is removed.
 #[derive(Debug)]
 pub struct MemFile {
-    file: disk::File,
+    file: Arc<disk::File>,
     access: Access,
 }
 
@@ -150,6 +150,10 @@ impl File for MemFile {
 
     fn forget(&self, offset: u64, len: u64) {
         self.file.forget(super::pages_begun(offset, len, super::PAGE));
+    }
+
+    fn map(&self) -> Option<Box<dyn Mapping>> {
+        Some(Box::new(MemMapping { file: self.file.clone(), size: self.len().ok()? }))
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
@@ -192,5 +196,30 @@ impl File for MemFile {
 
     fn is_named(&self, path: &str) -> io::Result<bool> {
         self.file.is_named(plain(path))
+    }
+}
+
+/// A simulated mapping. It panics where a real one would raise `SIGBUS` because the file was shortened. An injected read
+/// error only refuses the copy.
+struct MemMapping {
+    file: Arc<disk::File>,
+    size: u64,
+}
+
+impl Mapping for MemMapping {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn copy_to(&self, buf: &mut [u8], offset: u64) -> bool {
+        let end = offset.saturating_add(buf.len() as u64);
+        if end > self.size {
+            return false;
+        }
+        assert!(
+            !self.file.len().is_ok_and(|len| len < end),
+            "SIGBUS: a file was shortened under its mapping"
+        );
+        self.file.read_at(buf, offset).is_ok_and(|len| len == buf.len())
     }
 }

@@ -1,8 +1,10 @@
-//! Steps that make segments and the reserve grow.
+//! Steps that make segments and the reserve grow and shrink.
 //!
-//! After growth, the store must still restart and accept votes on a completely full disk (P37).
+//! After either, the store must still restart and accept votes on a completely full disk (P37).
 
-use seawall::vfs::mem::{CallKind, Fault, MemVfs};
+use std::sync::{Arc, mpsc};
+
+use seawall::vfs::mem::{CallKind, Fault, Image, MemVfs};
 use seawall::vfs::{Access, File, Vfs};
 use seawall::{Entry, GroupId, Vote};
 use seawall_format::segment::{is_spare, parse_name};
@@ -23,6 +25,61 @@ impl App {
     /// The salt's two low bits select what grows. Salts 32 to 63 grow the state until its header is split into parts.
     /// Salts 64 to 127 leave few free blocks, and higher ones make a call fail.
     pub(super) fn grow(&mut self, salt: u8) {
+        self.resize(salt, |app| app.grow_by(salt));
+    }
+
+    /// Salts 64 to 127 leave few free blocks, and higher ones make a call fail.
+    pub(super) fn shrink(&mut self, salt: u8) {
+        self.resize(salt, |app| {
+            match if salt < 64 { app.shrink_with_copies() } else { app.engine().shrink() } {
+                Err(e) => app.surprise("shrink", &e),
+                Ok(()) if app.faulty || app.is_damaged() => {}
+                Ok(()) => app.check_shrunk(),
+            }
+        });
+    }
+
+    /// Shrinks the store, and checks that a kill before any directory sync leaves one that restarts on a full disk.
+    fn shrink_with_copies(&mut self) -> seawall::Result<()> {
+        let (disk, (sender, images)) = (self.disk.0.clone(), mpsc::channel());
+        self.set_faults(Some(Arc::new(move |call| {
+            if call.kind == CallKind::SyncDir {
+                sender.send(disk.image()).expect("the receiver outlives the hook");
+            }
+            None
+        })));
+        let shrunk = self.engine().shrink();
+        self.disarm();
+        if !self.faulty && !self.is_damaged() {
+            images.try_iter().for_each(|image| self.restart_a_full_copy(image));
+        }
+        shrunk
+    }
+
+    /// Checks that the active segment is no longer than the spares, which all have one length.
+    fn check_shrunk(&mut self) {
+        let files = self.disk.0.image().files;
+        let mut spares = files.iter().filter(|(name, _)| is_spare(name)).map(|(_, file)| file.len);
+        let active =
+            files.iter().rfind(|(name, _)| parse_name(name).is_some()).map_or(0, |(_, file)| file.len);
+        if let Some(len) = spares.next().filter(|len| active > *len || spares.any(|other| other != *len)) {
+            self.fault("P37", format!("after a shrink, a segment is not as short as a spare of {len} bytes"));
+        }
+    }
+
+    fn grow_by(&mut self, salt: u8) {
+        match salt & 3 {
+            _ if (32..64).contains(&salt) => self.checkpoint_in_parts(),
+            0 => self.lengthen(),
+            // Grow the state with two votes or one, or write a large frame.
+            1 => GROUPS[..2].iter().for_each(|id| self.vote_and_append(*id, 4000, None)),
+            2 => self.vote_and_append(GROUPS[0], 6500, None),
+            _ => self.vote_and_append(GROUPS[0], 8, Some(6000)),
+        }
+    }
+
+    /// Runs `change` under the fault that the salt selects, and then checks the reserve.
+    fn resize(&mut self, salt: u8, change: impl FnOnce(&mut Self)) {
         let is_tried = !self.is_damaged();
         if salt >= 128 {
             self.faulty = true;
@@ -32,21 +89,14 @@ impl App {
             self.maintain(0);
             leave_free(&self.disk.0, (salt >> 2 & 15) * 16);
         }
-        match salt & 3 {
-            _ if (32..64).contains(&salt) => self.checkpoint_in_parts(),
-            0 => self.lengthen(),
-            // Grow the state with two votes or one, or write a large frame.
-            1 => GROUPS[..2].iter().for_each(|id| self.vote_and_append(*id, 4000, None)),
-            2 => self.vote_and_append(GROUPS[0], 6500, None),
-            _ => self.vote_and_append(GROUPS[0], 8, Some(6000)),
-        }
+        change(self);
         if (64..128).contains(&salt) && is_tried {
             self.votes_on_full_disk();
             self.disk.0.set_capacity(None);
         }
         if salt < 128 && is_tried && self.works() {
             self.check_spares_have_blocks();
-            self.restart_a_full_copy();
+            self.restart_a_full_copy(self.disk.0.image());
             self.open_without_spares();
         }
         self.go_on();
@@ -146,15 +196,15 @@ impl App {
     }
 
     /// Checks that a copy of the store restarts and accepts votes on a full disk.
-    fn restart_a_full_copy(&mut self) {
-        let (mem, term) = (MemVfs::from_image(self.disk.0.image()), self.live_term());
+    fn restart_a_full_copy(&mut self, image: Image) {
+        let (mem, term) = (MemVfs::from_image(image), self.live_term());
         let lived = (0..3).try_for_each(|life| {
             leave_free(&mem, 0);
             let (engine, _) = open(&mem)?;
             (1..=30).try_for_each(|n| engine.save_vote(GROUPS[1], Vote::new(term + 30 * life + n, 0, [7; 6])))
         });
         if let Err(e) = lived {
-            self.fault("P37", format!("a store that has grown fails on a full disk: {e}"));
+            self.fault("P37", format!("a store that has grown or shrunk fails on a full disk: {e}"));
         }
     }
 }

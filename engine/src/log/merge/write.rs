@@ -193,7 +193,7 @@ impl<V: Vfs> Merger<V> {
         }
         // Freeing the old file is slow, so release the locks first.
         drop((spares_lock, no_repair));
-        file.release();
+        segments.cache.release(&file);
         Ok(true)
     }
 }

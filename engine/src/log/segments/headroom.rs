@@ -76,7 +76,7 @@ fn with_urgent_segment(headroom: u64, floor: u64) -> u64 {
 
 impl<V: Vfs> Catalog<V> {
     /// Estimates the bytes that compacting every sealed segment would free.
-    fn live_bytes(&self) -> u64 {
+    pub(crate) fn live_bytes(&self) -> u64 {
         let trailers = self.sealed.values().filter_map(|sealed| sealed.trailer);
         let live = trailers.filter_map(|trailer| {
             let entries = self.index.live_entries(trailer.segment)?;

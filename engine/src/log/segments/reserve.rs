@@ -3,7 +3,7 @@
 //! No spare is shorter than the floor, and admission accepts only what fits a segment of that length, so any
 //! spare can serve a rotation or a recovery. The floor rises only once the whole reserve is that long. A
 //! spare is replaced only after its longer replacement exists, and is open if the old one was, so an admitted
-//! batch never loses its space. A rotation takes the longest spare.
+//! batch never loses its space. A rotation takes the longest spare. The floor falls only when an idle store shrinks.
 
 use super::zeros::Urgency;
 use super::{Catalog, Priority, Segments, alone};
@@ -40,6 +40,11 @@ impl Lengths {
     /// Raises the target length to at least `bytes`, up to the full segment size.
     pub(crate) fn ask_for(&mut self, bytes: u64) {
         self.ahead = self.ahead.max(self.shape.at_least(bytes.min(self.shape.size)));
+    }
+
+    /// Lowers the target length to the floor.
+    pub(crate) fn forget_growth(&mut self) {
+        self.ahead = self.floor;
     }
 
     /// The target for the floor.

@@ -2,7 +2,7 @@
 //!
 //! Each method makes the few system calls that its contract needs, and never retries a sync. Descriptors are
 //! close-on-exec. A sync is fsync or fdatasync.
-#![expect(unsafe_code, reason = "sync_file_range and FIEMAP have no safe wrapper")]
+#![expect(unsafe_code, reason = "sync_file_range, FIEMAP and mappings have no safe wrapper")]
 
 use std::fs;
 use std::io;
@@ -14,9 +14,10 @@ use std::sync::{Arc, OnceLock};
 use rustix::process::{Pid, getpid};
 
 use super::{FileSystemKind, create_durably, forked_child, plain, random_bytes};
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, File, Mapping, Vfs};
 
 mod beneath;
+mod mapping;
 
 use beneath::Beneath;
 
@@ -327,6 +328,10 @@ impl File for DirFile {
         if is_stale() == Some(true) {
             evict(0, None);
         }
+    }
+
+    fn map(&self) -> Option<Box<dyn Mapping>> {
+        Some(Box::new(mapping::FileMapping::of(&self.file).ok()?))
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{DirFile, OsDir, SHARED};
-use crate::vfs::{Access, File, Mirrored, MirroredFile, Vfs};
+use crate::vfs::{Access, File, Mapping, Mirrored, MirroredFile, Vfs};
 
 #[derive(Clone)]
 enum Sides<A, B> {
@@ -163,6 +163,7 @@ impl File for OsFile {
         read_cached(buf: &mut [u8], offset: u64) -> bool;
         begin_read(offset: u64, len: u64);
         forget(offset: u64, len: u64);
+        map() -> Option<Box<dyn Mapping>>;
         write_at(buf: &[u8], offset: u64) -> io::Result<usize>;
         write_vectored_at(slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize>;
         begin_sync(offset: u64, len: u64);

@@ -1,0 +1,80 @@
+//! Returns the disk space that an idle store has preallocated, by going back to the shortest segments.
+//!
+//! 1. Seal the active segment. Recovery then has no frame to copy, so it no longer needs a long spare.
+//! 2. Lower the minimum segment size, unless a batch has arrived since the seal.
+//! 3. Add short spares and delete the long ones, one at a time, so that the reserve is always complete.
+//! 4. Rotate into a short spare, and delete the empty segment that step 1 began.
+//!
+//! Every step leaves a state that growth also passes through, so a crash, an error or a new batch may end this anywhere.
+
+use std::ops::ControlFlow;
+
+use super::Background;
+use crate::commit::Rotation;
+use crate::error::Result;
+use crate::log::{Priority, Urgency};
+use crate::options::RESERVED_SEGMENTS;
+use crate::planted::Bug;
+use crate::types::Position;
+use crate::vfs::Vfs;
+
+impl<V: Vfs> Background<V> {
+    /// The lengths of the active segment and of the spares.
+    fn preallocated(&self) -> Vec<u64> {
+        let active = self.queue.read(|state| state.admission.tail().size);
+        std::iter::once(active).chain(self.segments.catalog().spare_lengths()).collect()
+    }
+
+    /// Whether shrinking would free more than `tolerated` bytes, and more than the log itself takes.
+    pub(super) fn is_oversized(&self, tolerated: u64) -> bool {
+        let shortest = self.queue.read(|state| state.admission.shortest_segment(&self.segments));
+        let excess: u64 = self.preallocated().iter().map(|len| len.saturating_sub(shortest)).sum();
+        excess > tolerated.max(self.segments.catalog().live_bytes())
+    }
+
+    pub(crate) fn shrink(&self) -> Result<()> {
+        self.queue.check_writable()?;
+        let shortest = self.queue.read(|state| state.admission.shortest_segment(&self.segments));
+        if self.preallocated().iter().all(|len| *len <= shortest) {
+            return Ok(());
+        }
+        self.try_shrink().inspect_err(|e| self.queue.poison_on(e))
+    }
+
+    fn try_shrink(&self) -> Result<()> {
+        self.segments.catalog().lengths.forget_growth();
+        let sealed = if V::planted(Bug::ShrunkBeforeSeal) {
+            Some(self.queue.read(|state| state.frames.submitted))
+        } else {
+            self.rotate(Rotation::UnlessEmpty)?
+        };
+        let Some(floor) = sealed.and_then(|sealed| self.queue.lower_segment_size(sealed)) else {
+            return Ok(());
+        };
+        let is_idle = || self.queue.read(|state| Some(state.frames.submitted) == sealed);
+        loop {
+            self.queue.trim_segments()?;
+            let lengths: Vec<u64> = self.segments.catalog().spare_lengths().collect();
+            if !is_idle() {
+                return Ok(());
+            } else if lengths.iter().all(|len| *len <= floor) {
+                break;
+            }
+            self.segments.add_spare(lengths.len() + 1, Urgency::AtOnce, Priority::Normal)?;
+        }
+        if self.preallocated()[0] > floor {
+            self.rotate(Rotation::Always)?;
+        }
+        self.recycle()
+    }
+
+    /// Returns the last sealed position, or `None` if batches are waiting for the segment that the rotation would take.
+    fn rotate(&self, when: Rotation) -> Result<Option<Position>> {
+        let durable = self.queue.read(|state| state.frames.durable);
+        self.segments.ensure_spares(RESERVED_SEGMENTS + 1, 1, durable, Priority::Normal)?;
+        Ok(match self.queue.try_seal(when)? {
+            ControlFlow::Break(sealed) => Some(sealed),
+            ControlFlow::Continue(_) => None,
+        })
+    }
+}

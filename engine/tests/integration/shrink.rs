@@ -1,0 +1,137 @@
+//! An idle store returns its preallocated space, and grows again with use.
+
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::{Duration, Instant};
+
+use seawall::vfs::mem::{CallKind, MemVfs};
+use seawall::{CreateOptions, Driver, Engine, Entry, GroupId, Index, MergePolicy, Options};
+
+const G: GroupId = GroupId(1);
+const KIB: u64 = 1024;
+/// How long a background thread may take before it counts as hung.
+const HUNG: Duration = Duration::from_secs(120);
+
+fn entry(index: u64) -> Entry {
+    Entry::command(index, 1, index.to_le_bytes())
+}
+
+/// A store whose segments have grown from 64 KiB to 2 MiB, with 600 entries that were synced one by one.
+fn grown(options: Options) -> (MemVfs, Engine<MemVfs>) {
+    let vfs = MemVfs::new();
+    let create = CreateOptions { first_segment_bytes: 64 * KIB, ..CreateOptions::new(1, 1) };
+    Engine::create_in(&vfs, &create).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), options).unwrap();
+    engine.create_group(G).unwrap();
+    append(&engine, 600);
+    (vfs, engine)
+}
+
+fn without_threads() -> Options {
+    Options { driver: Driver::Caller, ..Options::default() }
+}
+
+fn append(engine: &Engine<MemVfs>, count: u64) {
+    let last = engine.group(G).unwrap().last.index.0;
+    (last + 1..=last + count).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+}
+
+fn check_reopens_with(vfs: &MemVfs, count: u64) {
+    let (engine, report) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
+    assert!(!report.is_alarm(), "{report:?}");
+    assert_eq!(engine.group(G).unwrap().last.index.0, count);
+    let entries = engine.read(G, Index(1)..Index(count + 1), u64::MAX).unwrap();
+    assert!(entries.into_iter().eq((1..=count).map(entry)));
+}
+
+fn kib(vfs: &MemVfs) -> u64 {
+    vfs.image().files.values().map(|file| file.len / KIB).sum()
+}
+
+#[test]
+fn a_shrunk_store_is_small_and_grows_again() {
+    let (vfs, engine) = grown(without_threads());
+    assert!(kib(&vfs) > 4000, "{} KiB", kib(&vfs));
+    engine.shrink().unwrap();
+    engine.merge(&MergePolicy::EAGER).unwrap();
+    assert!(kib(&vfs) < 800, "{} KiB", kib(&vfs));
+    let shrunk = vfs.image();
+    engine.shrink().unwrap();
+    assert!(vfs.image() == shrunk, "there is nothing left to free");
+    append(&engine, 600);
+    assert!(kib(&vfs) > 4000, "{} KiB", kib(&vfs));
+    drop(engine);
+    check_reopens_with(&vfs, 1200);
+}
+
+#[test]
+fn an_idle_store_shrinks_by_itself() {
+    let merge = MergePolicy { age: Duration::from_millis(10), dead_bytes: 1 << 20, ..MergePolicy::default() };
+    let (vfs, engine) = grown(Options { merge: Some(merge), ..Options::default() });
+    let started = Instant::now();
+    while kib(&vfs) >= 800 {
+        assert!(started.elapsed() < HUNG, "{} KiB", kib(&vfs));
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    engine.close().unwrap();
+    check_reopens_with(&vfs, 600);
+}
+
+/// Holds the `nth` call of a kind from now on. Returns a channel that reports it, and one that releases it when dropped.
+fn hold(vfs: &MemVfs, kind: CallKind, nth: u32) -> (mpsc::Receiver<()>, mpsc::Sender<()>) {
+    let ((reached, is_held), (release, released)) = (mpsc::channel(), mpsc::channel());
+    let (count, released) = (Mutex::new(0), Mutex::new(released));
+    vfs.set_faults(Some(Arc::new(move |call| {
+        let is_nth = |count: &mut u32| std::mem::replace(count, *count + 1) == nth;
+        if call.kind == kind && is_nth(&mut count.lock().unwrap()) {
+            reached.send(()).unwrap();
+            let _ = released.lock().unwrap().recv();
+        }
+        None
+    })));
+    (is_held, release)
+}
+
+/// Runs `meanwhile` once for each directory sync of a shrink, while that sync hangs. It gets the means to release it.
+fn during_each_step(meanwhile: impl Fn(&Engine<MemVfs>, mpsc::Sender<()>) -> u64) {
+    for nth in 0.. {
+        let (vfs, engine) = grown(without_threads());
+        let (is_held, release) = hold(&vfs, CallKind::SyncDir, nth);
+        let count = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                engine.shrink().unwrap();
+                vfs.set_faults(None);
+            });
+            is_held.recv().ok().map(|()| meanwhile(&engine, release))
+        });
+        drop(engine);
+        let Some(count) = count else { return assert!(nth > 5, "{nth} directory syncs") };
+        check_reopens_with(&vfs, count);
+    }
+}
+
+#[test]
+fn a_large_batch_may_arrive_at_any_step() {
+    during_each_step(|engine, release| {
+        std::thread::scope(|scope| {
+            scope.spawn(|| engine.append(G, &(601..=9000).map(entry).collect::<Vec<_>>()).unwrap());
+            std::thread::sleep(Duration::from_millis(20));
+            drop(release);
+        });
+        9000
+    });
+}
+
+#[test]
+fn a_rotation_that_hangs_counts_as_a_stall() {
+    let (vfs, engine) = grown(without_threads());
+    let (stalled, stalls) = mpsc::channel();
+    let (is_held, release) = hold(&vfs, CallKind::Rename, 0);
+    std::thread::scope(|scope| {
+        scope.spawn(|| engine.shrink().unwrap());
+        is_held.recv().unwrap();
+        engine.on_stall(Duration::from_millis(5), move |since| _ = stalled.send(since)).unwrap();
+        let stall = stalls.recv_timeout(HUNG);
+        drop(release);
+        stall.expect("batches would wait behind the rotation");
+    });
+}
