@@ -41,7 +41,7 @@ pub(crate) use segments::{ABANDONED, Catalog, Priority, Segments, Urgency};
 pub(crate) use start::start_segment;
 
 use file_cache::FileCache;
-use spares::{Opened, sync_handle};
+use spares::{Opened, Taken, drop_zeros, sync_handle};
 
 /// The segment that is being appended to.
 pub(crate) struct Active<V: Vfs> {
@@ -246,7 +246,7 @@ impl<V: Vfs> Log<V> {
 
     /// Takes an open spare without going below [`Log::reserve`]. Admission normally ensures that there is
     /// one; otherwise it is preallocated here.
-    fn take_spare(&self, control: bool) -> Result<(String, u64, Opened<V>)> {
+    fn take_spare(&self, control: bool) -> Result<Taken<V>> {
         let keep = Self::reserve(control);
         let segments = &self.segments;
         let (spares, open) = segments.catalog().prepared();
@@ -261,7 +261,11 @@ impl<V: Vfs> Log<V> {
     /// nothing. Any other error leaves the files in doubt.
     pub(crate) fn rotate(&mut self, control: bool) -> Result<()> {
         let _span = tracing::debug_span!("rotate", from = self.active.header.segment.0).entered();
-        let (spare, size, Opened { file, free }) = self.take_spare(control)?;
+        let Taken { name: spare, len: size, opened: Opened { file, free }, drops_cache } =
+            self.take_spare(control)?;
+        if drops_cache {
+            drop_zeros(&*file, self.shape.unit);
+        }
         // Segments grow only after one was more than half filled.
         if !control && self.tail_bound() > self.active.header.size / 2 {
             self.segments.catalog().lengths.ask_for(size + 1);

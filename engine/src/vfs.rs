@@ -225,6 +225,10 @@ pub trait File: Send + Sync + 'static {
     /// the page in which the range starts also stays, unless it is wrong within the range.
     fn forget(&self, _offset: u64, _len: u64) {}
 
+    /// A hint that the file's cached pages are not needed (posix_fadvise(2), `POSIX_FADV_DONTNEED`). Unlike
+    /// [`File::forget`], it affects only speed. Call it only for a file whose contents do not matter.
+    fn drop_cache(&self) {}
+
     /// Maps the whole file for reading (mmap(2)), or returns `None` if that is unsupported or fails. The mapping outlives
     /// the handle and the file's name. The caller must not shorten the file while it is mapped.
     fn map(&self) -> Option<Box<dyn Mapping>> {

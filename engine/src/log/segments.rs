@@ -12,7 +12,7 @@ use std::time::Instant;
 use super::file_cache::FileCache;
 use super::pins::{Pins, tell_missed};
 use super::readable::Readable;
-use super::spares::{Opened, Spare, free_name, settle};
+use super::spares::{Opened, Spare, Taken, free_name, settle};
 use crate::error::{Error, Result};
 use crate::index::{Index, Location};
 use crate::options::SEGMENTS_KEPT;
@@ -134,7 +134,6 @@ impl<V: Vfs> Catalog<V> {
     pub(super) fn merged(&mut self, sources: &[SegmentId], runs: &[segment::Run], reader: Arc<Readable<V>>) {
         let (id, others) = sources.split_last().expect("a merge has a source");
         self.index.merged(sources, runs);
-        self.traffic.merged_in = Some(self.active);
         self.sealed.insert(*id, reader);
         self.dead.remove(id);
         self.note_emptied(self.dropped);
@@ -169,13 +168,13 @@ impl<V: Vfs> Catalog<V> {
     }
 
     /// Takes the longest open spare. Its name stays reserved until [`Catalog::release_name`].
-    pub(crate) fn take_spare(&mut self) -> Option<(String, u64, Opened<V>)> {
+    pub(crate) fn take_spare(&mut self) -> Option<Taken<V>> {
         let at = self.spares.iter().rposition(|spare| spare.opened.is_some())?;
-        let Spare { name, len, settled, opened } = self.spares.remove(at);
+        let Spare { name, len, settled, is_recycled, opened } = self.spares.remove(at);
         assert!(settled, "a length is durable before a byte is written");
         self.reserved_names.push(name.clone());
         self.lengths.taken = Some((self.active, len));
-        Some((name, len, opened?))
+        Some(Taken { name, len, opened: opened?, drops_cache: !is_recycled && self.traffic.is_small() })
     }
 
     /// Adds a spare whose name is durable.
@@ -449,6 +448,6 @@ impl<V: Vfs> Segments<V> {
         self.vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;
         // A close or recovery may have truncated the file without that length being durable.
         let settled = len == self.shape.longest() || sealed.trailer.is_some_and(|t| t.seal == Seal::Rotated);
-        Ok(Some(Spare { name: spare, len, settled, opened: None }))
+        Ok(Some(Spare { name: spare, len, settled, is_recycled: true, opened: None }))
     }
 }

@@ -20,13 +20,34 @@ pub(crate) struct Spare<V: Vfs> {
     pub len: u64,
     /// Whether its length is known to be durable. That of a spare found at open may be only in the cache.
     pub settled: bool,
+    /// It was a segment since the open, so the page cache holds it in pieces of the size of its frames.
+    pub is_recycled: bool,
     /// Its handles, if it is open.
     pub opened: Option<Opened<V>>,
 }
 
 impl<V: Vfs> Spare<V> {
     pub(crate) fn found(name: String, len: u64) -> Self {
-        Self { name, len, settled: false, opened: None }
+        Self { name, len, settled: false, is_recycled: false, opened: None }
+    }
+}
+
+/// A spare that a rotation has taken.
+pub(crate) struct Taken<V: Vfs> {
+    pub name: String,
+    pub len: u64,
+    pub opened: Opened<V>,
+    /// Whether to call [`drop_zeros`].
+    pub drops_cache: bool,
+}
+
+/// Evicts the zeros of a segment that is about to get small frames. The kernel caches a large write in large folios. A
+/// later write of one page then dirties a whole folio, which slows its fsync and is charged to the process in full.
+///
+/// With a unit below the page size the zeros stay, because each new page would first have to be read from the disk.
+pub(crate) fn drop_zeros(file: &impl File, unit: u32) {
+    if unit >= 4096 {
+        file.drop_cache();
     }
 }
 

@@ -29,7 +29,7 @@ use crate::frame::FrameKind;
 use crate::highwater::{self, HighWater};
 use crate::identity::{self, Identified};
 use crate::log::pins::Pins;
-use crate::log::spares::{Spare, Zeros, fill_holes, prepare, settle, sync_handle, zero_fill};
+use crate::log::spares::{Spare, Zeros, drop_zeros, fill_holes, prepare, settle, sync_handle, zero_fill};
 use crate::log::{Log, Readable, Segments, start_segment};
 use crate::options::Options;
 use crate::planted::{Bug, failpoint};
@@ -205,6 +205,7 @@ fn carry<V: Vfs>(
     let header =
         Header { size, segment, epoch, previous: old.id, cut, chain, recovered_to, ..Header::first(shape) };
     let file = sync_handle(&look.cache, &file_name(segment))?;
+    drop_zeros(&*file, shape.unit);
     let active =
         start_segment(&look.cache, file, header, control::encode(&verdict.groups), verdict.groups.len())?;
     let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, audit_log)?;

@@ -385,3 +385,21 @@ fn write_all(vfs: &MemVfs, engine: &Engine<MemVfs>) {
         flushes.into_iter().for_each(|flush| flush.sync().acknowledge().unwrap());
     }
 }
+
+/// If the zeros stayed cached in large folios, each commit would be charged for 256 KiB or more.
+#[test]
+#[cfg(all(target_os = "linux", target_arch = "x86_64", not(seawall_portable)))]
+fn a_small_commit_is_not_charged_for_a_whole_folio() {
+    let charged = || {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok())
+    };
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    Engine::create(&dir, &CreateOptions::new(1, 1)).unwrap();
+    let (engine, _) = Engine::open(&dir, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+    engine.create_group(G).unwrap();
+    let Some(before) = charged() else { return println!("SKIPPED 1 test: the kernel does not count I/O") };
+    (1..=400).for_each(|index| engine.append(G, &[Entry::command(index, 1, *b"small")]).unwrap());
+    let each = (charged().unwrap() - before) / 400;
+    assert!(each < 64 * KIB, "{each} bytes for each commit, including the zero-fill");
+}

@@ -101,7 +101,7 @@ impl<V: Vfs> Segments<V> {
         let prepared = prepare(&self.vfs, &name, len, &self.zeros(len, pace));
         self.note_progress();
         prepared.inspect_err(|_| self.catalog().release_name(&name))?;
-        Ok(Spare { name, len, settled: true, opened: None })
+        Ok(Spare { name, len, settled: true, is_recycled: false, opened: None })
     }
 
     /// Grows the reserve to match the segments for entries, if there is space.

@@ -2,8 +2,8 @@
 //!
 //! A small fsync is faster on written zeros than on blocks that are only allocated, but writing the zeros
 //! delays concurrent fsyncs. So the zero-fill is spread over the time until the segment is needed, and
-//! whatever is left by then is allocated instead. The choice affects only speed: the spare is usable either
-//! way.
+//! whatever is left by then is allocated instead. Large frames get no zeros: writing each byte twice would cost
+//! them more than the file system's journal does. The choice affects only speed: the spare is usable either way.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -12,13 +12,10 @@ use super::Segments;
 use crate::log::spares::Zeros;
 use crate::options::RESERVED_SEGMENTS;
 use crate::sync::thread;
-use crate::types::SegmentId;
 use crate::vfs::Vfs;
 
-/// Above this average frame payload, zero-filling in small pieces cannot keep up.
-const LARGE: usize = 64 << 10;
-/// A store that rewrote segments within this many rotations is expected to do so again.
-const LATELY: u64 = 3;
+/// From this average frame payload on, segments are only allocated.
+const LARGE: usize = 32 << 10;
 /// The zero-fill yields to appends at most `RESTS` times, for `REST` each, before it writes a piece.
 const RESTS: u32 = 8;
 const REST: Duration = Duration::from_millis(1);
@@ -45,8 +42,6 @@ pub(crate) struct Traffic {
     payload: usize,
     /// The active segment's used and total bytes.
     filled: (u64, u64),
-    /// The segment that was active when the last rewrite ended.
-    pub merged_in: Option<SegmentId>,
     /// Batches that wait for another thread to provide space.
     pub waiting: usize,
 }
@@ -60,18 +55,17 @@ impl Traffic {
         self.filled = (taken, size);
     }
 
+    /// Whether frames are small enough to gain from written zeros, and to suffer from large page-cache folios.
+    pub(super) fn is_small(&self) -> bool {
+        self.payload < LARGE
+    }
+
     /// How to fill the next piece of a spare, of which the fraction `written` is done. `None` if that can
     /// wait.
-    fn urge(&self, written: f64, active: SegmentId) -> Option<Zeros> {
+    fn urge(&self, written: f64) -> Option<Zeros> {
         let filled = self.filled.0 as f64 / self.filled.1.max(1) as f64;
-        let piece = match self.merged_in {
-            _ if self.payload < LARGE => Some(Zeros::Spread),
-            // Large zero writes would delay the rewrites that free space.
-            Some(segment) if active.0 <= segment.0 + LATELY => None,
-            _ => Some(Zeros::Written),
-        };
         let is_behind = written < (filled - BEGUN) / (DUE - BEGUN);
-        if filled >= LATE { Some(Zeros::Allocated) } else { piece.filter(|_| is_behind) }
+        if filled >= LATE { Some(Zeros::Allocated) } else { is_behind.then_some(Zeros::Spread) }
     }
 }
 
@@ -85,24 +79,20 @@ impl<V: Vfs> Segments<V> {
             self.note_progress();
             let before = self.catalog().traffic.frames;
             for _ in 0..RESTS {
-                let (traffic, spares, active) = {
+                let (traffic, spares) = {
                     let catalog = self.catalog();
-                    (catalog.traffic, catalog.spares.len(), catalog.active)
+                    (catalog.traffic, catalog.spares.len())
                 };
-                if traffic.waiting > 0 || traffic.payload >= V::PIECE {
+                if traffic.waiting > 0 || !traffic.is_small() || traffic.payload >= V::PIECE {
                     return Zeros::Allocated;
                 } else if pace == Urgency::AtOnce || idle_at.get() == Some(traffic.frames) {
                     return Zeros::Written;
                 }
-                match traffic
-                    .urge(written as f64 / len as f64, active)
-                    .filter(|_| spares >= RESERVED_SEGMENTS)
-                {
+                match traffic.urge(written as f64 / len as f64).filter(|_| spares >= RESERVED_SEGMENTS) {
                     Some(zeros) => return zeros,
-                    None if !self.spares_lock.is_wanted() => thread::sleep(REST),
                     // A compaction or rewrite is waiting for the lock, so don't pause.
-                    None if traffic.payload < LARGE => return Zeros::Written,
-                    None => return Zeros::Allocated,
+                    None if self.spares_lock.is_wanted() => return Zeros::Written,
+                    None => thread::sleep(REST),
                 }
             }
             idle_at.set(Some(before));
@@ -115,24 +105,26 @@ impl<V: Vfs> Segments<V> {
 mod tests {
     use super::*;
 
+    fn traffic(payload: usize, percent: u64) -> Traffic {
+        let mut traffic = Traffic::default();
+        (0..100).for_each(|_| traffic.note_frame(payload, percent, 100));
+        traffic
+    }
+
     #[test]
     fn zeros_keep_step_with_the_frames_and_end_before_the_segment_does() {
-        let urge = |payload, percent, written| {
-            let mut traffic = Traffic::default();
-            (0..100).for_each(|_| traffic.note_frame(payload, percent, 100));
-            traffic.urge(written, SegmentId(9))
-        };
-        assert_eq!(urge(256, 40, 0.0), None);
-        assert_eq!([0.4, 0.6].map(|written| urge(256, 65, written)), [Some(Zeros::Spread), None]);
-        assert_eq!(urge(256, 81, 0.99), Some(Zeros::Spread));
-        assert_eq!(urge(100_000, 81, 0.0), Some(Zeros::Written));
-        let rewrite_lock = |id| Traffic {
-            payload: LARGE,
-            filled: (81, 100),
-            merged_in: Some(SegmentId(id)),
-            ..Traffic::default()
-        };
-        assert_eq!([5, 6].map(|id| rewrite_lock(id).urge(0.0, SegmentId(9))), [Some(Zeros::Written), None]);
-        assert_eq!([256, 100_000].map(|payload| urge(payload, 88, 0.5)), [Some(Zeros::Allocated); 2]);
+        let urge = |percent, written| traffic(256, percent).urge(written);
+        assert_eq!(urge(40, 0.0), None);
+        assert_eq!([0.4, 0.6].map(|written| urge(65, written)), [Some(Zeros::Spread), None]);
+        assert_eq!(urge(81, 0.99), Some(Zeros::Spread));
+        assert_eq!(urge(88, 0.5), Some(Zeros::Allocated));
+    }
+
+    #[test]
+    fn a_few_large_frames_end_the_zero_fill() {
+        let mut traffic = traffic(4096, 50);
+        assert!(traffic.is_small());
+        (0..3).for_each(|_| traffic.note_frame(100 << 10, 50, 100));
+        assert!(!traffic.is_small());
     }
 }

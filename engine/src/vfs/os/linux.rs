@@ -330,6 +330,13 @@ impl File for DirFile {
         }
     }
 
+    /// With larger pages, a frame would cover only a part of one, and its write would have to read the rest.
+    fn drop_cache(&self) {
+        if rustix::param::page_size() as u64 == crate::vfs::PAGE {
+            _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
+        }
+    }
+
     fn map(&self) -> Option<Box<dyn Mapping>> {
         Some(Box::new(mapping::FileMapping::of(&self.file).ok()?))
     }

@@ -163,6 +163,7 @@ impl File for OsFile {
         read_cached(buf: &mut [u8], offset: u64) -> bool;
         begin_read(offset: u64, len: u64);
         forget(offset: u64, len: u64);
+        drop_cache();
         map() -> Option<Box<dyn Mapping>>;
         write_at(buf: &[u8], offset: u64) -> io::Result<usize>;
         write_vectored_at(slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize>;
