@@ -27,6 +27,7 @@ use crate::vfs::os::OsVfs;
 mod backup;
 mod builder;
 mod claim;
+mod compression;
 mod damage;
 mod features;
 mod findings;
@@ -155,7 +156,8 @@ impl<V: Vfs> Engine<V> {
         // A record is accepted only when its feature is durable.
         let has_records = log.groups.iter().any(|(_, group)| group.records.weight() > 0);
         let proven = if has_records { identity::Feature::ApplicationRecords.bit() } else { 0 };
-        let shared = Shared::start(log, options, space, Losses::new(blocking), (usage, suspects), lock)?;
+        let (losses, dictionary) = (Losses::new(blocking), found.dictionary.clone());
+        let shared = Shared::start(log, options, space, losses, (usage, suspects), lock, dictionary)?;
         let caveat = shared.segments.vfs.caveat().map_err(Error::io("inspect", "the file system"))?;
         report.caveat = caveat.or(report.caveat);
         let (scrubbed, found_by_reads, writers, claims) = Default::default();

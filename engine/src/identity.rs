@@ -1,14 +1,15 @@
 //! Reads, locks and updates `IDENTITY`, which holds the store's owner and is also its lock file.
 //!
 //! `create` gives the file its name as its last step, so a store without it is unfinished or corrupt. The
-//! file holds two copies 4 KiB apart, and either is enough. Enabling a feature replaces the whole file by a
-//! rename. Upgrading a store of release 948f855 overwrites one copy after the other instead, so that it needs
-//! no free space.
+//! file holds two copies 4 KiB apart, and either is enough. Enabling a feature or adding the compression
+//! dictionary replaces the whole file by a rename. Upgrading a store of release 948f855 overwrites one copy
+//! after the other instead, so that it needs no free space.
 
 use seawall_format::FORMAT_VERSION;
+use seawall_format::envelope::Dictionary;
 use seawall_format::identity::{
-    APPLICATION_RECORDS, Copy, EXACT_PAYLOADS, LEGACY_CHECKSUMS, SECOND_COPY, decode, features, later_format,
-    legacy_half, with_features,
+    APPLICATION_RECORDS, COMPRESSED_ENTRIES, Copy, EXACT_PAYLOADS, LEGACY_CHECKSUMS, SECOND_COPY, decode,
+    dictionary, features, later_format, legacy_half, with_dictionary, with_features,
 };
 pub(crate) use seawall_format::identity::{FILE_LEN, NAME, NEW_NAME, REPLACEMENT, encode};
 use seawall_format::legacy::Checksums;
@@ -34,6 +35,8 @@ pub enum Feature {
     LegacyChecksums,
     /// Groups may have [application records](crate::WriteBatch::put_record). The first batch that writes one enables it.
     ApplicationRecords,
+    /// Entries may be compressed. Turning [compression](crate::Builder::compression) on enables it.
+    CompressedEntries,
 }
 
 /// A release that a new store can be kept readable by: see [`Builder::readable_by`](crate::Builder::readable_by).
@@ -74,6 +77,7 @@ impl Feature {
             Self::ExactPayloads => "exact_payloads",
             Self::LegacyChecksums => "legacy_checksums",
             Self::ApplicationRecords => "application_records",
+            Self::CompressedEntries => "compressed_entries",
         }
     }
 
@@ -82,11 +86,12 @@ impl Feature {
             Self::ExactPayloads => EXACT_PAYLOADS,
             Self::LegacyChecksums => LEGACY_CHECKSUMS,
             Self::ApplicationRecords => APPLICATION_RECORDS,
+            Self::CompressedEntries => COMPRESSED_ENTRIES,
         }
     }
 
     pub(crate) fn all_in(bits: u32) -> Vec<Self> {
-        [Self::ExactPayloads, Self::LegacyChecksums, Self::ApplicationRecords]
+        [Self::ExactPayloads, Self::LegacyChecksums, Self::ApplicationRecords, Self::CompressedEntries]
             .into_iter()
             .filter(|feature| bits & feature.bit() != 0)
             .collect()
@@ -104,6 +109,8 @@ pub struct Identified {
     pub is_replacement: bool,
     /// The bits of its [`Feature`]s.
     pub features: u32,
+    /// The dictionary of its compressed entries.
+    pub dictionary: Option<Dictionary>,
     /// Feature bits that a writer must know, and this program does not.
     pub unknown_to_write: u32,
     /// Offsets at which a first read returned wrong bytes.
@@ -174,6 +181,7 @@ fn identify(raw: &[u8], len: usize) -> Result<Identified> {
                 mend,
                 is_replacement,
                 features: features(whole),
+                dictionary: dictionary(whole),
                 unknown_to_write,
                 misread: Vec::new(),
                 needs_upgrade: HALVES.into_iter().any(is_legacy),
@@ -293,21 +301,34 @@ pub(crate) fn upgrade<V: Vfs>(file: &V::File, identified: &Identified) -> Result
     Ok(())
 }
 
-/// Replaces the identity file with one that also has `feature`, and returns the new file with the lock on it. The caller
-/// holds the lock on `old`, and must [`sync_name`] before it relies on the feature.
-pub(crate) fn replace<V: Vfs>(vfs: &V, old: &V::File, feature: Feature) -> Result<V::File> {
+/// Adds feature bits, and a dictionary if there is one, to the bytes of an intact identity file.
+pub(crate) fn extended(whole: &[u8], bits: u32, dictionary: Option<&Dictionary>) -> Result<Vec<u8>> {
+    let whole = with_features(whole, bits);
+    let Some(dictionary) = dictionary else { return Ok(whole) };
+    let occupied = || Error::UnsupportedFeature { file: NAME.into(), bits: COMPRESSED_ENTRIES };
+    with_dictionary(&whole, dictionary).ok_or_else(occupied)
+}
+
+/// Replaces the identity file with one that also has `feature` and `dictionary`, and returns the new file with the lock on
+/// it. The caller holds the lock on `old`, and must [`sync_name`] before it relies on either.
+pub(crate) fn replace<V: Vfs>(
+    vfs: &V,
+    old: &V::File,
+    feature: Feature,
+    dictionary: Option<&Dictionary>,
+) -> Result<V::File> {
     const DOING: &str = "enabling a format feature";
     let mut raw = vec![0; FILE_LEN];
     read_exact_at(old, &mut raw, 0).map_err(Error::io("read", NAME))?;
     let whole = identify(&raw, FILE_LEN)?.mend.unwrap_or(raw);
+    let whole = extended(&whole, feature.bit(), dictionary)?;
     match vfs.remove(NEW_NAME) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(Error::io("remove", NEW_NAME)(e)),
         _ => {}
     }
     let file = vfs.create(NEW_NAME).map_err(Error::space(DOING, NEW_NAME))?;
     lock_new::<V>(&file)?;
-    write_all_at::<V>(&file, &with_features(&whole, feature.bit()), 0)
-        .map_err(Error::space(DOING, NEW_NAME))?;
+    write_all_at::<V>(&file, &whole, 0).map_err(Error::space(DOING, NEW_NAME))?;
     file.sync_all().map_err(Error::space(DOING, NEW_NAME))?;
     vfs.rename(NEW_NAME, NAME).map_err(Error::io("rename to", NAME))?;
     Ok(file)

@@ -8,22 +8,20 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::FileName;
 use serde::Serialize;
 
+use crate::compression::{Codec, UNDECODABLE};
 use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
 use crate::evidence;
-use crate::facts::{self, StoreScan, gather};
-use crate::frame::Frame;
+use crate::facts::{StoreScan, gather};
 use crate::identity::{self, Feature, Identified};
 use crate::index::{Index as EntryIndex, Location};
 use crate::log::Readable;
 use crate::recovery::{self, Verdict, owned};
 use crate::report::RecoveryReport;
-use crate::scan::{Scan, Window, corrupt_payloads, places, records};
-use crate::segment::{EntryRef, Header, file_name};
+use crate::segment::{EntryRef, file_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::{Seen, SnapshotReader};
 use crate::status::GroupStatus;
@@ -35,8 +33,10 @@ use crate::vfs::{Access, File, Vfs};
 
 mod application;
 mod history;
+mod records;
 
 pub use history::{Membership, MembershipSource};
+use records::Records;
 
 /// Whether a record is known to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -110,6 +110,7 @@ pub struct VerifyReport {
 pub struct Store<V: Vfs = OsVfs> {
     vfs: V,
     identified: Identified,
+    codec: Option<Arc<Codec>>,
     groups: Groups,
     index: EntryIndex,
     sealed: BTreeMap<SegmentId, Arc<Readable<V>>>,
@@ -202,6 +203,7 @@ impl<V: Vfs> Store<V> {
         let store = Self {
             vfs: vfs.clone(),
             identified: identified.clone(),
+            codec: current_codec(vfs)?,
             groups,
             index,
             sealed,
@@ -317,7 +319,12 @@ impl<V: Vfs> Store<V> {
                 Location::Sealed(_, segment, _) => &self.sealed[segment],
                 Location::Active(..) => &self.newest,
             };
-            let entry = reader.read(&location)?;
+            let mut entry = reader.read(&location)?;
+            if let Some(codec) = &self.codec {
+                let undecodable =
+                    || Error::Damaged { file: reader.path.clone(), offset: 0, what: UNDECODABLE };
+                entry.data = codec.decode(entry.data).ok_or_else(undecodable)?;
+            }
             bytes = bytes.saturating_add(entry.cost());
             if bytes > max_bytes && !entries.is_empty() {
                 break;
@@ -383,6 +390,12 @@ pub(crate) fn identify<V: Vfs>(vfs: &V) -> Result<Identified> {
         other => other.map_err(Error::io("open", identity::NAME))?,
     };
     identity::read::<V>(&file).map_err(|e| identity::beside_segments(vfs, e))
+}
+
+/// The codec for the segments that have been read so far. The identity is read again, because a concurrent writer may have
+/// stored the dictionary, and then compressed entries, since it was last read.
+fn current_codec<V: Vfs>(vfs: &V) -> Result<Option<Arc<Codec>>> {
+    Ok(identify(vfs)?.dictionary.map(|dictionary| Codec::new(dictionary).into()))
 }
 
 fn segment_names<V: Vfs>(vfs: &V) -> Result<Vec<SegmentId>> {
@@ -526,164 +539,4 @@ fn verify_segment<V: Vfs>(
         damage(u64::from(footer.trailer.footer)..fact.len, what);
     }
     Ok(())
-}
-
-/// An iterator over every record of a store, segment by segment.
-pub struct Records<V: Vfs> {
-    vfs: V,
-    shape: Shape,
-    checksums: Checksums,
-    /// The remaining segments, in reverse order.
-    segments: Vec<SegmentId>,
-    ready: Vec<DumpRecord>,
-    mark: Position,
-    last: Position,
-}
-
-/// The records of one segment.
-struct Found {
-    records: Vec<DumpRecord>,
-    /// The last position seen in this segment or an earlier one.
-    last: Position,
-}
-
-impl<V: Vfs> Records<V> {
-    fn new(vfs: &V, identified: &Identified, segments: Vec<SegmentId>, mark: Position) -> Self {
-        let segments = segments.into_iter().rev().collect();
-        let (shape, checksums) = (identified.shape, identified.checksums());
-        Self { vfs: vfs.clone(), shape, checksums, segments, ready: Vec::new(), mark, last: Position(0) }
-    }
-
-    /// Reads a segment. Corruption counts only if two reads agree, as a concurrent writer may be recycling the segment.
-    fn look(&self, id: SegmentId) -> Result<Found> {
-        let is_damaged = |record: &&DumpRecord| record.state == Proof::Damaged;
-        scan_until_stable(
-            || self.scan_once(id),
-            |found| found.records.iter().filter(is_damaged).map(|record| (record.position, None)).collect(),
-        )
-    }
-
-    fn scan_once(&self, id: SegmentId) -> Result<Found> {
-        let (path, nothing) = (file_name(id), Found { records: Vec::new(), last: self.last });
-        let file = match self.vfs.open(&path, Access::Read) {
-            Err(e) if is_moving(&e) => return Ok(nothing),
-            other => other.map_err(Error::io("open", &path))?,
-        };
-        let found = self.read(&file, id, nothing);
-        // A segment rewrite may have replaced the file and then emptied it.
-        if file.is_named(&path).is_ok_and(|is_named| !is_named) {
-            return Err(Error::io("read", &path)(std::io::ErrorKind::NotFound.into()));
-        }
-        found
-    }
-
-    fn read(&self, file: &V::File, id: SegmentId, mut found: Found) -> Result<Found> {
-        let mut fact = match facts::scan_with::<V>(file, id, &self.shape, Position(0), false, self.checksums)
-        {
-            Err(Error::Io { source, .. }) if is_moving(&source) => return Ok(found),
-            other => other?,
-        };
-        let scan = match fact.scan.take() {
-            Some(scan) => Some(scan),
-            None => fact.walk::<V>(file, &self.shape)?,
-        };
-        let Some(scan) = scan else { return Ok(found) };
-        let sealed_to = fact.footer.as_ref().map(|f| f.trailer.position);
-        let mut window =
-            Window::new(file).map_err(Error::io("read", file_name(id)))?.accepting(self.checksums);
-        for frame in &scan.frames {
-            if sealed_to.is_some_and(|to| frame.header.first > to) {
-                break;
-            }
-            self.take(&mut window, frame, &scan.header, &mut found)?;
-        }
-        self.take_damaged(&scan, id, &mut found);
-        Ok(found)
-    }
-
-    fn take(
-        &self,
-        window: &mut Window<'_, V::File>,
-        frame: &Frame,
-        header: &Header,
-        found: &mut Found,
-    ) -> Result<()> {
-        let offset = u64::from(frame.header.offset);
-        let mut position = frame.header.first;
-        let (segment, salt, moved) = (header.segment, header.place().salt(), header.is_merged());
-        let bad =
-            corrupt_payloads(window, places(frame), salt).map_err(Error::io("read", file_name(segment)))?;
-        for mut record in records(window, frame).map_err(Error::io("read", file_name(segment)))? {
-            if position > found.last || moved {
-                found.last = position.max(found.last);
-                let name = record.name;
-                let state = match position <= self.mark {
-                    _ if bad.iter().any(|(n, _)| *n == name) => Proof::Damaged,
-                    true => Proof::Durable,
-                    false => Proof::Unproven,
-                };
-                if state == Proof::Damaged {
-                    record.data = [].into();
-                }
-                found.records.push(DumpRecord {
-                    position,
-                    group: name.group,
-                    incarnation: name.incarnation,
-                    kind: name.kind_name(),
-                    id: application::listed_id(&name),
-                    segment,
-                    offset,
-                    state,
-                    moved,
-                    data: record.data,
-                });
-            }
-            position = position.next();
-        }
-        Ok(())
-    }
-
-    /// Lists the records whose headers survive in a corrupt frame. Above the durable watermark they are unproven, because
-    /// corruption cannot be distinguished from a torn write or a write in progress.
-    fn take_damaged(&self, scan: &Scan, segment: SegmentId, found: &mut Found) {
-        let Some(broken) = &scan.broken else { return };
-        let mark = self.mark.max(scan.mark());
-        let mut position = scan.position.next();
-        for item in &broken.items {
-            for n in 0..item.count {
-                let name = item.name.at(n);
-                found.records.push(DumpRecord {
-                    position,
-                    group: name.group,
-                    incarnation: name.incarnation,
-                    kind: name.kind_name(),
-                    id: application::listed_id(&name),
-                    segment,
-                    offset: u64::from(scan.offset),
-                    state: if position <= mark { Proof::Damaged } else { Proof::Unproven },
-                    moved: scan.header.is_merged(),
-                    data: [].into(),
-                });
-                position = position.next();
-            }
-        }
-    }
-}
-
-impl<V: Vfs> Iterator for Records<V> {
-    type Item = Result<DumpRecord>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if let Some(record) = self.ready.pop() {
-                return Some(Ok(record));
-            }
-            let id = self.segments.pop()?;
-            match self.look(id) {
-                Err(e) => return Some(Err(e)),
-                Ok(found) => (self.ready, self.last) = (found.records, found.last),
-            }
-            self.ready.reverse();
-        }
-    }
 }

@@ -42,6 +42,7 @@ mod background;
 pub mod backup;
 mod by_group;
 mod commit;
+mod compression;
 mod create;
 mod engine;
 mod error;
@@ -72,6 +73,7 @@ mod transition;
 pub mod vfs;
 
 pub use commit::{Flush, Synced, Ticket, TicketFuture};
+pub use compression::Compression;
 pub use engine::{
     Builder, Claim, Engine, Received, Scrubbed, SnapshotReceiver, SnapshotSender, SnapshotWriter,
 };

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use seawall_format::envelope::Dictionary;
+
 use crate::error::{Error, Result};
 use crate::identity::{self, Feature};
 use crate::sync::{Mutex, MutexGuard, lock};
@@ -34,8 +36,17 @@ impl<V: Vfs> StoreLock<V> {
 
     /// Replaces the identity file with one that has `feature`, and moves the lock there. Hold the metadata guard.
     pub(crate) fn add_feature(&self, vfs: &V, feature: Feature) -> Result<()> {
+        self.replace(vfs, feature, None)
+    }
+
+    /// Like [`StoreLock::add_feature`], for the compression dictionary and its feature.
+    pub(crate) fn add_dictionary(&self, vfs: &V, dictionary: &Dictionary) -> Result<()> {
+        self.replace(vfs, Feature::CompressedEntries, Some(dictionary))
+    }
+
+    fn replace(&self, vfs: &V, feature: Feature, dictionary: Option<&Dictionary>) -> Result<()> {
         let old = lock(&self.file).clone().ok_or(Error::Closed)?;
-        let new = identity::replace(vfs, &*old, feature)?;
+        let new = identity::replace(vfs, &*old, feature, dictionary)?;
         *lock(&self.file) = Some(new.into());
         identity::sync_name(vfs)
     }

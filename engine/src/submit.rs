@@ -133,8 +133,12 @@ pub(crate) trait Present {
     fn pending(&self, position: Position) -> &Record;
     /// The term of an entry that is not pending.
     fn term(&self, group: GroupId, index: Index) -> Result<Term>;
-    /// An entry that is not pending.
+    /// An entry that is not pending, in its original form.
     fn entry(&self, group: GroupId, index: Index) -> Result<Entry>;
+    /// The original form of an entry of a batch.
+    fn decode(&self, entry: Entry) -> Result<Entry> {
+        Ok(entry)
+    }
 }
 
 /// The state of a group before a control record, for rollback.
@@ -412,10 +416,14 @@ impl<P: Present> Examined<'_, P> {
         if present != entry.id.term {
             return Err(Error::WouldOverwrite { group, offered: entry.id, present });
         }
-        let same = match self.line(group)?.pending(entry.id.index, self.durable) {
-            Some(position) => self.pending(position).entry().as_ref() == Some(entry),
-            None => self.present.entry(group, entry.id.index)? == *entry,
+        let stored = match self.line(group)?.pending(entry.id.index, self.durable) {
+            Some(position) => {
+                self.present.decode(self.pending(position).entry().expect("an entry is pending"))?
+            }
+            None => self.present.entry(group, entry.id.index)?,
         };
+        // Only one of the two may be compressed.
+        let same = stored == self.present.decode(entry.clone())?;
         if same { Ok(()) } else { Err(Error::Conflict { group, id: entry.id }) }
     }
 

@@ -28,6 +28,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("status", "report sides"),
     // Pure: no file is opened here.
     ("transition", "by_group"),
+    ("compression", "sync"),
     ("index", "by_group report"),
     ("submit", "by_group error planted transition vfs"),
     // Segment readers and the small metadata files.
@@ -40,7 +41,7 @@ const LAYERS: &[(&str, &str)] = &[
     // The only one that writes segments.
     (
         "log",
-        "by_group error evidence footer highwater index options planted quarantine scan status sync \
+        "by_group compression error evidence footer highwater index options planted quarantine scan status sync \
          transition vfs",
     ),
     // Recovery: scan, decide, apply.
@@ -58,7 +59,10 @@ const LAYERS: &[(&str, &str)] = &[
          snapshot sync vfs",
     ),
     // The read-only handle.
-    ("inspect", "error evidence facts identity index log recovery report scan snapshot status vfs"),
+    (
+        "inspect",
+        "compression error evidence facts identity index log recovery report scan snapshot status vfs",
+    ),
     // Backups and checkpoints.
     (
         "backup",
@@ -73,7 +77,7 @@ const LAYERS: &[(&str, &str)] = &[
     // The writable handle.
     (
         "engine",
-        "admission background backup inspect commit create error evidence facts identity index log mirror \
+        "admission background backup inspect commit compression create error evidence facts identity index log mirror \
          options planted quarantine recovery report sides snapshot status store_lock submit sync vfs",
     ),
     // The interface for checkers and fuzzers.

@@ -23,6 +23,15 @@ pub(crate) fn plain_crc(bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
+/// The `len` bytes, at most four, that take a CRC-32 from `from` to `to`, if any do. Runs the shift register backwards.
+#[must_use]
+#[inline]
+pub fn crc_suffix(from: u32, to: u32, len: usize) -> [u8; 4] {
+    const POLYNOMIAL: u32 = 0xedb8_8320;
+    let back = |state: u32, _| if state >> 31 == 1 { ((state ^ POLYNOMIAL) << 1) | 1 } else { state << 1 };
+    ((0..8 * len).fold(!to, back) ^ !from).to_le_bytes()
+}
+
 /// 2^64 divided by the golden ratio. It is odd, so a product with it loses no bit.
 pub(crate) const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 

@@ -1,9 +1,10 @@
-//! The format of `IDENTITY`, which holds the store's owner, geometry and feature bits.
+//! The format of `IDENTITY`, which holds the store's owner, geometry, feature bits and compression dictionary.
 //!
 //! The file has two copies 4 KiB apart, and either is enough.
 
 use crate::FORMAT_VERSION;
 use crate::checksum::{holds, seal};
+use crate::envelope::{Dictionary, MARKER_LEN};
 use crate::layout::{Field, layout};
 use crate::lengths::halved;
 use crate::space;
@@ -27,8 +28,10 @@ pub const EXACT_PAYLOADS: u32 = 1;
 pub const LEGACY_CHECKSUMS: u32 = 2;
 /// A feature bit that a reader must know: groups may have [application records](crate::application).
 pub const APPLICATION_RECORDS: u32 = 4;
+/// A feature bit that a reader must know: entries may be in an [envelope](crate::envelope).
+pub const COMPRESSED_ENTRIES: u32 = 8;
 /// The feature bits for readers that this program knows.
-const KNOWN_FEATURES: u32 = EXACT_PAYLOADS | LEGACY_CHECKSUMS | APPLICATION_RECORDS;
+const KNOWN_FEATURES: u32 = EXACT_PAYLOADS | LEGACY_CHECKSUMS | APPLICATION_RECORDS | COMPRESSED_ENTRIES;
 
 const MAGIC: [u8; 8] = *b"SEAWALL\x01";
 /// The magic of release 948f855. It implies [`LEGACY_CHECKSUMS`].
@@ -111,6 +114,34 @@ pub fn with_features(file: &[u8], bits: u32) -> Vec<u8> {
     // With one copy for each, both see the unknown feature and refuse the store as too new.
     let first = if refuse & LEGACY_CHECKSUMS == 0 { MAGIC } else { LEGACY_MAGIC };
     [first, MAGIC].map(|magic| rewritten(file, magic, refuse)).concat()
+}
+
+/// Where the fields of a copy end, unless it has a dictionary.
+const FIELDS_END: usize = CopyBytes::LEN - size_of::<u32>();
+
+/// The dictionary of a file from [`Copy::Good`], if it has one.
+#[must_use]
+pub fn dictionary(file: &[u8]) -> Option<Dictionary> {
+    let copy = CopyBytes::take(&mut &file[..]).filter(|copy| copy.refuse & COMPRESSED_ENTRIES != 0)?;
+    let mut rest = file.get(FIELDS_END..(copy.length as usize).checked_sub(size_of::<u32>())?)?;
+    let len = u32::take(&mut rest)?;
+    let (marker, rest) = rest.split_first_chunk::<MARKER_LEN>()?;
+    Dictionary::new(*marker, rest.get(..len as usize)?.to_vec())
+}
+
+/// Adds a dictionary and [`COMPRESSED_ENTRIES`] to a file from [`Copy::Good`]. Returns `None` if the file has another
+/// dictionary, or fields of a newer program in its place.
+#[must_use]
+pub fn with_dictionary(file: &[u8], new: &Dictionary) -> Option<Vec<u8>> {
+    let copy = CopyBytes::take(&mut &file[..])?;
+    if copy.length as usize != CopyBytes::LEN {
+        return (dictionary(file)? == *new).then(|| file.to_vec());
+    }
+    let len = u32::try_from(new.bytes().len()).ok()?.to_le_bytes();
+    let mut longer = [&file[..FIELDS_END], &len, &new.marker(), new.bytes(), &[0; 4]].concat();
+    let length = u32::try_from(longer.len()).ok()?;
+    longer[CopyBytes::at("length")].copy_from_slice(&length.to_le_bytes());
+    Some(with_features(&longer, COMPRESSED_ENTRIES))
 }
 
 /// One half of a file from [`Copy::Good`], as release 948f855 wrote it. `None` unless that release created

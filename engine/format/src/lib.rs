@@ -9,6 +9,7 @@
 pub mod application;
 pub mod checksum;
 pub mod control;
+pub mod envelope;
 pub mod evidence;
 pub mod frame;
 pub mod highwater;

@@ -54,7 +54,14 @@ impl<V: Vfs> Target<'_, V> {
                 create(self.vfs, BACKUP, &BackupFile::holding(NOTE.into()), &|_| ())?;
             }
             let mut there = CopyProgress::default();
-            let position = backup.with_retries(|backup| self.copy(backup, &mut there))?;
+            let position = backup.with_retries(|newest| {
+                let position = self.copy(newest, &mut there)?;
+                // The store may have got a feature or its dictionary since the first attempt.
+                if !std::ptr::eq(newest, backup) {
+                    fill::<V>(&lock, NEW_NAME, &newest.files[NAME], &|_| ())?;
+                }
+                Ok::<_, Error>(position)
+            })?;
             sync_names(self.vfs, SNAPSHOTS)?;
             sync_names(self.vfs, "")?;
             Ok(position)

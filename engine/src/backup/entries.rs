@@ -10,7 +10,7 @@ use seawall_format::legacy::Checksums;
 
 use super::files::Files;
 use super::{Backup, Purpose};
-use crate::checksum::crc;
+use crate::checksum::{crc, crc_suffix};
 use crate::error::{Error, Result};
 use crate::facts::SegmentFact;
 use crate::footer;
@@ -130,13 +130,6 @@ fn read(
     };
     let kind = name.kind.entry().expect("the index holds entries");
     Ok((Entry { id: name.id, leader: name.leader, kind, data }, tail))
-}
-
-/// The `len` bytes, at most four, that take a CRC-32 from `from` to `to`, if any do. Runs the shift register backwards.
-fn crc_suffix(from: u32, to: u32, len: usize) -> [u8; 4] {
-    const POLYNOMIAL: u32 = 0xedb8_8320;
-    let back = |state: u32, _| if state >> 31 == 1 { ((state ^ POLYNOMIAL) << 1) | 1 } else { state << 1 };
-    ((0..8 * len).fold(!to, back) ^ !from).to_le_bytes()
 }
 
 /// The entry table of a segment. A corrupt table is rebuilt from the frames.

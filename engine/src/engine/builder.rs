@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use super::Engine;
+use crate::compression::Compression;
 use crate::error::{Error, Result};
 use crate::identity::{Feature, Release};
 use crate::options::{CreateOptions, Options};
@@ -39,6 +40,7 @@ pub struct Builder {
     readable_by: Option<Release>,
     snapshot_headroom: u64,
     mapped_reads: bool,
+    compression: Compression,
 }
 
 impl Engine<OsVfs> {
@@ -60,6 +62,18 @@ impl Builder {
     /// This cannot be undone: see [`Engine::enable_feature`].
     pub fn feature(mut self, feature: Feature) -> Self {
         self.feature_bits |= feature.bit();
+        self
+    }
+
+    /// Compresses the entries that are written through the handle. The default is [`Compression::None`].
+    ///
+    /// The setting is not recorded, and any handle can read compressed entries. It implies
+    /// [`Feature::CompressedEntries`], which cannot be undone. Size limits apply to the uncompressed entries.
+    ///
+    /// The store trains a dictionary on its first 64 KiB of compressible entries, which are not compressed. The write that
+    /// completes them waits for the training and two fsyncs. Fragments of them stay in the dictionary for good.
+    pub fn compression(mut self, compression: Compression) -> Self {
+        self.compression = compression;
         self
     }
 
@@ -97,7 +111,7 @@ impl Builder {
     /// Like [`Builder::create`], on any file system.
     pub fn create_in<V: Vfs>(&self, vfs: &V, options: &CreateOptions) -> Result<Identity> {
         self.check()?;
-        crate::create::create(vfs, options, self.feature_bits)
+        crate::create::create(vfs, options, self.needed_feature_bits())
     }
 
     /// Opens a store for writing, like [`Engine::open`].
@@ -121,9 +135,14 @@ impl Builder {
         self.configure(Engine::open_mirrored_in(members, self.options.clone())?)
     }
 
+    fn needed_feature_bits(&self) -> u32 {
+        let compresses = self.compression != Compression::None;
+        self.feature_bits | if compresses { Feature::CompressedEntries.bit() } else { 0 }
+    }
+
     fn check(&self) -> Result<()> {
         let is_supported = |feature| self.readable_by.is_none_or(|release| release.supports(feature));
-        if Feature::all_in(self.feature_bits).into_iter().all(is_supported) {
+        if Feature::all_in(self.needed_feature_bits()).into_iter().all(is_supported) {
             return Ok(());
         }
         let why = "that release lacks a requested feature; leave out the feature, or name a later release";
@@ -139,6 +158,7 @@ impl Builder {
         for feature in Feature::all_in(self.feature_bits) {
             engine.enable_feature(feature)?;
         }
+        engine.set_compression(self.compression)?;
         Ok(opened)
     }
 }

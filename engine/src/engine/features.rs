@@ -49,9 +49,13 @@ impl<V: Vfs> Engine<V> {
                 Err(Error::NoSpace { .. }) if self.has_feature(feature) => {}
                 added => added?,
             }
-            self.features.fetch_or(feature.bit(), Ordering::AcqRel);
-            self.durable_features.fetch_or(feature.bit(), Ordering::AcqRel);
+            self.note_durable(feature);
         }
         Ok(())
+    }
+
+    pub(super) fn note_durable(&self, feature: Feature) {
+        self.features.fetch_or(feature.bit(), Ordering::AcqRel);
+        self.durable_features.fetch_or(feature.bit(), Ordering::AcqRel);
     }
 }

@@ -9,10 +9,9 @@ use std::ops::{ControlFlow, Range};
 use smallvec::SmallVec;
 
 use super::Engine;
-use super::submitted::{Source, finder, read_found};
+use super::submitted::{Buffers, Source, finder, read_found};
 use crate::commit::State;
 use crate::error::{Error, Result};
-use crate::log::readable::Ahead;
 use crate::planted::Bug;
 use crate::sync::lock;
 use crate::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
@@ -40,7 +39,7 @@ impl<V: Vfs> Engine<V> {
     /// which is added to [`Engine::lost`] and blocks its group until it is repaired.
     pub fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        let mut ahead = Ahead::for_application(&self.shared.segments.cache);
+        let (compressor, mut buffers) = (&self.shared.compressor, Buffers::new(&self.shared));
         let mut left = max_bytes;
         let mut at = range.start;
         let mut first_cut = None;
@@ -55,7 +54,7 @@ impl<V: Vfs> Engine<V> {
             at = to;
             for (indexes, mut source) in runs {
                 for index in indexes.map(Index) {
-                    let entry = match source.take(&mut ahead) {
+                    let entry = match source.take(compressor, &mut buffers) {
                         // The segment may have been recycled. Real corruption shows again after a new lookup.
                         Err(Error::Damaged { .. }) => match self.entry(group, index) {
                             Err(Error::Damaged { .. }) if V::planted(Bug::DamageEndsRead) => {
@@ -96,7 +95,7 @@ impl<V: Vfs> Engine<V> {
         range: Range<Index>,
         mut each: impl FnMut(EntryView<'_>) -> ControlFlow<()>,
     ) -> Result<()> {
-        let mut ahead = Ahead::for_application(&self.shared.segments.cache);
+        let (compressor, mut buffers) = (&self.shared.compressor, Buffers::new(&self.shared));
         let mut at = range.start;
         while at < range.end {
             let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
@@ -104,11 +103,11 @@ impl<V: Vfs> Engine<V> {
             at = to;
             for (indexes, mut source) in runs {
                 for index in indexes.map(Index) {
-                    let flow = match source.view(&mut ahead) {
+                    let flow = match source.view(compressor, &mut buffers) {
                         // A new lookup distinguishes a recycled segment from corruption.
                         Err(Error::Damaged { .. }) => {
-                            let again = Source::<V>::Memory(self.entry(group, index)?);
-                            each(again.view(&mut Ahead::default())?)
+                            let Entry { id, leader, kind, data } = self.entry(group, index)?;
+                            each(EntryView { id, leader, kind, data: &data })
                         }
                         view => each(view?),
                     };
@@ -180,7 +179,7 @@ impl<V: Vfs> Engine<V> {
     }
 
     pub(super) fn entry_unrecorded(&self, group: GroupId, index: Index) -> Result<Entry> {
-        read_found(|| self.source(group, index))
+        read_found(&self.shared.compressor, || self.source(group, index))
     }
 
     /// The term of an entry in the log, or of the last compacted entry.

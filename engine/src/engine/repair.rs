@@ -33,9 +33,9 @@ struct Plan<'a> {
 impl<V: Vfs> Engine<V> {
     /// Replaces a corrupt entry with a peer's copy. Returns `false` if the stored entry is intact. Durable on return.
     ///
-    /// The copy is accepted only if its identity, length and checksum are those of the acknowledged entry. **The peer must
-    /// be trusted**: the checksum is a CRC-32, which detects accidents but is easy to forge. If peers may lie, verify the
-    /// entry yourself or install a snapshot.
+    /// The copy is accepted only if its identity, length and checksum are those of the acknowledged entry. The copy of a
+    /// compressed entry must compress to at most the stored length instead. **The peer must be trusted**: the checksum is a
+    /// CRC-32, which detects accidents but is easy to forge. If peers may lie, verify the entry yourself or install a snapshot.
     ///
     /// The corrupt bytes are kept in `quarantine/`. The entry's whole segment is copied, so repair several entries in one
     /// call of [`Engine::repair_range`] or [`Engine::repair_all`]. Other groups keep writing meanwhile.
@@ -91,7 +91,8 @@ impl<V: Vfs> Engine<V> {
         let examined = entries.iter().try_for_each(|&(group, entry)| {
             let source = self.source(group, entry.id.index)?;
             let Source::Disk(reader, location) = source else { return Ok(()) };
-            match (self.shared.segments.examine(&reader, &location, entry, &mut tables)?, location) {
+            let codec = self.shared.compressor.codec();
+            match (self.shared.segments.examine(&reader, &location, entry, codec, &mut tables)?, location) {
                 (None, _) => self.forget_lost_entry(group, entry.id.index),
                 // A segment is in the index as sealed before its rotation has ended.
                 (Some(patch), Location::Sealed(_, id, _)) if id < self.shared.segments.catalog().active => {

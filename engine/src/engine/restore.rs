@@ -8,7 +8,6 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-use seawall_format::identity::with_features;
 use seawall_format::snapshot::FileName;
 
 use super::Engine;
@@ -108,16 +107,17 @@ impl Backup {
         finish(vfs)
     }
 
-    /// Gives the unfinished identity file of a replacement the format features that the entries may depend on.
+    /// Gives the unfinished identity file of a replacement the features and dictionary that the entries may depend on.
     fn copy_features<V: Vfs>(&self, file: &V::File) -> Result<()> {
         // Every entry is written again, with the current checksum.
-        let features = identify(&self.files)?.features & !identity::Feature::LegacyChecksums.bit();
+        let old = identify(&self.files)?;
+        let features = old.features & !identity::Feature::LegacyChecksums.bit();
         let mut bytes = vec![0; identity::FILE_LEN];
         if features == 0 {
             return Ok(());
         }
         read_exact_at(file, &mut bytes, 0).map_err(Error::io("read", identity::NEW_NAME))?;
-        identity::mend::<V>(file, &with_features(&bytes, features))
+        identity::mend::<V>(file, &identity::extended(&bytes, features, old.dictionary.as_ref())?)
     }
 }
 
@@ -216,6 +216,8 @@ impl<V: Vfs> Loader<'_, V> {
         let mut batch = WriteBatch::new();
         // The old store may have used the space that is kept for the next snapshot, too.
         batch.urgent().push(group, Op::Vouch).push(group, op);
+        // Compressed entries are copied as they are stored.
+        batch.set_encoded();
         self.queued.set(self.queued.get() + bytes);
         self.new.write_timeout(batch, Duration::MAX).map(drop)
     }

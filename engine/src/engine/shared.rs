@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use seawall_format::envelope::Dictionary;
+
+use super::compression::Compressor;
 use crate::admission::Losses;
 use crate::background::Background;
 use crate::commit::CommitQueue;
@@ -34,6 +37,7 @@ pub(super) struct Shared<V: Vfs> {
     pub(super) suspect_chunks: Mutex<BTreeSet<Digest>>,
     pub(super) process: Process,
     pub(super) store_lock: Arc<StoreLock<V>>,
+    pub(super) compressor: Compressor,
 }
 
 impl<V: Vfs> Shared<V> {
@@ -44,6 +48,7 @@ impl<V: Vfs> Shared<V> {
         losses: Losses,
         (snapshots, suspect_chunks): (ChunkUse, BTreeSet<Digest>),
         locked: V::File,
+        dictionary: Option<Dictionary>,
     ) -> Result<Arc<Self>> {
         let (segments, audit_log) = (log.segments.clone(), log.audit_log.clone());
         let (snapshots, store_lock) = (Arc::new(Mutex::new(snapshots)), Arc::new(StoreLock::new(locked)));
@@ -61,6 +66,7 @@ impl<V: Vfs> Shared<V> {
             suspect_chunks: Mutex::new(suspect_chunks),
             process: Process::this(),
             store_lock,
+            compressor: Compressor::new(dictionary),
         };
         shared.background.note_snapshot_sizes();
         let started = shared.background.start().map_err(Error::io("start", "the background threads"));

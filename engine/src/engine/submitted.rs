@@ -5,7 +5,9 @@
 use std::sync::Arc;
 
 use super::Shared;
+use super::compression::Compressor;
 use crate::commit::{Frames, State};
+use crate::compression::UNDECODABLE;
 use crate::control::Group;
 use crate::error::{Error, Result};
 use crate::index::Location;
@@ -26,7 +28,7 @@ pub(super) fn check_bounds(group: GroupId, g: &Group, index: Index) -> Result<()
     Ok(())
 }
 
-/// The location of an entry.
+/// The location of an entry, which is in its stored form there.
 pub(super) enum Source<V: Vfs> {
     Memory(Entry),
     Disk(Arc<Readable<V>>, Location),
@@ -48,45 +50,74 @@ impl<V: Vfs> Source<V> {
         }
     }
 
-    /// Borrows the entry. If it is on disk, its payload is read into `ahead`.
+    /// Borrows the entry. Its payload may be in one of the buffers.
     #[inline]
-    pub(super) fn view<'a>(&'a self, ahead: &'a mut Ahead) -> Result<EntryView<'a>> {
-        match self {
-            Source::Memory(entry) => {
-                let Entry { id, leader, kind, data } = entry;
-                Ok(EntryView { id: *id, leader: *leader, kind: *kind, data })
-            }
-            Source::Disk(reader, location) => {
-                let (kind, data) = reader.read_ahead(location, ahead)?;
-                let (id, leader) = self.name();
-                Ok(EntryView { id, leader, kind, data })
-            }
+    pub(super) fn view<'a>(
+        &'a self,
+        compressor: &Compressor,
+        buffers: &'a mut Buffers,
+    ) -> Result<EntryView<'a>> {
+        let (kind, mut data) = match self {
+            Source::Memory(entry) => (entry.kind, &*entry.data),
+            Source::Disk(reader, location) => reader.read_ahead(location, &mut buffers.ahead)?,
+        };
+        if let Some(codec) = compressor.codec().filter(|codec| codec.marks(data)) {
+            data = codec.open(data, &mut buffers.decoded).ok_or_else(|| self.undecodable())?;
         }
+        let (id, leader) = self.name();
+        Ok(EntryView { id, leader, kind, data })
     }
 
     /// Like [`Source::read`], with read-ahead for sequential access.
     #[inline]
-    pub(super) fn take(&self, ahead: &mut Ahead) -> Result<Entry> {
-        let Source::Disk(reader, location) = self else { return self.read() };
-        let (kind, data) = reader.read_ahead(location, ahead)?;
-        let (id, leader) = self.name();
+    pub(super) fn take(&self, compressor: &Compressor, buffers: &mut Buffers) -> Result<Entry> {
+        let Source::Disk(..) = self else { return self.read(compressor) };
+        let EntryView { id, leader, kind, data } = self.view(compressor, buffers)?;
         Ok(Entry { id, leader, kind, data: data.into() })
     }
 
-    pub(super) fn read(&self) -> Result<Entry> {
-        match self {
-            Source::Memory(entry) => Ok(entry.clone()),
-            Source::Disk(reader, location) => reader.read(location),
-        }
+    /// Reads the entry, and decompresses it if necessary.
+    pub(super) fn read(&self, compressor: &Compressor) -> Result<Entry> {
+        let entry = match self {
+            Source::Memory(entry) => entry.clone(),
+            Source::Disk(reader, location) => reader.read(location)?,
+        };
+        let Some(codec) = compressor.codec() else { return Ok(entry) };
+        Ok(Entry { data: codec.decode(entry.data).ok_or_else(|| self.undecodable())?, ..entry })
+    }
+
+    #[cold]
+    fn undecodable(&self) -> Error {
+        let file = match self {
+            Source::Memory(_) => "the commit queue".into(),
+            Source::Disk(reader, _) => reader.path.clone(),
+        };
+        Error::Damaged { file, offset: 0, what: UNDECODABLE }
+    }
+}
+
+/// The buffers that a sequential reader reuses.
+pub(super) struct Buffers {
+    ahead: Ahead,
+    decoded: Vec<u8>,
+}
+
+impl Buffers {
+    #[inline]
+    pub(super) fn new<V: Vfs>(shared: &Shared<V>) -> Self {
+        Self { ahead: Ahead::for_application(&shared.segments.cache), decoded: Vec::new() }
     }
 }
 
 /// Reads the entry that `find` locates. Its segment may be recycled or rewritten between the lookup and the read, so
 /// corruption is reported only if a second lookup returns the same location.
-pub(super) fn read_found<V: Vfs>(find: impl Fn() -> Result<Source<V>>) -> Result<Entry> {
+pub(super) fn read_found<V: Vfs>(
+    compressor: &Compressor,
+    find: impl Fn() -> Result<Source<V>>,
+) -> Result<Entry> {
     let mut source = find()?;
     loop {
-        let read = source.read();
+        let read = source.read(compressor);
         let (Err(Error::Damaged { .. }), Source::Disk(reader, location)) = (&read, &source) else {
             return read;
         };
@@ -155,6 +186,10 @@ impl<V: Vfs> Present for EarlierRecords<'_, V> {
     }
 
     fn entry(&self, group: GroupId, index: Index) -> Result<Entry> {
-        read_found(|| Ok(self.known(group, index)))
+        read_found(&self.shared.compressor, || Ok(self.known(group, index)))
+    }
+
+    fn decode(&self, entry: Entry) -> Result<Entry> {
+        Source::<V>::Memory(entry).read(&self.shared.compressor)
     }
 }

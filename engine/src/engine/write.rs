@@ -18,7 +18,8 @@ impl<V: Vfs> Engine<V> {
     /// Submits a batch without waiting for an fsync. It is readable on return, and durable when the ticket reports it.
     ///
     /// A batch that is invalid, too large or over the in-flight limit ([`Error::Overloaded`]) is rejected as a whole. Only
-    /// a store's first [application record](WriteBatch::put_record) waits for the disk.
+    /// a store's first [application record](WriteBatch::put_record) waits for the disk, and the one batch that completes
+    /// the samples for [compression](crate::Builder::compression).
     pub fn write(&self, mut batch: WriteBatch) -> Result<Ticket<V>> {
         Ok(self.submit(&mut batch)?.ticket())
     }
@@ -62,10 +63,15 @@ impl<V: Vfs> Engine<V> {
         self.shared.queue.begin_flush()
     }
 
-    /// Queues a batch. Fails at once on the in-flight limit, leaving the batch untouched, but waits for disk space.
+    /// Queues a batch. Fails at once on the in-flight limit, leaving the batch intact, but waits for disk space.
     fn submit(&self, batch: &mut WriteBatch) -> Result<Accepted<'_, V>> {
         let Shared { queue, background, space, options, .. } = &*self.shared;
         admission::check_size(batch, space, options)?;
+        if self.shared.compressor.is_active() && !batch.is_encoded() {
+            self.encode(batch)?;
+            // An entry that starts with the marker grows.
+            admission::check_size(batch, space, options)?;
+        }
         if batch.weight().has_records && !self.is_feature_durable(Feature::ApplicationRecords) {
             self.enable_records_for(batch)?;
         }

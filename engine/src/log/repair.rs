@@ -13,6 +13,7 @@ use seawall_format::layout::Field;
 
 use super::Readable;
 use super::segments::{Segments, alone};
+use crate::compression::Codec;
 use crate::error::{Error, Result};
 use crate::evidence::AuditLog;
 use crate::footer;
@@ -37,6 +38,8 @@ const DOING: &str = "repairing a segment";
 pub(crate) struct Patch<'a> {
     pub group: GroupId,
     pub entry: &'a Entry,
+    /// The bytes to write: the entry's payload, or an envelope of it.
+    pub stored: Arc<[u8]>,
     pub at: EntryRef,
 }
 
@@ -62,6 +65,7 @@ impl<V: Vfs> Segments<V> {
         reader: &Readable<V>,
         location: &Location,
         entry: &'a Entry,
+        codec: Option<&Codec>,
         tables: &mut Tables,
     ) -> Result<Option<Patch<'a>>> {
         let name = *location.name();
@@ -69,19 +73,29 @@ impl<V: Vfs> Segments<V> {
         if (name.id, name.leader, name.kind) != (entry.id, entry.leader, Kind::of_entry(entry.kind)) {
             return Err(mismatch("an entry of another term, leader or kind is at this index"));
         }
-        match reader.read(location) {
-            Ok(present) if present == *entry => return Ok(None),
-            Ok(_) => return Err(Error::Conflict { group: name.group, id: entry.id }),
-            Err(Error::Damaged { .. }) => {}
+        let decode =
+            |stored: Entry| codec.map_or(Some(stored.data.clone()), |codec| codec.decode(stored.data));
+        match reader.read(location).map(decode) {
+            Ok(Some(present)) if present == entry.data => return Ok(None),
+            Ok(Some(_)) => return Err(Error::Conflict { group: name.group, id: entry.id }),
+            Ok(None) | Err(Error::Damaged { .. }) => {}
             Err(e) => return Err(e),
         }
         let at = self.place(reader, location, tables)?;
+        // An envelope has the checksum of the original bytes.
         let holds = reader.cached.checksums().verify(&name, reader.salt, &entry.data, at.crc)
             || V::planted(Bug::RepairUnchecked);
-        if at.len as usize != entry.data.len() || !holds {
+        let stored = match codec {
+            Some(codec) if holds && at.len as usize != entry.data.len() => {
+                let stored = codec.encode_to_len(&entry.data, at.len as usize);
+                stored.ok_or_else(|| mismatch("these bytes do not compress to the stored length"))?
+            }
+            _ => entry.data.clone(),
+        };
+        if at.len as usize != stored.len() || !holds {
             return Err(mismatch("these are not the bytes that were acknowledged"));
         }
-        Ok(Some(Patch { group: name.group, entry, at }))
+        Ok(Some(Patch { group: name.group, entry, stored, at }))
     }
 
     /// Where the bytes of an entry are. The whole table is verified first: a corrupt row may point at another entry, which
@@ -191,9 +205,9 @@ fn write_copy<V: Vfs>(
     let file = vfs.create(NEW_NAME).map_err(Error::space(DOING, NEW_NAME))?;
     copy::<V>(&reader.path, &*reader.file()?, &file).map_err(Error::space(DOING, &reader.path))?;
     let patch = || {
-        for Patch { entry, at, .. } in patches {
-            assert_eq!(entry.data.len(), at.len as usize, "a repair has the length of what was acknowledged");
-            write_all_at::<V>(&file, &entry.data, u64::from(at.offset))?;
+        for Patch { stored, at, .. } in patches {
+            assert_eq!(stored.len(), at.len as usize, "a repair has the length of what was acknowledged");
+            write_all_at::<V>(&file, stored, u64::from(at.offset))?;
         }
         if let Some(trailer) = &trailer {
             let end = file.len()? - TrailerBytes::LEN as u64;

@@ -64,6 +64,8 @@ pub(super) struct Reach {
     pub epoch: Epoch,
     /// The bits of the format features. Enabling one is acknowledged without a record in the log.
     pub features: u32,
+    /// Storing the compression dictionary writes no record either.
+    pub has_dictionary: bool,
     pub is_sound: bool,
     pub evidence: u64,
 }

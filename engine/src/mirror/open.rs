@@ -256,6 +256,7 @@ fn scan_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options)
         position,
         epoch: facts.epoch,
         features: found.features,
+        has_dictionary: found.dictionary.is_some(),
         is_sound,
         evidence: facts.evidence.newest(),
     };

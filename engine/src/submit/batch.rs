@@ -1,5 +1,7 @@
 //! [`WriteBatch`]: a list of operations, with a running total of their size for admission. `submit` validates them.
 
+use std::sync::Arc;
+
 use smallvec::SmallVec;
 
 use super::EncodedChange;
@@ -53,6 +55,8 @@ type Ops = [(GroupId, Op); 1];
 pub struct WriteBatch {
     pub(super) ops: SmallVec<Ops>,
     weight: Weight,
+    /// Whether the entries are in their stored form. Only a batch that the engine owns can have this set.
+    is_encoded: bool,
 }
 
 impl WriteBatch {
@@ -66,7 +70,7 @@ impl WriteBatch {
     /// An empty batch with capacity for the given number of operations.
     #[must_use]
     pub fn with_capacity(operations: usize) -> Self {
-        Self { ops: SmallVec::with_capacity(operations), weight: Weight::default() }
+        Self { ops: SmallVec::with_capacity(operations), ..Self::default() }
     }
 
     #[inline]
@@ -193,7 +197,7 @@ impl WriteBatch {
     fn of(ops: SmallVec<Ops>, is_urgent: bool) -> Self {
         let mut weight = Weight { is_urgent, ..Weight::default() };
         ops.iter().for_each(|(_, op)| weight.add(op));
-        Self { ops, weight }
+        Self { ops, weight, is_encoded: false }
     }
 
     /// Appends the operations of another batch.
@@ -221,6 +225,34 @@ impl WriteBatch {
     #[inline]
     pub(crate) fn ops(&self) -> &[(GroupId, Op)] {
         &self.ops
+    }
+
+    /// The payloads of the entries.
+    pub(crate) fn payloads(&self) -> impl Iterator<Item = &[u8]> {
+        self.ops
+            .iter()
+            .filter_map(|(_, op)| if let Op::Append(entry) = op { Some(&*entry.data) } else { None })
+    }
+
+    #[inline]
+    pub(crate) fn is_encoded(&self) -> bool {
+        self.is_encoded
+    }
+
+    /// Declares that the entries are in their stored form already.
+    pub(crate) fn set_encoded(&mut self) -> &mut Self {
+        self.is_encoded = true;
+        self
+    }
+
+    /// Lets `encode` replace the payloads of the entries with their stored form, and weighs the batch again.
+    pub(crate) fn encode(&mut self, encode: impl FnOnce(&mut dyn Iterator<Item = &mut Arc<[u8]>>)) {
+        let ops = self.ops.iter_mut();
+        encode(
+            &mut ops
+                .filter_map(|(_, op)| if let Op::Append(entry) = op { Some(&mut entry.data) } else { None }),
+        );
+        *self = Self { is_encoded: true, ..Self::of(std::mem::take(&mut self.ops), self.weight.is_urgent) };
     }
 
     /// The size of the largest payload and its kind, for error messages.

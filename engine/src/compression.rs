@@ -1,0 +1,24 @@
+//! Compression of entries. Each entry is compressed on its own, with one dictionary for the whole store.
+//!
+//! An entry is encoded before it enters the commit queue, and decoded after its checksum has been verified. Everything in
+//! between (frames, recovery, segment rewrite, mirrors and backups) handles the stored bytes like any other payload. This
+//! module does no I/O.
+
+mod codec;
+mod policy;
+mod training;
+
+pub(crate) use codec::{Codec, UNDECODABLE};
+pub(crate) use policy::is_worth_compressing;
+pub(crate) use training::{Samples, train};
+
+/// How new entries are compressed: see [`Builder::compression`](crate::Builder::compression).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Compression {
+    /// Entries are stored as they are.
+    #[default]
+    None,
+    /// Each entry is compressed with zstd, using a dictionary that the store trains on its first compressible entries.
+    Zstd,
+}

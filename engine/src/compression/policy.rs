@@ -1,0 +1,40 @@
+//! Decides which entries are worth compressing. It affects only speed and size.
+
+use seawall_format::envelope::MAX_COMPRESSED_ENTRY;
+
+/// A shorter entry cannot save much more than the envelope costs.
+const MIN_ENTRY: usize = 64;
+/// The test for random data reads this many windows of `WINDOW` bytes, spread evenly over the entry.
+const WINDOWS: usize = 4;
+const WINDOW: usize = 16;
+/// 64 random bytes have 57 distinct values on average, and fewer than 49 once in several thousand tries. Text has about 30.
+const RANDOM_DISTINCT: usize = 49;
+
+/// Whether to try to compress an entry. Encrypted or already compressed data is recognized from a sample of 64 bytes.
+#[inline]
+pub(crate) fn is_worth_compressing(entry: &[u8]) -> bool {
+    if !(MIN_ENTRY..=MAX_COMPRESSED_ENTRY).contains(&entry.len()) {
+        return false;
+    }
+    let mut seen = [0_u8; 256];
+    for part in entry.chunks_exact(entry.len() / WINDOWS) {
+        part[part.len() - WINDOW..].iter().for_each(|byte| seen[usize::from(*byte)] = 1);
+    }
+    usize::from(seen.iter().sum::<u8>()) < RANDOM_DISTINCT
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_compressed_and_random_or_short_entries_are_not() {
+        let text = b"{\"operation\":\"order.update\",\"sequence\":1000001},".repeat(100);
+        let mut random = vec![0; text.len()];
+        blake3::Hasher::new().finalize_xof().fill(&mut random);
+        for len in [0, 63, 64, 65, 67, 1024, text.len()] {
+            assert_eq!(is_worth_compressing(&text[..len]), len >= MIN_ENTRY, "{len} bytes");
+            assert!(!is_worth_compressing(&random[..len]), "{len} bytes");
+        }
+    }
+}
