@@ -45,6 +45,28 @@ fn golden_store_with_records() -> MemVfs {
     vfs
 }
 
+/// Entries that were sampled, compressed and escaped.
+fn entries_of_compressed_store(marker: &[u8]) -> Vec<Entry> {
+    let order =
+        |n: u64| format!("{{\"order\":{},\"status\":\"shipped\",\"city\":\"Lisbon\"}},", n * n).repeat(4);
+    let orders = (1..=30).map(|index| Entry::command(index, 1, order(index).into_bytes()));
+    orders.chain([Entry::command(31, 1, [marker, b" is not an envelope"].concat())]).collect()
+}
+
+fn golden_store_with_compression() -> MemVfs {
+    let vfs = created(*b"golden-store-zip");
+    let builder = Engine::builder().options(options()).compression(seawall::Compression::Zstd);
+    let (engine, _) = builder.open_in(vfs.clone()).unwrap();
+    engine.create_group(GroupId(1)).unwrap();
+    entries_of_compressed_store(&[])[..30]
+        .chunks(5)
+        .for_each(|batch| engine.append(GroupId(1), batch).unwrap());
+    let dictionary = identity::dictionary(&vfs.read(identity::NAME).unwrap()).unwrap();
+    engine.append(GroupId(1), &entries_of_compressed_store(&dictionary.marker())[30..]).unwrap();
+    engine.close().unwrap();
+    vfs
+}
+
 /// Every kind of record, two groups, a snapshot, an unclean and a clean end.
 fn golden_store() -> MemVfs {
     let vfs = created(*b"golden-store-one");
@@ -153,6 +175,21 @@ fn the_golden_records_read_back() {
     assert_eq!(store.group_records(GroupId(1), "").unwrap(), expected);
     assert_eq!(store.group(GroupId(1)).unwrap().vote, Some(Vote::new(2, 77, *b"node four")));
     assert_eq!(store.record(GroupId(1 << 40), [0, 255]).unwrap(), Some(vec![0xab; 200]));
+    assert_eq!(store.verify().unwrap().damage, []);
+}
+
+/// The bytes depend on the version of zstd, so they are written once and then only read.
+#[test]
+fn the_golden_compressed_entries_read_back() {
+    let dir = golden_dir().with_file_name("golden-compressed");
+    if blessing() && !dir.exists() {
+        check_written(&golden_store_with_compression(), &dir);
+    }
+    let store = open_golden(&dir);
+    assert_eq!(store.features(), [seawall::Feature::CompressedEntries]);
+    let marker = &std::fs::read(dir.join(identity::NAME)).unwrap()[76..84];
+    let entries = store.read(GroupId(1), Index(1)..Index(32), u64::MAX).unwrap();
+    assert_eq!(entries, entries_of_compressed_store(marker));
     assert_eq!(store.verify().unwrap().damage, []);
 }
 
