@@ -6,6 +6,7 @@ use seawall_format::envelope::Dictionary;
 
 use crate::error::{Error, Result};
 use crate::identity::{self, Feature};
+use crate::planted::failpoint;
 use crate::sync::{Mutex, MutexGuard, lock};
 use crate::vfs::{File, Vfs};
 
@@ -48,6 +49,7 @@ impl<V: Vfs> StoreLock<V> {
         let old = lock(&self.file).clone().ok_or(Error::Closed)?;
         let new = identity::replace(vfs, &*old, feature, dictionary)?;
         *lock(&self.file) = Some(new.into());
+        failpoint!(DictionaryNameNotSynced if dictionary.is_some(), return Ok(()));
         identity::sync_name(vfs)
     }
 

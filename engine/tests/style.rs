@@ -70,7 +70,7 @@ const LAYERS: &[(&str, &str)] = &[
          snapshot sync vfs",
     ),
     // The write path, from the bottom up.
-    ("store_lock", "error identity sync vfs"),
+    ("store_lock", "error identity planted sync vfs"),
     ("admission", "error log options planted report submit vfs"),
     ("commit", "admission error log options planted store_lock submit sync vfs"),
     ("background", "admission commit error evidence highwater log options planted snapshot status sync vfs"),

@@ -5,6 +5,7 @@ I own which copy counts and what to say if none does.
 
 from collections import namedtuple
 
+import envelopes
 from coding import END, crc, fields, u32
 
 LENGTH = 8192
@@ -16,7 +17,7 @@ VERSION = 1
 SMALLEST, LARGEST = 16 << 10, 1 << 30
 
 # What never changes about a store.
-Shape = namedtuple("Shape", "unit size cluster node store halvings legacy", defaults=[0, False])
+Shape = namedtuple("Shape", "unit size cluster node store halvings legacy dictionary", defaults=[0, False, None])
 MAGIC, LEGACY_MAGIC = b"SEAWALL\x01", b"SEAWALL\0"
 EXACT_PAYLOADS, LEGACY_CHECKSUMS, APPLICATION_RECORDS = 1, 2, 4
 
@@ -31,12 +32,12 @@ def identity_copy(copy):
     if u32(copy, 8) != VERSION or not known:
         return NEWER
     _, _, _, _, _, refuse, unit, size, halvings, cluster, node, store, _ = IDENTITY.unpack_from(copy)
-    if refuse & ~(EXACT_PAYLOADS | LEGACY_CHECKSUMS | APPLICATION_RECORDS):
+    if refuse & ~(EXACT_PAYLOADS | LEGACY_CHECKSUMS | APPLICATION_RECORDS | envelopes.COMPRESSED_ENTRIES):
         return FEATURES
     if unit not in (512, 4096) or size % 4096 or size > LARGEST or size >> halvings < SMALLEST:
         return DAMAGED
     legacy = copy[:8] == LEGACY_MAGIC or bool(refuse & LEGACY_CHECKSUMS)
-    return Shape(unit, size, cluster, node, store, halvings, legacy)
+    return Shape(unit, size, cluster, node, store, halvings, legacy, envelopes.dictionary(copy))
 
 
 def _verifies(copy):

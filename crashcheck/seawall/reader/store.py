@@ -6,6 +6,7 @@ whole frame, where entries are, what is lost and what redundancy made good. I ch
 
 from collections import namedtuple
 
+import envelopes
 import evidence
 import files
 import segments
@@ -400,7 +401,7 @@ class Look:
         if not _holds(segment, group, index, entry.name, entry.place):
             return None
         offset, length, _ = entry.place
-        return segment.data[offset : offset + length]
+        return envelopes.original(segment.data[offset : offset + length], self.shape.dictionary)
 
 
 def chunk_path(hash_):

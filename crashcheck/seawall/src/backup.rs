@@ -14,7 +14,7 @@ mod life;
 pub mod live;
 mod pins;
 
-pub(crate) use copies::restores;
+pub(crate) use copies::{restores, restores_for};
 use life::{Judged, OPERATIONS};
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];

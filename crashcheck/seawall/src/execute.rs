@@ -5,6 +5,7 @@
 //! it durable. After every step, the whole readable state is compared with the model.
 
 mod backup;
+mod compression;
 mod corruption;
 mod faults;
 mod growth;
@@ -310,6 +311,7 @@ impl App {
             Kind::Map => self.map(step.salt),
             Kind::Backup => self.back_up(step.salt),
             Kind::Record => self.change_records(step),
+            Kind::Compress => self.compress(step.salt),
             Kind::Rot => self.rot(step.salt),
             Kind::Maintain => self.maintain(step.salt),
             Kind::Scatter => self.scatter(step.salt),

@@ -222,6 +222,12 @@ impl Plan {
         if random.below(8) == 0 {
             steps.insert(random.index(steps.len()), Step::new(Kind::Map, random.salt()));
         }
+        // One store in eight gets compressed entries, each time followed by a step that they must survive.
+        for _ in 0..random.below(16).saturating_sub(13) {
+            let at = random.index(steps.len() + 1);
+            let after = *random.pick(&[Kind::Overwrite, Kind::CompactExternal, Kind::Scatter]);
+            steps.splice(at..at, [Kind::Compress, after].map(|kind| Step::new(kind, random.salt())));
+        }
         Sequence { from_nothing, unit, ..Sequence::of(steps) }
     }
 }

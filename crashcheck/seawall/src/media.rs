@@ -71,6 +71,12 @@ impl Known {
         Self { ancestry: WITH_RECORDS, ..Self::after("with records", WITH_RECORDS) }
     }
 
+    /// A store that was left open, with compressed entries in a sealed segment and in the newest one.
+    pub fn compressed() -> Self {
+        const COMPRESSED: &str = "append.0,compress.1,vote.0,reopen.0,compress.2,compress.1,append.1";
+        Self { ancestry: COMPRESSED, ..Self::after("compressed", COMPRESSED) }
+    }
+
     fn after(name: &'static str, steps: &str) -> Self {
         let steps = step::parse(steps).expect("the steps are well-formed");
         let run = execute(&Sequence::of(steps));

@@ -72,6 +72,16 @@ const SHRINK_OR_MAP: &str = "map.6 grow.1,shrink.0 grow.3,shrink.0 grow.3,grow.3
 /// Sequences with application records.
 const RECORDS: &str = "record.0 record.8 record.2,append.0,reopen.0 record.2,close.0";
 const OF_RECORDS: &[Bug] = &[Bug::CarryForgetsRecords, Bug::RefusedRecordKept, Bug::RecordWithoutFeature];
+/// Sequences with compressed entries.
+const COMPRESSION: &str = "compress.0 compress.0,reopen.0,compress.98 compress.1,rot.146,maintain.0 \
+                           compress.64 compress.196,compress.0 compress.212,compress.0";
+const OF_COMPRESSION: &[Bug] = &[
+    Bug::DictionaryNameNotSynced,
+    Bug::DictionaryTrusted,
+    Bug::DictionaryNotRestored,
+    Bug::MarkerNotEscaped,
+    Bug::RepairNotCompressed,
+];
 /// Sequences to explore with torn writes.
 const TORN: &str = "reopen.0 rotate.0";
 
@@ -243,6 +253,9 @@ impl BugSearch {
             }
             Fault::Bug(bug) if bug.name().starts_with("Shrunk") || bug.name().starts_with("Mapped") => {
                 return self.all(SHRINK_OR_MAP.split(' ').map(parsed), 0);
+            }
+            Fault::Bug(bug) if OF_COMPRESSION.contains(&bug) => {
+                return self.all(COMPRESSION.split(' ').map(parsed), 0);
             }
             Fault::Believed => return self.misread(),
             Fault::Bug(bug) if bug.name().starts_with("Mirror") => {

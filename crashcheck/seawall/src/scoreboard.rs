@@ -24,6 +24,7 @@ use crashcheck_core::explore::Sink;
 mod backups;
 mod beside;
 mod bytes;
+mod compression;
 mod links;
 mod matrix;
 mod records;
@@ -150,6 +151,8 @@ pub const ROWS: &[(&str, Make)] = &[
     ("mapped reads", mapped_reads),
     ("application records", records::crashes),
     ("corrupt application records", records::corruption),
+    ("compressed entries", compression::crashes),
+    ("corrupt compressed entries", compression::corruption),
     ("torn, rotten, maybe", matrix::matrix),
     ("two directories", two_directories),
     ("read wrong once", misreads),

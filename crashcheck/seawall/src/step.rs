@@ -11,7 +11,10 @@ use seawall::{Digest, Entry, EntryKind, GroupId, Index, LeaderTag, LogId, Term, 
 use super::list;
 use super::oracle::{Act, Group, Snapshot, State, What};
 
+mod compression;
 mod records;
+
+pub(crate) use compression::TEXT_BATCH_BYTES;
 
 table! {
     /// What a step does.
@@ -81,6 +84,8 @@ table! {
         Map = ("map", 0),
         /// Returns to the shortest segments. With a salt of 64 or more, on a nearly full disk or while a call fails.
         Shrink = ("shrink", 0),
+        /// Turns compression on and appends compressible entries. With a salt of 112 or more, on a full disk or while a call fails.
+        Compress = ("compress", 0),
         /// An fsync fails in one of four ways. The application keeps writing and then reopens the store.
         FailSync = ("fail-sync", 4),
         /// A write is interrupted.

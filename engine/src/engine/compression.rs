@@ -12,6 +12,7 @@ use super::{Engine, Shared};
 use crate::compression::{Codec, Compression, Samples, is_worth_compressing, train};
 use crate::error::{Error, Result};
 use crate::identity::Feature;
+use crate::planted::failpoint;
 use crate::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
 use crate::vfs::Vfs;
@@ -89,6 +90,7 @@ impl<V: Vfs> Engine<V> {
     pub(super) fn encode(&self, batch: &mut WriteBatch) -> Result<()> {
         let compressor = &self.shared.compressor;
         let is_on = compressor.is_on.load(Ordering::Relaxed);
+        failpoint!(MarkerNotEscaped if !is_on, return Ok(()));
         if is_on && !compressor.is_durable() {
             self.sample(batch)?;
         }
@@ -124,6 +126,7 @@ impl<V: Vfs> Engine<V> {
         let Shared { queue, store_lock, segments, compressor, .. } = &*self.shared;
         let _metadata = store_lock.guard_metadata();
         queue.check_writable()?;
+        failpoint!(DictionaryTrusted if compressor.codec().is_some(), compressor.is_durable.store(true, Ordering::Release));
         if !compressor.is_durable() {
             store_lock.add_dictionary(&segments.vfs, dictionary).inspect_err(|e| queue.poison_on(e))?;
             self.note_durable(Feature::CompressedEntries);

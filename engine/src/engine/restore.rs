@@ -117,7 +117,8 @@ impl Backup {
             return Ok(());
         }
         read_exact_at(file, &mut bytes, 0).map_err(Error::io("read", identity::NEW_NAME))?;
-        identity::mend::<V>(file, &identity::extended(&bytes, features, old.dictionary.as_ref())?)
+        let dictionary = old.dictionary.filter(|_| !V::planted(Bug::DictionaryNotRestored));
+        identity::mend::<V>(file, &identity::extended(&bytes, features, dictionary.as_ref())?)
     }
 }
 

@@ -86,6 +86,9 @@ impl<V: Vfs> Segments<V> {
         let holds = reader.cached.checksums().verify(&name, reader.salt, &entry.data, at.crc)
             || V::planted(Bug::RepairUnchecked);
         let stored = match codec {
+            Some(_) if V::planted(Bug::RepairNotCompressed) => {
+                entry.data.iter().copied().take(at.len as usize).collect()
+            }
             Some(codec) if holds && at.len as usize != entry.data.len() => {
                 let stored = codec.encode_to_len(&entry.data, at.len as usize);
                 stored.ok_or_else(|| mismatch("these bytes do not compress to the stored length"))?

@@ -28,9 +28,14 @@ fn write(backup: &Backup, disk: &MemVfs, purpose: Purpose) -> seawall::Result<Po
 
 /// Writes a backup and checks that it holds `state`.
 pub(crate) fn restores(backup: &Backup, state: &State) -> Judged {
+    restores_for(Purpose::Original, backup, state)
+}
+
+/// Like [`restores`], for any purpose.
+pub(crate) fn restores_for(purpose: Purpose, backup: &Backup, state: &State) -> Judged {
     let disk = MemVfs::new();
-    must("write", write(backup, &disk, Purpose::Original))?;
-    judge(disk.image(), Purpose::Original, state, true)
+    must("write", write(backup, &disk, purpose))?;
+    judge(disk.image(), purpose, state, true)
 }
 
 /// Returns the part of a state that a replacement node keeps.

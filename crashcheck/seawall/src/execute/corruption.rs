@@ -11,6 +11,7 @@ use seawall::vfs::mem::{Call, Fault, Image, MemVfs};
 use seawall::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Lost, SnapshotOwner, Vote};
 
+use super::compression::stored_form;
 use super::faults::{EIO, FULL_DISK_RESTARTS, leave_free};
 use super::{App, CHUNK, open};
 use crate::inject::FaultyVfs;
@@ -97,6 +98,7 @@ impl Corruption {
         let group = &state.groups[&GROUPS[1]];
         let place = |payload: &[u8]| {
             let bytes = mem.image().files[name].to_bytes();
+            let payload = stored_form(&mem.image(), &bytes, payload);
             bytes.windows(payload.len()).position(|part| part == payload).map(|at| at as u64)
         };
         let mut places: Vec<u64> = match self {
@@ -124,7 +126,10 @@ impl Corruption {
 /// Returns whether the newest segment holds an entry of the target group that has no duplicate.
 fn ends_without_twin(image: &Image, state: &State) -> bool {
     let bytes = image.files[Last(".seg").of(image).expect("a store has a segment")].to_bytes();
-    let copies = |entry: &Entry| bytes.windows(entry.data.len()).filter(|part| **part == *entry.data).count();
+    let copies = |entry: &Entry| {
+        let stored = stored_form(image, &bytes, &entry.data);
+        bytes.windows(stored.len()).filter(|part| *part == stored).count()
+    };
     state.groups[&GROUPS[1]].entries.values().any(|entry| copies(entry) == 1)
 }
 

@@ -9,8 +9,8 @@ use super::App;
 use super::faults::{EIO, leave_free};
 use crate::step::{GROUPS, Step};
 
-const SYNCS: &[CallKind] = &[CallKind::SyncData, CallKind::SyncAll, CallKind::SyncDir];
-const CHANGING: &[CallKind] = &[
+pub(super) const SYNCS: &[CallKind] = &[CallKind::SyncData, CallKind::SyncAll, CallKind::SyncDir];
+pub(super) const CHANGING: &[CallKind] = &[
     CallKind::Remove,
     CallKind::Create,
     CallKind::Write,

@@ -70,6 +70,7 @@ impl Bases {
             images.push(execute(&Sequence::of(steps.into())).image);
         }
         images.push(Known::with_records().image);
+        images.push(Known::compressed().image);
         for image in [images[0].clone(), images[2].clone(), images[PLAIN].clone()] {
             interrupted(&image, &mut images);
         }

@@ -27,12 +27,16 @@ pub(super) fn crashes(row: &mut Row, size: Size, piece: &Piece) {
 }
 
 pub(super) fn corruption(row: &mut Row, size: Size, piece: &Piece) {
+    corrupt(row, size, piece, "application records", &Known::with_records());
+}
+
+/// Corrupts bits, sectors and files of a store that has the described contents.
+pub(super) fn corrupt(row: &mut Row, size: Size, piece: &Piece, contents: &str, known: &Known) {
     let (stride, longest) = size.pick((61, 1), (1, 16));
     row.what = format!(
-        "in a store with application records, 1 bit in {stride} flipped; sectors zeroed, filled with ones, stale, or \
+        "in a store with {contents}, 1 bit in {stride} flipped; sectors zeroed, filled with ones, stale, or \
          misdirected in runs of 1 to {longest}; whole files damaged"
     );
-    let known = Known::with_records();
     let image = &known.image;
     let pages =
         image.files.iter().flat_map(|(name, file)| file.pages.from(0).map(move |(page, _)| (name, page)));
@@ -40,8 +44,7 @@ pub(super) fn corruption(row: &mut Row, size: Size, piece: &Piece) {
     let flips = bits
         .step_by(stride)
         .map(|(name, bit)| (format!("bit {bit} of {name}"), media::flip(image, name, bit)));
-    let files =
-        media::damaged_files(&known).into_iter().map(|damage| (damage.what.clone(), damage.on(image)));
-    let all = flips.chain(files).chain(media::damaged_sectors(&known, longest));
+    let files = media::damaged_files(known).into_iter().map(|damage| (damage.what.clone(), damage.on(image)));
+    let all = flips.chain(files).chain(media::damaged_sectors(known, longest));
     row.run(piece, all, |_, (what, image)| known.probe(image).tally(&what));
 }

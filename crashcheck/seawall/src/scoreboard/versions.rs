@@ -41,8 +41,8 @@ pub(super) fn versions(row: &mut Row, size: Size, piece: &Piece) {
         let image = execute(&sequence).image;
         let mut tally = Tally::of(COUNTED);
         for newer in ALL {
-            // The lowest three are in use.
-            let bit = 8 << (number % 29);
+            // The lowest four are in use.
+            let bit = 16 << (number % 28);
             let told = |text| format!("sequence {number}, {newer:?}, bit {bit:#x}: {text}");
             tally.add(case(match quiet_result(|| judge(&image, newer, bit)) {
                 Ok(judged) => judged.map_err(|text| ("silent", told(text))),
