@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::FileName;
 use serde::Serialize;
 
@@ -36,7 +37,6 @@ mod history;
 mod records;
 
 pub use history::{Membership, MembershipSource};
-use records::Records;
 
 /// Whether a record is known to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -539,4 +539,17 @@ fn verify_segment<V: Vfs>(
         damage(u64::from(footer.trailer.footer)..fact.len, what);
     }
     Ok(())
+}
+
+/// An iterator over every record of a store, segment by segment.
+pub struct Records<V: Vfs> {
+    vfs: V,
+    shape: Shape,
+    checksums: Checksums,
+    codec: Option<Arc<Codec>>,
+    /// The remaining segments, in reverse order.
+    segments: Vec<SegmentId>,
+    ready: Vec<DumpRecord>,
+    mark: Position,
+    last: Position,
 }

@@ -1,11 +1,6 @@
 //! Lists every record in a store's segments, live or not, with entries in their original form.
 
-use std::sync::Arc;
-
-use seawall_format::legacy::Checksums;
-
-use super::{DumpRecord, Proof, application, current_codec, is_moving, scan_until_stable};
-use crate::compression::Codec;
+use super::{DumpRecord, Proof, Records, application, current_codec, is_moving, scan_until_stable};
 use crate::error::{Error, Result};
 use crate::facts;
 use crate::frame::Frame;
@@ -13,21 +8,8 @@ use crate::identity::Identified;
 use crate::record::Kind;
 use crate::scan::{Scan, Window, corrupt_payloads, places, records};
 use crate::segment::{Header, file_name};
-use crate::types::{Position, SegmentId, Shape};
+use crate::types::{Position, SegmentId};
 use crate::vfs::{Access, File, Vfs};
-
-/// An iterator over every record of a store, segment by segment.
-pub struct Records<V: Vfs> {
-    vfs: V,
-    shape: Shape,
-    checksums: Checksums,
-    codec: Option<Arc<Codec>>,
-    /// The remaining segments, in reverse order.
-    segments: Vec<SegmentId>,
-    ready: Vec<DumpRecord>,
-    mark: Position,
-    last: Position,
-}
 
 /// The records of one segment.
 struct Found {
