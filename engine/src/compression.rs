@@ -4,10 +4,14 @@
 //! between (frames, recovery, segment rewrite, mirrors and backups) handles the stored bytes like any other payload. This
 //! module does no I/O.
 
+mod assistant;
+mod batch;
 mod codec;
 mod policy;
 mod training;
 
+pub(crate) use assistant::Assistant;
+pub(crate) use batch::encode;
 pub(crate) use codec::{Codec, UNDECODABLE};
 pub(crate) use policy::is_worth_compressing;
 pub(crate) use training::{Samples, train};

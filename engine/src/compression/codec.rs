@@ -7,7 +7,6 @@ use std::sync::Arc;
 use seawall_format::envelope::{self, Dictionary, MAX_COMPRESSED_ENTRY, Method, OVERHEAD};
 use zstd::zstd_safe::{self, CCtx, CParameter, DCtx, DDict};
 
-use super::is_worth_compressing;
 use crate::sync::{Mutex, lock};
 
 /// What `Error::Damaged` reports for an envelope that passes its checksum but cannot be decoded.
@@ -83,35 +82,18 @@ impl Codec {
         self.dictionary.marks(payload)
     }
 
-    /// Replaces entries with their stored form. An entry is compressed only if that makes it shorter.
-    pub(crate) fn encode<'a>(&self, entries: impl Iterator<Item = &'a mut Arc<[u8]>>, compresses: bool) {
-        let mut encoder = None;
-        for entry in entries {
-            if compresses && is_worth_compressing(entry) {
-                if encoder.is_none() {
-                    let idle = lock(&self.encoders).pop();
-                    encoder = idle.or_else(|| Encoder::new(&self.dictionary, LEVEL));
-                }
-                if let Some(encoder) = &mut encoder
-                    && let Some(len) = encoder.compress(entry).filter(|len| *len < entry.len())
-                {
-                    *entry = encoder.wrap(&self.dictionary, entry, len);
-                    continue;
-                }
-            }
-            if self.marks(entry) {
-                *entry = self.escape(entry);
-            }
-        }
-        if let Some(mut encoder) = encoder {
-            if encoder.frame.capacity() > MAX_IDLE_BUFFER {
-                (encoder.frame, encoder.envelope) = Default::default();
-            }
-            put_back(&self.encoders, encoder);
-        }
+    pub(super) fn session(&self) -> Session<'_> {
+        Session { codec: self, encoder: None }
     }
 
     /// Wraps an entry that would otherwise be mistaken for an envelope.
+    #[inline]
+    pub(super) fn escape_if_marked(&self, entry: &mut Arc<[u8]>) {
+        if self.marks(entry) {
+            *entry = self.escape(entry);
+        }
+    }
+
     #[cold]
     fn escape(&self, entry: &[u8]) -> Arc<[u8]> {
         let mut envelope = Vec::new();
@@ -158,6 +140,36 @@ impl Codec {
     }
 }
 
+/// Compresses entries with one context, which it takes from the pool on first use and returns when it is dropped.
+pub(super) struct Session<'a> {
+    codec: &'a Codec,
+    encoder: Option<Encoder>,
+}
+
+impl Session<'_> {
+    /// The envelope of an entry, if it is shorter than the entry.
+    pub(super) fn compress(&mut self, entry: &[u8]) -> Option<Arc<[u8]>> {
+        let Codec { dictionary, encoders, .. } = self.codec;
+        if self.encoder.is_none() {
+            let idle = lock(encoders).pop();
+            self.encoder = idle.or_else(|| Encoder::new(dictionary, LEVEL));
+        }
+        let encoder = self.encoder.as_mut()?;
+        let len = encoder.compress(entry).filter(|len| *len < entry.len())?;
+        Some(encoder.wrap(dictionary, entry, len))
+    }
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        let Some(mut encoder) = self.encoder.take() else { return };
+        if encoder.frame.capacity() > MAX_IDLE_BUFFER {
+            (encoder.frame, encoder.envelope) = Default::default();
+        }
+        put_back(&self.codec.encoders, encoder);
+    }
+}
+
 impl Decoder {
     fn decompress(&mut self, dictionary: &DDict<'_>, body: &[u8], out: &mut Vec<u8>) -> Option<()> {
         self.frame.clear();
@@ -195,8 +207,7 @@ mod tests {
     #[test]
     fn an_entry_can_be_encoded_to_any_length_that_some_level_reaches() {
         let (codec, text) = (codec(), text());
-        let mut stored: Arc<[u8]> = text[..].into();
-        codec.encode([&mut stored].into_iter(), true);
+        let stored = codec.session().compress(&text).unwrap();
         assert_eq!(codec.encode_to_len(&text, stored.len()), Some(stored.clone()));
         for len in [stored.len() - 20, stored.len() + 20] {
             let envelope = codec.encode_to_len(&text, len).unwrap();
@@ -211,8 +222,7 @@ mod tests {
     #[test]
     fn a_changed_or_truncated_envelope_is_never_decoded() {
         let codec = codec();
-        let mut stored: Arc<[u8]> = text().into();
-        codec.encode([&mut stored].into_iter(), true);
+        let stored = codec.session().compress(&text()).unwrap();
         for at in envelope::MARKER_LEN..stored.len() {
             let mut changed = stored.to_vec();
             changed[at] ^= 0x10;

@@ -1,4 +1,4 @@
-//! Decides which entries are worth compressing. It affects only speed and size.
+//! Decides which entries are worth compressing, and which batches are worth a second thread. It affects only speed and size.
 
 use seawall_format::envelope::MAX_COMPRESSED_ENTRY;
 
@@ -9,6 +9,13 @@ const WINDOWS: usize = 4;
 const WINDOW: usize = 16;
 /// 64 random bytes have 57 distinct values on average, and fewer than 49 once in several thousand tries. Text has about 30.
 const RANDOM_DISTINCT: usize = 49;
+/// Compressing this much takes several times as long as waking a thread.
+const MIN_SHARED_BYTES: usize = 32 << 10;
+
+/// Whether to share the compression of a batch with the assistant thread.
+pub(super) fn is_worth_sharing(entries: usize, bytes: usize) -> bool {
+    entries > 1 && bytes >= MIN_SHARED_BYTES
+}
 
 /// Whether to try to compress an entry. Encrypted or already compressed data is recognized from a sample of 64 bytes.
 #[inline]

@@ -3,15 +3,16 @@
 //! The dictionary is stored in both copies of the identity file, and never changes. No envelope is queued until this
 //! handle has made that file durable. Until then, entries are sampled and written as they are.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use seawall_format::envelope::Dictionary;
 
 use super::{Engine, Shared};
-use crate::compression::{Codec, Compression, Samples, is_worth_compressing, train};
+use crate::compression::{self, Assistant, Codec, Compression, Samples, is_worth_compressing, train};
 use crate::error::{Error, Result};
 use crate::identity::Feature;
+use crate::options::Driver;
 use crate::planted::failpoint;
 use crate::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
@@ -22,7 +23,9 @@ use crate::vfs::Vfs;
 pub(super) struct Compressor {
     is_on: AtomicBool,
     /// Set if the identity file has a dictionary.
-    codec: OnceLock<Codec>,
+    codec: OnceLock<Arc<Codec>>,
+    /// Started for the first large batch. `None` if that failed.
+    assistant: OnceLock<Option<Assistant>>,
     /// Whether the dictionary is known to be durable. After a failed directory sync, an open can see one that a power loss
     /// would still undo.
     is_durable: AtomicBool,
@@ -33,14 +36,14 @@ pub(super) struct Compressor {
 
 impl Compressor {
     pub(super) fn new(dictionary: Option<Dictionary>) -> Self {
-        let codec = dictionary.map(Codec::new).map_or_else(OnceLock::new, OnceLock::from);
+        let codec = dictionary.map(Codec::new).map(Arc::new).map_or_else(OnceLock::new, OnceLock::from);
         Self { codec, ..Self::default() }
     }
 
     /// What decodes stored entries. Call this after the entry has been found, as the store may get a dictionary at any time.
     #[inline]
     pub(super) fn codec(&self) -> Option<&Codec> {
-        self.codec.get()
+        self.codec.get().map(|codec| &**codec)
     }
 
     /// Whether the stored form of an entry can differ from the entry.
@@ -94,11 +97,16 @@ impl<V: Vfs> Engine<V> {
         if is_on && !compressor.is_durable() {
             self.sample(batch)?;
         }
-        let Some(codec) = compressor.codec() else { return Ok(()) };
+        let Some(codec) = compressor.codec.get() else { return Ok(()) };
         if !compressor.is_durable() && batch.payloads().any(|entry| codec.marks(entry)) {
             self.store_dictionary(codec.dictionary())?;
         }
-        batch.encode(|entries| codec.encode(entries, is_on && compressor.is_durable()));
+        let start = || Assistant::start(codec.clone());
+        let has_threads = self.shared.options.driver == Driver::Threads;
+        let assistant = || has_threads.then(|| compressor.assistant.get_or_init(start))?.as_ref();
+        batch.encode(|entries| {
+            compression::encode(codec, entries, is_on && compressor.is_durable(), assistant)
+        });
         Ok(())
     }
 
@@ -130,7 +138,7 @@ impl<V: Vfs> Engine<V> {
         if !compressor.is_durable() {
             store_lock.add_dictionary(&segments.vfs, dictionary).inspect_err(|e| queue.poison_on(e))?;
             self.note_durable(Feature::CompressedEntries);
-            compressor.codec.get_or_init(|| Codec::new(dictionary.clone()));
+            compressor.codec.get_or_init(|| Codec::new(dictionary.clone()).into());
             compressor.is_durable.store(true, Ordering::Release);
             *lock(&compressor.samples) = Samples::default();
         }

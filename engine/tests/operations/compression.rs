@@ -299,13 +299,13 @@ fn concurrent_writers_agree_on_one_dictionary() {
     let (vfs, engine) = store_of(1, 256 << 10);
     drop(engine);
     let (engine, _) = Engine::builder().compression(Compression::Zstd).open_in(vfs.clone()).unwrap();
-    let (groups, entries) = ([3, 4, 5, 6].map(GroupId), texts(COUNT));
+    let (groups, entries) = ([3, 4, 5, 6].map(GroupId), texts(160));
     std::thread::scope(|scope| {
         for group in groups {
             let (engine, entries) = (&engine, &entries);
             scope.spawn(move || {
                 engine.create_group(group).unwrap();
-                entries.chunks(1).for_each(|entry| engine.append(group, entry).unwrap());
+                entries.chunks(40).for_each(|batch| engine.append(group, batch).unwrap());
             });
         }
     });
