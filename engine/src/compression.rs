@@ -13,7 +13,7 @@ mod training;
 pub(crate) use assistant::Assistant;
 pub(crate) use batch::encode;
 pub(crate) use codec::{Codec, UNDECODABLE};
-pub(crate) use policy::is_worth_compressing;
+pub(crate) use policy::Screen;
 pub(crate) use training::{Samples, train};
 
 /// How new entries are compressed: see [`Builder::compression`](crate::Builder::compression).

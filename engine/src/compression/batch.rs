@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::policy::{is_worth_compressing, is_worth_sharing};
+use super::policy::{Screen, is_worth_sharing};
 use super::{Assistant, Codec};
 
 /// Compresses the entries that this makes shorter, if `compresses` is set, and escapes those that look like an envelope.
@@ -13,9 +13,9 @@ pub(crate) fn encode<'a, 'b>(
     compresses: bool,
     assistant: impl FnOnce() -> Option<&'b Assistant>,
 ) {
-    let mut candidates = Vec::new();
+    let (mut candidates, mut screen) = (Vec::new(), Screen::default());
     for entry in entries {
-        if compresses && is_worth_compressing(entry) {
+        if compresses && screen.admits(entry) {
             candidates.push(entry);
         } else {
             codec.escape_if_marked(entry);

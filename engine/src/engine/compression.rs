@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use seawall_format::envelope::Dictionary;
 
 use super::{Engine, Shared};
-use crate::compression::{self, Assistant, Codec, Compression, Samples, is_worth_compressing, train};
+use crate::compression::{self, Assistant, Codec, Compression, Samples, Screen, train};
 use crate::error::{Error, Result};
 use crate::identity::Feature;
 use crate::options::Driver;
@@ -114,7 +114,8 @@ impl<V: Vfs> Engine<V> {
     #[cold]
     fn sample(&self, batch: &WriteBatch) -> Result<()> {
         let compressor = &self.shared.compressor;
-        let mut entries = batch.payloads().filter(|entry| is_worth_compressing(entry)).peekable();
+        let mut screen = Screen::default();
+        let mut entries = batch.payloads().filter(|entry| screen.admits(entry)).peekable();
         if entries.peek().is_none() {
             return Ok(());
         }
