@@ -38,6 +38,9 @@ pub struct Line {
     pub medians: Sample,
     /// Writes, p50 and p99 of seawall, each as a ratio to this store's in the same round.
     pub ratios: [Estimate; 3],
+    /// The figures of each round.
+    #[serde(default)]
+    pub rounds: Vec<Sample>,
 }
 
 /// The table's header.
@@ -70,7 +73,7 @@ impl Sample {
 
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { framework, clients, store, version, medians, ratios } = self;
+        let Self { framework, clients, store, version, medians, ratios, .. } = self;
         let Sample { writes_per_second, p50_micros, p99_micros, switches, flushes, bytes } = medians;
         write!(
             f,

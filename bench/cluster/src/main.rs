@@ -7,16 +7,14 @@ mod timeline;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
 use measure::Load;
-use seawall::CreateOptions;
 use seawall_bench::cluster::{HEAD, Line, Sample};
 use seawall_bench::device::Device;
 use seawall_bench::stats::in_rounds;
-use seawall_conformance::subjects::raft_log::OfRaftLog;
-use seawall_conformance::subjects::redb::Redb;
 
 /// Benchmark three-node Raft clusters on several stores.
 #[derive(Parser)]
@@ -50,19 +48,17 @@ struct Arguments {
 
 type Run = fn(&Path, Load) -> Result<Sample>;
 
-/// Framework and store, by the names of their packages. The first of a framework is what the others are compared with.
+/// Frameworks and stores, by package name. The first store of a framework is compared with the others.
+/// All have their default options, except that `raft-log-tuned` has a group-commit delay of 10 us instead of 1 ms.
 const CLUSTERS: [(&str, &str, Run); 5] = [
     ("openraft", "seawall", openraft::on_seawall),
-    ("openraft", "raft-log", |dir, load| openraft::on(&OfRaftLog, dir, load)),
-    ("openraft", "redb", |dir, load| openraft::on(&Redb { syncs: true }, dir, load)),
+    ("openraft", "raft-log", |dir, load| openraft::on_raft_log(dir, load, None)),
+    ("openraft", "raft-log-tuned", |dir, load| {
+        openraft::on_raft_log(dir, load, Some(Duration::from_micros(10)))
+    }),
     ("raft", "seawall", raft_rs::run::<seawall_raft::Group>),
     ("raft", "raft-engine", raft_rs::run::<raft_rs::stores::RaftEngine>),
 ];
-
-/// Uses full-size segments; otherwise a one-second run would mostly measure store growth.
-fn create_options(node: u64) -> CreateOptions {
-    CreateOptions { node, ..seawall_bench::store::at_full_size() }
-}
 
 /// A line for each store of a framework.
 fn compare(framework: &str, load: Load, rounds: u32, dir: &Path) -> Result<Vec<Line>> {
@@ -79,9 +75,10 @@ fn compare(framework: &str, load: Load, rounds: u32, dir: &Path) -> Result<Vec<L
         framework: format!("{framework} {}", version(framework)),
         clients: load.clients,
         store: (*store).to_owned(),
-        version: version(store).to_owned(),
+        version: version(store.trim_end_matches("-tuned")).to_owned(),
         medians: Sample::medians(samples),
         ratios: Sample::ratios(&stores[0].2, samples),
+        rounds: samples.clone(),
     };
     Ok(stores.iter().map(line).collect())
 }

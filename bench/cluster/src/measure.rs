@@ -1,18 +1,28 @@
 //! Times a cluster run. The counters cover the whole process and device, so nothing else may use the device meanwhile.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use nix::sys::resource::{UsageWho, getrusage};
 pub(crate) use seawall_bench::cluster::Sample;
 use seawall_bench::device::Device;
+use seawall_bench::json::Commands;
 use seawall_bench::sample::Latencies;
 
 use crate::timeline::Timeline;
 
 /// How long the cluster may take for what is not measured.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Each node takes a snapshot after this many entries. This is openraft's default.
+pub(crate) const SNAPSHOT_INTERVAL: u64 = 5000;
+/// Entries that stay in the log although the snapshot covers them. This is openraft's default.
+pub(crate) const RETAINED_ENTRIES: u64 = 1000;
+
+/// The number of distinct commands.
+const COMMANDS: usize = 4096;
 
 /// What is asked of the cluster.
 #[derive(Clone, Copy, Debug)]
@@ -28,9 +38,10 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// What comes before, and is not measured.
-    pub(crate) fn warm_up(self) -> Self {
-        Self { seconds: self.seconds / 4.0, timeline: None, ..self }
+    /// Distinct JSON commands for the clients to cycle through.
+    pub(crate) fn commands(self) -> Arc<[String]> {
+        let mut commands = Commands::new(1);
+        (0..COMMANDS).map(|_| String::from_utf8_lossy(&commands.command(self.bytes)).into_owned()).collect()
     }
 
     /// When it ends if it begins now.

@@ -6,20 +6,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use machine::Machine;
 use openraft_0_10::storage::RaftLogStorage;
 use openraft_0_10::{self as openraft, BasicNode, Config, SnapshotPolicy};
-use seawall::Options;
+use seawall::{CreateOptions, Options};
 use seawall_bench::sample::Latencies;
-use seawall_conformance::cases::Subject;
-use seawall_conformance::for_openraft::{Log, Machine, Types};
-use seawall_conformance::place::Place;
 use seawall_openraft::{Node, v0_10};
 use wire::Wire;
 
-use crate::measure::{Load, Measurement, PATIENCE, Sample};
+use crate::measure::{Load, Measurement, PATIENCE, RETAINED_ENTRIES, SNAPSHOT_INTERVAL, Sample};
 use crate::timeline::Timed;
 
+mod machine;
+mod raft_log;
 mod wire;
+
+openraft::declare_raft_types!(
+    /// Commands are strings; everything else is openraft's default.
+    pub(crate) Types:
+        D = String,
+        R = ()
+);
 
 type Raft = openraft::Raft<Types, Machine>;
 
@@ -29,7 +36,8 @@ fn config() -> Result<Arc<Config>> {
         // A busy disk is no reason for an election.
         election_timeout_min: 3_000,
         election_timeout_max: 4_000,
-        snapshot_policy: SnapshotPolicy::Never,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_INTERVAL),
+        max_in_snapshot_log_to_keep: RETAINED_ENTRIES,
         ..Config::default()
     };
     Ok(Arc::new(config.validate()?))
@@ -38,17 +46,14 @@ fn config() -> Result<Arc<Config>> {
 /// Runs a cluster on seawall, through its own adapter.
 pub(crate) fn on_seawall(dir: &Path, load: Load) -> Result<Sample> {
     run(dir, load, |id, dir| {
-        Node::create(dir, &crate::create_options(id))?;
+        Node::create(dir, &CreateOptions::new(1, id))?;
         Ok(v0_10::Log::<Types>::open(&Node::open(dir, 1, id, Options::default())?.0, 1)?)
     })
 }
 
-/// Runs a cluster on a store of the conformance kit.
-pub(crate) fn on(subject: &dyn Subject, dir: &Path, load: Load) -> Result<Sample> {
-    run(dir, load, |_, dir| {
-        std::fs::create_dir_all(dir)?;
-        Ok(Log::new(subject.open(&Place::at(dir))?))
-    })
+/// Runs a cluster on raft-log, with its default group-commit delay unless `delay` is given.
+pub(crate) fn on_raft_log(dir: &Path, load: Load, delay: Option<Duration>) -> Result<Sample> {
+    run(dir, load, |_, dir| Ok(raft_log::Log::open(dir, delay)?))
 }
 
 /// Runs three nodes, each over a store in a directory of its own below `dir`, under a load.
@@ -75,9 +80,9 @@ async fn cluster(dir: &Path, load: Load, logs: Vec<impl RaftLogStorage<Types>>) 
     let members: BTreeMap<u64, BasicNode> = (1..=3).map(|id| (id, BasicNode::default())).collect();
     nodes[0].initialize(members).await?;
     let leader = leader(&nodes).await?;
-    write(leader, load.warm_up()).await?;
+    let commands = load.commands();
     let measurement = Measurement::begin(dir)?;
-    let sample = measurement.end(&write(leader, load).await?);
+    let sample = measurement.end(&write(leader, load, &commands).await?);
     wire.nodes.lock().expect("no panic under the lock").clear();
     for node in &nodes {
         node.shutdown().await?;
@@ -101,13 +106,15 @@ async fn leader(nodes: &[Raft]) -> Result<&Raft> {
 }
 
 /// Lets the clients write for a while.
-async fn write(leader: &Raft, load: Load) -> Result<Latencies> {
+async fn write(leader: &Raft, load: Load, commands: &Arc<[String]>) -> Result<Latencies> {
     let until = load.until();
-    let client = |raft: Raft| async move {
+    let client = |number: usize, raft: Raft, commands: Arc<[String]>| async move {
         let mut latencies = Latencies::default();
         while Instant::now() < until {
+            let command =
+                commands[(latencies.count() as usize * load.clients + number) % commands.len()].clone();
             let sent = Instant::now();
-            let answer = raft.client_write("x".repeat(load.bytes)).await?;
+            let answer = raft.client_write(command).await?;
             latencies.record(sent.elapsed());
             if let Some(timeline) = load.timeline {
                 timeline.answered(answer.log_id.index(), sent);
@@ -115,7 +122,8 @@ async fn write(leader: &Raft, load: Load) -> Result<Latencies> {
         }
         anyhow::Ok(latencies)
     };
-    let clients: Vec<_> = (0..load.clients).map(|_| tokio::spawn(client(leader.clone()))).collect();
+    let clients: Vec<_> =
+        (0..load.clients).map(|n| tokio::spawn(client(n, leader.clone(), commands.clone()))).collect();
     let mut latencies = Latencies::default();
     for client in clients {
         latencies.add(&client.await??);

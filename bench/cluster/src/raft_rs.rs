@@ -1,5 +1,8 @@
 //! A three-node raft-rs cluster with one thread per node and the same event loop for every store.
 //! A write counts when the leader applies it; its client then proposes the next.
+//!
+//! Each node periodically records a snapshot and compacts its log. The leader keeps the entries that a follower still
+//! needs, so no snapshot is ever sent.
 
 pub(crate) mod stores;
 
@@ -13,7 +16,7 @@ use raft::eraftpb::{ConfState, Entry, Message};
 use raft::{Config, RawNode, Ready, StateRole, Storage};
 use seawall_bench::sample::Latencies;
 
-use crate::measure::{Load, Measurement, PATIENCE, Sample};
+use crate::measure::{Load, Measurement, PATIENCE, RETAINED_ENTRIES, SNAPSHOT_INTERVAL, Sample};
 
 const NODES: [u64; 3] = [1, 2, 3];
 const TICK: Duration = Duration::from_millis(100);
@@ -26,6 +29,8 @@ pub(crate) trait Store: Storage + Send + Sized {
     fn persist(&self, ready: &Ready) -> Result<()>;
     /// Writes a commit index, which needs no sync.
     fn commit(&self, index: u64) -> Result<()>;
+    /// Records that the state machine has a snapshot at `applied`, and drops the entries up to and including `upto`.
+    fn compact(&self, applied: u64, upto: u64) -> Result<()>;
 }
 
 /// `None` ends a node.
@@ -36,6 +41,7 @@ struct Node<S: Store> {
     inbox: Receiver<Mail>,
     peers: Vec<Sender<Mail>>,
     ticked: Instant,
+    snapshot_index: u64,
 }
 
 impl<S: Store> Node<S> {
@@ -69,7 +75,21 @@ impl<S: Store> Node<S> {
         self.send(light.take_messages());
         committed.append(&mut light.take_committed_entries());
         self.raw.advance_apply();
+        self.compact()?;
         Ok(committed)
+    }
+
+    /// Takes a snapshot and compacts the log, if enough entries were applied since the last one.
+    fn compact(&mut self) -> Result<()> {
+        let raft = &self.raw.raft;
+        let applied = raft.raft_log.applied;
+        if applied < self.snapshot_index + SNAPSHOT_INTERVAL {
+            return Ok(());
+        }
+        self.snapshot_index = applied;
+        let replicas = raft.prs().iter().filter(|_| raft.state == StateRole::Leader);
+        let upto = replicas.map(|(_, progress)| progress.matched).fold(applied - RETAINED_ENTRIES, u64::min);
+        self.raw.store().compact(applied, upto)
     }
 
     fn send(&self, messages: Vec<Message>) {
@@ -92,19 +112,20 @@ impl<S: Store> Node<S> {
         while self.turn()?.is_empty() {
             ensure!(self.receive() && Instant::now() < until, "the first node is not elected");
         }
-        self.write(load.warm_up())?;
+        let commands = load.commands();
         let measurement = Measurement::begin(dir)?;
-        measurement.end(&self.write(load)?)
+        measurement.end(&self.write(load, &commands)?)
     }
 
     /// Lets the clients write for a while.
-    fn write(&mut self, load: Load) -> Result<Latencies> {
+    fn write(&mut self, load: Load, commands: &[String]) -> Result<Latencies> {
         let (until, mut sent, mut latencies) = (load.until(), VecDeque::new(), Latencies::default());
         loop {
             ensure!(self.raw.raft.state == StateRole::Leader, "the first node leads no more");
             while sent.len() < load.clients && Instant::now() < until {
+                let command = &commands[(latencies.count() as usize + sent.len()) % commands.len()];
                 sent.push_back(Instant::now());
-                self.raw.propose(Vec::new(), vec![b'x'; load.bytes])?;
+                self.raw.propose(Vec::new(), command.clone().into_bytes())?;
             }
             if sent.is_empty() || !self.receive() {
                 return Ok(latencies);
@@ -131,7 +152,7 @@ pub(crate) fn run<S: Store>(dir: &Path, load: Load) -> Result<Sample> {
             ..Config::default()
         };
         let raw = RawNode::new(&config, store, &slog::Logger::root(slog::Discard, slog::o!()))?;
-        Ok(Node { raw, inbox, peers: peers.clone(), ticked: Instant::now() })
+        Ok(Node { raw, inbox, peers: peers.clone(), ticked: Instant::now(), snapshot_index: 1 })
     };
     let mut nodes = NODES.into_iter().zip(inboxes).map(node).collect::<Result<Vec<_>>>()?;
     let mut leader = nodes.remove(0);

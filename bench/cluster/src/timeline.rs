@@ -13,7 +13,8 @@ use openraft_0_10::type_config::TypeConfigExt;
 use openraft_0_10::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use seawall_bench::lock;
 use seawall_bench::stats::median;
-use seawall_conformance::for_openraft::Types;
+
+use crate::openraft::Types;
 
 pub(crate) const HEAD: &str = "| store | leader: called | returned | durable | first follower: called | returned | durable | \
                                second: called | returned | durable | answer |\n|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|";

@@ -9,18 +9,36 @@ use std::sync::Arc;
 use anyhow::Result;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Ready, Storage, StorageError};
-use raft_engine::{LogBatch, MessageExt, ReadableSize};
-use seawall::{Engine, Options};
-use seawall_raft::{Group, Writer};
+use raft_engine::{LogBatch, MessageExt};
+use seawall::{CreateOptions, Engine, Options};
+use seawall_raft::{ExternalSnapshots, Group, Writer};
 
-use super::Store;
+use super::{NODES, Store};
 
 const GROUP: u64 = 1;
 
+/// A state machine without state. Both stores record only the index of a snapshot.
+struct Stateless;
+
+impl ExternalSnapshots for Stateless {
+    fn snapshot(&self, _: u64, _: u64) -> raft::Result<Snapshot> {
+        Err(StorageError::SnapshotTemporarilyUnavailable.into())
+    }
+
+    fn install(&self, _: &Snapshot) -> raft::Result<()> {
+        Ok(())
+    }
+
+    fn installed_index(&self) -> raft::Result<u64> {
+        Ok(0)
+    }
+}
+
 impl Store for Group {
     fn create(dir: &Path, node: u64, members: ConfState) -> Result<Self> {
-        Engine::create(dir, &crate::create_options(node))?;
+        Engine::create(dir, &CreateOptions::new(1, node))?;
         let group = Group::open(&Arc::new(Engine::open(dir, Options::default())?.0), GROUP)?;
+        let group = group.with_external_snapshots(Arc::new(Stateless))?;
         group.bootstrap(&members, b"")?;
         Ok(group)
     }
@@ -35,6 +53,13 @@ impl Store for Group {
         let mut writer = Writer::new(self.engine());
         writer.commit(self, index)?;
         Ok(writer.submit()?.wait()?)
+    }
+
+    fn compact(&self, applied: u64, upto: u64) -> Result<()> {
+        let mut writer = Writer::new(self.engine());
+        writer.applied(self, applied, &(NODES, []).into())?;
+        writer.submit()?.wait()?;
+        Ok(Group::compact(self, upto)?)
     }
 }
 
@@ -77,17 +102,9 @@ impl RaftEngine {
 }
 
 impl Store for RaftEngine {
-    /// Files of 64 MiB that are filled with zeros at the start, as seawall's here, and no compression.
     fn create(dir: &Path, _: u64, members: ConfState) -> Result<Self> {
-        let config = raft_engine::Config {
-            dir: dir.to_string_lossy().into_owned(),
-            target_file_size: ReadableSize::mb(64),
-            purge_threshold: ReadableSize::mb(256),
-            batch_compression_threshold: ReadableSize::kb(0),
-            enable_log_recycle: true,
-            prefill_for_recycle: true,
-            ..raft_engine::Config::default()
-        };
+        let config =
+            raft_engine::Config { dir: dir.to_string_lossy().into_owned(), ..raft_engine::Config::default() };
         let hard = HardState { term: 1, commit: 1, ..HardState::default() }.into();
         Ok(Self {
             engine: raft_engine::Engine::open(config)?,
@@ -105,6 +122,15 @@ impl Store for RaftEngine {
     fn commit(&self, index: u64) -> Result<()> {
         self.hard.borrow_mut().commit = index;
         self.write(&[], true, false)
+    }
+
+    fn compact(&self, applied: u64, upto: u64) -> Result<()> {
+        let mut batch = LogBatch::default();
+        batch.put(GROUP, b"applied".to_vec(), applied.to_le_bytes().to_vec())?;
+        self.engine.write(&mut batch, false)?;
+        self.engine.compact_to(GROUP, upto + 1);
+        self.engine.purge_expired_files()?;
+        Ok(())
     }
 }
 
@@ -131,7 +157,7 @@ impl Storage for RaftEngine {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(2)
+        Ok(self.engine.first_index(GROUP).unwrap_or(2))
     }
 
     fn last_index(&self) -> raft::Result<u64> {
