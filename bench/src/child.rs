@@ -12,9 +12,9 @@ use tempfile::TempDir;
 
 use crate::syncs::{Syncs, Tracer};
 
-/// Builds the package of peers with these features and returns its executable.
-pub(crate) fn build_peers(features: &[&str]) -> anyhow::Result<PathBuf> {
-    let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/Cargo.toml");
+/// Builds `bench/peers` or `bench/cluster` with these features and returns its executable.
+pub(crate) fn build(package: &str, features: &[&str]) -> anyhow::Result<PathBuf> {
+    let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join(package).join("Cargo.toml");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
         .args(["build", "--release", "--message-format", "json-render-diagnostics"])
@@ -23,13 +23,13 @@ pub(crate) fn build_peers(features: &[&str]) -> anyhow::Result<PathBuf> {
         .args(["--features", &features.join(",")])
         .stderr(Stdio::inherit())
         .output()
-        .context("cargo builds the peers")?;
-    anyhow::ensure!(output.status.success(), "the peers did not build; leave them out with --engines");
+        .context("running cargo")?;
+    anyhow::ensure!(output.status.success(), "bench/{package} did not build");
     let messages = String::from_utf8(output.stdout)?;
     let built = messages.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let executable =
         built.filter_map(|message| Some(PathBuf::from(message["executable"].as_str()?))).next_back();
-    executable.context("cargo names an executable of the peers")
+    executable.with_context(|| format!("cargo reported no executable for bench/{package}"))
 }
 
 /// A command that runs under strace if `slow` asks for a delay in each sync (see strace(1), "Tampering").
@@ -97,6 +97,11 @@ pub(crate) struct Served {
 }
 
 impl Served {
+    /// The process id.
+    pub(crate) fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     fn answer<A: DeserializeOwned>(&mut self) -> anyhow::Result<A> {
         let mut line = String::new();
         self.answers.read_line(&mut line)?;

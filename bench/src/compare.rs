@@ -11,12 +11,14 @@ use seawall_bench::workload::{APPENDS, Workload};
 use serde_json::json;
 
 use crate::child::{self, Home, Served};
-use crate::engines::{ENGINES, Engine, GROWING, HEAVY, RAW, named};
+use crate::engines::{ENGINES, Engine, HEAVY, RAW, named};
 use crate::environment::Environment;
 use crate::results::{Conditions, LeftOut, Record, Results, Table};
 use crate::syncs::Syncs;
 use seawall_bench::stats::in_rounds;
 
+/// The engines of `--quick`.
+const QUICK: [&str; 6] = ["raw-8", "seawall", "seawall-512", "seawall-batched", "raft-engine", "okaywal"];
 /// For how many milliseconds the syncs of an engine are counted.
 const COUNTED: u64 = 50;
 
@@ -32,7 +34,7 @@ pub(crate) struct Args {
     #[arg(long)]
     heavy: bool,
     /// Workloads, by name or by code: 1-writer (W1-256), 1-writer-4k (W1-4096), 64-writers (W2), pipelined (W2a),
-    /// batch (W3), bulk-4k (W4-4096), bulk-64k (W4-65536), 1000-groups (W10) [default: all].
+    /// batch (W3), bulk-4k (W4-4096), bulk-64k (W4-65536), 1000-groups (W10), json-batch [default: all].
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<String>,
     /// Number of rounds [default: 40].
@@ -133,11 +135,9 @@ impl Args {
     fn engines(&self) -> anyhow::Result<Vec<Engine>> {
         let mut wanted = named(&self.engines, |_| true)?;
         if wanted.is_empty() {
-            let is_quick = |e: &Engine| {
-                e.peer.unwrap_or_default().is_empty()
-                    && !["seawall-full-size", "raw-crc", GROWING].contains(&e.name)
+            let is_usual = |e: &&Engine| {
+                if self.quick { QUICK.contains(&e.name) } else { self.heavy || e.name != HEAVY }
             };
-            let is_usual = |e: &&Engine| if self.quick { is_quick(e) } else { self.heavy || e.name != HEAVY };
             wanted.extend(ENGINES.iter().filter(is_usual));
         }
         let is_wanted = |e: &&Engine| e.name == RAW || wanted.iter().any(|wanted| wanted.name == e.name);
@@ -169,7 +169,7 @@ pub(crate) fn executables(
     // Build all peers together. On failure, drop the most demanding feature and retry.
     while let Some(last) = peers.iter().filter_map(|e| e.peer).max() {
         let features: Vec<&str> = peers.iter().filter_map(|e| e.peer).collect();
-        match child::build_peers(&features) {
+        match child::build("peers", &features) {
             Ok(built) => {
                 found.extend(peers.into_iter().map(|engine| (engine, built.clone())));
                 break;

@@ -1,4 +1,4 @@
-//! Reads a block device's write counters (Linux's Documentation/block/stat.rst). They include all users of the device.
+//! Reads the kernel's write counters. Those of a block device (Documentation/block/stat.rst) include all its users.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -30,4 +30,11 @@ impl Device {
         nix::unistd::syncfs(std::fs::File::open(dir)?)?;
         Self::under(dir)
     }
+}
+
+/// The bytes that the kernel has charged this process for writing (`write_bytes` in proc_pid_io(5)); NaN if unavailable.
+#[must_use]
+pub fn charged_bytes() -> f64 {
+    let counters = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
+    counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok()).unwrap_or(f64::NAN)
 }

@@ -7,14 +7,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
 use crate::flight::{Done, Window};
 use crate::lock;
 use crate::sample::{Latencies, Sample};
 use crate::subject::{Item, Subject};
 use crate::workload::{Payloads, Shape, Workload};
 
-/// Enough distinct payloads that none repeats within a compressor's window.
-const PAYLOADS: usize = 1024;
+/// When a measurement ends.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Limit {
+    /// After this time.
+    Time(Duration),
+    /// When each writer has written this many batches.
+    Batches(u64),
+}
 
 /// A workload in progress on one engine.
 pub struct Run {
@@ -35,7 +43,7 @@ struct Caller {
 impl Run {
     /// Starts a workload that compacts the log after every `forget_bytes`; 0 never compacts.
     #[must_use]
-    pub fn new(subject: Arc<dyn Subject>, workload: Workload, forget_bytes: u64) -> Self {
+    pub fn new(subject: Arc<dyn Subject>, workload: Workload, data: Payloads, forget_bytes: u64) -> Self {
         let callers = match workload.shape {
             Shape::Callers(callers) => callers as u64,
             Shape::Deep(_) => 1,
@@ -43,27 +51,31 @@ impl Run {
         let groups = |caller| if workload.groups > 1 { (0..workload.groups).collect() } else { vec![caller] };
         let callers =
             (0..callers).map(|c| Mutex::new(Caller { groups: groups(c), next: 1, kept: 0 })).collect();
-        Self { subject, workload, forget_bytes, callers, data: Payloads::new(PAYLOADS, workload.bytes) }
+        Self { subject, workload, forget_bytes, callers, data }
     }
 
-    /// Drives the workload until the time is over, at least one batch for each caller.
-    pub fn go(&self, time: Duration) -> anyhow::Result<Sample> {
+    /// Drives the workload until the limit is reached, at least one batch for each caller.
+    pub fn go(&self, limit: Limit) -> anyhow::Result<Sample> {
         match self.workload.shape {
-            Shape::Callers(_) => self.callers(time),
-            Shape::Deep(depth) => self.deep(depth, time),
+            Shape::Callers(_) => self.callers(limit),
+            Shape::Deep(depth) => self.deep(depth, limit),
         }
     }
 
-    fn callers(&self, time: Duration) -> anyhow::Result<Sample> {
+    fn callers(&self, limit: Limit) -> anyhow::Result<Sample> {
         let start = Barrier::new(self.callers.len() + 1);
         let stop = AtomicBool::new(false);
+        let is_over = |batches| match limit {
+            Limit::Time(_) => stop.load(Ordering::Relaxed),
+            Limit::Batches(most) => batches >= most,
+        };
         let one = |caller: &Mutex<Caller>| -> anyhow::Result<Latencies> {
             let mut latencies = Latencies::default();
             let mut caller = lock(caller);
             // With `--slow`, strace stops a new thread at every system call until it makes a traced one.
             std::hint::black_box(std::os::unix::process::parent_id());
             start.wait();
-            while latencies.count() == 0 || !stop.load(Ordering::Relaxed) {
+            while latencies.count() == 0 || !is_over(latencies.count()) {
                 let begun = Instant::now();
                 self.subject.append(&self.batch(&mut caller))?;
                 latencies.record(begun.elapsed());
@@ -76,8 +88,10 @@ impl Run {
             let threads: Vec<_> = self.callers.iter().map(|c| scope.spawn(move || one(c))).collect();
             start.wait();
             let begun = Instant::now();
-            std::thread::sleep(time);
-            stop.store(true, Ordering::Relaxed);
+            if let Limit::Time(time) = limit {
+                std::thread::sleep(time);
+                stop.store(true, Ordering::Relaxed);
+            }
             let mut all = Latencies::default();
             let mut elapsed = Duration::ZERO;
             for thread in threads {
@@ -109,7 +123,7 @@ impl Run {
         self.subject.forget(&upto)
     }
 
-    fn deep(&self, depth: usize, time: Duration) -> anyhow::Result<Sample> {
+    fn deep(&self, depth: usize, limit: Limit) -> anyhow::Result<Sample> {
         let window = Arc::new(Window::default());
         let queue = Arc::new(Queue::default());
         let mut caller = lock(&self.callers[0]);
@@ -117,7 +131,12 @@ impl Run {
             let host = scope.spawn(|| queue.serve(&*self.subject));
             let begun = Instant::now();
             let mut result = Ok(());
-            while begun.elapsed() < time && result.is_ok() {
+            let first = caller.next;
+            let is_over = |next| match limit {
+                Limit::Time(time) => begun.elapsed() >= time,
+                Limit::Batches(most) => next - first >= most,
+            };
+            while !is_over(caller.next) && result.is_ok() {
                 result = self.fill(depth, &window, &queue, &mut caller);
             }
             // What is in flight still counts: the clock stops when all of it is acknowledged.

@@ -20,6 +20,11 @@ pub(crate) const RAW: &str = "raw";
 /// The baseline that appends to a growing file.
 pub(crate) const GROWING: &str = "raw-growing";
 
+/// seawall with compression.
+pub(crate) const COMPRESSED: &str = "seawall-zstd";
+/// seawall with mapped reads.
+pub(crate) const MAPPED: &str = "seawall-mapped";
+
 const fn own(name: &'static str, about: &'static str) -> Engine {
     Engine { name, peer: None, package: None, about }
 }
@@ -39,7 +44,9 @@ pub(crate) const ENGINES: &[Engine] = &[
         "pwrite and fdatasync into one zero-filled file, reused cyclically. No framing, checksum, index or recovery",
     ),
     own("raw-8", "as raw, with up to eight syncs at once"),
-    own("seawall", "default options. It does not compress entries"),
+    own("seawall", "default options, without compression"),
+    own(COMPRESSED, "entries are compressed with zstd"),
+    own(MAPPED, "sealed segments are read through memory mappings"),
     own("seawall-512", "alignment units of 512 bytes"),
     own("seawall-batched", "the harness batches waiting entries, as for engines without callbacks"),
     own("seawall-read", "reads owned entries (`read`) instead of borrowed ones (`scan`)"),
@@ -47,19 +54,22 @@ pub(crate) const ENGINES: &[Engine] = &[
         "raft-engine",
         "",
         "raft-engine",
-        "files of 64 MiB, prefilled and recycled; compression off. No callbacks",
+        "default options, which compress batches over 8 KiB. No callbacks",
     ),
+    peer("raft-engine-tuned", "", "raft-engine", "files of 64 MiB, prefilled and recycled; compression off"),
     peer(
         "okaywal",
         "",
         "okaywal",
-        "files of 64 MiB. No groups, no read by index; it keeps nothing beyond a checkpoint",
+        "default options. No groups, no read by index; it keeps nothing beyond a checkpoint",
     ),
+    peer("okaywal-tuned", "", "okaywal", "files of 64 MiB instead of 1 MiB"),
     peer("wal-db", "more", "wal-db", "segments of 64 MiB. No groups, no read by index"),
-    peer("raft-log", "more", "raft-log", "group-commit delay of 10 us instead of 1 ms. No groups"),
+    peer("raft-log", "more", "raft-log", "default options. No groups"),
+    peer("raft-log-tuned", "more", "raft-log", "group-commit delay of 10 us instead of 1 ms"),
     peer("walrus", "more", "walrus-rust", "`SyncEach`. No read by index; never compacted here"),
     peer("sqlite", "more", "rusqlite", "WAL, `synchronous=FULL`. Single writer, batched by the harness"),
-    peer("lmdb", "more", "heed", "default durability. Single writer, batched by the harness; no checksums"),
+    peer("lmdb", "", "heed", "default durability. Single writer, batched by the harness; no checksums"),
     peer("redb", "more", "redb", "default durability. Single writer, batched by the harness"),
     peer("fjall", "more", "fjall", "`PersistMode::SyncAll`"),
     peer("sled", "more", "sled", "`flush` after each batch, which makes nothing durable"),
@@ -73,11 +83,15 @@ pub(crate) const ENGINES: &[Engine] = &[
 pub(crate) const HEAVY: &str = "rocksdb";
 
 impl Engine {
+    /// A peer's package and its version.
+    pub(crate) fn locked_package(&self) -> Option<(&'static str, &'static str)> {
+        self.package.map(|package| (package, version(include_str!("../peers/Cargo.lock"), package)))
+    }
+
     /// A one-line description with the engine's version.
     pub(crate) fn described(&self) -> String {
-        let locked =
-            |package| format!(" ({package} {})", version(include_str!("../peers/Cargo.lock"), package));
-        format!("{}{}: {}.", self.name, self.package.map(locked).unwrap_or_default(), self.about)
+        let locked = self.locked_package().map(|(package, version)| format!(" ({package} {version})"));
+        format!("{}{}: {}.", self.name, locked.unwrap_or_default(), self.about)
     }
 
     /// Whether the workload applies to this engine. Concurrent syncs need concurrent writes, and batching by the
@@ -86,7 +100,7 @@ impl Engine {
         match (self.name, workload.shape) {
             ("raw-8", shape) => shape != Shape::Callers(1),
             ("seawall-batched", shape) => matches!(shape, Shape::Deep(_)),
-            ("seawall-read", _) => false,
+            ("seawall-read" | MAPPED, _) => false,
             _ => true,
         }
     }

@@ -13,6 +13,9 @@ pub(crate) struct Environment {
     pub(crate) file_system: String,
     pub(crate) device: String,
     pub(crate) processors: usize,
+    /// The processor's model name.
+    #[serde(default = "unknown")]
+    pub(crate) cpu: String,
     pub(crate) commit: String,
     /// The day, in UTC.
     pub(crate) date: String,
@@ -20,10 +23,10 @@ pub(crate) struct Environment {
 
 impl std::fmt::Display for Environment {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { kernel, file_system, device, processors, commit, date } = self;
+        let Self { kernel, file_system, device, processors, cpu, commit, date } = self;
         write!(
             f,
-            "{date}, Linux {kernel}, {file_system} on {device}, {processors} processors, commit {commit}"
+            "{date}, Linux {kernel}, {file_system} on {device}, {processors} processors ({cpu}), commit {commit}"
         )
     }
 }
@@ -37,10 +40,17 @@ impl Environment {
             file_system,
             device,
             processors: std::thread::available_parallelism()?.get(),
+            cpu: cpu().unwrap_or_else(unknown),
             commit: commit(),
             date: output_of("date", &["-u", "+%F"]).unwrap_or_else(unknown),
         })
     }
+}
+
+fn cpu() -> Option<String> {
+    let info = std::fs::read_to_string("/proc/cpuinfo").ok()?;
+    let (_, model) = info.lines().find(|line| line.starts_with("model name"))?.split_once(':')?;
+    Some(model.trim().to_owned())
 }
 
 /// The commit that this program was built from, if git can tell, and whether the tree had changes.

@@ -49,6 +49,10 @@ impl<S: Subject> Subject for Grouped<S> {
     fn read(&self, group: u64, first: u64, count: u64) -> anyhow::Result<u64> {
         lock(&self.writer).read(group, first, count)
     }
+
+    fn sum(&self, group: u64, index: u64) -> anyhow::Result<u64> {
+        lock(&self.writer).sum(group, index)
+    }
 }
 
 /// Each group's compaction point, for an engine with one shared log. The log can be dropped below the lowest.

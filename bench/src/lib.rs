@@ -4,6 +4,7 @@
 pub mod cluster;
 pub mod device;
 pub mod drive;
+pub mod first_writes;
 pub mod flight;
 pub mod fresh;
 pub mod grouped;

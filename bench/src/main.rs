@@ -9,7 +9,6 @@ mod environment;
 mod facets;
 mod groups;
 mod instructions;
-#[cfg(test)]
 mod manual;
 mod mirror;
 mod mixed;
@@ -24,6 +23,8 @@ mod snapshots;
 mod stalls;
 mod sustained;
 mod syncs;
+mod targets;
+mod throttle;
 
 use std::fmt;
 use std::io::{self, Write};
@@ -47,6 +48,12 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Measure every performance target and print which are met. Takes about ten minutes.
+    Targets(targets::Args),
+    /// Measure the first writes to a new store, for chosen engines and workloads.
+    NewStore(targets::new_store::Args),
+    /// Regenerate the figures in docs/benchmarks.md and README.md from bench/results.
+    Manual,
     /// Compare the throughput and latency of durable appends across engines.
     Compare(compare::Args),
     /// Print the results saved by `compare --keep` as a table.
@@ -92,6 +99,9 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let dir = cli.dir.unwrap_or_else(std::env::temp_dir);
     let done = match cli.command {
+        Command::Targets(args) => args.run(&dir),
+        Command::NewStore(args) => args.run(&dir),
+        Command::Manual => manual::regenerate(),
         Command::Compare(args) => args.run(&dir),
         Command::Table(args) => args.run(),
         Command::Plots(args) => args.run(),

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::sample::per_second;
 use crate::serve::{Open, answer};
-use crate::subject::{Item, Subject};
+use crate::subject::{Item, Subject, sum};
 use crate::workload::Payloads;
 
 /// Bytes in an entry.
@@ -21,6 +21,12 @@ pub const ENTRY_BYTES: u64 = 1024;
 pub const MEMORY: &str = "memory";
 /// Entries in a batch while a store is filled, and in one call of a scan.
 const BATCH: u64 = 1000;
+/// The number of distinct payloads in a store.
+const PAYLOADS: usize = 64;
+
+fn payloads() -> Payloads {
+    Payloads::new(PAYLOADS, ENTRY_BYTES as usize)
+}
 
 /// Identifies a store and its contents.
 #[derive(Clone, Debug, clap::Args)]
@@ -70,6 +76,8 @@ pub enum Request {
     Scan(u64),
     /// Read this many entries at random indexes.
     Random(u64),
+    /// Like `Random`, and check the [`sum`] of each entry, so that an engine cannot skip loading its bytes.
+    RandomSum(u64),
     /// Report the process's anonymous memory.
     Memory,
 }
@@ -112,7 +120,7 @@ impl Of {
 impl Fill {
     pub(crate) fn run(&self, open: Open) -> anyhow::Result<()> {
         let subject = self.of.open(open)?;
-        let data = Payloads::new(64, usize::try_from(ENTRY_BYTES)?);
+        let data = payloads();
         let entries = self.of.entries();
         for first in (1..=entries).step_by(usize::try_from(BATCH)?) {
             let indexes = first..(first + BATCH).min(entries + 1);
@@ -161,6 +169,18 @@ impl Reader {
                     self.read(index, 1)
                 })
             }),
+            Request::RandomSum(count) => {
+                let payloads = payloads();
+                let sums: [u64; PAYLOADS] = std::array::from_fn(|n| sum(&payloads.get(n as u64)));
+                per_second(count, || {
+                    (0..count).try_for_each(|_| {
+                        let index = self.random.u64(1..=self.entries);
+                        let is_right = self.subject.sum(0, index)? == sums[index as usize % PAYLOADS];
+                        anyhow::ensure!(is_right, "entry {index} has the wrong bytes");
+                        Ok(())
+                    })
+                })
+            }
             Request::Memory => Ok(memory("RssAnon")? as f64),
         }
     }

@@ -214,9 +214,6 @@ impl fmt::Display for Table<'_> {
             writeln!(f, "One spinning thread per CPU competed with the engines.")?;
         }
         left_out.iter().try_for_each(|left| writeln!(f, "{left}."))?;
-        if conditions.slow_us.is_none() && !conditions.neighbour && !conditions.busy {
-            targets(f, rows)?;
-        }
         writeln!(f)?;
         let (synced, apart): (Vec<&Row>, Vec<&Row>) = rows.iter().partition(|row| row.synced);
         writeln!(f, "{HEAD}")?;
@@ -228,34 +225,6 @@ impl fmt::Display for Table<'_> {
         writeln!(f)?;
         engines.iter().try_for_each(|engine| writeln!(f, "- {engine}"))
     }
-}
-
-/// Prints seawall's ratio and target for each workload, and the fastest other engine that syncs.
-fn targets(f: &mut fmt::Formatter<'_>, rows: &[Row]) -> fmt::Result {
-    let of = |row: &&Row| row.engine == "seawall";
-    if !rows.iter().any(|row| of(&row)) {
-        return Ok(());
-    }
-    writeln!(
-        f,
-        "\n| workload | target | reached | missed by | fastest other engine |\n|---|---:|---:|---:|---|"
-    )?;
-    for row in rows.iter().filter(of) {
-        let Some(Workload { label, target: Some(target), .. }) = Workload::named(&row.workload) else {
-            continue;
-        };
-        let is_other = |other: &&Row| {
-            let own = [RAW, "raw-8", "raw-crc", "seawall", "seawall-512", "seawall-batched"]
-                .contains(&other.engine.as_str());
-            other.workload == row.workload && other.synced && !own
-        };
-        let best = rows.iter().filter(is_other).max_by(|a, b| a.ratio_to_raw.total_cmp(&b.ratio_to_raw));
-        let best = best.map_or_else(String::new, |best| format!("{} {:.2}", best.engine, best.ratio_to_raw));
-        let missed = target - row.ratio_to_raw;
-        let missed = if missed < 0.005 { "-".to_owned() } else { format!("{missed:.2}") };
-        writeln!(f, "| {label} | {target:.2} | {:.2} | {missed} | {best} |", row.ratio_to_raw)?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall::CreateOptions;
+use seawall::{Builder, CreateOptions, Engine};
 
-use crate::drive::Run;
+use crate::drive::{Limit, Run};
+use crate::first_writes::FirstWrites;
 use crate::fresh::Fresh;
 use crate::raw::Raw;
 use crate::reopen::{Fill, Of};
@@ -21,6 +22,9 @@ pub enum Role {
     /// Serves measurements of one engine on one workload.
     #[command(hide = true)]
     Serve(Serve),
+    /// Measures the first writes to a new store.
+    #[command(hide = true)]
+    FirstWrites(FirstWrites),
     /// Creates a store, appends a few entries and reports the cost.
     #[command(hide = true)]
     Fresh(Fresh),
@@ -52,10 +56,12 @@ impl Role {
         match self {
             Self::Serve(Serve { engine, workload, compact, dir }) => {
                 let workload = Workload::parse(workload)?;
-                let run =
-                    Run::new(open(engine, dir, workload.all_groups())?, *workload, u64::from(*compact) << 20);
-                answer(&(), |milliseconds| run.go(Duration::from_millis(milliseconds)))
+                let payloads = workload.payloads();
+                let subject = open(engine, dir, workload.all_groups())?;
+                let run = Run::new(subject, *workload, payloads, u64::from(*compact) << 20);
+                answer(&(), |milliseconds| run.go(Limit::Time(Duration::from_millis(milliseconds))))
             }
+            Self::FirstWrites(first) => first.run(open),
             Self::Fresh(fresh) => fresh.run(open),
             Self::Fill(fill) => fill.run(open),
             Self::Reopen(of) => of.serve(open),
@@ -67,12 +73,16 @@ impl Role {
 pub fn open(engine: &str, dir: &Path, groups: u64) -> anyhow::Result<Arc<dyn Subject>> {
     let store =
         |unit| Store::open(&dir.join("store"), groups, &CreateOptions { unit, ..CreateOptions::new(1, 1) });
+    let built =
+        |builder: Builder| Store::open_with(&builder, &dir.join("store"), groups, &CreateOptions::new(1, 1));
     Ok(match engine {
         "raw" => Arc::new(Raw::new(dir, 1)?),
         "raw-8" => Arc::new(Raw::new(dir, 8)?),
         "raw-crc" => Arc::new(Raw::new(dir, 1)?.with_checksums()),
         "raw-growing" => Arc::new(Raw::growing(dir)?),
         "seawall" => Arc::new(store(4096)?),
+        "seawall-zstd" => Arc::new(built(Engine::builder())?),
+        "seawall-mapped" => Arc::new(built(Engine::builder())?),
         "seawall-batched" => Arc::new(Batched::new(store(4096)?)),
         "seawall-read" => Arc::new(Owning(store(4096)?)),
         "seawall-512" => Arc::new(store(512)?),

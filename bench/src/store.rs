@@ -1,13 +1,15 @@
-//! Adapts seawall, with its default options, to the benchmark's [`Subject`] trait.
+//! Adapts seawall to the benchmark's [`Subject`] trait.
 
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use seawall::{CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, Options, Outcome, WriteBatch};
+use seawall::{
+    Builder, CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, Options, Outcome, WriteBatch,
+};
 
 use crate::flight::Done;
-use crate::subject::{Item, Subject};
+use crate::subject::{Item, Subject, sum};
 
 /// A store, open for writing; it is closed when it is dropped.
 pub struct Store {
@@ -25,18 +27,26 @@ impl Drop for Store {
 impl Store {
     /// The store in a directory; a new one has groups 0 to `groups`, and these options.
     pub fn open(dir: &Path, groups: u64, options: &CreateOptions) -> anyhow::Result<Self> {
+        Self::open_with(&Engine::builder(), dir, groups, options)
+    }
+
+    /// Like [`Store::open`], with a builder's settings.
+    pub fn open_with(
+        builder: &Builder,
+        dir: &Path,
+        groups: u64,
+        options: &CreateOptions,
+    ) -> anyhow::Result<Self> {
         if dir.exists() {
-            let (engine, _) = Engine::open(dir, Options::default())?;
-            return Ok(Self { engine: Some(engine) });
+            return Ok(Self { engine: Some(builder.open(dir)?.0) });
         }
-        let engine = create(dir, options)?;
+        builder.create(dir, options)?;
+        let (engine, _) = builder.open(dir)?;
         let mut batch = WriteBatch::new();
         for group in 0..groups {
             batch.create_group(GroupId(group));
         }
         durably(&engine, batch)?;
-        // Preallocate segments before the measurement starts.
-        engine.maintain()?;
         Ok(Self { engine: Some(engine) })
     }
 
@@ -96,6 +106,15 @@ impl Subject for Store {
             ControlFlow::Continue(())
         })?;
         Ok(bytes)
+    }
+
+    fn sum(&self, group: u64, index: u64) -> anyhow::Result<u64> {
+        let mut total = 0;
+        self.engine().scan(GroupId(group), Index(index)..Index(index + 1), |entry| {
+            total = sum(entry.data);
+            ControlFlow::Continue(())
+        })?;
+        Ok(total)
     }
 
     fn submit(&self, item: Item, done: Done) -> Result<(), (Item, Done)> {

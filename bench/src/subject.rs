@@ -21,6 +21,12 @@ pub fn key(group: u64, index: u64) -> [u8; 16] {
     (u128::from(group) << 64 | u128::from(index)).to_be_bytes()
 }
 
+/// Adds up the 64-bit words of an entry. This is a cheap way to make a reader load every byte.
+#[must_use]
+pub fn sum(entry: &[u8]) -> u64 {
+    entry.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word)).fold(0, u64::wrapping_add)
+}
+
 /// An engine that is open on a directory of its own.
 pub trait Subject: Send + Sync {
     /// Appends the items as one batch and waits until it is durable.
@@ -37,6 +43,14 @@ pub trait Subject: Send + Sync {
     /// If an entry is missing, or the engine does not support reads.
     fn read(&self, group: u64, first: u64, count: u64) -> anyhow::Result<u64> {
         anyhow::bail!("no entries {first} to {} of group {group} are read here", first + count - 1)
+    }
+
+    /// Reads one entry and returns its [`sum`].
+    ///
+    /// # Errors
+    /// If the entry is missing, or the engine does not support this.
+    fn sum(&self, group: u64, index: u64) -> anyhow::Result<u64> {
+        anyhow::bail!("this engine cannot sum entry {index} of group {group}")
     }
 
     /// Appends one item and calls back when it is durable. An engine without callbacks returns the arguments in

@@ -4,11 +4,17 @@ use std::sync::Arc;
 
 use anyhow::Context;
 
-/// A pool of random payloads.
+use crate::json::Commands;
+
+/// Enough distinct payloads that none repeats within a batch that an engine compresses.
+const PAYLOADS: usize = 1024;
+
+/// A pool of payloads.
+#[derive(Clone)]
 pub struct Payloads(Vec<Arc<[u8]>>);
 
 impl Payloads {
-    /// Generates `count` payloads of `bytes` bytes each.
+    /// Generates `count` random payloads of `bytes` bytes each.
     #[must_use]
     pub fn new(count: usize, bytes: usize) -> Self {
         let mut random = fastrand::Rng::with_seed(1);
@@ -37,8 +43,10 @@ pub enum Shape {
 pub struct Workload {
     /// The short code, used in JSON output and in file names.
     pub name: &'static str,
-    /// The descriptive name, used in tables and plots.
+    /// The name on the command line.
     pub label: &'static str,
+    /// The name in the published tables.
+    pub title: &'static str,
     /// A one-line description.
     pub what: &'static str,
     /// How writers wait for durability.
@@ -51,8 +59,8 @@ pub struct Workload {
     pub bytes: usize,
     /// Whether `compare --quick` includes it.
     pub quick: bool,
-    /// seawall's target throughput, as a ratio to the raw baseline.
-    pub target: Option<f64>,
+    /// Whether the entries are JSON commands instead of random bytes.
+    pub json: bool,
 }
 
 impl Workload {
@@ -69,6 +77,22 @@ impl Workload {
             Shape::Callers(callers) => self.groups.max(callers as u64),
             Shape::Deep(_) => self.groups,
         }
+    }
+
+    /// Generates the workload's payloads.
+    #[must_use]
+    pub fn payloads(&self) -> Payloads {
+        if !self.json {
+            return Payloads::new(PAYLOADS, self.bytes);
+        }
+        let mut commands = Commands::new(1);
+        Payloads((0..PAYLOADS).map(|_| commands.command(self.bytes).into()).collect())
+    }
+
+    /// Like [`Workload::named`], for a name that is a constant of the program.
+    #[must_use]
+    pub fn known(name: &str) -> &'static Self {
+        Self::named(name).expect("the workload is in `APPENDS`")
     }
 
     /// Finds a workload by its label or its code.
@@ -89,13 +113,14 @@ impl Workload {
 const ALONE: Workload = Workload {
     name: "W1-256",
     label: "1-writer",
+    title: "1 writer, 256 B",
     what: "1 writer, one 256 B entry per sync",
     shape: Shape::Callers(1),
     groups: 1,
     entries: 1,
     bytes: 256,
     quick: true,
-    target: Some(0.95),
+    json: false,
 };
 
 /// The workloads of durable appends.
@@ -104,6 +129,7 @@ pub const APPENDS: &[Workload] = &[
     Workload {
         name: "W1-4096",
         label: "1-writer-4k",
+        title: "1 writer, 4 KiB",
         what: "1 writer, one 4 KiB entry per sync",
         bytes: 4096,
         ..ALONE
@@ -111,54 +137,65 @@ pub const APPENDS: &[Workload] = &[
     Workload {
         name: "W2",
         label: "64-writers",
+        title: "64 writers, 256 B",
         what: "64 writers, each waiting for its own 256 B entry",
         shape: Shape::Callers(64),
-        target: Some(0.95),
         ..ALONE
     },
     Workload {
         name: "W2a",
         label: "pipelined",
+        title: "pipelined callbacks, 256 B",
         what: "1 writer, up to 4,096 entries of 256 B in flight, a callback for each",
         shape: Shape::Deep(4096),
-        target: Some(0.85),
         ..ALONE
     },
     Workload {
         name: "W3",
         label: "batch",
+        title: "batches of 100 x 1 KiB",
         what: "1 writer, 100 entries of 1 KiB per batch",
         entries: 100,
         bytes: 1024,
-        target: Some(0.9),
         ..ALONE
     },
     Workload {
         name: "W4-4096",
         label: "bulk-4k",
+        title: "batches of 1,024 x 4 KiB",
         what: "1 writer, 4 MiB per batch in 4 KiB entries",
         entries: 1024,
         bytes: 4096,
         quick: false,
-        target: Some(0.8),
         ..ALONE
     },
     Workload {
         name: "W4-65536",
         label: "bulk-64k",
+        title: "batches of 64 x 64 KiB",
         what: "1 writer, 4 MiB per batch in 64 KiB entries",
         entries: 64,
         bytes: 65536,
         quick: false,
-        target: Some(0.8),
         ..ALONE
     },
     Workload {
         name: "W10",
         label: "1000-groups",
+        title: "batches over 1,000 groups",
         what: "1 writer, one 256 B entry for each of 1,000 groups per batch",
         groups: 1000,
-        target: Some(0.75),
+        ..ALONE
+    },
+    Workload {
+        name: "json-batch",
+        label: "json-batch",
+        title: "JSON batches",
+        what: "1 writer, 100 JSON commands of 1 KiB per batch",
+        entries: 100,
+        bytes: 1024,
+        quick: false,
+        json: true,
         ..ALONE
     },
 ];

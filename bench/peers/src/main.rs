@@ -1,6 +1,5 @@
 //! The child process that hosts other projects' engines for `seawall-bench` (see `seawall_bench::role`).
 
-#[cfg(feature = "more")]
 mod more;
 mod okaywal;
 mod raft_engine;
@@ -25,13 +24,12 @@ struct Cli {
 fn open(engine: &str, dir: &Path, _groups: u64) -> anyhow::Result<Arc<dyn Subject>> {
     Ok(match engine {
         "raft-engine" => Arc::new(raft_engine::Peer::open(dir)?),
+        "raft-engine-tuned" => Arc::new(raft_engine::Peer::tuned(dir)?),
         "okaywal" => Arc::new(okaywal::Peer::open(dir)?),
+        "okaywal-tuned" => Arc::new(okaywal::Peer::tuned(dir)?),
         #[cfg(feature = "rocksdb")]
         "rocksdb" => Arc::new(rocksdb::Peer::open(dir)?),
-        #[cfg(feature = "more")]
         _ => more::open(engine, dir)?,
-        #[cfg(not(feature = "more"))]
-        _ => anyhow::bail!("no engine {engine:?}"),
     })
 }
 

@@ -1,6 +1,5 @@
 //! okaywal: a single-stream write-ahead log that zero-fills and reuses its files.
 //!
-//! Files are 64 MiB, like seawall's; the last quarter is slack for the batch that crosses the checkpoint.
 //! Each batch is one okaywal entry. okaywal drops old entries at its own checkpoints.
 
 use std::path::Path;
@@ -12,7 +11,13 @@ use seawall_bench::subject::{Item, Subject};
 pub(crate) struct Peer(WriteAheadLog);
 
 impl Peer {
+    /// Opens it with its default options.
     pub(crate) fn open(dir: &Path) -> anyhow::Result<Self> {
+        Ok(Self(WriteAheadLog::recover(dir.join("log"), LogVoid)?))
+    }
+
+    /// Opens it with files of 64 MiB. The last quarter is slack for the batch that crosses the checkpoint.
+    pub(crate) fn tuned(dir: &Path) -> anyhow::Result<Self> {
         let sizes = Configuration::default_for(dir.join("log"));
         let sizes = sizes.preallocate_bytes(64 << 20).checkpoint_after_bytes(48 << 20);
         Ok(Self(sizes.open(LogVoid)?))

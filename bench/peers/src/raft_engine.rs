@@ -1,7 +1,4 @@
 //! raft-engine: the log of TiKV, many groups in one stream.
-//!
-//! Chosen for speed where its defaults leave a choice: recycled files that are filled with zeros at the
-//! start, 64 MiB each as seawall's, and no compression, which random payloads would only pay for.
 
 use std::path::Path;
 
@@ -23,16 +20,25 @@ impl MessageExt for Entries {
     }
 }
 
+fn defaults(dir: &Path) -> Config {
+    Config { dir: dir.join("log").to_string_lossy().into_owned(), ..Config::default() }
+}
+
 impl Peer {
+    /// Opens it with its default options.
     pub(crate) fn open(dir: &Path) -> anyhow::Result<Self> {
+        Ok(Self(Engine::open(defaults(dir))?))
+    }
+
+    /// Opens it with zero-filled files of 64 MiB, and without compression, which only costs time on random payloads.
+    pub(crate) fn tuned(dir: &Path) -> anyhow::Result<Self> {
         let config = Config {
-            dir: dir.join("log").to_string_lossy().into_owned(),
             target_file_size: ReadableSize::mb(64),
             purge_threshold: ReadableSize::mb(256),
             batch_compression_threshold: ReadableSize::kb(0),
             enable_log_recycle: true,
             prefill_for_recycle: true,
-            ..Config::default()
+            ..defaults(dir)
         };
         Ok(Self(Engine::open(config)?))
     }

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use ::heed::types::Bytes;
 use ::heed::{Database, Env, EnvOpenOptions};
-use seawall_bench::subject::{Item, Subject, key};
+use anyhow::Context;
+use seawall_bench::subject::{Item, Subject, key, sum};
 
 /// How far the map may grow.
 const MAP_BYTES: usize = 16 << 30;
@@ -46,6 +47,11 @@ impl Subject for Peer {
             bytes += found?.1.len() as u64;
         }
         Ok(bytes)
+    }
+
+    fn sum(&self, group: u64, index: u64) -> anyhow::Result<u64> {
+        let txn = self.env.read_txn()?;
+        self.entries.get(&txn, &key(group, index))?.map(sum).context("an entry is missing")
     }
 
     fn forget(&self, upto: &[(u64, u64)]) -> anyhow::Result<()> {

@@ -41,9 +41,9 @@ impl Types for Plain {
     }
 }
 
-/// How long its worker waits for company: much less than its default of a millisecond, at which one caller alone
-/// waits most of the time, and not nothing, at which many callers would not share a sync.
-const WAIT: Duration = Duration::from_micros(10);
+/// The tuned group-commit delay. A single writer mostly waits for the default of 1 ms, and without any delay
+/// concurrent writers would not share a sync.
+pub(crate) const SHORT_DELAY: Duration = Duration::from_micros(10);
 
 /// A log, and the index that comes next in it.
 pub(crate) struct Peer {
@@ -52,9 +52,9 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub(crate) fn open(dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn open(dir: &Path, delay: Option<Duration>) -> anyhow::Result<Self> {
         let mut config = Config::new(dir.to_str().context("the path is UTF-8")?);
-        config.wal.flush_batch_wait = Some(WAIT);
+        config.wal.flush_batch_wait = delay;
         let log = RaftLog::open(Arc::new(config))?;
         Ok(Self { state: Mutex::new((log, 0)), floors: Mutex::default() })
     }
