@@ -82,7 +82,7 @@ pub fn open(engine: &str, dir: &Path, groups: u64) -> anyhow::Result<Arc<dyn Sub
         "raw-growing" => Arc::new(Raw::growing(dir)?),
         "seawall" => Arc::new(store(4096)?),
         "seawall-zstd" => Arc::new(built(Engine::builder())?),
-        "seawall-mapped" => Arc::new(built(Engine::builder())?),
+        "seawall-mapped" => Arc::new(built(Engine::builder().mapped_reads(true))?),
         "seawall-batched" => Arc::new(Batched::new(store(4096)?)),
         "seawall-read" => Arc::new(Owning(store(4096)?)),
         "seawall-512" => Arc::new(store(512)?),

@@ -8,6 +8,8 @@ use crate::json::Commands;
 
 /// Enough distinct payloads that none repeats within a batch that an engine compresses.
 const PAYLOADS: usize = 1024;
+/// Enough distinct commands that those on which an engine trains a dictionary are a negligible share.
+const JSON_PAYLOADS: usize = 32 << 10;
 
 /// A pool of payloads.
 #[derive(Clone)]
@@ -86,7 +88,7 @@ impl Workload {
             return Payloads::new(PAYLOADS, self.bytes);
         }
         let mut commands = Commands::new(1);
-        Payloads((0..PAYLOADS).map(|_| commands.command(self.bytes).into()).collect())
+        Payloads((0..JSON_PAYLOADS).map(|_| commands.command(self.bytes).into()).collect())
     }
 
     /// Like [`Workload::named`], for a name that is a constant of the program.
