@@ -4,7 +4,7 @@ use std::ops::Bound;
 use std::path::Path;
 
 use ::heed::types::Bytes;
-use ::heed::{Database, Env, EnvOpenOptions};
+use ::heed::{CommitOrAbort, Database, Env, EnvOpenOptions};
 use anyhow::Context;
 use seawall_bench::subject::{Item, Subject, key, sum};
 
@@ -14,7 +14,7 @@ const MAP_BYTES: usize = 16 << 30;
 /// An environment with one database.
 pub(crate) struct Peer {
     env: Env,
-    entries: Database<Bytes, Bytes>,
+    entries: Database<'static, Bytes, Bytes>,
 }
 
 impl Peer {
@@ -22,9 +22,10 @@ impl Peer {
     pub(crate) fn open(dir: &Path) -> anyhow::Result<Self> {
         // SAFETY: the directory is this process's own, and it is opened once.
         let env = unsafe { EnvOpenOptions::new().map_size(MAP_BYTES).open(dir)? };
-        let mut txn = env.write_txn()?;
-        let entries = env.create_database(&mut txn, None)?;
-        txn.commit()?;
+        let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
+            opener.create_database::<Bytes, Bytes>(txn, None).map(CommitOrAbort::<_, ()>::Commit)
+        });
+        let entries = created?.unwrap_commit();
         Ok(Self { env, entries })
     }
 }
