@@ -35,14 +35,16 @@ fn compare(
     let mut all = Vec::new();
     for engine in engines {
         let (executable, name) = setup.host(engine)?;
-        let (mut served, _) =
+        let (served, _) =
             filled(name, executable, setup.dir, (mib, 1), false)?.serve::<Cost>("reopen", None)?;
-        // Load the indexes and fault in the mappings.
-        served.ask::<Answer>(&Request::Scan(mib << 10))?;
-        served.ask::<Answer>(&Request::Random(mib << 8))?;
         all.push((engine, served));
     }
     Device::synced(setup.dir)?;
+    // Load the indexes and fault in the mappings. This comes last, because filling a store may evict another's pages.
+    for (_, served) in &mut all {
+        served.ask::<Answer>(&Request::Scan(mib << 10))?;
+        served.ask::<Answer>(&Request::Random(mib << 8))?;
+    }
     for (title, request) in requests {
         in_rounds(rounds, &mut all, |(engine, served)| {
             measured.record(title, engine, &[(Figure::EntriesPerSecond, served.ask(request)?)]);
