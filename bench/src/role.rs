@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall::{Builder, CreateOptions, Engine};
+use seawall::{Builder, Compression, CreateOptions, Engine};
 
 use crate::drive::{Limit, Run};
 use crate::first_writes::FirstWrites;
@@ -81,7 +81,7 @@ pub fn open(engine: &str, dir: &Path, groups: u64) -> anyhow::Result<Arc<dyn Sub
         "raw-crc" => Arc::new(Raw::new(dir, 1)?.with_checksums()),
         "raw-growing" => Arc::new(Raw::growing(dir)?),
         "seawall" => Arc::new(store(4096)?),
-        "seawall-zstd" => Arc::new(built(Engine::builder())?),
+        "seawall-zstd" => Arc::new(built(Engine::builder().compression(Compression::Zstd))?),
         "seawall-mapped" => Arc::new(built(Engine::builder().mapped_reads(true))?),
         "seawall-batched" => Arc::new(Batched::new(store(4096)?)),
         "seawall-read" => Arc::new(Owning(store(4096)?)),
