@@ -1,0 +1,58 @@
+//! The rollback guard: a record of the store's progress, kept outside the store.
+//!
+//! An old copy of a store is consistent in itself, but has forgotten later votes and entries. Only such a record reveals
+//! that. It is updated once a second, so a copy that is younger than that may pass.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use seawall_openraft::seawall::{Engine, Epoch, GroupId, Index, Witness};
+use serde::{Deserialize, Serialize};
+
+use crate::{GROUP, Settings};
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Guard {
+    pub(crate) store: [u8; 16],
+    epoch: u64,
+    commit: u64,
+}
+
+pub(crate) fn path(settings: &Settings) -> io::Result<PathBuf> {
+    // Collecting the components drops a trailing slash.
+    let mut default = std::path::absolute(&settings.dir)?.components().collect::<PathBuf>().into_os_string();
+    default.push(".guard");
+    std::path::absolute(settings.guard_file.clone().unwrap_or(default.into()))
+}
+
+impl Guard {
+    pub(crate) fn of(engine: &Engine) -> Self {
+        let commit = engine.group(GroupId(GROUP)).map_or(0, |group| group.commit.min(group.durable_last).0);
+        Self { store: engine.identity().store, epoch: engine.epoch().0, commit }
+    }
+
+    pub(crate) fn witness(self) -> Witness {
+        Witness { epoch: Epoch(self.epoch), commits: [(GroupId(GROUP), Index(self.commit))].into() }
+    }
+
+    pub(crate) fn read(path: &Path) -> anyhow::Result<Option<Self>> {
+        let advice =
+            || format!("cannot read {}: delete it if the store is certainly the current one", path.display());
+        match fs::read(path) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+            bytes => serde_json::from_slice(&bytes.with_context(advice)?).with_context(advice),
+        }
+    }
+
+    /// Replaces the file atomically and durably.
+    pub(crate) fn write(self, path: &Path) -> io::Result<()> {
+        let new = path.with_extension("guard-new");
+        let mut file = File::create(&new)?;
+        file.write_all(&serde_json::to_vec(&self)?)?;
+        file.sync_all()?;
+        fs::rename(&new, path)?;
+        File::open(path.parent().unwrap_or(path))?.sync_all()
+    }
+}

@@ -1,0 +1,144 @@
+//! A replicated key-value server on openraft 0.10 and seawall that speaks a subset of etcd's v3 API.
+//!
+//! A write passes through these modules in order:
+//!
+//! 1. `http` accepts the request, and `admission` refuses it if the node is overloaded.
+//! 2. `etcd` decodes it into a transaction.
+//! 3. `consensus` batches it with others, and proposes the batch here or forwards it to the leader.
+//! 4. openraft stores it in seawall, and replicates it through `network` and `wire`.
+//! 5. `machine` applies it to the map in `kv`.
+//!
+//! `supervisor` holds everything that concerns storage faults: the start, the catch-up of a replacement, and repair.
+
+mod admission;
+mod consensus;
+mod etcd;
+mod guard;
+mod http;
+mod kv;
+mod machine;
+mod members;
+mod network;
+mod settings;
+mod supervisor;
+mod telemetry;
+mod wire;
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::storage::RaftLogStorage;
+use seawall_openraft::v0_10::{self, Snapshots};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+pub use settings::Settings;
+
+openraft::declare_raft_types!(
+    /// The node's openraft type configuration.
+    pub Types: D = Command, R = Vec<Outcome>
+);
+
+/// The node's log storage.
+pub type Log = v0_10::Log<Types>;
+
+/// The encoded `TxnResponse` of one transaction, or why it changed nothing.
+pub type Outcome = Result<Bytes, Refusal>;
+
+type Raft = openraft::Raft<Types, machine::Machine>;
+
+/// The store holds one Raft group.
+const GROUP: u64 = 1;
+
+/// The payload of a log entry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Command {
+    /// Encoded `TxnRequest`s, each applied atomically.
+    Transactions(Vec<Bytes>),
+    /// Changes nothing. A replacement node knows that it has caught up when it sees its token committed.
+    Token(String),
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Transactions(all) => write!(f, "{} transactions", all.len()),
+            Self::Token(token) => write!(f, "token {token}"),
+        }
+    }
+}
+
+/// Why a request was refused. A refused request has no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Refusal {
+    /// Too many requests or request bytes are in progress.
+    Overload,
+    /// The leader's disk is nearly full.
+    DiskFull,
+    /// The keys and values have reached the quota.
+    Quota,
+    /// The request is too large.
+    RequestTooLarge,
+    /// The response would be too large.
+    ResponseTooLarge,
+    /// Too many responses wait for their clients to read them.
+    UnreadResponses,
+    /// The request cannot be decoded, or is invalid.
+    Malformed,
+    /// No leader could be reached in time.
+    NoLeader,
+}
+
+/// What the node's tasks share.
+struct Node {
+    settings: Settings,
+    store: seawall_openraft::Node,
+    log: Log,
+    snapshots: Snapshots<Types>,
+    machine: machine::Machine,
+    peers: wire::Peers,
+    /// `None` while the node catches up or repairs its store.
+    raft: watch::Sender<Option<Raft>>,
+    telemetry: telemetry::Telemetry,
+}
+
+impl Node {
+    fn raft(&self) -> Option<Raft> {
+        self.raft.borrow().clone()
+    }
+
+    /// Reads openraft's view of this node, if openraft is running.
+    fn observe<T>(&self, read: impl FnOnce(&openraft::RaftMetrics<Types>) -> T) -> Option<T> {
+        Some(read(&self.raft()?.metrics().borrow_watched()))
+    }
+}
+
+/// Runs a node until it receives `SIGTERM` or `SIGINT`.
+///
+/// `wrap_log` is `|log| log` for a real node. The fault test uses it to inject bugs.
+///
+/// # Errors
+/// If the node cannot start, or its store fails. It is then safe to start it again.
+pub async fn serve<L: RaftLogStorage<Types>>(
+    settings: Settings,
+    wrap_log: impl Fn(Log) -> L,
+) -> anyhow::Result<()> {
+    let peers = wire::Peers::new(settings.cluster, settings.id, &settings.secret()?);
+    let telemetry = telemetry::Telemetry::install()?;
+    let (client_listener, peer_listener) = settings.listen().await?;
+    let store = supervisor::open_store(&settings)?;
+    let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
+    let (machine, raft) = (machine::Machine::new(snapshots.clone()), watch::Sender::new(None));
+    let node = Arc::new(Node { settings, store, log, snapshots, machine, peers, raft, telemetry });
+    tokio::spawn(network::serve(node.clone(), peer_listener));
+    tokio::spawn(http::serve(etcd::Service::new(node.clone()), client_listener));
+    tokio::spawn(members::complete_changes(node.clone()));
+    supervisor::run(node, wrap_log).await
+}
+
+/// Every value under these locks stays consistent if its holder panics, or the panic stops openraft.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

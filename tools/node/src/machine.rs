@@ -1,0 +1,134 @@
+//! The state machine: a map in memory, and snapshots that stay in the store and are sent in chunks.
+
+use std::io::{self, Read, Write};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
+use prost::Message;
+use seawall_openraft::Parcel;
+use seawall_openraft::v0_10::Snapshots;
+use tokio::task::spawn_blocking;
+
+use crate::kv::Map;
+use crate::{Command, Outcome, Refusal, Types, lock};
+
+/// The limit on what one read, or all transactions of one entry, return. It must be the same on all nodes.
+pub(crate) const MAX_RESPONSE_BYTES: usize = 8 << 20;
+
+pub(crate) type Snapshot = SnapshotOf<Types, Parcel>;
+
+#[derive(Default)]
+pub(crate) struct State {
+    /// The last entry and the last membership that were applied.
+    pub(crate) meta: SnapshotMetaOf<Types>,
+    pub(crate) map: Map,
+    /// The bytes of the transactions since the last snapshot.
+    pub(crate) log_bytes: usize,
+}
+
+#[derive(Clone)]
+pub(crate) struct Machine {
+    snapshots: Snapshots<Types>,
+    state: Arc<Mutex<State>>,
+}
+
+impl Machine {
+    pub(crate) fn new(snapshots: Snapshots<Types>) -> Self {
+        Self { snapshots, state: Arc::default() }
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Replaces the state with the stored snapshot. openraft then applies the rest of the log.
+    pub(crate) async fn load(&self) -> io::Result<()> {
+        let transfer = self.snapshots.transfer();
+        let read = move || -> io::Result<State> {
+            let Some((meta, mut reader)) = transfer.reader()? else { return Ok(State::default()) };
+            let mut bytes = Vec::new();
+            reader.read_to_end(&mut bytes)?;
+            Ok(State { meta, map: postcard::from_bytes(&bytes).map_err(io::Error::other)?, log_bytes: 0 })
+        };
+        *self.state() = spawn_blocking(read).await??;
+        Ok(())
+    }
+}
+
+impl State {
+    fn execute(&mut self, transactions: Vec<bytes::Bytes>) -> Vec<Outcome> {
+        let mut budget = MAX_RESPONSE_BYTES;
+        let execute = |encoded: bytes::Bytes| {
+            self.log_bytes += encoded.len();
+            let txn = Message::decode(encoded).map_err(|_| Refusal::Malformed)?;
+            Ok(self.map.execute(&txn, &mut budget)?.encode_to_vec().into())
+        };
+        transactions.into_iter().map(execute).collect()
+    }
+}
+
+impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = Parcel;
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
+        let meta = self.state().meta.clone();
+        Ok((meta.last_log_id, meta.last_membership))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let mut state = self.state();
+            state.meta.last_log_id = Some(entry.log_id);
+            let outcomes = match entry.payload {
+                EntryPayload::Normal(Command::Transactions(transactions)) => state.execute(transactions),
+                EntryPayload::Normal(Command::Token(_)) | EntryPayload::Blank => Vec::new(),
+                EntryPayload::Membership(members) => {
+                    state.meta.last_membership =
+                        StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
+                    Vec::new()
+                }
+            };
+            if let Some(responder) = responder {
+                responder.send(outcomes);
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, parcel: Parcel) -> io::Result<()> {
+        self.snapshots.transfer().install(parcel).await?;
+        self.load().await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(self.snapshots.transfer().current()?.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for Machine {
+    type SnapshotData = Parcel;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let (meta, map) = {
+            let mut state = self.state();
+            state.log_bytes = 0;
+            (state.meta.clone(), state.map.clone())
+        };
+        let write =
+            move |out: &mut dyn Write| out.write_all(&postcard::to_stdvec(&map).map_err(io::Error::other)?);
+        let snapshots = self.snapshots.clone();
+        spawn_blocking(move || snapshots.save_with(&meta, write)).await??;
+        self.get_current_snapshot().await?.ok_or_else(|| io::Error::other("the new snapshot is missing"))
+    }
+}

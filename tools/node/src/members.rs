@@ -1,0 +1,76 @@
+//! Membership changes. A new member starts as a learner, and the leader promotes it once it has caught up.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::{BasicNode, ChangeMembers, RaftMetrics};
+use serde::{Deserialize, Serialize};
+
+use crate::consensus::Failure;
+use crate::{Node, Raft, Types};
+
+/// A learner is promoted when it lacks at most this many entries.
+const PROMOTION_LAG: u64 = 100;
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Add(u64, String),
+    Remove(u64),
+}
+
+/// Makes a change on the leader, and returns the index of its last entry.
+pub(crate) async fn change(raft: &Raft, change: Change) -> Result<u64, Failure> {
+    let stored = raft.with_raft_state(|state| state.membership_state.effective().clone()).await;
+    let stored = stored.map_err(|_| Failure::Refused(crate::Refusal::NoLeader))?;
+    let members = stored.membership();
+    let written = match change {
+        Change::Add(_, address) if members.nodes().any(|(_, node)| node.addr == address) => {
+            return Err(Failure::Invalid("etcdserver: Peer URLs already exists".into()));
+        }
+        Change::Add(id, address) => raft.add_learner(id, BasicNode::new(address), false).await?,
+        Change::Remove(id) if members.get_node(&id).is_none() => {
+            return Err(Failure::Invalid("etcdserver: member not found".into()));
+        }
+        Change::Remove(id) if members.voter_ids().all(|voter| voter != id) => {
+            raft.change_membership(ChangeMembers::RemoveNodes([id].into()), false).await?
+        }
+        Change::Remove(_) if members.voter_ids().count() == 1 => {
+            return Err(Failure::Invalid("the last voter cannot be removed".into()));
+        }
+        // This takes two entries, and an error may come after the first.
+        Change::Remove(id) => raft
+            .change_membership(ChangeMembers::RemoveVoters([id].into()), false)
+            .await
+            .map_err(|_| Failure::Unknown)?,
+    };
+    Ok(written.log_id.index)
+}
+
+/// While this node leads, promotes learners, and finishes a change that an earlier leader left in a joint configuration.
+pub(crate) async fn complete_changes(node: Arc<Node>) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if let (Some(raft), Some(Some(promoted))) = (node.raft(), node.observe(pending_promotion)) {
+            // After an error, the next round tries again.
+            drop(raft.change_membership(ChangeMembers::AddVoterIds(promoted), false).await);
+        }
+    }
+}
+
+/// The learner to promote. An empty set only leaves the joint configuration.
+fn pending_promotion(raft: &RaftMetrics<Types>) -> Option<BTreeSet<u64>> {
+    let (matched, members) = (raft.replication.as_ref()?, raft.membership_config.membership());
+    if members.get_joint_config().len() > 1 {
+        return Some(BTreeSet::new());
+    }
+    let has_caught_up = |id: &u64| {
+        matched
+            .get(id)
+            .copied()
+            .flatten()
+            .is_some_and(|last| Some(last.index + PROMOTION_LAG) >= raft.last_log_index)
+    };
+    members.learner_ids().find(has_caught_up).map(|id| [id].into())
+}

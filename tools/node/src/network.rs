@@ -1,0 +1,197 @@
+//! The requests between nodes: how they are sent, how they are served, and openraft's network on top of them.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::BasicNode;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::*;
+use openraft::type_config::alias::VoteOf;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use crate::consensus::{self, LeaderRequest};
+use crate::machine::Snapshot;
+use crate::wire::{Connection, decode, encode};
+use crate::{Node, Types};
+
+/// openraft suggests one heartbeat interval for an append, which is too short for a busy disk.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for one step of a transfer or repair, such as loading a snapshot.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
+/// A connection that stays silent this long is closed. The peer may have lost power.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_CONNECTIONS: usize = 256;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Request {
+    Append(AppendEntriesRequest<Types>),
+    PreVote(VoteRequest<Types>),
+    Vote(VoteRequest<Types>),
+    TransferLeader(TransferLeaderRequest<Types>),
+    /// One step of a snapshot that the leader sends.
+    Transfer(Bytes),
+    /// One step of a replacement's catch-up, or of a repair.
+    Fetch(Bytes),
+    /// Asks for a snapshot that covers more than the log does now.
+    TakeSnapshot,
+    ForLeader(LeaderRequest),
+}
+
+/// The way to one other node.
+#[derive(Clone)]
+pub(crate) struct Peer {
+    pub(crate) node: Arc<Node>,
+    pub(crate) id: u64,
+    pub(crate) address: String,
+}
+
+impl Peer {
+    pub(crate) async fn connect(&self) -> io::Result<Connection> {
+        self.node.peers.connect(self.id, &self.address).await
+    }
+
+    pub(crate) async fn call<T: DeserializeOwned>(&self, request: Request) -> io::Result<T> {
+        self.call_on(self.connect().await?, request).await
+    }
+
+    /// If this fails, the peer may have executed the request.
+    pub(crate) async fn call_on<T: DeserializeOwned>(
+        &self,
+        mut connection: Connection,
+        request: Request,
+    ) -> io::Result<T> {
+        let is_slow = matches!(request, Request::Transfer(_) | Request::Fetch(_) | Request::TakeSnapshot);
+        let exchange = async {
+            connection.send(&request).await?;
+            connection.receive::<Result<Bytes, String>>().await
+        };
+        let reply = timeout(if is_slow { TRANSFER_TIMEOUT } else { TIMEOUT }, exchange).await;
+        let reply =
+            reply.unwrap_or_else(|e| Err(e.into())).inspect_err(|_| self.node.peers.disconnect(self.id))?;
+        self.node.peers.reuse(self.id, connection);
+        decode(&reply.map_err(io::Error::other)?)
+    }
+
+    /// The transport for the adapter's protocols.
+    pub(crate) async fn carry(&self, kind: fn(Bytes) -> Request, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        self.call::<Bytes>(kind(request.into())).await.map(Vec::from)
+    }
+}
+
+/// Serves the peers.
+pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener) {
+    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    while let Ok(slot) = slots.clone().acquire_owned().await {
+        let Ok((stream, address)) = listener.accept().await else {
+            sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let node = node.clone();
+        tokio::spawn(async move {
+            match node.peers.accept(stream).await {
+                Ok(connection) => drop(serve_connection(&node, connection).await),
+                Err(e) => tracing::warn!(%address, "refused a peer: {e}"),
+            }
+            drop(slot);
+        });
+    }
+}
+
+async fn serve_connection(node: &Arc<Node>, mut connection: Connection) -> io::Result<()> {
+    loop {
+        let request = timeout(IDLE_TIMEOUT, connection.receive()).await??;
+        let reply = answer(node, request).await.map_err(|e| format!("{e:#}"));
+        timeout(IDLE_TIMEOUT, connection.send(&reply)).await??;
+    }
+}
+
+async fn answer(node: &Arc<Node>, request: Request) -> anyhow::Result<Bytes> {
+    let raft = || node.raft().ok_or_else(|| anyhow::anyhow!("the node is starting or repairing its store"));
+    Ok(match request {
+        Request::Append(request) => encode(&raft()?.append_entries(request).await?),
+        Request::PreVote(request) => encode(&raft()?.pre_vote(request).await?),
+        Request::Vote(request) => encode(&raft()?.vote(request).await?),
+        Request::TransferLeader(request) => encode(&raft()?.handle_transfer_leader(request).await?),
+        Request::Transfer(request) => {
+            let raft = raft()?;
+            let install =
+                |vote, meta, snapshot| raft.install_full_snapshot(vote, Snapshot { meta, snapshot });
+            let reply = node.snapshots.transfer().serve(request.into(), install).await;
+            encode(&Bytes::from(reply.inspect_err(|e| tracing::warn!("refused a part of a snapshot: {e}"))?))
+        }
+        Request::Fetch(request) => {
+            let reply = node.log.serve(request.into(), |token| consensus::commit_token(node, token)).await?;
+            encode(&Bytes::from(reply))
+        }
+        Request::TakeSnapshot => {
+            consensus::commit_token(node, String::new()).await?;
+            encode(&raft()?.trigger().snapshot().await?)
+        }
+        Request::ForLeader(request) => encode(&consensus::lead(node, request).await),
+    }?)
+}
+
+pub(crate) struct Network(pub(crate) Arc<Node>);
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Peer;
+
+    async fn new_client(&mut self, id: u64, node: &BasicNode) -> Peer {
+        Peer { node: self.0.clone(), id, address: node.addr.clone() }
+    }
+}
+
+/// Makes openraft back off before it calls the peer again.
+fn unreachable<E: From<Unreachable<Types>>>(e: io::Error) -> E {
+    Unreachable::new(&e).into()
+}
+
+type Sent<T> = Result<T, RPCError<Types>>;
+
+impl RaftNetworkV2<Types> for Peer {
+    type SnapshotData = seawall_openraft::Parcel;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Sent<AppendEntriesResponse<Types>> {
+        self.call(Request::Append(request)).await.map_err(unreachable)
+    }
+
+    async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Sent<VoteResponse<Types>> {
+        self.call(Request::PreVote(request)).await.map_err(unreachable)
+    }
+
+    async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Sent<VoteResponse<Types>> {
+        self.call(Request::Vote(request)).await.map_err(unreachable)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Sent<TransferLeaderResponse<Types>> {
+        self.call(Request::TransferLeader(request)).await.map_err(unreachable)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Types>,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        tokio::select! {
+            sent = snapshot.snapshot.send(vote, |request| self.carry(Request::Transfer, request)) => sent.map_err(unreachable),
+            closed = cancel => Err(closed.into()),
+        }
+    }
+}

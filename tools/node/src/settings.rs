@@ -1,0 +1,121 @@
+//! The command-line settings of one node.
+
+use std::net::SocketAddr;
+use std::num::ParseIntError;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use seawall_openraft::Intent;
+use tokio::net::TcpListener;
+
+const MIN_SECRET_BYTES: usize = 16;
+
+/// The settings of one node.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Settings {
+    /// This node's id, in hexadecimal as etcdctl prints it
+    #[arg(long, value_parser = parse_id)]
+    pub id: u64,
+    /// The cluster's id, which the store and all peers must have too
+    #[arg(long, default_value_t = 1)]
+    pub cluster: u64,
+    /// The directory of the store
+    #[arg(long)]
+    pub dir: PathBuf,
+    /// Why the node is started: new-cluster (its first start), restart, or replacement (it has lost its store)
+    #[arg(long, default_value = "restart")]
+    pub intent: Intent,
+    /// The founding members, or any current ones to repair from, as ID=HOST:PORT,...
+    #[arg(long, required = true, value_delimiter = ',', value_parser = parse_member)]
+    pub members: Vec<(u64, String)>,
+    /// Wait to be contacted by an existing cluster, after `etcdctl member add`, instead of founding one
+    #[arg(long)]
+    pub join: bool,
+    /// The address for clients, and for /metrics
+    #[arg(long, default_value = "127.0.0.1:2379")]
+    pub listen_client: SocketAddr,
+    /// The address for peers
+    #[arg(long, default_value = "127.0.0.1:2380")]
+    pub listen_peer: SocketAddr,
+    /// A file with the secret that all peers share. Required to listen on anything but loopback
+    #[arg(long)]
+    pub secret_file: Option<PathBuf>,
+    /// Where to record the store's progress, to detect a restored backup. Keep it out of backups [default: DIR.guard]
+    #[arg(long)]
+    pub guard_file: Option<PathBuf>,
+    /// Exit if a write to the disk takes this long
+    #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
+    pub stall_timeout: Duration,
+    /// The interval between heartbeats in milliseconds. An election starts after 5 to 10 more than the leader's lease of 10
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=60_000))]
+    pub heartbeat_ms: u64,
+    /// Take a snapshot after this many log entries, and keep a tenth as many behind it
+    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..))]
+    pub snapshot_entries: u64,
+    /// Refuse puts once keys and values take this many bytes
+    #[arg(long, default_value_t = 1 << 30)]
+    pub quota_bytes: usize,
+}
+
+fn parse_id(text: &str) -> Result<u64, ParseIntError> {
+    u64::from_str_radix(text, 16)
+}
+
+fn parse_member(text: &str) -> anyhow::Result<(u64, String)> {
+    let (id, address) = text.split_once('=').context("expected ID=HOST:PORT")?;
+    Ok((parse_id(id)?, address.to_owned()))
+}
+
+impl Settings {
+    /// The shared secret, which is empty for a cluster on loopback that has none.
+    pub(crate) fn secret(&self) -> anyhow::Result<Vec<u8>> {
+        let Some(path) = &self.secret_file else {
+            for address in [self.listen_client, self.listen_peer] {
+                ensure!(
+                    address.ip().is_loopback(),
+                    "{address} is not a loopback address: pass --secret-file"
+                );
+            }
+            return Ok(Vec::new());
+        };
+        let secret = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let secret = secret.trim_ascii();
+        ensure!(
+            secret.len() >= MIN_SECRET_BYTES,
+            "put at least {MIN_SECRET_BYTES} bytes into {}",
+            path.display()
+        );
+        Ok(secret.to_vec())
+    }
+
+    /// The listeners for clients and for peers.
+    pub(crate) async fn listen(&self) -> anyhow::Result<(TcpListener, TcpListener)> {
+        let bind = async |address: SocketAddr, flag: &str| {
+            TcpListener::bind(address)
+                .await
+                .with_context(|| format!("cannot listen on {address}: change {flag}"))
+        };
+        Ok((
+            bind(self.listen_client, "--listen-client").await?,
+            bind(self.listen_peer, "--listen-peer").await?,
+        ))
+    }
+
+    pub(crate) fn raft_config(&self) -> openraft::Config {
+        openraft::Config {
+            heartbeat_interval: self.heartbeat_ms,
+            election_timeout_min: 5 * self.heartbeat_ms,
+            election_timeout_max: 10 * self.heartbeat_ms,
+            enable_pre_vote: Some(true),
+            // A leader that cannot hear its followers pauses its heartbeats, so that they can elect another.
+            quorum_loss_probe_interval: Some(30 * self.heartbeat_ms),
+            snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
+            max_in_snapshot_log_to_keep: self.snapshot_entries / 10,
+            install_snapshot_timeout: 600_000,
+            // A replacement has every committed entry before it starts, but may lack others that it once acknowledged.
+            allow_log_reversion: Some(true),
+            ..openraft::Config::default()
+        }
+    }
+}

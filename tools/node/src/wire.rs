@@ -1,0 +1,165 @@
+//! Connections between peers: length-prefixed postcard messages over TCP, one request at a time.
+//!
+//! In a handshake, both ends prove that they know the shared secret, and agree on the cluster and on which node was
+//! called. Later messages are neither encrypted nor signed.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_util::codec::{Framed, LengthDelimitedCodec};
+
+use crate::lock;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_HANDSHAKE_BYTES: usize = 256;
+const MAX_MESSAGE_BYTES: usize = 32 << 20;
+
+pub(crate) struct Connection(Framed<TcpStream, LengthDelimitedCodec>);
+
+impl Connection {
+    fn new(stream: TcpStream) -> io::Result<Self> {
+        stream.set_nodelay(true)?;
+        Ok(Self(LengthDelimitedCodec::builder().max_frame_length(MAX_HANDSHAKE_BYTES).new_framed(stream)))
+    }
+
+    fn authenticated(mut self) -> Self {
+        self.0.codec_mut().set_max_frame_length(MAX_MESSAGE_BYTES);
+        self
+    }
+
+    pub(crate) async fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
+        self.0.send(encode(message)?).await
+    }
+
+    pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        decode(&self.0.next().await.ok_or(io::ErrorKind::UnexpectedEof)??)
+    }
+
+    /// An idle connection becomes readable only when the peer closes it.
+    fn is_open(&self) -> bool {
+        self.0.get_ref().try_read(&mut [0]).is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock)
+    }
+}
+
+pub(crate) fn encode(message: &impl Serialize) -> io::Result<Bytes> {
+    postcard::to_stdvec(message).map(Bytes::from).map_err(io::Error::other)
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+}
+
+type Nonce = [u8; 16];
+
+/// The caller's reply to the callee's nonce.
+#[derive(Serialize, Deserialize)]
+struct Hello {
+    cluster: u64,
+    callee: u64,
+    nonce: Nonce,
+    proof: [u8; 32],
+}
+
+/// This node's credentials, and its idle connections to other nodes.
+pub(crate) struct Peers {
+    cluster: u64,
+    id: u64,
+    key: [u8; 32],
+    idle: Mutex<HashMap<u64, Vec<Connection>>>,
+}
+
+impl Peers {
+    pub(crate) fn new(cluster: u64, id: u64, secret: &[u8]) -> Self {
+        Self {
+            cluster,
+            id,
+            key: blake3::derive_key("seawall-node peer handshake 1", secret),
+            idle: Mutex::default(),
+        }
+    }
+
+    /// The role keeps one end from passing off the other's proof as its own. Hashes compare in constant time.
+    fn proof(&self, role: &str, callee: u64, nonces: [Nonce; 2]) -> blake3::Hash {
+        let mut hasher = blake3::Hasher::new_keyed(&self.key);
+        hasher.update(role.as_bytes()).update(&self.cluster.to_le_bytes()).update(&callee.to_le_bytes());
+        hasher.update(nonces.as_flattened()).finalize()
+    }
+
+    /// Takes an idle connection, or makes a new one. If this fails, the peer has received no request.
+    pub(crate) async fn connect(&self, id: u64, address: &str) -> io::Result<Connection> {
+        let idle = || lock(&self.idle).get_mut(&id)?.pop();
+        if let Some(connection) = std::iter::from_fn(idle).find(Connection::is_open) {
+            return Ok(connection);
+        }
+        timeout(HANDSHAKE_TIMEOUT, self.dial(id, address)).await?
+    }
+
+    /// Keeps a connection whose request has been answered.
+    pub(crate) fn reuse(&self, id: u64, connection: Connection) {
+        lock(&self.idle).entry(id).or_default().push(connection);
+    }
+
+    /// After a failed request, the other connections to that peer are likely to be dead too.
+    pub(crate) fn disconnect(&self, id: u64) {
+        lock(&self.idle).remove(&id);
+    }
+
+    async fn dial(&self, callee: u64, address: &str) -> io::Result<Connection> {
+        let mut connection = Connection::new(TcpStream::connect(address).await?)?;
+        let nonces = [connection.receive().await?, nonce()?];
+        let proof = self.proof("caller", callee, nonces).into();
+        connection.send(&Hello { cluster: self.cluster, callee, nonce: nonces[1], proof }).await?;
+        match connection.receive::<Result<[u8; 32], String>>().await? {
+            Ok(proof) if self.proof("callee", callee, nonces) == proof => Ok(connection.authenticated()),
+            Ok(_) => {
+                Err(refuse("wrong_secret", format!("{address} has another secret: check --secret-file")))
+            }
+            Err(why) => Err(io::Error::other(format!("{address} refused this node: {why}"))),
+        }
+    }
+
+    /// Authenticates an incoming connection.
+    pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<Connection> {
+        let (mut connection, challenge) = (Connection::new(stream)?, nonce()?);
+        connection.send(&challenge).await?;
+        let Ok(Ok(hello)) = timeout(HANDSHAKE_TIMEOUT, connection.receive::<Hello>()).await else {
+            return Err(refuse("malformed", "no valid handshake: this port is for peers only".into()));
+        };
+        let nonces = [challenge, hello.nonce];
+        let verdict = if hello.cluster != self.cluster {
+            Err(refuse(
+                "wrong_cluster",
+                format!("cluster {} is another cluster: check --cluster", hello.cluster),
+            ))
+        } else if hello.callee != self.id {
+            Err(refuse(
+                "wrong_node",
+                format!("node {:x} is not at this address: check --members", hello.callee),
+            ))
+        } else if self.proof("caller", self.id, nonces) != hello.proof {
+            Err(refuse("wrong_secret", "the secrets differ: check --secret-file".into()))
+        } else {
+            Ok(<[u8; 32]>::from(self.proof("callee", self.id, nonces)))
+        };
+        connection.send(&verdict.as_ref().map_err(io::Error::to_string)).await?;
+        verdict.map(|_| connection.authenticated())
+    }
+}
+
+fn nonce() -> io::Result<Nonce> {
+    let mut nonce = Nonce::default();
+    getrandom::fill(&mut nonce).map(|()| nonce).map_err(|e| io::Error::other(e.to_string()))
+}
+
+fn refuse(reason: &'static str, message: String) -> io::Error {
+    metrics::counter!("refused_peers", "reason" => reason).increment(1);
+    io::Error::new(io::ErrorKind::PermissionDenied, message)
+}
