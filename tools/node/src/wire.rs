@@ -122,7 +122,10 @@ impl Peers {
             Ok(_) => {
                 Err(refuse("wrong_secret", format!("{address} has another secret: check --secret-file")))
             }
-            Err(why) => Err(io::Error::other(format!("{address} refused this node: {why}"))),
+            Err(why) => {
+                tracing::warn!("{address} refused this node: {why}");
+                Err(io::Error::other(why))
+            }
         }
     }
 

@@ -1,0 +1,6 @@
+//! Tests of real node processes on loopback, through etcd's client library.
+
+mod api;
+mod bad_input;
+mod cluster;
+mod faults;
