@@ -151,7 +151,8 @@ fn flip_bits(dir: &Path, rng: &mut fastrand::Rng) -> anyhow::Result<()> {
         files.iter().flat_map(|(path, used)| used.iter().map(move |sector| (path, sector))).collect();
     ensure!(!sectors.is_empty(), "the store has no data");
     let mut log = File::options().append(true).create(true).open(log_path(dir))?;
-    for _ in 0..rng.usize(1..=6) {
+    // Mostly one: among several, one tends to hit a structure that cannot be repaired.
+    for _ in 0..1 + rng.usize(..3) * rng.usize(..3) {
         let first = if rng.bool() { sectors.len().saturating_sub(400) } else { 0 };
         let (path, (start, bytes)) = sectors[rng.usize(first..sectors.len())];
         let used: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();

@@ -54,7 +54,7 @@ pub enum Fault {
     LostDisk,
     /// The leader loses its disk, and can then reach only nodes that lack its last writes
     LostDiskLagging,
-    /// A member is removed, and a new one is added
+    /// A member is removed and a new one is added, in most rounds with a power loss during each change
     Membership,
     /// A rolling upgrade to --other-build, and a rolling rollback
     Upgrade,
@@ -99,9 +99,13 @@ impl Fault {
             Self::DiskHang => scene.disk_hang(),
             Self::DiskFull => scene.disk_full(),
             Self::BitFlip => scene.bit_flip(),
-            Self::LostDisk => scene.lost_disk(),
+            Self::LostDisk if scene.target == leader => scene.lost_leader_disk(),
+            Self::LostDisk => scene.lost_follower_disk(),
             Self::LostDiskLagging => scene.lost_disk_lagging(),
-            Self::Membership => scene.cluster.exchange_member(scene.target, scene.order[1]),
+            Self::Membership => {
+                let cut_after = (round % 3 > 0).then(|| Duration::from_millis(scene.rng.u64(..20)));
+                scene.cluster.exchange_member(scene.target, scene.order[1], cut_after)
+            }
             Self::Upgrade => {
                 Ok(scene.cluster.roll_out(&scene.order, true)?
                     & scene.cluster.roll_out(&scene.order, false)?)
@@ -109,6 +113,10 @@ impl Fault {
             Self::Combined => scene.combined(),
         }
     }
+}
+
+fn has_caught_up(node: usize) -> bool {
+    metric(node, "completed_replacements").is_some_and(|count| count > 0.0)
 }
 
 /// The choices for one injection.
@@ -280,7 +288,19 @@ impl Scene<'_, '_> {
         Ok(was_refused || was_repaired)
     }
 
-    fn lost_disk(&mut self) -> Result<bool> {
+    /// The replacement loses power while it catches up, or soon after.
+    fn lost_follower_disk(&mut self) -> Result<bool> {
+        self.cluster.power_off(&[self.target], Lose::All)?;
+        self.cluster.exchange_disk(self.target)?;
+        self.cluster.servers[self.target].is_wanted = true;
+        self.cluster.require_open_store(self.target)?;
+        self.power_loss(vec![self.target], 0..100)?;
+        self.cluster.require_status(self.target)?;
+        // The count is 0 if the first process had already caught up.
+        Ok(has_caught_up(self.target))
+    }
+
+    fn lost_leader_disk(&mut self) -> Result<bool> {
         let (cluster, node) = (&mut *self.cluster, self.target);
         let lost = cluster.now();
         cluster.power_off(&[node], Lose::All)?;
@@ -293,10 +313,10 @@ impl Scene<'_, '_> {
         cluster.require_service(&[node])?;
         let history = cluster.recorder.history();
         let writes = history.acknowledged_since(off).filter(|request| request.action != Action::Get);
-        if let Some(written) = writes.map(|request| request.returned).min().filter(|_| node == self.leader) {
+        if let Some(written) = writes.map(|request| request.returned).min() {
             cluster.events.leader_replacements.push((written - lost, votes - lost));
         }
-        Ok(metric(node, "completed_replacements").is_some_and(|count| count > 0.0))
+        Ok(has_caught_up(node))
     }
 
     /// The replacement and the lagging nodes are a majority. If it voted, they would elect a leader without those writes.

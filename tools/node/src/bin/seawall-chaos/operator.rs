@@ -51,12 +51,19 @@ impl Cluster<'_> {
     }
 
     /// Removes a member, and adds its machine again as a new member with an empty disk. Returns whether it now serves
-    /// under another id.
-    pub fn exchange_member(&mut self, node: usize, through: usize) -> anyhow::Result<bool> {
+    /// under another id. With `cut_after`, the other nodes lose power that long after each change is requested.
+    pub fn exchange_member(
+        &mut self,
+        node: usize,
+        through: usize,
+        cut_after: Option<Duration>,
+    ) -> anyhow::Result<bool> {
         let (old, url) = (self.servers[node].id, format!("http://{}:{PEER_PORT}", address(node)));
         self.note("remove the member", &[node]);
         // A removed etcd member exits. A removed seawall-node keeps running, and must not serve stale reads.
         (self.servers[node].is_wanted, self.servers[node].is_stopping) = (false, self.options.etcd.is_some());
+        let remove = async move { connect(through).await?.member_remove(old).await.map(drop) };
+        self.interrupt(remove, node, cut_after)?;
         // Either change may have an unknown outcome, so the member list decides.
         self.require("a member to be removed", |cluster| {
             cluster.call(through, async |client| client.member_remove(old).await);
@@ -66,6 +73,9 @@ impl Cluster<'_> {
         self.power_off(&[node], Lose::Random)?;
         self.exchange_disk(node)?;
         self.note("add the member", &[node]);
+        let urls = [url.clone()];
+        let add = async move { connect(through).await?.member_add(urls, None).await.map(drop) };
+        self.interrupt(add, node, cut_after)?;
         let mut new = None;
         self.require("a member to be added", |cluster| {
             cluster.call(through, async |client| client.member_add([url.as_str()], None).await);
@@ -80,6 +90,21 @@ impl Cluster<'_> {
         self.require_service(&[node])?;
         self.sync_etcd_bootstrap(&[node])?;
         Ok(self.recorder.history().status_since(node, Duration::ZERO).is_some_and(|status| status.id != old))
+    }
+
+    /// Sends a request, and cuts the power of all nodes but one while it is in progress. Does nothing without a delay.
+    fn interrupt(
+        &mut self,
+        request: impl Future<Output = Result<(), etcd_client::Error>> + Send + 'static,
+        spared: usize,
+        delay: Option<Duration>,
+    ) -> anyhow::Result<()> {
+        let Some(delay) = delay else { return Ok(()) };
+        let (request, others) = (self.runtime.spawn(request), self.others(&[spared]));
+        std::thread::sleep(delay);
+        self.power_off(&others, Lose::Random)?;
+        request.abort();
+        self.power_on(&others)
     }
 
     /// The id of the member with a peer URL, if there is one. The outer `None` means that the list is not available.

@@ -18,7 +18,7 @@ use crate::workload::{Workload, read_back};
 use crate::{observer, page};
 
 /// How often a fault is tried before the run fails because it has no effect.
-const ATTEMPTS: usize = 6;
+const ATTEMPTS: usize = 12;
 /// The time between a recovery and the next fault.
 const CALM: Duration = Duration::from_millis(400);
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(10);
