@@ -103,7 +103,8 @@ impl Fault {
             Self::LostDisk => scene.lost_follower_disk(),
             Self::LostDiskLagging => scene.lost_disk_lagging(),
             Self::Membership => {
-                let cut_after = (round % 3 > 0).then(|| Duration::from_millis(scene.rng.u64(..20)));
+                let cut_after =
+                    (!round.is_multiple_of(3)).then(|| Duration::from_millis(scene.rng.u64(..20)));
                 scene.cluster.exchange_member(scene.target, scene.order[1], cut_after)
             }
             Self::Upgrade => {
@@ -255,18 +256,17 @@ impl Scene<'_, '_> {
         hung.end(self.cluster)
     }
 
-    /// Preallocated space hides a full disk for a while, so this waits until a call has failed.
+    /// seawall checks the free space before it writes, so the effect may be a refused request instead of a failed call.
     fn disk_full(&mut self) -> Result<bool> {
-        let nodes = if self.rng.u32(..3) == 0 { self.cluster.all() } else { vec![self.target] };
-        let failed_calls =
-            |cluster: &mut Cluster<'_>| cluster.machines.count(&nodes, |counts| counts.faulted_calls);
-        let (before, deadline) = (failed_calls(self.cluster)?, self.cluster.now() + Duration::from_secs(20));
-        let full = Condition::Disk(nodes.clone(), Disk::Full).begin(self.cluster)?;
-        while failed_calls(self.cluster)? == before && self.cluster.now() < deadline {
-            self.sleep(100..200)?;
-        }
-        self.sleep(500..1500)?;
-        full.end(self.cluster)
+        const REFUSALS: &str = "rejected_requests_due_to_admission_control{reason=\"disk_full\"}";
+        let all = self.cluster.all();
+        let nodes = if self.rng.u32(..3) == 0 { all.clone() } else { vec![self.target] };
+        let refusals = || all.iter().map(|node| metric(*node, REFUSALS)).sum::<Option<f64>>();
+        let before = refusals();
+        let full = Condition::Disk(nodes, Disk::Full).begin(self.cluster)?;
+        self.sleep(2000..3000)?;
+        let has_refused = before.is_some() && refusals() > before;
+        Ok(full.end(self.cluster)? || has_refused)
     }
 
     /// Takes effect if the node notices: it either repairs the store, or refuses it and is replaced.
@@ -303,9 +303,10 @@ impl Scene<'_, '_> {
     fn lost_leader_disk(&mut self) -> Result<bool> {
         let (cluster, node) = (&mut *self.cluster, self.target);
         let lost = cluster.now();
-        cluster.power_off(&[node], Lose::All)?;
+        // A power loss would add the time that crashcheck needs to compute a state, which is then erased anyway.
+        cluster.shut_down(node, Signal::SIGKILL)?;
         let off = cluster.now();
-        cluster.exchange_disk(node)?;
+        cluster.erase(node)?;
         cluster.servers[node].is_wanted = true;
         // A replacement starts Raft, and so answers Status and votes, only once it has caught up.
         cluster.require_status(node)?;
