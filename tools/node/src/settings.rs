@@ -47,7 +47,7 @@ pub struct Settings {
     /// Exit if a write to the disk takes this long
     #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
     pub stall_timeout: Duration,
-    /// The interval between heartbeats in milliseconds. An election starts after 5 to 10 more than the leader's lease of 10
+    /// The interval between heartbeats in milliseconds. A follower starts an election after 15 to 20 silent intervals
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     pub heartbeat_ms: u64,
     /// Take a snapshot after this many log entries, and keep a tenth as many behind it
