@@ -138,10 +138,25 @@ impl<V: Vfs> Readable<V> {
     ) -> Result<(EntryKind, &'a [u8])> {
         let (name, at) = match location {
             Location::Active(name, at) => (name, *at),
+            Location::Sealed(name, _, n) if ahead.is_mapped => return self.read_mapped(name, *n, ahead),
             Location::Sealed(name, _, n) => (name, self.table_ahead(*n, ahead)?),
         };
+        let data = ahead.data.get(self, u64::from(at.offset), at.len as usize)?;
+        Ok((self.check(name, at, data)?, data))
+    }
+
+    /// Copies entry `n` of a sealed segment from its mapping, or reads it if there is none. The active segment is never
+    /// mapped, because it is shortened when the store closes.
+    #[inline(never)]
+    fn read_mapped<'a>(&self, name: &Name, n: u32, ahead: &'a mut Ahead) -> Result<(EntryKind, &'a [u8])> {
+        let mapping = self.trailer.as_ref().and_then(|_| self.cached.mapping());
+        let mut row = [0; segment::ENTRY_LEN];
+        let at = match mapping {
+            Some(mapping) if mapping.copy_to(&mut row, self.row(n)) => EntryRef::decode(&row),
+            _ => self.table_ahead(n, ahead)?,
+        };
         let (offset, len) = (u64::from(at.offset), at.len as usize);
-        if self.mapping(ahead).is_some_and(|mapping| ahead.data.copy(mapping, offset, len)) {
+        if mapping.is_some_and(|mapping| ahead.data.copy(mapping, offset, len)) {
             let data = &ahead.data.bytes[..len];
             failpoint!(MappedReadUnchecked, return Ok((name.kind.entry().expect("an entry"), data)));
             return Ok((self.check(name, at, data)?, data));
@@ -156,19 +171,8 @@ impl<V: Vfs> Readable<V> {
         if self.trailer.is_none() {
             return self.table(n);
         }
-        let mut row = [0; segment::ENTRY_LEN];
-        if self.mapping(ahead).is_some_and(|mapping| mapping.copy_to(&mut row, self.row(n))) {
-            return Ok(EntryRef::decode(&row));
-        }
         let raw = ahead.table.get(self, self.row(n), segment::ENTRY_LEN)?;
         Ok(EntryRef::decode(raw.try_into().expect("as many as were asked for")))
-    }
-
-    /// The segment's mapping, if this reader wants it. Only sealed segments are mapped, because the active one is shortened
-    /// when the store closes.
-    #[inline]
-    fn mapping(&self, ahead: &Ahead) -> Option<&dyn Mapping> {
-        if ahead.is_mapped && self.trailer.is_some() { self.cached.mapping() } else { None }
     }
 
     /// Where a row of the entry table starts in the file.
