@@ -112,7 +112,13 @@ pub fn footer(bytes: &mut [u8], place: &Place) {
 
 /// Updates the checksums of both copies of the identity.
 pub fn identity(bytes: &mut [u8]) {
-    [0, identity::SECOND_COPY].into_iter().for_each(|at| reseal::<identity::CopyBytes>(bytes, at, 0));
+    use identity::{CopyBytes, SECOND_COPY};
+    for copy in bytes.chunks_mut(SECOND_COPY).take(2).filter(|copy| copy.len() >= CopyBytes::LEN) {
+        // A dictionary makes a copy longer than its fields.
+        let claimed = number::<CopyBytes>(copy, "length");
+        let len = if (CopyBytes::LEN..=copy.len()).contains(&claimed) { claimed } else { CopyBytes::LEN };
+        seal(&mut copy[..len], 0);
+    }
 }
 
 /// Updates the checksums of both slots of the high-water file.
@@ -230,6 +236,7 @@ mod tests {
             assert!(before == bytes, "{name}");
         };
         same(identity::NAME, &identity);
+        same("../golden-compressed/IDENTITY", &identity);
         same(highwater::NAME, &high_water);
         same("0000000000000003.seg", &|bytes| whole(bytes, &claimed_place(bytes).expect("a header")));
     }
