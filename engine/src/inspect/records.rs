@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 use crate::facts;
 use crate::frame::Frame;
 use crate::identity::Identified;
-use crate::record::Kind;
+use crate::record::{Kind, Name};
 use crate::scan::{Scan, Window, corrupt_payloads, places, records};
 use crate::segment::{Header, file_name};
 use crate::types::{Position, SegmentId};
@@ -121,18 +121,8 @@ impl<V: Vfs> Records<V> {
                 if state == Proof::Damaged {
                     record.data = [].into();
                 }
-                found.records.push(DumpRecord {
-                    position,
-                    group: name.group,
-                    incarnation: name.incarnation,
-                    kind: name.kind_name(),
-                    id: application::listed_id(&name),
-                    segment,
-                    offset,
-                    state,
-                    moved,
-                    data: record.data,
-                });
+                let listed = without_data(&name, position, (segment, offset), state, moved);
+                found.records.push(DumpRecord { data: record.data, ..listed });
             }
             position = position.next();
         }
@@ -144,22 +134,12 @@ impl<V: Vfs> Records<V> {
     fn take_damaged(&self, scan: &Scan, segment: SegmentId, found: &mut Found) {
         let Some(broken) = &scan.broken else { return };
         let mark = self.mark.max(scan.mark());
+        let (frame, moved) = ((segment, u64::from(scan.offset)), scan.header.is_merged());
         let mut position = scan.position.next();
         for item in &broken.items {
             for n in 0..item.count {
-                let name = item.name.at(n);
-                found.records.push(DumpRecord {
-                    position,
-                    group: name.group,
-                    incarnation: name.incarnation,
-                    kind: name.kind_name(),
-                    id: application::listed_id(&name),
-                    segment,
-                    offset: u64::from(scan.offset),
-                    state: if position <= mark { Proof::Damaged } else { Proof::Unproven },
-                    moved: scan.header.is_merged(),
-                    data: [].into(),
-                });
+                let state = if position <= mark { Proof::Damaged } else { Proof::Unproven };
+                found.records.push(without_data(&item.name.at(n), position, frame, state, moved));
                 position = position.next();
             }
         }
@@ -182,4 +162,17 @@ impl<V: Vfs> Iterator for Records<V> {
             self.ready.reverse();
         }
     }
+}
+
+/// Lists a record of the frame at this segment and offset, with an empty payload.
+fn without_data(
+    name: &Name,
+    position: Position,
+    (segment, offset): (SegmentId, u64),
+    state: Proof,
+    moved: bool,
+) -> DumpRecord {
+    let (group, incarnation, kind) = (name.group, name.incarnation, name.kind_name());
+    let id = application::listed_id(name);
+    DumpRecord { position, group, incarnation, kind, id, segment, offset, state, moved, data: [].into() }
 }
