@@ -4,6 +4,7 @@ pub(crate) mod ipc;
 pub mod multi_dir;
 pub mod namespaces;
 pub(crate) mod network;
+mod path_fd;
 pub mod pipes;
 pub mod privileges;
 pub(crate) mod server;

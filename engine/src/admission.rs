@@ -2,14 +2,14 @@
 //!
 //! A batch that is admitted can always be written: the segments that it may need are already preallocated and open.
 //! [`Admission`] is stored under the queue's mutex, because its counters change atomically with the queue. It never
-//! blocks or calls the file system. When disk space is missing it returns a [`Shortage`] for the caller to resolve.
+//! blocks or calls the file system. When disk space is missing it returns a [`MissingSpace`] for the caller to resolve.
 
 use crate::error::{Error, OverloadReason, Result};
+use crate::failpoints::failpoint;
 use crate::log::{Log, LogTail, Priority, Segments};
 use crate::options::Options;
-use crate::planted::failpoint;
 use crate::space::{Content, Space};
-use crate::submit::{Draft, SubmittedGroups, Weight, WriteBatch};
+use crate::submit::{BatchSize, SubmittedGroups, ValidatedBatch, WriteBatch};
 use crate::types::GroupId;
 use crate::vfs::Vfs;
 
@@ -17,7 +17,7 @@ mod losses;
 mod space;
 
 pub(crate) use losses::Losses;
-pub(crate) use space::{Backlog, Shortage};
+pub(crate) use space::{Backlog, MissingSpace};
 
 /// Payload bytes and entries that count against the in-flight limits.
 #[derive(Clone, Copy, Default)]
@@ -61,7 +61,7 @@ impl Admission {
             state_bytes,
             peak_state_bytes: log.shape.grows().then_some(state_bytes),
             longest,
-            space: Space::of(&log.shape, log.segments.catalog().lengths.floor, longest.frame),
+            space: Space::of(&log.shape, log.segments.catalog().lengths.min_segment_len, longest.frame),
             tail,
             needs_reserve: false,
             is_in_headroom: false,
@@ -76,8 +76,8 @@ impl Admission {
         backlog: &impl Backlog,
         groups: &SubmittedGroups,
         group: GroupId,
-        weight: &Weight,
-    ) -> Result<Option<Shortage>> {
+        weight: &BatchSize,
+    ) -> Result<Option<MissingSpace>> {
         let Content { payload: bytes, entries, .. } = weight.content;
         let (load, limit) = (self.in_flight, self.max_in_flight);
         // Control records may exceed the limits by a quarter, so that a flood of entries cannot block a vote. Application
@@ -101,7 +101,7 @@ impl Admission {
             return overloaded(OverloadReason::GroupShare, share + bytes - limit.bytes / 2);
         }
         if self.is_in_headroom && priority(weight) == Priority::Normal {
-            return Ok(Some(Shortage::Headroom));
+            return Ok(Some(MissingSpace::Headroom));
         }
         Ok(self.shortage(segments, backlog, &weight.content, weight.growth))
     }
@@ -127,7 +127,7 @@ impl Admission {
 
     /// Counts a validated batch against the limits, until [`Admission::release`].
     #[inline(always)]
-    pub(crate) fn charge(&mut self, groups: &mut SubmittedGroups, group: GroupId, draft: &Draft) {
+    pub(crate) fn charge(&mut self, groups: &mut SubmittedGroups, group: GroupId, draft: &ValidatedBatch) {
         self.state_bytes = self.state_bytes.checked_add_signed(draft.growth).expect("a size is not negative");
         self.peak_state_bytes = self.peak_state_bytes.map(|peak| peak.max(self.state_bytes));
         self.in_flight.bytes += draft.bytes;
@@ -179,6 +179,6 @@ pub(crate) fn check_state_size(size: u64, longest: &Space) -> Result<()> {
 }
 
 /// Whether a batch may take the segment that is kept for urgent batches.
-pub(crate) fn priority(weight: &Weight) -> Priority {
+pub(crate) fn priority(weight: &BatchSize) -> Priority {
     if weight.is_urgent || weight.content.is_control() { Priority::Urgent } else { Priority::Normal }
 }

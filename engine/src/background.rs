@@ -7,15 +7,15 @@
 
 use std::sync::Arc;
 
-use crate::admission::Shortage;
+use crate::admission::MissingSpace;
+use crate::audit_log::AuditLog;
 use crate::commit::{CommitQueue, SpaceRequest, State};
 use crate::error::{Error, Result};
-use crate::evidence::AuditLog;
+use crate::failpoints::Bug;
 use crate::highwater::{self, HighWater, HighWaterFile};
-use crate::log::merge::Merger;
+use crate::log::rewrite::Merger;
 use crate::log::{ABANDONED, Log, Priority, Segments, Urgency};
 use crate::options::{Driver, MergePolicy, Options, RESERVED_SEGMENTS};
-use crate::planted::Bug;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{self, collect, footprint};
 use crate::status::MergeStatus;
@@ -221,16 +221,16 @@ impl<V: Vfs> Background<V> {
 
     fn try_resolve(&self, request: SpaceRequest, priority: Priority) -> Result<()> {
         match request.shortage {
-            Shortage::Headroom => {
+            MissingSpace::Headroom => {
                 self.segments.recycle(request.durable)?;
                 self.segments.check_headroom(0, priority)?;
                 self.queue.set_in_headroom(false);
             }
-            Shortage::SegmentSize(len) => {
+            MissingSpace::SegmentSize(len) => {
                 self.segments.recycle(request.durable)?;
-                self.segments.raise_floor(len, priority)?;
+                self.segments.raise_min_segment_len(len, priority)?;
             }
-            Shortage::Segments { total, open } => {
+            MissingSpace::Segments { total, open } => {
                 self.segments.ensure_spares(total, open, request.durable, priority)?;
                 // Otherwise the maintenance thread does this.
                 if !self.has_threads {

@@ -16,7 +16,7 @@ use seawall_format::snapshot::ChunkRef;
 use crate::error::{Error, Result};
 use crate::facts::{Facts, SegmentFact, gather};
 use crate::highwater::{self, HighWater};
-use crate::identity::Identified;
+use crate::identity::IdentityFile;
 use crate::inspect::identify;
 use crate::recovery::{self, View, owned};
 use crate::report::RecoveryReport;
@@ -24,20 +24,20 @@ use crate::segment::{Seal, file_name, parse_name};
 use crate::types::{Digest, Identity, Position, SegmentId, Shape};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
-use crate::{evidence, identity};
+use crate::{audit_log, identity};
 
 mod check;
 pub(crate) mod copy;
 pub(crate) mod entries;
 pub(crate) mod files;
 mod member;
-mod past;
+mod point_in_time;
 mod snapshots;
 pub(crate) mod target;
 
 pub use files::BackupFile;
 use files::{Files, Source};
-pub use past::{Bookmark, Continuity};
+pub use point_in_time::{Bookmark, Continuity};
 pub use target::refuse_inside_store;
 
 /// The most attempts at a backup while a writer in another process changes the files.
@@ -92,7 +92,7 @@ pub struct Backup {
 
 /// Where a log ends.
 #[derive(Clone, Copy)]
-pub(crate) struct End {
+pub(crate) struct LogEnd {
     pub segment: SegmentId,
     /// The length of the segment's valid prefix.
     pub len: u64,
@@ -100,7 +100,7 @@ pub(crate) struct End {
 }
 
 /// What an open would find in a directory.
-pub(crate) struct Found {
+pub(crate) struct RecoveryPreview {
     facts: Facts,
     view: View,
     /// Whether more than entry payloads is lost, so that a writable open would fail.
@@ -146,13 +146,13 @@ impl Backup {
 
     fn scan_unlocked<V: Vfs>(
         vfs: &V,
-        identified: &Identified,
+        identified: &IdentityFile,
         origin: Origin,
         accepts_member: bool,
     ) -> Result<Self> {
         let (shape, checksums) = (&identified.shape, identified.checksums());
         let found = look(vfs, shape, checksums)?;
-        let Found { facts, view: View { newest, report, .. }, is_broken } = &found;
+        let RecoveryPreview { facts, view: View { newest, report, .. }, is_broken } = &found;
         if facts.is_mirror_member && !accepts_member {
             return Err(Error::OneSide);
         }
@@ -168,7 +168,7 @@ impl Backup {
             (None, Some(scan)) => scan.offset.into(),
             _ => fact.len,
         };
-        let end = End { segment: fact.id, len, position: report.position };
+        let end = LogEnd { segment: fact.id, len, position: report.position };
         let durable = report.maybe_acked.map_or(end.position, |maybe| maybe.above.min(end.position));
         let origin = if facts.is_backup { Origin::Backup } else { origin };
         let segments: Vec<_> = facts.segments.iter().map(|fact| fact.id).collect();
@@ -191,13 +191,13 @@ impl Backup {
     pub(crate) fn assemble(
         source: &Source,
         segments: impl Iterator<Item = SegmentId>,
-        end: End,
+        end: LogEnd,
         origin: Origin,
-        known: Option<Found>,
+        known: Option<RecoveryPreview>,
     ) -> Result<Self> {
         let mut files = Files::default();
         files.insert(identity::NAME, source.copy(identity::NAME, identity::FILE_LEN as u64)?);
-        files.insert(evidence::NAME, source.copy(evidence::NAME, evidence::FILE_LEN)?);
+        files.insert(audit_log::NAME, source.copy(audit_log::NAME, audit_log::FILE_LEN)?);
         for path in segments.filter(|id| *id < end.segment).map(file_name) {
             files.insert(&path, source.file(&path)?);
         }
@@ -207,7 +207,7 @@ impl Backup {
         let shape = identified.shape;
         let mut high = HighWater { segment: end.segment, position: end.position, ..HighWater::default() };
         files.insert(highwater::NAME, high_water(&high, &shape));
-        let Found { facts, mut view, .. } = known
+        let RecoveryPreview { facts, mut view, .. } = known
             .map_or_else(|| look(&files, &shape, identified.checksums()), Ok)?
             .ending_at(end.position)?;
         // A crash may have left only the duplicate of a late frame. Below the watermark, that would count as
@@ -319,7 +319,7 @@ impl std::fmt::Debug for Backup {
     }
 }
 
-impl Found {
+impl RecoveryPreview {
     /// Requires that a writable open would succeed, with the log ending at this position.
     fn ending_at(self, position: Position) -> Result<Self> {
         let is_right = !self.is_broken && self.view.report.position == position;
@@ -327,11 +327,11 @@ impl Found {
     }
 }
 
-fn look<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<Found> {
+fn look<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<RecoveryPreview> {
     let facts = gather(vfs, shape, checksums)?.facts;
     let verdict = recovery::decide::<V>(&facts, shape)?;
     let is_broken = !verdict.report.lost.is_empty();
-    Ok(Found { view: recovery::view(&facts, verdict), facts, is_broken })
+    Ok(RecoveryPreview { view: recovery::view(&facts, verdict), facts, is_broken })
 }
 
 fn lacks(report: &RecoveryReport) -> Error {

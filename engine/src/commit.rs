@@ -22,7 +22,7 @@ use crate::options::{Driver, Options};
 use crate::record::Record;
 use crate::space::Space;
 use crate::store_lock::StoreLock;
-use crate::submit::{SubmittedGroups, Weight};
+use crate::submit::{BatchSize, SubmittedGroups};
 use crate::sync::{Condvar, Mutex, MutexGuard, lock};
 use crate::types::{GroupId, Position};
 use crate::vfs::Vfs;
@@ -33,6 +33,7 @@ mod callbacks;
 mod delivery;
 mod flush;
 mod frames;
+mod gate;
 mod leader;
 mod policy;
 mod state;
@@ -107,7 +108,7 @@ impl<V: Vfs> CommitQueue<V> {
     pub(crate) fn submit<'a>(
         self: &'a Arc<Self>,
         group: GroupId,
-        weight: &Weight,
+        weight: &BatchSize,
         validate: impl FnOnce(Validation<'_>) -> Result<()>,
     ) -> Result<Submission<'a, V>> {
         let mut guard = self.lock();

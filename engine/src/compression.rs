@@ -4,17 +4,17 @@
 //! between (frames, recovery, segment rewrite, mirrors and backups) handles the stored bytes like any other payload. This
 //! module does no I/O.
 
-mod assistant;
 mod batch;
 mod codec;
 mod policy;
 mod training;
+mod worker;
 
-pub(crate) use assistant::Assistant;
 pub(crate) use batch::encode;
 pub(crate) use codec::{Codec, UNDECODABLE};
-pub(crate) use policy::Screen;
+pub(crate) use policy::EntryFilter;
 pub(crate) use training::{Samples, train};
+pub(crate) use worker::CompressionWorker;
 
 /// How new entries are compressed: see [`Builder::compression`](crate::Builder::compression).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

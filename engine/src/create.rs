@@ -5,14 +5,14 @@
 
 use std::path::Path;
 
+use crate::audit_log::{self, Act, AuditLog, Event};
 use crate::control::{self, Groups};
 use crate::error::{Error, Result};
-use crate::evidence::{self, Act, AuditLog, Event};
 use crate::facts::LOST_AND_FOUND;
 use crate::highwater::{self, HighWater};
 use crate::identity;
 use crate::log::file_cache::FileCache;
-use crate::log::spares::{sync_handle, zero_fill};
+use crate::log::preallocate::{sync_handle, zero_fill};
 use crate::log::{Log, start_segment};
 use crate::options::{CreateOptions, RESERVED_SEGMENTS};
 use crate::segment::{Header, Seal, file_name, spare_name};
@@ -74,7 +74,7 @@ pub(crate) fn unnamed<V: Vfs>(
     }
     zero_fill(vfs, &file_name(first.segment), first.size)?;
     let audit_log = AuditLog::create(vfs, &identity.store, first.epoch);
-    let audit_log = audit_log.map_err(Error::space(doing, evidence::NAME))?;
+    let audit_log = audit_log.map_err(Error::space(doing, audit_log::NAME))?;
     let what = if options.replacement { " as a replacement" } else { "" };
     let how = if options.allow_any_file_system { " with allow_any_file_system" } else { "" };
     audit_log.note(Event::new(Act::Created, format!("created{what}{how}"), 0..0))?;

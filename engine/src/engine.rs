@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicU32, AtomicUsize};
 use crate::admission::{self, Losses};
 use crate::error::{Error, Result};
 use crate::facts::gather;
+use crate::failpoints::failpoint;
 use crate::identity;
-use crate::log::spares::{self, SHARED_BLOCKS};
+use crate::log::preallocate::{self, SHARED_BLOCKS};
 use crate::mirror::MirrorControl;
 use crate::options::{CreateOptions, Options};
-use crate::planted::failpoint;
 use crate::recovery::{self, Recovered};
 use crate::report::{Lost, Misread, RecoveryReport};
 use crate::space::Space;
@@ -28,17 +28,17 @@ mod backup;
 mod builder;
 mod claim;
 mod compression;
-mod damage;
 mod features;
-mod findings;
+mod garbage_collection;
 mod maintenance;
 mod mirror;
-mod pinned;
+mod read_corruption;
 mod reads;
 mod records;
 mod repair;
 mod replacement;
 mod restore;
+mod scrub;
 mod shared;
 mod snapshots;
 mod space;
@@ -50,7 +50,7 @@ mod write;
 
 pub use builder::Builder;
 pub use claim::Claim;
-pub use damage::Scrubbed;
+pub use scrub::Scrubbed;
 use shared::Shared;
 pub use snapshots::SnapshotWriter;
 pub use transfer::{Received, SnapshotReceiver, SnapshotSender};
@@ -69,7 +69,7 @@ pub struct Engine<V: Vfs = OsVfs> {
     /// would still undo.
     durable_features: AtomicU32,
     /// Where the last scrub stopped. The lock is held for the duration of a scrub.
-    scrubbed: Mutex<Option<damage::Scrub>>,
+    scrubbed: Mutex<Option<scrub::Scrub>>,
     /// Corrupt entries that a read has found and the next scrub has yet to report.
     found_by_reads: Mutex<BTreeMap<(GroupId, Index), Lost>>,
     /// The number of unfinished snapshot writers.
@@ -119,7 +119,7 @@ impl<V: Vfs> Engine<V> {
     fn open_locked(
         vfs: V,
         lock: V::File,
-        found: &identity::Identified,
+        found: &identity::IdentityFile,
         options: Options,
     ) -> Result<(Self, RecoveryReport)> {
         let shape = found.shape;
@@ -144,7 +144,8 @@ impl<V: Vfs> Engine<V> {
                 recovery::check_suspects(&vfs, &look.facts, &shape, &verdict.after, &mut snapshots)?;
             let plan = recovery::accept(verdict, &look.facts, snapshots, &options)?;
             admission::check_state_size(state, &space)?;
-            let is_unshared = spares::unshare(&vfs, look.facts.spares.iter().map(|(name, _)| name.clone()));
+            let is_unshared =
+                preallocate::unshare(&vfs, look.facts.spares.iter().map(|(name, _)| name.clone()));
             let mut recovered = recovery::apply(&vfs, (&lock, found), &look, plan, &options)?;
             recovered.report.caveat = (!is_unshared).then_some(SHARED_BLOCKS).or(recovered.report.caveat);
             Ok((recovered, suspects))

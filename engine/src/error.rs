@@ -6,8 +6,8 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
+use crate::mirror_types::{Side, SideFault};
 use crate::report::{Lost, RecoveryReport};
-use crate::sides::{Side, SideFault};
 use crate::snapshot::SnapshotFault;
 use crate::snapshot::wire::Refusal;
 use crate::types::{GroupId, Identity, Index, LogId, Outcome, Term, VoteKey};

@@ -13,16 +13,16 @@ use seawall_format::FORMAT_VERSION;
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 
+use crate::audit_log::{self, Evidence};
 use crate::checksum::{crc, seed};
 use crate::control::{self, Groups};
 use crate::error::{Error, Result};
-use crate::evidence::{self, Evidence};
+use crate::failpoints::Bug;
 use crate::footer;
 use crate::highwater::{self, HighWater};
 use crate::identity;
 use crate::log::file_cache::{CachedFile, FileCache};
 use crate::log::repair;
-use crate::planted::Bug;
 use crate::quarantine;
 use crate::record::Name;
 use crate::report::Misread;
@@ -48,7 +48,7 @@ pub struct SegmentFact {
     /// The file's length.
     pub len: u64,
     /// A position that the high-water file, the successor or the trailer proves durable; 0 if none.
-    pub floor: Position,
+    pub min_segment_len: Position,
     /// The result of decoding its header.
     pub header: HeaderFact,
     /// Its footer, if it is sealed and the run table is valid.
@@ -133,7 +133,8 @@ impl SegmentFact {
         let size = shape.at_least(self.len.saturating_sub(1));
         let template = Header { segment: self.id, size, ..Header::first(shape) };
         let window = Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
-        match scan::<V>(&mut window.accepting(self.checksums), &self.header, &template, self.floor) {
+        match scan::<V>(&mut window.accepting(self.checksums), &self.header, &template, self.min_segment_len)
+        {
             Err(_) if V::planted(Bug::ReadErrorIsEnd) => Ok(None),
             walked => walked.map_err(Error::io("read", file_name(self.id))),
         }
@@ -173,7 +174,7 @@ pub(crate) struct Facts {
 impl Facts {
     /// The newest audit event that the high-water file records.
     #[must_use]
-    pub(crate) fn evidence_reached(&self) -> u64 {
+    pub(crate) fn audit_log_reached(&self) -> u64 {
         self.high.map_or(0, |high| high.evidence)
     }
 
@@ -212,7 +213,7 @@ impl<V: Vfs> StoreScan<V> {
                 && scan.position < next.cut
             {
                 let (file, fact) = (self.file(at - 1)?, &mut self.facts.segments[at - 1]);
-                fact.floor = fact.floor.max(next.cut);
+                fact.min_segment_len = fact.min_segment_len.max(next.cut);
                 fact.scan = fact.walk::<V>(&file, shape)?;
             }
         }
@@ -230,7 +231,7 @@ impl<V: Vfs> StoreScan<V> {
                 let mut misread = std::mem::take(&mut fact.misread);
                 fact.state = if part.is_empty() {
                     // All its frames were synced before the trailer.
-                    fact.floor = fact.floor.max(trailer.position);
+                    fact.min_segment_len = fact.min_segment_len.max(trailer.position);
                     fact.walk::<V>(&file, shape)?.and_then(|scan| {
                         let is_start = V::planted(Bug::SealedStateNotReplayed);
                         let state = scan.state_at(if is_start { scan.header.cut } else { trailer.position });
@@ -260,7 +261,7 @@ const OTHERS: [&str; 6] = [
     identity::NAME,
     identity::NEW_NAME,
     highwater::NAME,
-    evidence::NAME,
+    audit_log::NAME,
     quarantine::DIR,
     crate::vfs::os::SHARED,
 ];
@@ -274,7 +275,7 @@ pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 /// Reads the facts of every file in the directory.
 pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<StoreScan<V>> {
     let (cache, mut files) = (FileCache::accepting(vfs, checksums), Vec::new());
-    let (mut in_high, mut in_evidence) = <(Vec<u64>, Vec<u64>)>::default();
+    let (mut in_high, mut in_audit_log) = <(Vec<u64>, Vec<u64>)>::default();
     let mut facts = Facts {
         segments: Vec::new(),
         spares: Vec::new(),
@@ -288,11 +289,11 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
         epoch: Epoch(0),
         // Read these before the segments: a concurrent writer may advance the high-water file.
         high: highwater::look(vfs, &shape.identity.store, &mut in_high)?,
-        evidence: evidence::look(vfs, &shape.identity.store, &mut in_evidence)?,
+        evidence: audit_log::look(vfs, &shape.identity.store, &mut in_audit_log)?,
         misread: Vec::new(),
     };
     facts.misread.extend(Misread::all(highwater::NAME, &in_high));
-    facts.misread.extend(Misread::all(evidence::NAME, &in_evidence));
+    facts.misread.extend(Misread::all(audit_log::NAME, &in_audit_log));
     // Segments in which a scrub found a corrupt entry that has not been repaired.
     let found = facts.evidence.unanswered().filter_map(|noted| parse_name(&noted.event.text));
     let suspects: BTreeSet<_> = found.filter(|_| !V::planted(Bug::FindingForgotten)).collect();
@@ -303,9 +304,9 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
         let some = ids.iter().map(|id| begin_scan(&cache, *id, shape)).collect::<Result<Vec<_>>>()?;
         for (&id, cached) in ids.iter().zip(some) {
             let own = facts.high.filter(|high| high.segment == id);
-            let floor = own.map_or(Position(0), |high| high.position);
+            let min_segment_len = own.map_or(Position(0), |high| high.position);
             let file = cached.open().map_err(Error::io("open", cached.path()))?;
-            let fact = scan_with::<V>(&file, id, shape, floor, suspects.contains(&id), checksums)?;
+            let fact = scan_with::<V>(&file, id, shape, min_segment_len, suspects.contains(&id), checksums)?;
             facts.epoch = fact.known_header().map_or(facts.epoch, |h| h.epoch.max(facts.epoch));
             // An unfinished file may be renamed to a higher number, but never to a lower one.
             if let HeaderFact::Recycled(from) = fact.header
@@ -371,16 +372,16 @@ fn scan_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts) -
     Ok(())
 }
 
-/// Reads the facts of one segment file. `floor` is a position in it that is known to be durable. If `suspect`
+/// Reads the facts of one segment file. `min_segment_len` is a position in it that is known to be durable. If `suspect`
 /// is set, every entry of a sealed segment is verified.
 pub fn look<V: Vfs>(
     file: &V::File,
     id: SegmentId,
     shape: &Shape,
-    floor: Position,
+    min_segment_len: Position,
     suspect: bool,
 ) -> Result<SegmentFact> {
-    scan_with::<V>(file, id, shape, floor, suspect, Checksums::Current)
+    scan_with::<V>(file, id, shape, min_segment_len, suspect, Checksums::Current)
 }
 
 /// Like [`look`], in a store that may contain these payload checksums.
@@ -388,7 +389,7 @@ pub(crate) fn scan_with<V: Vfs>(
     file: &V::File,
     id: SegmentId,
     shape: &Shape,
-    floor: Position,
+    min_segment_len: Position,
     suspect: bool,
     checksums: Checksums,
 ) -> Result<SegmentFact> {
@@ -412,7 +413,7 @@ pub(crate) fn scan_with<V: Vfs>(
     let mut fact = SegmentFact {
         id,
         len,
-        floor,
+        min_segment_len,
         header,
         footer: None,
         bad_footer: None,

@@ -115,7 +115,7 @@ mod tests {
     use crate::vfs::mem::MemVfs;
 
     #[test]
-    fn neither_the_log_nor_its_evidence_goes_back() {
+    fn neither_the_log_nor_its_audit_log_goes_back() {
         let store = b"high-water store";
         let high = |position, evidence| HighWater {
             epoch: Epoch(2),

@@ -100,7 +100,7 @@ impl Feature {
 
 /// The decoded identity file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identified {
+pub struct IdentityFile {
     /// The store's identity and geometry.
     pub shape: Shape,
     /// The correct contents of the file, if it needs repair.
@@ -121,7 +121,7 @@ pub struct Identified {
     upgrade: Vec<(u64, Vec<u8>)>,
 }
 
-impl Identified {
+impl IdentityFile {
     /// The payload checksums that the store may contain.
     pub(crate) fn checksums(&self) -> Checksums {
         if self.features & LEGACY_CHECKSUMS == 0 { Checksums::Current } else { Checksums::CurrentOrLegacy }
@@ -129,9 +129,9 @@ impl Identified {
 }
 
 /// Reads both copies.
-pub fn read<V: Vfs>(file: &V::File) -> Result<Identified> {
+pub fn read<V: Vfs>(file: &V::File) -> Result<IdentityFile> {
     let mut misread = Vec::new();
-    let is_whole = |found: &Result<Identified>| found.as_ref().is_ok_and(|found| found.mend.is_none());
+    let is_whole = |found: &Result<IdentityFile>| found.as_ref().is_ok_and(|found| found.mend.is_none());
     let found = read_checked(file, 0..FILE_LEN as u64, &mut misread, is_whole, || {
         let mut raw = vec![0; FILE_LEN];
         let len = file.len().map_err(Error::io("stat", NAME))?;
@@ -139,7 +139,7 @@ pub fn read<V: Vfs>(file: &V::File) -> Result<Identified> {
         read_exact_at(file, &mut raw[..len], 0).map_err(Error::io("read", NAME))?;
         Ok::<_, Error>(identify(&raw, len))
     })?;
-    found.map(|found| Identified { misread, ..found })
+    found.map(|found| IdentityFile { misread, ..found })
 }
 
 /// Where the two copies start.
@@ -159,7 +159,7 @@ fn is_unfinished(found: &[u8], old: &[u8], new: &[u8]) -> bool {
 }
 
 /// Decodes a file of `len` bytes, given padded with zeros.
-fn identify(raw: &[u8], len: usize) -> Result<Identified> {
+fn identify(raw: &[u8], len: usize) -> Result<IdentityFile> {
     let copies = HALVES.map(|at| decode(half(raw, at)));
     for copy in &copies {
         if let Copy::Good { shape, read_only, file: whole } = copy {
@@ -176,7 +176,7 @@ fn identify(raw: &[u8], len: usize) -> Result<Identified> {
                 .filter(|_| legacy.is_some())
                 .map(|at| (at as u64, half(whole, at).to_vec()));
             let (is_replacement, unknown_to_write) = (read_only & REPLACEMENT != 0, read_only & !REPLACEMENT);
-            return Ok(Identified {
+            return Ok(IdentityFile {
                 shape: *shape,
                 mend,
                 is_replacement,
@@ -207,7 +207,7 @@ fn identify(raw: &[u8], len: usize) -> Result<Identified> {
 }
 
 /// Opens and locks the identity file, and only then reads it.
-pub(crate) fn lock<V: Vfs>(vfs: &V) -> Result<(V::File, Identified)> {
+pub(crate) fn lock<V: Vfs>(vfs: &V) -> Result<(V::File, IdentityFile)> {
     let file = match vfs.open(NAME, Access::ReadWrite) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(missing(vfs)),
         other => other.map_err(Error::io("open", NAME))?,
@@ -293,7 +293,7 @@ pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
 /// misread. Does nothing to other stores.
 ///
 /// Every open repeats it: after a failed fsync or a kill, the file can look upgraded although the disk has the old bytes.
-pub(crate) fn upgrade<V: Vfs>(file: &V::File, identified: &Identified) -> Result<()> {
+pub(crate) fn upgrade<V: Vfs>(file: &V::File, identified: &IdentityFile) -> Result<()> {
     for (offset, copy) in &identified.upgrade {
         let written = write_all_at::<V>(file, copy, *offset).and_then(|()| file.sync_data());
         written.map_err(Error::space("upgrading the identity", NAME))?;

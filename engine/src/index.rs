@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 
-use crate::by_group::ByGroup;
 use crate::control::Groups;
+use crate::group_map::ByGroup;
 use crate::record::Name;
 use crate::report::Lost;
 use crate::segment::{EntryRef, Run};

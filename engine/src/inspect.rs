@@ -12,19 +12,19 @@ use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::FileName;
 use serde::Serialize;
 
+use crate::audit_log;
 use crate::compression::{Codec, UNDECODABLE};
 use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
-use crate::evidence;
 use crate::facts::{StoreScan, gather};
-use crate::identity::{self, Feature, Identified};
+use crate::identity::{self, Feature, IdentityFile};
 use crate::index::{Index as EntryIndex, Location};
-use crate::log::Readable;
+use crate::log::SegmentReader;
 use crate::recovery::{self, Verdict, owned};
 use crate::report::RecoveryReport;
 use crate::segment::{EntryRef, file_name};
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::snapshot::reader::{Seen, SnapshotReader};
+use crate::snapshot::reader::{SnapshotReader, SnapshotVerifier};
 use crate::status::GroupStatus;
 use crate::types::{
     Entry, GroupId, Identity, Incarnation, Index, LogId, Position, SegmentId, Shape, SnapshotOwner, Term,
@@ -109,12 +109,12 @@ pub struct VerifyReport {
 /// A read-only handle of a store. It takes no lock and never writes.
 pub struct Store<V: Vfs = OsVfs> {
     vfs: V,
-    identified: Identified,
+    identified: IdentityFile,
     codec: Option<Arc<Codec>>,
     groups: Groups,
     index: EntryIndex,
-    sealed: BTreeMap<SegmentId, Arc<Readable<V>>>,
-    newest: Arc<Readable<V>>,
+    sealed: BTreeMap<SegmentId, Arc<SegmentReader<V>>>,
+    newest: Arc<SegmentReader<V>>,
     report: RecoveryReport,
 }
 
@@ -178,7 +178,7 @@ impl<V: Vfs> Store<V> {
         self.groups.get(&group?)?.snapshot.map(|(position, _)| position)
     }
 
-    fn look(vfs: &V, identified: &Identified) -> Result<(Self, RecoveryReport)> {
+    fn look(vfs: &V, identified: &IdentityFile) -> Result<(Self, RecoveryReport)> {
         let shape = &identified.shape;
         let StoreScan { facts, files, .. } = gather(vfs, shape, identified.checksums())?;
         let verdict = recovery::decide::<V>(&facts, shape)?;
@@ -193,7 +193,7 @@ impl<V: Vfs> Store<V> {
         for (fact, cached) in facts.segments.iter().zip(files) {
             let Some(header) = fact.known_header() else { continue };
             let salt = header.place().salt();
-            let mut readable = Readable::new(cached, salt, fact.footer.as_ref().map(|f| f.trailer));
+            let mut readable = SegmentReader::new(cached, salt, fact.footer.as_ref().map(|f| f.trailer));
             readable.entries = view.tables.remove(&fact.id).unwrap_or_default();
             sealed.insert(fact.id, Arc::new(readable));
         }
@@ -384,7 +384,7 @@ fn is_written(e: &std::io::Error) -> bool {
     e.kind() == std::io::ErrorKind::ResourceBusy
 }
 
-pub(crate) fn identify<V: Vfs>(vfs: &V) -> Result<Identified> {
+pub(crate) fn identify<V: Vfs>(vfs: &V) -> Result<IdentityFile> {
     let file = match vfs.open(identity::NAME, Access::Read) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(identity::missing(vfs)),
         other => other.map_err(Error::io("open", identity::NAME))?,
@@ -419,9 +419,9 @@ fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified
     let facts = &look.facts;
     // Without a clean verdict from recovery, no damage can be attributed to a crash.
     let verdict = recovery::decide::<V>(facts, shape).ok().filter(|verdict| verdict.report.lost.is_empty());
-    if let Some(what) = facts.evidence.fault(facts.evidence_reached()) {
+    if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
         let what = what.into();
-        out.damage.push(Damage { file: evidence::NAME.into(), from: 0, to: evidence::FILE_LEN, what });
+        out.damage.push(Damage { file: audit_log::NAME.into(), from: 0, to: audit_log::FILE_LEN, what });
     }
     if let Some(e) = vfs.list(SNAPSHOTS).err().filter(|e| facts.has_snapshots && !is_moving(e)) {
         out.damage.push(Damage { file: SNAPSHOTS.into(), from: 0, to: 0, what: e.to_string() });
@@ -433,7 +433,7 @@ fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified
     let alarm = |damage: &Damage, at| ((damage.file.clone(), damage.from, damage.what.clone()), at);
     let mut alarms: BTreeSet<_> = out.damage.iter().map(|damage| alarm(damage, None)).collect();
     // Read and report a snapshot only once, even if two pointers refer to it.
-    let (mut seen, mut known, mut files) = (Seen::default(), BTreeMap::new(), BTreeSet::new());
+    let (mut seen, mut known, mut files) = (SnapshotVerifier::default(), BTreeMap::new(), BTreeSet::new());
     let mut incarnations = BTreeMap::new();
     for (group, digest, _) in owned(groups.iter().map(|(id, g)| (*id, g))) {
         out.snapshots += 1;

@@ -5,12 +5,12 @@
 #[cfg(feature = "mem")]
 pub mod hostile;
 
-pub use crate::evidence::read as read_evidence;
+pub use crate::audit_log::read as read_evidence;
 pub use crate::facts::{SegmentFact, look};
+pub use crate::failpoints::Bug;
 pub use crate::footer::{read_runs, read_table, read_trailer};
 pub use crate::highwater::read as read_high_water;
 pub use crate::identity::read as read_identity;
-pub use crate::planted::Bug;
 pub use crate::quarantine::DIR as QUARANTINE;
 pub use crate::scan::{Scan, Window, scan};
 pub use crate::snapshot::reader::verify as verify_snapshot;

@@ -38,17 +38,18 @@ compile_error!("seawall needs 64-bit offsets: build it for a 64-bit target");
 use seawall_format::{application, checksum, control, frame, record, segment, space, state, types};
 
 mod admission;
+mod audit_log;
 mod background;
 pub mod backup;
-mod by_group;
 mod commit;
 mod compression;
 mod create;
 mod engine;
 mod error;
-mod evidence;
 mod facts;
+mod failpoints;
 mod footer;
+mod group_map;
 mod highwater;
 mod identity;
 mod index;
@@ -57,13 +58,12 @@ mod inspect;
 pub mod internals;
 mod log;
 mod mirror;
+mod mirror_types;
 mod options;
-mod planted;
 mod quarantine;
 mod recovery;
 mod report;
 mod scan;
-mod sides;
 mod snapshot;
 mod status;
 mod store_lock;
@@ -80,6 +80,7 @@ pub use engine::{
 pub use error::{Error, ErrorKind, OverloadReason, Result};
 pub use identity::{Feature, Release};
 pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store, VerifyReport};
+pub use mirror_types::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
 pub use options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, Witness};
 pub use report::{Lost, MaybeAcked, Misread, RecoveryReport, Repair, Tail};
 #[doc(inline)]
@@ -91,7 +92,6 @@ pub use seawall_format::{
         Outcome, Position, SegmentId, SnapshotOwner, SnapshotPointer, Term, Vote, VoteKey,
     },
 };
-pub use sides::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
 pub use snapshot::SnapshotFault;
 pub use snapshot::reader::SnapshotReader;
 pub use snapshot::wire::{Refusal, is_manifest};

@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 use seawall_format::layout::Field;
 
-use crate::by_group::ByGroup;
+use crate::audit_log::AuditLog;
 use crate::control::{self, Group};
 use crate::error::{Error, Result};
-use crate::evidence::AuditLog;
+use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, Draft, Encoded, FrameKind, Room};
+use crate::group_map::ByGroup;
 use crate::highwater::{self, HighWater, HighWaterFile};
 use crate::options::RESERVED_SEGMENTS;
-use crate::planted::{Bug, failpoint};
 use crate::record::{Kind, Record};
 use crate::segment::{self, Ending, EntryRef, Footer, Header, Seal, Trailer, TrailerBytes};
 use crate::space::{FooterBound, Space};
@@ -28,20 +28,20 @@ use crate::types::{Digest, Epoch, Position, SegmentId, Shape, SnapshotOwner};
 use crate::vfs::{File, Vfs, write_all_at, write_parts_at};
 
 pub(crate) mod file_cache;
-pub(crate) mod merge;
 pub(crate) mod pins;
-pub(crate) mod readable;
+pub(crate) mod preallocate;
+pub(crate) mod reader;
 pub(crate) mod repair;
+pub(crate) mod rewrite;
 mod segments;
-pub(crate) mod spares;
 mod start;
 
-pub(crate) use readable::Readable;
+pub(crate) use reader::SegmentReader;
 pub(crate) use segments::{ABANDONED, Catalog, Priority, Segments, Urgency};
 pub(crate) use start::start_segment;
 
 use file_cache::FileCache;
-use spares::{Opened, Taken, drop_zeros, sync_handle};
+use preallocate::{NextSegment, SegmentHandles, drop_zeros, sync_handle};
 
 /// The segment that is being appended to.
 pub(crate) struct Active<V: Vfs> {
@@ -55,7 +55,7 @@ pub(crate) struct Active<V: Vfs> {
     /// The file handle for rotation and sealing.
     pub file: Arc<V::File>,
     /// Reads the segment through the same handle.
-    pub reader: Arc<Readable<V>>,
+    pub reader: Arc<SegmentReader<V>>,
     space: Space,
     /// An upper bound on the footer's contents, including entries that have since been dropped.
     footer: FooterBound,
@@ -246,7 +246,7 @@ impl<V: Vfs> Log<V> {
 
     /// Takes an open spare without going below [`Log::reserve`]. Admission normally ensures that there is
     /// one; otherwise it is preallocated here.
-    fn take_spare(&self, control: bool) -> Result<Taken<V>> {
+    fn take_spare(&self, control: bool) -> Result<NextSegment<V>> {
         let keep = Self::reserve(control);
         let segments = &self.segments;
         let (spares, open) = segments.catalog().prepared();
@@ -261,7 +261,7 @@ impl<V: Vfs> Log<V> {
     /// nothing. Any other error leaves the files in doubt.
     pub(crate) fn rotate(&mut self, control: bool) -> Result<()> {
         let _span = tracing::debug_span!("rotate", from = self.active.header.segment.0).entered();
-        let Taken { name: spare, len: size, opened: Opened { file, free }, drops_cache } =
+        let NextSegment { name: spare, len: size, opened: SegmentHandles { file, free }, drops_cache } =
             self.take_spare(control)?;
         if drops_cache {
             drop_zeros(&*file, self.shape.unit);
@@ -395,7 +395,7 @@ impl<V: Vfs> Log<V> {
             sync()?;
         }
         let cached = self.segments.cache.hold(reader.path.clone());
-        let sealed = Readable::new(cached, reader.salt, Some(trailer));
+        let sealed = SegmentReader::new(cached, reader.salt, Some(trailer));
         let mut catalog = self.segments.catalog();
         assert_eq!(catalog.active, id, "readers know which segment is sealed");
         catalog.index.seal(id, &footer.runs);

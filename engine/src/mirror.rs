@@ -9,25 +9,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::audit_log::Event;
 use crate::error::{Error, Result};
-use crate::evidence::Event;
-use crate::sides::{MirrorStatus, Side, SideFault};
+use crate::mirror_types::{MirrorStatus, Side, SideFault};
 use crate::sync::{Mutex, Worker, lock};
 use crate::types::Shape;
 use crate::vfs::Vfs;
-use crate::vfs::mirrored::lanes::Phase;
+use crate::vfs::mirrored::queues::Phase;
 use crate::vfs::mirrored::stream::Stream;
 
 mod choose;
 mod claim;
-mod heal;
 mod open;
 mod patches;
 mod preview;
+mod repair;
 mod resync;
 mod rollback;
 
-pub(crate) use open::{Opened, open};
+pub(crate) use open::{OpenMirror, open};
 
 /// Resolves a member's directory again by its path, because another volume may have been mounted there.
 pub(crate) type Places<V> = Box<dyn Fn(Side) -> V + Send + Sync>;
@@ -65,8 +65,8 @@ pub(crate) struct MirrorWorker<V: Vfs> {
 }
 
 impl<V: Vfs> MirrorWorker<V> {
-    pub(crate) fn new(opened: Opened<V>, note: Note) -> Arc<Self> {
-        let Opened { stream, places, shape, healed, .. } = opened;
+    pub(crate) fn new(opened: OpenMirror<V>, note: Note) -> Arc<Self> {
+        let OpenMirror { stream, places, shape, healed, .. } = opened;
         let (turn, is_closed, was_tried) = Default::default();
         let healed = AtomicU64::new(healed.len() as u64);
         Arc::new(Self { stream, places, shape, note, turn, healed, is_closed, was_tried })

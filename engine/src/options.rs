@@ -6,7 +6,7 @@ use std::time::Duration;
 use seawall_format::lengths::halved;
 
 use crate::error::{Error, Result};
-use crate::sides::Mirror;
+use crate::mirror_types::Mirror;
 use crate::space::{self, Space};
 use crate::types::{Epoch, GroupId, Identity, Index, Shape};
 

@@ -20,23 +20,27 @@ mod lost;
 mod repairs;
 mod snapshots;
 mod stale;
+mod verdict;
 mod view;
 
 pub(crate) use accept::accept;
 pub(crate) use apply::{Recovered, apply};
-pub(crate) use decide::{Verdict, decide};
+pub(crate) use decide::decide;
 pub(crate) use repairs::{proven, repairable_ranges, was_rotated};
 pub(crate) use snapshots::{check_chunks, check_snapshots, check_suspects, owned, unknown_format};
+pub(crate) use verdict::Verdict;
 pub(crate) use view::{View, view};
 
 use crate::error::{Error, Result};
-use crate::scan::Vanished;
+use crate::scan::RecordEvicted;
 
 /// Retries recovery once if a record vanished from the page cache between the scan and the rewrite. The retry
 /// sees what a crash at that step would have left.
 pub(crate) fn again_if_vanished<T>(recover: impl Fn() -> Result<T>) -> Result<T> {
     match recover() {
-        Err(Error::Io { source, .. }) if source.get_ref().is_some_and(|e| e.is::<Vanished>()) => recover(),
+        Err(Error::Io { source, .. }) if source.get_ref().is_some_and(|e| e.is::<RecordEvicted>()) => {
+            recover()
+        }
         done => done,
     }
 }

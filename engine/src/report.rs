@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::sides::SideOut;
+use crate::mirror_types::SideOut;
 use crate::types::{Epoch, GroupId, Index, Position, SegmentId, Term};
 
 /// The records above the durable watermark. They may have been acknowledged, but nothing on disk proves it.

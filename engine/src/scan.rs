@@ -16,8 +16,8 @@ use seawall_format::legacy::Checksums;
 use seawall_format::parts::Parts;
 
 use crate::control::{self, Groups, StateHeader};
+use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, BAD_PADDING, BadFrame, Frame, FrameKind, Place, Probe};
-use crate::planted::{Bug, failpoint};
 use crate::record::{Item, Name, Record};
 use crate::segment::{EntryRef, Header, HeaderFact};
 use crate::transition;
@@ -34,7 +34,7 @@ const LOOKS: usize = 3;
 /// frame may exist only in the page cache, which can drop it at any time.
 #[derive(Debug, thiserror::Error)]
 #[error("a record became unreadable during recovery")]
-pub(crate) struct Vanished;
+pub(crate) struct RecordEvicted;
 
 /// A read-ahead view of a file.
 pub struct Window<'a, F> {
@@ -113,7 +113,7 @@ impl<'a, F: File> Window<'a, F> {
 
 /// A valid frame header found beyond the end of the scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Later {
+pub struct TrailingFrame {
     /// The header.
     pub header: frame::Header,
     /// Whether the rest of the frame is valid too.
@@ -126,7 +126,7 @@ pub struct Later {
 
 /// A frame that is accepted although its entry payloads or its padding are corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hollow {
+pub struct CorruptFrame {
     /// Its index in `Scan::frames`.
     pub frame: usize,
     /// The corrupt entries and their locations. Empty if only the padding is corrupt.
@@ -141,7 +141,7 @@ pub struct Scan {
     /// Whether the stored header was valid.
     pub header_good: bool,
     /// A position of this segment that is known to be durable; 0 if none.
-    pub floor: Position,
+    pub min_segment_len: Position,
     /// The state header.
     pub checkpoint: Option<StateHeader>,
     /// The batches in order.
@@ -157,24 +157,24 @@ pub struct Scan {
     /// The verified payloads of the frames' control records, concatenated.
     pub controls: Vec<u8>,
     /// The accepted frames that are partly corrupt.
-    pub hollow: Vec<Hollow>,
+    pub hollow: Vec<CorruptFrame>,
     /// Offsets of the frames that were read from their duplicate.
     pub from_twin: Vec<u32>,
     /// Parts of the state header that were rebuilt from the other parts.
     pub rebuilt: Vec<Range<u64>>,
     /// Headers beyond the end.
-    pub later: Vec<Later>,
+    pub later: Vec<TrailingFrame>,
     /// Offsets at which a first read returned wrong bytes.
     pub misread: Vec<u64>,
 }
 
 impl Scan {
-    /// The durable watermark: the highest that any valid header, or `floor`, records.
+    /// The durable watermark: the highest that any valid header, or `min_segment_len`, records.
     #[must_use]
     pub fn mark(&self) -> Position {
         let walked = self.frames.iter().map(|f| f.header.mark);
         let later = self.later.iter().map(|l| l.header.mark);
-        walked.chain(later).fold(self.header.cut.max(self.floor), Position::max)
+        walked.chain(later).fold(self.header.cut.max(self.min_segment_len), Position::max)
     }
 
     /// The highest position in any valid header.
@@ -213,7 +213,7 @@ pub fn scan<V: Vfs>(
     window: &mut Window<'_, V::File>,
     fact: &HeaderFact,
     template: &Header,
-    floor: Position,
+    min_segment_len: Position,
 ) -> io::Result<Option<Scan>> {
     let unit = template.unit;
     let (header, header_good) = match fact {
@@ -233,7 +233,7 @@ pub fn scan<V: Vfs>(
         scan: Scan {
             header,
             header_good,
-            floor,
+            min_segment_len,
             checkpoint: None,
             frames: Vec::new(),
             offset: unit,
@@ -271,17 +271,17 @@ fn find_epoch(window: &mut Window<'_, impl File>, template: &Header) -> io::Resu
 }
 
 /// The frame headers beyond a failed frame, indexed to look up duplicates and watermarks.
-struct Survey {
+struct TrailingFrames {
     /// In the order of their offsets.
-    found: Vec<Later>,
+    found: Vec<TrailingFrame>,
     /// For each header, the highest watermark in it or any later one.
     marks: Vec<Position>,
     /// The first duplicate of each frame, keyed by the original's offset.
     twins: BTreeMap<u32, frame::Header>,
 }
 
-impl Survey {
-    fn new(found: Vec<Later>) -> Self {
+impl TrailingFrames {
+    fn new(found: Vec<TrailingFrame>) -> Self {
         let mut marks: Vec<_> = found.iter().map(|l| l.header.mark).collect();
         for n in (1..marks.len()).rev() {
             marks[n - 1] = marks[n - 1].max(marks[n]);
@@ -296,7 +296,7 @@ impl Survey {
     }
 
     /// The highest watermark in a header at or after an offset; 0 if none.
-    fn mark_from(&self, at: u32) -> Position {
+    fn watermark_from(&self, at: u32) -> Position {
         let from = self.found.partition_point(|l| l.header.offset < at);
         self.marks.get(from).copied().unwrap_or(Position(0))
     }
@@ -308,7 +308,7 @@ struct Walk<'a, 'b, V: Vfs> {
     salt: u64,
     /// Whether position and chain value are known. Without a segment header, the state header supplies them.
     anchored: bool,
-    survey: Option<Survey>,
+    survey: Option<TrailingFrames>,
     scan: Scan,
     reason: Option<BadFrame>,
 }
@@ -344,13 +344,13 @@ impl<V: Vfs> Walk<'_, '_, V> {
         let Some(frame) = self.reason.as_mut().and_then(|bad| bad.hollow.take()) else { return Ok(false) };
         let last = frame.header.last();
         let marked = V::planted(Bug::HollowAboveMark)
-            || self.scan.floor >= last
-            || self.survey()?.mark_from(at) >= last;
+            || self.scan.min_segment_len >= last
+            || self.survey()?.watermark_from(at) >= last;
         if V::planted(Bug::RotTakenForTorn) || !marked {
             return Ok(false);
         }
         let corrupt_payloads = corrupt_payloads(self.window, places(&frame), self.salt)?;
-        self.scan.hollow.push(Hollow { frame: self.scan.frames.len(), corrupt_payloads });
+        self.scan.hollow.push(CorruptFrame { frame: self.scan.frames.len(), corrupt_payloads });
         self.accept(*frame, at)
     }
 
@@ -412,7 +412,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
                     let at =
                         EntryRef::following(&item.sizes, begin).next().expect("a control record has a size");
                     if !holds(self.window, &item.name, at, self.salt)? {
-                        return Err(io::Error::new(io::ErrorKind::InvalidData, Vanished));
+                        return Err(io::Error::new(io::ErrorKind::InvalidData, RecordEvicted));
                     }
                     let bytes = self.window.get(u64::from(begin), len as usize)?;
                     self.scan.controls.extend_from_slice(bytes);
@@ -461,7 +461,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
     /// Finds every valid header from here to the end of the file, skipping the inside of valid frames, whose
     /// payload may look like a header. Real frames never overlap, so corrupt frames share a budget of one
     /// file length. That way no header can make the search verify more than twice the file's bytes.
-    fn survey(&mut self) -> io::Result<&Survey> {
+    fn survey(&mut self) -> io::Result<&TrailingFrames> {
         if self.survey.is_none() {
             let mut found = Vec::new();
             let mut at = self.scan.offset;
@@ -470,8 +470,10 @@ impl<V: Vfs> Walk<'_, '_, V> {
                 let mut taken = self.place.unit;
                 if let Some(header) = self.probe(at)? {
                     let later = match self.open(&header)? {
-                        Ok(f) => Later { header, whole: true, items: f.items, echo: f.echo },
-                        Err(bad) => Later { header, whole: false, items: bad.items, echo: Vec::new() },
+                        Ok(f) => TrailingFrame { header, whole: true, items: f.items, echo: f.echo },
+                        Err(bad) => {
+                            TrailingFrame { header, whole: false, items: bad.items, echo: Vec::new() }
+                        }
                     };
                     match broken.checked_sub(u64::from(header.frame_len)) {
                         Some(left) if !later.whole => broken = left,
@@ -483,7 +485,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
                 let Some(next) = at.checked_add(taken) else { break };
                 at = next;
             }
-            self.survey = Some(Survey::new(found));
+            self.survey = Some(TrailingFrames::new(found));
         }
         Ok(self.survey.as_ref().expect("just made"))
     }
@@ -510,7 +512,7 @@ pub(crate) fn whole_records<F: File>(
 ) -> io::Result<Vec<Record>> {
     let read = |(name, at): (Name, EntryRef)| {
         if !holds(window, &name, at, salt)? {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, Vanished));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, RecordEvicted));
         }
         Ok(Record { name, data: window.get(u64::from(at.offset), at.len as usize)?.into() })
     };

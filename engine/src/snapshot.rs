@@ -10,11 +10,11 @@
 //! - A file that a pointer may refer to is never removed, and is replaced only by renaming a synced copy over
 //!   it.
 
-mod ahead;
 pub(crate) mod builder;
 pub(crate) mod collect;
 pub(crate) mod footprint;
 pub(crate) mod incoming;
+mod read_ahead;
 pub(crate) mod reader;
 pub(crate) mod usage;
 pub(crate) mod wire;

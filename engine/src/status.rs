@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::mirror_types::MirrorStatus;
 use crate::report::Lost;
-use crate::sides::MirrorStatus;
 use crate::types::{Epoch, GroupId, Identity, Incarnation, Index, LogId, Position, SnapshotPointer, Vote};
 
 /// The state of one group.

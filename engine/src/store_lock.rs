@@ -5,8 +5,8 @@ use std::sync::Arc;
 use seawall_format::envelope::Dictionary;
 
 use crate::error::{Error, Result};
+use crate::failpoints::failpoint;
 use crate::identity::{self, Feature};
-use crate::planted::failpoint;
 use crate::sync::{Mutex, MutexGuard, lock};
 use crate::vfs::{File, Vfs};
 

@@ -2,17 +2,17 @@
 //!
 //! A batch is atomic: if one operation is rejected, the earlier ones are rolled back under the same lock. Each operation
 //! sees the effects of those before it. Repeating a stored entry, vote or commit index produces no record. This module does
-//! no I/O of its own: it looks up earlier entries through [`Present`].
+//! no I/O of its own: it looks up earlier entries through [`RecordLookup`].
 
 use std::sync::Arc;
 
 use smallvec::SmallVec;
 
 use crate::application::Change;
-use crate::by_group::ByGroup;
 use crate::control::Group;
 use crate::error::{Error, Result};
-use crate::planted::{Bug, failpoint};
+use crate::failpoints::{Bug, failpoint};
+use crate::group_map::ByGroup;
 use crate::record::{Kind, Name, Record};
 use crate::space::Content;
 use crate::transition;
@@ -26,7 +26,7 @@ mod batch;
 mod records;
 
 pub use batch::WriteBatch;
-pub(crate) use batch::{Op, Weight};
+pub(crate) use batch::{BatchSize, Op};
 pub(crate) use records::EncodedChange;
 pub use records::{MAX_GROUP_RECORD_BYTES, MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES};
 
@@ -50,7 +50,7 @@ pub(crate) type Start = (Index, Position);
 type Runs = SmallVec<[Start; 1]>;
 
 /// An empty list of runs keeps its allocation up to this capacity.
-const KEPT_ROOM: usize = 16;
+const KEPT_CAPACITY: usize = 16;
 
 impl SubmittedGroup {
     pub(crate) fn new(state: Group) -> Self {
@@ -118,7 +118,7 @@ impl SubmittedGroup {
             self.pending[runs] = rest;
         }
         self.pending.drain(..runs);
-        if self.pending.is_empty() && self.pending.capacity() > KEPT_ROOM {
+        if self.pending.is_empty() && self.pending.capacity() > KEPT_CAPACITY {
             self.pending.shrink_to_fit();
         }
     }
@@ -128,7 +128,7 @@ impl SubmittedGroup {
 pub(crate) type SubmittedGroups = ByGroup<SubmittedGroup>;
 
 /// Looks up the records of earlier batches.
-pub(crate) trait Present {
+pub(crate) trait RecordLookup {
     /// A record that is not durable yet.
     fn pending(&self, position: Position) -> &Record;
     /// The term of an entry that is not pending.
@@ -142,7 +142,7 @@ pub(crate) trait Present {
 }
 
 /// The state of a group before a control record, for rollback.
-enum Before {
+enum UndoEntry {
     Absent,
     /// The old state without its application records and with only the pending runs that the record removed, and the number
     /// of runs that it kept.
@@ -157,7 +157,7 @@ type End = (LogId, usize);
 
 /// The records of a validated batch, with the undo log that is needed until the batch is queued.
 #[derive(Default)]
-pub(crate) struct Draft {
+pub(crate) struct ValidatedBatch {
     pub(crate) records: Vec<Record>,
     /// The number of records that are entries.
     pub(crate) entries: u64,
@@ -167,10 +167,10 @@ pub(crate) struct Draft {
     pub(crate) growth: i64,
     /// The undo log, in batch order. `Some` undoes an append; `None` refers to the next element of `changed`.
     undo: Vec<(GroupId, Option<End>)>,
-    changed: Vec<Before>,
+    changed: Vec<UndoEntry>,
 }
 
-impl Draft {
+impl ValidatedBatch {
     /// Resets the draft for the next batch.
     #[inline]
     pub(crate) fn clear(&mut self) {
@@ -190,7 +190,7 @@ impl Draft {
                 continue;
             }
             match self.changed.pop().expect("each control record has one") {
-                Before::Changed(before, kept) => {
+                UndoEntry::Changed(before, kept) => {
                     let line = groups.get_mut(group).expect("nothing removed it since");
                     let mut pending = std::mem::take(&mut line.pending);
                     pending.truncate(kept);
@@ -199,13 +199,13 @@ impl Draft {
                     *line = SubmittedGroup { pending, ..*before };
                     line.state.records = records;
                 }
-                Before::Record(key, value) => {
+                UndoEntry::Record(key, value) => {
                     failpoint!(RefusedRecordKept, continue);
                     let line = groups.get_mut(group).expect("nothing removed it since");
                     line.state.records.apply(Change::new(&key, value.as_deref()));
                 }
-                Before::Absent => drop(groups.remove(group)),
-                Before::Removed(line) => groups.insert(group, *line),
+                UndoEntry::Absent => drop(groups.remove(group)),
+                UndoEntry::Removed(line) => groups.insert(group, *line),
             }
         }
         self.clear();
@@ -213,7 +213,7 @@ impl Draft {
 
     /// Adds a control record that has been applied, with what undoes it.
     #[inline]
-    fn push_control(&mut self, record: Record, before: Before) {
+    fn push_control(&mut self, record: Record, before: UndoEntry) {
         self.undo.push((record.name.group, None));
         self.changed.push(before);
         self.bytes += record.data.len() as u64;
@@ -227,27 +227,27 @@ impl Draft {
 }
 
 /// The state of validation for one batch.
-struct Examined<'a, P> {
+struct BatchValidation<'a, P> {
     groups: &'a mut SubmittedGroups,
     present: &'a P,
     durable: Position,
     next: Position,
-    draft: &'a mut Draft,
+    draft: &'a mut ValidatedBatch,
 }
 
 /// Validates a batch, applies it to `groups` and adds its records to `draft`, at the positions after `last`. The entries
 /// are moved out of the batch even if it is rejected; `groups` is then unchanged.
 #[inline(always)]
-pub(crate) fn examine<V: Vfs, P: Present>(
+pub(crate) fn examine<V: Vfs, P: RecordLookup>(
     groups: &mut SubmittedGroups,
     present: &P,
     durable: Position,
     last: Position,
     batch: &mut WriteBatch,
-    draft: &mut Draft,
+    draft: &mut ValidatedBatch,
 ) -> Result<()> {
     draft.records.reserve(batch.len());
-    let mut examined = Examined { groups, present, durable, next: last.next(), draft };
+    let mut examined = BatchValidation { groups, present, durable, next: last.next(), draft };
     if let Err(refusal) = examined.all::<V>(&mut batch.ops) {
         draft.take_back::<V>(groups);
         return Err(refusal);
@@ -257,7 +257,7 @@ pub(crate) fn examine<V: Vfs, P: Present>(
 
 const EMPTY: [u8; 0] = [];
 
-impl<P: Present> Examined<'_, P> {
+impl<P: RecordLookup> BatchValidation<'_, P> {
     fn all<V: Vfs>(&mut self, mut ops: &mut [(GroupId, Op)]) -> Result<()> {
         while let Some(&(group, ref op)) = ops.first() {
             match *op {
@@ -308,12 +308,12 @@ impl<P: Present> Examined<'_, P> {
                 let state = Group::new(incarnation);
                 self.draft.growth += weight(&state);
                 self.groups.insert(group, SubmittedGroup::new(state));
-                Before::Absent
+                UndoEntry::Absent
             }
             Some(_) if kind == Kind::RemoveGroup => {
                 let line = self.groups.remove(group).expect("just seen");
                 self.draft.growth -= weight(&line.state);
-                Before::Removed(Box::new(line))
+                UndoEntry::Removed(Box::new(line))
             }
             Some(line) => {
                 // Drop durable runs now: after a truncation, a later append could mistake a pending run for durable.
@@ -328,7 +328,7 @@ impl<P: Present> Examined<'_, P> {
                 // An install, or a compaction past the end of the log, ends all runs: the next entry is not adjacent.
                 let kept = if line.state.last == state.last { line.pending.len() } else { below };
                 let pending = line.pending.drain(kept..).collect();
-                Before::Changed(Box::new(SubmittedGroup { state, pending, share, cut }), kept)
+                UndoEntry::Changed(Box::new(SubmittedGroup { state, pending, share, cut }), kept)
             }
         };
         self.draft.push_control(record, before);
@@ -371,7 +371,7 @@ impl<P: Present> Examined<'_, P> {
         if id.index != last.index.next() || id.term < last.term || id.index > Index::LAST {
             return self.append_elsewhere(group, entry).map(|()| &mut ops[1..]);
         }
-        let Draft { records, entries, bytes, undo, .. } = &mut *self.draft;
+        let ValidatedBatch { records, entries, bytes, undo, .. } = &mut *self.draft;
         undo.push((group, Some((last, line.push(id.index, self.next, self.durable)))));
         while let Some((_, op)) = ops.split_off_first_mut() {
             // Ruling out a reallocation lets the compiler build the record in place.
@@ -506,9 +506,9 @@ impl<P: Present> Examined<'_, P> {
     /// Whether the log has a snapshot's last entry with the same term. `None` if the index is past the end of the log.
     fn agrees(&self, group: GroupId, id: LogId) -> Result<Option<bool>> {
         let g = self.group(group)?;
-        let floor = g.snapshot.map_or(g.purged, |(_, p)| p.id.max(g.purged));
-        if id.index < floor.index {
-            return Err(Error::StaleSnapshot { group, offered: id, present: floor });
+        let min_segment_len = g.snapshot.map_or(g.purged, |(_, p)| p.id.max(g.purged));
+        if id.index < min_segment_len.index {
+            return Err(Error::StaleSnapshot { group, offered: id, present: min_segment_len });
         }
         if id.index > g.last.index {
             return Ok(None);

@@ -28,12 +28,12 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// A first-in, first-out lock that is held across calls that may hang. Withdrawing it fails all waiters.
 #[derive(Default)]
 pub(crate) struct AbortableLock {
-    state: Mutex<RightState>,
+    state: Mutex<AbortableState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct RightState {
+struct AbortableState {
     asked: u64,
     given_back: u64,
     is_withdrawn: bool,

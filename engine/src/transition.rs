@@ -4,8 +4,8 @@
 //! state header and a replay always agree. [`apply`] never fails; [`follows`] checks whether a record is
 //! valid.
 
-use crate::by_group::ByGroup;
 use crate::control::{Group, Groups};
+use crate::group_map::ByGroup;
 use crate::record::{Kind, Name, Record};
 use crate::types::{GroupId, Index, LogId, Position, SnapshotPointer, Vote};
 

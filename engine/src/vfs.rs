@@ -22,7 +22,7 @@ pub mod os;
 
 pub use mirrored::{Mirrored, MirroredFile};
 
-use crate::planted::{Bug, failpoint};
+use crate::failpoints::{Bug, failpoint};
 
 /// An [`io::Error`] payload that describes an unexpected file type, such as a symlink, a pipe or a hard-linked file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -347,7 +347,7 @@ fn a_sparse_copy_gets_its_reserve_back() {
 
 #[test]
 #[cfg_attr(seawall_portable, ignore = "the portable backend has its own caveat")]
-fn a_file_system_in_memory_is_said_in_the_report() {
+fn an_in_memory_file_system_is_reported() {
     let Ok(home) = tempfile::tempdir_in("/dev/shm") else {
         println!("SKIPPED 1 test: no file system in memory here");
         return;

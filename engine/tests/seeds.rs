@@ -1,24 +1,14 @@
-//! Runs the fuzz targets on their seeds and on 10,000 deterministic mutations.
+//! Runs the fuzz targets on their seeds and on deterministic mutations.
 //!
 //! Decoders and recovery must not panic, and operations must match the fuzz target's model. The seeds are the golden files
 //! and a freshly written store, so they always include the current format.
-
-#[path = "../../fuzz/src/operations.rs"]
-#[expect(unreachable_pub, reason = "the fuzz crate exports it")]
-mod operations;
-
-#[path = "../../fuzz/src/mutate.rs"]
-#[expect(unreachable_pub, reason = "the fuzz crate exports it")]
-mod mutate;
-#[path = "../../fuzz/src/pack.rs"]
-#[expect(unreachable_pub, reason = "the fuzz crate exports it")]
-mod pack;
 
 use std::fs;
 use std::path::Path;
 
 use seawall::internals::hostile;
 use seawall::{CreateOptions, Engine, Entry, GroupId, Index, LogId, Options, Vote, WriteBatch};
+use seawall_fuzz_inputs::{mutate, operations, pack};
 
 /// How many mutations each test runs. The long suite sets `SEAWALL_MUTATIONS` to a larger number.
 fn mutations() -> u64 {

@@ -14,76 +14,79 @@ const FORMAT: &[&str] =
 /// Each module of the engine, from the bottom up, with the other modules that it may use. Every module must be listed.
 const LAYERS: &[(&str, &str)] = &[
     // Leaves.
-    ("by_group", ""),
-    ("planted", ""),
-    ("sides", ""),
-    ("report", "sides"),
+    ("group_map", ""),
+    ("failpoints", ""),
+    ("mirror_types", ""),
+    ("report", "mirror_types"),
     ("sync", ""),
     // The only place that touches files.
-    ("vfs", "planted sides sync"),
+    ("vfs", "failpoints mirror_types sync"),
     // Snapshot files. This is below `error`, because errors carry its faults.
-    ("snapshot", "planted sync vfs"),
-    ("error", "report sides snapshot vfs"),
-    ("options", "error sides"),
-    ("status", "report sides"),
+    ("snapshot", "failpoints sync vfs"),
+    ("error", "report mirror_types snapshot vfs"),
+    ("options", "error mirror_types"),
+    ("status", "report mirror_types"),
     // Pure: no file is opened here.
-    ("transition", "by_group"),
+    ("transition", "group_map"),
     ("compression", "sync"),
-    ("index", "by_group report"),
-    ("submit", "by_group error planted transition vfs"),
+    ("index", "group_map report"),
+    ("submit", "group_map error failpoints transition vfs"),
     // Segment readers and the small metadata files.
     ("footer", "vfs"),
-    ("scan", "planted transition vfs"),
+    ("scan", "failpoints transition vfs"),
     ("highwater", "error sync vfs"),
-    ("evidence", "error planted sync vfs"),
-    ("identity", "error planted vfs"),
+    ("audit_log", "error failpoints sync vfs"),
+    ("identity", "error failpoints vfs"),
     ("quarantine", "error vfs"),
     // The only one that writes segments.
     (
         "log",
-        "by_group compression error evidence footer highwater index options planted quarantine scan status sync \
+        "group_map compression error audit_log footer highwater index options failpoints quarantine scan status sync \
          transition vfs",
     ),
     // Recovery: scan, decide, apply.
-    ("facts", "error evidence footer highwater identity log planted quarantine report scan snapshot vfs"),
+    ("facts", "error audit_log footer highwater identity log failpoints quarantine report scan snapshot vfs"),
     (
         "recovery",
-        "error evidence facts footer highwater identity index log options planted quarantine report scan \
+        "error audit_log facts footer highwater identity index log options failpoints quarantine report scan \
          snapshot transition vfs",
     ),
-    ("create", "error evidence facts highwater identity log options planted snapshot vfs"),
+    ("create", "error audit_log facts highwater identity log options failpoints snapshot vfs"),
     // Mirrors: choosing a member, repair and resync.
     (
         "mirror",
-        "error evidence facts highwater identity log options planted quarantine recovery report sides \
+        "error audit_log facts highwater identity log options failpoints quarantine recovery report mirror_types \
          snapshot sync vfs",
     ),
     // The read-only handle.
     (
         "inspect",
-        "compression error evidence facts identity index log recovery report scan snapshot status vfs",
+        "compression error audit_log facts identity index log recovery report scan snapshot status vfs",
     ),
     // Backups and checkpoints.
     (
         "backup",
-        "error evidence facts footer highwater identity index inspect planted recovery report scan \
+        "error audit_log facts footer highwater identity index inspect failpoints recovery report scan \
          snapshot sync vfs",
     ),
     // The write path, from the bottom up.
-    ("store_lock", "error identity planted sync vfs"),
-    ("admission", "error log options planted report submit vfs"),
-    ("commit", "admission error log options planted store_lock submit sync vfs"),
-    ("background", "admission commit error evidence highwater log options planted snapshot status sync vfs"),
+    ("store_lock", "error identity failpoints sync vfs"),
+    ("admission", "error log options failpoints report submit vfs"),
+    ("commit", "admission error log options failpoints store_lock submit sync vfs"),
+    (
+        "background",
+        "admission commit error audit_log highwater log options failpoints snapshot status sync vfs",
+    ),
     // The writable handle.
     (
         "engine",
-        "admission background backup inspect commit compression create error evidence facts identity index log mirror \
-         options planted quarantine recovery report sides snapshot status store_lock submit sync vfs",
+        "admission background backup inspect commit compression create error audit_log facts identity index log mirror \
+         options failpoints quarantine recovery report mirror_types snapshot status store_lock submit sync vfs",
     ),
     // The interface for checkers and fuzzers.
     (
         "internals",
-        "engine error evidence facts footer highwater identity inspect log options planted quarantine \
+        "engine error audit_log facts footer highwater identity inspect log options failpoints quarantine \
          scan snapshot sync vfs",
     ),
 ];
@@ -125,7 +128,7 @@ const RULES: &[Rule] = &[
         everywhere: true,
     },
     Rule {
-        name: "readers never write: only create, a backup's copy, recovery, log, identity, highwater, evidence, quarantine, mirror and snapshot change files",
+        name: "readers never write: only create, a backup's copy, recovery, log, identity, highwater, audit_log, quarantine, mirror and snapshot change files",
         words: &["write_all_at", ".write_at(", ".set_len(", "vfs.remove(", "vfs.rename(", "vfs.create("],
         within: &["engine/src"],
         except: &[
@@ -136,7 +139,7 @@ const RULES: &[Rule] = &[
             "engine/src/recovery",
             "engine/src/identity",
             "engine/src/highwater",
-            "engine/src/evidence",
+            "engine/src/audit_log",
             "engine/src/quarantine",
             "engine/src/mirror",
             "engine/src/snapshot",
@@ -164,7 +167,7 @@ const RULES: &[Rule] = &[
         words: &["HashMap<", "HashSet<", "HashMap::", "HashSet::"],
         within: &["engine/src"],
         // It shows its contents by the groups' numbers alone.
-        except: &["engine/src/by_group.rs"],
+        except: &["engine/src/group_map.rs"],
         everywhere: false,
     },
     Rule {

@@ -1,8 +1,6 @@
 //! Code shared by the fuzz targets: input encodings for directories and operations, and checksum-aware mutators.
 
-pub mod mutate;
-pub mod operations;
-pub mod pack;
+pub use seawall_fuzz_inputs::{mutate, operations, pack};
 
 use std::path::Path;
 use std::{fs, io};

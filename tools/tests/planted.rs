@@ -73,7 +73,7 @@ fn checker() -> PathBuf {
 }
 
 #[test]
-fn shipped_programs_hold_no_planted_bug() {
+fn shipped_programs_hold_no_injected_bug() {
     assert_eq!(look(Path::new(env!("CARGO_BIN_EXE_seawall"))), Shown { wrapper: false, texts: 0 });
 }
 

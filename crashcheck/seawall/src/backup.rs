@@ -10,12 +10,12 @@ use crate::judge::p22;
 use crate::quiet_result;
 
 mod copies;
-mod life;
 pub mod live;
 mod pins;
+mod workload;
 
 pub(crate) use copies::{restores, restores_for};
-use life::{Judged, OPERATIONS};
+use workload::{Judged, OPERATIONS};
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
 

@@ -37,12 +37,12 @@ const TRIED: usize = 48;
 /// "the absence of" limit an entry to ignoring the error, or to omitting the call.
 pub const EXPLAINED: &str = "\
 creating the file, which comes next, fails if the old one still exists
-    evidence.rs recreate remove; log/repair.rs replace remove; identity.rs replace remove; log/spares.rs prepare remove
+    audit_log.rs recreate remove; log/repair.rs replace remove; identity.rs replace remove; log/preallocate.rs prepare remove
     snapshot/writer.rs write_file remove
 the same directory is synced for the new segment before anything that an event describes is changed
-    evidence.rs recreate sync_dir; highwater.rs open_or_create sync_dir
+    audit_log.rs recreate sync_dir; highwater.rs open_or_create sync_dir
 each event is in both rings, and the next handle rewrites them before it adds one
-    evidence.rs write write_at; evidence.rs write write_at 2
+    audit_log.rs write write_at; audit_log.rs write write_at 2
 either creating the file fails next, or the backup keeps a file that it does not need
     backup/copy.rs copy remove
 writing the slots extends the file far enough
@@ -56,7 +56,7 @@ the first copy or the other parts exist, so this matters only after a second fau
 a trailer that overstates the corruption only makes the next open scan the segment
     log/repair.rs write_copy write_at 2
 a preallocated segment is renamed, and the directory synced, before it is written
-    log/spares.rs prepare sync_dir; recovery/apply.rs clear_unfinished sync_dir
+    log/preallocate.rs prepare sync_dir; recovery/apply.rs clear_unfinished sync_dir
 the directory is synced before the segment is reused, and recovery does not need a recycled segment
     log/segments.rs recycle_some sync_dir
 opening the segment by its new name, which comes next, fails
@@ -64,14 +64,14 @@ opening the segment by its new name, which comes next, fails
 the next open recycles what is left
     log/segments.rs retire remove; log/segments/reserve.rs delete remove
 this matters only after a second fault: an earlier failed sync of the file
-    log/spares.rs settle set_len; mirror/resync.rs begin set_len; the error of mirror/resync.rs begin sync_all
+    log/preallocate.rs settle set_len; mirror/resync.rs begin set_len; the error of mirror/resync.rs begin sync_all
 this matters only after two faults: a kill before the member file is synced, and a power loss
     mirror/claim.rs claim sync_data
 the first frame's sync makes the length durable, and this one only makes that sync faster
-    log/spares.rs settle sync_all
+    log/preallocate.rs settle sync_all
 this only keeps concurrent syncs short, and the whole file is synced at the end
-    log/spares.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
-    the absence of log/merge/write.rs put sync_data; log/repair.rs copy sync_data
+    log/preallocate.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
+    the absence of log/rewrite/write.rs put sync_data; log/repair.rs copy sync_data
 engine/tests/operations/features.rs checks each crash state and each failing call of enabling a feature
     identity.rs sync_name sync_dir
 no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
@@ -81,7 +81,7 @@ on the modelled file systems, syncing a directory also makes its own name durabl
 this matters only after an open that could neither sync nor remove the copy
     quarantine.rs is_copy write_at; quarantine.rs is_copy sync_all
 the next open removes what is left
-    recovery/apply.rs carry remove; recovery/apply.rs remove_sparse remove; log/merge/write.rs merge remove
+    recovery/apply.rs carry remove; recovery/apply.rs remove_sparse remove; log/rewrite/write.rs merge remove
 only a torn sector shows this, which the injected bug TrailerWithTables covers
     recovery/apply.rs reseal sync_data
 the next open writes the footer again, from the frames
@@ -141,7 +141,7 @@ impl Row {
 }
 
 /// A call site, with the shortest sequences that reach it (`made`) and in which its call fails (`failed`).
-struct Place {
+struct CallSite {
     name: String,
     /// The source ignores the error itself.
     is_best_effort: bool,
@@ -163,16 +163,16 @@ pub fn run(
     mut progress: impl FnMut(usize, &Row) + Send,
 ) -> Result<Vec<Row>> {
     let places = places(seed, jobs)?;
-    let mut changes: Vec<(&Place, Change)> = Vec::new();
+    let mut changes: Vec<(&CallSite, Change)> = Vec::new();
     for place in places.iter().filter(|place| place.name.contains(part)) {
         changes.extend(SYNCS.iter().any(|call| place.name.contains(call)).then_some((place, LeftOut)));
         changes.extend((!place.is_best_effort).then_some((place, ErrorIgnored)));
     }
-    let (count, one) = (changes.len(), |(place, change): (&Place, Change)| hunt(place, change, patience));
+    let (count, one) = (changes.len(), |(place, change): (&CallSite, Change)| hunt(place, change, patience));
     Ok(each(jobs, changes.into_iter(), one, |row| progress(count, row)))
 }
 
-fn hunt(place: &Place, change: Change, patience: Duration) -> Row {
+fn hunt(place: &CallSite, change: Change, patience: Duration) -> Row {
     let begun = Instant::now();
     let reason = explained(&place.name, change);
     let killed = place.site.filter(|_| reason.is_none()).and_then(|site| match change {
@@ -200,7 +200,7 @@ fn later(sequences: &[Sequence]) -> Vec<Sequence> {
 }
 
 /// Every sync in the source, and every other call site that a sequence reaches.
-fn places(seed: u64, jobs: usize) -> Result<Vec<Place>> {
+fn places(seed: u64, jobs: usize) -> Result<Vec<CallSite>> {
     let workspace = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
     let mut files = Vec::new();
     collect(&workspace.join(ENGINE), &mut files).context("the engine's source")?;
@@ -217,7 +217,7 @@ fn places(seed: u64, jobs: usize) -> Result<Vec<Place>> {
             let (made, failed) = site.and_then(|site| visits.remove(&site)).unwrap_or_default();
             let code = text.lines().nth(line as usize - 1).unwrap_or_default();
             let is_best_effort = code.contains("drop(") || code.contains("let _ =");
-            places.push(Place { name: name(file, &text, line, call), is_best_effort, site, made, failed });
+            places.push(CallSite { name: name(file, &text, line, call), is_best_effort, site, made, failed });
         }
     }
     ensure!(visits.is_empty(), "{:?} are called and not found in the source", visits.keys());

@@ -20,8 +20,8 @@ use crate::certificate;
 use crate::execute::execute;
 use crate::inject::Fault;
 use crate::subject::EngineSubject;
-use crate::swept;
 use crate::tally::Piece;
+use crate::temp_dir;
 use crate::{flip, inject, kill, reader, replicas, spec};
 
 mod calls;
@@ -75,7 +75,7 @@ enum Command {
     #[command(after_help = EXIT_CODES)]
     Kill(killed::KillArgs),
     Generate(console::manual::Generate),
-    #[command(hide = true, name = swept::SWEEPER)]
+    #[command(hide = true, name = temp_dir::SWEEPER)]
     Sweeper,
     #[command(hide = true)]
     KillChild {
@@ -296,7 +296,7 @@ pub fn main() -> ExitCode {
             .run(Cli::command(), EXAMPLES, &mut std::io::stdout())
             .map(|()| Exit::Pass)
             .map_err(Into::into),
-        Command::Sweeper => swept::sweep().map(|()| Exit::Pass),
+        Command::Sweeper => temp_dir::sweep().map(|()| Exit::Pass),
         Command::KillChild { dir, seed, cycle, bug } => {
             kill::child(&dir, seed, cycle, bug).map(|()| Exit::Pass)
         }

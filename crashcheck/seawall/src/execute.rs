@@ -26,10 +26,10 @@ use seawall::vfs::mem::{Faults, Image};
 use seawall::{CreateOptions, Engine, Error, Ticket, WriteBatch};
 use seawall::{Entry, GroupId, Index, Outcome, Position, SnapshotFault};
 
+use super::audit::Kept;
 use super::generate::Sequence;
 use super::inject::{FaultyVfs, forget_sites};
 use super::judge::{difference, false_alarm, p22, silent};
-use super::kept::Kept;
 use super::observe::observe;
 use super::oracle::{Act, Event, History, Moment, Refusal, State, What};
 use super::step::{GROUPS, Kind, Planner, Step, payload};
@@ -39,7 +39,7 @@ use crashcheck_core::subject::Violation;
 use crashcheck_core::trace::Trace;
 pub use options::{create_options, open, open_options};
 use snapshots::receive_snapshot;
-pub(crate) use snapshots::write_snapshot;
+pub use snapshots::write_snapshot;
 pub use stalled::{stall, stalls};
 
 /// The value of every trace marker. Only their count matters.
@@ -627,11 +627,12 @@ impl App {
 }
 
 /// Builds a `WriteBatch` from model operations.
-pub(super) fn write_batch(acts: &[Act]) -> WriteBatch {
+pub fn write_batch(acts: &[Act]) -> WriteBatch {
     add_to_batch(WriteBatch::new(), acts)
 }
 
-pub(super) fn add_to_batch(mut batch: WriteBatch, acts: &[Act]) -> WriteBatch {
+/// Adds operations of the model to a batch.
+pub fn add_to_batch(mut batch: WriteBatch, acts: &[Act]) -> WriteBatch {
     for act in acts {
         let group = act.group;
         match &act.what {

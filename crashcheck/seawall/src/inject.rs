@@ -47,6 +47,12 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// The released name of [`Fault::named`].
+    #[deprecated(note = "use `Fault::named`")]
+    pub fn planted() -> impl Iterator<Item = Self> {
+        Self::named()
+    }
+
     /// Returns every named bug.
     pub fn named() -> impl Iterator<Item = Self> {
         let once = [FrameKind::Batch, FrameKind::Checkpoint].map(Self::Once);
@@ -98,7 +104,7 @@ pub const SYNCS: [&str; 3] = ["sync_data", "sync_all", "sync_dir"];
 pub trait Reresolve: Vfs {
     /// Returns the file system at whatever the root path refers to now.
     #[must_use]
-    fn reresolve(&self) -> Self {
+    fn anew(&self) -> Self {
         self.clone()
     }
 }
@@ -106,7 +112,7 @@ pub trait Reresolve: Vfs {
 impl Reresolve for MemVfs {}
 
 impl Reresolve for OsVfs {
-    fn reresolve(&self) -> Self {
+    fn anew(&self) -> Self {
         Self::at(self.root())
     }
 }
@@ -123,7 +129,7 @@ pub struct FaultyFile<F> {
 
 impl<V: Reresolve> FaultyVfs<V> {
     fn vfs(&self) -> V {
-        if Self::planted(Bug::ResolvedAnew) { self.0.reresolve() } else { self.0.clone() }
+        if Self::planted(Bug::ResolvedAnew) { self.0.anew() } else { self.0.clone() }
     }
 }
 

@@ -16,8 +16,8 @@ use seawall::{
 };
 use seawall_format::evidence::{self, Act as Done, Evidence, Noted};
 
+use super::audit::Kept;
 use super::execute::Run;
-use super::kept::Kept;
 use super::oracle::{Act, Group, Moment, Snapshot, State, What};
 use crashcheck_core::subject::Violation;
 use crashcheck_core::trace::{Op, Trace};

@@ -31,8 +31,8 @@ use super::judge::difference;
 use super::observe::observe;
 use super::oracle::{Act, Moment, State};
 use super::step::{self, GROUPS, Planner, Step};
-use super::swept::Swept;
 use super::tally::{Tally, seconds};
+use super::temp_dir::Swept;
 use super::{number_of, within};
 
 /// The kinds of step that a child chooses from.

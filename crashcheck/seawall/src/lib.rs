@@ -5,12 +5,13 @@
 //! in-memory model ([`oracle`]). [`certificate`] reports what was covered.
 //!
 //! - Corruption: [`media`], [`flip`], [`misread`] and [`replicas`].
-//! - Individual features: [`mirror`], [`backup`], [`transfer`] and [`amnesia`] (node replacement).
-//! - Random combinations of features: [`scenario`]. Real processes and directories: [`kill`].
+//! - Individual features: [`mirror`], [`backup`], [`transfer`] and node [`replacement`].
+//! - Real processes and directories: [`kill`].
 //! - Independent checks: a second [`reader`] of the format, and traces for the TLA+ [`spec`].
 //! - Tests of the checker itself: [`inject`] injects bugs, and [`mutants`] shows that they are caught.
 
 /// Declares an enum with a constant value attached to each variant.
+#[macro_export]
 macro_rules! table {
     ($(#[$about:meta])* $vis:vis enum $enum:ident: $known:ty {
         $($(#[$doc:meta])* $name:ident = $value:expr,)*
@@ -23,7 +24,7 @@ macro_rules! table {
 
         impl $enum {
             /// Every variant, in declaration order.
-            pub const ALL: &[Self] = &[$(Self::$name,)*];
+            $vis const ALL: &[Self] = &[$(Self::$name,)*];
 
             pub(crate) fn known(self) -> $known {
                 match self { $(Self::$name => $value,)* }
@@ -32,7 +33,7 @@ macro_rules! table {
     };
 }
 
-pub mod amnesia;
+pub mod audit;
 pub mod backup;
 pub mod calls;
 pub mod campaign;
@@ -43,7 +44,6 @@ pub mod flip;
 pub mod generate;
 pub mod inject;
 pub mod judge;
-pub mod kept;
 pub mod kill;
 pub mod media;
 pub mod mirror;
@@ -52,16 +52,27 @@ pub mod mutants;
 pub mod observe;
 pub mod oracle;
 pub mod reader;
+pub mod replacement;
 pub mod replicas;
-pub mod scenario;
 pub mod scoreboard;
 pub mod spec;
 pub mod step;
 pub mod subject;
-pub mod swept;
 pub mod tally;
+pub mod temp_dir;
 pub mod transfer;
-pub mod truth;
+pub mod watermarks;
+
+// The released names of these modules.
+#[doc(hidden)]
+pub use {audit as kept, replacement as amnesia, temp_dir as swept, watermarks as truth};
+
+/// The released names of [`inject`] and its types.
+#[deprecated(note = "use `inject`")]
+pub mod planted {
+    pub use crate::inject::*;
+    pub use crate::inject::{FaultyFile as PlantedFile, FaultyVfs as PlantedVfs, Reresolve as Anew};
+}
 
 use std::any::Any;
 use std::cell::Cell;

@@ -26,7 +26,7 @@ use super::oracle::{Act, Group, State, What};
 use super::quiet_result;
 use super::step::{self, GROUPS, payload};
 use super::tally::Tally;
-use super::truth::{Marks, one_sector};
+use super::watermarks::{Marks, one_sector};
 
 /// A store whose contents are known.
 #[derive(Clone, Debug)]

@@ -10,14 +10,14 @@ use seawall::{MirrorMode, Side};
 use crate::judge::p22;
 use crate::quiet_result;
 
-pub(crate) mod app;
 mod crashes;
-mod once;
-mod places;
-mod within;
+mod member_dir;
+mod member_faults;
+mod single_error;
+pub(crate) mod workload;
 
 use crashes::{Crashes, MemberFailure};
-use places::{MemberFault, Rot};
+use member_faults::{MemberCorruption, MemberFault};
 
 const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby];
 
@@ -29,13 +29,13 @@ pub const STRIDE: usize = 53;
 pub struct Case {
     mode: MirrorMode,
     side: Side,
-    what: What,
+    what: CaseKind,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum CaseKind {
     MemberFault(MemberFault),
-    Rot(Rot),
+    Rot(MemberCorruption),
     Crashes(Crashes),
     FailsOnce(usize),
 }
@@ -46,27 +46,31 @@ enum What {
 pub fn cases(stride: usize) -> Vec<Case> {
     let pairs = || MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side))).enumerate();
     let mut all = failing_once();
-    let mut add = |each: &dyn Fn(usize, MirrorMode, Side) -> Vec<What>| {
+    let mut add = |each: &dyn Fn(usize, MirrorMode, Side) -> Vec<CaseKind>| {
         for (n, (mode, side)) in pairs() {
             all.extend(each(n * stride / 6, mode, side).into_iter().map(|what| Case { mode, side, what }));
         }
     };
-    add(&|_, _, _| MemberFault::ALL.map(What::MemberFault).into());
-    add(&|_, _, side| (side == Side::First).then_some(What::Crashes(Crashes::Calm)).into_iter().collect());
-    add(&|first, _, _| Rot::all().skip(first / 4).step_by(stride.div_ceil(4)).map(What::Rot).collect());
+    add(&|_, _, _| MemberFault::ALL.map(CaseKind::MemberFault).into());
+    add(&|_, _, side| {
+        (side == Side::First).then_some(CaseKind::Crashes(Crashes::Calm)).into_iter().collect()
+    });
+    add(&|first, _, _| {
+        MemberCorruption::all().skip(first / 4).step_by(stride.div_ceil(4)).map(CaseKind::Rot).collect()
+    });
     add(&|first, mode, side| {
         let failing = (0..crashes::calls(mode, side))
             .flat_map(|call| MemberFailure::ALL.map(|trouble| (trouble, call)));
         let failing = failing.skip(first).step_by(stride).enumerate();
         failing
             .map(|(n, (trouble, call))| {
-                What::Crashes(Crashes::Failing { trouble, call, to_the_end: n % 32 == 8 })
+                CaseKind::Crashes(Crashes::Failing { trouble, call, to_the_end: n % 32 == 8 })
             })
             .collect()
     });
     add(&|first, _, side| {
         let nested = (first / 4..app::OPERATIONS).step_by(stride.div_ceil(4)).filter(|_| side == Side::First);
-        nested.map(|operation| What::Crashes(Crashes::Nested { operation })).collect()
+        nested.map(|operation| CaseKind::Crashes(Crashes::Nested { operation })).collect()
     });
     all
 }
@@ -74,9 +78,9 @@ pub fn cases(stride: usize) -> Vec<Case> {
 /// Returns the cases in which each call fails in turn, and a last one in which none does.
 #[must_use]
 pub fn failing_once() -> Vec<Case> {
-    let calls = 0..=once::judge(usize::MAX).unwrap_or(0);
+    let calls = 0..=single_error::judge(usize::MAX).unwrap_or(0);
     calls
-        .map(|call| Case { mode: MirrorMode::Both, side: Side::Second, what: What::FailsOnce(call) })
+        .map(|call| Case { mode: MirrorMode::Both, side: Side::Second, what: CaseKind::FailsOnce(call) })
         .collect()
 }
 
@@ -85,12 +89,12 @@ impl Case {
     #[must_use]
     pub fn run(&self, hurry: bool) -> (u64, Vec<Violation>) {
         let Self { mode, side, what } = self;
-        let one = |judged: app::Judged| (1, judged.err().into_iter().collect());
+        let one = |judged: workload::Judged| (1, judged.err().into_iter().collect());
         let run = || match what {
-            What::MemberFault(mishap) => one(mishap.judge(*mode, *side)),
-            What::FailsOnce(call) => one(once::judge(*call).map(drop)),
-            What::Rot(rot) => one(rot.judge(*mode, *side)),
-            What::Crashes(crashes) => {
+            CaseKind::MemberFault(mishap) => one(mishap.judge(*mode, *side)),
+            CaseKind::FailsOnce(call) => one(single_error::judge(*call).map(drop)),
+            CaseKind::Rot(rot) => one(rot.judge(*mode, *side)),
+            CaseKind::Crashes(crashes) => {
                 crashes.judge(*mode, *side, hurry).unwrap_or_else(|wrong| one(Err(wrong)))
             }
         };

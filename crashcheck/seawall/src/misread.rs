@@ -16,7 +16,7 @@ use crate::media::{Known, changed, torn_tail};
 use crate::observe::observe;
 use crate::oracle::State;
 use crate::quiet_result;
-use crate::truth::frames;
+use crate::watermarks::frames;
 
 /// The name of a scoreboard counter, and a description of the violation.
 pub type Finding = (&'static str, String);

@@ -19,7 +19,7 @@ use super::generate::{Plan, Sequence};
 use super::inject::{Fault, Unchecked, with};
 use super::media::{Known, Outcome, damaged_files, damaged_sectors, flip};
 use super::tally::{each, seconds};
-use super::{amnesia, backup, kill, mirror, misread, quiet_result, replicas, step, within};
+use super::{backup, kill, mirror, misread, quiet_result, replacement, replicas, step, within};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
 
@@ -119,7 +119,7 @@ const OF_MEDIA: &str = "Unchecked Padding Foreign OneVoteCopy OneCarriedCopy Uns
 const OF_REPLICAS: &[Bug] = &[Bug::RepairUnchecked, Bug::BlockedVotes, Bug::StaleDescription];
 
 /// Bugs in node replacement, which the cluster test catches.
-const OF_AMNESIA: &[Bug] =
+const OF_REPLACEMENT: &[Bug] =
     &[Bug::RecoveringVotes, Bug::RecoveringAppends, Bug::AnyEntryRejoins, Bug::TokenOfNode, Bug::OneToken];
 
 /// How a bug was found.
@@ -239,7 +239,7 @@ impl BugSearch {
             Fault::Bug(Bug::ResolvedAnew) => return self.moved(),
             Fault::Bug(Bug::GivenUpUnlocked) => return self.stalled(),
             Fault::Bug(bug) if OF_REPLICAS.contains(&bug) => return self.replicas(),
-            Fault::Bug(bug) if OF_AMNESIA.contains(&bug) => return self.amnesia(),
+            Fault::Bug(bug) if OF_REPLACEMENT.contains(&bug) => return self.amnesia(),
             Fault::Bug(bug) if bug.name().starts_with("Backup") => {
                 return hunt_in_backups(self.fault, backup::cases(backup::STRIDE));
             }
@@ -286,8 +286,8 @@ impl BugSearch {
     /// Searches in the node replacement test.
     fn amnesia(&self) -> Option<Kill> {
         (0..).take_while(|_| !self.late()).find_map(|seed| {
-            let (_, finding) = with(Some(self.fault), || amnesia::finding(seed))?;
-            amnesia::finding(seed).is_none().then(|| self.kill("P31", finding))
+            let (_, finding) = with(Some(self.fault), || replacement::finding(seed))?;
+            replacement::finding(seed).is_none().then(|| self.kill("P31", finding))
         })
     }
 

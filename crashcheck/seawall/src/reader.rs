@@ -21,9 +21,9 @@ use crashcheck_core::pool::pool;
 use seawall::vfs::mem::MemVfs;
 use serde::Serialize;
 
-use bases::Bases;
-use cases::{Ask, Case};
-use pipe::Reader;
+use bases::BaseStores;
+use cases::{InputKind, ReaderCase};
+use pipe::PythonReader;
 
 use super::inject::FaultyVfs;
 use super::quiet_result;
@@ -50,7 +50,7 @@ pub struct Counts {
 const BATCH: usize = 256;
 
 /// A case, the engine's answer and the second reader's.
-type Answered = (u64, Case, String, String);
+type Answered = (u64, ReaderCase, String, String);
 
 impl Counts {
     fn note(&mut self, (number, case, ours, theirs): Answered) {
@@ -58,7 +58,7 @@ impl Counts {
         self.tally["cases"] += 1;
         self.tally["panics"] += u64::from(panicked);
         *self.kinds.entry(case.kind).or_default() += 1;
-        if matches!(case.ask, Ask::Directory) {
+        if matches!(case.ask, InputKind::Directory) {
             *self.answers.entry(amount(&ours)).or_default() += 1;
         }
         if ours == theirs {
@@ -100,17 +100,17 @@ pub fn run(
     mut progress: impl FnMut(&Tally) + Send,
 ) -> Result<Counts, String> {
     let begun = Instant::now();
-    let bases = Bases::make(seed)?;
+    let bases = BaseStores::make(seed)?;
     let controls = if cases < control::LEAST { BTreeMap::new() } else { control::run(seed, &bases)? };
     let mut counts =
         Counts { tally: Tally::of(COUNTED), kinds: BTreeMap::new(), answers: BTreeMap::new(), controls };
     counts.tally["seed"] = seed;
     // A reader is used by one thread at a time.
-    let idle: Mutex<Vec<Reader>> = Mutex::default();
+    let idle: Mutex<Vec<PythonReader>> = Mutex::default();
     let end = piece.first + cases;
     let one = |from: u64| {
         let waiting = idle.lock().expect("no panic under the lock").pop();
-        let mut reader = waiting.map_or_else(|| Reader::start(&bases), Ok)?;
+        let mut reader = waiting.map_or_else(|| PythonReader::start(&bases), Ok)?;
         let answered = batch(&bases, &mut reader, seed, from..end.min(from + BATCH as u64))?;
         idle.lock().expect("no panic under the lock").push(reader);
         Ok(answered)
@@ -139,8 +139,13 @@ fn unavailable(e: &io::Error) -> String {
 }
 
 /// Runs both readers concurrently on the cases with these numbers.
-fn batch(bases: &Bases, reader: &mut Reader, seed: u64, numbers: Range<u64>) -> io::Result<Vec<Answered>> {
-    let cases: Vec<Case> = numbers.clone().map(|number| cases::make(bases, seed, number)).collect();
+fn batch(
+    bases: &BaseStores,
+    reader: &mut PythonReader,
+    seed: u64,
+    numbers: Range<u64>,
+) -> io::Result<Vec<Answered>> {
+    let cases: Vec<ReaderCase> = numbers.clone().map(|number| cases::make(bases, seed, number)).collect();
     reader.ask(bases, &cases)?;
     let ours: Vec<String> = cases.iter().map(|case| answer_of(bases, case)).collect();
     let theirs = reader.answers(cases.len())?;
@@ -149,19 +154,19 @@ fn batch(bases: &Bases, reader: &mut Reader, seed: u64, numbers: Range<u64>) -> 
 }
 
 /// Returns the engine's answer, with this thread's injected bug if there is one.
-fn answer_of(bases: &Bases, case: &Case) -> String {
+fn answer_of(bases: &BaseStores, case: &ReaderCase) -> String {
     let shape = &bases.shapes[case.base];
     let disk = || FaultyVfs(MemVfs::from_image(case.image.clone()));
     let answer = || match &case.ask {
-        Ask::Directory => answer::store(disk()),
-        Ask::Segment(name) => answer::segment(&disk(), name, shape),
-        Ask::Identity => answer::identity(&disk()),
-        Ask::HighWater => answer::high_water(&disk(), &shape.identity.store),
-        Ask::Evidence => answer::events(&disk(), &shape.identity.store),
-        Ask::Snapshot(digest) => answer::snapshot(&disk(), shape, *digest),
-        Ask::Frame { place, at, bytes } => answer::frame(bytes, place, *at),
-        Ask::State(bytes) => answer::coded_state(bytes),
-        Ask::Items { bytes, is_echo } => answer::directory(bytes, *is_echo),
+        InputKind::Directory => answer::store(disk()),
+        InputKind::Segment(name) => answer::segment(&disk(), name, shape),
+        InputKind::Identity => answer::identity(&disk()),
+        InputKind::HighWater => answer::high_water(&disk(), &shape.identity.store),
+        InputKind::Evidence => answer::events(&disk(), &shape.identity.store),
+        InputKind::Snapshot(digest) => answer::snapshot(&disk(), shape, *digest),
+        InputKind::Frame { place, at, bytes } => answer::frame(bytes, place, *at),
+        InputKind::State(bytes) => answer::coded_state(bytes),
+        InputKind::Items { bytes, is_echo } => answer::directory(bytes, *is_echo),
     };
     quiet_result(answer).unwrap_or_else(|panic| format!("panic: {panic}"))
 }

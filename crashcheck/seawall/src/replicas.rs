@@ -48,7 +48,7 @@ pub fn run(
     let last = of.min(piece.first.saturating_add(cases));
     let stores: Vec<Replica> = (0..replicas).map(Replica::new).collect();
     let each = |_, number| {
-        let case = Case { number: shuffle(number, of, seed), seed };
+        let case = RepairCase { number: shuffle(number, of, seed), seed };
         case.run(&stores).unwrap_or_else(|finding| {
             let mut wrong = Tally::of("cases wrong");
             wrong["cases"] = 1;
@@ -67,7 +67,7 @@ pub fn run(
 #[must_use]
 pub fn first_finding(replicas: u32) -> Option<String> {
     let stores: Vec<Replica> = (0..replicas).map(Replica::new).collect();
-    (0..all_cases(replicas)).find_map(|number| Case { number, seed: 1 }.run(&stores).err())
+    (0..all_cases(replicas)).find_map(|number| RepairCase { number, seed: 1 }.run(&stores).err())
 }
 
 /// One replica before anything is damaged.
@@ -117,12 +117,12 @@ fn find(image: &Image, bytes: &[u8]) -> (String, u64) {
 }
 
 #[derive(Clone, Copy)]
-struct Case {
+struct RepairCase {
     number: u64,
     seed: u64,
 }
 
-impl Case {
+impl RepairCase {
     /// Returns the entries that are corrupt on this replica.
     fn damaged(self, replica: usize) -> BTreeSet<Index> {
         let hits = |index: &u64| self.number >> (replica as u64 * ENTRIES + index - 1) & 1 == 1;

@@ -16,15 +16,15 @@ use super::execute::{execute, stall, stalls};
 use super::generate::{Plan, Random};
 use super::media::{self, Known, changed};
 use super::tally::{Piece, Tally, seconds};
-use super::{amnesia, flip, kill, mirror, misread, replicas};
+use super::{flip, kill, mirror, misread, replacement, replicas};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::counts::Counters;
 use crashcheck_core::explore::Sink;
 
 mod backups;
-mod beside;
 mod bytes;
 mod compression;
+mod concurrent_reads;
 mod links;
 mod matrix;
 mod records;
@@ -164,7 +164,7 @@ pub const ROWS: &[(&str, Make)] = &[
     ("kill -9", kill),
     ("hostile bytes", bytes::hostile),
     ("links and unusual files", links::links),
-    ("looks beside a writer", beside::beside),
+    ("looks beside a writer", concurrent_reads::beside),
     ("versions", versions::versions),
 ];
 
@@ -464,7 +464,7 @@ fn lost_stores(row: &mut Row, size: Size, piece: &Piece) {
         "Raft clusters of 3 and 5 nodes whose disks are emptied, rolled back or swapped, then replaced"
             .into();
     row.run(piece, 0..size.pick(4_000, 1_000_000), |_, seed| {
-        case(amnesia::finding(seed).map_or(Ok(()), Err))
+        case(replacement::finding(seed).map_or(Ok(()), Err))
     });
 }
 

@@ -4,8 +4,8 @@
 //! mutated copy, which the specification must reject.
 
 mod event;
+mod mutations;
 mod translate;
-mod wrong;
 
 use std::fs;
 use std::io;
@@ -18,8 +18,8 @@ use super::list;
 use super::step::{Kind, Step};
 use super::tally::{Tally, seconds};
 use event::Event;
-use translate::{Recording, translate};
-use wrong::spoil;
+use mutations::spoil;
+use translate::{SpecTrace, translate};
 
 /// Traces in a module.
 const BATCH: usize = 500;
@@ -47,7 +47,7 @@ pub fn write(seed: u64, count: u64, dir: &Path) -> io::Result<Tally> {
         batch.push(recording);
         if batch.len() == BATCH || written["traces"] == count {
             let number = (written["traces"] - 1) / BATCH as u64;
-            let wrong: Vec<Recording> = batch.iter().map(|r| spoil(r, &mut random).1).collect();
+            let wrong: Vec<SpecTrace> = batch.iter().map(|r| spoil(r, &mut random).1).collect();
             save(&dir.join(format!("accept-{number}")), &batch)?;
             save(&dir.join(format!("refuse-{number}")), &wrong)?;
             batch.clear();
@@ -74,7 +74,7 @@ fn sequences(seed: u64) -> impl Iterator<Item = Sequence> {
     sound.map(|s| Sequence { from_nothing: true, unit: 512, prefix_known: false, ..s })
 }
 
-fn counted(recording: &Recording) -> Tally {
+fn counted(recording: &SpecTrace) -> Tally {
     let of = |wanted: fn(&Event) -> bool| recording.events.iter().filter(|e| wanted(e)).count() as u64;
     let mut tally = Tally::of(COUNTED);
     (tally["traces"], tally["events"]) = (1, of(|_| true));
@@ -84,14 +84,14 @@ fn counted(recording: &Recording) -> Tally {
     tally
 }
 
-fn save(dir: &Path, batch: &[Recording]) -> io::Result<()> {
+fn save(dir: &Path, batch: &[SpecTrace]) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     fs::write(dir.join("TraceData.tla"), module(batch))
 }
 
-fn module(batch: &[Recording]) -> String {
-    let trace = |recording: &Recording| format!("<<{}>>", list(&recording.events, ", ", Event::to_string));
-    let kills = |recording: &Recording| {
+fn module(batch: &[SpecTrace]) -> String {
+    let trace = |recording: &SpecTrace| format!("<<{}>>", list(&recording.events, ", ", Event::to_string));
+    let kills = |recording: &SpecTrace| {
         let frames = list(recording.kills.iter().enumerate(), ", ", |(frame, killers)| {
             format!("f{frame} |-> {{{}}}", list(killers, ", ", |killer| format!("\"f{killer}\"")))
         });
@@ -111,10 +111,10 @@ fn module(batch: &[Recording]) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::wrong::WRONG;
+    use super::mutations::WRONG;
     use super::*;
 
-    fn recordings(count: usize) -> Vec<Recording> {
+    fn recordings(count: usize) -> Vec<SpecTrace> {
         let runs = sequences(3).take(count).map(|s| execute(&s));
         runs.map(|run| translate(&run).expect("a sound run is a trace")).collect()
     }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_twin_differs_and_every_way_is_used() {
+    fn each_mutation_changes_a_trace() {
         let mut random = Random::new(1);
         let mut ways = BTreeSet::new();
         for recording in recordings(200) {

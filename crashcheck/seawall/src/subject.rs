@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, Store};
 
+use super::audit::Kept;
 use super::execute::{Run, heal, open};
 use super::inject::FaultyVfs;
 use super::judge::{self, Case, Exposed, silent};
-use super::kept::Kept;
 use super::observe::observe;
 use super::oracle::{Moment, State};
 use super::quiet_result;

@@ -15,12 +15,12 @@ use seawall_format::snapshot::FileName;
 
 use crate::generate::Random;
 use crate::judge::p22;
-use crate::mirror::app::{Judged, ensure, must};
+use crate::mirror::workload::{Judged, ensure, must};
 use crate::quiet_result;
 
 mod node;
 
-use node::{CHUNK, GROUP, Node, Version};
+use node::{CHUNK, GROUP, TransferNode, Version};
 
 const CLUSTER: u64 = 11;
 const OTHER: GroupId = GroupId(2);
@@ -34,7 +34,7 @@ const ENOSPC: i32 = 28;
 #[must_use]
 pub fn run(seed: u64) -> (u64, Option<Violation>) {
     let run = || {
-        let mut world = World::new(seed)?;
+        let mut world = TransferTest::new(seed)?;
         world.odd_starts()?;
         (0..STEPS).try_for_each(|_| world.step())?;
         world.offer(world.newest())?;
@@ -58,10 +58,10 @@ fn content(random: &mut Random) -> Vec<u8> {
     all
 }
 
-struct World {
+struct TransferTest {
     random: Random,
-    sender: Node,
-    receiver: Node,
+    sender: TransferNode,
+    receiver: TransferNode,
     /// What the sender has published.
     versions: Vec<Arc<Version>>,
     /// Chunks in flight, each with the hash that was requested.
@@ -70,11 +70,11 @@ struct World {
     missing: Option<BTreeSet<Digest>>,
 }
 
-impl World {
+impl TransferTest {
     fn new(seed: u64) -> Judged<Self> {
-        let (mut random, mut sender) = (Random::new(seed), Node::create(CLUSTER, 1, &[GROUP], 0)?);
+        let (mut random, mut sender) = (Random::new(seed), TransferNode::create(CLUSTER, 1, &[GROUP], 0)?);
         // The log of the receiver ends before a snapshot, at it or after it.
-        let receiver = Node::create(CLUSTER, 2, &[GROUP, OTHER], random.below(4))?;
+        let receiver = TransferNode::create(CLUSTER, 2, &[GROUP, OTHER], random.below(4))?;
         let versions = vec![sender.publish(GROUP, content(&mut random))?];
         Ok(Self { random, sender, receiver, versions, network: Vec::new(), missing: None })
     }
@@ -214,12 +214,12 @@ impl World {
     /// Tests three special receivers: in another cluster, with an unsynced chunk, and with a corrupt shared chunk.
     fn odd_starts(&mut self) -> Judged {
         let version = self.newest();
-        let foreign = version.send_to(Node::create(CLUSTER + 1, 2, &[GROUP], 0)?.engine());
+        let foreign = version.send_to(TransferNode::create(CLUSTER + 1, 2, &[GROUP], 0)?.engine());
         ensure(foreign.is_err(), "P39", || "a snapshot of another cluster is installed".into())?;
         let (hash, chunk) = version.chunks.first_key_value().expect("no snapshot is empty");
         for is_rot in [false, true] {
             let (mut node, path) =
-                (Node::create(CLUSTER, 2, &[GROUP, OTHER], 0)?, FileName::Chunk(*hash).path());
+                (TransferNode::create(CLUSTER, 2, &[GROUP, OTHER], 0)?, FileName::Chunk(*hash).path());
             if is_rot {
                 node.publish(OTHER, version.content.clone())?;
             } else {
@@ -235,7 +235,7 @@ impl World {
             )?;
             node.reopen()?;
             must("transfer", version.send_to(node.engine()))?;
-            version.is_in(Node::on(MemVfs::from_image(node.disk.durable_image()))?.engine())?;
+            version.is_in(TransferNode::on(MemVfs::from_image(node.disk.durable_image()))?.engine())?;
         }
         Ok(())
     }

@@ -146,7 +146,7 @@ fn a_closed_pipe_ends_quietly() {
 }
 
 #[test]
-fn no_look_beside_a_writer_is_a_false_alarm() {
+fn concurrent_inspection_raises_no_false_alarm() {
     let value = last_line(&check(&["scoreboard", "--row", "looks", "--seconds", "3", "--json"], 0));
     assert!(value["rows"][0]["cases"].as_u64().unwrap() > 0, "{value}");
 }

@@ -207,7 +207,7 @@ fn is_replayed(bug: Bug, steps: &str) {
 }
 
 #[test]
-fn planted_bugs_are_found_quickly() {
+fn injected_bugs_are_found_quickly() {
     for bug in [
         Fault::Bug(Bug::AckWithoutSync),
         Fault::Bug(Bug::AckBeforeSync),
@@ -235,7 +235,7 @@ fn damage_is_judged() {
 
 /// Two replicas must repair every entry of which one has an intact copy.
 #[test]
-fn replicas_heal_each_other() {
+fn replicas_repair_each_other() {
     let run = |first| replicas::run(2, 256, 1, &Piece { jobs: 2, first, limit: None }, |_| {});
     let whole = run(0);
     assert_eq!(whole.findings, Vec::<String>::new());
@@ -246,10 +246,21 @@ fn replicas_heal_each_other() {
 }
 
 #[test]
-fn a_run_rots_only_what_the_model_promises_to_heal() {
+fn a_run_corrupts_only_what_must_be_repairable() {
     for text in ["rot.240,no-space.25", "install.113,large.235,rot.142,reopen.0"] {
         let run = execute(&parse_replay(text).unwrap().0);
         let found = first_failure(&run, &Bounds::default());
         assert_eq!(found.map(|(found, _)| found.violation.text), None, "{text}");
     }
+}
+
+#[test]
+#[expect(deprecated, reason = "these are the names of release 7ededbd")]
+fn released_names_still_work() {
+    use seawall_check::planted::{Anew, Fault, PlantedVfs};
+    #[expect(unused_imports, reason = "the paths only have to resolve")]
+    use seawall_check::{amnesia::finding, kept::Kept, planted::PlantedFile, swept::Swept, truth::Marks};
+
+    let _: fn(&PlantedVfs) -> PlantedVfs = Anew::anew;
+    assert!(Fault::planted().eq(Fault::named()));
 }

@@ -151,7 +151,7 @@ fn each_moment_knows_which_batches_were_acknowledged() {
 }
 
 #[test]
-fn what_the_engine_has_not_told_is_free() {
+fn what_the_engine_has_not_reported_is_free() {
     let mut seen = store(2, 1);
     let model = seen.clone();
     seen.groups.get_mut(&G).unwrap().incarnation = Some(seawall::Incarnation(9));

@@ -262,7 +262,7 @@ fn save(path: &Path, recorded: &Recorded) -> anyhow::Result<()> {
 }
 
 /// A state on its way to a device.
-struct State {
+struct QueuedState {
     id: String,
     disk: Disk,
     marks: usize,
@@ -270,7 +270,7 @@ struct State {
     in_doubt: usize,
 }
 
-impl State {
+impl QueuedState {
     fn new(timeline: &Timeline, place: &Place, choice: &Choice, disk: Disk) -> Self {
         let in_doubt = timeline.in_doubt(place);
         let lost = in_doubt - choice.kept.bits().count();
@@ -291,7 +291,7 @@ pub fn explore(
     let timeline = Timeline::new(&recorded.base, recorded.entries, settings.tear());
     summary.count(&timeline, settings);
     let marks = timeline.marks.len();
-    let whole = State { id: "control".to_owned(), disk: timeline.whole(), marks, lost: 0, in_doubt: 0 };
+    let whole = QueuedState { id: "control".to_owned(), disk: timeline.whole(), marks, lost: 0, in_doubt: 0 };
     let control_run = "the control run, after a clean unmount,";
     match within(|mounts| Judge::new(mounts, settings, &whole.disk, &timeline).judge(&whole))? {
         Verdict::Holds => {}
@@ -302,7 +302,7 @@ pub fn explore(
     }
     let started = Instant::now();
     let jobs = if settings.fs.mounts_copies() { usize::from(settings.jobs.unwrap_or(4)) } else { 1 };
-    let (sender, receiver) = sync_channel::<State>(jobs * 4);
+    let (sender, receiver) = sync_channel::<QueuedState>(jobs * 4);
     let shared = Mutex::new(summary);
     let (generated, complete) = std::thread::scope(|scope| {
         let judged = scope.spawn(|| {
@@ -325,7 +325,7 @@ fn generate(
     timeline: &Timeline,
     settings: &Settings,
     started: Instant,
-    sender: SyncSender<State>,
+    sender: SyncSender<QueuedState>,
 ) -> (u64, bool) {
     let mut seen: HashSet<(u128, usize)> = HashSet::new();
     let mut generated = 0;
@@ -340,7 +340,7 @@ fn generate(
             }
             generated += 1;
             let is_new = seen.insert((disk.hash(), place.marks));
-            if is_new && sender.send(State::new(timeline, place, choice, disk)).is_err() {
+            if is_new && sender.send(QueuedState::new(timeline, place, choice, disk)).is_err() {
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
@@ -352,7 +352,7 @@ fn generate(
 /// Judges states until no more come.
 fn work(
     mut judge: Judge<'_>,
-    receiver: &Mutex<Option<Receiver<State>>>,
+    receiver: &Mutex<Option<Receiver<QueuedState>>>,
     shared: &Mutex<Summary>,
     progress: &(dyn Fn(&Summary) + Sync),
 ) -> anyhow::Result<()> {
@@ -388,7 +388,7 @@ impl<'a> Judge<'a> {
         Self { mounts, settings, whole, timeline, presenter: None }
     }
 
-    fn judge(&mut self, state: &State) -> anyhow::Result<Verdict> {
+    fn judge(&mut self, state: &QueuedState) -> anyhow::Result<Verdict> {
         let checker = &self.settings.checker;
         let mut presenter = match self.presenter.take() {
             Some(presenter) => presenter,
@@ -438,7 +438,7 @@ impl Summary {
     }
 
     /// Notes a state that failed.
-    fn note(&mut self, state: &State, symptom: String) {
+    fn note(&mut self, state: &QueuedState, symptom: String) {
         let known = self.classes.iter().position(|class| class.symptom == symptom);
         let at = known.unwrap_or(self.classes.len());
         if known.is_none() {
@@ -466,6 +466,6 @@ pub fn replay(recorded: Recorded, settings: &Settings, id: &str) -> anyhow::Resu
     let place =
         timeline.places.iter().find(|place| place.at == at).context("the log has no such position")?;
     let disk = timeline.disk(place, &choice).context("no crash leaves that state there")?;
-    let state = State::new(&timeline, place, &choice, disk);
+    let state = QueuedState::new(&timeline, place, &choice, disk);
     within(|mounts| Judge::new(mounts, settings, &timeline.whole(), &timeline).judge(&state))
 }

@@ -182,7 +182,7 @@ pub fn read(input: &mut impl Read) -> anyhow::Result<Vec<Entry>> {
     let is_possible = (SECTOR..=1 << 16).contains(&sector) && sector.is_power_of_two();
     ensure!(is_possible, "entry 0: a sector of an impossible size");
     io::copy(&mut input.by_ref().take((sector - SECTOR) as u64), &mut io::sink())?;
-    let mut reader = Reader { input, sector, entries: Vec::new(), part: String::new() };
+    let mut reader = LogReader { input, sector, entries: Vec::new(), part: String::new() };
     for at in 0..number(&start, 16..24) {
         reader.entry().with_context(|| format!("entry {at}"))?;
     }
@@ -193,7 +193,7 @@ fn number(bytes: &[u8], at: Range<usize>) -> u64 {
     u64::from_le_bytes(bytes[at].try_into().expect("eight bytes"))
 }
 
-struct Reader<'a, R> {
+struct LogReader<'a, R> {
     input: &'a mut R,
     sector: usize,
     entries: Vec<Entry>,
@@ -201,7 +201,7 @@ struct Reader<'a, R> {
     part: String,
 }
 
-impl<R: Read> Reader<'_, R> {
+impl<R: Read> LogReader<'_, R> {
     fn entry(&mut self) -> anyhow::Result<()> {
         let mut header = vec![0; self.sector];
         match self.input.read_exact(&mut header) {

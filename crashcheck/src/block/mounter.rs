@@ -52,13 +52,13 @@ pub enum Task {
 pub struct Mounter {
     /// How long a task may take.
     pub limit: Duration,
-    process: Option<Process>,
+    process: Option<MounterProcess>,
     /// Whether a task timed out, which leaves the mount in an unknown state.
     pub late: bool,
 }
 
 #[derive(Debug)]
-struct Process {
+struct MounterProcess {
     child: Child,
     input: ChildStdin,
     output: Capture,
@@ -80,7 +80,7 @@ impl Mounter {
         let until = Instant::now() + self.limit + more;
         let process = match &mut self.process {
             Some(process) => process,
-            none => none.insert(Process::start()?),
+            none => none.insert(MounterProcess::start()?),
         };
         // This cannot block: the helper is waiting for a line, which fits in the pipe.
         writeln!(process.input, "{}", serde_json::to_string(task)?).context("the mount helper process")?;
@@ -113,7 +113,7 @@ impl Drop for Mounter {
     }
 }
 
-impl Process {
+impl MounterProcess {
     fn start() -> anyhow::Result<Self> {
         let mut child = Command::new("/proc/self/exe")
             .arg(MOUNTER)

@@ -61,7 +61,7 @@ pub fn opens(root: &Path, bounds: &Bounds) -> Verdict {
             return Verdict::Fails(format!("the state's directory cannot be read: {}", io::Error::from(e)));
         }
     };
-    let mut walk = Walk { bounds: *bounds, left: *bounds, known: HashSet::new() };
+    let mut walk = TreeWalk { bounds: *bounds, left: *bounds, known: HashSet::new() };
     let read = walk.directory(root.as_fd(), "", 0);
     if let Err(Stop::Fails(reason)) = read {
         return Verdict::Fails(reason);
@@ -90,7 +90,7 @@ fn beneath(dir: BorrowedFd<'_>, name: &CStr, how: OFlags) -> Result<OwnedFd, Err
     }
 }
 
-struct Walk {
+struct TreeWalk {
     bounds: Bounds,
     /// What is left of them.
     left: Bounds,
@@ -98,7 +98,7 @@ struct Walk {
     known: HashSet<(u64, u64)>,
 }
 
-impl Walk {
+impl TreeWalk {
     fn directory(&mut self, dir: BorrowedFd<'_>, path: &str, depth: usize) -> Result<(), Stop> {
         let fails = |path: &str, e: Errno| {
             let shown = if path.is_empty() { "the state's directory" } else { path };

@@ -62,8 +62,8 @@ const MAX_WRITE: u32 = 1 << 20;
 pub fn serve(max_log: u64) -> anyhow::Result<()> {
     let image = File::options().read(true).write(true).open(file(IMAGE)).context("the image")?;
     let size = image.metadata()?.len();
-    let recorder = Arc::new(Mutex::new(Recorder::new(max_log)?));
-    let device = Device { image, size, recorder: Arc::clone(&recorder) };
+    let recorder = Arc::new(Mutex::new(RequestLog::new(max_log)?));
+    let device = DeviceFs { image, size, recorder: Arc::clone(&recorder) };
     let session = Session::new(device, DEVICE, &Config::default()).context("mounting over FUSE")?;
     leave_mounts()?;
     std::thread::spawn(|| {
@@ -131,7 +131,7 @@ impl Fifo {
 
 /// The log, and the FIFOs whose lines are merged into it.
 #[derive(Debug)]
-struct Recorder {
+struct RequestLog {
     log: Option<LogWriter<BufWriter<File>>>,
     max_log: u64,
     full: bool,
@@ -140,7 +140,7 @@ struct Recorder {
     output: [Fifo; 2],
 }
 
-impl Recorder {
+impl RequestLog {
     fn new(max_log: u64) -> anyhow::Result<Self> {
         let log = LogWriter::new(BufWriter::new(File::create(file(LOG)).context("the log")?))?;
         let [marks, output, errors] = FIFOS.map(Fifo::open);
@@ -201,15 +201,15 @@ impl Recorder {
 }
 
 /// The file system.
-struct Device {
+struct DeviceFs {
     image: File,
     size: u64,
-    recorder: Arc<Mutex<Recorder>>,
+    recorder: Arc<Mutex<RequestLog>>,
 }
 
 const FILE: INodeNo = INodeNo(2);
 
-impl Device {
+impl DeviceFs {
     fn attr(&self, ino: INodeNo) -> Option<FileAttr> {
         let (kind, perm) = match ino {
             INodeNo::ROOT => (FileType::Directory, 0o700),
@@ -246,7 +246,7 @@ impl Device {
     }
 }
 
-impl Filesystem for Device {
+impl Filesystem for DeviceFs {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // The kernel may allow less.
         let _ = config.set_max_write(MAX_WRITE);

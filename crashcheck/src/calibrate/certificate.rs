@@ -16,7 +16,7 @@ use crate::calibrate::campaign::{Device, Settings, on_devices};
 use crate::calibrate::control;
 use crate::calibrate::generated::programs;
 use crate::calibrate::interpret::{Push, push};
-use crate::calibrate::judge::{Finding, Program, judge, observed, perform, set_up, unsynced};
+use crate::calibrate::judge::{ForbiddenOutcome, Program, judge, observed, perform, set_up, unsynced};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
 use crashcheck_core::id::{Choice, MAX_FREE, Mask};
@@ -87,7 +87,8 @@ pub(super) fn run(
         print(&format!(
             "{name}: {tried} programs, {forgotten} forgotten, {outside} more outside the profile {profile}; {seconds:.1} s\n"
         ))?;
-        for Finding { program, calls, forgotten, seen, nearest } in findings.iter().take(MOST_SHOWN) {
+        for ForbiddenOutcome { program, calls, forgotten, seen, nearest } in findings.iter().take(MOST_SHOWN)
+        {
             let (seen, kind) = (escape::word(seen), if *forgotten { "forgotten" } else { "outside" });
             print(&format!(
                 "  {kind}, --program {program}: {calls}\n    seen:    {seen}\n    allowed: {nearest}\n"
@@ -111,14 +112,14 @@ fn certify(
     settings: &Settings,
     programs: &[Program],
     together: usize,
-) -> anyhow::Result<Vec<Finding>> {
+) -> anyhow::Result<Vec<ForbiddenOutcome>> {
     let batches: Vec<&[Program]> = programs.chunks(BATCH.into()).collect();
     let bar = bar(programs.len() as u64);
     let found = on_devices(fs, settings, &batches, |device, batch| {
         crash(device, batch, together, settings.profile(fs)).inspect(|_| bar.inc(batch.len() as u64))
     })?;
     bar.finish_and_clear();
-    let mut findings: Vec<Finding> = found.into_iter().flatten().collect();
+    let mut findings: Vec<ForbiddenOutcome> = found.into_iter().flatten().collect();
     findings.sort_by_key(|finding| (finding.program, !finding.forgotten));
     findings.dedup_by_key(|finding| finding.program);
     findings.sort_by_key(|finding| !finding.forgotten);
@@ -131,7 +132,7 @@ fn crash(
     batch: &[Program],
     together: usize,
     profile: Profile,
-) -> anyhow::Result<Vec<Finding>> {
+) -> anyhow::Result<Vec<ForbiddenOutcome>> {
     let before = device.set_up(|| batch.iter().try_for_each(|(number, _)| set_up(*number)))?;
     let timeline = device.record(&before, |recording| {
         recording.mark(START)?;

@@ -19,7 +19,7 @@ pub(super) type Program = (usize, Vec<Act>);
 
 /// An outcome that the profile forbids.
 #[derive(Debug, Serialize)]
-pub(super) struct Finding {
+pub(super) struct ForbiddenOutcome {
     pub(super) program: usize,
     pub(super) calls: String,
     /// Whether something durable is gone.
@@ -51,12 +51,12 @@ pub(super) fn observed(number: usize) -> String {
 }
 
 /// Returns a finding if the profile forbids the observed outcome.
-pub(super) fn judge((program, acts): &Program, seen: String, profile: Profile) -> Option<Finding> {
+pub(super) fn judge((program, acts): &Program, seen: String, profile: Profile) -> Option<ForbiddenOutcome> {
     let allowed = Some(in_the_end(SETUP, acts, profile)).filter(|allowed| !allowed.contains(&seen))?;
     let lacks =
         |one: &str, other: &str| one.split(' ').filter(|word| other.split(' ').all(|it| it != *word)).count();
     let nearest = allowed.into_iter().min_by_key(|one| lacks(one, &seen) + lacks(&seen, one));
-    Some(Finding {
+    Some(ForbiddenOutcome {
         program: *program,
         calls: acts
             .iter()

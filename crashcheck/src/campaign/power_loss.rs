@@ -23,7 +23,7 @@ use crate::explain::report;
 use crate::explore::checker::{CheckerOptions, Reason};
 use crate::explore::expect::Expect;
 use crate::explore::rerun::{Rerun, Reruns};
-use crate::explore::search::picks::Draw;
+use crate::explore::search::picks::Rng;
 use crate::explore::worker::WorkerPool;
 use crate::record::power::{Plan, Power};
 use crate::record::session::{self, End, Recorded};
@@ -55,7 +55,7 @@ const EXPLAINING: Duration = Duration::from_secs(60);
 /// Which unsynced changes a power loss drops.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Lose {
+pub(crate) enum LossPolicy {
     /// A subset that the seed selects
     #[default]
     Random,
@@ -75,7 +75,7 @@ pub(crate) struct Options {
     pub(crate) after: Option<RangeInclusive<u32>>,
     pub(crate) seed: u64,
     pub(crate) profile: Profile,
-    pub(crate) lose: Lose,
+    pub(crate) lose: LossPolicy,
     /// Whether a sector may be torn inside.
     pub(crate) tears: bool,
     /// How many bits are flipped between two boots.
@@ -102,7 +102,7 @@ pub(crate) struct Machine<'m> {
     stop: &'m AtomicBool,
     boots: u64,
     /// The random choices of the current boot.
-    draw: Draw,
+    draw: Rng,
     /// The last boot.
     pub(crate) recording: Recording,
     micro: MicroTrace,
@@ -131,7 +131,7 @@ impl<'m> Machine<'m> {
             dir,
             stop,
             boots: 0,
-            draw: Draw(0),
+            draw: Rng(0),
             recording,
             micro,
             loss,
@@ -159,7 +159,7 @@ impl<'m> Machine<'m> {
     /// The first step of a boot. It is followed by `mount_disk`, `run` and `lose`.
     fn begin_boot(&mut self) {
         self.boots += 1;
-        self.draw = Draw(mix(self.options.seed.into(), self.boots));
+        self.draw = Rng(mix(self.options.seed.into(), self.boots));
     }
 
     /// Mounts a new file system with the state after the last power loss.
@@ -185,7 +185,7 @@ impl<'m> Machine<'m> {
     }
 
     /// Chooses the state that the last boot leaves on the disk.
-    fn lose(&mut self, lose: Lose) {
+    fn lose(&mut self, lose: LossPolicy) {
         self.micro = MicroTrace::of(&self.recording, self.options.profile, Unit::Sector);
         self.loss = self.draw_loss(lose);
     }
@@ -209,18 +209,18 @@ impl<'m> Machine<'m> {
     }
 
     /// Randomly loses few, half or all of the unsynced micro-operations, or of a suffix of them.
-    fn draw_loss(&mut self, lose: Lose) -> Loss {
+    fn draw_loss(&mut self, lose: LossPolicy) -> Loss {
         let (cut, draw) = (self.micro.steps.len(), &mut self.draw);
         let point = CrashPoint::at(&self.micro, cut);
         let free = point.free();
         let (share, from) = match lose {
-            Lose::None => (0, 0),
-            Lose::All => (256, 0),
-            Lose::Random => ([8, 128, 256][draw.below(3)], draw.below(2) * draw.below(free.len() + 1)),
+            LossPolicy::None => (0, 0),
+            LossPolicy::All => (256, 0),
+            LossPolicy::Random => ([8, 128, 256][draw.below(3)], draw.below(2) * draw.below(free.len() + 1)),
         };
         let lost = free[from..].iter().copied().filter(|_| draw.below(256) < share);
         let loss = point.losing(lost).expect("nothing durable needs what is in doubt");
-        if !self.options.tears || lose != Lose::Random {
+        if !self.options.tears || lose != LossPolicy::Random {
             return loss;
         }
         // Tear the newest sector that would be kept, since everything that it depends on is present.
@@ -320,7 +320,7 @@ fn read_parts(parts: &[Part], mut limit: u64) -> anyhow::Result<Recording> {
 
 /// Flips bits of a materialized state, each in a different non-zero sector. Only the first directory is affected,
 /// because a cluster should survive corruption of one node.
-fn flip(options: &Options, state: &State<'_>, disk: &Path, draw: &mut Draw) -> anyhow::Result<Vec<String>> {
+fn flip(options: &Options, state: &State<'_>, disk: &Path, draw: &mut Rng) -> anyhow::Result<Vec<String>> {
     let within = options.record.parts.first().map_or(String::new(), |part| format!("{}/", part.name));
     let mut sectors = Vec::new();
     for listed in state.list.iter().filter(|listed| listed.path.starts_with(&within)) {

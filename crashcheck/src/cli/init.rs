@@ -14,13 +14,13 @@ use crate::escape;
 #[derive(Args, Debug)]
 pub(super) struct InitArgs {
     /// Which template to write
-    kind: Kind,
+    kind: TemplateKind,
     /// The directory to create
     dir: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Kind {
+enum TemplateKind {
     Config,
     Log,
     Sqlite,
@@ -43,21 +43,21 @@ macro_rules! start {
     };
 }
 
-struct Start {
+struct Template {
     files: Vec<(&'static str, &'static str)>,
     /// What it needs from PyPI.
     package: Option<&'static str>,
     command: &'static str,
 }
 
-impl Kind {
-    fn start(self) -> Start {
-        let store = |(_, text), package| Start {
+impl TemplateKind {
+    fn start(self) -> Template {
+        let store = |(_, text), package| Template {
             files: vec![("store.py", text), start!("workload.py"), start!("check.py")],
             package,
             command: "mkdir -p data && crashcheck test --dir data --check ./check.py -- ./workload.py data",
         };
-        let server = |(_, text), more: &[(&'static str, &'static str)]| Start {
+        let server = |(_, text), more: &[(&'static str, &'static str)]| Template {
             files: [&[("crash-test", text)], more].concat(),
             package: None,
             command: "./crash-test",
@@ -75,17 +75,17 @@ impl Kind {
             Self::Lmdb => store(start!("stores/lmdb.py"), Some("lmdb")),
             Self::Leveldb => store(start!("stores/leveldb.py"), Some("plyvel")),
             Self::Rocksdb => store(start!("stores/rocksdb.py"), Some("rocksdict")),
-            Self::Pytest => Start {
+            Self::Pytest => Template {
                 files: vec![start!("crashcheck_fixture.py"), start!("test_crash.py")],
                 package: Some("pytest"),
                 command: "python3 -m pytest",
             },
-            Self::NodeTest => Start {
+            Self::NodeTest => Template {
                 files: vec![start!("crashcheck.mjs"), start!("crash.test.mjs")],
                 package: None,
                 command: "node --test",
             },
-            Self::GoTest => Start {
+            Self::GoTest => Template {
                 files: vec![start!("crashcheck.go"), start!("crash_test.go")],
                 package: None,
                 command: "go test -count=1 *.go",
@@ -96,7 +96,7 @@ impl Kind {
 
 /// Writes the templates and prints the commands that run them.
 pub(super) fn init(args: &InitArgs) -> anyhow::Result<Exit> {
-    let Start { files, package, command } = args.kind.start();
+    let Template { files, package, command } = args.kind.start();
     fs::create_dir(&args.dir).with_context(|| args.dir.display().to_string())?;
     for (name, text) in &files {
         let (path, mode) = (args.dir.join(name), if text.starts_with("#!") { 0o777 } else { 0o666 });

@@ -19,7 +19,7 @@ use super::checker::{CheckArgs, checker_options};
 use super::fault::errno;
 use super::record::{ended, recorded};
 use super::setup::{check_output_dirs, isolate};
-use crate::campaign::power_loss::{Finding, Lose, Machine, Options};
+use crate::campaign::power_loss::{Finding, LossPolicy, Machine, Options};
 use crate::console::{Exit, Missing, Usage, print, print_json};
 use crate::escape;
 use crate::explain::classes::Class;
@@ -136,7 +136,7 @@ fn fault(text: &str) -> anyhow::Result<Fault> {
 
 /// The result of a run, as printed by `--json`.
 #[derive(Default, Serialize)]
-struct Summary {
+struct MountSummary {
     verdict: &'static str,
     seed: u64,
     losses: u64,
@@ -211,7 +211,7 @@ fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
         after: args.after.clone(),
         seed: args.seed,
         profile: args.profile,
-        lose: if args.lose_all { Lose::All } else { Lose::Random },
+        lose: if args.lose_all { LossPolicy::All } else { LossPolicy::Random },
         tears: args.tears == 1,
         flips: args.flip,
         // Preallocated space uses memory but does not count against the recording's limit.
@@ -224,9 +224,9 @@ fn run(
     args: &MountArgs,
     mut machine: Machine<'_>,
     checker: Option<&CheckerOptions>,
-) -> anyhow::Result<Summary> {
+) -> anyhow::Result<MountSummary> {
     let is_to_fail = || args.fail.as_ref().is_some_and(|fault| fault.met.load(Ordering::Relaxed) < fault.nth);
-    let (mut summary, mut has_changed) = (Summary { seed: args.seed, ..Summary::default() }, false);
+    let (mut summary, mut has_changed) = (MountSummary { seed: args.seed, ..MountSummary::default() }, false);
     let mut report = String::new();
     while summary.losses < args.losses && summary.reason.is_none() {
         let was_to_fail = is_to_fail();
@@ -284,11 +284,11 @@ fn run(
     } else if args.flip > 0 && summary.flipped == 0 {
         bail!(Missing(format!("no later boot found data for --flip: raise --losses{later}")));
     }
-    Ok(Summary { flaky: machine.reruns.flakes, ..summary })
+    Ok(MountSummary { flaky: machine.reruns.flakes, ..summary })
 }
 
-fn text(args: &MountArgs, summary: &Summary) -> String {
-    let Summary { verdict, seed, losses, lossy, acks, state, reason, classes, .. } = summary;
+fn text(args: &MountArgs, summary: &MountSummary) -> String {
+    let MountSummary { verdict, seed, losses, lossy, acks, state, reason, classes, .. } = summary;
     let mut text: String = (1..).zip(classes).map(|(number, class)| class_text(number, class)).collect();
     text.extend(reason.iter().map(|reason| format!("after power loss {losses}: {}\n", escape::word(reason))));
     match args.output.as_deref().map(escape::path) {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 
-use crate::campaign::power_loss::Lose;
+use crate::campaign::power_loss::LossPolicy;
 use crate::campaign::power_loss::cluster::PATIENCE;
 use crate::campaign::power_loss::protocol::{Op, Reply, Request, SOCKET, Status, receive, send};
 use crate::console::{Exit, Missing, Usage, complain, count, print, print_json, values};
@@ -41,7 +41,7 @@ pub(super) struct NodeArgs {
     netns: Option<PathBuf>,
     /// For power-off: which unsynced changes are lost; the default is random
     #[arg(long)]
-    lose: Option<Lose>,
+    lose: Option<LossPolicy>,
     /// For disk: the fault, which lasts until it is replaced
     #[arg(long)]
     fault: Option<DiskFault>,

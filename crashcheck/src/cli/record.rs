@@ -70,7 +70,7 @@ pub(super) struct WorkloadArgs {
     pub(super) time_limit: Option<Duration>,
     /// How to record: with a FUSE file system over DIR, or with ptrace alone
     #[arg(long, value_enum, default_value = "fuse")]
-    by: Recorder,
+    by: RecorderKind,
     /// Do not attach ptrace to the command; its sync and syncfs calls are then not recorded
     #[arg(long)]
     no_ptrace: bool,
@@ -89,7 +89,7 @@ pub(super) struct WorkloadArgs {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Recorder {
+enum RecorderKind {
     Fuse,
     Ptrace,
 }
@@ -98,8 +98,8 @@ impl WorkloadArgs {
     /// Rejects options that do not apply to the chosen recorder.
     pub(super) fn validate(&self) -> Result<(), Usage> {
         match self.by {
-            Recorder::Ptrace if self.no_ptrace => Err(Usage("--no-ptrace requires --by fuse".into())),
-            Recorder::Fuse if self.allow_rings => Err(Usage("--allow-rings requires --by ptrace".into())),
+            RecorderKind::Ptrace if self.no_ptrace => Err(Usage("--no-ptrace requires --by fuse".into())),
+            RecorderKind::Fuse if self.allow_rings => Err(Usage("--allow-rings requires --by ptrace".into())),
             _ => Ok(()),
         }
     }
@@ -112,9 +112,9 @@ fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
         stacks: !args.no_stacks,
         output: [Onward::Stdout, Onward::Stderr].map(|to| if quiet { Onward::Nowhere } else { to }),
         stops: match args.by {
-            Recorder::Fuse => (!args.no_ptrace).then_some(Stops::Syncs),
-            Recorder::Ptrace if args.allow_rings => Some(Stops::CallsAndRings),
-            Recorder::Ptrace => Some(Stops::Calls),
+            RecorderKind::Fuse => (!args.no_ptrace).then_some(Stops::Syncs),
+            RecorderKind::Ptrace if args.allow_rings => Some(Stops::CallsAndRings),
+            RecorderKind::Ptrace => Some(Stops::Calls),
         },
         ..Options::new(&args.dir, &args.command, user, args.limit)
     }
@@ -124,7 +124,7 @@ pub(super) fn record(args: &RecordArgs) -> anyhow::Result<Exit> {
     args.workload.validate()?;
     check_output_dirs([Some(&args.output)])?;
     let server = args.serving.options(args.user)?;
-    if args.workload.by == Recorder::Fuse || server.is_some() {
+    if args.workload.by == RecorderKind::Fuse || server.is_some() {
         namespaces::enter()?;
     }
     let stop = stop_flag()?;
@@ -167,7 +167,7 @@ pub(super) fn run(
     json: bool,
     stop: &AtomicBool,
 ) -> anyhow::Result<Result<Recorded, Exit>> {
-    if args.by == Recorder::Ptrace && !ptrace::is_supported() {
+    if args.by == RecorderKind::Ptrace && !ptrace::is_supported() {
         bail!("--by ptrace needs x86_64 or aarch64: use --by fuse");
     }
     let dir = session::directory(&args.dir)?;

@@ -23,7 +23,7 @@ mod by_symptom;
 pub type Known = BTreeMap<String, String>;
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct BaselineFile {
     classes: Known,
 }
 
@@ -31,7 +31,7 @@ struct Stored {
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum AnyFormat {
-    ByCause(Stored),
+    ByCause(BaselineFile),
     BySymptom { classes: Vec<by_symptom::Entry> },
 }
 
@@ -112,7 +112,7 @@ pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Co
             Ok(Compared { written: false, known: found.len() - new.len(), new, gone, unseen })
         }
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            let stored = Stored { classes: found.clone() };
+            let stored = BaselineFile { classes: found.clone() };
             let text = escape::json_lines(&stored)? + "\n";
             fs::write(path, text).with_context(|| path.display().to_string())?;
             Ok(Compared { written: true, new: found, ..Compared::default() })

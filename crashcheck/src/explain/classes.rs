@@ -137,8 +137,8 @@ pub fn classify_with<'f>(
 }
 
 /// The fix for a class.
-enum Cure {
-    /// A sync after the steps in `Found::after`.
+enum Fix {
+    /// A sync after the steps in `ClassBuilder::after`.
     After,
     /// A sync among stores to a mapping.
     Stores(String),
@@ -149,13 +149,13 @@ enum Cure {
 }
 
 /// A class under construction.
-struct Found<'f> {
+struct ClassBuilder<'f> {
     /// Its name, which is the same in every recording.
     name: String,
     /// Its smallest state; `symptom` is the checker's message for it.
     state: Loss,
     symptom: Reason,
-    cure: Cure,
+    cure: Fix,
     unconfirmed: Option<&'static str>,
     /// Its failures in the search. A class that a second exploration found may have none.
     failures: Vec<&'f Failure>,
@@ -177,7 +177,7 @@ struct Sorter<'s, 'f, 'c> {
     causes: Causes<'s>,
     kinds: Vec<u32>,
     spans: Vec<Span>,
-    found: Vec<Found<'f>>,
+    found: Vec<ClassBuilder<'f>>,
 }
 
 impl<'f> Sorter<'_, 'f, '_> {
@@ -236,7 +236,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             self.causes.partial(&failure.loss).into_iter().map(|step| self.causes.part(step)).collect();
         let torn = self.found.iter().position(|found| {
             let is_alike = found.messages.contains(&message) || self.answers.is_late();
-            matches!(found.cure, Cure::Other(_)) && parts.contains(&found.name) && is_alike
+            matches!(found.cure, Fix::Other(_)) && parts.contains(&found.name) && is_alike
         });
         let names = self.names(failure);
         let named = (0..self.found.len()).filter(|at| names.contains(&self.found[*at].name));
@@ -327,30 +327,35 @@ impl<'f> Sorter<'_, 'f, '_> {
     }
 
     /// A new class.
-    fn found(&mut self, name: String, diagnosis: Diagnosis, simplest: Failure) -> anyhow::Result<Found<'f>> {
+    fn found(
+        &mut self,
+        name: String,
+        diagnosis: Diagnosis,
+        simplest: Failure,
+    ) -> anyhow::Result<ClassBuilder<'f>> {
         let (mut state, mut symptom, mut after) = (simplest.loss, simplest.reason, Vec::new());
         let messages = BTreeSet::from([normalised(&symptom)]);
         let cure = match diagnosis {
             Diagnosis::Sync(step) => {
                 (state, symptom) = self.likely(state, symptom)?;
                 after.push(step);
-                Cure::After
+                Fix::After
             }
             Diagnosis::Span(span) => {
                 (state, symptom) = (Loss { cut: span.from, ..Loss::default() }, span.symptom.clone());
                 self.order(&span)?
             }
             Diagnosis::Part => self.whole(state.cut - 1),
-            Diagnosis::Unknown => Cure::Unknown,
+            Diagnosis::Unknown => Fix::Unknown,
         };
         let unconfirmed = match cure {
-            Cure::Other(_) => None,
-            Cure::Stores(_) => Some(UNORDERED_STORES),
-            Cure::Unknown if !self.answers.is_late() => Some(UNCLEAR),
+            Fix::Other(_) => None,
+            Fix::Stores(_) => Some(UNORDERED_STORES),
+            Fix::Unknown if !self.answers.is_late() => Some(UNCLEAR),
             // `confirm` clears this for a sync.
-            Cure::After | Cure::Unknown => Some(NO_TIME),
+            Fix::After | Fix::Unknown => Some(NO_TIME),
         };
-        Ok(Found {
+        Ok(ClassBuilder {
             name,
             state,
             symptom,
@@ -381,21 +386,21 @@ impl<'f> Sorter<'_, 'f, '_> {
     }
 
     /// The fix for an update that spans several steps.
-    fn order(&mut self, span: &Span) -> anyhow::Result<Cure> {
+    fn order(&mut self, span: &Span) -> anyhow::Result<Fix> {
         let (begin, end) = span.ends();
         let last = self.step_label(end);
         if self.recording.call(end) == STORE {
             let before = begin.filter(|begin| self.recording.call(*begin) == STORE);
             let before =
                 before.map_or(String::new(), |begin| format!(", before those of {}", self.step_label(begin)));
-            return Ok(Cure::Stores(format!("{} after the stores of {last}{before}", self.sync(end))));
+            return Ok(Fix::Stores(format!("{} after the stores of {last}{before}", self.sync(end))));
         }
         let Some(begin) = begin else {
-            return Ok(Cure::Other(format!("what was there before fails the checker until {last}")));
+            return Ok(Fix::Other(format!("what was there before fails the checker until {last}")));
         };
         let first = self.step_label(begin);
         if matches!(self.micro.steps[begin].op, Op::Mark(_)) {
-            return Ok(Cure::Other(format!("{last} must come before {first}, and be synced")));
+            return Ok(Fix::Other(format!("{last} must come before {first}, and be synced")));
         }
         // If the state with only the first step undone passes, the steps are just in the wrong order.
         let other = CrashPoint::at(self.micro, span.to).losing(self.micro.ops(begin));
@@ -404,24 +409,24 @@ impl<'f> Sorter<'_, 'f, '_> {
         });
         let answer = other.map_or(Ok(None), |other| self.answers.ask(&other))?;
         let is_order = answer.is_some_and(|outcome| outcome.is_ok());
-        Ok(Cure::Other(match is_order {
+        Ok(Fix::Other(match is_order {
             true => format!("{last} must come before {first}, with a sync between them"),
             false => format!("the update from {first} to {last} is not atomic: {MAKE_ATOMIC}"),
         }))
     }
 
     /// The fix for a step that is partly lost.
-    fn whole(&self, step: usize) -> Cure {
+    fn whole(&self, step: usize) -> Fix {
         let label = self.step_label(step);
         if self.recording.call(step) == STORE {
-            return Cure::Stores(format!(
+            return Fix::Stores(format!(
                 "{} between the stores that are seen together in {label}",
                 self.sync(step)
             ));
         }
         let is_write = matches!(self.causes.object(step), Some(Object::File(_)));
         let how = if is_write { "can tear, even if a sync follows at once" } else { "is not atomic" };
-        Cure::Other(format!("{label} {how}: {MAKE_ATOMIC}"))
+        Fix::Other(format!("{label} {how}: {MAKE_ATOMIC}"))
     }
 
     fn step_label(&self, step: usize) -> String {
@@ -437,7 +442,7 @@ impl<'f> Sorter<'_, 'f, '_> {
     fn place(&mut self, at: usize, state: &Loss) {
         let (found, lost) = (&mut self.found[at], self.causes.lost(state));
         let own = lost.iter().find(|lost| self.causes.name(lost.change.cause) == found.name);
-        if matches!(found.cure, Cure::After)
+        if matches!(found.cure, Fix::After)
             && !found.after.iter().rev().any(|after| self.causes.saves(*after, &lost))
         {
             found.after.extend(own.map(|own| self.causes.latest(own)));
@@ -453,10 +458,9 @@ impl<'f> Sorter<'_, 'f, '_> {
         while at < self.found.len() {
             let found = &self.found[at];
             // A confirmed sync stays, because other confirmations may have relied on it.
-            let is_open = matches!(found.cure, Cure::After)
-                && found.unconfirmed.is_some()
-                && !found.failures.is_empty();
-            let is_part = |other: &Found<'_>| {
+            let is_open =
+                matches!(found.cure, Fix::After) && found.unconfirmed.is_some() && !found.failures.is_empty();
+            let is_part = |other: &ClassBuilder<'_>| {
                 let mut losses = found.failures.iter().map(|failure| self.causes.lost(&failure.loss));
                 losses.all(|lost| other.after.iter().any(|after| self.causes.saves(*after, &lost)))
             };
@@ -496,14 +500,14 @@ impl<'f> Sorter<'_, 'f, '_> {
         classes
     }
 
-    fn class(&self, found: &Found<'_>, symbols: &Symbols<'_>) -> Class {
+    fn class(&self, found: &ClassBuilder<'_>, symbols: &Symbols<'_>) -> Class {
         let story = Timeline::new(self.recording, self.micro, &found.state);
         let (lost, survived) = story.losses();
         let (missing_sync, instead) = match &found.cure {
-            Cure::Stores(sync) => (Some(sync.clone()), None),
-            Cure::Other(instead) => (None, Some(instead.clone())),
-            Cure::Unknown => (None, None),
-            Cure::After => {
+            Fix::Stores(sync) => (Some(sync.clone()), None),
+            Fix::Other(instead) => (None, Some(instead.clone())),
+            Fix::Unknown => (None, None),
+            Fix::After => {
                 let after = found.after[0];
                 (Some(format!("{} after {}", self.sync(after), self.step_label(after))), None)
             }

@@ -158,7 +158,7 @@ fn covers(pattern: &str, name: &str) -> bool {
 mod tests {
     use super::*;
     use crate::explain::classes::normalised;
-    use crate::explore::search::picks::Draw;
+    use crate::explore::search::picks::Rng;
 
     #[test]
     fn stable_names_are_kept() {
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn nearly_all_pairs_of_generated_names_match() {
         const LETTERS: &[u8] = b"_0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-        let mut draw = Draw(1);
+        let mut draw = Rng(1);
         for (alphabet, len, least) in
             [(1..63, 6, 970), (1..63, 10, 990), (0..37, 8, 900), (1..17, 8, 990), (1..37, 16, 990)]
         {

@@ -43,17 +43,17 @@ pub struct Symbols<'r> {
     /// Opened when they are first asked for.
     files: Vec<OnceCell<Option<Loader>>>,
     go_tables: Vec<OnceCell<Option<go::Table>>>,
-    known: RefCell<HashMap<Frame, Vec<Place>>>,
+    known: RefCell<HashMap<Frame, Vec<ResolvedFunction>>>,
 }
 
 /// A resolved function, possibly inlined.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Place {
+struct ResolvedFunction {
     text: String,
     is_own: bool,
 }
 
-impl From<go::Call> for Place {
+impl From<go::Call> for ResolvedFunction {
     fn from(go::Call { function, file, line, is_language }: go::Call) -> Self {
         let file = file.rsplit('/').next().unwrap_or_default();
         Self { text: format!("{function} ({file}:{line})"), is_own: !is_language }
@@ -88,16 +88,16 @@ impl<'r> Symbols<'r> {
         self.places(step).into_iter().map(|place| place.text).collect()
     }
 
-    fn places(&self, step: usize) -> Vec<Place> {
+    fn places(&self, step: usize) -> Vec<ResolvedFunction> {
         let mut known = self.known.borrow_mut();
         let frames = self.recording.frames(step).iter();
         frames.flat_map(|frame| known.entry(*frame).or_insert_with(|| self.resolve(*frame)).clone()).collect()
     }
 
     /// The functions at a frame, innermost inlined one first.
-    fn resolve(&self, frame: Frame) -> Vec<Place> {
+    fn resolve(&self, frame: Frame) -> Vec<ResolvedFunction> {
         let Some(module) = self.recording.modules.get(frame.module as usize) else {
-            return vec![Place { text: format!("{:#x}", frame.at), is_own: false }];
+            return vec![ResolvedFunction { text: format!("{:#x}", frame.at), is_own: false }];
         };
         let file = Path::new(&module.path).file_name().unwrap_or_default().to_string_lossy();
         if let Some(function) = &module.function {
@@ -106,13 +106,13 @@ impl<'r> Symbols<'r> {
             let is_installed =
                 ["/lib/python3", "/lib64/python3", "<frozen "].iter().any(|own| path.contains(own));
             let is_own = !is_installed || path.contains("-packages/");
-            return vec![Place { text: format!("{function} ({file}{line})"), is_own }];
+            return vec![ResolvedFunction { text: format!("{function} ({file}{line})"), is_own }];
         }
         let read =
             || go::Table::read(&is_same(module).then(|| File::open(&module.path))?.ok()?, go::MOST_BYTES);
         let go = self.go_tables[frame.module as usize].get_or_init(read).as_ref();
         if let Some(calls) = go.and_then(|table| table.calls(frame.at)) {
-            return calls.into_iter().map(Place::from).collect();
+            return calls.into_iter().map(ResolvedFunction::from).collect();
         }
         let is_system = SYSTEM_FILES.iter().any(|system| file.starts_with(system));
         let place = |function: Option<String>, source: &str, line: Option<String>| {
@@ -123,7 +123,7 @@ impl<'r> Symbols<'r> {
                 && (line.is_none() || function.as_ref().is_some_and(|name| name.starts_with("_cgo_")));
             let at = line.unwrap_or_else(|| format!("{file}+{:#x}", frame.at));
             let text = function.map_or_else(|| at.clone(), |name| format!("{name} ({at})"));
-            Place { text, is_own: !is_system && !is_language && !is_glue }
+            ResolvedFunction { text, is_own: !is_system && !is_language && !is_glue }
         };
         let load = || is_same(module).then(|| Loader::new(&module.path).ok()).flatten();
         let Some(loader) = self.files[frame.module as usize].get_or_init(load) else {

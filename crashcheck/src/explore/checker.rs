@@ -142,7 +142,7 @@ pub struct Checker {
     dir: PathBuf,
     /// The acknowledgements file for the checker, and the number of lines in it.
     acks: (MemoryFile, usize),
-    process: Option<Process>,
+    process: Option<CheckerProcess>,
     forked: Option<Forked>,
     host: Option<Host>,
     /// How often the command was run.
@@ -150,7 +150,7 @@ pub struct Checker {
 }
 
 #[derive(Debug)]
-struct Process {
+struct CheckerProcess {
     child: Child,
     input: Feed,
     output: Capture,
@@ -158,7 +158,7 @@ struct Process {
 }
 
 #[derive(Deserialize)]
-struct Answer {
+struct CheckerReply {
     ok: bool,
     #[serde(default)]
     reason: String,
@@ -323,9 +323,9 @@ impl Checker {
         let process = self.process.as_mut().expect("it was started");
         let reason = match process.answer(&line, limit, silence)? {
             Ok(line) => {
-                return Ok(match serde_json::from_str::<Answer>(&line) {
-                    Ok(Answer { ok: true, .. }) => Ok(()),
-                    Ok(Answer { reason, .. }) => Err(reason),
+                return Ok(match serde_json::from_str::<CheckerReply>(&line) {
+                    Ok(CheckerReply { ok: true, .. }) => Ok(()),
+                    Ok(CheckerReply { reason, .. }) => Err(reason),
                     Err(_) => Err(format!("the checker answered with no JSON object with \"ok\": {line}")),
                 });
             }
@@ -337,13 +337,13 @@ impl Checker {
     }
 
     /// Starts the persistent checker.
-    fn begin(&self) -> anyhow::Result<Process> {
+    fn begin(&self) -> anyhow::Result<CheckerProcess> {
         let (errors, writer) = io::pipe()?;
         let mut child = self.start(&self.options.command, |command| {
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::from(writer));
         })?;
         let (input, output) = (child.stdin.take(), child.stdout.take());
-        Ok(Process {
+        Ok(CheckerProcess {
             child,
             input: Feed::new(input.context("its input")?)?,
             output: Capture::new(output.context("its output")?, Keep::First(MOST_ANSWER))?,
@@ -352,7 +352,7 @@ impl Checker {
     }
 }
 
-impl Process {
+impl CheckerProcess {
     /// Sends a request and returns the answer, or why there is none. `silence` is the reason for a timeout.
     fn answer(
         &mut self,

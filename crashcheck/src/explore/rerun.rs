@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::explore::checker::Reason;
-use crate::explore::search::picks::Draw;
+use crate::explore::search::picks::Rng;
 use crate::explore::worker::Answer;
 use crate::trace::crash_states::Loss;
 
@@ -153,7 +153,7 @@ impl Reruns {
 
     /// A sequential probability ratio test of the state against the control.
     fn compare(&mut self, state: &Loss, runs: &mut Runs, ask: &mut Ask<'_>) -> anyhow::Result<Rerun> {
-        let mut draw = Draw(self.controls.into());
+        let mut draw = Rng(self.controls.into());
         for _ in 0..MOST_PAIRS {
             // The order within a pair is random, so a checker that fails every nth time hits both alike.
             let has_run = match draw.below(2) {
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn a_checker_that_fails_regardless_of_the_state_accuses_nothing() {
         for percent in [0, 10, 30, 50, 70] {
-            let mut draw = Draw(1);
+            let mut draw = Rng(1);
             assert_eq!(counted(|_, _| draw.below(100) < percent), 0, "{percent} %");
         }
         for period in 2..6 {
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn a_state_that_fails_most_times_counts() {
-        let mut draw = Draw(1);
+        let mut draw = Rng(1);
         assert_eq!(counted(|_, is_control| !is_control), 200);
         assert!(counted(|_, is_control| !is_control && draw.below(100) < 75) > 180);
         assert_eq!(counted(|_, is_control| !is_control || draw.below(100) < 20), 200);

@@ -19,7 +19,7 @@ use crashcheck_core::trace::Op;
 mod order;
 pub(crate) mod picks;
 
-use picks::{Here, Picks};
+use picks::{PendingAtCrash, Picks};
 
 /// The random stage ends after this many duplicates in a row.
 const EXHAUSTED: usize = 5000;
@@ -313,7 +313,7 @@ impl<'s> Stream<'s> {
             self.point.go(cut);
             // The first visit takes one state, and each later visit twice as many as the last.
             (self.cut, self.left) = (cut, 1 << visit);
-            let picks = Here::new(space, cut, &self.point).picks(self.stage).skip(self.left - 1);
+            let picks = PendingAtCrash::new(space, cut, &self.point).picks(self.stage).skip(self.left - 1);
             self.picks = (Box::new(picks) as Picks<'s>).peekable();
         }
         self.left -= 1;

@@ -54,7 +54,7 @@ pub(crate) struct Plan {
 #[derive(Debug)]
 pub struct Power {
     plan: Plan,
-    state: Mutex<State>,
+    state: Mutex<PowerState>,
     /// Notified when the program is killed or the disk fault changes.
     changed: Condvar,
     /// The program's live threads.
@@ -62,7 +62,7 @@ pub struct Power {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct PowerState {
     calls: u64,
     syncs: u64,
     /// Whether the program has accessed its directory.
@@ -74,7 +74,7 @@ struct State {
     faulted: u64,
 }
 
-impl State {
+impl PowerState {
     fn is_hanging(&self) -> bool {
         self.disk == DiskFault::Hang && !self.is_killed
     }
@@ -85,7 +85,7 @@ impl Power {
         Self { plan, state: Mutex::default(), changed: Condvar::new(), threads: OnceLock::new() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PowerState> {
         self.state.lock().expect("no thread panics here")
     }
 

@@ -46,7 +46,7 @@ pub(crate) enum Phase {
 
 /// The arguments of [`serve`].
 #[derive(Serialize, Deserialize)]
-struct Plan {
+struct ServeArgs {
     server: ServerOptions,
     #[serde(with = "names::as_text")]
     dir: PathBuf,
@@ -73,7 +73,7 @@ impl Served {
         // `dup` clears close-on-exec.
         let inherited = [rustix::io::dup(output_end)?, rustix::io::dup(phases_end)?];
         let pipes = inherited.each_ref().map(AsRawFd::as_raw_fd);
-        let plan = serde_json::to_string(&Plan { server: server.clone(), dir: dir.to_owned(), pipes })?;
+        let plan = serde_json::to_string(&ServeArgs { server: server.clone(), dir: dir.to_owned(), pipes })?;
         let command = [&["/proc/self/exe".into(), SERVE.into(), plan.into()], client].concat();
         Ok((Self { output, phases, _inherited: inherited }, command))
     }
@@ -88,7 +88,7 @@ impl Served {
 /// Runs a server and its client, and returns the client's exit code.
 pub(crate) fn serve(arguments: &[OsString]) -> anyhow::Result<i32> {
     let [plan, client @ ..] = arguments else { bail!("no server") };
-    let plan: Plan = serde_json::from_slice(plan.as_encoded_bytes()).context("how to run the server")?;
+    let plan: ServeArgs = serde_json::from_slice(plan.as_encoded_bytes()).context("how to run the server")?;
     let [output, phases] = plan.pipes.map(namespaces::inherited);
     let (output, mut phases) = (output?, phases?);
     let mut enter = |phase| anyhow::Ok(phases.write_all((serde_json::to_string(&phase)? + "\n").as_bytes())?);
@@ -96,7 +96,7 @@ pub(crate) fn serve(arguments: &[OsString]) -> anyhow::Result<i32> {
 }
 
 fn run(
-    plan: &Plan,
+    plan: &ServeArgs,
     client: &[OsString],
     output: File,
     enter: &mut dyn FnMut(Phase) -> anyhow::Result<()>,
@@ -124,7 +124,7 @@ fn run(
 }
 
 /// Gives the run its own network and shared memory, and adopts its orphans so that they can be waited for.
-fn isolate(plan: &Plan) -> anyhow::Result<()> {
+fn isolate(plan: &ServeArgs) -> anyhow::Result<()> {
     network::enter()?;
     let shared = Path::new("/dev/shm");
     let is_needed = plan.dir.starts_with(shared) || Path::new(&plan.server.cwd).starts_with(shared);
@@ -137,7 +137,7 @@ fn isolate(plan: &Plan) -> anyhow::Result<()> {
 }
 
 /// Runs the client, and returns its exit code. The client may shut the server down, but the server must not fail.
-fn write(plan: &Plan, client: &[OsString], server: &mut Server<'_>) -> anyhow::Result<i32> {
+fn write(plan: &ServeArgs, client: &[OsString], server: &mut Server<'_>) -> anyhow::Result<i32> {
     let (program, arguments) = client.split_first().context("no client")?;
     let mut command = Command::new(program);
     command.args(arguments).current_dir(names::name(&plan.server.cwd)).env("CRASHCHECK_DIR", &plan.dir);

@@ -414,7 +414,7 @@ pub fn read_start(dir: &Path, limit: u64) -> anyhow::Result<Start> {
 }
 
 /// An entry found by [`walk`].
-struct Found {
+struct DirEntryInfo {
     /// Its path relative to the root.
     path: String,
     name: String,
@@ -426,7 +426,7 @@ struct Found {
 }
 
 /// Calls `each` for every entry below a directory.
-fn walk(dir: &Path, each: &mut dyn FnMut(Found) -> anyhow::Result<()>) -> anyhow::Result<()> {
+fn walk(dir: &Path, each: &mut dyn FnMut(DirEntryInfo) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let root = fs::metadata(dir)?.ino();
     let mut waiting = vec![(dir.to_owned(), String::new(), root)];
     while let Some((dir, parent, above)) = waiting.pop() {
@@ -441,14 +441,14 @@ fn walk(dir: &Path, each: &mut dyn FnMut(Found) -> anyhow::Result<()>) -> anyhow
             if meta.is_dir() {
                 waiting.push((at.clone(), path.clone(), meta.ino()));
             }
-            each(Found { path, name, above, at, meta })?;
+            each(DirEntryInfo { path, name, above, at, meta })?;
         }
     }
     Ok(())
 }
 
-fn read_file(start: &mut Start, found: Found, limit: u64) -> anyhow::Result<()> {
-    let Found { path, at, meta, .. } = found;
+fn read_file(start: &mut Start, found: DirEntryInfo, limit: u64) -> anyhow::Result<()> {
+    let DirEntryInfo { path, at, meta, .. } = found;
     let Start { recording: Recording { trace, modes, .. }, inos, bytes: held, .. } = start;
     let next = Ino(u32::try_from(inos.len()).context("too many files")?);
     let ino = *inos.entry(meta.ino()).or_insert(next);
@@ -508,7 +508,7 @@ fn differences(trace: &Trace, real: &Path) -> anyhow::Result<Vec<Gap>> {
 }
 
 /// Compares a file with a body by their page hashes, without keeping its contents in memory.
-fn holds(found: &Found, body: &Body) -> anyhow::Result<bool> {
+fn holds(found: &DirEntryInfo, body: &Body) -> anyhow::Result<bool> {
     let mut sum = 0_u128;
     let mut take = |at, bytes: &[u8]| {
         let first = usize::try_from(at).expect("an offset fits in memory") / PAGE;

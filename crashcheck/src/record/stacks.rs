@@ -44,27 +44,27 @@ const PAUSE: Duration = Duration::from_micros(50);
 pub struct Sites {
     met: HashMap<Vec<Frame>, u32>,
     modules: Modules,
-    threads: HashMap<u32, Thread>,
+    threads: HashMap<u32, ThreadCache>,
     stack: Vec<u8>,
     tries: u32,
 }
 
 /// What is cached about a thread.
 #[derive(Debug)]
-struct Thread {
+struct ThreadCache {
     /// Its `/proc/TID/syscall`. The descriptor stays with this thread even if the ID is reused.
     syscall: File,
     /// Its `/proc/TID/mem`, which goes stale on exec.
     memory: File,
     process: Process,
-    last: Option<Walked>,
+    last: Option<CachedUnwind>,
     /// The return addresses for which its mappings were read again.
     strays: Vec<u64>,
 }
 
 /// A cached unwind. The same registers and return addresses give the same site.
 #[derive(Debug)]
-struct Walked {
+struct CachedUnwind {
     registers: Registers,
     /// How much of the stack it needed.
     len: usize,
@@ -73,7 +73,7 @@ struct Walked {
     site: u32,
 }
 
-impl Thread {
+impl ThreadCache {
     /// Rereads its mappings.
     fn map(&mut self, tid: u32, modules: &mut Modules) {
         let maps = fs::read_to_string(format!("/proc/{tid}/maps")).unwrap_or_default();
@@ -86,7 +86,7 @@ impl Thread {
     }
 }
 
-impl Walked {
+impl CachedUnwind {
     fn is_again(&self, registers: Registers, stack: &[u8]) -> bool {
         let holds = |(at, address): &(usize, u64)| stack.get(*at..at + 8) == Some(&address.to_ne_bytes());
         self.registers == registers && self.returns.iter().all(holds)
@@ -143,7 +143,7 @@ impl Sites {
             let memory = File::open(format!("/proc/{tid}/mem")).ok()?;
             self.threads.insert(
                 tid,
-                Thread { syscall, memory, process: Process::default(), last: None, strays: Vec::new() },
+                ThreadCache { syscall, memory, process: Process::default(), last: None, strays: Vec::new() },
             );
             Some(registers)
         })
@@ -191,7 +191,7 @@ impl Sites {
         let returns: Option<Vec<(usize, u64)>> = walked.returns.into_iter().map(place).collect();
         thread.last = returns.filter(|returns| !returns.is_empty()).map(|returns| {
             let len = returns.iter().map(|(at, _)| at + 8).max().unwrap_or(0);
-            Walked { registers, len, returns, site }
+            CachedUnwind { registers, len, returns, site }
         });
         site
     }

@@ -12,7 +12,7 @@ use anyhow::Context;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
-use crate::sandbox::temp_dirs::{at, named};
+use crate::sandbox::path_fd::{at, named};
 
 const MEMORY: &str = "/dev/shm";
 const QUEUES: &str = "/dev/mqueue";

@@ -60,7 +60,7 @@ impl ServerOptions {
 
 /// How a server failed.
 #[derive(Debug)]
-pub(crate) enum Down {
+pub(crate) enum ServerFailure {
     /// It exited before it was ready.
     Exited(ExitStatus),
     /// It did not become ready. The text has the time limit, and what the readiness test last said.
@@ -69,7 +69,7 @@ pub(crate) enum Down {
     Died(ExitStatus),
 }
 
-impl fmt::Display for Down {
+impl fmt::Display for ServerFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Exited(status) if status.success() => {
@@ -102,19 +102,19 @@ impl<'s> Server<'s> {
     }
 
     /// Repeats the readiness test until it succeeds. The inner error says why the server did not become ready.
-    pub(crate) fn await_ready(&mut self) -> anyhow::Result<Result<(), Down>> {
+    pub(crate) fn await_ready(&mut self) -> anyhow::Result<Result<(), ServerFailure>> {
         let (begun, limit) = (Instant::now(), self.options.limit);
         let mut why = String::new();
         loop {
             let probed = self.probe(begun + limit, true)?;
             match (self.exited()?, probed) {
-                (Some(status), _) => return Ok(Err(Down::Exited(status))),
+                (Some(status), _) => return Ok(Err(ServerFailure::Exited(status))),
                 (None, Some(Ok(()))) => return Ok(Ok(())),
                 (None, Some(Err(said))) => why = format!("; --ready: {said}"),
                 (None, None) => {}
             }
             if begun.elapsed() >= limit {
-                return Ok(Err(Down::NotReady(format!("{limit:?}{why}"))));
+                return Ok(Err(ServerFailure::NotReady(format!("{limit:?}{why}"))));
             }
             // The tests compete with the server for the CPU, so they become rarer.
             thread::sleep((begun.elapsed() / 8).clamp(TICK, 20 * TICK));
@@ -154,8 +154,8 @@ impl<'s> Server<'s> {
     }
 
     /// How the server failed since it was ready, if it did. Exit code 0 is no failure, since a client may shut it down.
-    pub(crate) fn died(&mut self) -> io::Result<Option<Down>> {
-        Ok(self.exited()?.filter(|status| !status.success()).map(Down::Died))
+    pub(crate) fn died(&mut self) -> io::Result<Option<ServerFailure>> {
+        Ok(self.exited()?.filter(|status| !status.success()).map(ServerFailure::Died))
     }
 
     /// Sends a signal to the server's process group.

@@ -5,18 +5,17 @@
 //! overlaid stays shared, and is reported. System V IPC is private too. The parent of the state directory is also
 //! overlaid, so that no outside process can detach the states by removing their mount point.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use rustix::fs::OFlags;
 
 use crate::sandbox::ipc;
+pub use crate::sandbox::path_fd::{at, named};
 
 /// The directories that programs use regardless of `TMPDIR`.
 const USUAL: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
@@ -159,20 +158,6 @@ fn move_mount(from: &Path, to: &Path) -> io::Result<()> {
 fn memory(place: &Path) -> io::Result<()> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
     Ok(mount(Some("crashcheck"), place, Some("tmpfs"), flags, Some("mode=700"))?)
-}
-
-/// Opens an `O_PATH` descriptor, which keeps referring to the same file whatever is mounted over it later.
-///
-/// # Errors
-/// If it is not there.
-pub fn at(path: &Path) -> io::Result<File> {
-    OpenOptions::new().read(true).custom_flags(OFlags::PATH.bits().cast_signed()).open(path)
-}
-
-/// The path of a descriptor in `/proc/self/fd`.
-#[must_use]
-pub fn named(file: &File) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
 fn is_root_of_all() -> bool {

@@ -188,7 +188,7 @@ pub struct Finding {
 
 /// What `explore --json` ends with, as far as the table needs it.
 #[derive(Debug, Deserialize)]
-struct Answer {
+struct ExploreSummary {
     verdict: Verdict,
     classes: Vec<Finding>,
     distinct_states: u64,
@@ -210,7 +210,7 @@ impl Row {
     /// The row that an exploration's last line gives.
     #[must_use]
     pub fn of(subject: &Subject, line: &str, seconds: f64) -> Self {
-        let mut answer = match serde_json::from_str::<Answer>(line) {
+        let mut answer = match serde_json::from_str::<ExploreSummary>(line) {
             Ok(answer) => answer,
             Err(e) => {
                 let reason = format!("the exploration ended without a result: {e}");

@@ -3,7 +3,7 @@
 //! A loss is forgotten when the data verifies again, or when an accepted operation removes or replaces that data.
 
 use crate::error::{Error, Result};
-use crate::planted::{Bug, failpoint};
+use crate::failpoints::{Bug, failpoint};
 use crate::record::{Kind, Record};
 use crate::report::Lost;
 use crate::types::{GroupId, Index};

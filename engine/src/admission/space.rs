@@ -5,15 +5,15 @@
 //! preallocated segments that keep control records (votes, truncations, compactions) working on a full disk.
 
 use super::Admission;
+use crate::failpoints::{Bug, failpoint};
 use crate::log::{Catalog, Log, LogTail, Segments};
 use crate::options::RESERVED_SEGMENTS;
-use crate::planted::{Bug, failpoint};
 use crate::space::{Content, Space};
 use crate::vfs::Vfs;
 
 /// The disk space that a batch has to wait for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Shortage {
+pub(crate) enum MissingSpace {
     /// Every preallocated segment must have at least this length.
     SegmentSize(u64),
     /// `total` segments must be preallocated, and `open` of them must be open.
@@ -38,7 +38,7 @@ impl Admission {
         backlog: &impl Backlog,
         batch: &Content,
         growth: u64,
-    ) -> Option<Shortage> {
+    ) -> Option<MissingSpace> {
         // Applications write an empty batch to wait for earlier ones. That must work without free space or descriptors.
         if batch.records == 0 {
             return None;
@@ -52,7 +52,7 @@ impl Admission {
             if !holds(&self.space) {
                 let is_enough = |space: Space| space.state() > self.space.state() && holds(&space);
                 let len = shape.shortest(|len| is_enough(Space::of(shape, len, self.longest.frame)));
-                return Some(Shortage::SegmentSize(len));
+                return Some(MissingSpace::SegmentSize(len));
             }
         }
         self.needs_reserve = false;
@@ -72,11 +72,12 @@ impl Admission {
         content: &Content,
         control: bool,
         need: u64,
-    ) -> Option<Shortage> {
+    ) -> Option<MissingSpace> {
         let (keep, spares) = (Log::<V>::reserve(control), catalog.prepared().0);
         self.tail.spares = spares;
         if need + self.used() <= self.tail.size {
-            return (!self.has_reserve::<V>(control)).then_some(Shortage::Segments { total: keep, open: 0 });
+            return (!self.has_reserve::<V>(control))
+                .then_some(MissingSpace::Segments { total: keep, open: 0 });
         }
         if !control {
             catalog.lengths.ask_for(2 * need);
@@ -91,7 +92,7 @@ impl Admission {
         // Ask for one more segment at a time: it may be long enough for everything.
         let total = (keep + fresh).min(spares + 1);
         let open = total.saturating_sub(keep);
-        (spares < keep + fresh || !are_open).then_some(Shortage::Segments { total, open })
+        (spares < keep + fresh || !are_open).then_some(MissingSpace::Segments { total, open })
     }
 
     /// An upper bound on the number of preallocated segments needed for `all`, which is the backlog plus the new batch.
@@ -134,7 +135,7 @@ impl Admission {
         &mut self,
         segments: &Segments<V>,
         backlog: &impl Backlog,
-    ) -> Option<Shortage> {
+    ) -> Option<MissingSpace> {
         let (before, entry) = (self.tail, Content { records: 1, entries: 1, payload: 0 });
         self.tail.taken = before.size;
         self.shortage(segments, backlog, &entry, 0).inspect(|_| self.tail = before)
@@ -184,6 +185,7 @@ impl Admission {
 
     /// Adopts the current minimum length of the preallocated segments.
     pub(crate) fn update_segment_size<V: Vfs>(&mut self, segments: &Segments<V>) {
-        self.space = Space::of(&segments.shape, segments.catalog().lengths.floor, self.longest.frame);
+        self.space =
+            Space::of(&segments.shape, segments.catalog().lengths.min_segment_len, self.longest.frame);
     }
 }

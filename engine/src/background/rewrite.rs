@@ -1,4 +1,4 @@
-//! Scheduling and rate limiting of segment rewrites (merges). The rewrite itself is in `log::merge`.
+//! Scheduling and rate limiting of segment rewrites (merges). The rewrite itself is in `log::rewrite`.
 //!
 //! While a rewrite reads, writes or sleeps, it holds no lock that an append or a read needs. When the store closes, it
 //! stops within one frame.
@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use super::Background;
 use crate::commit::CommitQueue;
 use crate::error::{Error, Result};
-use crate::log::merge::RewritePacer;
-use crate::log::spares::SHARED_BLOCKS;
+use crate::log::preallocate::SHARED_BLOCKS;
+use crate::log::rewrite::RewritePacer;
 use crate::options::MergePolicy;
 use crate::sync::unwound;
 use crate::types::Position;

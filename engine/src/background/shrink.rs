@@ -12,9 +12,9 @@ use std::ops::ControlFlow;
 use super::Background;
 use crate::commit::Rotation;
 use crate::error::Result;
+use crate::failpoints::Bug;
 use crate::log::{Priority, Urgency};
 use crate::options::RESERVED_SEGMENTS;
-use crate::planted::Bug;
 use crate::types::Position;
 use crate::vfs::Vfs;
 
@@ -48,7 +48,7 @@ impl<V: Vfs> Background<V> {
         } else {
             self.rotate(Rotation::UnlessEmpty)?
         };
-        let Some(floor) = sealed.and_then(|sealed| self.queue.lower_segment_size(sealed)) else {
+        let Some(min_segment_len) = sealed.and_then(|sealed| self.queue.lower_segment_size(sealed)) else {
             return Ok(());
         };
         let is_idle = || self.queue.read(|state| Some(state.frames.submitted) == sealed);
@@ -57,12 +57,12 @@ impl<V: Vfs> Background<V> {
             let lengths: Vec<u64> = self.segments.catalog().spare_lengths().collect();
             if !is_idle() {
                 return Ok(());
-            } else if lengths.iter().all(|len| *len <= floor) {
+            } else if lengths.iter().all(|len| *len <= min_segment_len) {
                 break;
             }
             self.segments.add_spare(lengths.len() + 1, Urgency::AtOnce, Priority::Normal)?;
         }
-        if self.preallocated()[0] > floor {
+        if self.preallocated()[0] > min_segment_len {
             self.rotate(Rotation::Always)?;
         }
         self.recycle()

@@ -106,7 +106,14 @@ impl Backup {
         known: &SegmentFact,
         reads_entries: bool,
     ) -> Result<SegmentFact> {
-        facts::scan_with::<Files>(file, known.id, &self.shape, known.floor, reads_entries, known.checksums)
+        facts::scan_with::<Files>(
+            file,
+            known.id,
+            &self.shape,
+            known.min_segment_len,
+            reads_entries,
+            known.checksums,
+        )
     }
 
     /// Whether a segment's file still holds that segment.

@@ -6,10 +6,10 @@
 use std::time::{Duration, Instant};
 
 use super::{CommitQueue, State};
-use crate::admission::Shortage;
+use crate::admission::MissingSpace;
 use crate::error::Result;
+use crate::failpoints::Bug;
 use crate::log::LogTail;
-use crate::planted::Bug;
 use crate::sync::{Condvar, Mutex, lock};
 use crate::types::{Position, SegmentId};
 use crate::vfs::Vfs;
@@ -69,7 +69,7 @@ impl BackgroundState {
 /// A caller's wait for disk space. The stall watchers see it until [`CommitQueue::finish_request`] is called.
 #[derive(Clone, Copy)]
 pub(crate) struct SpaceRequest {
-    pub(crate) shortage: Shortage,
+    pub(crate) shortage: MissingSpace,
     /// The durable position when the request was made. Segments that are dead as of this position may be recycled.
     pub(crate) durable: Position,
     started: Instant,
@@ -77,7 +77,7 @@ pub(crate) struct SpaceRequest {
 
 impl SpaceRequest {
     #[cold]
-    pub(super) fn register(state: &mut State, shortage: Shortage) -> Self {
+    pub(super) fn register(state: &mut State, shortage: MissingSpace) -> Self {
         let started = state.background.start_operation();
         state.background.space_requests.push(started);
         Self { shortage, durable: state.frames.durable, started }
@@ -163,7 +163,7 @@ impl<V: Vfs> CommitQueue<V> {
         assert!(is_durable || V::planted(Bug::IdleMarkTooEarly), "the watermark covers only durable records");
     }
 
-    pub(crate) fn request_space(&self, shortage: Shortage) -> SpaceRequest {
+    pub(crate) fn request_space(&self, shortage: MissingSpace) -> SpaceRequest {
         SpaceRequest::register(&mut self.lock(), shortage)
     }
 
@@ -191,14 +191,15 @@ impl<V: Vfs> CommitQueue<V> {
     pub(crate) fn lower_segment_size(&self, sealed: Position) -> Option<u64> {
         let mut state =
             Some(self.lock()).filter(|state| state.frames.is_idle() && state.frames.submitted == sealed)?;
-        let floor = {
+        let min_segment_len = {
             let lengths = &mut self.segments.catalog().lengths;
-            lengths.floor = lengths.floor.min(state.admission.shortest_segment(&self.segments));
+            lengths.min_segment_len =
+                lengths.min_segment_len.min(state.admission.shortest_segment(&self.segments));
             lengths.forget_growth();
-            lengths.floor
+            lengths.min_segment_len
         };
         state.admission.update_segment_size(&self.segments);
-        Some(floor)
+        Some(min_segment_len)
     }
 
     pub(crate) fn set_in_headroom(&self, is_in_headroom: bool) {

@@ -3,17 +3,13 @@
 use std::sync::Arc;
 
 use super::flush::Appended;
-use super::{CommitQueue, Flush, Frames, Guard};
+use super::{CommitQueue, Flush, Guard};
 use crate::error::{Error, Result};
-use crate::log::{Log, LogTail, Readable};
+use crate::log::{Log, LogTail, SegmentReader};
 use crate::record::Kind;
 use crate::sync::MutexGuard;
 use crate::types::{Position, SegmentId};
 use crate::vfs::{File, Vfs};
-
-pub(super) fn mark_earlier_frames_synced(frames: &mut Frames, last: Position) {
-    frames.in_flight.iter_mut().for_each(|sent| sent.is_synced |= sent.frame.last < last);
-}
 
 pub(super) fn holds_only<V: Vfs>(queue: &CommitQueue<V>, last: Position, kind: Kind) -> bool {
     let state = queue.lock();
@@ -39,7 +35,7 @@ pub(super) fn reopen<V: Vfs>(queue: &CommitQueue<V>, file: &mut Arc<V::File>) {
 pub(super) fn sync_previous_segment<V: Vfs>(
     queue: &CommitQueue<V>,
     log: MutexGuard<'_, Log<V>>,
-    before: Option<Arc<Readable<V>>>,
+    before: Option<Arc<SegmentReader<V>>>,
     file: Arc<V::File>,
     span: u64,
 ) -> Result<Appended<V>> {

@@ -10,11 +10,11 @@ use std::time::Instant;
 
 use super::frames::InFlight;
 use super::{CommitQueue, State, bugs};
-use crate::admission::Shortage;
+use crate::admission::MissingSpace;
 use crate::error::{Error, Result};
+use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, FrameKind};
 use crate::log::{Log, LogTail};
-use crate::planted::{Bug, failpoint};
 use crate::record::{Kind, Record};
 use crate::segment::Seal;
 use crate::space::Content;
@@ -183,7 +183,7 @@ impl<V: Vfs> CommitQueue<V> {
 
     /// Rotates to a fresh segment, and returns the last sealed position. Queued frames
     /// may be counting on the rest of the active segment: if they would not fit without it, returns the shortage to resolve first.
-    pub(crate) fn try_seal(&self, when: Rotation) -> Result<ControlFlow<Position, Shortage>> {
+    pub(crate) fn try_seal(&self, when: Rotation) -> Result<ControlFlow<Position, MissingSpace>> {
         let (exclusion, mut guard) = (self.exclude_writers()?, self.lock());
         let state = &mut *guard;
         if let Some(shortage) = state.admission.treat_active_as_full(&self.segments, &state.frames) {

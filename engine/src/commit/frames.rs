@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use super::leader::Gate;
-use super::{Callbacks, bugs};
+use super::Callbacks;
+use super::gate::Gate;
 use crate::admission::{Admission, Backlog, Load};
-use crate::planted::failpoint;
+use crate::failpoints::failpoint;
 use crate::record::Record;
 use crate::space::Content;
-use crate::submit::Draft;
+use crate::submit::ValidatedBatch;
 use crate::types::{GroupId, Position};
 use crate::vfs::Vfs;
 
@@ -43,7 +43,7 @@ pub(super) struct Frame {
 
 impl Frame {
     #[inline(always)]
-    fn append(&mut self, draft: &mut Draft, group: GroupId, last: Position) {
+    fn append(&mut self, draft: &mut ValidatedBatch, group: GroupId, last: Position) {
         assert!(self.last < last, "positions ascend");
         self.content = self.content.and(&draft.content());
         let records = Arc::get_mut(&mut self.records).expect("a queued frame is not being written");
@@ -55,7 +55,7 @@ impl Frame {
         }
         assert_eq!(self.content.records, records.len() as u64, "each record is counted");
         self.last = last;
-        let Draft { bytes, entries, .. } = *draft;
+        let ValidatedBatch { bytes, entries, .. } = *draft;
         match self.loads.last_mut().filter(|(of, _)| *of == group) {
             Some((_, load)) => *load = Load { bytes: load.bytes + bytes, entries: load.entries + entries },
             None => self.loads.push((group, Load { bytes, entries })),
@@ -147,7 +147,7 @@ impl Frames {
 
     /// Moves the records of a batch into the last queued frame if admission allows it, or else into a new frame.
     #[inline(always)]
-    pub(super) fn push(&mut self, draft: &mut Draft, group: GroupId, admission: &Admission) {
+    pub(super) fn push(&mut self, draft: &mut ValidatedBatch, group: GroupId, admission: &Admission) {
         assert!(self.written <= self.submitted, "nothing is written before it is submitted");
         self.submitted = Position(self.submitted.0 + draft.records.len() as u64);
         let frame = match self.queued.back_mut() {
@@ -170,7 +170,7 @@ impl Frames {
     /// Records a successful fsync, and advances `durable` over all frames that are now synced without a gap.
     pub(super) fn note_synced<V: Vfs>(&mut self, last: Position) {
         self.in_flight.iter_mut().for_each(|sent| sent.is_synced |= sent.frame.last == last);
-        failpoint!(AckOutOfOrder, bugs::mark_earlier_frames_synced(self, last));
+        failpoint!(AckOutOfOrder, self.in_flight.iter_mut().for_each(|f| f.is_synced |= f.frame.last < last));
         failpoint!(AckLateWriter, self.durable = self.written);
         let open = self.in_flight.iter().skip_while(|sent| sent.frame.last <= self.durable);
         if let Some(synced) = open.take_while(|sent| sent.is_synced).last() {

@@ -5,50 +5,14 @@
 //! leads instead.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::policy::{self, BatchingPolicy, Waiters};
+use super::gate::Gate;
+use super::policy::{self, BatchingPolicy};
 use super::{CommitQueue, Guard, State};
-use crate::sync::{Condvar, OnceLock};
 use crate::types::{Outcome, Position};
 use crate::vfs::Vfs;
-
-/// The threads that wait for one frame sleep here. Opening the gate publishes the outcome and wakes them all.
-#[derive(Default)]
-pub(super) struct Gate {
-    has_leader: AtomicBool,
-    outcome: OnceLock<Outcome>,
-    /// The leader asked the driver to write the frame, and sleeps on the condvar below. Changed under the queue's mutex.
-    is_handed_off: AtomicBool,
-    leader: Condvar,
-    pub(super) waiters: Waiters,
-}
-
-impl Gate {
-    /// Returns `true` to the first caller, which must then see that the frame is written.
-    pub(super) fn try_lead(&self) -> bool {
-        !self.has_leader.swap(true, Ordering::Relaxed)
-    }
-
-    pub(super) fn has_leader(&self) -> bool {
-        self.has_leader.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn outcome(&self) -> Option<Outcome> {
-        self.outcome.get().copied()
-    }
-
-    /// Opens the gate. If the frame was handed to the driver, wakes its leader to do that, so the driver can keep writing.
-    pub(super) fn complete(&self, outcome: Outcome) {
-        if self.is_handed_off.load(Ordering::Relaxed) { self.leader.notify_one() } else { self.open(outcome) }
-    }
-
-    /// The driver and a leader whose hand-off has timed out may both call this.
-    fn open(&self, outcome: Outcome) {
-        assert_eq!(*self.outcome.get_or_init(|| outcome), outcome, "an outcome never changes");
-    }
-}
 
 impl State {
     /// The gate of the frame that holds `position`, or `None` if its outcome is already known.
@@ -87,7 +51,7 @@ impl<V: Vfs> CommitQueue<V> {
                 drop(self.lead(state, position));
             }
         }
-        let outcome = *gate.outcome.wait();
+        let outcome = gate.wait();
         if gate.waiters.leave(policy::now) {
             // The next leader holds the mutex from counting the waiters until it sleeps. Lock it, or the wake-up may be lost.
             drop(self.lock());

@@ -2,12 +2,12 @@
 //!
 //! These choices affect only latency and throughput. Any other answers would give the same outcomes.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use super::frames::Frame;
-use super::leader::Gate;
+use super::gate::Gate;
 
 /// A frame of this size gains more from an immediate fsync than from waiting for further batches.
 const LARGE_FRAME_BYTES: u64 = 64 << 10;
@@ -92,40 +92,6 @@ impl BatchingPolicy {
 
 fn is_small(frame: &Frame) -> bool {
     frame.content.bytes() < LARGE_FRAME_BYTES
-}
-
-/// Counts the threads that wait for one frame, including its leader. They update it without the queue's mutex.
-#[derive(Default)]
-pub(super) struct Waiters {
-    count: AtomicU32,
-    /// The policy wants to know when the last of them leaves, and finds that time in `all_left`.
-    is_measured: AtomicBool,
-    all_left: OnceLock<Instant>,
-    /// The next leader may be asleep until they have all left. It sets this flag before it reads `count`, and a waiter
-    /// decrements `count` before it reads the flag, so at least one of the two sees the other.
-    has_delayed_leader: AtomicBool,
-}
-
-impl Waiters {
-    #[inline]
-    pub(super) fn enter(&self) {
-        self.count.fetch_add(1, SeqCst);
-    }
-
-    #[inline]
-    pub(super) fn count(&self) -> u32 {
-        self.count.load(SeqCst)
-    }
-
-    /// Returns whether the caller must wake the next leader.
-    #[inline]
-    pub(super) fn leave(&self, now: impl FnOnce() -> Instant) -> bool {
-        let is_last = self.count.fetch_sub(1, SeqCst) == 1 && self.is_measured.load(SeqCst);
-        if is_last {
-            self.all_left.get_or_init(now);
-        }
-        is_last && self.has_delayed_leader.swap(false, SeqCst)
-    }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::log::Log;
 use crate::options::Options;
 use crate::record::Record;
 use crate::space::Space;
-use crate::submit::{Draft, SubmittedGroup, SubmittedGroups};
+use crate::submit::{SubmittedGroup, SubmittedGroups, ValidatedBatch};
 use crate::types::{Outcome, Position};
 use crate::vfs::Vfs;
 
@@ -33,7 +33,7 @@ pub(crate) struct State {
     /// Closed without waiting for the calls in progress.
     pub(super) abandoned: bool,
     /// The records of the batch being validated. Kept here to reuse the memory.
-    pub(super) draft: Draft,
+    pub(super) draft: ValidatedBatch,
     pub(super) policy: BatchingPolicy,
     pub(super) background: BackgroundState,
     /// The number of threads asleep on the queue's `changed`. While it is zero, notifications are skipped.
@@ -47,7 +47,7 @@ pub(crate) struct State {
 /// What validation works on: it applies a batch to `groups` and leaves its records in `draft`, or fails and changes nothing.
 pub(crate) struct Validation<'a> {
     pub(crate) groups: &'a mut SubmittedGroups,
-    pub(crate) draft: &'a mut Draft,
+    pub(crate) draft: &'a mut ValidatedBatch,
     pub(crate) frames: &'a Frames,
 }
 
@@ -61,7 +61,7 @@ impl State {
             poison: None,
             closed: false,
             abandoned: false,
-            draft: Draft::default(),
+            draft: ValidatedBatch::default(),
             policy: BatchingPolicy::default(),
             background: BackgroundState::new(log.position),
             sleepers: 0,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::leader::Gate;
+use super::gate::Gate;
 use super::{Callback, CommitQueue, Guard};
 use crate::sync::{Mutex, lock};
 use crate::types::{Outcome, Position};

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use super::policy::{Screen, is_worth_sharing};
-use super::{Assistant, Codec};
+use super::policy::{EntryFilter, is_worth_sharing};
+use super::{Codec, CompressionWorker};
 
 /// Compresses the entries that this makes shorter, if `compresses` is set, and escapes those that look like an envelope.
-/// `assistant` is called only for a batch that is large enough to share.
+/// `worker` is called only for a batch that is large enough to share.
 pub(crate) fn encode<'a, 'b>(
     codec: &Codec,
     entries: impl Iterator<Item = &'a mut Arc<[u8]>>,
     compresses: bool,
-    assistant: impl FnOnce() -> Option<&'b Assistant>,
+    worker: impl FnOnce() -> Option<&'b CompressionWorker>,
 ) {
-    let (mut candidates, mut screen) = (Vec::new(), Screen::default());
+    let (mut candidates, mut screen) = (Vec::new(), EntryFilter::default());
     for entry in entries {
         if compresses && screen.admits(entry) {
             candidates.push(entry);
@@ -22,7 +22,7 @@ pub(crate) fn encode<'a, 'b>(
         }
     }
     let is_shared = is_worth_sharing(candidates.len(), candidates.iter().map(|entry| entry.len()).sum());
-    let offer = || assistant()?.offer(candidates.iter().map(|entry| Arc::clone(entry)));
+    let offer = || worker()?.offer(candidates.iter().map(|entry| Arc::clone(entry)));
     let job = is_shared.then(offer).flatten();
     let mut session = codec.session();
     for (n, entry) in candidates.into_iter().enumerate() {
@@ -42,12 +42,12 @@ mod tests {
     #[test]
     fn the_result_does_not_depend_on_the_assistant() {
         let codec = Arc::new(Codec::new(Dictionary::new(*b"a marker", b"entry number".to_vec()).unwrap()));
-        let assistant = Assistant::start(codec.clone());
+        let worker = CompressionWorker::start(codec.clone());
         let entry = |n: usize| format!("entry number {n}, ").repeat(n % 100).into_bytes().into();
         let original: Vec<Arc<[u8]>> = (0..2000).map(entry).collect();
-        let [alone, assisted] = [None, assistant.as_ref()].map(|assistant| {
+        let [alone, assisted] = [None, worker.as_ref()].map(|worker| {
             let mut entries = original.clone();
-            encode(&codec, entries.iter_mut(), true, || assistant);
+            encode(&codec, entries.iter_mut(), true, || worker);
             entries
         });
         assert!(alone == assisted && alone != original);

@@ -22,12 +22,12 @@ pub(super) fn is_worth_sharing(entries: usize, bytes: usize) -> bool {
 
 /// Selects the entries of one batch that are worth compressing.
 #[derive(Default)]
-pub(crate) struct Screen {
+pub(crate) struct EntryFilter {
     /// How many entries in a row were taken for random data.
     random: usize,
 }
 
-impl Screen {
+impl EntryFilter {
     /// Whether to try to compress the batch's next entry.
     #[inline]
     pub(crate) fn admits(&mut self, entry: &[u8]) -> bool {
@@ -59,11 +59,11 @@ mod tests {
         let mut random = vec![0; text.len()];
         blake3::Hasher::new().finalize_xof().fill(&mut random);
         for len in [0, 63, 64, 65, 67, 1024, text.len()] {
-            assert_eq!(Screen::default().admits(&text[..len]), len >= MIN_ENTRY, "{len} bytes");
-            assert!(!Screen::default().admits(&random[..len]), "{len} bytes");
+            assert_eq!(EntryFilter::default().admits(&text[..len]), len >= MIN_ENTRY, "{len} bytes");
+            assert!(!EntryFilter::default().admits(&random[..len]), "{len} bytes");
         }
         for (run, skipped) in [(RANDOM_RUN - 1, 0), (RANDOM_RUN, RETEST_EVERY - RANDOM_RUN)] {
-            let mut screen = Screen::default();
+            let mut screen = EntryFilter::default();
             assert!((0..run).all(|_| !screen.admits(&random)));
             assert_eq!((0..100).filter(|_| !screen.admits(&text)).count(), skipped);
         }

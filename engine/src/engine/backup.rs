@@ -9,10 +9,10 @@ use std::sync::Arc;
 use super::Engine;
 use crate::backup::copy::Target;
 use crate::backup::files::Source;
-use crate::backup::{Backup, Bookmark, End, Origin, Purpose, target};
+use crate::backup::{Backup, Bookmark, LogEnd, Origin, Purpose, target};
 use crate::error::{Error, Result};
+use crate::failpoints::{Bug, failpoint};
 use crate::identity;
-use crate::planted::{Bug, failpoint};
 use crate::snapshot::reader::SnapshotReader;
 use crate::types::{Outcome, Position, SegmentId};
 use crate::vfs::Vfs;
@@ -55,7 +55,7 @@ impl<V: Vfs> Engine<V> {
         self.await_position(submitted)?;
         let everything = segments.without_recycling(|| segments.catalog().pins.hold(SegmentId(u64::MAX)))?;
         let _snapshots = segments.catalog().pins.hold_snapshots();
-        let end = shared.queue.read_log(|log| End {
+        let end = shared.queue.read_log(|log| LogEnd {
             segment: log.active.header.segment,
             len: log.active.offset.into(),
             position: log.position,

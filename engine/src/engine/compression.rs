@@ -9,11 +9,11 @@ use std::sync::{Arc, OnceLock};
 use seawall_format::envelope::Dictionary;
 
 use super::{Engine, Shared};
-use crate::compression::{self, Assistant, Codec, Compression, Samples, Screen, train};
+use crate::compression::{self, Codec, Compression, CompressionWorker, EntryFilter, Samples, train};
 use crate::error::{Error, Result};
+use crate::failpoints::failpoint;
 use crate::identity::Feature;
 use crate::options::Driver;
-use crate::planted::failpoint;
 use crate::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
 use crate::vfs::Vfs;
@@ -25,7 +25,7 @@ pub(super) struct Compressor {
     /// Set if the identity file has a dictionary.
     codec: OnceLock<Arc<Codec>>,
     /// Started for the first large batch. `None` if that failed.
-    assistant: OnceLock<Option<Assistant>>,
+    worker: OnceLock<Option<CompressionWorker>>,
     /// Whether the dictionary is known to be durable. After a failed directory sync, an open can see one that a power loss
     /// would still undo.
     is_durable: AtomicBool,
@@ -101,12 +101,10 @@ impl<V: Vfs> Engine<V> {
         if !compressor.is_durable() && batch.payloads().any(|entry| codec.marks(entry)) {
             self.store_dictionary(codec.dictionary())?;
         }
-        let start = || Assistant::start(codec.clone());
+        let start = || CompressionWorker::start(codec.clone());
         let has_threads = self.shared.options.driver == Driver::Threads;
-        let assistant = || has_threads.then(|| compressor.assistant.get_or_init(start))?.as_ref();
-        batch.encode(|entries| {
-            compression::encode(codec, entries, is_on && compressor.is_durable(), assistant)
-        });
+        let worker = || has_threads.then(|| compressor.worker.get_or_init(start))?.as_ref();
+        batch.encode(|entries| compression::encode(codec, entries, is_on && compressor.is_durable(), worker));
         Ok(())
     }
 
@@ -114,7 +112,7 @@ impl<V: Vfs> Engine<V> {
     #[cold]
     fn sample(&self, batch: &WriteBatch) -> Result<()> {
         let compressor = &self.shared.compressor;
-        let mut screen = Screen::default();
+        let mut screen = EntryFilter::default();
         let mut entries = batch.payloads().filter(|entry| screen.admits(entry)).peekable();
         if entries.peek().is_none() {
             return Ok(());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Engine, Shared};
 use crate::error::{Error, Result};
 use crate::log::Urgency;
-use crate::log::spares::SHARED_BLOCKS;
+use crate::log::preallocate::SHARED_BLOCKS;
 use crate::options::{Driver, RESERVED_SEGMENTS};
 use crate::types::Position;
 use crate::vfs::Vfs;

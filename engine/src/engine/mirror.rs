@@ -8,9 +8,9 @@ use std::sync::Arc;
 use super::Engine;
 use crate::error::{Error, Result};
 use crate::mirror::{self, MirrorControl, MirrorWorker, Places};
+use crate::mirror_types::{Side, SideFault};
 use crate::options::{Driver, Options};
 use crate::report::{RecoveryReport, Repair};
-use crate::sides::{Side, SideFault};
 use crate::vfs::os::{OsDir, OsVfs};
 use crate::vfs::{Mirrored, Vfs};
 

@@ -9,10 +9,10 @@ use std::ops::{ControlFlow, Range};
 use smallvec::SmallVec;
 
 use super::Engine;
-use super::submitted::{Buffers, Source, finder, read_found};
+use super::submitted::{Buffers, EntrySource, finder, read_found};
 use crate::commit::State;
 use crate::error::{Error, Result};
-use crate::planted::Bug;
+use crate::failpoints::Bug;
 use crate::sync::lock;
 use crate::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
 use crate::vfs::Vfs;
@@ -21,11 +21,11 @@ use crate::vfs::Vfs;
 const ROUND: u64 = 1024;
 
 /// The locations of a range of entries at one instant.
-struct View<V: Vfs> {
+struct EntryLocations<V: Vfs> {
     /// The last record that may have replaced entries of the group.
     cut: Option<Position>,
     /// Runs of adjacent entries, each with the location of its first entry.
-    runs: SmallVec<[(Range<u64>, Source<V>); 1]>,
+    runs: SmallVec<[(Range<u64>, EntrySource<V>); 1]>,
     /// The error for the first entry that was not found, if any.
     end: Result<()>,
 }
@@ -45,7 +45,8 @@ impl<V: Vfs> Engine<V> {
         let mut first_cut = None;
         'view: while at < range.end {
             let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
-            let View { cut, runs, end } = self.shared.queue.read(|state| self.view(state, group, at..to));
+            let EntryLocations { cut, runs, end } =
+                self.shared.queue.read(|state| self.view(state, group, at..to));
             if max_bytes == u64::MAX && cut != *first_cut.get_or_insert(cut) {
                 entries.clear();
                 (at, first_cut) = (range.start, None);
@@ -99,7 +100,8 @@ impl<V: Vfs> Engine<V> {
         let mut at = range.start;
         while at < range.end {
             let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
-            let View { runs, end, .. } = self.shared.queue.read(|state| self.view(state, group, at..to));
+            let EntryLocations { runs, end, .. } =
+                self.shared.queue.read(|state| self.view(state, group, at..to));
             at = to;
             for (indexes, mut source) in runs {
                 for index in indexes.map(Index) {
@@ -145,7 +147,7 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    fn view(&self, state: &State, group: GroupId, range: Range<Index>) -> View<V> {
+    fn view(&self, state: &State, group: GroupId, range: Range<Index>) -> EntryLocations<V> {
         let mut find = finder(&self.shared, state, group);
         let cut = state.groups.get(group).map(|line| line.cut);
         let (mut runs, mut at) = (SmallVec::new(), range.start);
@@ -156,13 +158,13 @@ impl<V: Vfs> Engine<V> {
                     runs.push((at.0..last.next().min(range.end).0, source));
                     at = last.next();
                 }
-                Err(e) => return View { cut, runs, end: Err(e) },
+                Err(e) => return EntryLocations { cut, runs, end: Err(e) },
             }
         }
-        View { cut, runs, end: Ok(()) }
+        EntryLocations { cut, runs, end: Ok(()) }
     }
 
-    pub(super) fn source(&self, group: GroupId, index: Index) -> Result<Source<V>> {
+    pub(super) fn source(&self, group: GroupId, index: Index) -> Result<EntrySource<V>> {
         Ok(self.shared.queue.read(|state| finder(&self.shared, state, group)(index))?.0)
     }
 

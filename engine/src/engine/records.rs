@@ -3,8 +3,8 @@
 use super::Engine;
 use crate::commit::State;
 use crate::error::{Error, Result};
+use crate::failpoints::failpoint;
 use crate::identity::Feature;
-use crate::planted::failpoint;
 use crate::submit::WriteBatch;
 use crate::types::GroupId;
 use crate::vfs::Vfs;

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::Engine;
-use super::submitted::Source;
+use super::submitted::EntrySource;
+use crate::audit_log::{Act, Event};
 use crate::error::{Error, Result};
-use crate::evidence::{Act, Event};
 use crate::index::Location;
 use crate::log::repair::{Patch, Tables};
 use crate::quarantine;
@@ -21,7 +21,7 @@ use crate::vfs::{Access, Vfs};
 
 /// The corrupt entries among those that were offered.
 #[derive(Default)]
-struct Plan<'a> {
+struct RepairPlan<'a> {
     /// Those of sealed segments, by segment and offset.
     patches: BTreeMap<SegmentId, BTreeMap<u32, Patch<'a>>>,
     /// Whether one is in the active segment, which must be sealed first.
@@ -86,11 +86,11 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    fn plan<'a>(&self, entries: &[(GroupId, &'a Entry)]) -> Plan<'a> {
-        let (mut plan, mut tables) = (Plan::default(), Tables::default());
+    fn plan<'a>(&self, entries: &[(GroupId, &'a Entry)]) -> RepairPlan<'a> {
+        let (mut plan, mut tables) = (RepairPlan::default(), Tables::default());
         let examined = entries.iter().try_for_each(|&(group, entry)| {
             let source = self.source(group, entry.id.index)?;
-            let Source::Disk(reader, location) = source else { return Ok(()) };
+            let EntrySource::Disk(reader, location) = source else { return Ok(()) };
             let codec = self.shared.compressor.codec();
             match (self.shared.segments.examine(&reader, &location, entry, codec, &mut tables)?, location) {
                 (None, _) => self.forget_lost_entry(group, entry.id.index),
@@ -102,7 +102,7 @@ impl<V: Vfs> Engine<V> {
             }
             Ok(())
         });
-        Plan { refusal: examined.err(), ..plan }
+        RepairPlan { refusal: examined.err(), ..plan }
     }
 
     /// Replaces a corrupt or missing chunk of a group's snapshot with a peer's copy, as [`SnapshotReader::read_chunk`]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::Engine;
 use crate::error::{Error, Result};
-use crate::planted::Bug;
+use crate::failpoints::Bug;
 use crate::submit::{Op, SubmittedGroups, WriteBatch};
 use crate::sync::{Mutex, lock};
 use crate::types::{Entry, GroupId, Identity, Vote, VoteKey};

@@ -11,17 +11,17 @@ use std::time::Duration;
 use seawall_format::snapshot::FileName;
 
 use super::Engine;
-use crate::admission::Shortage;
+use crate::admission::MissingSpace;
 use crate::backup::copy::{Target, clear, create, finish, revert_placeholders, sync_names};
 use crate::backup::entries::CorruptEntry;
 use crate::backup::{Backup, BackupFile, Purpose, target};
 use crate::control::Group;
 use crate::error::{Error, Result};
+use crate::failpoints::Bug;
 use crate::identity;
 use crate::inspect::identify;
 use crate::log::Priority;
 use crate::options::{CreateOptions, Driver, Options};
-use crate::planted::Bug;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::space::Space;
 use crate::submit::{EncodedChange, Op, WriteBatch};
@@ -187,8 +187,8 @@ impl<V: Vfs> Loader<'_, V> {
     /// each smaller size behind.
     fn reserve_for(&self, groups: u64) -> Result<()> {
         let (shape, state) = (&self.new.shape, groups * Group::new(Incarnation(0)).weight());
-        let floor = shape.shortest(|len| Space::of(shape, len, u64::MAX).state() >= state);
-        let request = self.new.shared.queue.request_space(Shortage::SegmentSize(floor));
+        let min_segment_len = shape.shortest(|len| Space::of(shape, len, u64::MAX).state() >= state);
+        let request = self.new.shared.queue.request_space(MissingSpace::SegmentSize(min_segment_len));
         self.new.shared.background.serve(request, Priority::Urgent)
     }
 

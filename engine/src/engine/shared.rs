@@ -8,14 +8,14 @@ use seawall_format::envelope::Dictionary;
 
 use super::compression::Compressor;
 use crate::admission::Losses;
+use crate::audit_log::AuditLog;
 use crate::background::Background;
 use crate::commit::CommitQueue;
 use crate::commit::Rotation;
 use crate::error::{Error, Result};
-use crate::evidence::AuditLog;
+use crate::failpoints::failpoint;
 use crate::log::{Log, Priority, Segments};
 use crate::options::Options;
-use crate::planted::failpoint;
 use crate::snapshot::usage::ChunkUse;
 use crate::space::Space;
 use crate::store_lock::StoreLock;

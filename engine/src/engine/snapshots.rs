@@ -29,7 +29,7 @@ pub struct SnapshotWriter<'a, V: Vfs> {
     incarnation: Incarnation,
     id: LogId,
     /// This writer's slot in the limit on unfinished writers.
-    place: Place,
+    place: WriterSlot,
 }
 
 /// The maximum number of unfinished snapshot writers.
@@ -38,9 +38,9 @@ const MAX_WRITERS: usize = 64;
 const MAX_WITH_THREADS: usize = 4;
 
 /// A slot in the count of unfinished writers, and the time when it was taken. Dropping it frees the slot.
-struct Place(Arc<AtomicUsize>, Stopwatch);
+struct WriterSlot(Arc<AtomicUsize>, Stopwatch);
 
-impl Place {
+impl WriterSlot {
     /// Takes a slot, and returns whether the writer gets worker threads.
     fn take(unfinished: &Arc<AtomicUsize>) -> Result<(Self, bool)> {
         let before = unfinished.fetch_add(1, Ordering::Relaxed);
@@ -52,7 +52,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for WriterSlot {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -140,7 +140,7 @@ impl<V: Vfs> Engine<V> {
         membership: &[u8],
     ) -> Result<SnapshotWriter<'_, V>> {
         let incarnation = self.group(group)?.incarnation;
-        let (place, threads) = Place::take(&self.writers)?;
+        let (place, threads) = WriterSlot::take(&self.writers)?;
         self.try_end_stale_offers();
         let (identity, membership) = (self.shape.identity, membership.to_vec());
         let spec = SnapshotSpec { identity, group, incarnation, id, membership };

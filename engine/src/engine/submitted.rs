@@ -11,10 +11,10 @@ use crate::compression::UNDECODABLE;
 use crate::control::Group;
 use crate::error::{Error, Result};
 use crate::index::Location;
-use crate::log::Readable;
-use crate::log::readable::Ahead;
+use crate::log::SegmentReader;
+use crate::log::reader::ReadBuffers;
 use crate::record::Record;
-use crate::submit::Present;
+use crate::submit::RecordLookup;
 use crate::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
 use crate::vfs::Vfs;
 
@@ -29,23 +29,23 @@ pub(super) fn check_bounds(group: GroupId, g: &Group, index: Index) -> Result<()
 }
 
 /// The location of an entry, which is in its stored form there.
-pub(super) enum Source<V: Vfs> {
+pub(super) enum EntrySource<V: Vfs> {
     Memory(Entry),
-    Disk(Arc<Readable<V>>, Location),
+    Disk(Arc<SegmentReader<V>>, Location),
 }
 
-impl<V: Vfs> Source<V> {
+impl<V: Vfs> EntrySource<V> {
     pub(super) fn name(&self) -> (LogId, LeaderTag) {
         match self {
-            Source::Memory(entry) => (entry.id, entry.leader),
-            Source::Disk(_, location) => (location.name().id, location.name().leader),
+            EntrySource::Memory(entry) => (entry.id, entry.leader),
+            EntrySource::Disk(_, location) => (location.name().id, location.name().leader),
         }
     }
 
     /// Advances to the next entry of the run.
     #[inline]
     pub(super) fn step(&mut self) {
-        if let Source::Disk(_, location) = self {
+        if let EntrySource::Disk(_, location) = self {
             location.step();
         }
     }
@@ -58,8 +58,8 @@ impl<V: Vfs> Source<V> {
         buffers: &'a mut Buffers,
     ) -> Result<EntryView<'a>> {
         let (kind, mut data) = match self {
-            Source::Memory(entry) => (entry.kind, &*entry.data),
-            Source::Disk(reader, location) => reader.read_ahead(location, &mut buffers.ahead)?,
+            EntrySource::Memory(entry) => (entry.kind, &*entry.data),
+            EntrySource::Disk(reader, location) => reader.read_ahead(location, &mut buffers.ahead)?,
         };
         if let Some(codec) = compressor.codec().filter(|codec| codec.marks(data)) {
             data = codec.open(data, &mut buffers.decoded).ok_or_else(|| self.undecodable())?;
@@ -68,10 +68,10 @@ impl<V: Vfs> Source<V> {
         Ok(EntryView { id, leader, kind, data })
     }
 
-    /// Like [`Source::read`], with read-ahead for sequential access.
+    /// Like [`EntrySource::read`], with read-ahead for sequential access.
     #[inline]
     pub(super) fn take(&self, compressor: &Compressor, buffers: &mut Buffers) -> Result<Entry> {
-        let Source::Disk(..) = self else { return self.read(compressor) };
+        let EntrySource::Disk(..) = self else { return self.read(compressor) };
         let EntryView { id, leader, kind, data } = self.view(compressor, buffers)?;
         Ok(Entry { id, leader, kind, data: data.into() })
     }
@@ -79,8 +79,8 @@ impl<V: Vfs> Source<V> {
     /// Reads the entry, and decompresses it if necessary.
     pub(super) fn read(&self, compressor: &Compressor) -> Result<Entry> {
         let entry = match self {
-            Source::Memory(entry) => entry.clone(),
-            Source::Disk(reader, location) => reader.read(location)?,
+            EntrySource::Memory(entry) => entry.clone(),
+            EntrySource::Disk(reader, location) => reader.read(location)?,
         };
         let Some(codec) = compressor.codec() else { return Ok(entry) };
         Ok(Entry { data: codec.decode(entry.data).ok_or_else(|| self.undecodable())?, ..entry })
@@ -89,8 +89,8 @@ impl<V: Vfs> Source<V> {
     #[cold]
     fn undecodable(&self) -> Error {
         let file = match self {
-            Source::Memory(_) => "the commit queue".into(),
-            Source::Disk(reader, _) => reader.path.clone(),
+            EntrySource::Memory(_) => "the commit queue".into(),
+            EntrySource::Disk(reader, _) => reader.path.clone(),
         };
         Error::Damaged { file, offset: 0, what: UNDECODABLE }
     }
@@ -98,14 +98,14 @@ impl<V: Vfs> Source<V> {
 
 /// The buffers that a sequential reader reuses.
 pub(super) struct Buffers {
-    ahead: Ahead,
+    ahead: ReadBuffers,
     decoded: Vec<u8>,
 }
 
 impl Buffers {
     #[inline]
     pub(super) fn new<V: Vfs>(shared: &Shared<V>) -> Self {
-        Self { ahead: Ahead::for_application(&shared.segments.cache), decoded: Vec::new() }
+        Self { ahead: ReadBuffers::for_application(&shared.segments.cache), decoded: Vec::new() }
     }
 }
 
@@ -113,28 +113,28 @@ impl Buffers {
 /// corruption is reported only if a second lookup returns the same location.
 pub(super) fn read_found<V: Vfs>(
     compressor: &Compressor,
-    find: impl Fn() -> Result<Source<V>>,
+    find: impl Fn() -> Result<EntrySource<V>>,
 ) -> Result<Entry> {
     let mut source = find()?;
     loop {
         let read = source.read(compressor);
-        let (Err(Error::Damaged { .. }), Source::Disk(reader, location)) = (&read, &source) else {
+        let (Err(Error::Damaged { .. }), EntrySource::Disk(reader, location)) = (&read, &source) else {
             return read;
         };
         source = match find()? {
-            Source::Disk(now, there) if Arc::ptr_eq(reader, &now) && there == *location => return read,
+            EntrySource::Disk(now, there) if Arc::ptr_eq(reader, &now) && there == *location => return read,
             other => other,
         };
     }
 }
 
-/// Returns a function that locates an entry of a group, along with the last index that [`Source::step`] can reach from it.
+/// Returns a function that locates an entry of a group, along with the last index that [`EntrySource::step`] can reach from it.
 /// The function locks the segment catalog on first need, and holds the lock until it is dropped.
 pub(super) fn finder<V: Vfs>(
     shared: &Shared<V>,
     state: &State,
     group: GroupId,
-) -> impl FnMut(Index) -> Result<(Source<V>, Index)> {
+) -> impl FnMut(Index) -> Result<(EntrySource<V>, Index)> {
     let (line, mut catalog) = (state.groups.get(group), None);
     let poisoned = || state.check_poison().err().map(Err);
     move |index| {
@@ -142,15 +142,17 @@ pub(super) fn finder<V: Vfs>(
         check_bounds(group, &line.state, index)?;
         if let Some(position) = line.pending(index, state.frames.durable) {
             let entry = || state.frames.record(position).entry().expect("an entry is pending");
-            return poisoned().unwrap_or_else(|| Ok((Source::Memory(entry()), index)));
+            return poisoned().unwrap_or_else(|| Ok((EntrySource::Memory(entry()), index)));
         }
         let catalog = catalog.get_or_insert_with(|| shared.segments.catalog());
         match catalog.locate(group, index) {
-            Some((reader, location @ Location::Active(..))) => Ok((Source::Disk(reader, location), index)),
+            Some((reader, location @ Location::Active(..))) => {
+                Ok((EntrySource::Disk(reader, location), index))
+            }
             Some((reader, location)) => {
                 let end = catalog.index.end_of_run(group, index).expect("it was just found");
                 // Pending writes may have replaced the rest of the run.
-                Ok((Source::Disk(reader, location), end.min(line.durable_last(state.frames.durable))))
+                Ok((EntrySource::Disk(reader, location), end.min(line.durable_last(state.frames.durable))))
             }
             // On a poisoned handle, an operation that was written but never synced may have removed the entry.
             None => poisoned().unwrap_or_else(|| nowhere(group, index)),
@@ -170,13 +172,13 @@ pub(super) struct EarlierRecords<'a, V: Vfs> {
 
 impl<V: Vfs> EarlierRecords<'_, V> {
     /// Locates an entry that must exist: validation asks only for such entries, and only on a healthy handle.
-    fn known(&self, group: GroupId, index: Index) -> Source<V> {
+    fn known(&self, group: GroupId, index: Index) -> EntrySource<V> {
         let found = self.shared.segments.catalog().locate(group, index);
-        found.map_or_else(|| nowhere(group, index), |(reader, location)| Source::Disk(reader, location))
+        found.map_or_else(|| nowhere(group, index), |(reader, location)| EntrySource::Disk(reader, location))
     }
 }
 
-impl<V: Vfs> Present for EarlierRecords<'_, V> {
+impl<V: Vfs> RecordLookup for EarlierRecords<'_, V> {
     fn pending(&self, position: Position) -> &Record {
         self.frames.record(position)
     }
@@ -190,6 +192,6 @@ impl<V: Vfs> Present for EarlierRecords<'_, V> {
     }
 
     fn decode(&self, entry: Entry) -> Result<Entry> {
-        Source::<V>::Memory(entry).read(&self.shared.compressor)
+        EntrySource::<V>::Memory(entry).read(&self.shared.compressor)
     }
 }

@@ -18,7 +18,7 @@ use super::throttle::{Stopwatch, Throttle};
 use super::{Engine, Shared};
 use crate::commit::State;
 use crate::error::{Error, OverloadReason, Result};
-use crate::planted::Bug;
+use crate::failpoints::Bug;
 use crate::snapshot::builder::SnapshotBuilder;
 use crate::snapshot::footprint::most_bytes;
 use crate::snapshot::incoming::Incoming;
@@ -217,7 +217,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         Ok((Digest::of(&manifest.encode()), manifest))
     }
 
-    fn begin(&self, digest: Digest, manifest: Manifest) -> Result<AtWork<V>> {
+    fn begin(&self, digest: Digest, manifest: Manifest) -> Result<OfferGuard<V>> {
         let Engine { shared, transfers, .. } = self.engine;
         let is_replaced = |old: &Incoming<V>| old.manifest.spec.group == self.group && old.digest != digest;
         // Keep the previous offer from expiring, so that this one can reuse its chunks.
@@ -283,7 +283,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         Ok(Received { reader: reader?, digest })
     }
 
-    fn offered(&self) -> std::result::Result<(AtWork<V>, Stopwatch), Refusal> {
+    fn offered(&self) -> std::result::Result<(OfferGuard<V>, Stopwatch), Refusal> {
         self.check_not_stale()?;
         let offers = lock(&self.engine.transfers.offers);
         let offer = offers.get(&self.group).and_then(|offer| Some((offer.at_work(), offer.since?)));
@@ -316,8 +316,8 @@ impl<V: Vfs> Offer<V> {
         Self { incoming: Arc::new(incoming), since: None, idle: Arc::new(Mutex::new(Stopwatch::start())) }
     }
 
-    fn at_work(&self) -> AtWork<V> {
-        AtWork(self.incoming.clone(), self.idle.clone())
+    fn at_work(&self) -> OfferGuard<V> {
+        OfferGuard(self.incoming.clone(), self.idle.clone())
     }
 
     /// Whether the offer is unused and has been idle for at least `most`.
@@ -327,9 +327,9 @@ impl<V: Vfs> Offer<V> {
 }
 
 /// Keeps an offer from expiring while a call uses it.
-struct AtWork<V: Vfs>(Arc<Incoming<V>>, Arc<Mutex<Stopwatch>>);
+struct OfferGuard<V: Vfs>(Arc<Incoming<V>>, Arc<Mutex<Stopwatch>>);
 
-impl<V: Vfs> Deref for AtWork<V> {
+impl<V: Vfs> Deref for OfferGuard<V> {
     type Target = Incoming<V>;
 
     fn deref(&self) -> &Incoming<V> {
@@ -337,7 +337,7 @@ impl<V: Vfs> Deref for AtWork<V> {
     }
 }
 
-impl<V: Vfs> Drop for AtWork<V> {
+impl<V: Vfs> Drop for OfferGuard<V> {
     fn drop(&mut self) {
         *lock(&self.1) = Stopwatch::start();
     }

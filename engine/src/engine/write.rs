@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::submitted::EarlierRecords;
 use super::{Engine, Shared, replacement};
-use crate::admission::{self, Shortage};
+use crate::admission::{self, MissingSpace};
 use crate::commit::{Accepted, Flush, State, Submission, Ticket, Validation};
 use crate::error::{Error, Result};
 use crate::identity::Feature;
@@ -82,7 +82,7 @@ impl<V: Vfs> Engine<V> {
                 Submission::Accepted(accepted) => return Ok(accepted),
                 Submission::NeedsSpace(request) => request,
             };
-            let is_for_growth = matches!(request.shortage, Shortage::SegmentSize(_)) && weight.growth > 0;
+            let is_for_growth = matches!(request.shortage, MissingSpace::SegmentSize(_)) && weight.growth > 0;
             match background.serve(request, admission::priority(&weight)) {
                 // `growth` is an upper bound: a long vote or a record may only replace another. Check again after validation.
                 Err(Error::NoSpace { .. }) if is_for_growth => weight.growth = 0,

@@ -8,8 +8,8 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::{Proof, Records, Store, identify, segment_names};
+use crate::audit_log::{self, Evidence};
 use crate::error::{Error, Result};
-use crate::evidence::{self, Evidence};
 use crate::record::Kind;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::SnapshotReader;
@@ -64,7 +64,7 @@ impl<V: Vfs> Store<V> {
     /// The audit log, which records changes to stored data other than appends. This works even if the store cannot be
     /// opened. Corruption of the audit log is reported in the result.
     pub fn evidence_in(vfs: &V) -> Result<Evidence> {
-        evidence::read(vfs, &identify(vfs)?.shape.identity.store)
+        audit_log::read(vfs, &identify(vfs)?.shape.identity.store)
     }
 
     /// Lists the memberships of all snapshots, then those of all entries in log order. This works even if the store cannot

@@ -4,7 +4,7 @@ use super::{DumpRecord, Proof, Records, application, current_codec, is_moving, s
 use crate::error::{Error, Result};
 use crate::facts;
 use crate::frame::Frame;
-use crate::identity::Identified;
+use crate::identity::IdentityFile;
 use crate::record::{Kind, Name};
 use crate::scan::{Scan, Window, corrupt_payloads, places, records};
 use crate::segment::{Header, file_name};
@@ -12,14 +12,14 @@ use crate::types::{Position, SegmentId};
 use crate::vfs::{Access, File, Vfs};
 
 /// The records of one segment.
-struct Found {
+struct SegmentRecords {
     records: Vec<DumpRecord>,
     /// The last position seen in this segment or an earlier one.
     last: Position,
 }
 
 impl<V: Vfs> Records<V> {
-    pub(super) fn new(vfs: &V, identified: &Identified, segments: Vec<SegmentId>, mark: Position) -> Self {
+    pub(super) fn new(vfs: &V, identified: &IdentityFile, segments: Vec<SegmentId>, mark: Position) -> Self {
         let segments = segments.into_iter().rev().collect();
         let (shape, checksums) = (identified.shape, identified.checksums());
         Self {
@@ -35,7 +35,7 @@ impl<V: Vfs> Records<V> {
     }
 
     /// Reads a segment. Corruption counts only if two reads agree, as a concurrent writer may be recycling the segment.
-    fn look(&self, id: SegmentId) -> Result<Found> {
+    fn look(&self, id: SegmentId) -> Result<SegmentRecords> {
         let is_damaged = |record: &&DumpRecord| record.state == Proof::Damaged;
         scan_until_stable(
             || self.scan_once(id),
@@ -44,7 +44,7 @@ impl<V: Vfs> Records<V> {
     }
 
     /// Decompresses the entries. One that cannot be decoded is listed as corrupt.
-    fn decode(&mut self, mut found: Found) -> Result<Found> {
+    fn decode(&mut self, mut found: SegmentRecords) -> Result<SegmentRecords> {
         if self.codec.is_none() {
             self.codec = current_codec(&self.vfs)?;
         }
@@ -59,8 +59,8 @@ impl<V: Vfs> Records<V> {
         Ok(found)
     }
 
-    fn scan_once(&self, id: SegmentId) -> Result<Found> {
-        let (path, nothing) = (file_name(id), Found { records: Vec::new(), last: self.last });
+    fn scan_once(&self, id: SegmentId) -> Result<SegmentRecords> {
+        let (path, nothing) = (file_name(id), SegmentRecords { records: Vec::new(), last: self.last });
         let file = match self.vfs.open(&path, Access::Read) {
             Err(e) if is_moving(&e) => return Ok(nothing),
             other => other.map_err(Error::io("open", &path))?,
@@ -73,7 +73,7 @@ impl<V: Vfs> Records<V> {
         found
     }
 
-    fn read(&self, file: &V::File, id: SegmentId, mut found: Found) -> Result<Found> {
+    fn read(&self, file: &V::File, id: SegmentId, mut found: SegmentRecords) -> Result<SegmentRecords> {
         let mut fact = match facts::scan_with::<V>(file, id, &self.shape, Position(0), false, self.checksums)
         {
             Err(Error::Io { source, .. }) if is_moving(&source) => return Ok(found),
@@ -102,7 +102,7 @@ impl<V: Vfs> Records<V> {
         window: &mut Window<'_, V::File>,
         frame: &Frame,
         header: &Header,
-        found: &mut Found,
+        found: &mut SegmentRecords,
     ) -> Result<()> {
         let offset = u64::from(frame.header.offset);
         let mut position = frame.header.first;
@@ -131,7 +131,7 @@ impl<V: Vfs> Records<V> {
 
     /// Lists the records whose headers survive in a corrupt frame. Above the durable watermark they are unproven, because
     /// corruption cannot be distinguished from a torn write or a write in progress.
-    fn take_damaged(&self, scan: &Scan, segment: SegmentId, found: &mut Found) {
+    fn take_damaged(&self, scan: &Scan, segment: SegmentId, found: &mut SegmentRecords) {
         let Some(broken) = &scan.broken else { return };
         let mark = self.mark.max(scan.mark());
         let (frame, moved) = ((segment, u64::from(scan.offset)), scan.header.is_merged());

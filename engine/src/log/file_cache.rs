@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use seawall_format::legacy::Checksums;
 
-use crate::planted::Bug;
+use crate::failpoints::Bug;
 use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, File, Mapping, OutOfDescriptors, Vfs};
 
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_keeps_its_description_and_none_is_kept_of_what_is_gone() {
+    fn a_reader_keeps_its_file_handle_and_none_is_kept_of_what_is_gone() {
         let (vfs, cache, files) = cache();
         let reads = files[0].open().unwrap();
         files.iter().for_each(|file| drop(file.open().unwrap()));

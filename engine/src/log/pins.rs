@@ -15,7 +15,7 @@ pub(crate) struct Pins {
     /// How many segments before the active one the archive may pin.
     most: u64,
     /// The archive pins no segment below this one.
-    floor: SegmentId,
+    min_segment_len: SegmentId,
     /// Since the open, the archive has confirmed the segments below this one.
     archived: SegmentId,
     /// Rewritten segments that have already been reported as missed.
@@ -30,11 +30,11 @@ impl Pins {
     /// The initial pins of a log whose active segment is `active`.
     pub(crate) fn new(most: u32, active: SegmentId) -> Self {
         let most = u64::from(most);
-        Self { most, floor: SegmentId(active.0.saturating_sub(most)), ..Self::default() }
+        Self { most, min_segment_len: SegmentId(active.0.saturating_sub(most)), ..Self::default() }
     }
 
     pub(super) fn holds(&self, id: SegmentId) -> bool {
-        (self.most > 0 && id >= self.floor)
+        (self.most > 0 && id >= self.min_segment_len)
             || self.backups.iter().filter_map(Weak::upgrade).any(|last| id <= *last)
     }
 
@@ -58,18 +58,18 @@ impl Pins {
 
     /// Records that the archive has every segment below `below`.
     pub(crate) fn archived(&mut self, below: SegmentId) {
-        self.floor = self.floor.max(below);
+        self.min_segment_len = self.min_segment_len.max(below);
         self.archived = self.archived.max(below);
     }
 
     /// Moves the archive's bound after a rotation.
     pub(super) fn rotated(&mut self, active: SegmentId) {
-        self.floor = self.floor.max(SegmentId(active.0.saturating_sub(self.most)));
+        self.min_segment_len = self.min_segment_len.max(SegmentId(active.0.saturating_sub(self.most)));
     }
 
     /// Releases all segment pins because the disk is full.
     pub(crate) fn give_up(&mut self, active: SegmentId) {
-        self.floor = self.floor.max(active);
+        self.min_segment_len = self.min_segment_len.max(active);
         if self.backups.drain(..).any(|pin| pin.strong_count() > 0) {
             tracing::warn!("the disk is full: a backup that is being read may fail");
         }
@@ -78,8 +78,9 @@ impl Pins {
     /// Records that a segment was recycled or rewritten. Returns `true`, once, if the archive may lack it.
     pub(super) fn is_missed(&mut self, id: SegmentId, is_merged: bool) -> bool {
         let is_lacked = self.most > 0 && id >= self.archived;
-        let is_told = if is_merged && is_lacked { !self.merged.insert(id) } else { self.merged.remove(&id) };
-        is_lacked && !is_told
+        let is_reported =
+            if is_merged && is_lacked { !self.merged.insert(id) } else { self.merged.remove(&id) };
+        is_lacked && !is_reported
     }
 }
 

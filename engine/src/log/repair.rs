@@ -11,15 +11,15 @@ use std::sync::Arc;
 use seawall_format::evidence::{Act, Event};
 use seawall_format::layout::Field;
 
-use super::Readable;
+use super::SegmentReader;
 use super::segments::{Segments, alone};
+use crate::audit_log::AuditLog;
 use crate::compression::Codec;
 use crate::error::{Error, Result};
-use crate::evidence::AuditLog;
+use crate::failpoints::Bug;
 use crate::footer;
 use crate::frame::Place;
 use crate::index::Location;
-use crate::planted::Bug;
 use crate::quarantine;
 use crate::record::Kind;
 use crate::scan::Window;
@@ -62,7 +62,7 @@ impl<V: Vfs> Segments<V> {
     /// Checks a peer's copy against the entry at `location`. `None` if the stored entry is intact.
     pub(crate) fn examine<'a>(
         &self,
-        reader: &Readable<V>,
+        reader: &SegmentReader<V>,
         location: &Location,
         entry: &'a Entry,
         codec: Option<&Codec>,
@@ -103,7 +103,7 @@ impl<V: Vfs> Segments<V> {
 
     /// Where the bytes of an entry are. The whole table is verified first: a corrupt row may point at another entry, which
     /// the repair would overwrite.
-    fn place(&self, reader: &Readable<V>, location: &Location, tables: &mut Tables) -> Result<EntryRef> {
+    fn place(&self, reader: &SegmentReader<V>, location: &Location, tables: &mut Tables) -> Result<EntryRef> {
         let (Some(trailer), Location::Sealed(_, _, n)) = (&reader.trailer, location) else {
             return Ok(reader.place(location)?.1);
         };
@@ -163,7 +163,7 @@ impl<V: Vfs> Segments<V> {
     /// Replaces a sealed segment with a patched copy. `false` if the segment was recycled meanwhile.
     pub(crate) fn replace(
         &self,
-        reader: &Readable<V>,
+        reader: &SegmentReader<V>,
         segment: SegmentId,
         patches: &[Patch<'_>],
     ) -> Result<bool> {
@@ -191,7 +191,7 @@ impl<V: Vfs> Segments<V> {
         let stale = V::planted(Bug::StaleDescription);
         let cached = if stale { reader.cached.clone() } else { self.cache.hold(path) };
         let before =
-            self.catalog().sealed.insert(segment, Arc::new(Readable::new(cached, reader.salt, trailer)));
+            self.catalog().sealed.insert(segment, Arc::new(SegmentReader::new(cached, reader.salt, trailer)));
         // Freeing the old file may take long.
         drop(spares_lock);
         drop(before);
@@ -201,7 +201,7 @@ impl<V: Vfs> Segments<V> {
 
 fn write_copy<V: Vfs>(
     vfs: &V,
-    reader: &Readable<V>,
+    reader: &SegmentReader<V>,
     patches: &[Patch<'_>],
     trailer: Option<Trailer>,
 ) -> Result<()> {

@@ -11,12 +11,12 @@ use std::time::Instant;
 
 use super::file_cache::FileCache;
 use super::pins::{Pins, tell_missed};
-use super::readable::Readable;
-use super::spares::{Opened, Spare, Taken, free_name, settle};
+use super::preallocate::{NextSegment, Preallocated, SegmentHandles, free_name, settle};
+use super::reader::SegmentReader;
 use crate::error::{Error, Result};
+use crate::failpoints::Bug;
 use crate::index::{Index, Location};
 use crate::options::SEGMENTS_KEPT;
-use crate::planted::Bug;
 use crate::segment::{self, Seal};
 use crate::sync::{AbortableGuard, AbortableLock, Mutex, MutexGuard, lock};
 use crate::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Shape};
@@ -24,16 +24,16 @@ use crate::vfs::{File, Vfs};
 
 mod headroom;
 mod reserve;
-mod zeros;
+mod zero_fill;
 
 use headroom::Headroom;
 pub(crate) use headroom::Priority;
 use reserve::Lengths;
-use zeros::Traffic;
-pub(crate) use zeros::Urgency;
+use zero_fill::Traffic;
+pub(crate) use zero_fill::Urgency;
 
 /// Dead segments, each with the position of the record that emptied it.
-type Dead<V> = Vec<(SegmentId, Position, Arc<Readable<V>>)>;
+type Dead<V> = Vec<(SegmentId, Position, Arc<SegmentReader<V>>)>;
 
 /// The segments of a store and the locations of their entries.
 pub(crate) struct Catalog<V: Vfs> {
@@ -42,14 +42,14 @@ pub(crate) struct Catalog<V: Vfs> {
     /// The active segment. During a rotation it changes only once the new segment's headers are durable.
     pub active: SegmentId,
     /// The active segment's reader.
-    pub reader: Arc<Readable<V>>,
+    pub reader: Arc<SegmentReader<V>>,
     /// File handles to the active segment that no fsync is using. They are opened before any write, because an
     /// fsync may not report a writeback error that occurred before its handle was opened.
     pub free: Vec<Arc<V::File>>,
     /// Sealed segments, and one that is being sealed.
-    pub sealed: BTreeMap<SegmentId, Arc<Readable<V>>>,
+    pub sealed: BTreeMap<SegmentId, Arc<SegmentReader<V>>>,
     /// Preallocated segments, shortest first.
-    spares: Vec<Spare<V>>,
+    spares: Vec<Preallocated<V>>,
     pub lengths: Lengths,
     pub traffic: Traffic,
     /// Spare names that are reserved while a file is being created or renamed.
@@ -64,14 +64,14 @@ pub(crate) struct Catalog<V: Vfs> {
 }
 
 impl<V: Vfs> Catalog<V> {
-    /// Takes over the index and the spares that recovery found. `floor` is the minimum length of a spare.
-    pub(crate) fn begin(&mut self, index: Index, spares: Vec<(String, u64)>, floor: u64) {
+    /// Takes over the index and the spares that recovery found. `min_segment_len` is the minimum length of a spare.
+    pub(crate) fn begin(&mut self, index: Index, spares: Vec<(String, u64)>, min_segment_len: u64) {
         assert!(self.spares.is_empty(), "a recovery is taken over once");
         assert!(self.dead.is_empty(), "nothing is recycled before a recovery is taken over");
         self.index = index;
-        self.spares = spares.into_iter().map(|(name, len)| Spare::found(name, len)).collect();
+        self.spares = spares.into_iter().map(|(name, len)| Preallocated::found(name, len)).collect();
         self.spares.sort_by_key(|spare| spare.len);
-        self.lengths.floor = floor;
+        self.lengths.min_segment_len = min_segment_len;
         self.lengths.ask_for(self.spares.last().map_or(0, |spare| spare.len));
     }
 
@@ -83,7 +83,11 @@ impl<V: Vfs> Catalog<V> {
 
     /// Where an entry can be read.
     #[must_use]
-    pub(crate) fn locate(&self, group: GroupId, index: EntryIndex) -> Option<(Arc<Readable<V>>, Location)> {
+    pub(crate) fn locate(
+        &self,
+        group: GroupId,
+        index: EntryIndex,
+    ) -> Option<(Arc<SegmentReader<V>>, Location)> {
         let location = self.index.locate(group, index)?;
         let reader = match &location {
             Location::Active(..) => self.reader.clone(),
@@ -131,7 +135,12 @@ impl<V: Vfs> Catalog<V> {
     }
 
     /// Records a durable rewrite: the last of `sources` now has these runs, and the others are dead.
-    pub(super) fn merged(&mut self, sources: &[SegmentId], runs: &[segment::Run], reader: Arc<Readable<V>>) {
+    pub(super) fn merged(
+        &mut self,
+        sources: &[SegmentId],
+        runs: &[segment::Run],
+        reader: Arc<SegmentReader<V>>,
+    ) {
         let (id, others) = sources.split_last().expect("a merge has a source");
         self.index.merged(sources, runs);
         self.sealed.insert(*id, reader);
@@ -168,17 +177,17 @@ impl<V: Vfs> Catalog<V> {
     }
 
     /// Takes the longest open spare. Its name stays reserved until [`Catalog::release_name`].
-    pub(crate) fn take_spare(&mut self) -> Option<Taken<V>> {
+    pub(crate) fn take_spare(&mut self) -> Option<NextSegment<V>> {
         let at = self.spares.iter().rposition(|spare| spare.opened.is_some())?;
-        let Spare { name, len, settled, is_recycled, opened } = self.spares.remove(at);
+        let Preallocated { name, len, settled, is_recycled, opened } = self.spares.remove(at);
         assert!(settled, "a length is durable before a byte is written");
         self.reserved_names.push(name.clone());
         self.lengths.taken = Some((self.active, len));
-        Some(Taken { name, len, opened: opened?, drops_cache: !is_recycled && self.traffic.is_small() })
+        Some(NextSegment { name, len, opened: opened?, drops_cache: !is_recycled && self.traffic.is_small() })
     }
 
     /// Adds a spare whose name is durable.
-    pub(crate) fn add(&mut self, spare: Spare<V>) {
+    pub(crate) fn add(&mut self, spare: Preallocated<V>) {
         self.release_name(&spare.name);
         assert!(self.spares.iter().all(|other| other.name != spare.name), "a name is one segment's");
         self.spares.insert(self.spares.partition_point(|other| other.len <= spare.len), spare);
@@ -225,10 +234,10 @@ impl<V: Vfs> Segments<V> {
         cache: Arc<FileCache<V>>,
         shape: Shape,
         active: SegmentId,
-        reader: Arc<Readable<V>>,
+        reader: Arc<SegmentReader<V>>,
         sync_handles: u32,
     ) -> Result<Self> {
-        let Opened { free, .. } = Opened::of(&cache, &reader.path, sync_handles)?;
+        let SegmentHandles { free, .. } = SegmentHandles::of(&cache, &reader.path, sync_handles)?;
         let catalog = Catalog {
             index: Index::default(),
             active,
@@ -299,17 +308,21 @@ impl<V: Vfs> Segments<V> {
     /// now.
     pub(crate) fn add_spare(&self, most: usize, pace: Urgency, priority: Priority) -> Result<bool> {
         let _alone = alone(&self.spares_lock)?;
-        let (len, floor) = {
+        let (len, min_segment_len) = {
             let catalog = self.catalog();
             if catalog.spares.len() >= most {
                 return Ok(true);
             }
-            (catalog.next_length(&[]), catalog.lengths.floor)
+            (catalog.next_length(&[]), catalog.lengths.min_segment_len)
         };
-        let spare = match self.make_spare(len, pace, if len > floor { Priority::Normal } else { priority }) {
-            Err(Error::NoSpace { .. }) if len > floor => self.make_spare(floor, pace, priority),
-            made => made,
-        }?;
+        let spare =
+            match self.make_spare(len, pace, if len > min_segment_len { Priority::Normal } else { priority })
+            {
+                Err(Error::NoSpace { .. }) if len > min_segment_len => {
+                    self.make_spare(min_segment_len, pace, priority)
+                }
+                made => made,
+            }?;
         let mut catalog = self.catalog();
         catalog.add(spare);
         Ok(catalog.spares.len() >= most)
@@ -327,7 +340,7 @@ impl<V: Vfs> Segments<V> {
                     .map(|spare| (spare.name.clone(), spare.len, spare.settled))
             };
             let Some((path, len, settled)) = next else { return Ok(()) };
-            let opened = Opened::of(&self.cache, &path, self.sync_handles)?;
+            let opened = SegmentHandles::of(&self.cache, &path, self.sync_handles)?;
             if !settled {
                 settle::<V>(&opened.file, &path, len)?;
             }
@@ -430,10 +443,10 @@ impl<V: Vfs> Segments<V> {
     fn retire(
         &self,
         id: SegmentId,
-        sealed: &Readable<V>,
+        sealed: &SegmentReader<V>,
         file: &V::File,
-        coming: &[Spare<V>],
-    ) -> Result<Option<Spare<V>>> {
+        coming: &[Preallocated<V>],
+    ) -> Result<Option<Preallocated<V>>> {
         assert_ne!(id, self.catalog().active, "what is written is still needed");
         let path = segment::file_name(id);
         let len = file.len().map_err(Error::io("stat", &path))?;
@@ -448,6 +461,6 @@ impl<V: Vfs> Segments<V> {
         self.vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;
         // A close or recovery may have truncated the file without that length being durable.
         let settled = len == self.shape.longest() || sealed.trailer.is_some_and(|t| t.seal == Seal::Rotated);
-        Ok(Some(Spare { name: spare, len, settled, is_recycled: true, opened: None }))
+        Ok(Some(Preallocated { name: spare, len, settled, is_recycled: true, opened: None }))
     }
 }

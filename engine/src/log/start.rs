@@ -8,11 +8,11 @@ use std::sync::Arc;
 use seawall_format::parts::Parts;
 
 use super::file_cache::FileCache;
-use super::{Active, Readable};
+use super::{Active, SegmentReader};
 use crate::control;
 use crate::error::{Error, Result};
+use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, Draft, Encoded, FrameKind};
-use crate::planted::{Bug, failpoint};
 use crate::segment::{self, Header, HeaderFact};
 use crate::space::{self, FooterBound, Space};
 use crate::state::Checkpoint;
@@ -68,7 +68,7 @@ pub(crate) fn start_segment<V: Vfs>(
         offset,
         chain: first.header.chain_after(),
         echo: Vec::new(),
-        reader: Arc::new(Readable::new(cache.pin(path, file.clone()), place.salt(), None)),
+        reader: Arc::new(SegmentReader::new(cache.pin(path, file.clone()), place.salt(), None)),
         file,
         space: Space::new(header.size, header.unit, u64::MAX),
         footer: FooterBound::fresh(state_len, groups),

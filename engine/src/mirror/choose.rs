@@ -5,7 +5,7 @@
 
 use seawall_format::mirror::{Badge, Role};
 
-use crate::sides::{Side, SideFault, SideOut};
+use crate::mirror_types::{Side, SideFault, SideOut};
 use crate::types::{Epoch, Position};
 
 /// Leaves out a member that has nothing that the other lacks.
@@ -59,7 +59,7 @@ pub(super) fn outdates(new: &Badge, old: &Badge) -> bool {
 
 /// How far a member's contents reach. Greater is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Reach {
+pub(super) struct Freshness {
     pub position: Position,
     pub epoch: Epoch,
     /// The bits of the format features. Enabling one is acknowledged without a record in the log.
@@ -71,7 +71,7 @@ pub(super) struct Reach {
 }
 
 /// The member to leave out when both were in service. An `Err` means that a member's reach is unknown.
-pub(super) fn by_looks(looks: &[Result<Reach, SideFault>; 2], roles: [Role; 2]) -> Option<SideOut> {
+pub(super) fn by_looks(looks: &[Result<Freshness, SideFault>; 2], roles: [Role; 2]) -> Option<SideOut> {
     let reach = |side: Side| looks[side].as_ref().ok();
     let is_sound = |side| reach(side).is_some_and(|reach| reach.is_sound);
     let has_all = |side: Side| roles[side] != Role::Trailing;
@@ -103,7 +103,7 @@ mod tests {
 
     /// Checks every pair of badges.
     #[test]
-    fn no_side_is_spared_without_proof() {
+    fn no_member_is_spared_without_proof() {
         for found in
             places().into_iter().flat_map(|one| places().into_iter().map(move |two| [one.clone(), two]))
         {

@@ -9,13 +9,13 @@ use seawall_format::mirror::{Badge, Journal, NAME};
 use seawall_format::snapshot::FileName;
 
 use crate::facts::{BACKUP, LOST_AND_FOUND};
+use crate::failpoints::Bug;
 use crate::log::repair;
-use crate::planted::Bug;
+use crate::mirror_types::{Side, SideFault};
 use crate::segment::{is_spare, parse_name};
-use crate::sides::{Side, SideFault};
-use crate::vfs::mirrored::{badge, previous};
+use crate::vfs::mirrored::{journal, role_file};
 use crate::vfs::{Access, File, Vfs};
-use crate::{evidence, highwater, identity, quarantine, snapshot};
+use crate::{audit_log, highwater, identity, quarantine, snapshot};
 
 /// The socket that `seawall-monitor` creates in the first directory, also while that is an empty mount point.
 const MONITOR_SOCKET: &str = "monitor.sock";
@@ -39,7 +39,7 @@ pub(super) fn claim<V: Vfs>(vfs: &V, side: Side) -> Claimed<V> {
     if names.iter().any(|name| name == NAME) {
         let file = vfs.open(NAME, Access::ReadWrite).map_err(fault)?;
         lock::<V>(&file, side)?;
-        if let Some(badge) = badge::read(&file).map_err(fault)? {
+        if let Some(badge) = role_file::read(&file).map_err(fault)? {
             // The last writer may have died before syncing it. If this fails, later calls will fail too.
             drop(file.sync_data());
             return Ok((badge, file));
@@ -66,7 +66,7 @@ pub(super) fn bind<V: Vfs>(vfs: &V, badge: Badge) -> Claimed<V> {
     lock::<V>(&file, badge.side)?;
     // Sync the names first, including the directory's own: a valid badge implies that they are durable.
     let named = vfs.create_root().and_then(|()| vfs.sync_dir(""));
-    named.and_then(|()| badge::write::<V>(&file, &badge)).map_err(fault)?;
+    named.and_then(|()| role_file::write::<V>(&file, &badge)).map_err(fault)?;
     Ok((badge, file))
 }
 
@@ -80,9 +80,9 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    pub(super) fn rollback(&self, journal: &Journal) -> previous::Rollback {
+    pub(super) fn rollback(&self, journal: &Journal) -> journal::Rollback {
         let present = self.files.iter().filter(|path| !is_set_aside(path)).cloned().collect();
-        previous::Rollback::new(journal, &present, &self.kept)
+        journal::Rollback::new(journal, &present, &self.kept)
     }
 }
 
@@ -91,7 +91,7 @@ pub(super) fn tree<V: Vfs>(vfs: &V) -> io::Result<Tree> {
         identity::NAME,
         identity::NEW_NAME,
         highwater::NAME,
-        evidence::NAME,
+        audit_log::NAME,
         repair::NEW_NAME,
         seawall_format::merged::NEW_NAME,
     ];
@@ -103,11 +103,11 @@ pub(super) fn tree<V: Vfs>(vfs: &V) -> io::Result<Tree> {
             };
             let (listed, path) = (vfs.list(&name)?, |file| format!("{name}/{file}"));
             tree.files.extend(listed.iter().filter(is_ours).map(path));
-            tree.kept.extend(listed.iter().filter(|file| previous::is_kept(file)).map(path));
+            tree.kept.extend(listed.iter().filter(|file| journal::is_kept(file)).map(path));
             tree.dirs.push(name);
         } else if small.contains(&name.as_str()) || is_spare(&name) || parse_name(&name).is_some() {
             tree.files.insert(name);
-        } else if previous::is_kept(&name) {
+        } else if journal::is_kept(&name) {
             tree.kept.insert(name);
         }
     }

@@ -8,28 +8,28 @@ use std::sync::Arc;
 
 use seawall_format::mirror::{Badge, JOURNAL, Journal, Role};
 
-use super::choose::{Reach, by_badges, by_looks};
+use super::choose::{Freshness, by_badges, by_looks};
 use super::claim::{Claimed, bind, claim, is_set_aside, tree};
-use super::heal::{RepairedFile, heal_closed, heal_preview};
 use super::preview::Preview;
+use super::repair::{RepairedFile, repair_closed, repair_preview};
 use super::{Places, refused};
 use crate::error::{Error, Result};
 use crate::facts::gather;
+use crate::failpoints::Bug;
+use crate::mirror_types::{Mirror, Side, SideFault, SideOut};
 use crate::options::{Driver, Options};
-use crate::planted::Bug;
 use crate::report::Lost;
-use crate::sides::{Mirror, Side, SideFault, SideOut};
 use crate::space::Space;
 use crate::types::{Position, Shape};
 use crate::vfs::Vfs;
 use crate::vfs::mirrored::dir::Dir;
-use crate::vfs::mirrored::previous::{Rollback, read_resync_log};
+use crate::vfs::mirrored::journal::{Rollback, read_resync_log};
 use crate::vfs::mirrored::stream::Stream;
 use crate::vfs::os::SHARED;
 use crate::{identity, recovery};
 
 /// A mirror that is ready for recovery.
-pub(crate) struct Opened<V: Vfs> {
+pub(crate) struct OpenMirror<V: Vfs> {
     pub stream: Arc<Stream<V>>,
     pub places: Places<V>,
     pub shape: Shape,
@@ -42,7 +42,7 @@ pub(crate) struct Opened<V: Vfs> {
 /// One member, as an unmirrored open would find it.
 struct InspectedMember {
     shape: Shape,
-    reach: Option<Reach>,
+    reach: Option<Freshness>,
     /// Its files, and its usable spares.
     files: (BTreeSet<String>, Vec<(String, u64)>),
     accepted: Result<()>,
@@ -62,7 +62,7 @@ struct Chooser<'a> {
     options: &'a Options,
 }
 
-pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options) -> Result<Opened<V>> {
+pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options) -> Result<OpenMirror<V>> {
     let sides = Side::BOTH.map(&places);
     let claims = claim_both(&sides, options)?;
     let chooser = Chooser::new(&sides, &claims, mirror.go_on_with, options)?;
@@ -72,7 +72,7 @@ pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options
         if !std::mem::replace(&mut is_rehearsed, true) {
             chooser.rehearse(&sides, &Arc::default())?;
         }
-        healed.extend(heal_closed(&sides, side, shape, in_step));
+        healed.extend(repair_closed(&sides, side, shape, in_step));
         Ok(())
     })?;
 
@@ -85,7 +85,7 @@ pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options
     });
     let stream = Stream::new(dirs, newest.expect("a side counts"), mirror, options.driver == Driver::Threads);
     stream.start(out.as_ref()).inspect_err(|_| stream.stop()).map_err(Error::io("start", "the mirror"))?;
-    Ok(Opened { stream, places, shape, out, healed, has_links })
+    Ok(OpenMirror { stream, places, shape, out, healed, has_links })
 }
 
 impl<'a> Chooser<'a> {
@@ -146,7 +146,7 @@ impl<'a> Chooser<'a> {
             Preview::new(sides[side].clone(), sides[side.other()].clone(), rollback)
         });
         let heal: Heal<'_> = &mut |side, shape, in_step| {
-            heal_preview(&previews, side, shape, in_step);
+            repair_preview(&previews, side, shape, in_step);
             Ok(())
         };
         self.choose(&previews, heal).map(drop)
@@ -235,7 +235,11 @@ fn look<V: Vfs>(vfs: &V, badge: &Badge, options: &Options) -> Result<InspectedMe
 }
 
 /// Makes every check with which [`Engine::open`](crate::Engine::open) refuses a store before it writes.
-fn scan_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options) -> Result<InspectedMember> {
+fn scan_locked<V: Vfs>(
+    vfs: &V,
+    found: &identity::IdentityFile,
+    options: &Options,
+) -> Result<InspectedMember> {
     let shape = found.shape;
     options.check_expected(&shape.identity)?;
     let facts = gather(vfs, &shape, found.checksums())?.facts;
@@ -252,7 +256,7 @@ fn scan_locked<V: Vfs>(vfs: &V, found: &identity::Identified, options: &Options)
     let observed = report.maybe_acked.filter(|_| !report.lost.is_empty()).map(|maybe| maybe.observed);
     let position = observed.map_or(report.position, |observed| observed.max(report.position));
     let position = if V::planted(Bug::MirrorFirstPreferred) { Position(0) } else { position };
-    let reach = Reach {
+    let reach = Freshness {
         position,
         epoch: facts.epoch,
         features: found.features,
@@ -282,7 +286,7 @@ fn is_of_both(error: &Error) -> bool {
     )
 }
 
-fn reach(look: &Result<InspectedMember>) -> std::result::Result<Reach, SideFault> {
+fn reach(look: &Result<InspectedMember>) -> std::result::Result<Freshness, SideFault> {
     match look {
         Ok(look) => look.reach.ok_or(SideFault::Damaged),
         Err(Error::Corrupt { .. } | Error::Damaged { .. }) => Err(SideFault::Damaged),

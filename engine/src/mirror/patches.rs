@@ -133,7 +133,7 @@ mod tests {
 
     /// Any two files share an empty table.
     #[test]
-    fn an_older_copy_that_shares_no_byte_heals_nothing() {
+    fn an_older_copy_that_shares_no_byte_repairs_nothing() {
         let identity = Identity { store: [1; 16], cluster: 1, node: 1 };
         let shape = Shape { identity, unit: 512, size: 16 << 10, halvings: 0 };
         let header = Header::first(&shape);

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::sync::{Mutex, lock};
-use crate::vfs::mirrored::previous::{Rollback, join};
+use crate::vfs::mirrored::journal::{Rollback, join};
 use crate::vfs::{Access, File, Vfs, read_exact_at};
 
 /// What a repair changes of one file.

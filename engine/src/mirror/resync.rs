@@ -17,12 +17,12 @@ use seawall_format::mirror::{Badge, Role};
 use super::MirrorWorker;
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
-use super::heal::read_up_to;
-use crate::planted::Bug;
-use crate::sides::{Side, SideFault};
+use super::repair::read_up_to;
+use crate::failpoints::Bug;
+use crate::mirror_types::{Side, SideFault};
 use crate::sync::lock;
 use crate::vfs::mirrored::dir::{Dir, WritableFiles};
-use crate::vfs::mirrored::lanes::Kind;
+use crate::vfs::mirrored::queues::Kind;
 use crate::vfs::mirrored::unless;
 use crate::vfs::{Access, File, Unusual, Vfs, write_all_at};
 

@@ -2,7 +2,7 @@
 //!
 //! The state is kept from before its badge says `Copy` until the member is in service. It is dropped earlier
 //! only if the disk has space for the new state but not for both, since the mirror would otherwise stay
-//! degraded forever. `vfs::mirrored::previous` keeps the files.
+//! degraded forever. `vfs::mirrored::journal` keeps the files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,11 +12,11 @@ use seawall_format::mirror::{Badge, Journal, Role};
 
 use super::MirrorWorker;
 use super::claim::{is_set_aside, tree};
+use crate::mirror_types::Side;
 use crate::segment::is_spare;
-use crate::sides::Side;
 use crate::sync::lock;
 use crate::vfs::mirrored::dir::Dir;
-use crate::vfs::mirrored::previous::{discard, read_resync_log, sync_dirs, write_resync_log};
+use crate::vfs::mirrored::journal::{discard, read_resync_log, sync_dirs, write_resync_log};
 use crate::vfs::{Access, File, OutOfDescriptors, Vfs};
 
 impl<V: Vfs> MirrorWorker<V> {
@@ -27,9 +27,9 @@ impl<V: Vfs> MirrorWorker<V> {
             tracing::warn!(
                 "the {side} side of the mirror is too full to keep its previous state during the resync"
             );
-            return self.stream.ask(side, move |dir| discard_all(dir).and_then(|()| dir.write_badge(&copy)));
+            return self.stream.ask(side, move |dir| discard_all(dir).and_then(|()| dir.write_role(&copy)));
         }
-        self.stream.ask(side, move |dir| record(dir, &found, &copy).and_then(|()| dir.write_badge(&copy)))
+        self.stream.ask(side, move |dir| record(dir, &found, &copy).and_then(|()| dir.write_role(&copy)))
     }
 
     /// Whether a member's disk is full, and would have room for the store if the member kept nothing else.

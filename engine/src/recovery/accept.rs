@@ -43,7 +43,7 @@ pub(crate) fn accept(
 /// Fails if a counter is so close to overflow that the new handle could exhaust it.
 fn check_numbers(facts: &Facts, verdict: &Verdict) -> Result<()> {
     let newest = facts.segments.last().expect("there is a newest").id;
-    let event = facts.evidence.newest().max(facts.evidence_reached());
+    let event = facts.evidence.newest().max(facts.audit_log_reached());
     let numbers = [
         ("epoch", facts.epoch.0),
         ("segment", newest.0),

@@ -17,22 +17,24 @@ use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 
 use super::accept::Plan;
-use super::decide::{Unsealed, Verdict};
 use super::leftover::leftovers;
 use super::owned;
-use super::repairs::FOOTER_MENDED;
+use super::repairs::FOOTER_REPAIRED;
+use super::verdict::{Unsealed, Verdict};
+use crate::audit_log::{self, Act, AuditLog, Event, Noted};
 use crate::control;
 use crate::error::{Error, Result};
-use crate::evidence::{self, Act, AuditLog, Event, Noted};
 use crate::facts::{Facts, SegmentFact, StoreScan};
+use crate::failpoints::{Bug, failpoint};
 use crate::frame::FrameKind;
 use crate::highwater::{self, HighWater};
-use crate::identity::{self, Identified};
+use crate::identity::{self, IdentityFile};
 use crate::log::pins::Pins;
-use crate::log::spares::{Spare, Zeros, drop_zeros, fill_holes, prepare, settle, sync_handle, zero_fill};
-use crate::log::{Log, Readable, Segments, start_segment};
+use crate::log::preallocate::{
+    Preallocated, Zeros, drop_zeros, fill_holes, prepare, settle, sync_handle, zero_fill,
+};
+use crate::log::{Log, SegmentReader, Segments, start_segment};
 use crate::options::Options;
-use crate::planted::{Bug, failpoint};
 use crate::quarantine;
 use crate::report::{Lost, Misread, RecoveryReport, Repair, Tail};
 use crate::scan::{Window, whole_records};
@@ -70,7 +72,7 @@ pub(crate) struct Recovered<V: Vfs> {
 /// Applies the plan. Everything that it returns is durable. `lock` is the locked identity file.
 pub(crate) fn apply<V: Vfs>(
     vfs: &V,
-    (lock, identified): (&V::File, &Identified),
+    (lock, identified): (&V::File, &IdentityFile),
     look: &StoreScan<V>,
     plan: Plan,
     options: &Options,
@@ -117,7 +119,7 @@ pub(crate) fn apply<V: Vfs>(
         report.misread.iter().for_each(|Misread { file, offset }| tell_misread(file, &[*offset]));
     }
     if log.audit_log.is_incomplete() {
-        postpone(evidence::NAME, &mut report);
+        postpone(audit_log::NAME, &mut report);
     }
     if log.high.is_incomplete() {
         postpone(highwater::NAME, &mut report);
@@ -183,24 +185,26 @@ fn carry<V: Vfs>(
     }
     keep_small_files(vfs, &mut verdict.report)?;
     let audit_log = open_audit_log(vfs, facts, shape, epoch)?;
-    let (position, evidence) = (verdict.mark, audit_log.newest());
+    let (position, evidence) = (verdict.watermark, audit_log.newest());
     let reached = HighWater { epoch: facts.epoch, segment: old.id, position, evidence };
     let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store, &reached);
     let high = high.map_err(Error::space("opening", highwater::NAME))?;
     failpoint!(EvidenceAfterAct skips set_aside(vfs, &audit_log, look, &verdict.unsealed, &mut verdict.report)?);
     let weight = verdict.state_size_bound();
     let space = |len| Space::of(shape, len, u64::MAX);
-    let floor = shape.shortest(|len| space(len).state() >= weight);
+    let min_segment_len = shape.shortest(|len| space(len).state() >= weight);
     let above = if V::planted(Bug::RecoveryTakesShortest) { &[] } else { &verdict.above[..] };
-    let least = shape.shortest(|len| len >= floor && space(len).with_state(weight).holds_again(above));
-    let mut spares: Vec<_> = facts.spares.iter().filter(|(_, len)| *len >= floor).cloned().collect();
+    let least =
+        shape.shortest(|len| len >= min_segment_len && space(len).with_state(weight).holds_again(above));
+    let mut spares: Vec<_> =
+        facts.spares.iter().filter(|(_, len)| *len >= min_segment_len).cloned().collect();
     let segment = facts.segments.last().expect("there is a newest").id.next();
     if spares.iter().all(|(_, len)| *len < least) && vfs.available_space().is_ok_and(|free| free / 2 < least)
     {
         give_up_leftover(look, &mut verdict, least, shape)?;
     }
     let (reused, size) = place_fresh(vfs, look, &verdict.unfinished, &mut spares, (segment, least), shape)?;
-    let Verdict { mark: cut, chain, .. } = verdict;
+    let Verdict { watermark: cut, chain, .. } = verdict;
     let recovered_to = verdict.above.last().map_or(cut, |f| f.header.last());
     let header =
         Header { size, segment, epoch, previous: old.id, cut, chain, recovered_to, ..Header::first(shape) };
@@ -210,7 +214,7 @@ fn carry<V: Vfs>(
         start_segment(&look.cache, file, header, control::encode(&verdict.groups), verdict.groups.len())?;
     let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, audit_log)?;
     log.groups = std::mem::take(&mut verdict.groups).into_iter().collect();
-    log.segments.catalog().begin(std::mem::take(&mut verdict.index), spares, floor);
+    log.segments.catalog().begin(std::mem::take(&mut verdict.index), spares, min_segment_len);
     log.segments.catalog().lengths.ask_for(old.known_header().map_or(0, |old| old.size).max(size + 1));
     log.active.largest_state = weight + STATE_OVERHEAD;
     let pins = pins(vfs, options.unarchived_segments, &header);
@@ -230,7 +234,7 @@ fn replace<V: Vfs>(
     verdict: &mut Verdict,
     reused: Option<usize>,
 ) -> Result<()> {
-    let Verdict { newest, mark, unsealed, unfinished, report, .. } = verdict;
+    let Verdict { newest, watermark, unsealed, unfinished, report, .. } = verdict;
     let (facts, vfs, id) = (&look.facts, &log.segments.vfs, log.active.header.segment);
     assert!(!unfinished.contains(newest), "what the log ends in is no spare");
     let reseal_all = || -> Result<Resealed> {
@@ -238,19 +242,19 @@ fn replace<V: Vfs>(
         unsealed.iter().map(reseal).collect()
     };
     failpoint!(ResealedBeforeCarry, reseal_all()?);
-    failpoint!(RecycledBeforeCarry, adopt(log, look, &Resealed::new(), 0..=*newest, *mark));
+    failpoint!(RecycledBeforeCarry, adopt(log, look, &Resealed::new(), 0..=*newest, *watermark));
     failpoint!(RecycledBeforeCarry, log.segments.recycle(log.position)?);
     failpoint!(CutNotSynced skips log.active.sync()?);
     log.raise_high_water()?;
     // The new segment now holds the state durably, so the old ones may change.
-    let floor = log.segments.catalog().lengths.floor;
-    remove_sparse(vfs, facts, floor)?;
-    log.segments.catalog().note_emptied(*mark);
+    let min_segment_len = log.segments.catalog().lengths.min_segment_len;
+    remove_sparse(vfs, facts, min_segment_len)?;
+    log.segments.catalog().note_emptied(*watermark);
     let resealed = reseal_all()?;
     for (at, _) in resealed.iter().filter(|(_, footer)| matches!(footer, NewFooter::Postponed(_))) {
         postpone(&file_name(facts.segments[*at].id), report);
     }
-    adopt(log, look, &resealed, (0..facts.segments.len()).filter(|at| !unfinished.contains(at)), *mark);
+    adopt(log, look, &resealed, (0..facts.segments.len()).filter(|at| !unfinished.contains(at)), *watermark);
     failpoint!(MergedNameBelieved skips finish_merges(log, facts)?);
     log.segments.recycle(log.position)?;
     clear_unfinished(log, look, unfinished, reused)?;
@@ -296,11 +300,11 @@ fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
 
 fn open_audit_log<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -> Result<AuditLog<V>> {
     let store = &shape.identity.store;
-    let audit_log = AuditLog::open(vfs, store, epoch, &facts.evidence, facts.evidence_reached());
-    let audit_log = audit_log.map_err(Error::space("opening", evidence::NAME))?;
-    assert!(facts.evidence_reached() <= audit_log.newest(), "no event gets a number that was given");
+    let audit_log = AuditLog::open(vfs, store, epoch, &facts.evidence, facts.audit_log_reached());
+    let audit_log = audit_log.map_err(Error::space("opening", audit_log::NAME))?;
+    assert!(facts.audit_log_reached() <= audit_log.newest(), "no event gets a number that was given");
     // Repeat unresolved scrub findings before the ring overwrites them.
-    let fades = |noted: &&Noted| noted.sequence + evidence::SLOTS / 2 <= facts.evidence.newest();
+    let fades = |noted: &&Noted| noted.sequence + audit_log::SLOTS / 2 <= facts.evidence.newest();
     let is_there = |noted: &&Noted| facts.segments.iter().any(|s| file_name(s.id) == noted.event.text);
     for noted in facts.evidence.unanswered().filter(fades).filter(is_there) {
         audit_log.note(noted.event.clone())?;
@@ -311,7 +315,7 @@ fn open_audit_log<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -
 const IDENTITY: Range<u64> = 0..identity::FILE_LEN as u64;
 
 /// The files that an open recreates if they are corrupt.
-const SMALL: [&str; 2] = [highwater::NAME, evidence::NAME];
+const SMALL: [&str; 2] = [highwater::NAME, audit_log::NAME];
 
 /// Quarantines the [`SMALL`] files that this open will recreate.
 fn keep_small_files<V: Vfs>(vfs: &V, report: &mut RecoveryReport) -> Result<()> {
@@ -347,7 +351,7 @@ fn set_aside<V: Vfs>(
     for repair in report.repaired.clone() {
         let segment = unsealed.iter().find(|old| file_name(segments[old.at].id) == repair.file);
         let bytes = match segment {
-            Some(old) => damaged_part(&segments[old.at], old, repair.what == FOOTER_MENDED),
+            Some(old) => damaged_part(&segments[old.at], old, repair.what == FOOTER_REPAIRED),
             None if SMALL.contains(&repair.file.as_str()) => 0..u64::MAX,
             None => 0..0,
         };
@@ -425,7 +429,7 @@ fn place_fresh<V: Vfs>(
 
 /// Rewrites the frames above the durable watermark into the new segment. Records keep their positions.
 fn rewrite<V: Vfs>(log: &mut Log<V>, look: &StoreScan<V>, verdict: &mut Verdict) -> Result<()> {
-    let Verdict { newest, above, mark, report, .. } = verdict;
+    let Verdict { newest, above, watermark, report, .. } = verdict;
     let fact = &look.facts.segments[*newest];
     let (path, read) = (file_name(fact.id), look.file(*newest)?);
     let salt = fact.known_header().expect("frames stand behind a header").place().salt();
@@ -434,7 +438,7 @@ fn rewrite<V: Vfs>(log: &mut Log<V>, look: &StoreScan<V>, verdict: &mut Verdict)
     for frame in &*above {
         let records = whole_records(&mut window, frame, salt).map_err(Error::io("read", &path))?;
         report.rewritten += records.len() as u64;
-        let encoded = log.encode(&records, FrameKind::Rewritten, *mark);
+        let encoded = log.encode(&records, FrameKind::Rewritten, *watermark);
         if !log.fits_active(&encoded, &records) {
             return Err(Error::NoSpace { doing: "rewriting the records above the durable watermark" });
         }
@@ -442,7 +446,7 @@ fn rewrite<V: Vfs>(log: &mut Log<V>, look: &StoreScan<V>, verdict: &mut Verdict)
         assert_eq!(log.position, frame.header.last(), "a record keeps its position");
     }
     report.misread.extend(Misread::all(&path, &window.misread));
-    assert_eq!(log.position, log.active.header.recovered_to, "all that was above the mark is written again");
+    assert_eq!(log.position, log.active.header.recovered_to, "all records above the watermark are copied");
     Ok(())
 }
 
@@ -520,13 +524,13 @@ fn adopt<V: Vfs>(
     look: &StoreScan<V>,
     resealed: &Resealed,
     segments: impl IntoIterator<Item = usize>,
-    mark: Position,
+    watermark: Position,
 ) {
     for at in segments {
         let fact = &look.facts.segments[at];
         let Some(header) = fact.known_header() else { continue };
         let sealed = fact.footer.as_ref().map(|footer| footer.trailer);
-        let mut readable = Readable::new(look.files[at].clone(), header.place().salt(), sealed);
+        let mut readable = SegmentReader::new(look.files[at].clone(), header.place().salt(), sealed);
         match resealed.get(&at) {
             // Use the trailer that was just written: a misread of it would leave the entries without a table.
             Some(NewFooter::Written(trailer)) => readable.trailer = Some(*trailer),
@@ -536,16 +540,17 @@ fn adopt<V: Vfs>(
         let mut catalog = log.segments.catalog();
         assert!(fact.id < catalog.active, "what is taken over is no longer written");
         if !catalog.index.is_live(fact.id) {
-            catalog.dead.entry(fact.id).or_insert(mark);
+            catalog.dead.entry(fact.id).or_insert(watermark);
         }
         catalog.sealed.insert(fact.id, Arc::new(readable));
     }
 }
 
-/// Removes spares that are sparse or shorter than `floor`. This runs late, so that sparse spares are reported
+/// Removes spares that are sparse or shorter than `min_segment_len`. This runs late, so that sparse spares are reported
 /// again if the open fails.
-fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts, floor: u64) -> Result<()> {
-    for (name, _) in facts.sparse.iter().chain(facts.spares.iter().filter(|(_, len)| *len < floor)) {
+fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts, min_segment_len: u64) -> Result<()> {
+    for (name, _) in facts.sparse.iter().chain(facts.spares.iter().filter(|(_, len)| *len < min_segment_len))
+    {
         match vfs.remove(name) {
             // Its holes were filled, and it is now the new segment.
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
@@ -571,7 +576,7 @@ fn clear_unfinished<V: Vfs>(
         if keep && is_whole(look, *at, &log.shape)? {
             let spare = log.segments.catalog().reserve_name();
             vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;
-            renamed.push(Spare::found(spare, len));
+            renamed.push(Preallocated::found(spare, len));
         } else {
             vfs.remove(&path).map_err(Error::io("remove", &path))?;
         }

@@ -4,16 +4,17 @@
 
 use std::collections::BTreeMap;
 
-use super::lost::{self, CorruptPayload};
+use super::lost;
 use super::repairs;
+use super::verdict::{Unsealed, Verdict, entries_above};
+use crate::audit_log;
 use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
-use crate::evidence;
 use crate::facts::{Facts, SegmentFact};
+use crate::failpoints::{Bug, failpoint};
 use crate::frame::Frame;
 use crate::highwater;
 use crate::index::Index;
-use crate::planted::{Bug, failpoint};
 use crate::record::{Item, Kind};
 use crate::report::{Lost, MaybeAcked, RecoveryReport, Repair, Tail};
 use crate::scan::{Scan, items, replay};
@@ -70,54 +71,6 @@ fn classify_with_bugs<V: Vfs>(candidate: Candidate) -> SegmentClass {
     }
 }
 
-/// A segment without a valid footer, read up to its cut (the last position that is kept in it).
-pub(super) struct Unsealed {
-    /// Its index in `Facts::segments`.
-    pub(super) at: usize,
-    /// Its live entries at the cut, for the new footer.
-    pub(super) entries: Vec<EntryRef>,
-    pub(super) runs: Vec<Run>,
-    pub(super) ending: Ending,
-}
-
-/// The recovered state and the losses. Nothing is written until the next stage, `accept`, has approved them.
-pub(crate) struct Verdict {
-    /// The state at the durable watermark.
-    pub(super) groups: Groups,
-    /// The state after the last complete frame, which the open returns.
-    pub after: Groups,
-    /// The locations of the entries up to the watermark.
-    pub(super) index: Index,
-    /// The newest segment, as an index into `Facts::segments`. Any later segments are unfinished.
-    pub newest: usize,
-    /// The durable watermark. Records above it may be only in the page cache, so recovery copies them to a new segment.
-    pub(super) mark: Position,
-    /// The running hash that links each frame to the one before it, as of the watermark.
-    pub(super) chain: u64,
-    /// The newest segment's frames above the watermark.
-    pub(super) above: Vec<Frame>,
-    pub(super) unsealed: Vec<Unsealed>,
-    /// Acknowledged entries with corrupt payloads.
-    pub(super) corrupt_payloads: Vec<CorruptPayload>,
-    /// Segments that a crash left unfinished, as indexes into `Facts::segments`.
-    pub(super) unfinished: Vec<usize>,
-    pub report: RecoveryReport,
-}
-
-impl Verdict {
-    /// Whether any acknowledged entry has a corrupt payload.
-    pub(crate) fn has_corrupt_entries(&self) -> bool {
-        !self.corrupt_payloads.is_empty()
-    }
-
-    /// An upper bound on the encoded size of all groups' state, both at the watermark and after the last frame.
-    #[must_use]
-    pub(crate) fn state_size_bound(&self) -> u64 {
-        let weight = |groups: &Groups| groups.values().map(Group::weight).sum::<u64>();
-        weight(&self.groups).max(weight(&self.after))
-    }
-}
-
 /// Derives the verdict from the facts.
 ///
 /// # Errors
@@ -165,7 +118,7 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
         after: Groups::new(),
         index: Index::default(),
         newest,
-        mark: Position(0),
+        watermark: Position(0),
         chain: 0,
         above: Vec::new(),
         unsealed: Vec::new(),
@@ -177,8 +130,8 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     newest_segment::<V>(facts, &mut verdict);
     check_successor::<V>(facts, &mut verdict);
     check_high_water::<V>(facts, &mut verdict);
-    if let Some(what) = facts.evidence.fault(facts.evidence_reached()) {
-        verdict.report.repaired.push(Repair { file: evidence::NAME.into(), what });
+    if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
+        verdict.report.repaired.push(Repair { file: audit_log::NAME.into(), what });
     }
     // Look for gaps in the final state: segments that its last records freed may already be recycled.
     let holes = verdict.index.holes(&verdict.after, &entries_above(&verdict.above));
@@ -187,19 +140,8 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     failpoint!(BackupResurrects skips verdict.report.lost.extend(stale));
     verdict.report.repaired.extend(repairs::repairs(facts, verdict.newest));
     lost::keep_live(&mut verdict);
-    assert!(verdict.mark <= verdict.report.position, "a log ends at its mark or above");
+    assert!(verdict.watermark <= verdict.report.position, "a log ends at its watermark or above");
     Ok(verdict)
-}
-
-/// The lowest entry index above the watermark, for each group and incarnation.
-pub(super) fn entries_above(above: &[Frame]) -> BTreeMap<(GroupId, u64), EntryNumber> {
-    let mut lowest = BTreeMap::new();
-    let items = above.iter().flat_map(|f| &f.items).filter(|i| i.name.kind.is_entry());
-    for name in items.map(|i| i.name) {
-        let low = lowest.entry((name.group, name.incarnation.0)).or_insert(name.id.index);
-        *low = name.id.index.min(*low);
-    }
-    lowest
 }
 
 fn refuse(report: RecoveryReport) -> Result<Verdict> {
@@ -294,31 +236,31 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     if let Some(footer) = &fact.footer {
         verdict.index.add_sealed(fact.id, &footer.runs);
         verdict.corrupt_payloads.extend(lost::of_table(fact));
-        verdict.mark = footer.trailer.position;
+        verdict.watermark = footer.trailer.position;
         verdict.chain = footer.trailer.chain;
         verdict.report.clean = footer.trailer.seal == Seal::Closed;
         verdict.report.tail = if verdict.report.clean { Tail::Sealed } else { Tail::Ended };
-        verdict.report.position = verdict.mark;
+        verdict.report.position = verdict.watermark;
         verdict.after = verdict.groups.clone();
         verdict.index.settle(&verdict.groups);
         return;
     }
     let scan = fact.scan.as_ref().expect("a candidate that is not sealed was walked");
     let checkpoint = scan.checkpoint.as_ref().expect("a complete candidate has a checkpoint");
-    verdict.mark = scan.mark();
-    if verdict.mark > scan.position && !V::planted(Bug::RotTakenForTorn) {
-        verdict.report.lost.extend(lost::between(scan, verdict.mark));
+    verdict.watermark = scan.mark();
+    if verdict.watermark > scan.position && !V::planted(Bug::RotTakenForTorn) {
+        verdict.report.lost.extend(lost::between(scan, verdict.watermark));
     }
-    verdict.mark = verdict.mark.min(scan.position);
-    failpoint!(CacheExposed, verdict.mark = scan.position);
-    failpoint!(SyncedNotRewritten, verdict.mark = scan.position);
-    let (offset, chain, taken) = take_frames(scan, verdict.mark, &mut verdict.index);
+    verdict.watermark = verdict.watermark.min(scan.position);
+    failpoint!(CacheExposed, verdict.watermark = scan.position);
+    failpoint!(SyncedNotRewritten, verdict.watermark = scan.position);
+    let (offset, chain, taken) = take_frames(scan, verdict.watermark, &mut verdict.index);
     verdict.chain = chain;
     let (below, above) = scan.frames.split_at(taken);
     // Frames become durable as a whole, so round a watermark inside a frame up to the frame's end.
-    verdict.mark = below.last().map_or(verdict.mark, |frame| frame.header.last());
-    assert!(scan.header.cut <= verdict.mark, "a segment's mark is not below its cut");
-    assert!(verdict.mark <= scan.position, "no more is taken than was found");
+    verdict.watermark = below.last().map_or(verdict.watermark, |frame| frame.header.last());
+    assert!(scan.header.cut <= verdict.watermark, "a segment's watermark is not below its cut");
+    assert!(verdict.watermark <= scan.position, "no more is taken than was found");
     verdict.groups = checkpoint.groups.clone();
     let mut controls = &scan.controls[..];
     let unsound = replay(below, &mut controls, &mut verdict.groups);
@@ -332,7 +274,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let (entries, runs) = verdict.index.tables();
     verdict.index.seal(fact.id, &runs);
     let lost = lost::of_frames::<V>(fact.id, scan, taken, verdict);
-    let (next, position) = (SegmentId(0), verdict.mark);
+    let (next, position) = (SegmentId(0), verdict.watermark);
     let ending = Ending { seal: Seal::Recovered, next, position, chain, cut: offset, lost };
     assert!(verdict.unsealed.last().is_none_or(|old| old.at < verdict.newest), "the newest comes last");
     verdict.unsealed.push(Unsealed { at: verdict.newest, entries, runs, ending });
@@ -375,7 +317,7 @@ fn check_high_water<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     if facts.segments[verdict.newest].id < facts.stray && !report.lost.contains(&stray) {
         report.lost.push(stray);
     }
-    let reached = report.position.max(verdict.mark);
+    let reached = report.position.max(verdict.watermark);
     if reached < high.position && report.lost.is_empty() {
         report.lost.push(Lost::Unnamed { from: reached.next(), to: high.position });
     }

@@ -6,22 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use super::decide::{Verdict, entries_above};
+use super::verdict::{CorruptPayload, Verdict, entries_above};
 use crate::facts::SegmentFact;
+use crate::failpoints::failpoint;
 use crate::index::Location;
-use crate::planted::failpoint;
 use crate::record::{Item, Kind, Name};
 use crate::report::{Lost, Repair};
-use crate::scan::{Later, Scan};
+use crate::scan::{Scan, TrailingFrame};
 use crate::segment::file_name;
 use crate::types::{Position, SegmentId};
 use crate::vfs::Vfs;
-
-/// An entry with a known name and a corrupt payload.
-pub(super) struct CorruptPayload {
-    segment: SegmentId,
-    name: Name,
-}
 
 /// The corrupt entries of a sealed segment.
 pub(super) fn of_table(fact: &SegmentFact) -> impl Iterator<Item = CorruptPayload> {
@@ -87,13 +81,13 @@ pub(super) fn repairable(corrupt_payloads: &[CorruptPayload]) -> Vec<Lost> {
 
 /// Lists the acknowledged records between the end of the scan and the watermark. Their names come from any
 /// record index that survives, including the copy that the following frame repeats.
-pub(super) fn between(scan: &Scan, mark: Position) -> Vec<Lost> {
-    assert!(scan.position < mark, "the walk ended below the mark");
+pub(super) fn between(scan: &Scan, watermark: Position) -> Vec<Lost> {
+    assert!(scan.position < watermark, "the scan ended below the watermark");
     let mut named: BTreeMap<Position, Vec<Item>> = BTreeMap::new();
     if let Some(broken) = &scan.broken {
         named.insert(scan.position.next(), broken.items.clone());
     }
-    for Later { header, items, echo, .. } in &scan.later {
+    for TrailingFrame { header, items, echo, .. } in &scan.later {
         named.entry(header.first).or_insert_with(|| items.clone());
         let before: u64 = echo.iter().map(|i| u64::from(i.count)).sum();
         if let Some(first) = header.first.0.checked_sub(before) {
@@ -106,7 +100,7 @@ pub(super) fn between(scan: &Scan, mark: Position) -> Vec<Lost> {
     let mut lost = Vec::new();
     let mut next = scan.position.next();
     for (first, items) in named.into_iter().filter(|(_, items)| !items.is_empty()) {
-        if first < next || first > mark {
+        if first < next || first > watermark {
             continue;
         }
         if first > next {
@@ -115,8 +109,8 @@ pub(super) fn between(scan: &Scan, mark: Position) -> Vec<Lost> {
         next = Position(first.0 + items.iter().map(|i| u64::from(i.count)).sum::<u64>());
         lost.extend(items.iter().map(lost_item));
     }
-    if next <= mark {
-        lost.push(Lost::Unnamed { from: next, to: mark });
+    if next <= watermark {
+        lost.push(Lost::Unnamed { from: next, to: watermark });
     }
     lost
 }

@@ -25,7 +25,7 @@ pub(super) fn repairs(facts: &Facts, newest: usize) -> Vec<Repair> {
 }
 
 /// The report's text for a rebuilt footer or trailer.
-pub(super) const FOOTER_MENDED: &str = "the footer, from the segment's frames";
+pub(super) const FOOTER_REPAIRED: &str = "the footer, from the segment's frames";
 
 /// The repairable byte ranges of segment `at`, each with the report's text. `scan` is that segment's scan.
 pub(crate) fn repairable_ranges(
@@ -44,7 +44,7 @@ pub(crate) fn repairable_ranges(
     let looked =
         matches!(&fact.header, HeaderFact::Ours(header) if header.size == fact.len || header.is_merged());
     if looked && fact.footer.is_none() && was_rotated(fact, next) {
-        ranges.push((u64::from(scan.offset)..fact.len, FOOTER_MENDED));
+        ranges.push((u64::from(scan.offset)..fact.len, FOOTER_REPAIRED));
     }
     let exposed = fact.footer.is_some() || scan.was_live();
     if exposed && !scan.header_good && !matches!(fact.header, HeaderFact::Recycled(_)) {
@@ -74,6 +74,6 @@ pub(crate) fn was_rotated(fact: &SegmentFact, next: Option<&Header>) -> bool {
 /// The last position of a segment that a crash cannot have torn. Above the successor's cut, recovery may have
 /// overwritten frames with a footer.
 pub(crate) fn proven(fact: &SegmentFact, scan: &Scan, next: Option<&Header>) -> Position {
-    let mark = fact.footer.as_ref().map_or(scan.mark(), |footer| footer.trailer.position);
-    next.map_or(mark, |next| next.cut.min(mark))
+    let watermark = fact.footer.as_ref().map_or(scan.mark(), |footer| footer.trailer.position);
+    next.map_or(watermark, |next| next.cut.min(watermark))
 }

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_format::snapshot::FileName;
 
+use crate::audit_log::Act;
 use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
-use crate::evidence::Act;
 use crate::facts::Facts;
 use crate::report::{Lost, Misread};
 use crate::snapshot::reader::SnapshotReader;

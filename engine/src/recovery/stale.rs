@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::decide::{Verdict, entries_above};
+use super::verdict::{Verdict, entries_above};
 use crate::facts::{Facts, SegmentFact};
 use crate::index::Location;
 use crate::record::{Kind, Name};

@@ -9,7 +9,7 @@ use std::io;
 
 use seawall_format::snapshot::{FileName, PART};
 
-use crate::planted::Bug;
+use crate::failpoints::Bug;
 use crate::snapshot::reader::read_manifest;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR, SnapshotFault, SnapshotIo};
@@ -19,7 +19,7 @@ use crate::vfs::{OutOfDescriptors, Vfs, tell_misread};
 
 /// The result of [`sweep`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Swept {
+pub(crate) struct SweepResult {
     /// The number of files removed.
     pub removed: u64,
     /// Unrecognised names, which were left alone.
@@ -57,10 +57,10 @@ pub(crate) fn sweep<V: Vfs>(
     vfs: &V,
     table: &mut ChunkUse,
     hold: impl FnOnce(&[String], &mut ChunkUse) -> io::Result<()>,
-) -> io::Result<Swept> {
+) -> io::Result<SweepResult> {
     let listed = vfs.list(DIR).map_err(|error| SnapshotIo::named(DIR, error))?;
     hold(&listed, table)?;
-    let mut swept = Swept::default();
+    let mut swept = SweepResult::default();
     let mut present = BTreeSet::new();
     for entry in listed {
         let whole = entry.strip_suffix(PART);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use seawall_format::snapshot::{ChunkRef, FileName, Manifest, SnapshotSpec};
 
-use crate::planted::{Bug, failpoint};
+use crate::failpoints::{Bug, failpoint};
 use crate::snapshot::collect::release_all;
 use crate::snapshot::reader::{Scratch, load_chunk, load_unchecked_on_error, read_manifest_as};
 use crate::snapshot::usage::ChunkUse;
@@ -23,7 +23,7 @@ use crate::vfs::Vfs;
 
 /// What is known of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Arrival {
+enum ChunkState {
     /// Not checked yet.
     Unknown,
     Missing,
@@ -41,7 +41,7 @@ pub(crate) struct Incoming<V: Vfs> {
     pub(crate) digest: Digest,
     /// The distinct chunks, sorted by hash. `arrivals` has the same order.
     parts: Vec<ChunkRef>,
-    arrivals: Mutex<Vec<Arrival>>,
+    arrivals: Mutex<Vec<ChunkState>>,
 }
 
 /// Holds the files of each group's newest wanted offer, so that the open's sweep keeps them. An unreadable
@@ -91,7 +91,7 @@ impl<V: Vfs> Incoming<V> {
 
     fn held(vfs: &V, known: &Arc<Mutex<ChunkUse>>, digest: Digest, manifest: Manifest) -> Self {
         let parts = manifest.distinct();
-        let arrivals = Mutex::new(vec![Arrival::Unknown; parts.len()]);
+        let arrivals = Mutex::new(vec![ChunkState::Unknown; parts.len()]);
         Self { vfs: vfs.clone(), known: known.clone(), manifest, digest, parts, arrivals }
     }
 
@@ -107,35 +107,35 @@ impl<V: Vfs> Incoming<V> {
         let mut scratch = Scratch::default();
         let is_synced = |part: &ChunkRef| lock(&self.known).is_synced(FileName::Chunk(part.hash));
         // Another snapshot may have supplied some since the last call.
-        let brought = self.that_are(Arrival::Missing).into_iter().filter(is_synced);
-        for part in brought.chain(self.that_are(Arrival::Unknown)) {
+        let brought = self.that_are(ChunkState::Missing).into_iter().filter(is_synced);
+        for part in brought.chain(self.that_are(ChunkState::Unknown)) {
             let is_synced = is_synced(&part);
             // A mirror member that is behind may still have a chunk that nothing needed, and is about to remove it.
             let load = if is_synced { load_chunk } else { load_unchecked_on_error };
             let arrival = match judged(load(&self.vfs, self.store(), &part, &mut scratch))? {
-                Ok(()) if is_synced || V::planted(Bug::TransferTrustsCache) => Arrival::Synced,
-                Ok(()) => Arrival::Left,
-                Err(_) if is_synced && V::planted(Bug::TransferSharesRot) => Arrival::Synced,
-                Err(_) => Arrival::Missing,
+                Ok(()) if is_synced || V::planted(Bug::TransferTrustsCache) => ChunkState::Synced,
+                Ok(()) => ChunkState::Left,
+                Err(_) if is_synced && V::planted(Bug::TransferSharesRot) => ChunkState::Synced,
+                Err(_) => ChunkState::Missing,
             };
             self.set(&part, arrival);
         }
         // Rewrite these only at the end, so that it happens once however often the node restarts.
-        if self.that_are(Arrival::Missing).is_empty() {
-            for part in self.that_are(Arrival::Left) {
+        if self.that_are(ChunkState::Missing).is_empty() {
+            for part in self.that_are(ChunkState::Left) {
                 let is_sound = judged(load_chunk(&self.vfs, self.store(), &part, &mut scratch))?.is_ok();
                 if is_sound {
                     self.place_chunk(&part, &scratch.stored)?;
                 }
-                self.set(&part, if is_sound { Arrival::Synced } else { Arrival::Missing });
+                self.set(&part, if is_sound { ChunkState::Synced } else { ChunkState::Missing });
             }
         }
-        Ok(self.that_are(Arrival::Missing))
+        Ok(self.that_are(ChunkState::Missing))
     }
 
     /// How many chunks are not known to be synced.
     pub(crate) fn unsettled(&self) -> usize {
-        lock(&self.arrivals).iter().filter(|arrival| **arrival != Arrival::Synced).count()
+        lock(&self.arrivals).iter().filter(|arrival| **arrival != ChunkState::Synced).count()
     }
 
     pub(crate) fn part(&self, hash: Digest) -> Option<ChunkRef> {
@@ -144,12 +144,12 @@ impl<V: Vfs> Incoming<V> {
 
     /// Durably stores a verified chunk. Returns `false` if it was already present.
     pub(crate) fn put(&self, part: &ChunkRef, stored: &[u8]) -> io::Result<bool> {
-        if lock(&self.arrivals)[self.at(part.hash).expect("one of the offer")] >= Arrival::Left {
+        if lock(&self.arrivals)[self.at(part.hash).expect("one of the offer")] >= ChunkState::Left {
             return Ok(false);
         }
         self.place_chunk(part, stored)?;
         failpoint!(TransferNameNotSynced skips self.sync_names()?);
-        Ok(self.set(part, Arrival::Synced))
+        Ok(self.set(part, ChunkState::Synced))
     }
 
     /// Releases the holds and removes the unused files. Call it once.
@@ -194,7 +194,7 @@ impl<V: Vfs> Incoming<V> {
         self.parts.binary_search_by_key(&hash, |part| part.hash).ok()
     }
 
-    fn that_are(&self, wanted: Arrival) -> Vec<ChunkRef> {
+    fn that_are(&self, wanted: ChunkState) -> Vec<ChunkRef> {
         let arrivals = lock(&self.arrivals);
         self.parts
             .iter()
@@ -205,9 +205,9 @@ impl<V: Vfs> Incoming<V> {
     }
 
     /// `false` if another thread has synced the chunk meanwhile.
-    fn set(&self, part: &ChunkRef, to: Arrival) -> bool {
+    fn set(&self, part: &ChunkRef, to: ChunkState) -> bool {
         let arrival = &mut lock(&self.arrivals)[self.at(part.hash).expect("one of the offer")];
-        let is_news = *arrival != Arrival::Synced;
+        let is_news = *arrival != ChunkState::Synced;
         if is_news {
             *arrival = to;
         }

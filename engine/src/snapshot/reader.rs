@@ -14,9 +14,9 @@ use seawall_format::snapshot::{
     ChunkBytes, ChunkHeader, ChunkRef, Codec, FileName, Flaw, MAX_MANIFEST_BYTES, Manifest,
 };
 
-use crate::planted::{Bug, failpoint};
-use crate::snapshot::ahead::Prefetcher;
+use crate::failpoints::{Bug, failpoint};
 use crate::snapshot::collect::release_all;
+use crate::snapshot::read_ahead::Prefetcher;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{SnapshotFault, SnapshotSpec};
 use crate::sync::{Mutex, lock};
@@ -271,9 +271,9 @@ type Known = BTreeMap<(Digest, u32), Option<SnapshotFault>>;
 
 /// Verifies several snapshots, reading a shared chunk only once.
 #[derive(Default)]
-pub(crate) struct Seen(Known);
+pub(crate) struct SnapshotVerifier(Known);
 
-impl Seen {
+impl SnapshotVerifier {
     /// Lists a snapshot's damaged files. If the manifest is damaged, the chunks cannot be checked.
     pub(crate) fn verify<V: Vfs>(
         &mut self,
@@ -298,7 +298,7 @@ pub(crate) fn verify_chunk<V: Vfs>(
 
 /// Lists the damaged files of one snapshot.
 pub fn verify<V: Vfs>(vfs: &V, identity: &Identity, digest: Digest) -> Vec<SnapshotFault> {
-    Seen::default().verify(vfs, identity, digest)
+    SnapshotVerifier::default().verify(vfs, identity, digest)
 }
 
 /// Reads and verifies a manifest. Also returns the offsets of transient misreads.

@@ -71,7 +71,7 @@ pub struct ChunkUse {
 
 /// What a builder must do after it claims a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Claim {
+pub(super) enum NameClaim {
     /// The file is durable. Verify it and reuse it.
     Trust,
     /// Write the file, through a rename if `replace`. `repair` means that it is already referenced.
@@ -235,18 +235,18 @@ impl ChunkUse {
     }
 
     /// Claims a name for a builder, which then holds it; `None` while another one writes the file.
-    pub(super) fn claim(&mut self, name: FileName) -> Option<Claim> {
+    pub(super) fn claim(&mut self, name: FileName) -> Option<NameClaim> {
         let replace = self.is_incomplete();
         let fresh = Usage { live: 0, held: 0, content: Content::Damaged };
         let known = self.files.contains_key(&name);
         let usage = self.files.entry(name).or_insert(fresh);
         let claim = match usage.content {
             Content::Writing => return None,
-            Content::Synced => Claim::Trust,
-            Content::Damaged => Claim::Write { replace: known || replace, repair: known },
+            Content::Synced => NameClaim::Trust,
+            Content::Damaged => NameClaim::Write { replace: known || replace, repair: known },
         };
         usage.held += 1;
-        if claim != Claim::Trust {
+        if claim != NameClaim::Trust {
             usage.content = Content::Writing;
         }
         Some(claim)
@@ -385,7 +385,7 @@ fn distinct(manifest: &Manifest) -> Vec<Digest> {
 }
 
 /// Claims a name; waits while another builder writes the file.
-pub(super) fn claim(known: &Mutex<ChunkUse>, name: FileName) -> Claim {
+pub(super) fn claim(known: &Mutex<ChunkUse>, name: FileName) -> NameClaim {
     let mut table = lock(known);
     let changed = Arc::clone(&table.changed);
     loop {

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName};
 
-use crate::planted::failpoint;
+use crate::failpoints::failpoint;
 use crate::snapshot::reader::{Scratch, load_chunk};
-use crate::snapshot::usage::{self, ChunkUse, Claim};
+use crate::snapshot::usage::{self, ChunkUse, NameClaim};
 use crate::snapshot::{DIR, SnapshotFault, SnapshotIo, graver, judged};
 use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use crate::sync::{Mutex, Worker, lock};
@@ -31,12 +31,12 @@ pub(super) struct Writer<V: Vfs> {
     vfs: V,
     store: [u8; 16],
     known: Arc<Mutex<ChunkUse>>,
-    placed: Mutex<Placed>,
+    placed: Mutex<HeldNames>,
 }
 
 /// The names that a writer holds.
 #[derive(Default)]
-struct Placed {
+struct HeldNames {
     held: BTreeSet<FileName>,
     /// The subset that is claimed and not yet synced.
     writing: BTreeSet<FileName>,
@@ -125,7 +125,7 @@ impl<V: Vfs> Writer<V> {
 
     /// Releases all holds, and removes the unused files.
     pub(super) fn abandon(&self) {
-        let Placed { held, writing, .. } = std::mem::take(&mut *lock(&self.placed));
+        let HeldNames { held, writing, .. } = std::mem::take(&mut *lock(&self.placed));
         held.into_iter().for_each(|name| self.release(name, writing.contains(&name)));
     }
 
@@ -194,14 +194,14 @@ impl<V: Vfs> SyncBatch<'_, V> {
         let writer = self.writer;
         let (replace, repair) = loop {
             match self.claim(name)? {
-                Claim::Trust => match judged(read(&writer.vfs)) {
+                NameClaim::Trust => match judged(read(&writer.vfs)) {
                     Ok(Err(_)) => lock(&writer.known).distrust(name),
                     sound_or_unread => {
                         lock(&writer.placed).held.insert(name);
                         return sound_or_unread.map(drop);
                     }
                 },
-                Claim::Write { replace, repair } => break (replace, repair),
+                NameClaim::Write { replace, repair } => break (replace, repair),
             }
         };
         let mut placed = lock(&writer.placed);
@@ -217,7 +217,7 @@ impl<V: Vfs> SyncBatch<'_, V> {
     }
 
     /// Claims a name. Syncs this thread's files before it waits for another builder.
-    fn claim(&mut self, name: FileName) -> io::Result<Claim> {
+    fn claim(&mut self, name: FileName) -> io::Result<NameClaim> {
         let free = lock(&self.writer.known).claim(name);
         free.map_or_else(|| self.sync().map(|()| usage::claim(&self.writer.known, name)), Ok)
     }
@@ -275,20 +275,20 @@ impl Packer {
 
 /// Worker threads that write chunks until their queue closes.
 pub(super) struct Writers {
-    jobs: SyncSender<Job>,
-    common: Arc<Mutex<Common>>,
+    jobs: SyncSender<ChunkJob>,
+    common: Arc<Mutex<WorkerState>>,
     threads: Vec<Worker>,
 }
 
 /// A chunk to be placed; `buffer` as in [`SyncBatch::place_chunk`].
-struct Job {
+struct ChunkJob {
     part: ChunkRef,
     buffer: Vec<u8>,
 }
 
 /// The state that the workers share.
 #[derive(Default)]
-struct Common {
+struct WorkerState {
     free: Vec<Vec<u8>>,
     /// The most serious error that has not been reported yet.
     failed: Option<io::Error>,
@@ -299,7 +299,7 @@ impl Writers {
     /// Starts up to `most` threads. `None` if none could be started.
     pub(super) fn start<V: Vfs>(most: usize, writer: &Arc<Writer<V>>, level: Option<i32>) -> Option<Self> {
         let (jobs, receiver) = sync_channel(most);
-        let (common, receiver) = (Arc::<Mutex<Common>>::default(), Arc::new(Mutex::new(receiver)));
+        let (common, receiver) = (Arc::<Mutex<WorkerState>>::default(), Arc::new(Mutex::new(receiver)));
         let one = |_| {
             let (writer, receiver, common) = (writer.clone(), receiver.clone(), common.clone());
             let packer = Packer::new(level).ok()?;
@@ -327,7 +327,7 @@ impl Writers {
         empty.reserve_exact(buffer.len());
         empty.resize(ChunkBytes::LEN, 0);
         empty.extend_from_slice(&buffer[ChunkBytes::LEN + part.raw_len as usize..]);
-        let job = Job { part, buffer: std::mem::replace(buffer, empty) };
+        let job = ChunkJob { part, buffer: std::mem::replace(buffer, empty) };
         self.jobs.send(job).map_err(|_| panicked())
     }
 
@@ -348,13 +348,18 @@ fn panicked() -> io::Error {
     io::Error::other("a thread that wrote the snapshot panicked, or belongs to another process")
 }
 
-fn work<V: Vfs>(writer: &Writer<V>, jobs: &Mutex<Receiver<Job>>, common: &Mutex<Common>, mut packer: Packer) {
+fn work<V: Vfs>(
+    writer: &Writer<V>,
+    jobs: &Mutex<Receiver<ChunkJob>>,
+    common: &Mutex<WorkerState>,
+    mut packer: Packer,
+) {
     // Never block with unsynced files: the lock's holder may be waiting for a job.
     let ready = || jobs.try_lock().ok()?.try_recv().ok();
     loop {
         let Ok(first) = lock(jobs).recv() else { return };
         let placed = writer.in_batch(|batch| {
-            for Job { part, mut buffer } in std::iter::once(first).chain(std::iter::from_fn(ready)) {
+            for ChunkJob { part, mut buffer } in std::iter::once(first).chain(std::iter::from_fn(ready)) {
                 if !lock(common).stopped {
                     batch.place_chunk(&part, &mut buffer, &mut packer)?;
                 }

@@ -54,7 +54,7 @@ type Ops = [(GroupId, Op); 1];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     pub(super) ops: SmallVec<Ops>,
-    weight: Weight,
+    weight: BatchSize,
     /// Whether the entries are in their stored form. Only a batch that the engine owns can have this set.
     is_encoded: bool,
 }
@@ -195,7 +195,7 @@ impl WriteBatch {
     }
 
     fn of(ops: SmallVec<Ops>, is_urgent: bool) -> Self {
-        let mut weight = Weight { is_urgent, ..Weight::default() };
+        let mut weight = BatchSize { is_urgent, ..BatchSize::default() };
         ops.iter().for_each(|(_, op)| weight.add(op));
         Self { ops, weight, is_encoded: false }
     }
@@ -217,7 +217,7 @@ impl WriteBatch {
 
     /// The size of the batch, for admission.
     #[inline]
-    pub(crate) fn weight(&self) -> &Weight {
+    pub(crate) fn weight(&self) -> &BatchSize {
         &self.weight
     }
 
@@ -269,7 +269,7 @@ impl WriteBatch {
 
 /// What admission needs to know about a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Weight {
+pub(crate) struct BatchSize {
     pub(crate) content: Content,
     /// An upper bound on the bytes that the batch adds to the state header.
     pub(crate) growth: u64,
@@ -281,7 +281,7 @@ pub(crate) struct Weight {
     pub(crate) has_records: bool,
 }
 
-impl Weight {
+impl BatchSize {
     #[inline]
     fn add(&mut self, op: &Op) {
         if let Op::Expect(_) = op {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Before, Examined, Op, Present, WriteBatch};
+use super::{BatchValidation, Op, RecordLookup, UndoEntry, WriteBatch};
 use crate::application::Change;
 use crate::error::{Error, GROUP_RECORDS, RECORD_KEY, RECORD_VALUE, Result};
 use crate::record::{Kind, Name, Record};
@@ -51,7 +51,7 @@ impl WriteBatch {
     }
 }
 
-impl<P: Present> Examined<'_, P> {
+impl<P: RecordLookup> BatchValidation<'_, P> {
     /// Sets or deletes an application record. The undo log keeps only the previous value, not a copy of the map.
     pub(super) fn change_record(&mut self, group: GroupId, encoded: &EncodedChange) -> Result<()> {
         let state = &mut self.groups.get_mut(group).ok_or(Error::UnknownGroup { group })?.state;
@@ -75,7 +75,7 @@ impl<P: Present> Examined<'_, P> {
         self.draft.growth += growth;
         self.draft.push_control(
             Record { name, data: encoded.payload.clone() },
-            Before::Record(change.key.into(), old),
+            UndoEntry::Record(change.key.into(), old),
         );
         Ok(())
     }

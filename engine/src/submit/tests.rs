@@ -32,7 +32,7 @@ fn a_batch_is_weighed_divided_and_joined() {
     assert!(batch.is_empty());
     batch.append(group, Entry::command(1, 1, vec![7; 10])).vote(group, Vote::new(1, 0, [7; 30]));
     batch.commit(group, Index(1));
-    let Weight { content, largest, growth, .. } = *batch.weight();
+    let BatchSize { content, largest, growth, .. } = *batch.weight();
     assert_eq!(growth, 0, "each group has room for such a vote");
     assert_eq!(content, Content { records: 3, entries: 1, payload: 10 + 46 });
     assert_eq!((largest, batch.largest()), (46, (46, "vote")));
@@ -45,7 +45,7 @@ fn a_batch_is_weighed_divided_and_joined() {
 
 #[test]
 fn what_is_durable_takes_little_memory() {
-    for (runs, kept) in [(KEPT_ROOM, KEPT_ROOM), (KEPT_ROOM + 1, 1)] {
+    for (runs, kept) in [(KEPT_CAPACITY, KEPT_CAPACITY), (KEPT_CAPACITY + 1, 1)] {
         let mut line = SubmittedGroup::new(Group::new(Incarnation(1)));
         let runs = runs as u64;
         (1..=runs).for_each(|n| line.pending.push((Index(n), Position(2 * n))));

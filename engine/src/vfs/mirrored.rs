@@ -10,21 +10,22 @@ use std::sync::{Arc, Weak};
 use seawall_format::mirror::{NAME, Side};
 
 use super::{Access, File, Vfs, write_all_at};
-use crate::planted::Bug;
+use crate::failpoints::Bug;
 use crate::sync::{Mutex, lock};
 
-pub(crate) mod badge;
 pub(crate) mod dir;
 mod handle;
-pub(crate) mod lanes;
-pub(crate) mod previous;
+pub(crate) mod journal;
+mod pool;
+pub(crate) mod queues;
 mod reads;
+pub(crate) mod role_file;
 pub(crate) mod stream;
 
 use dir::Dir;
 use handle::{Handle, Names, detach};
-use lanes::Kind;
-use reads::Ask;
+use queues::Kind;
+use reads::ReadCall;
 use stream::Stream;
 
 /// The file system of a mirrored store, created by
@@ -60,7 +61,7 @@ impl<V: Vfs> Mirrored<V> {
             return ask(dir);
         }
         let (one, other) = self.stream.readable();
-        let (side, ask): (_, Ask<V, T>) = (one.side, Arc::new(ask));
+        let (side, ask): (_, ReadCall<V, T>) = (one.side, Arc::new(ask));
         self.stream.read_either(one, ask.clone()).or_else(|error| {
             // A missing file has usually been removed, so don't wait for the other member to catch up.
             let may_wait = error.kind() != ErrorKind::NotFound;
@@ -142,7 +143,7 @@ impl<V: Vfs> Vfs for Mirrored<V> {
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
         let listed = path.to_owned();
         let mut names = self.look(path, move |dir| dir.vfs.list(&listed))?;
-        names.retain(|name| name != NAME && !previous::is_kept(name));
+        names.retain(|name| name != NAME && !journal::is_kept(name));
         Ok(names)
     }
 
@@ -192,7 +193,7 @@ impl<V: Vfs> Vfs for Mirrored<V> {
     /// It changes no byte, so it bypasses the stream like a read, and does not wait for a member that hangs.
     fn unshare_blocks(&self, path: &str) -> io::Result<()> {
         let path = path.to_owned();
-        let ask: Ask<V, _> = Arc::new(move |dir: &Dir<V>| Ok(dir.vfs.unshare_blocks(&path)));
+        let ask: ReadCall<V, _> = Arc::new(move |dir: &Dir<V>| Ok(dir.vfs.unshare_blocks(&path)));
         let members = self.stream.answering().into_iter();
         let each = members.filter_map(|dir| self.stream.read_or_give_up(dir, ask.clone()));
         each.fold(Ok(()), Result::and)

@@ -100,7 +100,7 @@ fn neither_store_writes_through_a_link() {
 }
 
 #[test]
-fn a_linked_segment_is_not_mended_in_place() {
+fn a_linked_segment_is_not_repaired_in_place() {
     let home = tempfile::tempdir().unwrap();
     let (engine, dir, copy) = running(home.path());
     engine.checkpoint(&copy).unwrap();
@@ -127,7 +127,7 @@ fn a_mirror_is_copied() {
 }
 
 #[test]
-fn checkpoints_and_seals_beside_a_writer_hold_what_was_acknowledged() {
+fn checkpoints_and_seals_during_writes_hold_what_was_acknowledged() {
     let home = tempfile::tempdir().unwrap();
     let (engine, dir, copy) = running(home.path());
     std::thread::scope(|scope| {
@@ -285,7 +285,7 @@ fn newest_segment(image: &Image) -> (String, Vec<u8>) {
 }
 
 #[test]
-fn a_copy_is_refused_that_needs_a_twin_or_a_parity() {
+fn a_copy_is_refused_that_needs_a_duplicate_frame_or_a_parity() {
     let (vfs, engine) = with_a_large_state();
     let (backup, (name, bytes)) = (engine.backup().unwrap(), newest_segment(&vfs.image()));
     let check = |bytes: Vec<u8>| {

@@ -128,7 +128,7 @@ fn an_epoch_without_a_checksum_is_not_believed() {
 }
 
 #[test]
-fn rotten_entries_are_named_and_block_their_group_alone() {
+fn corrupt_entries_are_named_and_block_their_group_alone() {
     let (_, engine, named) = open(&rotten());
     assert_eq!(named, [lost(2, 3)]);
     assert_eq!(engine.group(G).unwrap().lost, named);
@@ -230,7 +230,7 @@ fn a_close_after_a_repair_that_failed_loses_nothing() {
 }
 
 #[test]
-fn rot_in_a_sealed_segment_is_found_by_reading_and_repaired() {
+fn corruption_in_a_sealed_segment_is_found_by_reading_and_repaired() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let mut image = vfs.image();
@@ -245,7 +245,7 @@ fn rot_in_a_sealed_segment_is_found_by_reading_and_repaired() {
 }
 
 #[test]
-fn a_scrub_finds_what_rotted_and_goes_on_where_it_ended() {
+fn a_scrub_finds_corruption_and_can_resume() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let mut image = vfs.image();
@@ -341,7 +341,7 @@ fn a_damaged_chunk_is_named_with_its_bytes() {
 }
 
 #[test]
-fn a_read_only_look_marks_what_is_damaged() {
+fn a_read_only_open_flags_corrupt_entries() {
     let (store, report) = Store::open_read_only_in(MemVfs::from_image(rotten())).unwrap();
     assert_eq!(report.lost, [lost(2, 3)]);
     let records: Vec<_> = store.records().unwrap().map(Result::unwrap).collect();
@@ -430,7 +430,7 @@ fn acts(vfs: &MemVfs) -> Vec<Act> {
 }
 
 #[test]
-fn what_is_done_to_stored_bytes_is_in_evidence() {
+fn changes_to_stored_bytes_are_in_the_audit_log() {
     let (vfs, engine, _) = open(&rotten());
     assert_eq!(acts(&vfs), [Act::Created]);
     engine.repair(G, &entry(2)).unwrap();
@@ -467,7 +467,7 @@ fn a_scrub_writes_down_what_it_finds() {
 }
 
 #[test]
-fn lost_evidence_is_said_once_and_the_chain_begins_anew() {
+fn lost_audit_log_is_reported_once_and_the_chain_begins_anew() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let mut image = vfs.image();
@@ -513,7 +513,7 @@ fn what_is_left_of_a_small_file_is_kept() {
 }
 
 #[test]
-fn memberships_are_told_by_a_store_that_refuses() {
+fn memberships_are_reported_by_a_store_that_refuses() {
     let (vfs, engine) = store();
     let member =
         |index, data: &[u8]| Entry { kind: seawall::EntryKind::Membership, ..Entry::command(index, 1, data) };
@@ -576,7 +576,7 @@ fn an_idle_store_leaves_nothing_in_doubt() {
 }
 
 #[test]
-fn the_driver_marks_when_nothing_happens() {
+fn the_watermark_is_saved_when_idle() {
     let idle = Some(std::time::Duration::from_millis(1));
     let options = Options { driver: Driver::Threads, mark_when_idle: idle, ..options() };
     let (vfs, engine) = one_group(options);
@@ -605,7 +605,7 @@ fn with_snapshot() -> (MemVfs, Engine<MemVfs>) {
 }
 
 #[test]
-fn a_snapshot_is_healed_chunk_by_chunk() {
+fn a_snapshot_is_repaired_chunk_by_chunk() {
     let (peer, peers) = with_snapshot();
     let whole = peers.snapshot_reader(G).unwrap();
     assert_eq!(whole.chunks().len(), 3);
@@ -644,7 +644,7 @@ fn a_snapshot_is_healed_chunk_by_chunk() {
 
 /// Any byte of the trailer of a segment that a rotation sealed is named by a verification, and made good by an open.
 #[test]
-fn a_rotten_trailer_is_named_and_made_good() {
+fn a_corrupt_trailer_is_reported_and_repaired() {
     let (vfs, engine) = store();
     let first = engine.status().segments;
     let mut index = 5;
@@ -733,7 +733,7 @@ fn what_is_tried_again_is_written_down_once() {
 /// The names of a frame rot in all copies: the echo in the next frame tells them, and what follows names itself. Where
 /// the next frame rots too, nothing tells them.
 #[test]
-fn names_that_rot_are_told_by_their_echo() {
+fn corrupt_record_headers_are_recovered_from_the_next_frame() {
     let vfs = MemVfs::new();
     let create = CreateOptions {
         segment_bytes: 128 << 10,
@@ -824,7 +824,7 @@ fn what_the_last_records_drop_is_no_loss() {
 
 /// Entries are named as one range if they follow one another in one group and term.
 #[test]
-fn what_rots_apart_is_named_apart() {
+fn separate_corruptions_are_reported_separately() {
     let (vfs, engine) = store();
     let later = |index, text: &[u8]| Entry::command(index, 2, text);
     let [ours, theirs] = [later(6, b"a later term"), later(7, b"another group")];

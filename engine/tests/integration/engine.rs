@@ -194,7 +194,7 @@ fn segments_name_one_another() {
 
 /// A vote stands in two places. Where one copy rots the other stands in; it is named if no crash can have torn it.
 #[test]
-fn a_vote_is_taken_from_its_twin() {
+fn a_vote_is_taken_from_its_duplicate_frame() {
     for marked in [false, true] {
         let (vfs, engine) = fresh();
         engine.append(G, &[entry(1, 1)]).unwrap();

@@ -191,7 +191,7 @@ fn read_all(engine: &Engine<MemVfs>) {
 }
 
 #[test]
-fn records_above_the_mark_that_follow_are_taken() {
+fn records_above_the_watermark_that_follow_are_taken() {
     for batches in sound() {
         let (vfs, _) = with_frames(&batches);
         let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
@@ -204,7 +204,7 @@ fn records_above_the_mark_that_follow_are_taken() {
 }
 
 #[test]
-fn records_above_the_mark_that_do_not_follow_are_named() {
+fn records_above_the_watermark_that_do_not_follow_are_named() {
     for (what, batches, which) in unsound() {
         let (vfs, first) = with_frames(&batches);
         let position = Position(first.0 + which);
@@ -234,7 +234,7 @@ fn records_above_the_mark_that_do_not_follow_are_named() {
 
 /// A mark within a frame, which no writer gives: the frame is below it, whole.
 #[test]
-fn a_mark_within_a_frame_covers_all_of_it() {
+fn a_watermark_within_a_frame_covers_all_of_it() {
     let (vfs, first) = with_frames(&[vec![entry(6), entry(7), entry(8)], vec![entry(9)]]);
     let (store, segment) = (Store::open_read_only_in(vfs.clone()).unwrap().0.identity().store, SegmentId(2));
     let high = HighWater { epoch: Epoch(2), segment, position: first.next(), evidence: 1 };

@@ -206,7 +206,7 @@ fn an_archive_holds_no_merge_back_on_a_full_disk_and_each_segment_is_missed_once
 }
 
 #[test]
-fn space_amplification_is_told_whether_or_not_anything_is_merged() {
+fn space_amplification_is_reported_whether_or_not_anything_is_merged() {
     let told = |during: &dyn Fn()| {
         f64::from_bits(crate::recorded_metrics::told("seawall_space_amplification", during))
     };

@@ -122,7 +122,7 @@ fn kill(disk: &MemVfs) {
 }
 
 #[test]
-fn a_side_that_is_not_awaited_holds_nothing_up() {
+fn a_member_that_is_not_awaited_holds_nothing_up() {
     let cases = [
         (MirrorMode::Either, Side::First),
         (MirrorMode::Either, Side::Second),
@@ -143,7 +143,7 @@ fn a_side_that_is_not_awaited_holds_nothing_up() {
 }
 
 #[test]
-fn a_side_that_stalls_is_put_out_and_comes_back() {
+fn a_member_that_stalls_is_put_out_and_comes_back() {
     for (mode, side) in MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side))) {
         let mirror = Mirror { patience: Duration::from_millis(30), max_lag_bytes: 100_000, ..patient(mode) };
         let (disks, engine) = paired(with(mirror));
@@ -164,7 +164,7 @@ fn a_side_that_stalls_is_put_out_and_comes_back() {
 }
 
 #[test]
-fn sides_die_in_turn_and_come_back_beside_a_writer() {
+fn members_fail_in_turn_and_rejoin_during_writes() {
     for mode in MODES {
         let (disks, engine) = paired(with(patient(mode)));
         let work = || {
@@ -209,7 +209,7 @@ fn a_copy_whose_sync_failed_is_made_again() {
 }
 
 #[test]
-fn a_side_keeps_its_lock_while_a_call_hangs() {
+fn a_member_keeps_its_lock_while_a_call_hangs() {
     let options = with(patient(MirrorMode::Both));
     let (disks, engine) = paired(options.clone());
     append(&engine, 1);
@@ -227,7 +227,7 @@ fn a_side_keeps_its_lock_while_a_call_hangs() {
 }
 
 #[test]
-fn when_both_sides_are_full_votes_go_on() {
+fn when_both_members_are_full_votes_go_on() {
     for mode in MODES {
         let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(mode)) });
         disks.iter().for_each(|disk| disk.set_capacity(Some(700)));
@@ -239,7 +239,7 @@ fn when_both_sides_are_full_votes_go_on() {
 }
 
 #[test]
-fn a_side_that_fails_behind_what_was_acknowledged_never_goes_on_alone() {
+fn a_member_that_fails_behind_what_was_acknowledged_never_goes_on_alone() {
     let options = Options { driver: Driver::Caller, ..with(patient(MirrorMode::Standby)) };
     let (disks, engine) = paired(options.clone());
     append(&engine, 3);
@@ -251,7 +251,7 @@ fn a_side_that_fails_behind_what_was_acknowledged_never_goes_on_alone() {
 }
 
 #[test]
-fn a_read_that_fails_waits_for_the_side_that_is_behind() {
+fn a_read_that_fails_waits_for_the_member_that_is_behind() {
     let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(MirrorMode::Standby)) });
     append(&engine, 3);
     kill(&disks[0]);
@@ -259,7 +259,7 @@ fn a_read_that_fails_waits_for_the_side_that_is_behind() {
 }
 
 #[test]
-fn an_open_heals_the_last_frame_of_a_side() {
+fn an_open_repairs_the_last_frame_of_a_member() {
     let options = Options { driver: Driver::Caller, ..with(patient(MirrorMode::Either)) };
     let (disks, engine) = paired(options.clone());
     append(&engine, 3);
@@ -277,7 +277,7 @@ fn an_open_heals_the_last_frame_of_a_side() {
 }
 
 #[test]
-fn real_directories_are_bound_healed_and_replaced() {
+fn real_directories_are_bound_repaired_and_replaced() {
     let home = tempfile::tempdir().unwrap();
     let [first, second] = ["first", "second"].map(|name| home.path().join(name));
     let mirror = Mirror { dir: second.clone(), ..patient(MirrorMode::Both) };

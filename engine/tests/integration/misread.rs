@@ -159,7 +159,7 @@ fn a_repaired_segment_has_the_bytes_of_the_damaged_one() {
 
 /// Its frame is longer than what is read at once, so the vote is read again after the entry was found rotten.
 #[test]
-fn a_vote_beside_a_rotten_entry_is_the_one_that_was_saved() {
+fn a_vote_beside_a_corrupt_entry_is_the_one_that_was_saved() {
     let (vfs, engine) = begun(16 << 20);
     let vote = Vote::new(7, 0, *b"me");
     let mut batch = WriteBatch::new();

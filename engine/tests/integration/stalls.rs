@@ -254,7 +254,7 @@ fn listen(engine: &Engine<MemVfs>) -> mpsc::Receiver<Duration> {
 }
 
 #[test]
-fn of_two_syncs_that_hang_side_by_side_the_host_hears_of_both() {
+fn two_concurrent_hung_syncs_are_both_reported() {
     let disk = MemVfs::default();
     Engine::create_in(&disk, &CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) }).unwrap();
     let options = Options { driver: Driver::Caller, ..Options::default() };
@@ -279,7 +279,7 @@ fn of_two_syncs_that_hang_side_by_side_the_host_hears_of_both() {
 /// A segment cannot be prepared, and two batches need it: the host hears of both. When it gives the store up, the one
 /// that waits for the other's call is answered.
 #[test]
-fn who_waits_for_room_behind_a_stall_is_told_of_and_answered() {
+fn a_wait_for_space_behind_a_stall_is_reported_and_ended() {
     let (vfs, engine) = started(Driver::Caller);
     let prepares = |call: &Call| call.kind == CallKind::Write && call.path.starts_with("spare-");
     let (answers, told) = (hang(&vfs.disk, prepares), listen(&engine));
@@ -375,7 +375,7 @@ fn whoever_submits_is_answered_when_the_store_is_given_up() {
 
 /// The mark of an idle store is nobody's business: what is submitted meanwhile becomes durable, and is answered.
 #[test]
-fn an_idle_mark_that_hangs_holds_no_callback_up() {
+fn an_idle_watermark_that_hangs_holds_no_callback_up() {
     let disk = MemVfs::default();
     Engine::create_in(&disk, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
     let options = Options { mark_when_idle: Some(Duration::from_millis(1)), ..Options::default() };
@@ -600,7 +600,7 @@ fn a_repair_that_stalls_stops_no_reader() {
 }
 
 #[test]
-fn a_scrub_whose_evidence_stalls_stops_no_vote() {
+fn a_scrub_whose_audit_log_stalls_stops_no_vote() {
     let act = |engine: &Engine<_>| assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 1);
     let stalled = check(Driver::Caller, |vfs, _| rot(vfs, &entry(150)), act, |_| true);
     assert!(stalled.iter().any(|what| what == "EVIDENCE"), "{stalled:?}");

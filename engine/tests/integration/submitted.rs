@@ -225,7 +225,7 @@ fn awaited(future: impl Future<Output = Outcome>) -> Outcome {
 }
 
 #[test]
-fn callers_of_one_frame_are_all_told() {
+fn all_callers_of_one_frame_get_the_outcome() {
     const CALLERS: u64 = 16;
     const EACH: u64 = 20;
     let engine = fresh(Driver::Threads);
@@ -321,7 +321,7 @@ fn what_is_under_way_can_be_written_again() {
 
 /// A small frame waits for company while another is synced. Once it is worth a sync of its own it is written.
 #[test]
-fn a_frame_that_grows_large_is_written_beside_a_sync() {
+fn a_large_frame_is_written_during_a_sync() {
     let (vfs, engine) = opened(1 << 20, caller());
     drop(engine.write(sized(G, 1, 10)).unwrap());
     let held = engine.begin_flush().unwrap().unwrap();
@@ -343,7 +343,7 @@ fn a_frame_that_grows_large_is_written_beside_a_sync() {
 
 /// A flush opens no file, and is of the segment that it writes to, in whatever order the host acknowledges.
 #[test]
-fn descriptions_are_used_again() {
+fn file_handles_are_used_again() {
     let (vfs, engine) = opened(64 << 10, Options { max_syncs_in_flight: 3, ..caller() });
     let (told, opens) = mpsc::channel();
     vfs.set_faults(Some(Arc::new(move |call| {
@@ -434,7 +434,7 @@ fn a_drop_waits_for_its_own_syncs_alone() {
 
 /// A sync of the store's own that takes long is told once for each frame. Who gives the store up is answered.
 #[test]
-fn a_stall_is_told_once_for_each_frame() {
+fn a_stall_is_reported_once_for_each_frame() {
     let (vfs, engine) = opened(64 << 10, caller());
     let (tell, told) = mpsc::channel();
     let limit = Duration::from_millis(20);

@@ -254,7 +254,7 @@ fn what_outlives_its_handle_removes_no_file_of_the_next() {
 }
 
 #[test]
-fn the_same_snapshot_again_heals_a_lost_manifest_or_chunk() {
+fn the_same_snapshot_again_repairs_a_lost_manifest_or_chunk() {
     for lost_chunks in [0, 1] {
         let ((engine, vfs), sender) = (node(2, options()), peer(5));
         install(&engine, &sender).unwrap();

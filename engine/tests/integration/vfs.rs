@@ -468,7 +468,7 @@ fn the_four_failures_of_a_sync() {
 }
 
 #[test]
-fn a_sync_error_is_told_to_each_description_once() {
+fn a_sync_error_is_reported_to_each_file_handle_once() {
     let (vfs, first) = disk_with(b"old");
     let second = vfs.open("f", Access::ReadWrite).unwrap();
     write_all_at::<MemVfs>(&first, b"new", 0).unwrap();

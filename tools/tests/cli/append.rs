@@ -18,7 +18,7 @@ fn confirms_what_is_durable() {
 }
 
 #[test]
-fn creates_a_store_only_when_told() {
+fn creates_a_store_only_on_request() {
     let bench = Bench::new();
     let ran = bench.run("append", &[], b"a\n").expect_code(3);
     assert!(ran.err().contains("not a store"), "{}", ran.all());

@@ -35,7 +35,7 @@ fn an_import_that_broke_off_goes_on_with_what_is_missing() {
 }
 
 #[test]
-fn damage_is_named_never_exported_and_healed_by_an_import() {
+fn damage_is_named_never_exported_and_repaired_by_an_import() {
     let (bench, _, export) = leader();
     bench.damage(b"row 77\n");
     for command in ["verify", "read", "export"] {

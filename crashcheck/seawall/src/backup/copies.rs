@@ -10,7 +10,7 @@ use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
 use seawall::{Error, Position, Store};
 
-use super::life::{Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
+use super::workload::{Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
 use crate::execute::{self, create_options};
 use crate::inject::FaultyVfs;
 use crate::judge::difference;

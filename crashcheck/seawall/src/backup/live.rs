@@ -12,7 +12,7 @@ use crashcheck_core::subject::Violation;
 use seawall::Error;
 use seawall::vfs::mem::{Call, Content, Image, MemVfs};
 
-use super::life::{self, Judged, OPERATIONS, PAST, Workload, ensure, holds, must};
+use super::workload::{self, Judged, OPERATIONS, PAST, Workload, ensure, holds, must};
 use crate::execute::open;
 use crate::judge::{difference, p22};
 use crate::observe::observe;
@@ -69,7 +69,7 @@ pub(super) fn at_once() -> Judged<u64> {
     for (n, image) in within.into_iter().enumerate().flat_map(|(n, all)| all.into_iter().map(move |i| (n, i)))
     {
         holds(
-            &life::open(&MemVfs::from_image(image), 0)?,
+            &workload::open(&MemVfs::from_image(image), 0)?,
             &PAST.1[n..=n + 1],
             "P41",
             "a copy of one instant",

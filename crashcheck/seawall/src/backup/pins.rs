@@ -9,7 +9,7 @@ use seawall::vfs::read_exact_at;
 use seawall::{Error, Vote};
 
 use super::copies::restores;
-use super::life::{GROUP, Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
+use super::workload::{GROUP, Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
 use crate::inject::FaultyVfs;
 
 /// More segments than the workload creates.

@@ -8,7 +8,7 @@ use seawall::{Error, MergePolicy, Position};
 
 use super::App;
 use crate::backup::restores;
-use crate::mirror::app::{Judged, must};
+use crate::mirror::workload::{Judged, must};
 use crate::observe::observe;
 use crate::oracle::State;
 use crate::step::{Kind, Step};
@@ -29,13 +29,13 @@ impl App {
     pub(super) fn back_up(&mut self, salt: u8) {
         if self.works()
             && !self.is_damaged()
-            && let Err(wrong) = self.beside_a_backup(salt)
+            && let Err(wrong) = self.during_backup(salt)
         {
             self.wrong.push(wrong);
         }
     }
 
-    fn beside_a_backup(&mut self, salt: u8) -> Judged {
+    fn during_backup(&mut self, salt: u8) -> Judged {
         let (first, mut past) = (must("backup", self.engine().backup())?, vec![self.now()?]);
         let bookmark = must("bookmark", first.bookmark())?;
         for choice in [salt, salt >> 3] {

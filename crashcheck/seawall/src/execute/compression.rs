@@ -14,7 +14,7 @@ use super::App;
 use super::faults::{EIO, leave_free};
 use super::records::{CHANGING, SYNCS};
 use crate::backup::restores_for;
-use crate::mirror::app::{Judged, must};
+use crate::mirror::workload::{Judged, must};
 use crate::observe::observe;
 use crate::oracle::{Act, What};
 use crate::step::{GROUPS, TEXT_BATCH_BYTES};

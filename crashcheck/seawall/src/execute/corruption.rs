@@ -14,8 +14,8 @@ use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Lost, Snapsho
 use super::compression::stored_form;
 use super::faults::{EIO, FULL_DISK_RESTARTS, leave_free};
 use super::{App, CHUNK, open};
+use crate::audit::Kept;
 use crate::inject::FaultyVfs;
-use crate::kept::Kept;
 use crate::media::flip;
 use crate::observe::observe;
 use crate::oracle::{Event, State};
@@ -43,16 +43,16 @@ enum Corruption {
 
 /// Selects the first or last file, in name order, whose name has this suffix.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum CorruptionTarget {
     First(&'static str),
     Last(&'static str),
 }
 
 use Corruption::{Cut, Flips, Gone};
-use Place::{First, Last};
+use CorruptionTarget::{First, Last};
 
 /// The single faults that a step can inject.
-const CORRUPTIONS: &[(Place, Corruption)] = &[
+const CORRUPTIONS: &[(CorruptionTarget, Corruption)] = &[
     (First("IDENTITY"), Flips(40)),
     (First("IDENTITY"), Flips(4096 + 40)),
     (First("IDENTITY"), Cut(4096)),
@@ -79,7 +79,7 @@ pub fn damages() -> impl Iterator<Item = u8> {
     (IN_PLACE..).take(CORRUPTIONS.len())
 }
 
-impl Place {
+impl CorruptionTarget {
     /// Returns the name of the selected file, if it exists.
     fn of(self, image: &Image) -> Option<&String> {
         let mut names = image.files.keys();
@@ -179,13 +179,13 @@ impl App {
     /// Corrupts this store or, for salts below [`IN_PLACE`], a copy of it on a full disk.
     pub(super) fn rot(&mut self, salt: u8) {
         match salt.checked_sub(IN_PLACE) {
-            None => self.rot_on_full_disk(salt),
+            None => self.corrupt_on_full_disk(salt),
             Some(which) => self.damage(CORRUPTIONS[usize::from(which) % CORRUPTIONS.len()]),
         }
     }
 
     /// Corrupts the open store, and restarts the recording so that no crash state undoes the corruption.
-    fn damage(&mut self, (place, harm): (Place, Corruption)) {
+    fn damage(&mut self, (place, harm): (CorruptionTarget, Corruption)) {
         let mem = self.disk.0.clone();
         if matches!(place, First(".chunk")) && place.of(&mem.image()).is_none() {
             self.planned(Step::new(Kind::Publish, 7));
@@ -279,7 +279,7 @@ impl App {
     }
 
     /// Corrupts a segment header in a copy of the store on a full disk. Every open must succeed and take a vote.
-    fn rot_on_full_disk(&mut self, salt: u8) {
+    fn corrupt_on_full_disk(&mut self, salt: u8) {
         self.maintain(0);
         // Other damage may need a peer's repair, which needs space.
         if self.is_damaged() {

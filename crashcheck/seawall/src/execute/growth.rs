@@ -15,7 +15,7 @@ use crate::media::changed;
 use crate::observe::observe;
 use crate::oracle::{Act, What};
 use crate::step::{GROUPS, payload, term_of};
-use crate::truth::frames;
+use crate::watermarks::frames;
 
 /// The calls that create and remove preallocated segments.
 const CHANGING: &[CallKind] =

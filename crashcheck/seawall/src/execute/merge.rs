@@ -49,7 +49,7 @@ impl App {
             }
         }
         let merged = if salt & 4 != 0 && !self.is_damaged() && self.works() {
-            self.merge_beside_a_reader()
+            self.rewrite_during_read()
         } else {
             self.engine().merge(&MergePolicy::EAGER)
         };
@@ -64,7 +64,7 @@ impl App {
     }
 
     /// Reads the whole store before each file-system call of the rewrite.
-    fn merge_beside_a_reader(&mut self) -> seawall::Result<seawall::MergeStatus> {
+    fn rewrite_during_read(&mut self) -> seawall::Result<seawall::MergeStatus> {
         let engine = Arc::new(self.engine.take().expect("a handle is open"));
         let (reader, wanted) = (Arc::downgrade(&engine), self.history.now().live().clone());
         let (wrong, reads) = (Arc::new(Mutex::new(None)), AtomicBool::new(false));

@@ -7,9 +7,9 @@ use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{Engine, Error, RecoveryReport};
 
 use super::{App, heal, open};
+use crate::audit::false_copy;
 use crate::inject::FaultyVfs;
 use crate::judge::difference;
-use crate::kept::false_copy;
 use crate::observe::observe;
 use crate::oracle::Event;
 use crate::step::{GROUPS, content};

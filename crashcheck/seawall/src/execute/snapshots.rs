@@ -12,7 +12,7 @@ use crate::inject::FaultyVfs;
 use crate::oracle::{Act, What};
 
 /// Publishes or installs the operation's snapshot through a writer.
-pub(crate) fn write_snapshot<V: Vfs>(
+pub fn write_snapshot<V: Vfs>(
     engine: &Engine<V>,
     act: &Act,
     issue: impl FnOnce(),

@@ -15,12 +15,13 @@ pub(super) fn omits(bug: Bug, site: Site, previous: &str, name: &str) -> bool {
     match bug {
         Bug::AckWithoutSync => site.is_commit_sync(),
         Bug::RotationNameNotSynced => at("log.rs", "sync_dir"),
-        Bug::EvidenceNotSynced => at("evidence.rs", "sync_data"),
+        Bug::EvidenceNotSynced => at("audit_log.rs", "sync_data"),
         Bug::CreateNamesNotSynced => at("create.rs", "sync_dir") && previous == "rename",
         Bug::BackupNamedEarly => at("backup/copy.rs", "sync_dir") && previous == "sync_dir",
-        Bug::ZerosNotSynced => at("log/spares.rs", "sync_all") && previous != "set_len",
+        Bug::ZerosNotSynced => at("log/preallocate.rs", "sync_all") && previous != "set_len",
         Bug::SpareNotSettled => {
-            at("log/spares.rs", "set_len") || at("log/spares.rs", "sync_all") && previous == "set_len"
+            at("log/preallocate.rs", "set_len")
+                || at("log/preallocate.rs", "sync_all") && previous == "set_len"
         }
         Bug::SnapshotDataNotSynced => syncs_snapshot(".chunk"),
         Bug::TransferOfferNotSynced => syncs_snapshot(".offer"),

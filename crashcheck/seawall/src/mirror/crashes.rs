@@ -14,11 +14,11 @@ use crashcheck_core::trace::{Cut, Op, Trace};
 use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
 use seawall::{Error, MirrorMode, Side};
 
-use super::app::{
+use super::member_dir::at;
+use super::workload::{
     Judged, OPERATIONS, STATES, created, ends_alike, ensure, holds, must, open, open_calmly, replaced, run,
     side_out,
 };
-use super::within::at;
 use crate::execute::create_options;
 use crate::oracle::State;
 

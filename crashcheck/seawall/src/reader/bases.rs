@@ -27,7 +27,7 @@ const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../engine/tests/go
 
 /// The location of a frame in a base store.
 #[derive(Clone, Debug)]
-pub(super) struct Standing {
+pub(super) struct FrameLocation {
     pub(super) base: usize,
     pub(super) file: String,
     pub(super) at: u32,
@@ -35,11 +35,11 @@ pub(super) struct Standing {
 }
 
 /// The base stores, with indexes for picking from them.
-pub(super) struct Bases {
+pub(super) struct BaseStores {
     pub(super) images: Vec<Image>,
     pub(super) shapes: Vec<Shape>,
     /// Every frame of every store.
-    pub(super) frames: Vec<Standing>,
+    pub(super) frames: Vec<FrameLocation>,
     /// The first two stores with each whole-file fault applied.
     pub(super) coarse: Vec<(usize, Image)>,
 }
@@ -47,7 +47,7 @@ pub(super) struct Bases {
 /// How many of the stores get every bit flipped in turn.
 pub(super) const PLAIN: usize = 4;
 
-impl Bases {
+impl BaseStores {
     /// Builds the stores deterministically from a seed.
     pub(super) fn make(seed: u64) -> Result<Self, String> {
         let known = [Known::unclean(), Known::clean()];
@@ -98,7 +98,7 @@ impl Bases {
             let Some(place) = place else { continue };
             for at in mend::frames(&bytes, place.unit) {
                 let at = u32::try_from(at).expect("within a segment");
-                self.frames.push(Standing { base: self.images.len(), file: file.clone(), at, place });
+                self.frames.push(FrameLocation { base: self.images.len(), file: file.clone(), at, place });
             }
         }
         self.images.push(image);

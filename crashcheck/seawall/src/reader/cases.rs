@@ -10,14 +10,14 @@ use seawall_format::layout::Field;
 use seawall_format::segment::TrailerBytes;
 use seawall_format::{evidence, highwater, identity, mend, record, segment, state};
 
-use super::bases::{Bases, PLAIN, Standing};
+use super::bases::{BaseStores, FrameLocation, PLAIN};
 use super::damage::{damage, poke};
 use crate::generate::Random;
 use crate::media::flip_bit;
 
 /// What the readers must decode.
 #[derive(Clone, Debug)]
-pub(super) enum Ask {
+pub(super) enum InputKind {
     Directory,
     Segment(String),
     Identity,
@@ -42,7 +42,7 @@ pub(super) enum Ask {
 
 /// One input.
 #[derive(Clone, Debug)]
-pub(super) struct Case {
+pub(super) struct ReaderCase {
     /// The kind that it is counted under.
     pub(super) kind: &'static str,
     /// The store that it came from.
@@ -50,13 +50,13 @@ pub(super) struct Case {
     /// The modified store.
     pub(super) image: Image,
     /// What to decode.
-    pub(super) ask: Ask,
+    pub(super) ask: InputKind,
 }
 
 /// A prime stride, so that stepping through a store's bits visits each once.
 const STRIDE: u64 = 1_000_003;
 
-pub(super) fn make(bases: &Bases, seed: u64, number: u64) -> Case {
+pub(super) fn make(bases: &BaseStores, seed: u64, number: u64) -> ReaderCase {
     let mut random = Random::new(seed.rotate_left(32) ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let r = &mut random;
     let round = number / 16;
@@ -83,7 +83,7 @@ pub(super) fn make(bases: &Bases, seed: u64, number: u64) -> Case {
     }
 }
 
-fn bit_of_a_store(bases: &Bases, round: u64) -> Case {
+fn bit_of_a_store(bases: &BaseStores, round: u64) -> ReaderCase {
     let base = usize::try_from(round).expect("64-bit target") % PLAIN;
     let mut image = bases.images[base].clone();
     let bits = image.bytes() * 8;
@@ -95,15 +95,15 @@ fn bit_of_a_store(bases: &Bases, round: u64) -> Case {
         }
         bit -= content.len * 8;
     }
-    Case { kind: "directory, one bit", base, image, ask: Ask::Directory }
+    ReaderCase { kind: "directory, one bit", base, image, ask: InputKind::Directory }
 }
 
-fn any_store(bases: &Bases, r: &mut Random) -> (usize, Image) {
+fn any_store(bases: &BaseStores, r: &mut Random) -> (usize, Image) {
     let base = r.index(bases.images.len());
     (base, bases.images[base].clone())
 }
 
-fn coarse(bases: &Bases, r: &mut Random) -> Case {
+fn coarse(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let (base, image) = if r.below(3) == 0 {
         r.pick(&bases.coarse).clone()
     } else {
@@ -111,17 +111,17 @@ fn coarse(bases: &Bases, r: &mut Random) -> Case {
         damage_any(bases, r, &mut image);
         (base, image)
     };
-    Case { kind: "directory, files and sectors", base, image, ask: Ask::Directory }
+    ReaderCase { kind: "directory, files and sectors", base, image, ask: InputKind::Directory }
 }
 
-fn damage_any(bases: &Bases, r: &mut Random, image: &mut Image) {
+fn damage_any(bases: &BaseStores, r: &mut Random, image: &mut Image) {
     let others = [&bases.images[0], r.pick(&bases.images), &image.clone()];
     let file = image.files.keys().nth(r.index(image.files.len())).expect("one of the files").clone();
     damage(r, &file, image.files.get_mut(&file).expect("it is there"), &others);
 }
 
 /// Applies two or three faults: corruption, or files that are removed, added or swapped.
-fn several(bases: &Bases, r: &mut Random) -> Case {
+fn several(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let (base, mut image) = any_store(bases, r);
     for _ in 0..2 + r.below(2) {
         let names: Vec<String> = image.files.keys().cloned().collect();
@@ -150,11 +150,11 @@ fn several(bases: &Bases, r: &mut Random) -> Case {
             break;
         }
     }
-    Case { kind: "directory, several faults", base, image, ask: Ask::Directory }
+    ReaderCase { kind: "directory, several faults", base, image, ask: InputKind::Directory }
 }
 
 /// Modifies one file of a store and recomputes its checksums.
-fn changed_store(bases: &Bases, r: &mut Random) -> Case {
+fn changed_store(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let (base, mut image) = any_store(bases, r);
     match r.below(8) {
         0 => change_file(r, &mut image, &SMALL[0]),
@@ -163,23 +163,24 @@ fn changed_store(bases: &Bases, r: &mut Random) -> Case {
             change_file(r, &mut image, file);
         }
         _ => {
-            let frames: Vec<&Standing> = bases.frames.iter().filter(|frame| frame.base == base).collect();
+            let frames: Vec<&FrameLocation> =
+                bases.frames.iter().filter(|frame| frame.base == base).collect();
             if !frames.is_empty() {
                 let standing = r.pick(&frames);
                 change_segment(bases, r, &mut image, standing);
             }
         }
     }
-    Case { kind: "directory, checksums made to hold", base, image, ask: Ask::Directory }
+    ReaderCase { kind: "directory, checksums made to hold", base, image, ask: InputKind::Directory }
 }
 
 /// A metadata file that stores everything twice: its case label, name, question, slot length and checksum function.
-type SmallFile = (&'static str, &'static str, Ask, usize, fn(&mut [u8]));
+type SmallFile = (&'static str, &'static str, InputKind, usize, fn(&mut [u8]));
 
 static SMALL: [SmallFile; 3] = [
-    ("identity", identity::NAME, Ask::Identity, identity::CopyBytes::LEN, mend::identity),
-    ("high-water file", highwater::NAME, Ask::HighWater, highwater::SlotBytes::LEN, mend::high_water),
-    ("evidence", evidence::NAME, Ask::Evidence, evidence::SlotBytes::LEN, mend::evidence),
+    ("identity", identity::NAME, InputKind::Identity, identity::CopyBytes::LEN, mend::identity),
+    ("high-water file", highwater::NAME, InputKind::HighWater, highwater::SlotBytes::LEN, mend::high_water),
+    ("evidence", evidence::NAME, InputKind::Evidence, evidence::SlotBytes::LEN, mend::evidence),
 ];
 
 /// Where the second copy begins.
@@ -202,7 +203,7 @@ fn change_file(r: &mut Random, image: &mut Image, (_, file, _, len, mend): &Smal
 }
 
 /// Modifies a frame's segment: some of its frames, its header or its footer.
-fn change_segment(bases: &Bases, r: &mut Random, image: &mut Image, standing: &Standing) {
+fn change_segment(bases: &BaseStores, r: &mut Random, image: &mut Image, standing: &FrameLocation) {
     let content = image.files.get_mut(&standing.file).expect("the frame stands in it");
     let mut bytes = content.to_bytes();
     let len = bytes.len();
@@ -221,7 +222,7 @@ fn change_segment(bases: &Bases, r: &mut Random, image: &mut Image, standing: &S
             mend::footer(&mut bytes, &standing.place);
         }
         _ => {
-            let frames: Vec<&Standing> = bases
+            let frames: Vec<&FrameLocation> = bases
                 .frames
                 .iter()
                 .filter(|f| (f.base, &f.file) == (standing.base, &standing.file))
@@ -251,30 +252,30 @@ fn change_frame(r: &mut Random, bytes: &mut [u8], at: usize) {
 }
 
 fn segment_of(
-    bases: &Bases,
+    bases: &BaseStores,
     r: &mut Random,
     kind: &'static str,
     change: impl Fn(&mut Random, &mut Content, &str, &[&Image]),
-) -> Case {
+) -> ReaderCase {
     let (base, mut image) = any_store(bases, r);
     let names: Vec<String> =
         image.files.keys().filter(|name| segment::parse_name(name).is_some()).cloned().collect();
     let file = r.pick(&names).clone();
     let others = [&bases.images[0], r.pick(&bases.images), &bases.images[base]];
     change(r, image.files.get_mut(&file).expect("it is there"), &file, &others);
-    Case { kind, base, image, ask: Ask::Segment(file) }
+    ReaderCase { kind, base, image, ask: InputKind::Segment(file) }
 }
 
-fn mended_segment(bases: &Bases, r: &mut Random) -> Case {
+fn mended_segment(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let standing = r.pick(&bases.frames);
     let mut image = bases.images[standing.base].clone();
     change_segment(bases, r, &mut image, standing);
-    let ask = Ask::Segment(standing.file.clone());
-    Case { kind: "segment, checksums made to hold", base: standing.base, image, ask }
+    let ask = InputKind::Segment(standing.file.clone());
+    ReaderCase { kind: "segment, checksums made to hold", base: standing.base, image, ask }
 }
 
 /// Assembles a segment from blocks of other files and random bytes, some with valid checksums.
-fn hostile_segment(bases: &Bases, r: &mut Random) -> Case {
+fn hostile_segment(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     segment_of(bases, r, "segment, hostile", |r, content, _, others| {
         let mut bytes = content.to_bytes();
         for _ in 0..1 + r.below(12) {
@@ -308,8 +309,8 @@ fn hostile_segment(bases: &Bases, r: &mut Random) -> Case {
     })
 }
 
-fn frame(bases: &Bases, r: &mut Random, kind: &'static str, holds: bool) -> Case {
-    let Standing { base, file, at, place } = r.pick(&bases.frames);
+fn frame(bases: &BaseStores, r: &mut Random, kind: &'static str, holds: bool) -> ReaderCase {
+    let FrameLocation { base, file, at, place } = r.pick(&bases.frames);
     let image = bases.images[*base].clone();
     let mut bytes = vec![0; 2048];
     let room = image.files[file].read(u64::from(*at), &mut bytes);
@@ -327,10 +328,10 @@ fn frame(bases: &Bases, r: &mut Random, kind: &'static str, holds: bool) -> Case
             bytes[usize::try_from(bit / 8).expect("small")] ^= 1 << (bit % 8);
         }
     }
-    Case { kind, base: *base, image, ask: Ask::Frame { place: *place, at: *at, bytes } }
+    ReaderCase { kind, base: *base, image, ask: InputKind::Frame { place: *place, at: *at, bytes } }
 }
 
-fn small_file(bases: &Bases, r: &mut Random) -> Case {
+fn small_file(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let (base, mut image) = any_store(bases, r);
     let small = r.pick(&SMALL);
     let (kind, file, ask, len, _) = small.clone();
@@ -343,13 +344,13 @@ fn small_file(bases: &Bases, r: &mut Random) -> Case {
                 (0..=r.below(2)).for_each(|_| flip_bit(content, (at + r.below(len as u64)) * 8 + r.below(8)));
             }
         }
-        (_, None) => return Case { kind, base, image, ask: Ask::Directory },
+        (_, None) => return ReaderCase { kind, base, image, ask: InputKind::Directory },
     }
-    Case { kind, base, image, ask }
+    ReaderCase { kind, base, image, ask }
 }
 
 /// Corrupts a manifest or a chunk, or modifies it and recomputes its hash.
-fn snapshot(bases: &Bases, r: &mut Random) -> Case {
+fn snapshot(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let of = |image: &Image, end: &str| -> Vec<String> {
         let names = image.files.keys().filter(|name| name.starts_with("snapshots/") && name.ends_with(end));
         names.cloned().collect()
@@ -382,7 +383,7 @@ fn snapshot(bases: &Bases, r: &mut Random) -> Case {
             damage(r, &file, image.files.get_mut(&file).expect("it is there"), &[&bases.images[base]]);
         }
     }
-    Case { kind: "snapshot", base, image, ask: Ask::Snapshot(digest) }
+    ReaderCase { kind: "snapshot", base, image, ask: InputKind::Snapshot(digest) }
 }
 
 fn digest_of(path: &str) -> Digest {
@@ -391,7 +392,7 @@ fn digest_of(path: &str) -> Digest {
 }
 
 /// Generates a serialised state: taken from a segment or synthesised, and then mutated.
-fn coded_state(bases: &Bases, r: &mut Random) -> Case {
+fn coded_state(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let standing = r.pick(&bases.frames);
     let (base, image) = (standing.base, bases.images[standing.base].clone());
     let mut bytes = vec![0; 400];
@@ -419,7 +420,7 @@ fn coded_state(bases: &Bases, r: &mut Random) -> Case {
             }
         }
     }
-    Case { kind: "state", base, image, ask: Ask::State(spoiled(r, bytes)) }
+    ReaderCase { kind: "state", base, image, ask: InputKind::State(spoiled(r, bytes)) }
 }
 
 /// Makes a few changes to the bytes, or occasionally replaces them with random ones.
@@ -465,7 +466,7 @@ fn one_group(r: &mut Random) -> Vec<u8> {
 }
 
 /// Generates a record index: taken from a frame or synthesised, and then mutated.
-fn coded_items(bases: &Bases, r: &mut Random) -> Case {
+fn coded_items(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let standing = r.pick(&bases.frames);
     let (base, image) = (standing.base, bases.images[standing.base].clone());
     let is_echo = r.below(2) == 0;
@@ -481,7 +482,7 @@ fn coded_items(bases: &Bases, r: &mut Random) -> Case {
         bytes = made_up(r, is_echo);
     }
     let bytes = spoiled(r, bytes);
-    Case { kind: "directory of a frame", base, image, ask: Ask::Items { bytes, is_echo } }
+    ReaderCase { kind: "directory of a frame", base, image, ask: InputKind::Items { bytes, is_echo } }
 }
 
 fn made_up(r: &mut Random, is_echo: bool) -> Vec<u8> {

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use seawall::internals::Bug;
 
-use super::bases::Bases;
-use super::cases::{self, Case};
-use super::pipe::Reader;
+use super::bases::BaseStores;
+use super::cases::{self, ReaderCase};
+use super::pipe::PythonReader;
 use super::{BATCH, answer_of, unavailable};
 use crate::inject::{Fault, Unchecked, with};
 
@@ -38,17 +38,18 @@ const BUGS: [Bug; 16] = [
 ];
 
 /// Returns the first case that reveals each bug.
-pub(super) fn run(seed: u64, bases: &Bases) -> Result<BTreeMap<&'static str, u64>, String> {
-    let mut reader = Reader::start(bases).map_err(|e| unavailable(&e))?;
+pub(super) fn run(seed: u64, bases: &BaseStores) -> Result<BTreeMap<&'static str, u64>, String> {
+    let mut reader = PythonReader::start(bases).map_err(|e| unavailable(&e))?;
     let mut seen = BTreeMap::new();
     let bugs = BUGS.map(Fault::Bug).into_iter().chain(Unchecked::ALL.iter().copied().map(Fault::Unchecked));
     let mut unseen: Vec<Fault> = bugs.collect();
     for from in (0..MAX_CASES).step_by(BATCH) {
-        let cases: Vec<Case> = (from..from + BATCH as u64).map(|n| cases::make(bases, seed, n)).collect();
+        let cases: Vec<ReaderCase> =
+            (from..from + BATCH as u64).map(|n| cases::make(bases, seed, n)).collect();
         let answered = reader.ask(bases, &cases).and_then(|()| reader.answers(cases.len()));
         let theirs = answered.map_err(|e| unavailable(&e))?;
         unseen.retain(|bug| {
-            let differs = |(case, theirs): (&Case, &String)| {
+            let differs = |(case, theirs): (&ReaderCase, &String)| {
                 !theirs.contains("packed") && with(Some(*bug), || answer_of(bases, case)) != *theirs
             };
             let first = cases.iter().zip(&theirs).position(differs);

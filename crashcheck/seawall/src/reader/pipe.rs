@@ -9,8 +9,8 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use seawall::vfs::mem::{Content, Image, PAGE};
 
-use super::bases::Bases;
-use super::cases::{Ask, Case};
+use super::bases::BaseStores;
+use super::cases::{InputKind, ReaderCase};
 use crate::media::sectors;
 
 const SERVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/reader/serve.py");
@@ -19,13 +19,13 @@ const REPLACED: u32 = 1;
 const PATCHED: u32 = 2;
 
 /// The running process, which is killed on drop.
-pub(super) struct Reader {
+pub(super) struct PythonReader {
     child: Child,
     asks: ChildStdin,
     answers: ChildStdout,
 }
 
-impl Drop for Reader {
+impl Drop for PythonReader {
     fn drop(&mut self) {
         // It may already have exited, and errors cannot be reported from here.
         let _ = self.child.kill();
@@ -33,9 +33,9 @@ impl Drop for Reader {
     }
 }
 
-impl Reader {
+impl PythonReader {
     /// Starts it and sends the stores.
-    pub(super) fn start(bases: &Bases) -> io::Result<Self> {
+    pub(super) fn start(bases: &BaseStores) -> io::Result<Self> {
         let mut command = Command::new("python3");
         command.args(["-B", SERVE]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn()?;
@@ -52,7 +52,7 @@ impl Reader {
     }
 
     /// Sends a batch of cases.
-    pub(super) fn ask(&mut self, bases: &Bases, cases: &[Case]) -> io::Result<()> {
+    pub(super) fn ask(&mut self, bases: &BaseStores, cases: &[ReaderCase]) -> io::Result<()> {
         let coded: Vec<_> = cases.iter().map(|case| encode(case, &bases.images[case.base])).collect();
         self.send(&coded)
     }
@@ -103,7 +103,7 @@ fn base(number: usize, image: &Image) -> Vec<u8> {
 }
 
 /// Encodes a case.
-fn encode(case: &Case, base: &Image) -> Vec<u8> {
+fn encode(case: &ReaderCase, base: &Image) -> Vec<u8> {
     let mut out = Vec::new();
     let about = |out: &mut Vec<u8>, what: u8| {
         out.push(what);
@@ -111,22 +111,22 @@ fn encode(case: &Case, base: &Image) -> Vec<u8> {
         put_changes(out, base, &case.image);
     };
     match &case.ask {
-        Ask::Directory => {
+        InputKind::Directory => {
             about(&mut out, b'D');
             put_number(&mut out, u32::from(case.image.dirs.contains("snapshots")));
         }
-        Ask::Segment(name) => {
+        InputKind::Segment(name) => {
             about(&mut out, b'W');
             put(&mut out, name.as_bytes());
         }
-        Ask::Identity => about(&mut out, b'I'),
-        Ask::HighWater => about(&mut out, b'H'),
-        Ask::Evidence => about(&mut out, b'E'),
-        Ask::Snapshot(digest) => {
+        InputKind::Identity => about(&mut out, b'I'),
+        InputKind::HighWater => about(&mut out, b'H'),
+        InputKind::Evidence => about(&mut out, b'E'),
+        InputKind::Snapshot(digest) => {
             about(&mut out, b'S');
             put(&mut out, &digest.0);
         }
-        Ask::Frame { place, at, bytes } => {
+        InputKind::Frame { place, at, bytes } => {
             out.push(b'F');
             put(&mut out, &place.store);
             for n in [place.segment.0, place.epoch.0, u64::from(place.unit), u64::from(*at)] {
@@ -134,11 +134,11 @@ fn encode(case: &Case, base: &Image) -> Vec<u8> {
             }
             put(&mut out, bytes);
         }
-        Ask::State(bytes) => {
+        InputKind::State(bytes) => {
             out.push(b'G');
             put(&mut out, bytes);
         }
-        Ask::Items { bytes, is_echo } => {
+        InputKind::Items { bytes, is_echo } => {
             out.push(b'N');
             put_number(&mut out, u32::from(*is_echo));
             put(&mut out, bytes);

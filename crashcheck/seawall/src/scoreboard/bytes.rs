@@ -12,7 +12,7 @@ use crate::generate::Random;
 use crate::media::{Known, Outcome, flip};
 use crate::quiet_result;
 use crate::tally::{Piece, Tally};
-use crate::truth::frames;
+use crate::watermarks::frames;
 
 const PLACE: Place = Place { store: [3; 16], segment: SegmentId(9), epoch: Epoch(4), unit: 512 };
 /// Every pair of bits is flipped in this many bytes at the start of a frame.

@@ -19,13 +19,13 @@ use seawall_format::highwater;
 
 use super::{Row, Size, case};
 use crate::kill::{names, tree};
-use crate::swept::Swept;
 use crate::tally::Piece;
+use crate::temp_dir::Swept;
 use crate::within;
 
 /// What is put in place of a file or a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Instead {
+enum Substitute {
     /// A symbolic link to the file itself, which was moved out of the store.
     LinkOutside,
     /// A symbolic link to another file in the same directory.
@@ -40,14 +40,14 @@ enum Instead {
     Socket,
 }
 
-const ALL: [Instead; 7] = [
-    Instead::LinkOutside,
-    Instead::LinkBeside,
-    Instead::LinkNowhere,
-    Instead::SecondName,
-    Instead::Other,
-    Instead::Pipe,
-    Instead::Socket,
+const ALL: [Substitute; 7] = [
+    Substitute::LinkOutside,
+    Substitute::LinkBeside,
+    Substitute::LinkNowhere,
+    Substitute::SecondName,
+    Substitute::Other,
+    Substitute::Pipe,
+    Substitute::Socket,
 ];
 
 const G: GroupId = GroupId(1);
@@ -70,7 +70,7 @@ fn replace_each(row: &mut Row, piece: &Piece) -> Result<()> {
     make(&sound)?;
     let names = names(&sound)?;
     let all = names.iter().flat_map(|name| ALL.map(|instead| (name.clone(), instead)));
-    let all = all.filter(|(name, instead)| *instead != Instead::SecondName || sound.join(name).is_file());
+    let all = all.filter(|(name, instead)| *instead != Substitute::SecondName || sound.join(name).is_file());
     row.run(piece, all, |number, (name, instead)| {
         let (place, sound) = (home.path().join(number.to_string()), sound.clone());
         let what = format!("{name}, {instead:?}");
@@ -109,7 +109,7 @@ fn make(dir: &Path) -> Result<()> {
     Ok(fs::create_dir(dir.join(QUARANTINE))?)
 }
 
-fn judge(place: &Path, sound: &Path, name: &str, instead: Instead) -> Result<()> {
+fn judge(place: &Path, sound: &Path, name: &str, instead: Substitute) -> Result<()> {
     let (store, outside) = (place.join("store"), place.join("outside"));
     for dir in [&outside, &store.join("snapshots"), &store.join(QUARANTINE)] {
         fs::create_dir_all(dir)?;
@@ -137,20 +137,20 @@ fn judge(place: &Path, sound: &Path, name: &str, instead: Instead) -> Result<()>
     Ok(fs::remove_dir_all(place)?)
 }
 
-fn put(path: &Path, original: &Path, instead: Instead) -> Result<()> {
+fn put(path: &Path, original: &Path, instead: Substitute) -> Result<()> {
     match instead {
-        Instead::LinkOutside => symlink(original, path)?,
-        Instead::LinkBeside => {
+        Substitute::LinkOutside => symlink(original, path)?,
+        Substitute::LinkBeside => {
             let beside = fs::read_dir(path.parent().context("it is in the store")?)?;
             let beside: Vec<_> = beside.map(|other| Ok(other?.file_name())).collect::<Result<_>>()?;
             symlink(beside.iter().min().context("there is no other file")?, path)?;
         }
-        Instead::LinkNowhere => symlink(original.with_file_name("absent"), path)?,
-        Instead::SecondName => fs::hard_link(original, path)?,
-        Instead::Other if original.is_dir() => fs::write(path, b"no directory")?,
-        Instead::Other => fs::create_dir(path)?,
-        Instead::Pipe => mkfifo(path, Mode::S_IRWXU)?,
-        Instead::Socket => {
+        Substitute::LinkNowhere => symlink(original.with_file_name("absent"), path)?,
+        Substitute::SecondName => fs::hard_link(original, path)?,
+        Substitute::Other if original.is_dir() => fs::write(path, b"no directory")?,
+        Substitute::Other => fs::create_dir(path)?,
+        Substitute::Pipe => mkfifo(path, Mode::S_IRWXU)?,
+        Substitute::Socket => {
             // Socket paths have a length limit, so bind a short one and rename it.
             let made = original.with_file_name("socket");
             UnixListener::bind(&made)?;

@@ -17,11 +17,11 @@ use crate::media::{Known, changed, flip, torn_tail};
 use crate::observe::observe;
 use crate::oracle::State;
 use crate::tally::Piece;
-use crate::truth::{Frame, frames};
+use crate::watermarks::{Frame, frames};
 
 /// What really happened to a bad frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Truth {
+enum ActualFault {
     Torn,
     Corrupt,
     Maybe,
@@ -40,14 +40,14 @@ enum Verdict {
     Silent,
 }
 
-enum Harm {
+enum FrameDamage {
     Bit(u64),
     Sector(u64, u8),
 }
 
 struct Trial {
     what: String,
-    truth: Truth,
+    truth: ActualFault,
     image: Image,
     wanted: State,
 }
@@ -55,7 +55,7 @@ struct Trial {
 /// Damages every frame of the newest segment, and tears one that is being written.
 pub(super) fn matrix(row: &mut Row, _: Size, piece: &Piece) {
     let known = Known::unclean();
-    let called: Mutex<BTreeMap<(Truth, Verdict), u64>> = Mutex::default();
+    let called: Mutex<BTreeMap<(ActualFault, Verdict), u64>> = Mutex::default();
     let widest = AtomicU64::new(0);
     row.run(piece, corrupted(&known).chain(torn(&known)), |_, trial| {
         let (verdict, width) = judge(&trial);
@@ -63,10 +63,10 @@ pub(super) fn matrix(row: &mut Row, _: Size, piece: &Piece) {
         widest.fetch_max(width, Ordering::Relaxed);
         *called.lock().expect("no panic under the lock").entry((truth, verdict)).or_default() += 1;
         case(match (truth, verdict) {
-            (_, Verdict::Silent) | (Truth::Corrupt, Verdict::AboveWatermark) => {
+            (_, Verdict::Silent) | (ActualFault::Corrupt, Verdict::AboveWatermark) => {
                 Err(("silent", format!("{what}: {truth:?} but classified as {verdict:?}")))
             }
-            (Truth::Torn, Verdict::Lost) => {
+            (ActualFault::Torn, Verdict::Lost) => {
                 Err(("false_alarms", format!("{what}: torn but reported as lost")))
             }
             _ => Ok(()),
@@ -86,7 +86,8 @@ fn corrupted(known: &Known) -> impl Iterator<Item = Trial> + Send {
         let damaged = damages(&known.image, &file, frame);
         let (file, whole) = (file.clone(), whole.clone());
         damaged.map(move |(what, image)| {
-            let truth = if frame.last <= known.proven(&image) { Truth::Corrupt } else { Truth::Maybe };
+            let truth =
+                if frame.last <= known.proven(&image) { ActualFault::Corrupt } else { ActualFault::Maybe };
             Trial { what: format!("{file}: {what}"), truth, image, wanted: whole.clone() }
         })
     })
@@ -94,12 +95,13 @@ fn corrupted(known: &Known) -> impl Iterator<Item = Trial> + Send {
 
 fn damages(image: &Image, file: &str, frame: Frame) -> impl Iterator<Item = (String, Image)> + Send + use<> {
     let (start, end) = (frame.at, frame.at + frame.len);
-    let sectors = (start..end).step_by(PAGE).flat_map(|at| [0, 0xff].map(|byte| Harm::Sector(at, byte)));
-    let bits = (start * 8..end * 8).step_by(11).map(Harm::Bit);
+    let sectors =
+        (start..end).step_by(PAGE).flat_map(|at| [0, 0xff].map(|byte| FrameDamage::Sector(at, byte)));
+    let bits = (start * 8..end * 8).step_by(11).map(FrameDamage::Bit);
     let (image, file) = (image.clone(), file.to_owned());
     sectors.chain(bits).map(move |harm| match harm {
-        Harm::Bit(bit) => (format!("bit {bit} flipped"), flip(&image, &file, bit)),
-        Harm::Sector(at, byte) => {
+        FrameDamage::Bit(bit) => (format!("bit {bit} flipped"), flip(&image, &file, bit)),
+        FrameDamage::Sector(at, byte) => {
             let damaged = changed(&image, &file, |content| content.write(at, &[byte; PAGE]));
             (format!("sector at {at} of {byte:#04x}"), damaged)
         }
@@ -114,7 +116,7 @@ fn torn(known: &Known) -> impl Iterator<Item = Trial> + Send {
     (frame.at..=frame.at + frame.len).map(move |end| {
         let rest = usize::try_from(frame.at + frame.len - end).expect("small");
         let image = changed(&image, &file, |content| content.write(end, &vec![0; rest]));
-        Trial { what: format!("torn at byte {end}"), truth: Truth::Torn, image, wanted: wanted.clone() }
+        Trial { what: format!("torn at byte {end}"), truth: ActualFault::Torn, image, wanted: wanted.clone() }
     })
 }
 

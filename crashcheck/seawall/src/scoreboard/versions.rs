@@ -17,7 +17,7 @@ use crate::step::Kind;
 use crate::tally::{Piece, Tally};
 
 #[derive(Clone, Copy, Debug)]
-enum Newer {
+enum NewerFormat {
     /// A feature that a program may ignore.
     Ignorable,
     /// A feature that a program must know to write.
@@ -28,7 +28,8 @@ enum Newer {
     Version,
 }
 
-const ALL: [Newer; 4] = [Newer::Ignorable, Newer::ReadOnly, Newer::Refuse, Newer::Version];
+const ALL: [NewerFormat; 4] =
+    [NewerFormat::Ignorable, NewerFormat::ReadOnly, NewerFormat::Refuse, NewerFormat::Version];
 
 pub(super) fn versions(row: &mut Row, size: Size, piece: &Piece) {
     let stores: u64 = size.pick(1_000, 100_000);
@@ -54,12 +55,12 @@ pub(super) fn versions(row: &mut Row, size: Size, piece: &Piece) {
 }
 
 /// Returns the store with both copies of its identity changed and their checksums recomputed.
-fn made_by(image: &Image, newer: Newer, bit: u32) -> Image {
+fn made_by(image: &Image, newer: NewerFormat, bit: u32) -> Image {
     let (field, value) = match newer {
-        Newer::Ignorable => ("ignorable", bit),
-        Newer::ReadOnly => ("read_only", bit),
-        Newer::Refuse => ("refuse", bit),
-        Newer::Version => ("version", FORMAT_VERSION + 1),
+        NewerFormat::Ignorable => ("ignorable", bit),
+        NewerFormat::ReadOnly => ("read_only", bit),
+        NewerFormat::Refuse => ("refuse", bit),
+        NewerFormat::Version => ("version", FORMAT_VERSION + 1),
     };
     changed(image, identity::NAME, |content| {
         let mut bytes = content.to_bytes();
@@ -71,7 +72,7 @@ fn made_by(image: &Image, newer: Newer, bit: u32) -> Image {
     })
 }
 
-fn judge(image: &Image, newer: Newer, bit: u32) -> Result<(), String> {
+fn judge(image: &Image, newer: NewerFormat, bit: u32) -> Result<(), String> {
     let state = |image: &Image| -> Result<_, String> {
         let opened = Store::open_read_only_in(MemVfs::from_image(image.clone()));
         observe(&opened.map_err(|e| e.to_string())?.0).map_err(|e| e.text)
@@ -82,16 +83,16 @@ fn judge(image: &Image, newer: Newer, bit: u32) -> Result<(), String> {
     let opened = open(&mem);
     let looked = state(&changed);
     match (newer, opened) {
-        (Newer::Ignorable, Ok((engine, report))) => {
+        (NewerFormat::Ignorable, Ok((engine, report))) => {
             if report.is_alarm() || observe(&engine).as_ref() != Ok(&known) {
                 return Err(format!("a feature that may be ignored changed what is there: {report}"));
             }
             let kept = mem.image().read(identity::NAME) == changed.read(identity::NAME);
             return if kept { Ok(()) } else { Err("the unknown feature bit was cleared".into()) };
         }
-        (Newer::ReadOnly, Err(Error::UnsupportedFeature { .. })) if looked.as_ref() == Ok(&known) => {}
-        (Newer::Refuse, Err(Error::UnsupportedFeature { .. })) if looked.is_err() => {}
-        (Newer::Version, Err(Error::UnsupportedVersion { .. })) if looked.is_err() => {}
+        (NewerFormat::ReadOnly, Err(Error::UnsupportedFeature { .. })) if looked.as_ref() == Ok(&known) => {}
+        (NewerFormat::Refuse, Err(Error::UnsupportedFeature { .. })) if looked.is_err() => {}
+        (NewerFormat::Version, Err(Error::UnsupportedVersion { .. })) if looked.is_err() => {}
         (_, opened) => {
             let opened = opened.map(|(_, report)| report.to_string());
             return Err(format!("a writable open gave {opened:?}, a read-only open {:?}", looked.map(drop)));

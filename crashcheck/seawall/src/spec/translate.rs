@@ -20,7 +20,7 @@ use crashcheck_core::trace::{Ino, Op};
 
 /// A trace for the specification.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Recording {
+pub(super) struct SpecTrace {
     pub(super) events: Vec<Event>,
     /// For each frame, the frames that make all of its entries obsolete.
     pub(super) kills: Vec<BTreeSet<usize>>,
@@ -32,11 +32,11 @@ pub(super) struct Recording {
 struct LoggedFrame {
     first: Position,
     last: Position,
-    changes: Vec<Change>,
+    changes: Vec<LogChange>,
 }
 
 #[derive(Clone, Copy)]
-enum Change {
+enum LogChange {
     Put(GroupId, u64),
     /// Removes the entries of a group within these indexes.
     Drop(GroupId, u64, u64),
@@ -46,7 +46,7 @@ enum Change {
 ///
 /// # Errors
 /// If an operation failed, or a recorded position lies inside a frame.
-pub(super) fn translate(run: &Run) -> Result<Recording, String> {
+pub(super) fn translate(run: &Run) -> Result<SpecTrace, String> {
     let mut translator = Translator { epoch: 1, ..Translator::default() };
     let mut told = run.history.events.iter();
     for (at, step) in run.trace.steps.iter().enumerate() {
@@ -62,7 +62,7 @@ pub(super) fn translate(run: &Run) -> Result<Recording, String> {
     if translator.events.first() == Some(&Event::Die) {
         translator.events.remove(0);
     }
-    Ok(Recording { events: translator.events, kills: translator.kills, files: translator.files.len() })
+    Ok(SpecTrace { events: translator.events, kills: translator.kills, files: translator.files.len() })
 }
 
 /// Decodes a segment header without checking which store it belongs to.
@@ -292,8 +292,8 @@ impl Translator {
         for (n, frame) in self.stream.iter().enumerate() {
             for change in &frame.changes {
                 match *change {
-                    Change::Put(group, index) => drop(entries.insert((group, index), n)),
-                    Change::Drop(group, from, to) => {
+                    LogChange::Put(group, index) => drop(entries.insert((group, index), n)),
+                    LogChange::Drop(group, from, to) => {
                         entries.retain(|(g, i), _| *g != group || *i < from || *i > to);
                     }
                 }
@@ -325,7 +325,7 @@ fn is_of_log(path: &str) -> bool {
     is_spare(path) || parse_name(path).is_some()
 }
 
-fn changes(items: &[Item], mut payload: &[u8]) -> Vec<Change> {
+fn changes(items: &[Item], mut payload: &[u8]) -> Vec<LogChange> {
     let mut changes = Vec::new();
     for item in items {
         let (name, index) = (&item.name, item.name.id.index.0);
@@ -334,13 +334,13 @@ fn changes(items: &[Item], mut payload: &[u8]) -> Vec<Change> {
             payload = rest;
             match name.kind {
                 Kind::Command | Kind::Membership => {
-                    changes.push(Change::Put(name.group, index + n));
+                    changes.push(LogChange::Put(name.group, index + n));
                 }
-                Kind::Truncate => changes.push(Change::Drop(name.group, index, u64::MAX)),
-                Kind::Compact => changes.push(Change::Drop(name.group, 0, index)),
+                Kind::Truncate => changes.push(LogChange::Drop(name.group, index, u64::MAX)),
+                Kind::Compact => changes.push(LogChange::Drop(name.group, 0, index)),
                 // The second byte says whether the entries after the index are kept.
-                Kind::Install if data[1] == 1 => changes.push(Change::Drop(name.group, 0, index)),
-                Kind::Install | Kind::RemoveGroup => changes.push(Change::Drop(name.group, 0, u64::MAX)),
+                Kind::Install if data[1] == 1 => changes.push(LogChange::Drop(name.group, 0, index)),
+                Kind::Install | Kind::RemoveGroup => changes.push(LogChange::Drop(name.group, 0, u64::MAX)),
                 Kind::Vote | Kind::Commit | Kind::CreateGroup | Kind::Snapshot => {}
             }
         }

@@ -19,7 +19,7 @@ use seawall_format::snapshot::{DIR, FileName};
 use crate::execute::{create_options, open_options};
 use crate::inject::FaultyVfs;
 use crate::judge::silent;
-use crate::mirror::app::{Judged, ensure, holds, must};
+use crate::mirror::workload::{Judged, ensure, holds, must};
 use crate::observe::observe;
 use crate::oracle::State;
 
@@ -59,23 +59,23 @@ impl Version {
 
 /// What must survive a power loss.
 #[derive(Clone, Default)]
-pub(super) struct Promise {
+pub(super) struct MustSurvive {
     pub(super) state: State,
     pub(super) offer: Option<Arc<Version>>,
     pub(super) arrived: BTreeSet<Digest>,
 }
 
-pub(super) struct Node {
+pub(super) struct TransferNode {
     pub(super) disk: MemVfs,
     engine: Option<Engine<FaultyVfs>>,
-    pub(super) promise: Promise,
+    pub(super) promise: MustSurvive,
     /// The promise at the start of the recording and at each marker.
-    promises: Vec<Promise>,
+    promises: Vec<MustSurvive>,
     /// Crash states of earlier recordings.
     states: u64,
 }
 
-impl Node {
+impl TransferNode {
     /// Creates a store with this many entries in each group, and starts recording.
     pub(super) fn create(cluster: u64, node: u8, groups: &[GroupId], entries: u64) -> Judged<Self> {
         let (disk, seed) = (MemVfs::new(), Some([node; 16]));
@@ -93,7 +93,7 @@ impl Node {
 
     pub(super) fn on(disk: MemVfs) -> Judged<Self> {
         let mut node =
-            Self { disk, engine: None, promise: Promise::default(), promises: Vec::new(), states: 0 };
+            Self { disk, engine: None, promise: MustSurvive::default(), promises: Vec::new(), states: 0 };
         node.reopen().map(|()| node)
     }
 
@@ -224,8 +224,11 @@ impl Node {
 
     /// Ends the recording and checks its crash states. Returns the total number of states so far.
     pub(super) fn explore(&mut self) -> Judged<u64> {
-        let life =
-            Life { trace: self.disk.take_trace(), promises: self.promises.clone(), is_wrong: false.into() };
+        let life = RecordedRun {
+            trace: self.disk.take_trace(),
+            promises: self.promises.clone(),
+            is_wrong: false.into(),
+        };
         let mut sink = Sink { stop: Some(&life.is_wrong), ..Sink::new(0, 0) };
         explore(
             &life,
@@ -238,17 +241,17 @@ impl Node {
     }
 }
 
-struct Life {
+struct RecordedRun {
     trace: Trace,
-    promises: Vec<Promise>,
+    promises: Vec<MustSurvive>,
     is_wrong: AtomicBool,
 }
 
-impl Life {
+impl RecordedRun {
     fn recover(&self, marks: usize, image: Image) -> Judged {
         let before = &self.promises[marks];
         let after = self.promises.get(marks + 1).unwrap_or(before);
-        let mut node = Node::on(MemVfs::from_image(image))?;
+        let mut node = TransferNode::on(MemVfs::from_image(image))?;
         holds(node.engine(), &[before.state.clone(), after.state.clone()], "P39", "after the open")?;
         let Some(version) = &after.offer else {
             node.engine().snapshot_receiver(GROUP).cancel();
@@ -259,7 +262,7 @@ impl Life {
     }
 }
 
-impl Subject for Life {
+impl Subject for RecordedRun {
     type Run = Trace;
     type Exposed = ();
 

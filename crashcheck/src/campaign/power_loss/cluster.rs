@@ -28,13 +28,13 @@ const ENDING: Duration = Duration::from_secs(10);
 /// Nodes that fail independently.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    nodes: Vec<Node>,
+    nodes: Vec<NodeConnection>,
     failure: OnceLock<Refusal>,
 }
 
 /// The connection to a node's process.
 #[derive(Debug)]
-struct Node {
+struct NodeConnection {
     name: String,
     process: Mutex<Child>,
     socket: UnixStream,
@@ -44,7 +44,7 @@ struct Node {
     status: Mutex<Status>,
 }
 
-impl Node {
+impl NodeConnection {
     fn start(settings: &Settings) -> anyhow::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_read_timeout(Some(PATIENCE))?;
@@ -78,8 +78,11 @@ impl Node {
 impl Cluster {
     /// Starts the nodes, with their power off. Their processes die with the calling thread.
     pub(crate) fn start(settings: &[Settings]) -> anyhow::Result<Self> {
-        let nodes =
-            settings.iter().map(Node::start).collect::<anyhow::Result<_>>().context("starting a node")?;
+        let nodes = settings
+            .iter()
+            .map(NodeConnection::start)
+            .collect::<anyhow::Result<_>>()
+            .context("starting a node")?;
         let cluster = Self { nodes, failure: OnceLock::new() };
         for node in &cluster.nodes {
             // `failure` reports an error.
@@ -91,7 +94,7 @@ impl Cluster {
     /// Carries out a request, and returns the status of its nodes.
     pub(super) fn handle(&self, request: &Request) -> Result<Vec<Status>, Refusal> {
         request.validate()?;
-        let is_named = |node: &Node, name: &String| Path::new(&node.name) == Path::new(name);
+        let is_named = |node: &NodeConnection, name: &String| Path::new(&node.name) == Path::new(name);
         if let Some(name) =
             request.nodes.iter().find(|name| !self.nodes.iter().any(|node| is_named(node, name)))
         {
@@ -99,8 +102,9 @@ impl Cluster {
             return Code::UnknownNode
                 .refuse(format!("there is no node {name}: name one of {}", known.join(", ")));
         }
-        let is_meant =
-            |node: &&Node| request.nodes.is_empty() || request.nodes.iter().any(|name| is_named(node, name));
+        let is_meant = |node: &&NodeConnection| {
+            request.nodes.is_empty() || request.nodes.iter().any(|name| is_named(node, name))
+        };
         // All requests lock the nodes in the same order.
         let mut meant: Vec<_> =
             self.nodes.iter().filter(is_meant).map(|node| (node, lock(&node.input))).collect();
@@ -114,7 +118,7 @@ impl Cluster {
         answers.into_iter().collect()
     }
 
-    fn answer(&self, node: &Node, input: &mut BufReader<UnixStream>) -> Answer {
+    fn answer(&self, node: &NodeConnection, input: &mut BufReader<UnixStream>) -> Answer {
         let answer: Answer = receive(input).unwrap_or_else(|e| {
             Code::Broken
                 .refuse(format!("its process does not answer ({e}): check that memory has not run out, and that the output of crashcheck is being read"))

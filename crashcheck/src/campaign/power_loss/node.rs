@@ -27,7 +27,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 
 use super::protocol::{Code, Op, Refusal, Request, Status, receive, send};
-use super::{Lose, Machine, Options};
+use super::{LossPolicy, Machine, Options};
 use crate::console::{Missing, names, print};
 use crate::escape;
 use crate::record::power::{DiskFault, Plan, Power};
@@ -74,7 +74,7 @@ struct Boot {
     netns: Option<File>,
 }
 
-struct Node<'n> {
+struct NodeProcess<'n> {
     settings: &'n Settings,
     options: &'n Options,
     socket: &'n UnixStream,
@@ -112,7 +112,7 @@ fn simulate(socket: &UnixStream) -> anyhow::Result<()> {
         after: None,
         seed: (mix(settings.seed.into(), settings.number) >> 64) as u64,
         profile: settings.profile,
-        lose: Lose::Random,
+        lose: LossPolicy::Random,
         tears: settings.tears,
         flips: 0,
         disk: settings.disk.unwrap_or(settings.limit.saturating_mul(4)),
@@ -122,10 +122,11 @@ fn simulate(socket: &UnixStream) -> anyhow::Result<()> {
     let mut machine = Machine::new(&options, &never)?;
     let status = Status { node: settings.name.clone(), ..Status::default() };
     let stderr = io::stderr().as_fd().try_clone_to_owned()?;
-    Node { settings: &settings, options: &options, socket, requests, stderr, status }.while_off(&mut machine)
+    NodeProcess { settings: &settings, options: &options, socket, requests, stderr, status }
+        .while_off(&mut machine)
 }
 
-impl Node<'_> {
+impl NodeProcess<'_> {
     fn answer(&self) -> anyhow::Result<()> {
         Ok(send(self.socket, &Answer::Ok(self.status.clone()))?)
     }
@@ -187,7 +188,7 @@ impl Node<'_> {
     }
 
     /// Runs one boot. Returns what its power loss drops, or `None` if the cluster has ended.
-    fn boot(&mut self, machine: &mut Machine<'_>, boot: &Boot) -> anyhow::Result<Option<Lose>> {
+    fn boot(&mut self, machine: &mut Machine<'_>, boot: &Boot) -> anyhow::Result<Option<LossPolicy>> {
         machine.begin_boot();
         let (disk, power) = (machine.mount_disk()?, Arc::new(Power::new(Plan::default())));
         if self.settings.disk.is_some() {
@@ -225,7 +226,7 @@ impl Node<'_> {
         running: &mut Option<ScopedJoinHandle<'_, anyhow::Result<i32>>>,
         power: &Power,
         disk: &File,
-    ) -> anyhow::Result<Option<Lose>> {
+    ) -> anyhow::Result<Option<LossPolicy>> {
         let (earlier, mut must_answer) = (self.status.faulted_calls, true);
         loop {
             if let Some(thread) = running.take_if(|thread| thread.is_finished()) {
@@ -267,7 +268,7 @@ impl Node<'_> {
     }
 
     /// Drops unsynced changes of the boot that has ended.
-    fn lose(&mut self, machine: &mut Machine<'_>, lose: Lose) -> anyhow::Result<()> {
+    fn lose(&mut self, machine: &mut Machine<'_>, lose: LossPolicy) -> anyhow::Result<()> {
         machine.lose(lose);
         let (status, state) = (&mut self.status, machine.state());
         status.lost = machine.lost();

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::Lose;
+use super::LossPolicy;
 use crate::record::power::DiskFault;
 
 /// The environment variable with the path of the control socket.
@@ -43,7 +43,7 @@ pub(crate) struct Request {
     pub(crate) cwd: Option<PathBuf>,
     pub(crate) log: Option<PathBuf>,
     pub(crate) netns: Option<PathBuf>,
-    pub(crate) lose: Option<Lose>,
+    pub(crate) lose: Option<LossPolicy>,
     pub(crate) fault: Option<DiskFault>,
 }
 

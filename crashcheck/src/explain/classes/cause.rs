@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::explain::classes::names::Alike;
+use crate::explain::classes::names::NameNormalizer;
 use crate::explain::classes::normalised;
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::recording::{Recording, names, parent};
@@ -36,7 +36,7 @@ pub(super) struct Change {
 
 /// Normalized descriptions of a step and of the sync that is missing if it is lost.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Name {
+struct StepDescription {
     deed: String,
     sync: String,
 }
@@ -60,14 +60,14 @@ pub(super) struct Causes<'s> {
     /// For each object, the first step that changes it.
     firsts: Vec<usize>,
     /// What a step does, and the name of the cause if that is lost.
-    names: Vec<Name>,
+    names: Vec<StepDescription>,
     /// The step and the object of each failed sync.
     failed: Vec<(usize, Object)>,
 }
 
 impl<'s> Causes<'s> {
     pub(super) fn new(recording: &Recording, micro: &'s MicroTrace) -> Self {
-        let alike = Alike::new(&recording.trace);
+        let alike = NameNormalizer::new(&recording.trace);
         let mut paths = Paths::new(&recording.trace);
         let (mut objects, mut names) = (BTreeMap::new(), BTreeMap::new());
         let (mut changes, mut firsts) = (Vec::new(), Vec::new());
@@ -259,7 +259,7 @@ pub(super) fn sync_text(object: &Object, call: &str, named: &dyn Fn(&Object) -> 
 }
 
 /// What a step does, and the sync that saves it.
-fn name(object: &Object, op: &Op, call: &str, paths: &Paths, alike: &Alike) -> Name {
+fn name(object: &Object, op: &Op, call: &str, paths: &Paths, alike: &NameNormalizer) -> StepDescription {
     let named = |object: &Object| match object {
         Object::File(ino) => vec![alike.path(paths.of(*ino))],
         Object::Dirs(dirs) => dirs.iter().map(|dir| alike.path(dir)).collect(),
@@ -271,5 +271,5 @@ fn name(object: &Object, op: &Op, call: &str, paths: &Paths, alike: &Alike) -> N
     let (deed, sync) = (format!("{call} of {}", names.join(" to ")), sync_text(object, call, &named));
     // Stores are only seen at writeback, so it is meaningless to name a particular one.
     let sync = if call == STORE { sync } else { format!("{sync} after {deed}") };
-    Name { deed: normalised(&deed), sync: normalised(&sync) }
+    StepDescription { deed: normalised(&deed), sync: normalised(&sync) }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::synced::Synced;
-use super::{Cure, Sorter, normalised};
+use super::{Fix, Sorter, normalised};
 use crate::explore::search::{Reach, STAGES, Search, Space, Tears};
 use crate::trace::crash_states::Loss;
 
@@ -37,7 +37,7 @@ impl Sorter<'_, '_, '_> {
     pub(super) fn confirm(&mut self) -> anyhow::Result<()> {
         let mut at = 0;
         while at < self.found.len() {
-            if matches!(self.found[at].cure, Cure::After) && self.found[at].unconfirmed == Some(NO_TIME) {
+            if matches!(self.found[at].cure, Fix::After) && self.found[at].unconfirmed == Some(NO_TIME) {
                 self.found[at].unconfirmed = self.objection(at)?;
             }
             at += 1;
@@ -71,7 +71,7 @@ impl Sorter<'_, '_, '_> {
                 let Some(result) = self.answers.check(state)? else { return Ok(Some(NO_TIME)) };
                 let Err(failure) = result else { continue };
                 let Some(class) = self.class_of(&failure)? else { continue };
-                if matches!(self.found[class].cure, Cure::Unknown) && normalised(&failure.reason) == message {
+                if matches!(self.found[class].cure, Fix::Unknown) && normalised(&failure.reason) == message {
                     return Ok(self.found[class].unconfirmed);
                 }
                 self.place(class, &failure.loss);

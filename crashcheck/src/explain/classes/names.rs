@@ -13,14 +13,14 @@ use crashcheck_core::trace::{Op, Trace};
 
 /// The names of a recording.
 #[derive(Debug)]
-pub(super) struct Alike {
+pub(super) struct NameNormalizer {
     /// The final name of each temporary name, or `None` if it is removed.
     temporary: BTreeMap<String, Option<String>>,
     /// Directories that are named by the first digits of hashes.
     shelves: BTreeSet<String>,
 }
 
-impl Alike {
+impl NameNormalizer {
     pub(super) fn new(trace: &Trace) -> Self {
         let (mut temporary, mut made) = (BTreeMap::new(), BTreeSet::new());
         let mut shelves = BTreeSet::new();
@@ -135,7 +135,7 @@ mod tests {
         let rename = |from: &str, to: &str| Op::Rename { from: from.to_owned(), to: to.to_owned() };
         let check = |ops: &[Op], path: &str, alike: &str| {
             let steps: Vec<Step> = ops.iter().cloned().map(Step::from).collect();
-            assert_eq!(Alike::new(&Trace { steps, ..Trace::default() }).path(path), alike, "{path}");
+            assert_eq!(NameNormalizer::new(&Trace { steps, ..Trace::default() }).path(path), alike, "{path}");
         };
         for random in ["sedAbCdEf", ".conf.x9_a0Q", "conf.tmpqwhzkp"] {
             check(&[create(random, 0), rename(random, "conf")], random, "conf*");

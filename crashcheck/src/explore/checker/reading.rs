@@ -12,7 +12,7 @@ use super::served::quoting;
 use super::{Checker, MOST_OUTPUT, SANITIZERS, TAIL};
 use crate::sandbox::namespaces;
 use crate::sandbox::pipes::{Capture, Keep, last_line, wait};
-use crate::sandbox::server::Down;
+use crate::sandbox::server::ServerFailure;
 
 /// The signals of a crash. A shell reports them as exit code 128 plus their number.
 const FATAL: [Signal; 7] = [
@@ -54,13 +54,15 @@ impl Reading {
     }
 
     /// The reading for a server that failed. One that exits, even with code 0, has served no wrong data.
-    fn without_server(down: &Down, log: &str) -> Self {
+    fn without_server(down: &ServerFailure, log: &str) -> Self {
         let end = match down {
-            Down::NotReady(_) => End::Hung,
-            Down::Exited(status) | Down::Died(status) => match Self::ended(*status, log.as_bytes()).end {
-                End::Crashed => End::Crashed,
-                _ => End::Failed,
-            },
+            ServerFailure::NotReady(_) => End::Hung,
+            ServerFailure::Exited(status) | ServerFailure::Died(status) => {
+                match Self::ended(*status, log.as_bytes()).end {
+                    End::Crashed => End::Crashed,
+                    _ => End::Failed,
+                }
+            }
         };
         Self { end, message: quoting(down.to_string(), log), output: Vec::new() }
     }

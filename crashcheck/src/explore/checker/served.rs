@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Reason;
 use crate::sandbox::pipes::last_line;
-use crate::sandbox::server::{Down, Log, Server, ServerOptions};
+use crate::sandbox::server::{Log, Server, ServerFailure, ServerOptions};
 use crate::sandbox::{namespaces, network};
 
 /// How many bytes of output are kept for all failing states together.
@@ -31,13 +31,13 @@ const RESERVED_PIDS: usize = 300;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serving {
     options: ServerOptions,
-    /// The file of [`Kept`] lines. It stays open for the life of the process, and workers inherit it.
+    /// The file of [`ServerOutput`] lines. It stays open for the life of the process, and workers inherit it.
     kept: RawFd,
 }
 
 /// The server's output on a failing state.
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct ServerOutput {
     state: String,
     reason: Reason,
     output: String,
@@ -54,7 +54,7 @@ impl Serving {
         let mut found = None;
         for line in BufReader::new(File::open(format!("/proc/self/fd/{}", self.kept))?).split(b'\n') {
             // A worker may have been killed in the middle of a line.
-            let Ok(kept) = serde_json::from_slice::<Kept>(&line?) else { continue };
+            let Ok(kept) = serde_json::from_slice::<ServerOutput>(&line?) else { continue };
             match (state == Some(&kept.state), kept.reason == reason) {
                 (true, true) => return Ok(Some(kept.output)),
                 (true, false) => found = Some(kept.output),
@@ -91,7 +91,7 @@ impl Host {
     pub(super) fn run<T>(
         &self,
         check: impl FnOnce() -> anyhow::Result<T>,
-    ) -> anyhow::Result<(Result<T, Down>, String)> {
+    ) -> anyhow::Result<(Result<T, ServerFailure>, String)> {
         network::enter()?;
         let (log, end) = Log::new()?;
         let mut server = Server::start(&self.options, &self.dir, OwnedFd::from(end).into())?;
@@ -117,7 +117,7 @@ impl Host {
         if let Err(reason) = &outcome
             && self.kept.metadata()?.len() < MOST_KEPT
         {
-            let kept = Kept { state: state.to_owned(), reason: reason.clone(), output };
+            let kept = ServerOutput { state: state.to_owned(), reason: reason.clone(), output };
             self.kept.write_all((serde_json::to_string(&kept)? + "\n").as_bytes())?;
         }
         Ok(outcome)

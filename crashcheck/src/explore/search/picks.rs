@@ -29,14 +29,14 @@ pub(super) enum Pick {
 pub(super) type Picks<'s> = Box<dyn Iterator<Item = Pick> + 's>;
 
 /// A crash point, with its unsynced micro-operations.
-pub(super) struct Here<'s> {
+pub(super) struct PendingAtCrash<'s> {
     space: &'s Space<'s>,
     micro: &'s MicroTrace,
     cut: usize,
     free: Vec<u32>,
 }
 
-impl<'s> Here<'s> {
+impl<'s> PendingAtCrash<'s> {
     pub(super) fn new(space: &'s Space<'s>, cut: usize, point: &CrashPoint<'_>) -> Self {
         Self { space, micro: space.micro, cut, free: point.free() }
     }
@@ -157,7 +157,7 @@ impl<'s> Here<'s> {
         }
         Box::new((0u64..).map(move |round| {
             let mut draw =
-                Draw(mix(u128::from(self.space.reach.seed) << 64 | u128::from(round), self.cut as u64));
+                Rng(mix(u128::from(self.space.reach.seed) << 64 | u128::from(round), self.cut as u64));
             let share = [8, 128, 240][draw.below(3)];
             Pick::Lose(self.free.iter().copied().filter(|_| draw.below(256) < share).collect())
         }))
@@ -178,9 +178,9 @@ fn sets(groups: &Rc<[Vec<u32>]>, count: usize, first: usize) -> Box<dyn Iterator
 
 /// A seeded pseudo-random generator.
 #[derive(Debug)]
-pub(crate) struct Draw(pub(crate) u128);
+pub(crate) struct Rng(pub(crate) u128);
 
-impl Draw {
+impl Rng {
     pub(crate) fn below(&mut self, n: usize) -> usize {
         self.0 = mix(self.0, 1);
         usize::try_from((self.0 >> 64) % n as u128).expect("it is below a usize")

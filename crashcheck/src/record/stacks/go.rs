@@ -115,7 +115,7 @@ impl std::fmt::Debug for Table {
 
 /// A place in a function: the function's record, and the distance from its entry.
 #[derive(Clone, Copy)]
-struct Spot {
+struct FunctionOffset {
     record: usize,
     pc: u32,
 }
@@ -206,7 +206,7 @@ impl Table {
         Some(calls)
     }
 
-    fn call(&self, spot: Spot, name: usize) -> Option<Call> {
+    fn call(&self, spot: FunctionOffset, name: usize) -> Option<Call> {
         let (function, file) = (self.string(self.names + name)?, self.file(spot)?);
         let is_standard = file.strip_prefix(&self.root).is_some_and(|rest| {
             let top = rest.split('/').next();
@@ -221,11 +221,11 @@ impl Table {
     fn standard_library(&self) -> Option<String> {
         let mut records = (0..self.functions).map_while(|index| self.record(index));
         let record = records.find(|record| self.is_named(*record, b"runtime.main\0"))?;
-        Some(self.file(Spot { record, pc: 0 })?.strip_suffix("runtime/proc.go")?.to_owned())
+        Some(self.file(FunctionOffset { record, pc: 0 })?.strip_suffix("runtime/proc.go")?.to_owned())
     }
 
     /// Searches the index, which pairs each function's entry with its record, and ends with the end of the code.
-    fn spot(&self, address: u64) -> Option<Spot> {
+    fn spot(&self, address: u64) -> Option<FunctionOffset> {
         let pc = u32::try_from(address.checked_sub(self.text)?).ok()?;
         let entry = |index: usize| int(&self.bytes, self.records + index * 8);
         let (mut low, mut high) = (0, self.functions);
@@ -236,7 +236,7 @@ impl Table {
             let middle = low.midpoint(high);
             if entry(middle)? <= pc { low = middle } else { high = middle }
         }
-        Some(Spot { record: self.record(low)?, pc: pc.checked_sub(entry(low)?)? })
+        Some(FunctionOffset { record: self.record(low)?, pc: pc.checked_sub(entry(low)?)? })
     }
 
     fn record(&self, index: usize) -> Option<usize> {
@@ -248,13 +248,13 @@ impl Table {
         rest.is_some_and(|rest| rest.starts_with(name))
     }
 
-    fn file(&self, spot: Spot) -> Option<String> {
+    fn file(&self, spot: FunctionOffset) -> Option<String> {
         let index = self.offset(spot.record + UNIT)? + usize::try_from(self.value(spot, FILES)?).ok()?;
         self.string(self.files + self.offset(self.units + index * 4)?)
     }
 
     /// The number of the inlined call that covers a spot, if one does.
-    fn inline_index(&self, spot: Spot) -> Option<u64> {
+    fn inline_index(&self, spot: FunctionOffset) -> Option<u64> {
         self.offset(spot.record + PC_TABLES).filter(|tables| *tables > INLINE_INDEX)?;
         u64::try_from(self.value(spot, self.layout.record + INLINE_INDEX * 4)?).ok()
     }
@@ -271,7 +271,7 @@ impl Table {
 
     /// Looks a spot up in the PC-value table that a field of its record points to. The table is a list of varint
     /// pairs: a zigzag-encoded change of the value, which starts at -1, and the length of the code that has that value.
-    fn value(&self, spot: Spot, field: usize) -> Option<i32> {
+    fn value(&self, spot: FunctionOffset, field: usize) -> Option<i32> {
         let start = self.offset(spot.record + field).filter(|start| *start != 0)?;
         let mut bytes = self.bytes.get(self.values + start..)?.iter().copied();
         let instruction = u64::from(*self.bytes.get(6)?);

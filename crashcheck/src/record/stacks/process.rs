@@ -26,7 +26,7 @@ const UNKNOWN: u64 = u64::MAX - 0xffff;
 #[derive(Default)]
 pub(super) struct Process {
     /// Code, ascending.
-    code: Vec<Mapped>,
+    code: Vec<MappedCode>,
     unwinder: UnwinderX86_64<Arc<[u8]>, MayAllocateDuringUnwind>,
     cache: Box<CacheX86_64<MayAllocateDuringUnwind>>,
     pub(super) interpreter: Option<Interpreter>,
@@ -46,7 +46,7 @@ pub(super) struct Walk {
 
 /// A file's code in memory.
 #[derive(Debug)]
-struct Mapped {
+struct MappedCode {
     at: Range<u64>,
     /// The load bias: what is added to the file's addresses.
     bias: u64,
@@ -68,7 +68,7 @@ impl Process {
                 process.add_code(tid, mapping, modules);
             }
         }
-        process.interpreter = process.code.iter().find_map(|Mapped { code, bias, .. }| {
+        process.interpreter = process.code.iter().find_map(|MappedCode { code, bias, .. }| {
             let symbols =
                 code.as_ref()?.symbols.iter().map(|(name, at)| (name.as_str(), at.wrapping_add(*bias)));
             Interpreter::find(tid, &symbols.collect(), &Memory::new(memory))
@@ -86,7 +86,7 @@ impl Process {
             let module = framehop::Module::new(path.to_owned(), at.clone(), bias, code.frames.clone());
             self.unwinder.add_module(module);
         }
-        self.code.push(Mapped { at, bias, code });
+        self.code.push(MappedCode { at, bias, code });
     }
 
     /// Whether there is code at an address.
@@ -94,7 +94,7 @@ impl Process {
         self.mapped(pc).is_some()
     }
 
-    fn mapped(&self, address: u64) -> Option<&Mapped> {
+    fn mapped(&self, address: u64) -> Option<&MappedCode> {
         let after = self.code.partition_point(|mapped| mapped.at.end <= address);
         self.code.get(after).filter(|mapped| mapped.at.start <= address)
     }
@@ -179,7 +179,7 @@ impl Process {
 
     /// How to leave the frame at an address, if that is in Go code.
     fn go_caller(&self, address: u64) -> Option<Caller> {
-        let Mapped { code, bias, .. } = self.mapped(address)?;
+        let MappedCode { code, bias, .. } = self.mapped(address)?;
         code.as_ref()?.go.as_ref()?.caller(address.wrapping_sub(*bias))
     }
 
@@ -192,7 +192,7 @@ impl Process {
 
     /// The start of the function that contains an address.
     fn function(&self, address: u64) -> Option<u64> {
-        let Mapped { code, bias, .. } = self.mapped(address)?;
+        let MappedCode { code, bias, .. } = self.mapped(address)?;
         Some(code.as_ref()?.function(address.wrapping_sub(*bias))?.wrapping_add(*bias))
     }
 
@@ -213,23 +213,23 @@ impl Process {
             regs.sp().checked_add(prologue(&code)?)
         });
         let top = sp + stack.len() as u64;
-        let mut best: Option<(Fit, u64)> = None;
+        let mut best: Option<(SlotMatch, u64)> = None;
         for at in (least.unwrap_or(regs.sp())..top).step_by(8) {
             let (Some(saved), Some(back)) = (word(sp, stack, at), word(sp, stack, at + 8)) else { break };
             let Some(caller) = self.mapped(back.wrapping_sub(1)) else { continue };
             let is_far = !std::ptr::eq(caller, here);
             let fit = match called(memory, back) {
-                Some(Called::At(target)) if Some(target) == function => Fit::Sure,
-                Some(_) if Some(at) == least => Fit::Fitting,
-                Some(Called::At(_)) if function.is_some() => continue,
-                Some(_) if saved > at && saved < top => Fit::Likely,
-                Some(Called::Somewhere) if is_far => Fit::Possible,
+                Some(CallTarget::At(target)) if Some(target) == function => SlotMatch::Sure,
+                Some(_) if Some(at) == least => SlotMatch::Fitting,
+                Some(CallTarget::At(_)) if function.is_some() => continue,
+                Some(_) if saved > at && saved < top => SlotMatch::Likely,
+                Some(CallTarget::Somewhere) if is_far => SlotMatch::Possible,
                 _ => continue,
             };
             if best.is_none_or(|(known, _)| fit < known) {
                 best = Some((fit, at));
             }
-            if fit == Fit::Sure {
+            if fit == SlotMatch::Sure {
                 break;
             }
         }
@@ -239,7 +239,7 @@ impl Process {
 
 /// How well a stack slot fits as a function's saved frame pointer, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Fit {
+enum SlotMatch {
     /// The call before the return address is one of this function.
     Sure,
     /// It is where the prologue says.
@@ -266,26 +266,26 @@ fn prologue(code: &[u8]) -> Option<u64> {
 }
 
 /// What the call instruction before a return address calls.
-enum Called {
+enum CallTarget {
     At(u64),
     Somewhere,
 }
 
-fn called(memory: &File, back: u64) -> Option<Called> {
+fn called(memory: &File, back: u64) -> Option<CallTarget> {
     const LONGEST: usize = 7;
     let mut code = [0; LONGEST];
     memory.read_exact_at(&mut code, back.checked_sub(LONGEST as u64)?).ok()?;
     let distance = i32::from_le_bytes(code[3..].try_into().expect("four bytes"));
     let target = back.wrapping_add_signed(distance.into());
     if code[2] == 0xe8 {
-        return Some(Called::At(stub(memory, target).unwrap_or(target)));
+        return Some(CallTarget::At(stub(memory, target).unwrap_or(target)));
     }
     // FF /2, an indirect call. Only a RIP-relative one has a known target.
     if code[1..3] == [0xff, 0x15] {
-        return Some(number(memory, target).map_or(Called::Somewhere, Called::At));
+        return Some(number(memory, target).map_or(CallTarget::Somewhere, CallTarget::At));
     }
     let is_call = |len: usize| code[LONGEST - len] == 0xff && (code[LONGEST - len + 1] >> 3) & 7 == 2;
-    [2, 3, 4, 6, 7].into_iter().any(is_call).then_some(Called::Somewhere)
+    [2, 3, 4, 6, 7].into_iter().any(is_call).then_some(CallTarget::Somewhere)
 }
 
 /// The target of a PLT stub.

@@ -25,11 +25,11 @@ const MOST_ASKED: usize = 16;
 #[derive(Debug)]
 pub struct Walker {
     sites: Arc<Mutex<Sites>>,
-    asks: SyncSender<Ask>,
+    asks: SyncSender<UnwindRequest>,
     timeout_micros: AtomicU64,
 }
 
-struct Ask {
+struct UnwindRequest {
     tid: u32,
     until: Instant,
     answer: SyncSender<u32>,
@@ -42,7 +42,7 @@ impl Walker {
     /// If there is no thread for it.
     pub fn start(sites: Sites) -> io::Result<Self> {
         let sites = Arc::new(Mutex::new(sites));
-        let (asks, asked) = sync_channel::<Ask>(MOST_ASKED);
+        let (asks, asked) = sync_channel::<UnwindRequest>(MOST_ASKED);
         let shared = Arc::clone(&sites);
         thread::Builder::new().name("stacks".to_owned()).spawn(move || {
             for ask in asked.iter().filter(|ask| Instant::now() < ask.until) {
@@ -59,7 +59,7 @@ impl Walker {
         let micros = self.timeout_micros.load(Ordering::Relaxed);
         let timeout = Duration::from_micros(micros);
         let (answer, answered) = sync_channel(1);
-        if self.asks.try_send(Ask { tid, until: Instant::now() + timeout, answer }).is_err() {
+        if self.asks.try_send(UnwindRequest { tid, until: Instant::now() + timeout, answer }).is_err() {
             return 0;
         }
         answered.recv_timeout(timeout).unwrap_or_else(|_| {

@@ -95,7 +95,7 @@ impl Change {
 
 /// Where a write begins.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum WriteOffset {
     Offset(u64),
     /// At the file position, which the call advances.
     Position,
@@ -152,16 +152,18 @@ impl Calls {
             libc::SYS_openat => self.opening(thread, thread.int(2)),
             // The first field of `struct open_how`.
             libc::SYS_openat2 => self.opening(thread, i32::try_from(thread.word(c)?).ok()?),
-            libc::SYS_write | libc::SYS_writev => self.writing(thread, "write", 0, Place::Position, 0),
-            libc::SYS_pwrite64 | libc::SYS_pwritev => self.writing(thread, "write", 0, Place::Offset(d), 0),
+            libc::SYS_write | libc::SYS_writev => self.writing(thread, "write", 0, WriteOffset::Position, 0),
+            libc::SYS_pwrite64 | libc::SYS_pwritev => {
+                self.writing(thread, "write", 0, WriteOffset::Offset(d), 0)
+            }
             libc::SYS_pwritev2 => {
-                let place = if d == u64::MAX { Place::Position } else { Place::Offset(d) };
+                let place = if d == u64::MAX { WriteOffset::Position } else { WriteOffset::Offset(d) };
                 self.writing(thread, "write", 0, place, thread.int(5))
             }
-            libc::SYS_sendfile => self.writing(thread, "sendfile", 0, Place::Position, 0),
+            libc::SYS_sendfile => self.writing(thread, "sendfile", 0, WriteOffset::Position, 0),
             libc::SYS_splice | libc::SYS_copy_file_range => {
                 let call = if thread.call == libc::SYS_splice { "splice" } else { "copy_file_range" };
-                let place = if d == 0 { Place::Position } else { Place::Pointer(d) };
+                let place = if d == 0 { WriteOffset::Position } else { WriteOffset::Pointer(d) };
                 self.writing(thread, call, 2, place, 0)
             }
             libc::SYS_ftruncate => Some(
@@ -351,7 +353,7 @@ impl Calls {
         thread: Thread,
         call: &'static str,
         number: usize,
-        place: Place,
+        place: WriteOffset,
         asked: i32,
     ) -> Option<Change> {
         let (pid, fd) = (thread.pid, thread.int(number));
@@ -370,16 +372,16 @@ impl Calls {
         let flags = Open::of(pid, fd)?.flags;
         let appends = flags & libc::O_APPEND != 0 || asked & libc::RWF_APPEND != 0;
         // An append ignores the call's offset (pwrite(2), "BUGS"), and may not move the file position.
-        let place = if appends { Place::Offset(stat.len()) } else { place };
+        let place = if appends { WriteOffset::Offset(stat.len()) } else { place };
         let has = |flag: i32| flags & flag == flag;
         let syncs_all = has(libc::O_SYNC) || asked & libc::RWF_SYNC != 0;
         let syncs = syncs_all || has(libc::O_DSYNC) || asked & libc::RWF_DSYNC != 0;
         let change = Change::new(call, move |calls, writer, who, len| {
             let Some(file) = calls.readable(writer, &descriptor(pid, fd), backing_ino) else { return };
             let at = match place {
-                Place::Offset(at) => Some(at),
-                Place::Position => Open::of(pid, fd).map(|open| open.position.saturating_sub(len)),
-                Place::Pointer(at) => thread.word(at).map(|after| after.saturating_sub(len)),
+                WriteOffset::Offset(at) => Some(at),
+                WriteOffset::Position => Open::of(pid, fd).map(|open| open.position.saturating_sub(len)),
+                WriteOffset::Pointer(at) => thread.word(at).map(|after| after.saturating_sub(len)),
             };
             if let Some(at) = at {
                 calls.wrote(writer, who, backing_ino, &file, at..at + len);

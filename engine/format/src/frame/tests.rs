@@ -82,7 +82,7 @@ fn large_payloads_are_not_copied() {
 
 /// Every changed byte is detected. Corrupt entry payloads or padding leave all names readable.
 #[test]
-fn damage_is_told_by_where_it_is() {
+fn corruption_is_classified_by_location() {
     let (records, state) = (with_a_vote(), vec![5; 50]);
     for draft in [draft(&records, usize::MAX), checkpoint(&state)] {
         let encoded = encode(&draft, &PLACE);

@@ -302,7 +302,7 @@ fn a_leader_without_a_free_descriptor_sends_its_snapshot_later() {
 }
 
 #[test]
-fn a_snapshot_authorises_a_compaction_and_a_compacted_index_is_told_so() {
+fn a_snapshot_allows_compaction_and_reads_report_it() {
     let vfs = created();
     let engine = open(&vfs);
     let group = with_entries(&engine);

@@ -70,8 +70,8 @@ impl Headroom {
 
 /// Ordinary entries also leave room for one segment of the minimum length. A segment is often larger than the snapshot,
 /// so a single urgent entry would otherwise use up the headroom, and the log could never be compacted.
-fn with_urgent_segment(headroom: u64, floor: u64) -> u64 {
-    if headroom == 0 { 0 } else { headroom.saturating_add(floor) }
+fn with_urgent_segment(headroom: u64, min_segment_len: u64) -> u64 {
+    if headroom == 0 { 0 } else { headroom.saturating_add(min_segment_len) }
 }
 
 impl<V: Vfs> Catalog<V> {
@@ -89,14 +89,16 @@ impl<V: Vfs> Catalog<V> {
 impl<V: Vfs> Segments<V> {
     /// Refuses a new segment of `len` bytes that would take the headroom.
     pub(crate) fn check_headroom(&self, len: u64, priority: Priority) -> Result<()> {
-        let (log, floor) = {
+        let (log, min_segment_len) = {
             let catalog = self.catalog();
-            (catalog.live_bytes(), catalog.lengths.floor)
+            (catalog.live_bytes(), catalog.lengths.min_segment_len)
         };
         let keep = match priority {
             Priority::Urgent => self.headroom.required(log),
-            Priority::Normal if len > floor => with_urgent_segment(self.headroom.wanted(log), floor),
-            Priority::Normal => with_urgent_segment(self.headroom.required(log), floor),
+            Priority::Normal if len > min_segment_len => {
+                with_urgent_segment(self.headroom.wanted(log), min_segment_len)
+            }
+            Priority::Normal => with_urgent_segment(self.headroom.required(log), min_segment_len),
         };
         // If the free space is unknown, the write finds out.
         if keep > 0 && self.vfs.available_space().is_ok_and(|free| free < keep.saturating_add(len)) {
@@ -114,34 +116,36 @@ impl<V: Vfs> Segments<V> {
 
     /// The free bytes of the disk that the log may take.
     pub(crate) fn free_for_log(&self) -> io::Result<u64> {
-        let (log, floor) = {
+        let (log, min_segment_len) = {
             let catalog = self.catalog();
-            (catalog.live_bytes(), catalog.lengths.floor)
+            (catalog.live_bytes(), catalog.lengths.min_segment_len)
         };
         Ok(self
             .vfs
             .available_space()?
-            .saturating_sub(with_urgent_segment(self.headroom.required(log), floor)))
+            .saturating_sub(with_urgent_segment(self.headroom.required(log), min_segment_len)))
     }
 
     /// How much room the log has, with so many bytes unused in the active segment.
     pub(crate) fn space(&self, unused: u64) -> io::Result<SpaceStatus> {
         let available_bytes = self.vfs.available_space()?;
         let catalog = self.catalog();
-        let (log, floor, spares) = (catalog.live_bytes(), catalog.lengths.floor, catalog.spares.len());
+        let (log, min_segment_len, spares) =
+            (catalog.live_bytes(), catalog.lengths.min_segment_len, catalog.spares.len());
         let surplus: u64 = catalog.spare_lengths().take(spares.saturating_sub(RESERVED_SEGMENTS)).sum();
         let dead = catalog.dead.keys().filter_map(|id| catalog.sealed.get(id)?.trailer);
         let recyclable: u64 = dead.map(|trailer| trailer.parts()[2].end + TrailerBytes::LEN as u64).sum();
         drop(catalog);
         let snapshot_headroom_bytes = self.headroom.required(log);
-        let free = available_bytes.saturating_sub(with_urgent_segment(snapshot_headroom_bytes, floor));
+        let free =
+            available_bytes.saturating_sub(with_urgent_segment(snapshot_headroom_bytes, min_segment_len));
         // The log grows by whole segments, so a remainder is of no use to it.
-        let free = (free - free % floor).saturating_add(recyclable);
+        let free = (free - free % min_segment_len).saturating_add(recyclable);
         // No entry is accepted before the reserve is complete.
-        let missing = RESERVED_SEGMENTS.saturating_sub(spares) as u64 * floor;
+        let missing = RESERVED_SEGMENTS.saturating_sub(spares) as u64 * min_segment_len;
         let appendable_bytes =
             free.checked_sub(missing).map_or(0, |free| free.saturating_add(surplus + unused));
-        let is_low = appendable_bytes < floor.max(log / LOW);
+        let is_low = appendable_bytes < min_segment_len.max(log / LOW);
         Ok(SpaceStatus { available_bytes, snapshot_headroom_bytes, appendable_bytes, is_low })
     }
 }

@@ -5,12 +5,12 @@
 //! spare is replaced only after its longer replacement exists, and is open if the old one was, so an admitted
 //! batch never loses its space. A rotation takes the longest spare. The floor falls only when an idle store shrinks.
 
-use super::zeros::Urgency;
+use super::zero_fill::Urgency;
 use super::{Catalog, Priority, Segments, alone};
 use crate::error::{Error, Result};
-use crate::log::spares::{Opened, Spare, prepare, unshare};
+use crate::failpoints::{Bug, failpoint};
+use crate::log::preallocate::{Preallocated, SegmentHandles, prepare, unshare};
 use crate::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
-use crate::planted::{Bug, failpoint};
 use crate::types::{SegmentId, Shape};
 use crate::vfs::Vfs;
 
@@ -22,7 +22,7 @@ const RESERVE_SHARE: u64 = 8;
 pub(crate) struct Lengths {
     shape: Shape,
     /// The minimum length of a spare.
-    pub floor: u64,
+    pub min_segment_len: u64,
     /// The target length of the next segments for entries.
     ahead: u64,
     /// The segment that the last rotation sealed, and the length of the spare that it took.
@@ -33,8 +33,8 @@ pub(crate) struct Lengths {
 
 impl Lengths {
     pub(super) fn new(shape: Shape) -> Self {
-        let floor = shape.at_least(0);
-        Self { shape, floor, ahead: floor, taken: None, is_busy: false }
+        let min_segment_len = shape.at_least(0);
+        Self { shape, min_segment_len, ahead: min_segment_len, taken: None, is_busy: false }
     }
 
     /// Raises the target length to at least `bytes`, up to the full segment size.
@@ -44,13 +44,13 @@ impl Lengths {
 
     /// Lowers the target length to the floor.
     pub(crate) fn forget_growth(&mut self) {
-        self.ahead = self.floor;
+        self.ahead = self.min_segment_len;
     }
 
     /// The target for the floor.
     #[must_use]
     pub(crate) fn reserve(&self) -> u64 {
-        self.floor.max(self.shape.at_least(self.ahead / RESERVE_SHARE))
+        self.min_segment_len.max(self.shape.at_least(self.ahead / RESERVE_SHARE))
     }
 }
 
@@ -68,7 +68,7 @@ impl<V: Vfs> Catalog<V> {
     }
 
     /// The length of the next spare, counting those in `coming`: the reserve first, then one for entries.
-    pub(super) fn next_length(&self, coming: &[Spare<V>]) -> u64 {
+    pub(super) fn next_length(&self, coming: &[Preallocated<V>]) -> u64 {
         let reserve = self.lengths.reserve();
         let has_longer = self.spares.iter().chain(coming).any(|spare| spare.len > reserve);
         let is_reserve = self.spares.len() + coming.len() < RESERVED_SEGMENTS + usize::from(has_longer);
@@ -82,41 +82,41 @@ impl<V: Vfs> Catalog<V> {
 
     /// Whether an unused file of this length should become a spare, counting those in `coming`.
     #[must_use]
-    pub(crate) fn wants(&self, len: u64, coming: &[Spare<V>]) -> bool {
-        let (Lengths { shape, floor, is_busy, .. }, count) =
+    pub(crate) fn wants(&self, len: u64, coming: &[Preallocated<V>]) -> bool {
+        let (Lengths { shape, min_segment_len, is_busy, .. }, count) =
             (&self.lengths, self.spares.len() + coming.len());
         let is_next = count == RESERVED_SEGMENTS && len == self.next_length(coming);
         let keeps_more = !shape.grows() || (*is_busy && len == shape.size);
         let is_needed = is_next || count < if keeps_more { SEGMENTS_KEPT } else { RESERVED_SEGMENTS };
-        is_needed && shape.has_length(len) && (len >= *floor || V::planted(Bug::ShortSegmentKept))
+        is_needed && shape.has_length(len) && (len >= *min_segment_len || V::planted(Bug::ShortSegmentKept))
     }
 }
 
 impl<V: Vfs> Segments<V> {
     /// Preallocates a spare. Its name is reserved until it is added to the catalog. The caller holds
     /// `spares_lock`.
-    pub(super) fn make_spare(&self, len: u64, pace: Urgency, priority: Priority) -> Result<Spare<V>> {
+    pub(super) fn make_spare(&self, len: u64, pace: Urgency, priority: Priority) -> Result<Preallocated<V>> {
         self.check_headroom(len, priority)?;
         let name = self.catalog().reserve_name();
         let prepared = prepare(&self.vfs, &name, len, &self.zeros(len, pace));
         self.note_progress();
         prepared.inspect_err(|_| self.catalog().release_name(&name))?;
-        Ok(Spare { name, len, settled: true, is_recycled: false, opened: None })
+        Ok(Preallocated { name, len, settled: true, is_recycled: false, opened: None })
     }
 
     /// Grows the reserve to match the segments for entries, if there is space.
     pub(crate) fn follow_entries(&self) -> Result<()> {
         let reserve = self.catalog().lengths.reserve();
-        match self.raise_floor(reserve, Priority::Normal) {
+        match self.raise_min_segment_len(reserve, Priority::Normal) {
             Err(Error::NoSpace { .. } | Error::OutOfDescriptors { .. }) => Ok(()),
             raised => raised,
         }
     }
 
-    /// Replaces every spare that is shorter than `floor`. An error leaves the old floor and a complete
+    /// Replaces every spare that is shorter than `min_segment_len`. An error leaves the old floor and a complete
     /// reserve.
-    pub(crate) fn raise_floor(&self, floor: u64, priority: Priority) -> Result<()> {
-        if self.catalog().lengths.floor >= floor {
+    pub(crate) fn raise_min_segment_len(&self, min_segment_len: u64, priority: Priority) -> Result<()> {
+        if self.catalog().lengths.min_segment_len >= min_segment_len {
             return Ok(());
         }
         let _alone = alone(&self.spares_lock)?;
@@ -124,26 +124,27 @@ impl<V: Vfs> Segments<V> {
             let mut catalog = self.catalog();
             let mut shortest = catalog.spares.first();
             failpoint!(FloorBeforeReserve, shortest = catalog.spares.last());
-            let has_short = shortest.is_some_and(|spare| spare.len < floor);
+            let has_short = shortest.is_some_and(|spare| spare.len < min_segment_len);
             // The reserve must be complete too, because the active segment may be too short to be reused.
             let is_whole = !has_short && catalog.spares.len() >= RESERVED_SEGMENTS;
-            if is_whole || catalog.lengths.floor >= floor {
-                catalog.lengths.floor = catalog.lengths.floor.max(floor);
+            if is_whole || catalog.lengths.min_segment_len >= min_segment_len {
+                catalog.lengths.min_segment_len = catalog.lengths.min_segment_len.max(min_segment_len);
                 return Ok(());
             }
-            failpoint!(ReserveGivenUpFirst, catalog.spares.retain(|spare| spare.len >= floor));
+            failpoint!(ReserveGivenUpFirst, catalog.spares.retain(|spare| spare.len >= min_segment_len));
             drop(catalog);
-            self.exchange(self.make_spare(floor, Urgency::AtOnce, priority)?)?;
+            self.exchange(self.make_spare(min_segment_len, Urgency::AtOnce, priority)?)?;
         }
     }
 
     /// Adds a spare, and deletes the shortest one if that is shorter and the reserve is complete.
-    fn exchange(&self, mut longer: Spare<V>) -> Result<()> {
+    fn exchange(&self, mut longer: Preallocated<V>) -> Result<()> {
         let opening = alone(&self.opening)?;
         let len = longer.len;
         // A rotation may take a spare meanwhile, but no other thread opens one.
         let is_open = self.catalog().spares.first().is_some_and(|spare| spare.opened.is_some());
-        let opened = is_open.then(|| Opened::of(&self.cache, &longer.name, self.sync_handles)).transpose();
+        let opened =
+            is_open.then(|| SegmentHandles::of(&self.cache, &longer.name, self.sync_handles)).transpose();
         let opened = opened.map(|opened| longer.opened = opened);
         let mut catalog = self.catalog();
         let is_surplus = catalog.spares.len() >= RESERVED_SEGMENTS && catalog.spares[0].len < len;
@@ -194,7 +195,7 @@ impl<V: Vfs> Segments<V> {
         Ok(())
     }
 
-    fn delete(&self, spare: &Spare<V>) -> Result<()> {
+    fn delete(&self, spare: &Preallocated<V>) -> Result<()> {
         self.vfs.remove(&spare.name).map_err(Error::io("remove", &spare.name))
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::audit_log::Evidence;
 use crate::control::StateHeader;
-use crate::evidence::Evidence;
 use crate::facts::FooterFact;
 use crate::highwater::HighWater;
 use crate::segment::{Header, Trailer};
@@ -68,7 +68,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
     let scan = Scan {
         header,
         header_good: true,
-        floor: Position(0),
+        min_segment_len: Position(0),
         checkpoint: (found == Found::Open).then_some(checkpoint),
         frames: Vec::new(),
         offset: SHAPE.unit,
@@ -85,7 +85,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
     SegmentFact {
         id: header.segment,
         len: SHAPE.size,
-        floor: Position(0),
+        min_segment_len: Position(0),
         header: HeaderFact::Ours(header),
         footer: sealed.then(|| FooterFact { trailer, runs: Vec::new() }),
         bad_footer: (found == Found::Damaged).then_some(trailer),

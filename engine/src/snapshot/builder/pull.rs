@@ -22,14 +22,14 @@ use crate::vfs::Vfs;
 const MOST_BEYOND: u64 = 3 << 20;
 
 /// The state that one thread holds at a time.
-struct Turn<'a, V: Vfs, R> {
+struct InputState<'a, V: Vfs, R> {
     builder: &'a mut SnapshotBuilder<V>,
     reader: R,
     /// Set once the reader has ended or failed.
     end: Option<io::Result<()>>,
 }
 
-impl<V: Vfs, R: Read> Turn<'_, V, R> {
+impl<V: Vfs, R: Read> InputState<'_, V, R> {
     /// Reads until the builder's buffer holds `bytes` bytes or the reader ends.
     fn fill(&mut self, bytes: usize) {
         let (room, buffer) = (bytes - self.builder.buffered(), &mut self.builder.buffer);
@@ -67,7 +67,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
     pub(crate) fn read_from(&mut self, reader: impl Read + Send) -> io::Result<u64> {
         self.check_unspent()?;
         let (before, writer, level) = (self.len(), self.writer.clone(), self.packer.level());
-        let mut turn = Turn { builder: self, reader, end: None };
+        let mut turn = InputState { builder: self, reader, end: None };
         turn.fill(turn.builder.chunk_bytes);
         if let Some(end) = turn.end {
             return end.map(|()| self.len() - before);

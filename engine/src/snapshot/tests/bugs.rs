@@ -1,7 +1,7 @@
 //! Each injected bug has its documented effect, and the same scenario passes without the bug.
 
 use super::*;
-use crate::planted::Bug;
+use crate::failpoints::Bug;
 use crate::snapshot::collect::{load, sweep};
 use crate::vfs::Access;
 use crate::vfs::mem::{CallKind, Fault, MemFile, SyncFailure};

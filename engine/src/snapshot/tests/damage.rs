@@ -135,7 +135,7 @@ fn hostile_bytes_are_refused() {
 }
 
 #[test]
-fn unknown_magic_newer_version_and_rot_are_three_answers() {
+fn unknown_magic_newer_version_and_corruption_are_distinguished() {
     each_file(|image, digest, file, bytes, good| {
         let name = || file.to_owned();
         let mut magic = bytes.to_vec();

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::snapshot::collect::{Swept, discard, load, retire, sweep};
+use crate::snapshot::collect::{SweepResult, discard, load, retire, sweep};
 use crate::vfs::mem::{CallKind, Fault};
 
 fn parts(seeds: &[u64]) -> Vec<u8> {
@@ -149,7 +149,7 @@ fn a_sweep_removes_our_left_overs_and_nothing_else() {
     vfs.track();
     let mut table = load(&vfs, &WHO, &[live]);
     let swept = sweep(&vfs, &mut table, |_, _| Ok(())).unwrap();
-    assert_eq!(swept, Swept { removed: 4 + 2, unknown: others.clone(), missing: vec![] });
+    assert_eq!(swept, SweepResult { removed: 4 + 2, unknown: others.clone(), missing: vec![] });
     let mut after = vfs.image();
     for other in &others {
         assert!(after.files.remove(&format!("{DIR}/{other}")).is_some());
@@ -188,7 +188,10 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     vfs.track();
     let mut table = load(&vfs, &WHO, &[bad, good]);
     assert_eq!((table.faults().len(), table.pointers(bad)), (1, 1));
-    assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap(), Swept { removed: 2, ..Swept::default() });
+    assert_eq!(
+        sweep(&vfs, &mut table, |_, _| Ok(())).unwrap(),
+        SweepResult { removed: 2, ..SweepResult::default() }
+    );
     let known = Arc::new(Mutex::new(table));
     retire(&vfs, &known, good).unwrap();
     assert_eq!(vfs.image().files.keys().filter(|name| name.ends_with("chunk")).count(), 3);

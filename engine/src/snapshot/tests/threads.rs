@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seawall_format::snapshot::{ChunkRef, FileName};
 
-use crate::snapshot::ahead::Prefetcher;
+use crate::snapshot::read_ahead::Prefetcher;
 use crate::snapshot::writer::{SyncBatch, Writer};
 use crate::vfs::mem::Op;
 
@@ -157,7 +157,7 @@ fn a_thread_that_panics_gives_its_files_up() {
 
 /// One thread's sync fails while another finds the disk full. The sync error must win, because it poisons.
 #[test]
-fn a_failed_sync_is_told_before_a_full_disk() {
+fn a_failed_sync_is_reported_before_a_full_disk() {
     let pull_all = |vfs: &MemVfs, known: &Known, threads, bytes: &[u8]| {
         let mut builder = builder(vfs, known, 2, None).on_threads(threads);
         builder.read_from(bytes).and_then(|_| builder.finish())

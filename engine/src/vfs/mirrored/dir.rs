@@ -10,8 +10,8 @@ use std::sync::{Arc, Weak};
 use seawall_format::mirror::{Badge, Role, Side};
 
 use super::handle::Handle;
-use super::previous::Recorded;
-use super::{badge, unless};
+use super::journal::JournalState;
+use super::{role_file, unless};
 use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, Vfs};
 
@@ -30,7 +30,7 @@ pub(crate) struct Dir<V: Vfs> {
     /// The current names of its files that a resync has not yet copied to the other member.
     pub uncopied: Mutex<BTreeSet<String>>,
     /// The files that it keeps for a rollback while it is resynchronised.
-    pub recorded: Mutex<Recorded>,
+    pub recorded: Mutex<JournalState>,
 }
 
 impl<V: Vfs> Dir<V> {
@@ -40,12 +40,12 @@ impl<V: Vfs> Dir<V> {
     }
 
     /// Writes its badge. Durable on return.
-    pub(crate) fn write_badge(&self, badge: &Badge) -> io::Result<()> {
+    pub(crate) fn write_role(&self, badge: &Badge) -> io::Result<()> {
         assert_eq!(badge.side, self.side, "a side wears its own badge");
         let file = lock(&self.lock).clone().expect("a side that is written is locked");
-        badge::write::<V>(&file, badge)?;
+        role_file::write::<V>(&file, badge)?;
         if badge.role != Role::Copy {
-            *lock(&self.recorded) = Recorded::default();
+            *lock(&self.recorded) = JournalState::default();
         }
         Ok(())
     }

@@ -16,17 +16,17 @@ pub(crate) struct Handle<V: Vfs> {
     /// The name by which it was opened.
     pub path: String,
     pub access: Access,
-    state: Mutex<State<V::File>>,
+    state: Mutex<HandleState<V::File>>,
 }
 
-struct State<F> {
+struct HandleState<F> {
     /// The descriptor on each member, with the [`Dir::life`] in which it was opened.
     files: [Option<(u64, Arc<F>)>; 2],
     /// The name may refer to another file by now.
     is_detached: bool,
 }
 
-impl<F> State<F> {
+impl<F> HandleState<F> {
     fn is_open(&self) -> bool {
         self.files.iter().any(Option::is_some)
     }
@@ -34,7 +34,7 @@ impl<F> State<F> {
 
 impl<V: Vfs> Handle<V> {
     pub(crate) fn new(path: &str, access: Access) -> Arc<Self> {
-        let state = Mutex::new(State { files: [None, None], is_detached: false });
+        let state = Mutex::new(HandleState { files: [None, None], is_detached: false });
         Arc::new(Self { path: path.to_owned(), access, state })
     }
 

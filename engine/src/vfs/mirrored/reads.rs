@@ -5,77 +5,18 @@
 //! the first success is returned. Reads that the page cache can answer never come here (see
 //! `File::read_cached`).
 
-use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::dir::Dir;
 use super::stream::Stream;
-use crate::sides::{Side, SideFault};
-use crate::sync::{Condvar, Mutex, Worker, lock, mpsc, unwound};
+use crate::mirror_types::{Side, SideFault};
+use crate::sync::{mpsc, unwound};
 use crate::vfs::Vfs;
 
-/// A thread of the pool ends after it was idle for this long.
-const LINGER: Duration = Duration::from_secs(5);
-
-type Job = Box<dyn FnOnce() + Send>;
-
 /// A read-only call that either member can answer.
-pub(super) type Ask<V, T> = Arc<dyn Fn(&Dir<V>) -> io::Result<T> + Send + Sync>;
-
-/// Threads that are started on demand, so that no job waits behind one that hangs.
-#[derive(Default)]
-pub(super) struct Pool {
-    state: Mutex<PoolState>,
-    work: Condvar,
-}
-
-#[derive(Default)]
-struct PoolState {
-    jobs: VecDeque<Job>,
-    /// Threads that are not running a job.
-    idle: usize,
-    is_stopped: bool,
-}
-
-impl Pool {
-    /// Starts a job. If no thread can be started, the caller runs it.
-    fn run(self: &Arc<Self>, job: Job) {
-        let mut state = lock(&self.state);
-        if state.idle <= state.jobs.len() {
-            let pool = self.clone();
-            if Worker::start("seawall-read", move || pool.work()).is_err() {
-                drop(state);
-                return job();
-            }
-            state.idle += 1;
-        }
-        state.jobs.push_back(job);
-        drop(state);
-        self.work.notify_one();
-    }
-
-    fn work(&self) {
-        let mut state = lock(&self.state);
-        loop {
-            let waited = self.work.wait_timeout_while(state, LINGER, |s| s.jobs.is_empty() && !s.is_stopped);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
-            state.idle -= 1;
-            let Some(job) = state.jobs.pop_front() else { return };
-            drop(state);
-            job();
-            state = lock(&self.state);
-            state.idle += 1;
-        }
-    }
-
-    /// Ends each thread as soon as it is idle.
-    pub(super) fn stop(&self) {
-        lock(&self.state).is_stopped = true;
-        self.work.notify_all();
-    }
-}
+pub(super) type ReadCall<V, T> = Arc<dyn Fn(&Dir<V>) -> io::Result<T> + Send + Sync>;
 
 type Reply<T> = (Side, io::Result<T>);
 
@@ -98,7 +39,11 @@ impl<V: Vfs> Stream<V> {
     }
 
     /// Asks one member, and gives up after the timeout.
-    pub(super) fn read_or_give_up<T: Send + 'static>(&self, dir: Arc<Dir<V>>, ask: Ask<V, T>) -> Option<T> {
+    pub(super) fn read_or_give_up<T: Send + 'static>(
+        &self,
+        dir: Arc<Dir<V>>,
+        ask: ReadCall<V, T>,
+    ) -> Option<T> {
         let side = dir.side;
         if self.steps_if_replaceable(side).is_none() {
             return ask(&dir).ok();
@@ -115,7 +60,7 @@ impl<V: Vfs> Stream<V> {
     pub(super) fn read_either<T: Send + 'static>(
         self: &Arc<Self>,
         dir: Arc<Dir<V>>,
-        ask: Ask<V, T>,
+        ask: ReadCall<V, T>,
     ) -> io::Result<T> {
         let slow = dir.side;
         let Some(steps) = self.steps_if_replaceable(slow) else { return ask(&dir) };

@@ -16,10 +16,10 @@ use rustix::process::{Pid, getpid};
 use super::{FileSystemKind, create_durably, forked_child, plain, random_bytes};
 use crate::vfs::{Access, File, Mapping, Vfs};
 
-mod beneath;
+mod dir_handle;
 mod mapping;
 
-use beneath::Beneath;
+use dir_handle::DirHandle;
 
 /// One directory, which is opened once.
 #[derive(Clone, Debug)]
@@ -30,22 +30,22 @@ pub(crate) struct OsDir {
 #[derive(Debug)]
 struct Root {
     path: PathBuf,
-    dir: OnceLock<Beneath>,
+    dir: OnceLock<DirHandle>,
     /// The process that may write. A forked child may not.
     owner: Pid,
 }
 
 impl Root {
-    fn dir(&self) -> io::Result<&Beneath> {
+    fn dir(&self) -> io::Result<&DirHandle> {
         if let Some(dir) = self.dir.get() {
             return Ok(dir);
         }
-        let dir = Beneath::open(&self.path)?;
+        let dir = DirHandle::open(&self.path)?;
         Ok(self.dir.get_or_init(|| dir))
     }
 
     /// The directory, after checking that this process may change it.
-    fn own(&self) -> io::Result<&Beneath> {
+    fn own(&self) -> io::Result<&DirHandle> {
         self.check_owner()?;
         let dir = self.dir()?;
         if dir.is_removed()? {
@@ -86,7 +86,7 @@ impl OsDir {
     }
 }
 
-fn kind_of_open(dir: &Beneath) -> io::Result<FileSystemKind> {
+fn kind_of_open(dir: &DirHandle) -> io::Result<FileSystemKind> {
     Ok(super::kind::kind(&rustix::fs::fstatfs(dir.as_fd())?))
 }
 
@@ -438,7 +438,7 @@ mod tests {
     /// What a forked child has: the same descriptors, and another process id.
     fn forked(vfs: &OsDir) -> OsDir {
         let Root { path, .. } = &*vfs.root;
-        let dir = OnceLock::from(Beneath::open(path).unwrap());
+        let dir = OnceLock::from(DirHandle::open(path).unwrap());
         OsDir { root: Arc::new(Root { path: path.clone(), dir, owner: Pid::INIT }) }
     }
 

@@ -45,14 +45,14 @@ pub struct PortableVfs {
 #[derive(Debug)]
 struct Root {
     path: PathBuf,
-    opened: OnceLock<Opened>,
+    opened: OnceLock<InitialDirectory>,
     /// The process that may write. A forked child may not.
     owner: u32,
 }
 
 /// The store's directory as it was on first use.
 #[derive(Debug)]
-struct Opened {
+struct InitialDirectory {
     /// Canonical, which on Windows also turns off the special meaning of names such as `NUL`.
     path: PathBuf,
     /// Kept open, so that no other directory can get the same id.
@@ -68,7 +68,7 @@ struct FileId {
 }
 
 impl Root {
-    fn opened(&self) -> io::Result<&Opened> {
+    fn opened(&self) -> io::Result<&InitialDirectory> {
         if let Some(opened) = self.opened.get() {
             return Ok(opened);
         }
@@ -78,7 +78,7 @@ impl Root {
         }
         let handle = system::open_directory(&path).map_err(OutOfDescriptors::of_opening)?;
         let id = system::id(&handle)?;
-        Ok(self.opened.get_or_init(|| Opened { path, handle, id }))
+        Ok(self.opened.get_or_init(|| InitialDirectory { path, handle, id }))
     }
 
     /// The full path of a subdirectory, after checking that each component is a real directory.

@@ -38,7 +38,7 @@ fn a_repair_leaves_the_reserve_alone() {
 
 /// A row of the entry table names the bytes of the next entry, which a repair must not write over.
 #[test]
-fn a_repair_goes_by_no_rotten_table() {
+fn a_repair_does_not_trust_a_corrupt_table() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let mut image = vfs.image();

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_or_not_counted_is_said() {
+    fn what_is_wrong_or_not_counted_is_reported() {
         let values =
             json!({ "seawall_stalled_seconds": 2.5, "seawall_damaged_groups": 1, "seawall_is_removed": 1 });
         let reading = json!({ "poison": "\x1b[2J", "values": values, "groups": [{ "damaged": true }] });

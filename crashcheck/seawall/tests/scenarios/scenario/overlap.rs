@@ -1,0 +1,157 @@
+//! Reads in the middle of another operation.
+//!
+//! Just before selected calls of the file system, the thread that runs the step wakes a second thread and waits while
+//! that one reads, scans or scrubs. Only one of them runs at a time, so a scenario repeats. The exception is a reader
+//! that waits for the paused thread: the step then goes on after [`MAX_PAUSE`] and is not paused again. That is a
+//! valid interleaving too, so time never decides whether a check fails.
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+use seawall::vfs::Vfs;
+use seawall::vfs::mem::{Call, CallKind, Fault};
+use seawall::{Engine, Entry, Error, GroupId};
+
+use super::run::Session;
+use super::{Checked, Failure, ensure};
+use seawall_check::oracle::Group;
+
+const CHECK: &str = "overlapping read";
+const EIO: i32 = 5;
+const MAX_PAUSE: Duration = Duration::from_millis(200);
+const MAX_PAUSES_IN_A_STEP: u32 = 16;
+
+/// The sets of calls before which a step may be paused.
+const PAUSED_CALLS: [&[CallKind]; 3] = [
+    &[CallKind::SyncDir],
+    &[CallKind::SyncDir, CallKind::Rename, CallKind::Remove],
+    &[CallKind::SyncDir, CallKind::SetLen, CallKind::SyncAll, CallKind::SyncData],
+];
+
+thread_local! {
+    static READER: Cell<Option<Reader>> = const { Cell::new(None) };
+}
+
+/// How the second thread reads.
+#[derive(Clone, Copy)]
+pub(super) struct Reader {
+    method: Method,
+    /// The mirror member that fails this reader's reads, so that they go to the other one.
+    failing: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Method {
+    Read,
+    Scan,
+    Scrub,
+}
+
+/// The reader that runs on this thread, if any.
+pub(super) fn current_reader() -> Option<Reader> {
+    READER.get()
+}
+
+/// The paused thread's end of the hand-off.
+pub(super) struct Pause {
+    calls: &'static [CallKind],
+    left: u32,
+    wake: Sender<()>,
+    done: Receiver<()>,
+}
+
+impl Pause {
+    /// Lets the reader run if the call is a selected one. Returns whether later calls may be paused.
+    pub(super) fn before(&mut self, call: CallKind) -> bool {
+        if !self.calls.contains(&call) {
+            return true;
+        }
+        self.left -= 1;
+        self.wake.send(()).is_ok() && self.done.recv_timeout(MAX_PAUSE).is_ok() && self.left > 0
+    }
+}
+
+impl Reader {
+    pub(super) fn fault(self, member: usize, call: &Call) -> Option<Fault> {
+        (self.failing == Some(member) && call.kind == CallKind::Read).then_some(Fault::Errno(EIO))
+    }
+
+    /// Checks that the groups read as the model has them.
+    fn check<V: Vfs>(self, engine: &Engine<V>, groups: &[(GroupId, Group)]) -> Checked {
+        let Self { method, failing } = self;
+        match self.first_difference(engine, groups) {
+            // The failing member may be the only one that has the file open.
+            Err(Error::Io { .. }) if failing.is_some() => Ok(()),
+            Err(e) => Err(Failure { check: CHECK, text: format!("{method:?} of sound entries failed: {e}") }),
+            Ok(wrong) => {
+                ensure(wrong.is_none(), CHECK, || format!("{method:?}: {}", wrong.unwrap_or_default()))
+            }
+        }
+    }
+
+    fn first_difference<V: Vfs>(
+        self,
+        engine: &Engine<V>,
+        groups: &[(GroupId, Group)],
+    ) -> seawall::Result<Option<String>> {
+        if let Method::Scrub = self.method {
+            let mut lost = engine.scrub(u64::MAX)?.lost;
+            lost.retain(|lost| groups.iter().any(|(id, _)| lost.group() == Some(*id)));
+            return Ok((!lost.is_empty()).then(|| format!("sound entries were reported as lost: {lost:?}")));
+        }
+        for (id, group) in groups {
+            let (range, mut found) = (group.first..group.last.index.next(), Vec::new());
+            if let Method::Read = self.method {
+                found = engine.read(*id, range, u64::MAX)?;
+            } else {
+                engine.scan(*id, range, |view| {
+                    let (id, leader, kind) = (view.id, view.leader, view.kind);
+                    found.push(Entry { id, leader, kind, data: view.data.into() });
+                    ControlFlow::Continue(())
+                })?;
+            }
+            if !found.iter().eq(group.entries.values()) {
+                return Ok(Some(format!("group {id} has other entries than the model")));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl<V: Vfs> Session<'_, V> {
+    /// Runs `step` while a second thread reads the sound groups other than `changed`.
+    pub(super) fn overlapped(
+        &mut self,
+        salt: u8,
+        changed: Option<GroupId>,
+        step: impl FnOnce(&mut Self) -> Checked,
+    ) -> Checked {
+        let (engine, salt) = (self.engine, usize::from(salt));
+        let is_redundant = engine.status().mirror.is_some_and(|mirror| mirror.out.is_none());
+        let reader = Reader {
+            method: [Method::Read, Method::Scan, Method::Scrub][salt % 3],
+            failing: Some(salt / 9 % 4).filter(|member| *member < 2 && is_redundant),
+        };
+        let mut groups: Vec<_> = self.world.state.groups.clone().into_iter().collect();
+        groups.retain(|(id, _)| Some(*id) != changed && !self.world.damage.blocks(*id));
+        let ((wake, woken), (finished, done)) = (channel(), channel());
+        let pause = Pause { calls: PAUSED_CALLS[salt / 3 % 3], left: MAX_PAUSES_IN_A_STEP, wake, done };
+        self.world.disks.set_pause(Some(pause));
+        std::thread::scope(|scope| {
+            let reading = scope.spawn(move || {
+                READER.set(Some(reader));
+                woken.iter().try_for_each(|()| {
+                    // The step may have stopped waiting.
+                    reader.check(engine, &groups).inspect(|()| finished.send(()).unwrap_or_default())
+                })
+            });
+            let stepped = seawall_check::quiet_result(|| step(self));
+            // Closes the channel, which ends the reader.
+            self.world.disks.set_pause(None);
+            let read = reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            read.and(stepped.unwrap_or_else(|panic| panic!("{panic}")))
+        })
+    }
+}

@@ -1,0 +1,194 @@
+//! Creates and opens preallocated segments (spares).
+//!
+//! A spare is a zero-filled, allocated or recycled file. It has its full length and no holes, and its
+//! contents and name are durable. It is opened, with the handles for its first flushes, before a batch that
+//! may need it is admitted. A rotation therefore opens nothing, and a lack of file descriptors only refuses
+//! the batch.
+
+use std::io;
+use std::sync::Arc;
+
+use super::file_cache::FileCache;
+use crate::error::{Error, Result};
+use crate::segment::spare_name;
+use crate::vfs::{Access, File, OutOfDescriptors, Vfs, write_all_at};
+use crate::{audit_log, highwater};
+
+/// A preallocated segment whose name is durable.
+pub(crate) struct Preallocated<V: Vfs> {
+    pub name: String,
+    pub len: u64,
+    /// Whether its length is known to be durable. That of a spare found at open may be only in the cache.
+    pub settled: bool,
+    /// It was a segment since the open, so the page cache holds it in pieces of the size of its frames.
+    pub is_recycled: bool,
+    /// Its handles, if it is open.
+    pub opened: Option<SegmentHandles<V>>,
+}
+
+impl<V: Vfs> Preallocated<V> {
+    pub(crate) fn found(name: String, len: u64) -> Self {
+        Self { name, len, settled: false, is_recycled: false, opened: None }
+    }
+}
+
+/// A spare that a rotation has taken.
+pub(crate) struct NextSegment<V: Vfs> {
+    pub name: String,
+    pub len: u64,
+    pub opened: SegmentHandles<V>,
+    /// Whether to call [`drop_zeros`].
+    pub drops_cache: bool,
+}
+
+/// Evicts the zeros of a segment that is about to get small frames. The kernel caches a large write in large folios. A
+/// later write of one page then dirties a whole folio, which slows its fsync and is charged to the process in full.
+///
+/// With a unit below the page size the zeros stay, because each new page would first have to be read from the disk.
+pub(crate) fn drop_zeros(file: &impl File, unit: u32) {
+    if unit >= 4096 {
+        file.drop_cache();
+    }
+}
+
+/// The handles of a segment, opened before it is written.
+pub(crate) struct SegmentHandles<V: Vfs> {
+    /// For rotation and sealing.
+    pub file: Arc<V::File>,
+    /// For the first flushes. Each must be opened before the writes that it syncs, to see their errors.
+    pub free: Vec<Arc<V::File>>,
+}
+
+impl<V: Vfs> SegmentHandles<V> {
+    /// Opens the main handle and the flush handles.
+    pub(crate) fn of(cache: &FileCache<V>, path: &str, sync_handles: u32) -> Result<Self> {
+        let open = || sync_handle(cache, path);
+        let free = (0..sync_handles).map(|_| open()).collect::<Result<_>>()?;
+        Ok(Self { file: open()?, free })
+    }
+}
+
+/// Opens a read-write handle to a segment.
+pub(crate) fn sync_handle<V: Vfs>(cache: &FileCache<V>, path: &str) -> Result<Arc<V::File>> {
+    let file = cache.make_way(|| cache.vfs.open(path, Access::ReadWrite));
+    Ok(Arc::new(file.map_err(Error::io("open", path))?))
+}
+
+/// The first spare name that is not taken.
+#[must_use]
+pub(crate) fn free_name(is_taken: impl Fn(&String) -> bool) -> String {
+    (1..).map(spare_name).find(|name| !is_taken(name)).expect("few spares")
+}
+
+/// How a piece of a spare is filled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Zeros {
+    /// Write zeros. This costs as much as writing entries, but later fsyncs have no metadata to commit.
+    Written,
+    /// Write zeros in smaller pieces. This is slower, but delays a concurrent fsync less.
+    Spread,
+    /// Allocate the rest without writing it, if the file system can.
+    Allocated,
+}
+
+/// Called before each piece, with the bytes filled so far.
+type How<'a> = &'a dyn Fn(u64) -> Zeros;
+
+/// The length of a piece. `Zeros::Spread` uses a quarter of it.
+const PIECE: u64 = 1 << 20;
+
+/// Creates and syncs a zero-filled file. Its name is not durable yet.
+pub(crate) fn zero_fill<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
+    create_zeros(vfs, path, size, &|_| Zeros::Written)
+}
+
+fn create_zeros<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> Result<()> {
+    let file = vfs.create(path).map_err(Error::space(PREPARING, path))?;
+    write_zeros::<V>(&file, size, how).map_err(|e| {
+        drop(vfs.remove(path));
+        Error::space(PREPARING, path)(e)
+    })
+}
+
+/// Zero-fills and syncs a sparse spare. If the disk is full, the file stays sparse.
+pub(crate) fn fill_holes<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
+    let file = vfs.open(path, Access::ReadWrite).map_err(Error::io("open", path))?;
+    write_zeros::<V>(&file, size, &|_| Zeros::Written).map_err(Error::space(PREPARING, path))
+}
+
+const PREPARING: &str = "preallocating a segment";
+
+fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()> {
+    let zeros = vec![0; usize::try_from(size.min(PIECE)).expect("small")];
+    let mut at = 0;
+    while at < size {
+        let piece = match how(at) {
+            Zeros::Allocated if file.allocate(size)? => break,
+            Zeros::Spread => PIECE / 4,
+            _ => PIECE,
+        };
+        let n = usize::try_from(piece.min(size - at)).expect("small");
+        write_all_at::<V>(file, &zeros[..n], at)?;
+        at += n as u64;
+        // Sync each piece, so that a concurrent batch waits for at most one.
+        if at < size {
+            file.sync_data()?;
+        }
+    }
+    file.sync_all()
+}
+
+/// Creates a spare at `path`, and syncs the directory.
+pub(crate) fn prepare<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> Result<()> {
+    match vfs.remove(path) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", path)(e)),
+        _ => {}
+    }
+    create_zeros(vfs, path, size, how)?;
+    vfs.sync_dir("").map_err(Error::io("sync the directory for", path))
+}
+
+/// What the open reports, and an open store logs, when [`unshare`] fails.
+pub(crate) const SHARED_BLOCKS: &str = "the reserve shares blocks with a copy of the store (a reflink), and they could not be \
+                                        replaced: on a full disk votes may fail too. Free some space, or remove the copy";
+
+/// Unshares the blocks of these segments and of the small files that are overwritten in place. Returns
+/// `false` if that fails for another reason than a missing file or a lack of file descriptors.
+pub(crate) fn unshare<V: Vfs>(vfs: &V, segments: impl IntoIterator<Item = String>) -> bool {
+    let names = [highwater::NAME, audit_log::NAME].map(String::from).into_iter().chain(segments);
+    let failures = names.filter_map(|name| vfs.unshare_blocks(&name).err());
+    failures.filter(|e| e.kind() != io::ErrorKind::NotFound && OutOfDescriptors::carried(e).is_none()).count()
+        == 0
+}
+
+/// Makes a spare's length durable, even if an earlier fsync of it failed: changing the length and changing it
+/// back forces the file system to write it again. Neither frees nor allocates blocks.
+pub(crate) fn settle<V: Vfs>(file: &V::File, path: &str, size: u64) -> Result<()> {
+    let set = file.set_len(size + 1).and_then(|()| file.set_len(size)).and_then(|()| file.sync_all());
+    set.map_err(Error::io("sync the length of", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use super::*;
+    use crate::vfs::mem::{CallKind, MemVfs};
+
+    /// A concurrent fsync waits for at most one piece.
+    #[test]
+    fn zeros_are_synced_piece_by_piece() {
+        let vfs = MemVfs::new();
+        let calls = Arc::new(Mutex::new(Vec::new()));
+        let seen = calls.clone();
+        vfs.set_faults(Some(Arc::new(move |call| {
+            seen.lock().unwrap().push((call.kind, call.bytes));
+            None
+        })));
+        zero_fill(&vfs, "spare", 5 << 19).unwrap();
+        let write = |bytes| (CallKind::Write, bytes);
+        let sync = (CallKind::SyncData, 0);
+        let written = [write(1 << 20), sync, write(1 << 20), sync, write(1 << 19), (CallKind::SyncAll, 0)];
+        assert_eq!(calls.lock().unwrap()[1..], written);
+    }
+}

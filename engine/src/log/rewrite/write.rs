@@ -1,0 +1,217 @@
+//! Writes the live entries of several segments into one file, and swaps it in. Appends nothing to the log.
+//!
+//! - An entry is omitted only if the record that dropped it is durable, and copied only if its checksum is
+//!   valid.
+//! - The output is synced before it takes the highest source's name, and that name is durable before any
+//!   other source is recycled. After a crash, every live entry exists once or twice.
+//! - At every step, a lookup returns a file that holds the entry.
+
+use std::sync::Arc;
+
+use seawall_format::merged::{ENTRY_WEIGHT, NEW_NAME, RECOVERED_TO};
+
+use super::{Attempt, Interruption, Merger, RewritePacer, SourceSegment};
+use crate::control::{self, Groups};
+use crate::error::{Error, Result};
+use crate::failpoints::{Bug, failpoint};
+use crate::frame::{self, Draft, FrameKind};
+use crate::index::{Index, Location};
+use crate::log::reader::{ReadBuffers, SegmentReader};
+use crate::log::segments::alone;
+use crate::log::{Active, start_segment};
+use crate::record::Record;
+use crate::segment::{Ending, EntryRef, Footer, Header, Run, Trailer};
+use crate::types::{GroupId, Position, SegmentId};
+use crate::vfs::{File, Vfs, write_all_at};
+
+const DOING: &str = "rewriting segments";
+
+/// Sorts runs by group and index, so that adjacent runs from different sources coalesce.
+fn order(run: &Run) -> (GroupId, u64) {
+    (run.name.group, run.name.id.index.0)
+}
+
+/// The output segment while it is being written.
+struct Output<V: Vfs> {
+    segment: Active<V>,
+    position: Position,
+    index: Index,
+}
+
+impl<V: Vfs> Output<V> {
+    /// Writes and syncs one frame, so that a concurrent append's fsync waits for at most one. Returns its
+    /// length.
+    fn put(&mut self, records: &[Record]) -> Result<u64> {
+        let Active { header, offset, chain, echo, file, .. } = &mut self.segment;
+        let draft = Draft {
+            kind: FrameKind::Batch,
+            records,
+            echo,
+            state: &[],
+            first: self.position.next(),
+            mark: self.position,
+            chain: *chain,
+            offset: *offset,
+            twin: false,
+            apart: usize::MAX,
+        };
+        let encoded = frame::encode(&draft, &header.place());
+        assert!(encoded.header.adds_up(header.unit), "a reader takes what is written");
+        write_all_at::<V>(file, &encoded.bytes, u64::from(*offset)).map_err(Error::space(DOING, NEW_NAME))?;
+        file.sync_data().map_err(Error::space(DOING, NEW_NAME))?;
+        let places = EntryRef::following(&encoded.directory.sizes, encoded.payload_offset());
+        records.iter().zip(places).for_each(|(record, at)| self.index.push(&record.name, [at]));
+        (*offset, *chain) = (*offset + encoded.header.span(), encoded.header.chain_after());
+        (self.position, *echo) = (encoded.header.last(), encoded.directory.echo);
+        Ok(encoded.bytes.len() as u64)
+    }
+}
+
+impl<V: Vfs> Merger<V> {
+    /// Rewrites adjacent segments. Returns the bytes written, or `None` if that must wait or is no longer
+    /// needed.
+    pub(super) fn merge(
+        &self,
+        sources: &[&SourceSegment<V>],
+        pace: &mut dyn RewritePacer,
+    ) -> Attempt<Option<u64>> {
+        let last = sources.last().expect("a merge has a source");
+        let _span =
+            tracing::debug_span!("merge", into = last.trailer.segment.0, of = sources.len()).entered();
+        let mut runs = Vec::new();
+        for source in sources {
+            runs.extend(self.live_runs(source)?.into_iter().map(|run| (*source, run)));
+        }
+        runs.sort_unstable_by_key(|(_, run)| order(run));
+        // The records that dropped the omitted entries must be durable first.
+        let dropped = self.segments.catalog().dropped;
+        if runs.is_empty() || !(V::planted(Bug::MergedBeforeDurable) || pace.is_durable(dropped)?) {
+            return Ok(None);
+        }
+        let vfs = &self.segments.vfs;
+        let file =
+            self.segments.cache.make_way(|| vfs.create(NEW_NAME)).map_err(Error::space(DOING, NEW_NAME))?;
+        let merged = self.write(file, sources, &runs, pace).and_then(|(trailer, runs)| {
+            pace.spent(0)?;
+            Ok(self.publish(sources, trailer, &runs)?.then_some(trailer.cut.into()))
+        });
+        match merged {
+            Ok(Some(_)) | Err(Interruption::Other(Error::Io { .. } | Error::Poisoned { .. })) => {}
+            _ => vfs.remove(NEW_NAME).map_err(Error::io("remove", NEW_NAME))?,
+        }
+        merged
+    }
+
+    /// Writes and syncs the output, which takes the number and end position of the last source.
+    fn write(
+        &self,
+        file: V::File,
+        sources: &[&SourceSegment<V>],
+        runs: &[(&SourceSegment<V>, Run)],
+        pace: &mut dyn RewritePacer,
+    ) -> Attempt<(Trailer, Vec<Run>)> {
+        let (last, others) = sources.split_last().expect("a merge has a source");
+        let previous = others.first().map_or(SegmentId(0), |first| first.trailer.segment);
+        let Trailer { seal, segment, epoch, next, position, footer, .. } = last.trailer;
+        let impossible = || {
+            let what = "the tables of this segment and its predecessors are inconsistent";
+            last.unreadable()(Error::Damaged { file: last.reader.path.clone(), offset: footer.into(), what })
+        };
+        let count = runs.iter().map(|(_, run)| u64::from(run.count)).sum();
+        let cut = Position(position.0.checked_sub(count).filter(|_| segment.0 > 0).ok_or_else(impossible)?);
+        let header = Header {
+            segment,
+            epoch,
+            previous,
+            cut,
+            recovered_to: RECOVERED_TO,
+            size: self.shape.size,
+            ..Header::first(&self.shape)
+        };
+        let started =
+            start_segment(&self.segments.cache, file.into(), header, control::encode(&Groups::new()), 0);
+        let started = started.map_err(|e| match e {
+            Error::Io { source, .. } => Error::space(DOING, NEW_NAME)(source),
+            other => other,
+        });
+        let mut output = Output { segment: started?, position: cut, index: Index::default() };
+        let (mut records, mut weight, mut ahead) = (Vec::new(), 0, ReadBuffers::default());
+        let mut entries =
+            runs.iter().flat_map(|(source, run)| (0..run.count).map(move |n| (source, run, n))).peekable();
+        while let Some((source, run, n)) = entries.next() {
+            let record = source.record(run, n, &mut ahead).map_err(source.unreadable())?;
+            weight += record.data.len() as u64 + ENTRY_WEIGHT;
+            records.push(record);
+            if u64::from(output.segment.offset) + weight > self.shape.size {
+                return Err(impossible());
+            } else if weight >= self.merged().frame() || entries.peek().is_none() {
+                pace.spent(output.put(&records)?)?;
+                (records, weight) = (Vec::new(), 0);
+            }
+        }
+        assert_eq!(output.position, position, "each entry is written once");
+        let Active { offset, chain, file, .. } = output.segment;
+        let (entries, mut linked) = output.index.tables();
+        for run in &mut linked {
+            let from = runs.binary_search_by_key(&order(run), |(_, from)| order(from));
+            run.step = runs[from.expect("a run begins with one of a source")].1.step;
+        }
+        assert_eq!(entries.len() as u64, count, "no entry took the place of another");
+        let footer = Footer { entries, runs: linked, state: Vec::new() };
+        let ending = Ending { seal, next, position, chain, cut: offset, lost: 0 };
+        let (bytes, trailer) = footer.encode(&header.place(), &ending, offset);
+        if u64::from(offset) + bytes.len() as u64 > self.shape.size {
+            return Err(impossible());
+        }
+        write_all_at::<V>(&file, &bytes, offset.into()).map_err(Error::space(DOING, NEW_NAME))?;
+        file.sync_all().map_err(Error::space(DOING, NEW_NAME))?;
+        Ok((trailer, footer.runs))
+    }
+
+    /// Replaces the sources with the output. Returns `false` if the highest source has been recycled or
+    /// pinned.
+    fn publish(&self, sources: &[&SourceSegment<V>], trailer: Trailer, runs: &[Run]) -> Attempt<bool> {
+        let (segments, id) = (&*self.segments, trailer.segment);
+        let no_repair = alone(&segments.replace_lock)?;
+        let spares_lock = alone(&segments.spares_lock)?;
+        let old = segments.catalog().sealed.get(&id).cloned();
+        let Some(old) = old.as_ref().filter(|_| !segments.catalog().is_pinned(id)) else { return Ok(false) };
+        // Pin the old file's handle, because its name is about to refer to the output.
+        let file = old.file().map_err(|e| Interruption::Unreadable(id, e))?;
+        let open = segments.cache.pin(old.path.clone(), file.clone());
+        failpoint!(MergedUnderReader skips segments.catalog().sealed.insert(id, SegmentReader::new(open, old.salt, old.trailer).into()));
+        segments.vfs.rename(NEW_NAME, &old.path).map_err(Error::io("rename to", &old.path))?;
+        failpoint!(MergeEmptiesEarly, file.release());
+        segments.vfs.sync_dir("").map_err(Error::io("sync the directory for", &old.path))?;
+        let new = SegmentReader::new(segments.cache.hold(old.path.clone()), old.salt, Some(trailer));
+        let ids: Vec<SegmentId> = sources.iter().map(|source| source.trailer.segment).collect();
+        segments.catalog().merged(&ids, runs, Arc::new(new));
+        segments.note_gone(id, true);
+        loop {
+            match segments.recycle_some(&spares_lock, Position(0)) {
+                Ok(true) => {}
+                Err(e @ Error::Io { .. }) => return Err(e.into()),
+                // Any remaining sources are dead, and a later pass recycles them.
+                _ => break,
+            }
+        }
+        // Freeing the old file is slow, so release the locks first.
+        drop((spares_lock, no_repair));
+        segments.cache.release(&file);
+        Ok(true)
+    }
+}
+
+impl<V: Vfs> SourceSegment<V> {
+    /// Reads and verifies entry `n` of a run.
+    fn record(&self, run: &Run, n: u32, ahead: &mut ReadBuffers) -> Result<Record> {
+        let name = run.name.at(n);
+        let location = Location::Sealed(name, self.trailer.segment, run.start + n);
+        let data = match self.reader.read_ahead(&location, ahead) {
+            Err(Error::Damaged { .. }) if V::planted(Bug::MergeLaundersRot) => [].into(),
+            Err(Error::Damaged { .. }) => self.reader.read(&location)?.data,
+            read => read?.1.into(),
+        };
+        Ok(Record { name, data })
+    }
+}

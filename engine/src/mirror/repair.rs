@@ -1,0 +1,231 @@
+//! Repairs corrupt bytes on one mirror member from the other.
+//!
+//! Both copies of the file are read into memory, `patches` selects the ranges, and the corrupt bytes are
+//! quarantined and then overwritten. In an open store the repair runs as a call in the stream, and only if
+//! the file has not changed since it was read.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use seawall_format::snapshot::MAX_MANIFEST_BYTES;
+
+use super::MirrorWorker;
+use super::claim::{is_set_aside, tree};
+use super::patches::{of_snapshot, patches};
+use super::preview::{Overlay, Preview};
+use crate::audit_log::{Act, Event};
+use crate::mirror_types::Side;
+use crate::quarantine;
+use crate::segment::parse_name;
+use crate::types::Shape;
+use crate::vfs::mirrored::dir::Dir;
+use crate::vfs::mirrored::queues::Kind;
+use crate::vfs::{Access, File, OutOfDescriptors, Vfs, write_all_at};
+
+/// An upper bound on the length of a chunk file.
+const CHUNK_FILE_BYTES: u64 = 65 << 20;
+
+/// A file that an open repaired.
+pub(crate) struct RepairedFile {
+    pub file: String,
+    pub event: Event,
+    /// The path of its quarantined bytes.
+    pub copy: String,
+}
+
+/// A planned repair of one member's file.
+struct PlannedRepair {
+    side: Side,
+    path: String,
+    /// The offset, current bytes and correct bytes of each range.
+    parts: Vec<(u64, Vec<u8>, Vec<u8>)>,
+    len: Option<u64>,
+    /// From the first damaged byte to the last.
+    span: Range<u64>,
+}
+
+/// Up to `len` bytes; fewer at the end of the file.
+pub(super) fn read_up_to(file: &impl File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    let (mut bytes, mut filled) = (vec![0; len], 0);
+    while filled < len {
+        match file.read_at(&mut bytes[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(more) => filled += more,
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+            Err(e) => return Err(e),
+        }
+    }
+    bytes.truncate(filled);
+    Ok(bytes)
+}
+
+/// Opens and reads a file. Returns no bytes unless it is a segment or a snapshot file.
+fn read<V: Vfs>(vfs: &V, path: &str, shape: &Shape, past_the_cache: bool) -> io::Result<(V::File, Vec<u8>)> {
+    let most = match (parse_name(path), of_snapshot(path)) {
+        (Some(_), _) => shape.longest() + 1,
+        (_, Some(_)) => CHUNK_FILE_BYTES.max(MAX_MANIFEST_BYTES),
+        _ => 0,
+    };
+    let file = vfs.open(path, Access::Again)?;
+    let len = file.len()?.min(most);
+    if past_the_cache {
+        file.forget(0, len);
+    }
+    let bytes = read_up_to(&file, 0, usize::try_from(len).expect("64-bit"))?;
+    Ok((file, bytes))
+}
+
+impl PlannedRepair {
+    fn of(
+        side: Side,
+        path: &str,
+        shape: &Shape,
+        [damaged, other]: [&[u8]; 2],
+        in_step: bool,
+    ) -> Option<Self> {
+        let found = patches(path, shape, damaged, other, in_step);
+        let ends = [damaged.len(), other.len()].into_iter().filter(|_| found.length);
+        let ends = found.parts.iter().flat_map(|part| [part.start, part.end]).chain(ends);
+        let span = ends.clone().min()? as u64..ends.max()? as u64;
+        let there = |part: &Range<usize>| {
+            damaged[part.start.min(damaged.len())..part.end.min(damaged.len())].to_vec()
+        };
+        let parts =
+            found.parts.iter().map(|part| (part.start as u64, there(part), other[part.clone()].to_vec()));
+        let len = found.length.then_some(other.len() as u64);
+        Some(Self { side, path: path.to_owned(), parts: parts.collect(), len, span })
+    }
+
+    fn event(&self) -> Event {
+        let text = format!("{}: from the {} side", self.path, self.side.other());
+        Event::new(Act::Mended, text, self.span.clone())
+    }
+
+    /// Whether the bytes are unchanged since they were read, and are not a chunk that is still being written.
+    fn is_due<V: Vfs>(&self, dir: &Dir<V>) -> bool {
+        let is_as_read = |file: V::File| {
+            self.parts
+                .iter()
+                .all(|(at, bad, good)| read_up_to(&file, *at, good.len()).is_ok_and(|now| now == *bad))
+        };
+        let is_unfinished = of_snapshot(&self.path).is_some() && dir.is_written(&self.path);
+        !is_unfinished && dir.vfs.open(&self.path, Access::Again).is_ok_and(is_as_read)
+    }
+
+    /// Applies the repair durably. Returns the path of the quarantined bytes.
+    fn apply<V: Vfs>(&self, vfs: &V) -> io::Result<String> {
+        let file = vfs.open(&self.path, Access::ReadWrite)?;
+        let name = format!("{}/{}", self.side, self.path);
+        let copy = quarantine::keep(vfs, &name, &file, self.span.clone()).map_err(io::Error::other)?;
+        self.parts.iter().try_for_each(|(at, _, good)| write_all_at::<V>(&file, good, *at))?;
+        self.len.map_or(Ok(()), |len| file.set_len(len))?;
+        file.sync_all()?;
+        metrics::counter!("seawall_mirror_healed").increment(1);
+        Ok(copy)
+    }
+}
+
+/// The repairs that the other member can supply before the store is opened, one file at a time.
+fn planned_repairs<V: Vfs>(
+    sides: &[V; 2],
+    side: Side,
+    shape: &Shape,
+    in_step: bool,
+) -> impl Iterator<Item = PlannedRepair> {
+    tree(&sides[side]).unwrap_or_default().files.into_iter().filter_map(move |file| {
+        let [damaged, other] = [side, side.other()].map(|side| read(&sides[side], &file, shape, false).ok());
+        PlannedRepair::of(side, &file, shape, [&damaged?.1, &other?.1], in_step)
+    })
+}
+
+/// Repairs a member before the store is opened. A failed repair is ignored, and the next scan reports the
+/// damage.
+pub(super) fn repair_closed<V: Vfs>(
+    sides: &[V; 2],
+    side: Side,
+    shape: &Shape,
+    in_step: bool,
+) -> Vec<RepairedFile> {
+    let heal = |repair: PlannedRepair| {
+        Some(RepairedFile {
+            copy: repair.apply(&sides[side]).ok()?,
+            event: repair.event(),
+            file: repair.path,
+        })
+    };
+    planned_repairs(sides, side, shape, in_step).filter_map(heal).collect()
+}
+
+/// Like [`repair_closed`], but changes only the preview.
+pub(super) fn repair_preview<V: Vfs>(sides: &[Preview<V>; 2], side: Side, shape: &Shape, in_step: bool) {
+    for repair in planned_repairs(sides, side, shape, in_step) {
+        let parts = repair.parts.iter().map(|(at, _, good)| *at..*at + good.len() as u64).collect();
+        sides[side].repair(&repair.path, Overlay { parts, len: repair.len });
+    }
+}
+
+impl<V: Vfs> MirrorWorker<V> {
+    /// Compares both copies of every file, while both members are in service.
+    pub(super) fn compare_all(&self) -> io::Result<()> {
+        let mut files = std::collections::BTreeSet::new();
+        for side in Side::BOTH.into_iter().filter(|_| self.stream.absent().is_none()) {
+            files.extend(self.stream.ask(side, |dir| tree(&dir.vfs))?.files);
+        }
+        files.iter().try_for_each(|path| self.compare(path))
+    }
+
+    /// Repairs each copy of a file from the other, if both members are in service.
+    pub(super) fn compare(&self, path: &str) -> io::Result<()> {
+        for side in Side::BOTH {
+            if is_set_aside(path) || self.stream.absent().is_some() || self.heal(side, path, true)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Repairs a member's copy of a file, and returns whether the copies were already equal. A member that
+    /// cannot read the file is taken out of service, so that a resync replaces it.
+    pub(super) fn heal(&self, side: Side, path: &str, in_step: bool) -> io::Result<bool> {
+        let read = |side| read(&self.stream.dir(side).vfs, path, &self.shape, in_step);
+        let caught_up = |side| self.stream.ask(side, |_| Ok(()));
+        // The order matters: this member has then applied every write seen in `other`, and the other member
+        // every removal seen here.
+        let Ok((named, other)) = read(side.other()) else { return Ok(false) };
+        caught_up(side)?;
+        let damaged = read(side);
+        caught_up(side.other())?;
+        let damaged = match damaged {
+            _ if !named.is_named(path)? => return Ok(false),
+            Err(e) if OutOfDescriptors::carried(&e).is_some() => return Err(e),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                // The file may just have been removed. Open it on both through the stream, which fails a
+                // member that alone lacks it.
+                let path = path.to_owned();
+                drop(self.stream.call(Kind::Other, move |dir| dir.vfs.open(&path, Access::Again).map(drop)));
+                return Ok(false);
+            }
+            Err(e) => {
+                self.stream.put_out(side, (&e).into());
+                return Ok(false);
+            }
+            Ok((_, bytes)) => bytes,
+        };
+        let Some(repair) =
+            PlannedRepair::of(side, path, &self.shape, [&damaged, &other], in_step).map(Arc::new)
+        else {
+            return Ok(damaged == other);
+        };
+        let asked = repair.clone();
+        if self.stream.ask(side, move |dir| Ok(asked.is_due(dir)))? {
+            (self.note)(repair.event()).map_err(io::Error::other)?;
+            let done = self
+                .stream
+                .ask(side, move |dir| repair.is_due(dir).then(|| repair.apply(&dir.vfs)).transpose())?;
+            self.healed.fetch_add(u64::from(done.is_some()), Ordering::Relaxed);
+        }
+        Ok(false)
+    }
+}

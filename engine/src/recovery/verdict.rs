@@ -1,0 +1,76 @@
+//! The result of recovery's decision step, which `accept` approves and `apply` writes.
+
+use std::collections::BTreeMap;
+
+use crate::control::{Group, Groups};
+use crate::frame::Frame;
+use crate::index::Index;
+use crate::record::Name;
+use crate::report::RecoveryReport;
+use crate::segment::{Ending, EntryRef, Run};
+use crate::types::{GroupId, Index as EntryNumber, Position, SegmentId};
+
+/// An entry with an intact record header and a corrupt payload.
+pub(super) struct CorruptPayload {
+    pub(super) segment: SegmentId,
+    pub(super) name: Name,
+}
+
+/// A segment without a valid footer, read up to its cut (the last position that is kept in it).
+pub(super) struct Unsealed {
+    /// Its index in `Facts::segments`.
+    pub(super) at: usize,
+    /// Its live entries at the cut, for the new footer.
+    pub(super) entries: Vec<EntryRef>,
+    pub(super) runs: Vec<Run>,
+    pub(super) ending: Ending,
+}
+
+/// The recovered state and the losses. Nothing is written until the next stage, `accept`, has approved them.
+pub(crate) struct Verdict {
+    /// The state at the durable watermark.
+    pub(super) groups: Groups,
+    /// The state after the last complete frame, which the open returns.
+    pub after: Groups,
+    /// The locations of the entries up to the watermark.
+    pub(super) index: Index,
+    /// The newest segment, as an index into `Facts::segments`. Any later segments are unfinished.
+    pub newest: usize,
+    /// The durable watermark. Records above it may be only in the page cache, so recovery copies them to a new segment.
+    pub(super) watermark: Position,
+    /// The running hash that links each frame to the one before it, as of the watermark.
+    pub(super) chain: u64,
+    /// The newest segment's frames above the watermark.
+    pub(super) above: Vec<Frame>,
+    pub(super) unsealed: Vec<Unsealed>,
+    /// Acknowledged entries with corrupt payloads.
+    pub(super) corrupt_payloads: Vec<CorruptPayload>,
+    /// Segments that a crash left unfinished, as indexes into `Facts::segments`.
+    pub(super) unfinished: Vec<usize>,
+    pub report: RecoveryReport,
+}
+
+impl Verdict {
+    /// Whether any acknowledged entry has a corrupt payload.
+    pub(crate) fn has_corrupt_entries(&self) -> bool {
+        !self.corrupt_payloads.is_empty()
+    }
+
+    /// An upper bound on the encoded size of all groups' state, both at the watermark and after the last frame.
+    #[must_use]
+    pub(crate) fn state_size_bound(&self) -> u64 {
+        let weight = |groups: &Groups| groups.values().map(Group::weight).sum::<u64>();
+        weight(&self.groups).max(weight(&self.after))
+    }
+}
+
+/// The lowest entry index above the watermark, for each group and incarnation.
+pub(super) fn entries_above(above: &[Frame]) -> BTreeMap<(GroupId, u64), EntryNumber> {
+    let mut lowest = BTreeMap::new();
+    let items = above.iter().flat_map(|f| &f.items).filter(|i| i.name.kind.is_entry());
+    for name in items.map(|i| i.name) {
+        let low = lowest.entry((name.group, name.incarnation.0)).or_insert(name.id.index);
+        *low = name.id.index.min(*low);
+    }
+    lowest
+}

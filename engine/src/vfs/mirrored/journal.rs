@@ -1,0 +1,191 @@
+//! The rollback journal of a member that is being resynchronised.
+//!
+//! A resync overwrites a member in place, so the member is not a valid store until the resync ends. To survive the loss of
+//! the other disk meanwhile, the member first records its files in a journal. Before a recorded file is changed, renamed or
+//! removed, its contents are kept under the same name with the suffix `.pre-resync`. Files that are equal on both members, which is most
+//! of them after a crash, are never copied.
+//!
+//! Invariant: while the journal is valid, each recorded file is intact either under its kept name or, if that does not
+//! exist, under its own. The journal is valid only while the badge says `Copy` with a generation that the journal lists, so
+//! the badge that ends the resync also commits it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+
+use seawall_format::mirror::{Badge, JOURNAL, Journal, Role, SUFFIX};
+
+use super::dir::Dir;
+use super::unless;
+use crate::sync::lock;
+use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
+
+/// Bytes that are copied at once.
+const PIECE: u64 = 1 << 20;
+/// Enough for two million files.
+const MAX_JOURNAL_BYTES: u64 = 256 << 20;
+
+/// Whether a file is the journal, a kept file, or one of those that is still being written.
+pub(crate) fn is_kept(path: &str) -> bool {
+    path.ends_with(SUFFIX)
+}
+
+fn kept_name(path: &str) -> String {
+    format!("{path}{SUFFIX}")
+}
+
+fn parent(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(dir, _)| dir)
+}
+
+/// The path of a name in a directory.
+pub(crate) fn join(dir: &str, name: &str) -> String {
+    if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") }
+}
+
+/// Creates or replaces a file atomically. Durable on return.
+fn publish<V: Vfs>(vfs: &V, path: &str, fill: impl FnOnce(&V::File) -> io::Result<()>) -> io::Result<()> {
+    let unfinished = join(parent(path), &kept_name("NEW"));
+    unless(ErrorKind::NotFound, vfs.remove(&unfinished))?;
+    let file = vfs.create(&unfinished)?;
+    fill(&file)?;
+    file.sync_all()?;
+    vfs.rename(&unfinished, path)?;
+    vfs.sync_dir(parent(path))
+}
+
+/// The journal of a member with this badge, if it has a valid one.
+pub(crate) fn read_resync_log<V: Vfs>(vfs: &V, badge: &Badge) -> io::Result<Option<Journal>> {
+    if badge.role != Role::Copy {
+        return Ok(None);
+    }
+    let file = match vfs.open(JOURNAL, Access::Again) {
+        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let mut raw = vec![0; usize::try_from(file.len()?.min(MAX_JOURNAL_BYTES)).expect("64-bit")];
+    read_exact_at(&file, &mut raw, 0)?;
+    Ok(Journal::decode(&raw).filter(|journal| journal.is_valid_for(badge)))
+}
+
+pub(crate) fn write_resync_log<V: Vfs>(vfs: &V, journal: &Journal) -> io::Result<()> {
+    publish(vfs, JOURNAL, |file| write_all_at::<V>(file, &journal.encode(), 0))
+}
+
+/// Removes the journal and then the kept files. The caller syncs the directories.
+pub(crate) fn discard<V: Vfs>(vfs: &V, kept: &BTreeSet<String>) -> io::Result<()> {
+    if kept.contains(JOURNAL) {
+        vfs.remove(JOURNAL)?;
+        vfs.sync_dir("")?;
+    }
+    kept.iter().filter(|path| *path != JOURNAL).try_for_each(|path| vfs.remove(path))
+}
+
+/// Syncs the member's directory and these subdirectories.
+pub(crate) fn sync_dirs<V: Vfs>(vfs: &V, subdirs: &[String]) -> io::Result<()> {
+    vfs.sync_dir("")?;
+    subdirs.iter().try_for_each(|dir| vfs.sync_dir(dir))
+}
+
+/// The steps that restore the state that a journal records. They can be repeated after a crash.
+#[derive(Default)]
+pub(crate) struct Rollback {
+    /// Files that the resync added, and preallocated segments, which it may have left unfinished.
+    pub added: BTreeSet<String>,
+    /// Each recorded file that is left: the name that it has now, and its recorded length.
+    pub files: BTreeMap<String, (String, u64)>,
+}
+
+impl Rollback {
+    /// `present` are the member's files, and `kept` those with [`SUFFIX`].
+    pub(crate) fn new(journal: &Journal, present: &BTreeSet<String>, kept: &BTreeSet<String>) -> Self {
+        let locate = |(path, len): (&String, &u64)| {
+            let now = kept.get(&kept_name(path)).or_else(|| present.get(path))?;
+            Some((path.clone(), (now.clone(), *len)))
+        };
+        Self {
+            added: present.iter().filter(|path| !journal.files.contains_key(*path)).cloned().collect(),
+            files: journal.files.iter().filter_map(locate).collect(),
+        }
+    }
+
+    /// The recorded files that still have their own names.
+    pub(crate) fn untouched(&self) -> BTreeSet<String> {
+        self.files.iter().filter(|(path, (now, _))| *path == now).map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Restores the files. Durable on return.
+    pub(crate) fn apply<V: Vfs>(&self, vfs: &V, subdirs: &[String]) -> io::Result<()> {
+        self.added.iter().try_for_each(|path| vfs.remove(path))?;
+        for (path, (now, recorded)) in &self.files {
+            if now != path {
+                vfs.rename(now, path)?;
+            }
+            // A resync extends each file by a byte for a moment, and a crash may preserve that.
+            if vfs.open(path, Access::Again)?.len()? > *recorded {
+                let file = vfs.open(path, Access::ReadWrite)?;
+                file.set_len(*recorded)?;
+                file.sync_all()?;
+            }
+        }
+        sync_dirs(vfs, subdirs)
+    }
+}
+
+/// What has happened to the recorded files since the resync began. Empty for a member that is not being resynchronised.
+#[derive(Default)]
+pub(crate) struct JournalState {
+    /// Files that must be kept before they change.
+    pub untouched: BTreeSet<String>,
+    /// Files that were kept by a rename. A descriptor that was opened before that refers to the kept file.
+    pub moved: BTreeSet<String>,
+}
+
+impl<V: Vfs> Dir<V> {
+    pub(crate) fn is_untouched(&self, path: &str) -> bool {
+        lock(&self.recorded).untouched.contains(path)
+    }
+
+    pub(crate) fn was_moved(&self, path: &str) -> bool {
+        lock(&self.recorded).moved.contains(path)
+    }
+
+    /// Keeps a recorded file that is about to lose its name. Returns whether it was one, and is therefore gone.
+    pub(super) fn keep_by_rename(&self, path: &str) -> io::Result<bool> {
+        if !self.is_untouched(path) {
+            return Ok(false);
+        }
+        unless(ErrorKind::NotFound, self.vfs.rename(path, &kept_name(path)))?;
+        let mut recorded = lock(&self.recorded);
+        recorded.untouched.remove(path);
+        recorded.moved.insert(path.to_owned());
+        Ok(true)
+    }
+
+    /// Frees a name for another file. The rename that keeps the recorded file must be durable first.
+    pub(super) fn vacate(&self, path: &str) -> io::Result<()> {
+        if self.was_moved(path) { self.vfs.sync_dir(parent(path)) } else { Ok(()) }
+    }
+
+    /// Keeps a recorded file that is about to be written or renamed. Durable on return.
+    pub(crate) fn keep_by_copy(&self, path: &str) -> io::Result<()> {
+        if !self.is_untouched(path) {
+            return Ok(());
+        }
+        let from = self.vfs.open(path, Access::Again)?;
+        let mut is_unreadable = false;
+        let copied = publish(&self.vfs, &kept_name(path), |to| {
+            let (len, mut piece) = (from.len()?, Vec::new());
+            (0..len.div_ceil(PIECE)).map(|n| n * PIECE).try_for_each(|at| {
+                piece.resize(usize::try_from(PIECE.min(len - at)).expect("a piece is small"), 0);
+                read_exact_at(&from, &mut piece, at).inspect_err(|_| is_unreadable = true)?;
+                write_all_at::<V>(to, &piece, at)?;
+                to.sync_data()
+            })
+        });
+        if is_unreadable {
+            // A bad sector must not fail every attempt: the next one finds the name free, and copies the whole file.
+            self.keep_by_rename(path)?;
+        }
+        copied.map(|()| _ = lock(&self.recorded).untouched.remove(path))
+    }
+}
