@@ -76,7 +76,7 @@ impl<'a, F: File> Window<'a, F> {
         let end = offset + len as u64;
         if offset < self.start || end > self.start + self.bytes.len() as u64 {
             let want = usize::try_from(self.len - offset.min(self.len)).unwrap_or(usize::MAX);
-            self.bytes.resize(want.min(WINDOW.max(len)), 0);
+            crate::vfs::resize_for_read(&mut self.bytes, want.min(WINDOW.max(len)));
             self.start = offset;
             if let Err(e) = crate::vfs::read_exact_at(self.file, &mut self.bytes, offset) {
                 self.bytes.clear();

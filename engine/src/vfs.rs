@@ -307,6 +307,14 @@ pub trait Mapping: Send + Sync {
     fn unpin(&self) {}
 }
 
+/// Sets the length of a buffer that a read is about to overwrite, and may discard its contents.
+///
+/// A new zeroed allocation avoids copying the old bytes, and is far faster than `Vec::resize` in unoptimised builds.
+#[inline]
+pub(crate) fn resize_for_read(buffer: &mut Vec<u8>, len: usize) {
+    if len > buffer.capacity() { *buffer = vec![0; len] } else { buffer.resize(len, 0) }
+}
+
 /// Reads exactly `buf.len()` bytes, continuing after `EINTR` and short reads. Fails with `UnexpectedEof` at the end of the
 /// file.
 pub fn read_exact_at(file: &(impl File + ?Sized), mut buf: &mut [u8], mut offset: u64) -> io::Result<()> {

@@ -45,7 +45,8 @@ fn an_overlap_leaves_nothing_queued() {
 #[test]
 fn the_living_handle_passes_sampled_sequences() {
     let plan = Plan::new(1, 1, 2);
-    let count = std::env::var("SEAWALL_SEQUENCES").map_or(500, |count| count.parse().unwrap());
+    let default = if cfg!(debug_assertions) { 100 } else { 500 };
+    let count = std::env::var("SEAWALL_SEQUENCES").map_or(default, |count| count.parse().unwrap());
     let sampled = (plan.enumerated()..).take(count).map(|number| plan.sequence(number));
     let once_failed = [
         "4096:grow.42",
@@ -246,6 +247,7 @@ fn replicas_repair_each_other() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow unoptimised; the gate runs it with --release")]
 fn a_run_corrupts_only_what_must_be_repairable() {
     for text in ["rot.240,no-space.25", "install.113,large.235,rot.142,reopen.0"] {
         let run = execute(&parse_replay(text).unwrap().0);
@@ -261,6 +263,6 @@ fn released_names_still_work() {
     #[expect(unused_imports, reason = "the paths only have to resolve")]
     use seawall_check::{amnesia::finding, kept::Kept, planted::PlantedFile, swept::Swept, truth::Marks};
 
-    let _: fn(&PlantedVfs) -> PlantedVfs = Anew::anew;
+    let _: PlantedVfs = PlantedVfs(seawall::vfs::mem::MemVfs::new().anew());
     assert!(Fault::planted().eq(Fault::named()));
 }

@@ -14,7 +14,7 @@ use crate::index::Location;
 use crate::record::Name;
 use crate::segment::{self, EntryRef, Trailer};
 use crate::types::{Entry, EntryKind};
-use crate::vfs::{File, Mapping, Vfs, forget_around, read_exact_at, tell_misread};
+use crate::vfs::{File, Mapping, Vfs, forget_around, read_exact_at, resize_for_read, tell_misread};
 
 /// Reads up to this size allocate their buffer without checking the file's length first.
 const UNASKED: usize = 64 << 10;
@@ -56,7 +56,7 @@ impl<V: Vfs> SegmentReader<V> {
         if len > UNASKED && offset + len as u64 > file.len().map_err(Error::io("stat", &self.path))? {
             return Err(self.damaged(offset, CUT));
         }
-        out.resize(len, 0);
+        resize_for_read(out, len);
         self.fill(file, offset, out)
     }
 
@@ -197,12 +197,12 @@ impl<V: Vfs> SegmentReader<V> {
         Ok(EntryRef::decode(&raw))
     }
 
-    /// Reads between `needed` and `asked` bytes into the start of `out`, and returns how many. Does not clear
-    /// `out`.
+    /// Reads between `needed` and `asked` bytes into the start of `out`, and returns how many.
     fn read_up_to(&self, offset: u64, needed: usize, asked: usize, out: &mut Vec<u8>) -> Result<usize> {
         let file = self.file()?;
         if needed < asked {
-            out.resize(out.len().max(asked), 0);
+            let len = out.len().max(asked);
+            resize_for_read(out, len);
             // Ignore an error here, because it may concern only the read-ahead bytes.
             if let Some(len) = file.read_at(&mut out[..asked], offset).ok().filter(|len| *len >= needed) {
                 return Ok(len);

@@ -117,8 +117,8 @@ fn many_segments_rotate_reopen_and_recycle() {
     assert!(matches!(engine.read(G, Index(400)..Index(402), 999), Err(Error::PastEnd { .. })));
 }
 
-/// Whatever drops entries, the segments that held them are prepared ones again: so many as are kept, and of full length,
-/// though a close made one shorter.
+/// However entries are removed, their segments are recycled, up to the number that a store keeps. Each regains its full
+/// length, even if a close had truncated it.
 #[test]
 fn segments_without_an_entry_are_used_again() {
     let install = |engine: &Engine<MemVfs>, index| {
@@ -192,7 +192,7 @@ fn segments_name_one_another() {
     }
 }
 
-/// A vote stands in two places. Where one copy rots the other stands in; it is named if no crash can have torn it.
+/// A vote is stored twice and survives one corrupt copy. The corruption is reported unless it could be a torn write.
 #[test]
 fn a_vote_is_taken_from_its_duplicate_frame() {
     for marked in [false, true] {
@@ -224,13 +224,13 @@ fn a_vote_is_taken_from_its_duplicate_frame() {
         let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
         assert_eq!((report.repaired.len(), report.quarantined.len()), (usize::from(marked), 0), "{report}");
         assert_eq!(engine.group(G).unwrap().vote, Some(vote));
-        // What was in doubt is written again elsewhere, and the old segment ends before it.
+        // A frame above the durable watermark is copied to the new segment, and the old segment ends before it.
         let fact = look::<MemVfs>(&file, parse_name(&name).unwrap(), &shape, Position(0), false).unwrap();
         assert_eq!(u64::from(fact.trailer().unwrap().cut) == first, !marked);
     }
 }
 
-/// The last frame is under no mark.
+/// The last frame is above the durable watermark.
 #[test]
 fn what_is_in_doubt_is_written_again() {
     let (vfs, engine) = fresh();
@@ -431,7 +431,7 @@ fn flushes_overlap_and_acknowledge_in_order() {
     assert_eq!(texts(&engine).len(), 2);
 }
 
-/// Whoever drops a flush settles it: what was synced is durable, what was not is in doubt. An error of the sync is told.
+/// Dropping a flush completes it: as `Durable` if it was synced, otherwise as `Unknown`. An fsync error is reported.
 #[test]
 fn a_flush_that_is_dropped_is_settled() {
     let (vfs, engine) = fresh();
@@ -479,14 +479,14 @@ fn callbacks_are_called_in_the_order_of_the_stream() {
         let (ticket, called) = (tickets.remove(at), called.clone());
         let position = ticket.position();
         let callback = move |_| called.lock().unwrap().push(position);
-        // Without a thread of the store's own both are called at hand.
+        // Without background threads, both callbacks run on the calling thread.
         if n % 2 == 0 { ticket.signal(callback) } else { ticket.on_durable(callback) }
     }
     engine.begin_flush().unwrap().unwrap().sync().acknowledge().unwrap();
     assert_eq!(*called.lock().unwrap(), positions);
 }
 
-/// After an error of the disk nothing is known of what was written, whoever wrote it.
+/// After an I/O error the contents of the disk are unknown, even if it was a maintenance write that failed.
 #[test]
 fn an_upkeep_that_fails_poisons() {
     let (vfs, engine) = fresh();
@@ -611,7 +611,7 @@ fn no_batch_waits_for_the_preparing_of_segments() {
     engine.close().unwrap();
 }
 
-/// A batch without payload behind one with it, both in flight: the first to settle took the count of both.
+/// Regression: with a batch without payload in flight after one with payload, the first to complete released both counts.
 #[test]
 fn a_batch_without_payload_settles_after_one_with_it() {
     let (_, engine) = fresh();
@@ -644,13 +644,13 @@ fn a_newest_segment_that_vanished_is_named() {
     let refused = Engine::open_in(MemVfs::from_image(image.clone()), caller()).map(|_| ()).unwrap_err();
     let Error::Corrupt { report } = refused else { panic!("{refused}") };
     assert_eq!(report.lost, [seawall::Lost::File { name: newest }]);
-    // Without the high-water file too, nothing says where the log ended: it is said so.
+    // If the high-water file is missing too, the end of the log is unknown, and that is reported.
     image.files.remove("HIGHWATER");
     let (_, report) = Engine::open_in(MemVfs::from_image(image), caller()).unwrap();
     assert!(report.is_alarm() && report.maybe_acked.is_some(), "{report:?}");
 }
 
-/// The entries of a segment in the middle are a hole, which is named.
+/// The entries of a missing middle segment are reported as a gap.
 #[test]
 fn a_middle_segment_that_vanished_is_named() {
     let (vfs, engine) = fresh();
@@ -694,10 +694,9 @@ fn a_witness_refuses_a_directory_that_was_rolled_back() {
 fn drop_never_waits_for_a_sleeping_driver() {
     let (done, ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        let (vfs, engine) = fresh();
-        drop(engine);
         let threads = Options { chunk_bytes: 512, ..Options::default() };
-        for index in 1..=1_000 {
+        // Every open adds a segment that later opens must read, so the 1,000 rounds are spread over 50 stores.
+        for (vfs, index) in (0..50).flat_map(|_| std::iter::repeat(fresh().0).zip(1..=20)) {
             let (engine, _) = Engine::open_in(vfs.clone(), threads.clone()).unwrap();
             let mut batch = WriteBatch::new();
             batch.append(G, entry(index, 1));

@@ -33,10 +33,11 @@ pub struct Version {
     catch_up: fn(Node, Peer) -> Task<()>,
 }
 
+// These are statics because a constant's functions would be compiled again in each example.
 /// openraft 0.9.
-pub const V0_9: Version = v0_9::VERSION;
+pub static V0_9: Version = v0_9::VERSION;
 /// openraft 0.10.
-pub const V0_10: Version = v0_10::VERSION;
+pub static V0_10: Version = v0_10::VERSION;
 
 /// The ids of the nodes.
 pub const ALL: [u64; 3] = [1, 2, 3];

@@ -36,9 +36,13 @@ fn needs_upgrade(vfs: &MemVfs) -> bool {
     Store::open_read_only_in(vfs.clone()).unwrap().0.needs_upgrade()
 }
 
-/// Checks each crash state of the first open of a golden case.
+/// Checks the crash states of the first open of a golden case: all until the identity file is upgraded, and a sample of
+/// those in the recovery that follows. The long suite sets `SEAWALL_STRIDE=1` to check them all.
 struct FirstOpen {
     golden: &'static str,
+    upgraded_identity: Vec<u8>,
+    stride: usize,
+    upgraded: AtomicUsize,
     half_upgraded: AtomicUsize,
 }
 
@@ -51,6 +55,11 @@ impl Subject for FirstOpen {
     }
 
     fn check(&self, run: &Trace, _: Cut, image: Image, _: Option<&()>, _: bool) -> Checked<()> {
+        let passed = Checked { violations: Vec::new(), trace: None, exposed: None };
+        let is_upgraded = image.read(NAME).unwrap() == self.upgraded_identity;
+        if is_upgraded && !self.upgraded.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.stride) {
+            return passed;
+        }
         let vfs = MemVfs::from_image(image.clone());
         if needs_upgrade(&vfs) {
             // Release 948f855 would still open it, so nothing else may have changed.
@@ -60,7 +69,7 @@ impl Subject for FirstOpen {
         }
         drop(open(&vfs, self.golden));
         assert!(!needs_upgrade(&vfs));
-        Checked { violations: Vec::new(), trace: None, exposed: None }
+        passed
     }
 }
 
@@ -70,10 +79,14 @@ fn every_crash_state_of_the_upgrade_opens_whole() {
         let vfs = MemVfs::from_image(image_of(golden));
         vfs.record();
         open(&vfs, golden).close().unwrap();
-        let (subject, mut sink) = (FirstOpen { golden, half_upgraded: 0.into() }, Sink::new(0, 0));
+        let upgraded_identity = vfs.image().read(NAME).unwrap();
+        let stride = std::env::var("SEAWALL_STRIDE").map_or(13, |stride| stride.parse().unwrap());
+        let subject =
+            FirstOpen { golden, upgraded_identity, stride, upgraded: 0.into(), half_upgraded: 0.into() };
+        let mut sink = Sink::new(0, 0);
         let bounds = Bounds { tears: Tears::One, max_subset_units: 4, omissions: 1, ..Bounds::default() };
         explore(&subject, &vfs.take_trace(), &bounds, &mut sink);
-        println!("{golden}: {} crash states", sink.counters.distinct);
+        println!("{golden}: {} crash states, stride {stride}", sink.counters.distinct);
         assert!(sink.findings.is_empty() && sink.counters.panics == 0, "{:?}", sink.findings);
         assert!(subject.half_upgraded.into_inner() > 0, "no crash came between the two copies");
     }
