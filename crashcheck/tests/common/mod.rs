@@ -127,7 +127,9 @@ impl Fixture {
 
     /// Starts crashcheck and discards its output.
     pub(crate) fn spawn(&self, arguments: &[&str]) -> Child {
-        self.command(arguments).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+        // A shell starts background jobs with SIGINT ignored, and crashcheck would inherit that from the test.
+        let mut command = self.wrapped(&["env", "--default-signal=INT"], arguments);
+        command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
     }
 }
 

@@ -121,7 +121,9 @@ fn no_signal_leaves_a_process_or_device_behind() {
         }
         std::thread::sleep(Duration::from_millis(wait));
         signal(&child, name);
-        child.wait().expect("its end");
+        until(&format!("{name} at {wait} ms was ignored"), || {
+            child.try_wait().expect("its status").is_some()
+        });
         until(&format!("{name} at {wait} ms left a process"), || !is_running(&nap));
         until(&format!("{name} at {wait} ms left a device"), || devices_of(ODD_MIB).is_empty());
     }
