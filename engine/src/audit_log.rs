@@ -155,7 +155,7 @@ impl<V: Vfs> AuditLog<V> {
         if matches!(event.act, Act::Created | Act::Restored | Act::RestoredChunk) {
             return Err(Error::NoSpace { doing: DOING });
         }
-        tracing::warn!(act = ?event.act, what = event.text, "the disk is full; an event is not in the audit log");
+        tracing::warn!(target: "seawall::evidence", act = ?event.act, what = event.text, "the disk is full; an event is not in the audit log");
         self.is_incomplete.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -175,7 +175,7 @@ impl<V: Vfs> AuditLog<V> {
         if end.tried.contains(event) {
             return Ok(true);
         }
-        tracing::warn!(act = ?event.act, what = event.text, "evidence");
+        tracing::warn!(target: "seawall::evidence", act = ?event.act, what = event.text, "evidence");
         metrics::counter!("seawall_evidence_events").increment(1);
         let noted = Noted { sequence: self.newest() + 1, epoch: self.epoch, event: event.clone() };
         let raw = encode(&noted, &self.store, &end.head);

@@ -122,7 +122,7 @@ impl<V: Vfs> Background<V> {
     fn preallocate(&self, total: usize, pace: Urgency) -> Result<()> {
         self.measure_snapshots();
         while !self.segments.add_spare(total, pace, Priority::Normal)? {}
-        self.segments.follow_entries()?;
+        self.segments.grow_reserve()?;
         self.queue.update_segment_size();
         self.segments.open_ahead(1)
     }
@@ -234,7 +234,7 @@ impl<V: Vfs> Background<V> {
                 self.segments.ensure_spares(total, open, request.durable, priority)?;
                 // Otherwise the maintenance thread does this.
                 if !self.has_threads {
-                    self.segments.follow_entries()?;
+                    self.segments.grow_reserve()?;
                 }
             }
         }

@@ -93,7 +93,11 @@ impl<V: Vfs> HighWaterFile<V> {
         }
         assert!(high > *reached, "what is written down never goes back");
         let raw = high.encode(&self.store);
-        assert_eq!(HighWater::decode(&raw, &self.store), Some(high), "a reader takes what is written");
+        assert_eq!(
+            HighWater::decode(&raw, &self.store),
+            Some(high),
+            "the encoded bytes pass the decoder's checks"
+        );
         let Some(file) = &self.file else { return Ok(()) };
         for at in [0, SECOND_SLOT] {
             match write_all_at::<V>(file, &raw, at) {

@@ -177,10 +177,10 @@ impl<V: Vfs> Log<V> {
         assert_eq!(header.first, self.position.next(), "a frame has the next positions");
         assert_eq!(header.offset, self.active.offset, "a frame starts where the last one ended");
         assert_eq!(header.chain, self.active.chain, "a frame is chained to the last one");
-        assert!(header.adds_up(self.active.header.unit), "a reader takes what is written");
+        assert!(header.adds_up(self.active.header.unit), "the encoded bytes pass the decoder's checks");
         let again = header.last() <= self.active.header.recovered_to;
-        assert_eq!(header.kind == FrameKind::Rewritten, again, "a recovery alone writes records again");
-        assert_eq!(encoded.directory.sizes.len(), records.len(), "the directory names each record");
+        assert_eq!(header.kind == FrameKind::Rewritten, again, "only recovery rewrites records");
+        assert_eq!(encoded.directory.sizes.len(), records.len(), "the record index lists each record");
         let (at, salt) = (u64::from(header.offset), self.active.header.place().salt());
         write_parts_at::<V>(file, encoded.parts(records, V::PIECE), at)?;
         if header.twin > 0 {
@@ -191,22 +191,22 @@ impl<V: Vfs> Log<V> {
         self.active.chain = header.chain_after();
         self.active.footer = self.active.footer.and(&FooterBound::of(records, &encoded.directory));
         let end = u64::from(self.active.offset) + self.active.footer_bound(&FooterBound::default());
-        assert!(end <= self.active.header.size, "the room of the footer stays free");
+        assert!(end <= self.active.header.size, "the footer's space stays free");
         let (mut records, mut sizes, mut offset) =
             (records, &encoded.directory.sizes[..], encoded.payload_offset());
         let Self { segments, groups, position, .. } = self;
         let mut catalog = segments.catalog();
         for count in &encoded.directory.counts {
-            let run = records.split_off(..*count as usize).expect("the directory names these records");
+            let run = records.split_off(..*count as usize).expect("the record index lists these records");
             let own = sizes.split_off(..run.len()).expect("and their sizes");
-            let last = run.last().expect("an item names a record");
+            let last = run.last().expect("an item is not empty");
             position.0 += run.len() as u64;
             if last.name.kind.is_entry() {
                 // Only the last entry of a run affects the state.
                 transition::apply(groups, *position, last);
                 catalog.index.push(&run[0].name, EntryRef::following(own, &mut offset));
             } else {
-                assert_eq!(run.len(), 1, "entries alone come in runs");
+                assert_eq!(run.len(), 1, "only entries form runs");
                 take_control(&mut catalog, groups, *position, last);
                 offset += own[0].0;
             }
@@ -219,7 +219,7 @@ impl<V: Vfs> Log<V> {
         catalog.traffic.note_frame(header.payload_len as usize, taken, self.active.header.size);
         drop(catalog);
         assert!(records.is_empty(), "each record of the frame was taken");
-        assert_eq!(*position, header.last(), "the frame and the log count alike");
+        assert_eq!(*position, header.last(), "the frame ends at the log's position");
         std::mem::swap(&mut self.active.echo, &mut encoded.directory.echo);
         self.room = encoded.into_room();
         Ok(())
@@ -254,7 +254,7 @@ impl<V: Vfs> Log<V> {
             segments.add_spare(keep + 1, Urgency::AtOnce, Priority::Urgent)?;
             segments.open_spares(1)?;
         }
-        Ok(segments.catalog().take_spare().expect("the writer alone takes one"))
+        Ok(segments.catalog().take_spare().expect("only the writer takes segments"))
     }
 
     /// Seals the active segment and continues in a new one. Running out of space or file descriptors changes
@@ -328,7 +328,7 @@ impl<V: Vfs> Log<V> {
 
     /// Renames a spare to segment `id`, and syncs the directory.
     fn place_segment(&mut self, spare: &str, id: SegmentId) -> Result<()> {
-        assert!(id > self.newest || V::planted(Bug::SegmentIdReused), "a number is given once");
+        assert!(id > self.newest || V::planted(Bug::SegmentIdReused), "segment ids are not reused");
         let path = segment::file_name(id);
         let vfs = &self.segments.vfs;
         vfs.rename(spare, &path).map_err(Error::io("rename to", &path))?;
@@ -356,23 +356,23 @@ impl<V: Vfs> Log<V> {
     /// file will be recycled and syncing a new length costs more. It leaves the state to the successor's
     /// state header.
     pub(crate) fn seal(&mut self, seal: Seal, next: SegmentId) -> Result<()> {
-        assert_eq!(seal == Seal::Closed, next == SegmentId(0), "a close alone names no successor");
+        assert_eq!(seal == Seal::Closed, next == SegmentId(0), "only a close has no successor");
         let (file, reader) = (self.active.file.clone(), self.active.reader.clone());
         let sync = || file.sync_data().map_err(Error::io("sync", &reader.path));
         let id = self.active.header.segment;
         let (entries, runs) = self.segments.catalog().index.tables();
         let state = if seal == Seal::Closed { self.coded_state() } else { Vec::new() };
         let footer = Footer { entries, runs, state };
-        assert!(footer.adds_up(), "a reader takes what is written");
+        assert!(footer.adds_up(), "the encoded bytes pass the decoder's checks");
         let (position, chain, cut) = (self.position, self.active.chain, self.active.offset);
         let ending = Ending { seal, next, position, chain, cut, lost: 0 };
         let place = self.active.header.place();
         let size = self.active.header.size;
         let span = footer.span(place.unit) as u64;
         let bound = self.active.footer_bound(&FooterBound::default());
-        assert!(span <= bound, "a footer is within what was promised of it");
+        assert!(span <= bound, "a footer stays within its size bound");
         let last_place = u32::try_from(size - span).expect("a segment has 32-bit offsets");
-        assert!(last_place >= ending.cut, "the footer's room was kept free");
+        assert!(last_place >= ending.cut, "the footer's space was kept free");
         let needed = !footer.runs.is_empty();
         let shortened = seal == Seal::Closed && needed && !V::planted(Bug::ClosedAtFullLength);
         let at = if shortened { ending.cut } else { last_place };
@@ -380,7 +380,7 @@ impl<V: Vfs> Log<V> {
         let len = u64::from(at) + span;
         assert!(len <= size, "a footer ends within its segment");
         let read = bytes.last_chunk().and_then(|last| Trailer::decode(last, &place, len));
-        assert_eq!(read, Some(trailer), "a reader takes what is written");
+        assert_eq!(read, Some(trailer), "the encoded bytes pass the decoder's checks");
         let write = |bytes: &[u8], at: u64| {
             write_all_at::<V>(&file, bytes, at).map_err(Error::io("write the footer of", &reader.path))
         };

@@ -13,7 +13,7 @@ use seawall::{
 };
 
 const G: GroupId = GroupId(1);
-/// Tells a child what to do, and where.
+/// The environment variable that gives a child process its task and directory.
 const TASK: &str = "SEAWALL_TEST_TASK";
 const HOME: &str = "SEAWALL_TEST_HOME";
 const SEGMENTS: usize = 1_500;
@@ -74,7 +74,7 @@ fn append(engine: &Engine, more: impl Fn() -> bool) {
     }
 }
 
-/// Makes a store of so many segments in one life.
+/// Creates a store with the given number of segments, without reopening it.
 fn build(home: &Path) {
     Engine::create(home, &small()).unwrap();
     let (engine, _) = Engine::open(home, options()).unwrap();
@@ -143,7 +143,7 @@ fn run(task: &str, home: &Path) {
 
 #[test]
 fn a_store_of_many_segments_needs_few_descriptors() {
-    // In memory where there is such a place: thousands of syncs are not what is tried.
+    // Use an in-memory file system if there is one: the thousands of fsyncs are not under test.
     let shm = Path::new("/dev/shm");
     for most in [1024, 256] {
         let home = if shm.is_dir() { tempfile::tempdir_in(shm) } else { tempfile::tempdir() };
@@ -212,7 +212,7 @@ fn a_reader_never_meets_another_segment_in_place_of_its_own() {
         next += 1;
         ControlFlow::Continue(())
     });
-    // What it had read ahead it still had; then it is told that they are gone, and not that they are damaged.
+    // The scan returns the entries that it had read ahead, then reports the rest as compacted rather than corrupt.
     assert!(matches!(read, Err(Error::Compacted { first: Index(41), .. })), "{read:?}");
     assert!((21..=40).contains(&next), "{next}");
     for index in 41..=120 {

@@ -37,7 +37,7 @@ fn start(child: impl FnOnce()) -> libc::pid_t {
     // locks that it takes are held by nobody: the engine's threads wait when it is forked, malloc has its handlers.
     match unsafe { libc::fork() } {
         0 => {
-            // SAFETY: both calls only take numbers. Who waits for a thread that is not there is ended, and seen.
+            // SAFETY: both calls take only integers. A child that waits for a missing thread is killed, failing the test.
             unsafe {
                 libc::alarm(60);
                 libc::_exit(i32::from(catch_unwind(AssertUnwindSafe(child)).is_err()));

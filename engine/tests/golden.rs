@@ -114,7 +114,7 @@ fn blessing() -> bool {
     std::env::var_os("BLESS").is_some()
 }
 
-/// The files that hold something: spares are zeros, or what a recycled segment left.
+/// The files with meaningful contents. Preallocated segments hold only zeros or stale data.
 fn files(vfs: &MemVfs) -> BTreeMap<String, Vec<u8>> {
     let image = vfs.image();
     let kept = image.files.keys().filter(|n| !n.starts_with("spare-"));

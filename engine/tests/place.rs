@@ -74,7 +74,7 @@ fn a_store_stays_the_directory_that_was_opened() {
     std::env::set_current_dir("/").unwrap();
 }
 
-/// A store whose directory is removed under it says so at once when it is asked, and at the next name that it makes.
+/// If its directory is removed, an open store reports that when asked, and when it next creates a directory entry.
 #[test]
 fn a_store_that_was_removed_says_so() {
     let home = tempfile::tempdir().unwrap();
@@ -92,7 +92,7 @@ fn a_store_that_was_removed_says_so() {
     assert!(engine.status().poison.is_some());
 }
 
-/// What may stand in place of a file of the store.
+/// The kinds of object that can replace a file of the store.
 fn replaced(dir: &Path, name: &str, by: &str) -> bool {
     let (path, outside) = (dir.join(name), dir.with_extension("outside"));
     if !path.exists() {
@@ -315,7 +315,7 @@ fn a_spare_of_another_user_is_made_anew() {
     assert_eq!(last(&dir), Index(300));
 }
 
-/// Prepared segments of a store in a directory, and whether all their bytes take room on the disk.
+/// The preallocated segments in a directory, and whether all their blocks are allocated.
 fn prepared(dir: &Path) -> (usize, bool) {
     let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap());
     let spares: Vec<_> = files.filter(|f| f.file_name().to_string_lossy().starts_with("spare-")).collect();

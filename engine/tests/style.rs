@@ -97,7 +97,7 @@ struct Rule {
     words: &'static [&'static str],
     /// Paths, from the workspace, that the rule looks at.
     within: &'static [&'static str],
-    /// Paths where the words may stand.
+    /// Paths where the words are allowed.
     except: &'static [&'static str],
     /// Whether comments and tests inside a source file count too.
     everywhere: bool,
@@ -195,7 +195,7 @@ const FILE_LINES: usize = 700;
 /// A file of tests is a list, which is read a case at a time.
 const TEST_FILE_LINES: usize = 900;
 const FUNCTION_LINES: usize = 80;
-/// What may stand before `fn`.
+/// The qualifiers that can precede `fn`.
 const MODIFIERS: &[&str] = &["pub", "pub(crate)", "pub(super)", "const", "async", "unsafe"];
 
 /// A source file: its path from the workspace, its text, and its code without comments and tests.
@@ -262,7 +262,7 @@ fn check(rule: &str, faults: &[String]) {
     assert!(faults.is_empty(), "{rule}:\n  {}", faults.join("\n  "));
 }
 
-/// The lines with a word that may not stand there.
+/// The lines that contain a word forbidden in this file.
 fn words(rule: &Rule, source: &Source) -> Vec<String> {
     if !is_within(&source.path, rule.within) || is_within(&source.path, rule.except) {
         return Vec::new();

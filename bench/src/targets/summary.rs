@@ -88,7 +88,7 @@ pub(crate) fn headline(run: &Run) -> String {
         let ([one, many, batch], okaywal) =
             (appends(Part::NewStore, "raft-engine")?, appends(Part::NewStore, "okaywal")?);
         Some(format!(
-            "**From the first write**, with default options, seawall has {one} times raft-engine's throughput with one \
+            "**On a new store**, with default options, seawall has {one} times raft-engine's throughput with one \
              writer, {many} times with 64 writers and {batch} times with batches. Against okaywal: {}.",
             okaywal.join(", ")
         ))
@@ -106,7 +106,7 @@ pub(crate) fn headline(run: &Run) -> String {
         let engines = [COMPRESSED, "raft-engine"];
         let bytes = ratio(Part::Compression, JSON, DeviceBytes, engines)?;
         let limited = speed(Part::Compression, JSON_LIMITED, engines)
-            .map(|r| format!(", and have {r} times its throughput at 125 MB/s"));
+            .map(|r| format!(", and have {r} times its throughput on a disk limited to 125 MB/s"));
         Some(format!(
             "**With optional compression**, JSON batches write {bytes} times raft-engine's bytes{}.",
             limited.unwrap_or_default()

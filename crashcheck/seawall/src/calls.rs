@@ -60,15 +60,15 @@ a preallocated segment is renamed, and the directory synced, before it is writte
 the directory is synced before the segment is reused, and recovery does not need a recycled segment
     log/segments.rs recycle_some sync_dir
 opening the segment by its new name, which comes next, fails
-    log/segments.rs retire rename; recovery/apply.rs place_fresh rename
+    log/segments.rs retire rename; recovery/apply.rs create_segment_file rename
 the next open recycles what is left
     log/segments.rs retire remove; log/segments/reserve.rs delete remove
 this matters only after a second fault: an earlier failed sync of the file
-    log/preallocate.rs settle set_len; mirror/resync.rs begin set_len; the error of mirror/resync.rs begin sync_all
+    log/preallocate.rs sync_length set_len; mirror/resync.rs begin set_len; the error of mirror/resync.rs begin sync_all
 this matters only after two faults: a kill before the member file is synced, and a power loss
     mirror/claim.rs claim sync_data
 the first frame's sync makes the length durable, and this one only makes that sync faster
-    log/preallocate.rs settle sync_all
+    log/preallocate.rs sync_length sync_all
 this only keeps concurrent syncs short, and the whole file is synced at the end
     log/preallocate.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
     the absence of log/rewrite/write.rs put sync_data; log/repair.rs copy sync_data
@@ -81,7 +81,7 @@ on the modelled file systems, syncing a directory also makes its own name durabl
 this matters only after an open that could neither sync nor remove the copy
     quarantine.rs is_copy write_at; quarantine.rs is_copy sync_all
 the next open removes what is left
-    recovery/apply.rs carry remove; recovery/apply.rs remove_sparse remove; log/rewrite/write.rs merge remove
+    recovery/apply.rs continue_in_new_segment remove; recovery/apply.rs remove_sparse remove; log/rewrite/write.rs merge remove
 only a torn sector shows this, which the injected bug TrailerWithTables covers
     recovery/apply.rs reseal sync_data
 the next open writes the footer again, from the frames

@@ -69,7 +69,8 @@ pub fn cases(stride: usize) -> Vec<Case> {
             .collect()
     });
     add(&|first, _, side| {
-        let nested = (first / 4..app::OPERATIONS).step_by(stride.div_ceil(4)).filter(|_| side == Side::First);
+        let nested =
+            (first / 4..workload::OPERATIONS).step_by(stride.div_ceil(4)).filter(|_| side == Side::First);
         nested.map(|operation| CaseKind::Crashes(Crashes::Nested { operation })).collect()
     });
     all

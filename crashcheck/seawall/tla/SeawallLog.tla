@@ -512,7 +512,7 @@ Rot ==
 
 Id == res.highest + 1
 KeepRes == UNCHANGED <<act, fl, dur, iss, acked, shown, poison, res, ep, werr, crashes, errors, pin, rot>>
-(* place_fresh: an unfinished file, or a spare. *)
+(* create_segment_file: an unfinished file, or a spare. *)
 RecPlace ==
   /\ pc = "down" /\ ~res.alarm /\ rot = NoRot
   /\ \E f \in (IF res.unfinished # {} THEN {FileOf(F, Max(res.unfinished))} ELSE Fresh) :

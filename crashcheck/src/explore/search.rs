@@ -36,7 +36,7 @@ pub enum Stage {
     Operation,
     /// One file loses all changes or only its data; or all data, or all directory changes, are lost.
     File,
-    /// The last write is partial: a prefix, a suffix, or all but one of its units is kept.
+    /// The last write is partial: a prefix, a suffix, or all but one of its units (sectors or blocks) is kept.
     Part,
     /// One micro-operation is lost.
     Unit,
@@ -44,9 +44,9 @@ pub enum Stage {
     Kept,
     /// Two operations are lost, then three and so on, up to the bound.
     Several,
-    /// The operations of one call site are lost or kept alone, or those of two call sites are lost.
+    /// All operations from one or two call sites are lost, or only those from one call site are kept.
     Site,
-    /// A unit of the last write is torn inside.
+    /// One sector or block of the last write is torn: part new and part old.
     Torn,
     /// Random subsets are lost.
     Random,
@@ -58,7 +58,7 @@ pub const STAGES: [Stage; 10] = {
     [Boundary, Unsynced, Operation, File, Part, Unit, Kept, Several, Site, Torn]
 };
 
-/// How many stages a pass must finish: a crash at every point with nothing lost, and with everything unsynced lost.
+/// How many stages must finish for a test to pass: `Boundary` and `Unsynced`, at every crash point.
 pub const STAGES_OF_A_PASS: usize = 2;
 
 impl Stage {
@@ -68,7 +68,7 @@ impl Stage {
         format!("{self:?}").to_lowercase()
     }
 
-    /// The inverse of its weight. A pass must finish the first two stages, so they get half of all turns.
+    /// The inverse of its weight. The first two stages must finish for a test to pass, so they get half of all turns.
     fn pause(self) -> usize {
         match self {
             Self::Boundary => 2,
@@ -95,7 +95,7 @@ pub enum Tears {
 pub struct Reach {
     /// How many operations are lost at once, at most.
     pub omissions: usize,
-    /// Whether a unit is torn inside.
+    /// How to treat torn sectors or blocks.
     pub tears: Tears,
     /// The seed of the random stage.
     pub seed: u64,
@@ -110,13 +110,13 @@ pub struct Met {
     pub stage: Stage,
     /// Its position among the distinct states, in order of discovery.
     pub number: u64,
-    /// Whether this is the first time.
+    /// Whether the search has not produced this state before.
     pub is_new: bool,
-    /// A hash of its contents and the number of notes before it.
+    /// A hash of its contents and the number of application events before the crash.
     pub state: u128,
 }
 
-/// The number of notes before each crash point.
+/// The number of notes (application events such as acknowledgements, [`Op::Mark`]) before each crash point.
 pub(crate) fn notes_before(micro: &MicroTrace) -> Vec<u64> {
     let mut notes = vec![0];
     for step in &micro.steps {
@@ -161,7 +161,7 @@ impl<'s> Space<'s> {
         }
     }
 
-    /// How many cuts there are.
+    /// The number of crash points.
     fn cuts(&self) -> usize {
         self.micro.steps.len() + 1 - self.from
     }
@@ -185,11 +185,11 @@ impl<'s> Space<'s> {
 pub struct Search<'s> {
     space: &'s Space<'s>,
     streams: Vec<Stream<'s>>,
-    /// The states, with their numbers.
+    /// Maps the hash of each distinct state to its number in order of discovery.
     met: FastMap<u128, u64>,
     /// The hash of the lossless state at each crash point.
     pub boundaries: BTreeMap<usize, u128>,
-    /// How many losses were made, with repetitions.
+    /// The number of states generated, including duplicates.
     pub made: u64,
 }
 
@@ -275,7 +275,7 @@ struct Stream<'s> {
     cut: usize,
     picks: Peekable<Picks<'s>>,
     left: usize,
-    /// The cuts at which all was tried.
+    /// The crash points at which this stage has generated all its states.
     whole: BTreeSet<usize>,
     /// The number of duplicates in a row.
     old: usize,
@@ -349,7 +349,7 @@ mod tests {
         Op::Write { ino: Ino(ino), offset: u64::from(sector) * 512, data: Arc::from([1; 512]) }
     }
 
-    /// The states that come for the first time.
+    /// The states of a search, without duplicates.
     fn new_ones<'n>(search: &'n mut Search<'_>) -> impl Iterator<Item = Met> + 'n {
         search.flatten().filter(|met| met.is_new)
     }
@@ -373,11 +373,11 @@ mod tests {
     #[test]
     fn operations_of_a_call_site_are_lost_or_kept_together() {
         let sites = lost(Stage::Site, &[1, 2, 1, 3]);
-        // One of the three lost, one kept, and two lost, which is the third kept.
+        // Each of the three sites is lost alone, then kept alone. Losing two sites is the same as keeping the third.
         let wanted = [vec![0, 2], vec![1], vec![3], vec![1, 3], vec![0, 2, 3], vec![0, 1, 2]];
         assert_eq!(sites, BTreeSet::from(wanted));
         assert!(lost(Stage::Operation, &[1, 2, 1, 3]).iter().all(|lost| lost.len() <= 1));
-        assert!(lost(Stage::Site, &[0; 4]).is_empty(), "what is not known is no site");
+        assert!(lost(Stage::Site, &[0; 4]).is_empty(), "an unknown caller is not a call site");
     }
 
     #[test]
@@ -421,7 +421,7 @@ mod tests {
 
     #[test]
     fn each_state_is_generated_once_and_progress_is_reported() {
-        // The last sector first: nothing after it is lost with a length.
+        // Write the last sector first, so that no later write extends the file and each can be lost independently.
         let micro = micro([create(0)].into_iter().chain((0..12).rev().map(|at| write(0, at))));
         let kinds = vec![0; micro.steps.len()];
         let space = Space::new(&micro, &kinds, 0, REACH);

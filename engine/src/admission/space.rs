@@ -30,7 +30,7 @@ pub(crate) trait Backlog {
 }
 
 impl Admission {
-    /// The space that is still needed, if any, to write the backlog and `batch`. The batch adds at most `growth` state bytes.
+    /// The space still missing, if any, for the backlog and `batch`. The batch grows the groups' state by at most `growth`.
     #[inline]
     pub(super) fn shortage<V: Vfs>(
         &mut self,
@@ -84,10 +84,10 @@ impl Admission {
         }
         let fresh = self.segments_needed(catalog, backlog, content);
         self.needs_reserve = spares < Log::<V>::reserve(false) + fresh;
-        // The queued entries were admitted without using the reserve, so it has space for a few control frames behind them.
+        // The queued entries were admitted with the reserve intact, so a few control frames after them fit in the reserve.
         let after_entries = backlog.queued().rev().take_while(|control| *control).count();
-        let is_covered = control && !content.is_control() && keep + after_entries < RESERVED_SEGMENTS;
-        let fresh = if is_covered { fresh.min(spares.max(RESERVED_SEGMENTS) - keep) } else { fresh };
+        let fits_in_reserve = control && !content.is_control() && keep + after_entries < RESERVED_SEGMENTS;
+        let fresh = if fits_in_reserve { fresh.min(spares.max(RESERVED_SEGMENTS) - keep) } else { fresh };
         let are_open = catalog.usable_spares() >= fresh || V::planted(Bug::OpenedWhenWritten);
         // Ask for one more segment at a time: it may be long enough for everything.
         let total = (keep + fresh).min(spares + 1);
@@ -105,7 +105,7 @@ impl Admission {
         let mut left = self.space.taken(all, frames as u64);
         // A rotation in progress has already taken its segment.
         let rotating = catalog.lengths.taken.filter(|(from, _)| *from == self.tail.segment);
-        // Try the segments in the order of their use. A frame always fits one segment, so `frames` is an upper bound too.
+        // Fill the segments in rotation order. No frame needs more than one, so `frames` is a bound too.
         let lengths = rotating.map(|(_, len)| (0, len)).into_iter().chain((1..).zip(catalog.spare_lengths()));
         let mut fewest = frames.min(if_all_shortest(left));
         for (count, len) in lengths {
@@ -176,7 +176,7 @@ impl Admission {
         self.is_in_headroom = is_in_headroom;
     }
 
-    /// The shortest segment length that holds every state since the open.
+    /// The shortest segment length that can hold the groups' state at its largest since the store was opened.
     pub(crate) fn shortest_segment<V: Vfs>(&self, segments: &Segments<V>) -> u64 {
         let (shape, mut state) = (&segments.shape, self.peak_state_bytes.unwrap_or(0));
         failpoint!(ShrunkBelowState, state = 0);

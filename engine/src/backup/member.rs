@@ -10,7 +10,7 @@ use seawall_format::mirror::{NAME, Role};
 
 use super::Backup;
 use crate::error::{Error, Result};
-use crate::vfs::mirrored::badge;
+use crate::vfs::mirrored::role_file;
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, Vfs};
 
@@ -38,7 +38,7 @@ pub(super) fn caveat<V: Vfs>(vfs: &V) -> Result<Option<&'static str>> {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         file => file.map_err(Error::io("open", NAME))?,
     };
-    let Some(badge) = badge::read(&file).map_err(Error::io("read", NAME))? else {
+    let Some(badge) = role_file::read(&file).map_err(Error::io("read", NAME))? else {
         let what = "this member's role in the mirror is unknown, so use the other member";
         return Err(Error::Damaged { file: NAME.into(), offset: 0, what });
     };

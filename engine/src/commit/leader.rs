@@ -40,7 +40,7 @@ impl<V: Vfs> CommitQueue<V> {
         self.wait_at(&gate, position)
     }
 
-    /// Like [`CommitQueue::wait`], for a caller that has the gate already. A follower does not need the mutex to wait.
+    /// Like [`CommitQueue::wait`], for a caller that already has the gate. Only the frame's leader needs the mutex to wait.
     pub(super) fn wait_at(self: &Arc<Self>, gate: &Gate, position: Position) -> Outcome {
         gate.waiters.enter();
         if gate.outcome().is_none() && gate.try_lead() {
@@ -53,7 +53,7 @@ impl<V: Vfs> CommitQueue<V> {
         }
         let outcome = gate.wait();
         if gate.waiters.leave(policy::now) {
-            // The next leader holds the mutex from counting the waiters until it sleeps. Lock it, or the wake-up may be lost.
+            // Wake the next leader. Lock first, or the wake-up could be lost between its check for waiters and its sleep.
             drop(self.lock());
             self.changed.notify_all();
         }

@@ -114,7 +114,7 @@ impl<V: Vfs> Merger<V> {
                 Ok(false)
             }
             Err(Interruption::Unreadable(id, e)) => {
-                let source = &all[find(&id).expect("sources alone are read")];
+                let source = &all[find(&id).expect("only source segments are read")];
                 let (reader, entries) = (Arc::downgrade(&source.reader), source.entries);
                 let weight = weighed.get(&id).map_or(0, |known| known.least(source));
                 let failed = Some((e.to_string(), 0));
@@ -202,7 +202,7 @@ impl<V: Vfs> Merger<V> {
     fn tell(&self, held: Option<String>) {
         let before = std::mem::replace(&mut lock(&self.status).held, held.clone());
         if let (None, Some(why)) = (before, held) {
-            tracing::warn!(why, "segment rewrite is held up");
+            tracing::warn!(target: "seawall::log::merge", why, "segment rewrite is held up");
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use super::file_cache::FileCache;
 use super::pins::{Pins, tell_missed};
-use super::preallocate::{NextSegment, Preallocated, SegmentHandles, free_name, settle};
+use super::preallocate::{NextSegment, Preallocated, SegmentHandles, free_name, sync_length};
 use super::reader::SegmentReader;
 use crate::error::{Error, Result};
 use crate::failpoints::Bug;
@@ -66,8 +66,8 @@ pub(crate) struct Catalog<V: Vfs> {
 impl<V: Vfs> Catalog<V> {
     /// Takes over the index and the spares that recovery found. `min_segment_len` is the minimum length of a spare.
     pub(crate) fn begin(&mut self, index: Index, spares: Vec<(String, u64)>, min_segment_len: u64) {
-        assert!(self.spares.is_empty(), "a recovery is taken over once");
-        assert!(self.dead.is_empty(), "nothing is recycled before a recovery is taken over");
+        assert!(self.spares.is_empty(), "recovery's files are adopted once");
+        assert!(self.dead.is_empty(), "nothing is recycled during recovery");
         self.index = index;
         self.spares = spares.into_iter().map(|(name, len)| Preallocated::found(name, len)).collect();
         self.spares.sort_by_key(|spare| spare.len);
@@ -189,7 +189,7 @@ impl<V: Vfs> Catalog<V> {
     /// Adds a spare whose name is durable.
     pub(crate) fn add(&mut self, spare: Preallocated<V>) {
         self.release_name(&spare.name);
-        assert!(self.spares.iter().all(|other| other.name != spare.name), "a name is one segment's");
+        assert!(self.spares.iter().all(|other| other.name != spare.name), "file names are unique");
         self.spares.insert(self.spares.partition_point(|other| other.len <= spare.len), spare);
     }
 
@@ -197,7 +197,7 @@ impl<V: Vfs> Catalog<V> {
     pub(crate) fn release_name(&mut self, path: &str) {
         let before = self.reserved_names.len();
         self.reserved_names.retain(|name| name != path);
-        assert_eq!(self.reserved_names.len() + 1, before, "a name is given back by who took it");
+        assert_eq!(self.reserved_names.len() + 1, before, "the name was reserved");
     }
 }
 
@@ -342,7 +342,7 @@ impl<V: Vfs> Segments<V> {
             let Some((path, len, settled)) = next else { return Ok(()) };
             let opened = SegmentHandles::of(&self.cache, &path, self.sync_handles)?;
             if !settled {
-                settle::<V>(&opened.file, &path, len)?;
+                sync_length::<V>(&opened.file, &path, len)?;
             }
             self.note_progress();
             let mut catalog = self.catalog();
@@ -447,7 +447,7 @@ impl<V: Vfs> Segments<V> {
         file: &V::File,
         coming: &[Preallocated<V>],
     ) -> Result<Option<Preallocated<V>>> {
-        assert_ne!(id, self.catalog().active, "what is written is still needed");
+        assert_ne!(id, self.catalog().active, "the active segment is never recycled");
         let path = segment::file_name(id);
         let len = file.len().map_err(Error::io("stat", &path))?;
         let keep = self.catalog().wants(len, coming);

@@ -27,8 +27,8 @@ pub(crate) fn start_segment<V: Vfs>(
     mut state: Vec<u8>,
     groups: usize,
 ) -> Result<Active<V>> {
-    assert_eq!(space::fault(header.size, header.unit), None, "the format has such segments");
-    assert!(header.cut <= header.recovered_to, "what is written again is above the cut");
+    assert_eq!(space::fault(header.size, header.unit), None, "the segment size is valid");
+    assert!(header.cut <= header.recovered_to, "rewritten records follow the cut");
     let ascends = header.previous < header.segment || V::planted(Bug::SegmentIdReused);
     assert!(ascends, "a segment has a higher number than the one before");
     failpoint!(CarryForgetsVote, state = without(&state, |group| group.vote = None));
@@ -44,7 +44,7 @@ pub(crate) fn start_segment<V: Vfs>(
     let mut first = checkpoint_frame(&header, &payload, header.unit, true);
     let mut start = header.encode();
     let read = Header::decode(&start, header.segment, &header.identity);
-    assert_eq!(read, HeaderFact::Ours(header), "a reader takes what is written");
+    assert_eq!(read, HeaderFact::Ours(header), "the encoded bytes pass the decoder's checks");
     start.extend_from_slice(&first.bytes);
     write_all_at::<V>(&file, &start, 0).map_err(fail)?;
     first.make_twin(place.salt());
@@ -52,7 +52,7 @@ pub(crate) fn start_segment<V: Vfs>(
     // Returns the offset after the frame.
     let write = |frame: &Encoded, offset: u32| {
         let end = offset + frame.header.frame_len;
-        assert!(u64::from(end) <= header.size, "a checkpoint fits a segment");
+        assert!(u64::from(end) <= header.size, "a state header fits a segment");
         write_all_at::<V>(&file, &frame.bytes, offset.into()).map(|()| end).map_err(fail)
     };
     offset = write(&first, offset)?;
@@ -91,7 +91,7 @@ fn checkpoint_frame(header: &Header, payload: &[u8], offset: u32, twin: bool) ->
         apart: usize::MAX,
     };
     let encoded = frame::encode(&draft, &header.place());
-    assert!(encoded.header.adds_up(header.unit), "a reader takes what is written");
+    assert!(encoded.header.adds_up(header.unit), "the encoded bytes pass the decoder's checks");
     encoded
 }
 

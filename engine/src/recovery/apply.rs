@@ -3,7 +3,7 @@
 //! 1. Quarantine the corrupt bytes that will be overwritten, and record the repairs in the audit log.
 //! 2. Give a preallocated file the new segment's name, and sync the directory.
 //! 3. Write the state header and the records above the durable watermark, and sync them.
-//! 4. Seal or recycle the old segments.
+//! 4. Seal or recycle the old segments. A corrupt copy of the identity is audited and repaired last.
 //!
 //! Corruption must not prevent an open on a full disk. A quarantine copy that does not fit is skipped, and a
 //! repair that needs new blocks is postponed to a later open. The report's caveat says when either happened.
@@ -31,7 +31,7 @@ use crate::highwater::{self, HighWater};
 use crate::identity::{self, IdentityFile};
 use crate::log::pins::Pins;
 use crate::log::preallocate::{
-    Preallocated, Zeros, drop_zeros, fill_holes, prepare, settle, sync_handle, zero_fill,
+    Preallocated, Zeros, drop_zeros, fill_holes, prepare, sync_handle, sync_length, zero_fill,
 };
 use crate::log::{Log, SegmentReader, Segments, start_segment};
 use crate::options::Options;
@@ -79,13 +79,13 @@ pub(crate) fn apply<V: Vfs>(
 ) -> Result<Recovered<V>> {
     let Plan { mut verdict, blocking } = plan;
     let shape = &identified.shape;
-    // The upgrade overwrites a corrupt copy of the identity, so that is quarantined first.
+    // Upgrading the identity file would overwrite its corrupt copy, so quarantine the file first.
     let is_upgraded = identified.checksums() != Checksums::Current;
     if is_upgraded && identified.mend.is_some() {
         keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut verdict.report)?;
     }
     identity::upgrade::<V>(lock, identified)?;
-    let (log, mut report) = carry(vfs, look, verdict, shape, options)?;
+    let (log, mut report) = continue_in_new_segment(vfs, look, verdict, shape, options)?;
     if let Some(whole) = &identified.mend {
         let what = "a copy of the identity, from the other";
         if !is_upgraded {
@@ -124,7 +124,7 @@ pub(crate) fn apply<V: Vfs>(
     if log.high.is_incomplete() {
         postpone(highwater::NAME, &mut report);
     }
-    // The sweep has already removed the snapshots that the rewritten records replaced.
+    // No snapshot is left to delete: `collect::sweep` removed those that the records copied by recovery made obsolete.
     log.segments.catalog().retired.clear();
     Ok(Recovered { log, report, blocking, usage })
 }
@@ -166,7 +166,7 @@ fn keep_copy<V: Vfs>(
 }
 
 /// Continues the log in a new segment, then seals or recycles the old ones.
-fn carry<V: Vfs>(
+fn continue_in_new_segment<V: Vfs>(
     vfs: &V,
     look: &StoreScan<V>,
     mut verdict: Verdict,
@@ -178,7 +178,7 @@ fn carry<V: Vfs>(
     verdict.report.caveat = (!facts.sparse.is_empty()).then_some(SPARSE);
     failpoint!(SyncedNotRewritten, drop(look.file(verdict.newest)?.sync_data()));
     let epoch = Epoch(facts.epoch.0 + u64::from(!V::planted(Bug::EpochNotRaised)));
-    assert!(epoch > facts.epoch || V::planted(Bug::EpochNotRaised), "no two opens have one epoch");
+    assert!(epoch > facts.epoch || V::planted(Bug::EpochNotRaised), "each open has a new epoch");
     // These files are incomplete or unusable, and hold nothing that the log needs.
     for name in &facts.stunted {
         vfs.remove(name).map_err(Error::io("remove", name))?;
@@ -189,7 +189,7 @@ fn carry<V: Vfs>(
     let reached = HighWater { epoch: facts.epoch, segment: old.id, position, evidence };
     let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store, &reached);
     let high = high.map_err(Error::space("opening", highwater::NAME))?;
-    failpoint!(EvidenceAfterAct skips set_aside(vfs, &audit_log, look, &verdict.unsealed, &mut verdict.report)?);
+    failpoint!(EvidenceAfterAct skips audit_and_quarantine(vfs, &audit_log, look, &verdict.unsealed, &mut verdict.report)?);
     let weight = verdict.state_size_bound();
     let space = |len| Space::of(shape, len, u64::MAX);
     let min_segment_len = shape.shortest(|len| space(len).state() >= weight);
@@ -201,9 +201,10 @@ fn carry<V: Vfs>(
     let segment = facts.segments.last().expect("there is a newest").id.next();
     if spares.iter().all(|(_, len)| *len < least) && vfs.available_space().is_ok_and(|free| free / 2 < least)
     {
-        give_up_leftover(look, &mut verdict, least, shape)?;
+        reclaim_leftover(look, &mut verdict, least, shape)?;
     }
-    let (reused, size) = place_fresh(vfs, look, &verdict.unfinished, &mut spares, (segment, least), shape)?;
+    let (reused, size) =
+        create_segment_file(vfs, look, &verdict.unfinished, &mut spares, (segment, least), shape)?;
     let Verdict { watermark: cut, chain, .. } = verdict;
     let recovered_to = verdict.above.last().map_or(cut, |f| f.header.last());
     let header =
@@ -222,7 +223,7 @@ fn carry<V: Vfs>(
     rewrite(&mut log, look, &mut verdict)?;
     replace(&log, look, &mut verdict, reused)?;
     verdict.report.epoch = epoch;
-    assert_eq!(verdict.report.position, log.position, "an open gives what it was to give");
+    assert_eq!(verdict.report.position, log.position, "the log ends at the reported position");
     Ok((log, verdict.report))
 }
 
@@ -236,7 +237,7 @@ fn replace<V: Vfs>(
 ) -> Result<()> {
     let Verdict { newest, watermark, unsealed, unfinished, report, .. } = verdict;
     let (facts, vfs, id) = (&look.facts, &log.segments.vfs, log.active.header.segment);
-    assert!(!unfinished.contains(newest), "what the log ends in is no spare");
+    assert!(!unfinished.contains(newest), "the newest segment is not reused");
     let reseal_all = || -> Result<Resealed> {
         let reseal = |old: &Unsealed| Ok((old.at, reseal(log, &facts.segments[old.at], old, id)?));
         unsealed.iter().map(reseal).collect()
@@ -258,11 +259,11 @@ fn replace<V: Vfs>(
     failpoint!(MergedNameBelieved skips finish_merges(log, facts)?);
     log.segments.recycle(log.position)?;
     clear_unfinished(log, look, unfinished, reused)?;
-    failpoint!(EvidenceAfterAct, set_aside(vfs, &log.audit_log, look, unsealed, report)?);
+    failpoint!(EvidenceAfterAct, audit_and_quarantine(vfs, &log.audit_log, look, unsealed, report)?);
     Ok(())
 }
 
-/// The initial archive pins. On a full disk nothing is pinned, or repeated restarts would use up the reserve.
+/// Pins segments until they are archived. On a full disk nothing is pinned, or repeated restarts would use up the reserve.
 fn pins<V: Vfs>(vfs: &V, most: u32, active: &Header) -> Pins {
     let mut pins = Pins::new(most, active.segment);
     let is_full = most > 0 && !vfs.available_space().is_ok_and(|free| free >= active.size);
@@ -302,8 +303,8 @@ fn open_audit_log<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -
     let store = &shape.identity.store;
     let audit_log = AuditLog::open(vfs, store, epoch, &facts.evidence, facts.audit_log_reached());
     let audit_log = audit_log.map_err(Error::space("opening", audit_log::NAME))?;
-    assert!(facts.audit_log_reached() <= audit_log.newest(), "no event gets a number that was given");
-    // Repeat unresolved scrub findings before the ring overwrites them.
+    assert!(facts.audit_log_reached() <= audit_log.newest(), "audit event numbers are not reused");
+    // The audit log is a ring buffer, so append unresolved scrub findings again before they are overwritten.
     let fades = |noted: &&Noted| noted.sequence + audit_log::SLOTS / 2 <= facts.evidence.newest();
     let is_there = |noted: &&Noted| facts.segments.iter().any(|s| file_name(s.id) == noted.event.text);
     for noted in facts.evidence.unanswered().filter(fades).filter(is_there) {
@@ -334,7 +335,7 @@ fn keep_small_files<V: Vfs>(vfs: &V, report: &mut RecoveryReport) -> Result<()> 
 }
 
 /// Records the torn tail and each repair in the audit log, and quarantines the corrupt bytes of segments.
-fn set_aside<V: Vfs>(
+fn audit_and_quarantine<V: Vfs>(
     vfs: &V,
     audit_log: &AuditLog<V>,
     look: &StoreScan<V>,
@@ -373,10 +374,10 @@ fn damaged_part(fact: &SegmentFact, old: &Unsealed, footer: bool) -> Range<u64> 
     }
 }
 
-/// Durably gives the new segment's name to a file of at least `least` bytes: an unfinished segment, else the
-/// shortest spare, else a newly zero-filled file. Returns the unfinished segment it took, if any, and the
-/// length.
-fn place_fresh<V: Vfs>(
+/// Creates the new segment by durably renaming a file of at least `least` bytes. In order of preference, that is an
+/// unfinished segment, the shortest preallocated file, a sparse one with its holes filled, or a new zero-filled file.
+/// Returns the index of the unfinished segment, if one was used, and the file's length.
+fn create_segment_file<V: Vfs>(
     vfs: &V,
     look: &StoreScan<V>,
     unfinished: &[usize],
@@ -385,7 +386,7 @@ fn place_fresh<V: Vfs>(
     shape: &Shape,
 ) -> Result<(Option<usize>, u64)> {
     let facts = &look.facts;
-    assert!(facts.segments.last().is_none_or(|last| last.id < id), "a number is given once");
+    assert!(facts.segments.last().is_none_or(|last| last.id < id), "segment ids are not reused");
     let mut whole = None;
     for &at in unfinished {
         if facts.segments[at].len >= least && is_whole(look, at, shape)? {
@@ -413,7 +414,7 @@ fn place_fresh<V: Vfs>(
         },
     };
     let open = || vfs.open(&from, Access::ReadWrite).map_err(Error::io("open", &from));
-    match open().and_then(|file| settle::<V>(&file, &from, size)) {
+    match open().and_then(|file| sync_length::<V>(&file, &from, size)) {
         // Another user created this file by running a command on the store. It holds no data, so recreate it.
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
             prepare(vfs, &from, size, &|_| Zeros::Written)?;
@@ -432,7 +433,7 @@ fn rewrite<V: Vfs>(log: &mut Log<V>, look: &StoreScan<V>, verdict: &mut Verdict)
     let Verdict { newest, above, watermark, report, .. } = verdict;
     let fact = &look.facts.segments[*newest];
     let (path, read) = (file_name(fact.id), look.file(*newest)?);
-    let salt = fact.known_header().expect("frames stand behind a header").place().salt();
+    let salt = fact.known_header().expect("a segment with frames has a header").place().salt();
     let mut window = Window::new(&*read).map_err(Error::io("read", &path))?.accepting(fact.checksums);
     let (file, reader) = (log.active.file.clone(), log.active.reader.clone());
     for frame in &*above {
@@ -462,7 +463,7 @@ enum NewFooter {
 /// Keyed by index into `Facts::segments`.
 type Resealed = BTreeMap<usize, NewFooter>;
 
-/// Writes the missing footer of a segment, covering its frames up to the cut, and truncates the file after
+/// Writes a segment's missing footer, which indexes the frames before the offset `ending.cut`, and truncates the file after
 /// it. The tables are synced before the trailer is written, so a valid trailer never describes torn tables.
 fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: SegmentId) -> Result<NewFooter> {
     {
@@ -473,13 +474,13 @@ fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: Segmen
         }
     }
     assert!(fact.id < next, "a successor has a higher number");
-    assert_eq!(old.ending.seal, Seal::Recovered, "the trailer says who sealed it");
+    assert_eq!(old.ending.seal, Seal::Recovered, "the trailer records a seal by recovery");
     let path = file_name(fact.id);
-    let header = fact.known_header().expect("a walked segment has a header");
+    let header = fact.known_header().expect("a scanned segment has a header");
     let footer = Footer { entries: old.entries.clone(), runs: old.runs.clone(), state: Vec::new() };
-    assert!(footer.adds_up(), "a reader takes what is written");
+    assert!(footer.adds_up(), "the encoded bytes pass the decoder's checks");
     let ending = Ending { next, ..old.ending };
-    // Keep the frames above the cut if there is space: a concurrent backup may have missed their new segment.
+    // Keep the frames after `ending.cut` if there is space: a concurrent backup may miss their copies in the new segment.
     let end = fact.scan.as_ref().map_or(ending.cut, |scan| scan.offset);
     let (mut bytes, mut trailer) = footer.encode(&header.place(), &ending, end);
     if u64::from(end) + bytes.len() as u64 > header.size {
@@ -511,7 +512,7 @@ fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: Segmen
     }
 }
 
-/// Whether an unfinished segment can become a spare: it has a valid length and no holes.
+/// Whether an unfinished segment can be reused as a preallocated one: it has a valid length and no holes.
 fn is_whole<V: Vfs>(look: &StoreScan<V>, at: usize, shape: &Shape) -> Result<bool> {
     let SegmentFact { id, len, .. } = look.facts.segments[at];
     let has_hole = || look.file(at)?.has_hole().map_err(Error::io("stat", file_name(id)));
@@ -532,13 +533,13 @@ fn adopt<V: Vfs>(
         let sealed = fact.footer.as_ref().map(|footer| footer.trailer);
         let mut readable = SegmentReader::new(look.files[at].clone(), header.place().salt(), sealed);
         match resealed.get(&at) {
-            // Use the trailer that was just written: a misread of it would leave the entries without a table.
+            // Use the trailer from memory: reading it back could return wrong bytes, and make the entry table unreachable.
             Some(NewFooter::Written(trailer)) => readable.trailer = Some(*trailer),
             Some(NewFooter::Postponed(entries)) => readable.entries.clone_from(entries),
             Some(NewFooter::Unneeded) | None => {}
         }
         let mut catalog = log.segments.catalog();
-        assert!(fact.id < catalog.active, "what is taken over is no longer written");
+        assert!(fact.id < catalog.active, "an adopted segment is not active");
         if !catalog.index.is_live(fact.id) {
             catalog.dead.entry(fact.id).or_insert(watermark);
         }
@@ -589,8 +590,8 @@ fn clear_unfinished<V: Vfs>(
     Ok(())
 }
 
-/// Counts one leftover segment of at least `least` bytes as unfinished, so that its file becomes the new segment.
-fn give_up_leftover<V: Vfs>(
+/// Marks one unneeded segment from a crashed open, of at least `least` bytes, as unfinished so that its file is reused.
+fn reclaim_leftover<V: Vfs>(
     look: &StoreScan<V>,
     verdict: &mut Verdict,
     least: u64,

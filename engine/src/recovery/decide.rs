@@ -2,13 +2,11 @@
 //!
 //! This module does no I/O. A segment is "in service" once it may receive batches, which is after its headers are synced.
 
-use std::collections::BTreeMap;
-
 use super::lost;
 use super::repairs;
 use super::verdict::{Unsealed, Verdict, entries_above};
 use crate::audit_log;
-use crate::control::{Group, Groups};
+use crate::control::Groups;
 use crate::error::{Error, Result};
 use crate::facts::{Facts, SegmentFact};
 use crate::failpoints::{Bug, failpoint};
@@ -18,8 +16,8 @@ use crate::index::Index;
 use crate::record::{Item, Kind};
 use crate::report::{Lost, MaybeAcked, RecoveryReport, Repair, Tail};
 use crate::scan::{Scan, items, replay};
-use crate::segment::{Ending, EntryRef, HeaderFact, Run, Seal, file_name};
-use crate::types::{GroupId, Index as EntryNumber, Position, SegmentId, Shape};
+use crate::segment::{Ending, EntryRef, HeaderFact, Seal, file_name};
+use crate::types::{Position, SegmentId, Shape};
 use crate::vfs::Vfs;
 
 /// What is known about a segment that may be the newest.
@@ -245,8 +243,8 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
         verdict.index.settle(&verdict.groups);
         return;
     }
-    let scan = fact.scan.as_ref().expect("a candidate that is not sealed was walked");
-    let checkpoint = scan.checkpoint.as_ref().expect("a complete candidate has a checkpoint");
+    let scan = fact.scan.as_ref().expect("an unsealed candidate was scanned");
+    let checkpoint = scan.checkpoint.as_ref().expect("a complete segment has a state header");
     verdict.watermark = scan.mark();
     if verdict.watermark > scan.position && !V::planted(Bug::RotTakenForTorn) {
         verdict.report.lost.extend(lost::between(scan, verdict.watermark));
@@ -260,7 +258,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     // Frames become durable as a whole, so round a watermark inside a frame up to the frame's end.
     verdict.watermark = below.last().map_or(verdict.watermark, |frame| frame.header.last());
     assert!(scan.header.cut <= verdict.watermark, "a segment's watermark is not below its cut");
-    assert!(verdict.watermark <= scan.position, "no more is taken than was found");
+    assert!(verdict.watermark <= scan.position, "the watermark is within the scanned frames");
     verdict.groups = checkpoint.groups.clone();
     let mut controls = &scan.controls[..];
     let unsound = replay(below, &mut controls, &mut verdict.groups);

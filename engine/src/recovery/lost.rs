@@ -10,7 +10,7 @@ use super::verdict::{CorruptPayload, Verdict, entries_above};
 use crate::facts::SegmentFact;
 use crate::failpoints::failpoint;
 use crate::index::Location;
-use crate::record::{Item, Kind, Name};
+use crate::record::{Item, Kind};
 use crate::report::{Lost, Repair};
 use crate::scan::{Scan, TrailingFrame};
 use crate::segment::file_name;

@@ -35,7 +35,7 @@ pub(crate) fn repairable_ranges(
     scan: &Scan,
 ) -> Vec<(Range<u64>, &'static str)> {
     let fact = &facts.segments[at];
-    assert_eq!(scan.header.segment, fact.id, "the walk was through this segment");
+    assert_eq!(scan.header.segment, fact.id, "the scan is of this segment");
     let unit = scan.header.unit;
     let mut ranges = Vec::new();
     let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(SegmentFact::known_header);

@@ -32,7 +32,7 @@ fn opened(dir: &Path) -> Engine {
     engine
 }
 
-/// A store with sealed segments and a snapshot, and a place beside it.
+/// A store with sealed segments and a snapshot, and a sibling path for its copy.
 fn running(home: &Path) -> (Engine, PathBuf, PathBuf) {
     let dir = home.join("store");
     Engine::create(&dir, &small()).unwrap();
@@ -256,7 +256,7 @@ fn a_segment_that_goes_before_the_archive_has_it_is_counted() {
     assert!(gone(&fill) >= 2, "those of the open before, too");
 }
 
-/// A store whose state is checkpointed in parts, and its last entry under no mark.
+/// A store with a multi-part state header, and its last entry above the durable watermark.
 fn with_a_large_state() -> (MemVfs, Engine<MemVfs>) {
     let vfs = MemVfs::new();
     Engine::create_in(
@@ -276,7 +276,7 @@ fn by_caller() -> Options {
     Options { driver: Driver::Caller, ..Options::default() }
 }
 
-/// A byte of the checkpoint's first copy, and one of its second part.
+/// An offset in the state header's first copy, and one in its second part.
 const IN_A_CHECKPOINT: [usize; 2] = [600, 10_000];
 
 fn newest_segment(image: &Image) -> (String, Vec<u8>) {

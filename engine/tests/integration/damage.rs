@@ -40,7 +40,7 @@ fn store() -> (MemVfs, Engine<MemVfs>) {
     (vfs, engine)
 }
 
-/// Flips a bit of the first copy of some bytes, wherever they stand.
+/// Flips a bit in the first occurrence of `bytes` in any file.
 fn rot(image: &mut Image, bytes: &[u8]) {
     let names: Vec<String> = image.files.keys().cloned().collect();
     for name in names {
@@ -54,7 +54,7 @@ fn rot(image: &mut Image, bytes: &[u8]) {
     panic!("the bytes are nowhere");
 }
 
-/// As [`rot`], under a store that is open.
+/// Like [`rot`], but on the disk of a store that is open.
 fn rot_beneath(vfs: &MemVfs, bytes: &[u8]) {
     let (before, mut image) = (vfs.image(), vfs.image());
     rot(&mut image, bytes);
@@ -75,7 +75,7 @@ fn lost(from: u64, to: u64) -> Lost {
     Lost::Entries { group: G, from: Index(from), to: Index(to), term: Some(Term(1)) }
 }
 
-/// A store left open, with entries 2 and 3 of the first group rotten.
+/// A store that was not closed, with entries 2 and 3 of the first group corrupt.
 fn rotten() -> Image {
     let (vfs, engine) = store();
     drop(engine);
@@ -107,7 +107,7 @@ fn assert_whole(image: &Image) {
     drop(engine);
     let (store, report) = Store::open_read_only_in(vfs).unwrap();
     assert!(!report.is_alarm(), "what was made good stays good: {report}");
-    // Of a checkpoint the copy that holds is enough.
+    // One valid copy of a state header is enough.
     assert!(store.verify().unwrap().damage.iter().all(|damage| damage.from > 0));
 }
 
@@ -271,7 +271,7 @@ fn a_scrub_finds_corruption_and_can_resume() {
     engine.append(G, &[entry(6)]).unwrap();
 }
 
-/// What is known to be lost is not forgotten by a restart, however much is written down after it.
+/// A known loss survives a restart, however many audit events follow it.
 #[test]
 fn what_a_scrub_found_is_lost_after_a_restart_too() {
     let (vfs, engine) = store();
@@ -291,7 +291,7 @@ fn what_a_scrub_found_is_lost_after_a_restart_too() {
     drop(engine);
     let (vfs, engine, named) = open(&vfs.image());
     assert_eq!(named, [lost(4, 4)]);
-    // It is written down again before it fades, and not at each open.
+    // The finding is logged again before the audit log would overwrite it, not at every open.
     let newest = Store::evidence_in(&vfs).unwrap().newest();
     drop(engine);
     (0..5).for_each(|_| drop(Engine::open_in(vfs.clone(), options()).unwrap()));
@@ -302,7 +302,7 @@ fn what_a_scrub_found_is_lost_after_a_restart_too() {
     assert_eq!(open(&vfs.image()).2, []);
 }
 
-/// Of a segment that nothing needs any more no finding is written down again.
+/// Findings about a segment that is no longer needed are not logged again.
 #[test]
 fn a_finding_goes_with_its_segment() {
     let (vfs, engine) = store();
@@ -440,7 +440,7 @@ fn changes_to_stored_bytes_are_in_the_audit_log() {
     assert_eq!(event.bytes.end - event.bytes.start, entry(2).data.len() as u64);
     drop(engine);
 
-    // A copy of the identity rots: mended, set aside, and written down once.
+    // A corrupt copy of the identity is repaired, quarantined, and recorded once in the audit log.
     let mut image = vfs.image();
     rot(&mut image, b"SEAWALL\x01");
     let vfs = MemVfs::from_image(image);
@@ -481,7 +481,7 @@ fn lost_audit_log_is_reported_once_and_the_chain_begins_anew() {
     assert!(!report.is_alarm(), "{report}");
 }
 
-/// What is left of a small file is kept before the file is made anew; of one that is gone there is nothing to keep.
+/// A corrupt metadata file is quarantined before it is recreated. A missing one leaves nothing to quarantine.
 #[test]
 fn what_is_left_of_a_small_file_is_kept() {
     let (vfs, engine) = store();
@@ -539,7 +539,7 @@ fn memberships_are_reported_by_a_store_that_refuses() {
     assert_eq!(told(&vfs), all[1..]);
 }
 
-/// The last entry of a group rots in a store that was left open.
+/// Corrupts the last entry of a group in a store that was not closed.
 fn last_entry_rots(vfs: &MemVfs) -> (Vec<Lost>, Option<seawall::MaybeAcked>) {
     let mut image = vfs.image();
     rot(&mut image, &entry(5).data);
@@ -561,13 +561,13 @@ fn one_group(options: Options) -> (MemVfs, Engine<MemVfs>) {
 
 #[test]
 fn an_idle_store_leaves_nothing_in_doubt() {
-    // Nothing proves that the last entry was acknowledged: it goes, and the report says that it may.
+    // Nothing proves that the last entry was acknowledged, so it is dropped and reported in `maybe_acked`.
     let (vfs, _engine) = one_group(options());
     let (named, maybe) = last_entry_rots(&vfs);
     let maybe = maybe.unwrap();
     assert!(named.is_empty() && maybe.above < maybe.observed, "{maybe:?}");
 
-    // Marked, it is named, and nothing is in doubt.
+    // Once the watermark is saved, the entry is reported as lost and the `maybe_acked` range is empty.
     let (vfs, engine) = one_group(options());
     engine.maintain().unwrap();
     let (named, maybe) = last_entry_rots(&vfs);
@@ -582,7 +582,7 @@ fn the_watermark_is_saved_when_idle() {
     let (vfs, engine) = one_group(options);
     let store = engine.identity().store;
     let reached = || seawall::internals::read_high_water(&vfs, &store).unwrap().unwrap().position;
-    // After a mark a single batch is enough for the next.
+    // After the watermark is saved, a single batch is enough to trigger the next save.
     for index in 6..=8 {
         let position = engine.status().durable;
         let waited = (0..2000).find(|_| {
@@ -642,7 +642,7 @@ fn a_snapshot_is_repaired_chunk_by_chunk() {
     assert_eq!(content.len(), 1300);
 }
 
-/// Any byte of the trailer of a segment that a rotation sealed is named by a verification, and made good by an open.
+/// Verification reports any corrupt byte in the trailer of a segment sealed by rotation, and an open repairs it.
 #[test]
 fn a_corrupt_trailer_is_reported_and_repaired() {
     let (vfs, engine) = store();
@@ -704,7 +704,7 @@ fn a_store_that_a_rotation_left_is_not_closed() {
     assert_eq!(Store::open_read_only_in(vfs).unwrap().1.tail, seawall::Tail::Sealed);
 }
 
-/// A restart loop does not push older events out of the evidence.
+/// A restart loop does not push older events out of the audit log.
 #[test]
 fn what_is_tried_again_is_written_down_once() {
     let (vfs, engine) = one_group(options());
@@ -730,8 +730,8 @@ fn what_is_tried_again_is_written_down_once() {
     assert_eq!((cut.position, &mended.bytes), (report.position, &(0..bytes.len() as u64)));
 }
 
-/// The names of a frame rot in all copies: the echo in the next frame tells them, and what follows names itself. Where
-/// the next frame rots too, nothing tells them.
+/// If all copies of a frame's record headers are corrupt, the lost records are identified from the headers that the next
+/// frame repeats, and later records from their own. If the next frame is corrupt too, only their positions are known.
 #[test]
 fn corrupt_record_headers_are_recovered_from_the_next_frame() {
     let vfs = MemVfs::new();
@@ -751,7 +751,7 @@ fn corrupt_record_headers_are_recovered_from_the_next_frame() {
     engine.record_external_snapshot(G, LogId::new(2, 1), Digest([1; 32])).unwrap();
     engine.compact_prefix(G, Index(2)).unwrap();
     engine.remove_group(G).unwrap();
-    // The last frame is under no mark.
+    // The last frame is above the durable watermark.
     engine.create_group(OTHER).unwrap();
     drop(engine);
     let expected = [
@@ -793,7 +793,7 @@ fn corrupt_record_headers_are_recovered_from_the_next_frame() {
     }
 }
 
-/// Nothing marks the last records as acknowledged; what they drop is no loss all the same.
+/// A corrupt entry is not a loss if later records remove it, even if they are above the durable watermark.
 #[test]
 fn what_the_last_records_drop_is_no_loss() {
     let acts: [fn(&Engine<MemVfs>); 4] = [
@@ -822,7 +822,7 @@ fn what_the_last_records_drop_is_no_loss() {
     }
 }
 
-/// Entries are named as one range if they follow one another in one group and term.
+/// Consecutive entries of one group and term are reported as one range.
 #[test]
 fn separate_corruptions_are_reported_separately() {
     let (vfs, engine) = store();

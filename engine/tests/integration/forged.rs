@@ -52,7 +52,7 @@ fn newest(vfs: &MemVfs, shape: &Shape) -> SegmentFact {
     look::<MemVfs>(&file, parse_name(name).unwrap(), shape, Position(0), false).unwrap()
 }
 
-/// A store with a frame of each of these batches above the mark; the position of the first of their records.
+/// Returns a store with one frame per batch above the durable watermark, and the position of the first such record.
 fn with_frames(batches: &[Vec<Record>]) -> (MemVfs, Position) {
     let (vfs, shape) = left_open();
     let first = add_frames(&vfs, &shape, batches);
@@ -232,7 +232,7 @@ fn records_above_the_watermark_that_do_not_follow_are_named() {
     }
 }
 
-/// A mark within a frame, which no writer gives: the frame is below it, whole.
+/// The engine never puts the durable watermark inside a frame. A forged one there covers the whole frame.
 #[test]
 fn a_watermark_within_a_frame_covers_all_of_it() {
     let (vfs, first) = with_frames(&[vec![entry(6), entry(7), entry(8)], vec![entry(9)]]);
@@ -248,7 +248,7 @@ fn a_watermark_within_a_frame_covers_all_of_it() {
     }
 }
 
-/// Where a number stands.
+/// Which counter to forge.
 #[derive(Clone, Copy, Debug)]
 enum At {
     Segment,
@@ -315,8 +315,8 @@ fn begin(vfs: &MemVfs, header: &Header, group: Group, twin: bool) {
     }
 }
 
-/// The state at the mark is more than a checkpoint with its twin has room for; above the mark its only group is
-/// removed.
+/// The state at the durable watermark is too large for a state header and its duplicate. A record above the watermark
+/// removes the only group.
 #[test]
 fn a_state_that_no_checkpoint_holds_is_refused() {
     let (vfs, shape) = created();
@@ -392,7 +392,7 @@ fn an_index_at_the_end_is_the_last() {
     assert_eq!(engine.read_present(G, Index(0)..Index(u64::MAX), 1).unwrap(), []);
     drop(engine);
     for index in [last + 1, u64::MAX - 1, u64::MAX] {
-        // The frame's directory is none, so the log ends before it.
+        // The frame's record index is invalid, so the log ends before it.
         let (vfs, first) = with_frames(&above(index));
         let (engine, report) = Engine::open_in(vfs, caller()).unwrap();
         assert_eq!(report.position, Position(first.0 - 1));

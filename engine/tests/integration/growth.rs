@@ -315,7 +315,7 @@ fn writers_go_on_while_the_reserve_is_exchanged() {
     }
 }
 
-/// A second one would be made while a batch waits, so without zeros; and the rotation would take that.
+/// A second segment would be created while a batch waits, so it would not be zero-filled, and the rotation would use it.
 #[test]
 fn a_short_queue_asks_for_one_segment_beside_the_reserve() {
     for first in [16, 64] {

@@ -30,7 +30,7 @@ fn small() -> CreateOptions {
     CreateOptions { segment_bytes: 32 << 10, unit: 512, ..CreateOptions::new(1, 1) }
 }
 
-/// No clock puts a side out.
+/// No member is marked degraded because of a timeout.
 fn patient(mode: MirrorMode) -> Mirror {
     Mirror { patience: Duration::MAX, ..Mirror::new("second", mode) }
 }
@@ -80,7 +80,7 @@ fn append<V: Vfs>(engine: &Engine<V>, entries: u64) -> u64 {
     last + entries
 }
 
-/// A side by itself is a sound store with these entries.
+/// Checks that one member alone is a valid store with these entries.
 fn assert_holds(side: impl Vfs, last: u64) {
     let (store, report) = Store::open_read_only_in(side).unwrap();
     assert!(!report.is_alarm() && report.caveat.is_some() && report.unknown.is_empty(), "{report}");
@@ -99,7 +99,7 @@ fn durable(disk: &MemVfs) -> MemVfs {
     MemVfs::from_image(disk.durable_image())
 }
 
-/// Syncs of a disk hang while `during` runs, which is told whether one does.
+/// Makes a disk's fsyncs hang while `during` runs. Its argument is set once an fsync is hanging.
 fn hanging<T>(disk: &MemVfs, during: impl FnOnce(&AtomicBool) -> T) -> T {
     hanging_at(disk, CallKind::SyncData, during)
 }
@@ -147,7 +147,7 @@ fn a_member_that_stalls_is_put_out_and_comes_back() {
     for (mode, side) in MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side))) {
         let mirror = Mirror { patience: Duration::from_millis(30), max_lag_bytes: 100_000, ..patient(mode) };
         let (disks, engine) = paired(with(mirror));
-        // On a busy machine the clock may put the other side out first: then once more.
+        // On a busy machine the other member may time out first. If so, try again.
         until(|| {
             until(|| out(&engine).is_none());
             thread::scope(|scope| {
@@ -187,7 +187,7 @@ fn members_fail_in_turn_and_rejoin_during_writes() {
     }
 }
 
-/// The cache of the new side then shows a file whose length the disk never got.
+/// The new member's page cache then shows a file length that never reached the disk.
 #[test]
 fn a_copy_whose_sync_failed_is_made_again() {
     for failing in 0..20 {
@@ -296,7 +296,7 @@ fn real_directories_are_bound_repaired_and_replaced() {
     engine.close().unwrap();
     assert!(matches!(Engine::open(&second, Options::default()), Err(Error::OneSide)));
 
-    // Rot on both sides, in what no open reads: the snapshot and entry 1 on one, entry 2 on the other.
+    // Corrupt data that an open does not read: the snapshot and entry 1 on one member, and entry 2 on the other.
     for (dir, text) in
         [(&first, b"00000001."), (&first.join("snapshots"), b"00000001."), (&second, b"00000002.")]
     {

@@ -40,7 +40,7 @@ fn store() -> MemVfs {
     vfs
 }
 
-/// The same store, but that an entry of its first segment is rotten, in the twin of its frame too.
+/// The same store, with an entry of its first segment corrupt in both its frame and the duplicate frame.
 fn rotten(vfs: &MemVfs, entry: &Entry) -> MemVfs {
     let name = vfs.list("").unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap();
     let mut image = vfs.image();
@@ -157,7 +157,7 @@ fn a_repaired_segment_has_the_bytes_of_the_damaged_one() {
     }
 }
 
-/// Its frame is longer than what is read at once, so the vote is read again after the entry was found rotten.
+/// The frame is larger than the read buffer, so the vote is read again after the entry is found to be corrupt.
 #[test]
 fn a_vote_beside_a_corrupt_entry_is_the_one_that_was_saved() {
     let (vfs, engine) = begun(16 << 20);
@@ -165,7 +165,7 @@ fn a_vote_beside_a_corrupt_entry_is_the_one_that_was_saved() {
     let mut batch = WriteBatch::new();
     batch.vote(G, vote.clone()).append(G, entry(1)).append(G, Entry::command(2, 1, vec![2; 3 << 19]));
     assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
-    // Two marks cover it, of which one may be misread.
+    // Two later frames store a watermark that covers it, so one of them may be misread.
     (3..=4).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
     let damaged = rotten(&vfs, &entry(1));
     for wrong in 0.. {
@@ -181,8 +181,8 @@ fn a_vote_beside_a_corrupt_entry_is_the_one_that_was_saved() {
     }
 }
 
-/// After a failed sync the cache alone may hold a frame. A second look at wrong bytes drops it, and so does a kernel that
-/// needs the memory.
+/// After a failed fsync, a frame may exist only in the page cache. Rereading wrong bytes evicts it, and so does memory
+/// pressure.
 #[test]
 fn what_the_cache_alone_holds_may_go_at_any_read_of_an_open() {
     for (failing, evicting) in (0..30).flat_map(|sync| (0..30).map(move |read| (sync, read))) {

@@ -1,4 +1,4 @@
-//! An old segment still lists entries that were overwritten since. They never stand in for a segment that is missing.
+//! An old segment still lists entries that were later overwritten. They must never replace those of a missing segment.
 
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
@@ -11,7 +11,7 @@ fn open(disk: &MemVfs) -> seawall::Result<Engine<MemVfs>> {
         .map(|(engine, _)| engine)
 }
 
-/// Append, truncate the last entry, vote (which marks what came before), close, die, rotate and merge.
+/// Append, truncate the last entry, vote (which saves the watermark of earlier records), close, crash, rotate and rewrite.
 const STEPS: [u8; 6] = *b"atvcdm";
 
 /// Leaves a store after these steps, and gives its entries.

@@ -16,7 +16,7 @@ fn options() -> Options {
     Options { driver: Driver::Caller, ..Options::default() }
 }
 
-/// A vote in each life of a store on a full disk, for more lives than there are prepared segments.
+/// Votes after each restart on a full disk, for more restarts than there are preallocated segments.
 fn lives(ends: impl Fn(Engine<MemVfs>)) {
     let vfs = prepared();
     let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
@@ -54,7 +54,7 @@ fn vote_in_each_life(vfs: &MemVfs, ends: impl Fn(Engine<MemVfs>)) {
     }
 }
 
-/// What a copy that leaves out zeros makes of prepared segments.
+/// Makes the preallocated segments sparse, as a sparse copy would.
 fn make_sparse(vfs: &MemVfs) {
     for name in vfs.list("").unwrap().iter().filter(|name| name.starts_with("spare-")) {
         let file = vfs.open(name, Access::ReadWrite).unwrap();
@@ -64,7 +64,7 @@ fn make_sparse(vfs: &MemVfs) {
     }
 }
 
-/// A reserve of holes is none: on a full disk the open says so, each time, and takes nothing.
+/// Sparse files are no reserve: on a full disk, every open fails with `NoSpace` and creates no segment.
 #[test]
 fn a_reserve_of_holes_is_made_anew() {
     let vfs = prepared();
@@ -85,7 +85,7 @@ fn a_reserve_of_holes_is_made_anew() {
     vote_in_each_life(&vfs, drop);
 }
 
-/// Whoever does it: the host, or a thread of the store's own.
+/// This holds whether the application or a background thread runs the maintenance.
 #[test]
 fn an_upkeep_makes_as_many_prepared_segments_as_are_missing() {
     for driver in [Driver::Caller, Driver::Threads] {
@@ -132,7 +132,7 @@ fn votes_on_a_full_disk_rotate_within_the_reserve() {
     assert_eq!(engine.group(G).unwrap().vote, Some(Vote::new(200, 0, *b"me")));
 }
 
-/// On a full disk a batch is refused that would find no room behind what is queued. What was let in is written.
+/// On a full disk, a batch that would not fit after the queued ones is rejected. Every admitted batch is written.
 #[test]
 fn what_is_queued_has_its_room() {
     let vfs = prepared();
@@ -209,7 +209,7 @@ fn what_only_the_cache_holds_is_written_again() {
             let told = engine.append(G, &entries[2..]).is_err();
             vfs.set_faults(None);
             drop(engine);
-            // A failure is told once, if need be to the next who syncs.
+            // An fsync failure is reported once, possibly only to the next caller of fsync.
             assert!(told || Engine::open_in(vfs.clone(), options()).is_err());
             for _ in 0..2 {
                 let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
@@ -220,7 +220,7 @@ fn what_only_the_cache_holds_is_written_again() {
     }
 }
 
-/// Whoever copies the store during a recovery may get the old segment at any step, and miss the new one.
+/// A copy made during recovery may capture the old segment at any step, and miss the new one.
 #[test]
 fn a_recovery_leaves_the_last_frame_until_a_trailer_names_the_next_segment() {
     let (disk, group) = (MemVfs::new(), GroupId(1));

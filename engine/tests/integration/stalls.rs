@@ -111,7 +111,7 @@ fn started(driver: Driver) -> (Stalls, Engine<MemVfs>) {
     (vfs, engine)
 }
 
-/// What a host asks for that is no durability.
+/// Makes the application calls that do not wait for durability.
 fn look(engine: &Engine<MemVfs>) {
     // The first half may be compacted away meanwhile.
     let read = engine.read(G, Index(200)..Index(251), u64::MAX).unwrap();
@@ -130,8 +130,8 @@ fn look(engine: &Engine<MemVfs>) {
     assert_eq!(engine.group(OTHER).unwrap().vote.unwrap(), Vote::new(9, 9, *b"taken"));
 }
 
-/// Lets each sync of an act stall in turn, and looks meanwhile; where `beside` says so of what stalls, a vote becomes
-/// durable too. Gives what stalled.
+/// Stalls each fsync of `act` in turn, and checks that calls which need no durability still return. If the predicate
+/// accepts the stalled file, a vote must become durable too. Returns the files that stalled.
 fn check(
     driver: Driver,
     before: impl Fn(&Stalls, &Engine<MemVfs>),
@@ -176,8 +176,8 @@ fn check(
 
 fn nothing(_: &Stalls, _: &Engine<MemVfs>) {}
 
-/// Lets each write and sync of a few frames and a rotation stall in turn: the host hears of it, gives the store up,
-/// and finds what was acknowledged when the call has returned.
+/// Stalls each write and fsync of a few frames and a rotation in turn. The application is notified and abandons the store.
+/// Once the stalled call has returned, it finds all acknowledged data.
 #[test]
 fn a_store_whose_disk_does_not_answer_is_given_up() {
     let mut stalled = Vec::new();
@@ -192,7 +192,7 @@ fn a_store_whose_disk_does_not_answer_is_given_up() {
             })
             .collect();
         let (last, state) = (engine.write(WriteBatch::new()).unwrap(), vfs.state.clone());
-        // Only now: who submits prepares segments itself.
+        // Not earlier, because the submitting thread preallocates segments itself.
         *vfs.state.0.lock().unwrap() = State { nth: Some(nth), writes: true, ..State::default() };
         let waiting = std::thread::spawn(move || {
             let outcomes: Vec<_> = tickets.iter().map(Ticket::wait).collect();
@@ -243,7 +243,7 @@ fn hang(disk: &MemVfs, which: impl Fn(&Call) -> bool + Send + Sync + 'static) ->
     answers
 }
 
-/// Hears of each stall of a millisecond.
+/// Subscribes to stalls of a millisecond or more.
 fn listen(engine: &Engine<MemVfs>) -> mpsc::Receiver<Duration> {
     let (tell, told) = mpsc::channel();
     let callback = move |since| {
@@ -276,8 +276,8 @@ fn two_concurrent_hung_syncs_are_both_reported() {
     });
 }
 
-/// A segment cannot be prepared, and two batches need it: the host hears of both. When it gives the store up, the one
-/// that waits for the other's call is answered.
+/// Preallocation hangs while two batches need the segment, and both stalls are reported. Abandoning the store wakes the
+/// caller that is waiting for the other's system call.
 #[test]
 fn a_wait_for_space_behind_a_stall_is_reported_and_ended() {
     let (vfs, engine) = started(Driver::Caller);
@@ -336,12 +336,12 @@ fn a_segment_that_is_prepared_piece_by_piece_holds_nobody_up() {
     assert!(calls[1..].iter().all(|(stalled, before)| Some(*stalled) <= *before), "{calls:?}");
 }
 
-/// With threads whoever submits makes no call that may hang, wherever in a segment the disk stops answering.
+/// With background threads, a submitter makes no call that can hang, however full the segment is when the disk stalls.
 #[test]
 fn whoever_submits_is_answered_when_the_store_is_given_up() {
     for before in 0..16 {
         let (vfs, engine) = started(Driver::Threads);
-        // It leaves spares. Else the first batch may find no room, and there is no frame.
+        // This leaves preallocated segments. Otherwise the first batch might find no space, and no frame would be written.
         engine.record_external_snapshot(G, LogId::new(150, 1), Digest([1; 32])).unwrap();
         engine.compact_prefix(G, Index(150)).unwrap();
         append(&engine, G, 301..=300 + before);
@@ -373,7 +373,7 @@ fn whoever_submits_is_answered_when_the_store_is_given_up() {
     }
 }
 
-/// The mark of an idle store is nobody's business: what is submitted meanwhile becomes durable, and is answered.
+/// Saving an idle store's watermark blocks no caller: a concurrent batch becomes durable and its callback runs.
 #[test]
 fn an_idle_watermark_that_hangs_holds_no_callback_up() {
     let disk = MemVfs::default();
@@ -381,7 +381,7 @@ fn an_idle_watermark_that_hangs_holds_no_callback_up() {
     let options = Options { mark_when_idle: Some(Duration::from_millis(1)), ..Options::default() };
     let engine = Engine::open_in(disk.clone(), options).unwrap().0;
     engine.create_group(G).unwrap();
-    // The first mark may be the one that follows each open.
+    // The first save of the watermark may be the one that follows every open.
     let store = engine.identity().store;
     let reached = || seawall::internals::read_high_water(&disk, &store).unwrap().unwrap().position;
     while reached() < engine.status().durable {
@@ -402,7 +402,7 @@ fn an_idle_watermark_that_hangs_holds_no_callback_up() {
     assert_eq!(outcome, Ok(Outcome::Durable));
 }
 
-/// With threads whoever waits for admission makes no such call either.
+/// With background threads, a caller that waits for admission makes no system call that can hang.
 #[test]
 fn a_wait_for_admission_ends_in_time_when_a_sync_hangs() {
     let disk = MemVfs::default();
@@ -410,7 +410,7 @@ fn a_wait_for_admission_ends_in_time_when_a_sync_hangs() {
     let options = Options { max_in_flight_entries: 1, ..Options::default() };
     let engine = Engine::open_in(disk.clone(), options).unwrap().0;
     engine.create_group(G).unwrap();
-    // The thread that commits what nobody waits for is busy, else it might be the first to write.
+    // Keep the driver thread busy, or it might write the frame first.
     let ((tell, busy), (go_on, wait)) = (mpsc::channel(), mpsc::channel::<()>());
     let mut vote = WriteBatch::new();
     vote.vote(G, Vote::new(1, 1, *b"before"));
@@ -439,7 +439,7 @@ fn a_wait_for_admission_ends_in_time_when_a_sync_hangs() {
     assert_eq!(queued.wait(), Outcome::Durable);
 }
 
-/// A write never returns: who waits to write after it is answered when the store is given up.
+/// If a write hangs, abandoning the store wakes the threads that are waiting to write after it.
 #[test]
 fn a_repair_waits_for_no_write_of_a_store_that_is_given_up() {
     let (vfs, engine) = started(Driver::Caller);
@@ -538,7 +538,7 @@ fn a_snapshot_that_a_store_no_longer_takes_is_removed_by_the_next_open() {
     assert_eq!(removed.try_iter().count(), 1);
 }
 
-/// A disk that says no has answered.
+/// A call that fails has returned, so it is not a stall.
 #[test]
 fn a_sync_that_failed_is_no_stall() {
     for kind in [CallKind::Write, CallKind::SyncData] {
@@ -553,7 +553,7 @@ fn a_sync_that_failed_is_no_stall() {
 #[test]
 fn a_rotation_that_stalls_is_waited_for_by_who_appends() {
     let act = |engine: &Engine<_>| append(engine, G, 301..=330);
-    // Of a prepared segment only who needs it, and that is no vote.
+    // A stalled preallocation blocks only the batches that need the segment, and a vote does not.
     let is_spare = |what: &str| what.starts_with("spare-");
     let stalled = check(Driver::Caller, nothing, act, is_spare);
     assert!(stalled.iter().any(|what| is_spare(what)), "{stalled:?}");

@@ -13,7 +13,7 @@ use seawall::{
 
 const G: GroupId = GroupId(1);
 const OTHER: GroupId = GroupId(2);
-/// How long somebody may wait before he counts as hung.
+/// How long a caller may wait before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn fresh(driver: Driver) -> Engine<MemVfs> {
@@ -262,7 +262,7 @@ fn all_callers_of_one_frame_get_the_outcome() {
     engine.close().unwrap();
 }
 
-/// Who waits for room writes what is queued, waits for what is under way, and goes on when there is room.
+/// A caller at the in-flight limit writes the queued frames, waits for those in flight, and continues once below it.
 #[test]
 fn a_batch_waits_for_room_and_no_longer() {
     let (_, engine) = opened(64 << 10, Options { max_in_flight_entries: 1, ..caller() });
@@ -278,7 +278,7 @@ fn a_batch_waits_for_room_and_no_longer() {
     assert_eq!(waited.recv_timeout(PATIENCE), Ok(true));
 }
 
-/// What is settled counts no more, for the store and for each group: every round is let in as the first was.
+/// Completed batches no longer count against the store's or a group's limit, so each round is admitted like the first.
 #[test]
 fn what_is_settled_makes_room() {
     let limits =
@@ -291,15 +291,15 @@ fn what_is_settled_makes_room() {
         engine.begin_flush().unwrap().unwrap().sync().acknowledge().unwrap();
         assert_eq!(engine.status().in_flight_bytes, 0);
     }
-    // One group leaves half of the window to the others.
+    // One group leaves half of the in-flight limit to the others.
     drop(engine.write(sized(G, 51, 1_200)).unwrap());
     let refused = engine.write(sized(G, 52, 1_200)).map(drop).unwrap_err();
     assert!(matches!(refused, Error::Overloaded { reason: OverloadReason::GroupShare, .. }), "{refused}");
     drop(engine.write(sized(OTHER, 51, 1_200)).unwrap());
 }
 
-/// A host begins as many frames as it may and syncs none. After a crash the next open has room to write them again,
-/// though the state of all groups is as large as it may be.
+/// The application writes as many frames as allowed and syncs none. After a crash, recovery has space to copy them, even
+/// with the groups' state at its maximum size.
 #[test]
 fn what_is_under_way_can_be_written_again() {
     for (syncs, len) in [(1, 10), (3, 10)].into_iter().chain((100..3_500).step_by(200).map(|len| (64, len))) {
@@ -319,7 +319,7 @@ fn what_is_under_way_can_be_written_again() {
     }
 }
 
-/// A small frame waits for company while another is synced. Once it is worth a sync of its own it is written.
+/// During another frame's fsync, a small frame waits for more batches. It is written once it is large enough.
 #[test]
 fn a_large_frame_is_written_during_a_sync() {
     let (vfs, engine) = opened(1 << 20, caller());
@@ -341,7 +341,7 @@ fn a_large_frame_is_written_during_a_sync() {
     assert_eq!(waiting.join().unwrap(), Outcome::Durable);
 }
 
-/// A flush opens no file, and is of the segment that it writes to, in whatever order the host acknowledges.
+/// A flush opens no file and syncs the segment that it wrote to, in whatever order the application acknowledges.
 #[test]
 fn file_handles_are_used_again() {
     let (vfs, engine) = opened(64 << 10, Options { max_syncs_in_flight: 3, ..caller() });
@@ -399,7 +399,7 @@ fn the_store_has_threads_for_what_nobody_waits_for() {
     assert_eq!(*called.lock().unwrap(), vec![expected; 3]);
 }
 
-/// A store that is dropped waits for a sync of its own, and for none that its host may never make.
+/// Dropping a store waits for its own fsyncs, but not for those left to the application, which may never run them.
 #[test]
 fn a_drop_waits_for_its_own_syncs_alone() {
     let (_, engine) = opened(64 << 10, caller());
@@ -432,7 +432,7 @@ fn a_drop_waits_for_its_own_syncs_alone() {
     dropping.join().unwrap();
 }
 
-/// A sync of the store's own that takes long is told once for each frame. Who gives the store up is answered.
+/// A slow fsync by the engine is reported once per frame. Abandoning the store fails the queued batches at once.
 #[test]
 fn a_stall_is_reported_once_for_each_frame() {
     let (vfs, engine) = opened(64 << 10, caller());
@@ -456,7 +456,7 @@ fn a_stall_is_reported_once_for_each_frame() {
         None
     })));
     std::thread::scope(|scope| {
-        // Gone with a failure, so that nobody hangs.
+        // Dropped if an assertion fails, so that no thread hangs.
         let go_on = go_on;
         for index in 2..=4 {
             let ticket = engine.write(entries(index..=index, 1)).unwrap();

@@ -31,7 +31,7 @@ fn batch(index: u64) -> WriteBatch {
     batch
 }
 
-/// Waiting callers, callbacks and a late caller meet the panic of whoever writes.
+/// Checks how a panic in the writing thread reaches waiting callers, callbacks and a later caller.
 fn check(driver: Driver, call: CallKind, expected: Outcome) {
     let vfs = MemVfs::new();
     let create = CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) };
@@ -54,11 +54,11 @@ fn check(driver: Driver, call: CallKind, expected: Outcome) {
     });
     for _ in 2..=7 {
         let outcome = outcomes.recv_timeout(PATIENCE).expect("somebody hangs");
-        // Frames that settled before the panic are durable; none is said to be after it.
+        // Frames that completed before the panic are durable. None is reported as durable after it.
         assert!(outcome == expected || outcome == Outcome::Durable || outcome == Outcome::NotDurable);
     }
     vfs.set_faults(None);
-    // The driver may have written what was queued before the panic was planted: then the next write meets it.
+    // The driver may have written the queued frames before the panic was injected. The next write then triggers it.
     if engine.status().poison.is_none() {
         break_next(&vfs, call);
         assert_eq!(engine.write(batch(8)).unwrap().wait(), expected);

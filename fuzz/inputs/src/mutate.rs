@@ -188,7 +188,7 @@ mod tests {
     /// After its checksums are recomputed, every frame of a golden segment must decode.
     #[test]
     fn a_stamped_segment_is_walked_to_its_end() {
-        let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../engine/tests/golden/0000000000000003.seg");
+        let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../../engine/tests/golden/0000000000000003.seg");
         let mut bytes = std::fs::read(golden).expect("a golden file");
         scanned(&mut bytes);
         let place = Place { store: STORE, segment: SCANNED, epoch: Epoch(2), unit: UNIT };

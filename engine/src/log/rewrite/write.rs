@@ -56,7 +56,7 @@ impl<V: Vfs> Output<V> {
             apart: usize::MAX,
         };
         let encoded = frame::encode(&draft, &header.place());
-        assert!(encoded.header.adds_up(header.unit), "a reader takes what is written");
+        assert!(encoded.header.adds_up(header.unit), "the encoded bytes pass the decoder's checks");
         write_all_at::<V>(file, &encoded.bytes, u64::from(*offset)).map_err(Error::space(DOING, NEW_NAME))?;
         file.sync_data().map_err(Error::space(DOING, NEW_NAME))?;
         let places = EntryRef::following(&encoded.directory.sizes, encoded.payload_offset());
@@ -77,7 +77,7 @@ impl<V: Vfs> Merger<V> {
     ) -> Attempt<Option<u64>> {
         let last = sources.last().expect("a merge has a source");
         let _span =
-            tracing::debug_span!("merge", into = last.trailer.segment.0, of = sources.len()).entered();
+            tracing::debug_span!(target: "seawall::log::merge::write", "merge", into = last.trailer.segment.0, of = sources.len()).entered();
         let mut runs = Vec::new();
         for source in sources {
             runs.extend(self.live_runs(source)?.into_iter().map(|run| (*source, run)));
@@ -154,7 +154,7 @@ impl<V: Vfs> Merger<V> {
         let (entries, mut linked) = output.index.tables();
         for run in &mut linked {
             let from = runs.binary_search_by_key(&order(run), |(_, from)| order(from));
-            run.step = runs[from.expect("a run begins with one of a source")].1.step;
+            run.step = runs[from.expect("a run starts where a source's run does")].1.step;
         }
         assert_eq!(entries.len() as u64, count, "no entry took the place of another");
         let footer = Footer { entries, runs: linked, state: Vec::new() };

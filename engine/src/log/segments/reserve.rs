@@ -1,9 +1,9 @@
 //! The policy for the number and length of preallocated segments (spares).
 //!
-//! No spare is shorter than the floor, and admission accepts only what fits a segment of that length, so any
-//! spare can serve a rotation or a recovery. The floor rises only once the whole reserve is that long. A
-//! spare is replaced only after its longer replacement exists, and is open if the old one was, so an admitted
-//! batch never loses its space. A rotation takes the longest spare. The floor falls only when an idle store shrinks.
+//! Every spare has at least the minimum segment size, and admission accepts only what fits that size, so any spare can
+//! serve a rotation or a recovery. The minimum rises only once every reserve segment has the new size, and falls only when
+//! an idle store shrinks. Before a spare is replaced, its longer replacement is created, and opened if the old one was
+//! open, so an admitted batch never loses its space. A rotation takes the longest spare.
 
 use super::zero_fill::Urgency;
 use super::{Catalog, Priority, Segments, alone};
@@ -14,8 +14,8 @@ use crate::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
 use crate::types::{SegmentId, Shape};
 use crate::vfs::Vfs;
 
-/// A reserve segment is at least `1 / RESERVE_SHARE` of an entry segment. Its length limits the bytes in
-/// flight, because recovery must be able to rewrite them.
+/// A reserve segment is at least `1 / RESERVE_SHARE` as long as a segment for entries. Its length limits the unsynced
+/// bytes, because recovery must be able to copy them all into one reserve segment.
 const RESERVE_SHARE: u64 = 8;
 
 /// The current and target lengths of spares.
@@ -42,12 +42,12 @@ impl Lengths {
         self.ahead = self.ahead.max(self.shape.at_least(bytes.min(self.shape.size)));
     }
 
-    /// Lowers the target length to the floor.
+    /// Lowers the target length to the minimum segment size.
     pub(crate) fn forget_growth(&mut self) {
         self.ahead = self.min_segment_len;
     }
 
-    /// The target for the floor.
+    /// The target length of reserve segments, to which the minimum segment size will be raised.
     #[must_use]
     pub(crate) fn reserve(&self) -> u64 {
         self.min_segment_len.max(self.shape.at_least(self.ahead / RESERVE_SHARE))
@@ -67,7 +67,7 @@ impl<V: Vfs> Catalog<V> {
         self.spares.iter().filter(|spare| spare.opened.is_some() && spare.len >= closed).count()
     }
 
-    /// The length of the next spare, counting those in `coming`: the reserve first, then one for entries.
+    /// The length of the next spare to create, given that `coming` will be added. The reserve is filled first.
     pub(super) fn next_length(&self, coming: &[Preallocated<V>]) -> u64 {
         let reserve = self.lengths.reserve();
         let has_longer = self.spares.iter().chain(coming).any(|spare| spare.len > reserve);
@@ -105,7 +105,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Grows the reserve to match the segments for entries, if there is space.
-    pub(crate) fn follow_entries(&self) -> Result<()> {
+    pub(crate) fn grow_reserve(&self) -> Result<()> {
         let reserve = self.catalog().lengths.reserve();
         match self.raise_min_segment_len(reserve, Priority::Normal) {
             Err(Error::NoSpace { .. } | Error::OutOfDescriptors { .. }) => Ok(()),
@@ -113,8 +113,8 @@ impl<V: Vfs> Segments<V> {
         }
     }
 
-    /// Replaces every spare that is shorter than `min_segment_len`. An error leaves the old floor and a complete
-    /// reserve.
+    /// Replaces every spare that is shorter than `min_segment_len`. After an error, the old minimum still applies and the
+    /// reserve is intact.
     pub(crate) fn raise_min_segment_len(&self, min_segment_len: u64, priority: Priority) -> Result<()> {
         if self.catalog().lengths.min_segment_len >= min_segment_len {
             return Ok(());
@@ -164,8 +164,8 @@ impl<V: Vfs> Segments<V> {
         opened
     }
 
-    /// Replaces the blocks that a copy of the running store shares with the active segment and the reserve. Returns whether
-    /// none is left.
+    /// Reallocates the blocks that the active segment, the spares, the high-water file and the audit log share with a
+    /// reflink copy of the store. Returns `false` if that failed, ignoring missing files and a lack of descriptors.
     pub(crate) fn unshare(&self) -> bool {
         let catalog = self.catalog();
         let spares = catalog.spares.iter().map(|spare| spare.name.clone());
@@ -174,7 +174,7 @@ impl<V: Vfs> Segments<V> {
         unshare(&self.vfs, names)
     }
 
-    /// Whether segments are kept for reuse on a disk that is nearly full.
+    /// Whether the disk is nearly full and there are surplus spares that could be deleted.
     #[must_use]
     pub(crate) fn keeps_too_much(&self) -> bool {
         let has_surplus = self.catalog().has_surplus();
@@ -188,7 +188,7 @@ impl<V: Vfs> Segments<V> {
         while self.catalog().has_surplus() {
             let (_alone, opening) = (alone(&self.spares_lock)?, alone(&self.opening)?);
             let Some(idle) = idle().filter(|_| self.catalog().has_surplus()) else { break };
-            let gone = self.catalog().spares.pop().expect("nobody takes one");
+            let gone = self.catalog().spares.pop().expect("no rotation runs while idle");
             drop((idle, opening));
             self.delete(&gone)?;
         }

@@ -258,7 +258,7 @@ impl<V: Vfs> MemberQueues<V> {
         if was == Phase::Out || !self.is_in(other) {
             return;
         }
-        tracing::warn!("the {side} side of the mirror {fault}");
+        tracing::warn!(target: "seawall::vfs::mirrored::lanes", "the {side} side of the mirror {fault}");
         let lane = &mut self.queues[side];
         (lane.phase, lane.fault, lane.bytes) = (Phase::Out, fault, 0);
         if self.queues[other].is_halted() {

@@ -7,7 +7,6 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use super::dir::Dir;
 use super::stream::Stream;
