@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::block::{check, is_running};
-use crate::common::{Fixture, IS_CONFINED, Ran, finish};
+use crate::common::{Fixture, IS_CONFINED, Ran, finish, until};
 
 /// A wrapper that kills a run that hangs.
 const TIMEOUT: [&str; 4] = ["timeout", "-s", "KILL", "100"];
@@ -133,7 +133,8 @@ fn each_step_has_a_time_limit() {
     finish(command.env("PATH", format!("{}:{path}", bin.display())))
         .ends(3)
         .prints("mount took longer than 1 s");
-    assert!(!is_running(&nap), "something is left");
+    // SIGKILL is asynchronous, and crashcheck can wait only for its own child.
+    until("a process is left", || !is_running(&nap));
     assert!(!Path::new("/run/crashcheck/mnt").exists());
 }
 
