@@ -148,10 +148,10 @@ impl Ran {
         format!("stdout:\n{}\nstderr:\n{}", self.out(), self.err())
     }
 
-    /// Standard output as one JSON value a line.
+    /// Parses standard output as JSON Lines.
     #[track_caller]
     fn json(&self) -> Vec<serde_json::Value> {
-        self.out().lines().map(|line| serde_json::from_str(line).expect("a JSON value a line")).collect()
+        self.out().lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Every pair of features works together, through the public API and on real directories.
 //!
-//! A node uses two features for three rounds: one after the other in each order, and then at the same time. A writer and a
-//! reader run throughout, and the node restarts between rounds. In the end the store, each mirror member, each checkpoint and
-//! each archived point must hold everything that was acknowledged when it was made.
+//! A node uses two features for three rounds: one after the other in each order, and then concurrently. A writer and
+//! a reader run throughout, and the node restarts between rounds. In the end the store and each mirror member,
+//! checkpoint and archived point must hold everything that was acknowledged when it was made.
 #![cfg(feature = "archive")]
 
 use std::fs;
@@ -93,7 +93,7 @@ fn send_snapshot(from: &Engine, to: &Engine) {
 #[derive(Clone, Copy, Debug)]
 struct Acknowledged(u64, u64);
 
-/// The directory is a store without corruption, and holds at least this much.
+/// Checks that the directory is an intact store that holds everything acknowledged.
 fn check(dir: &Path, Acknowledged(last, snapshot): Acknowledged) {
     let (store, report) = Store::open_read_only(dir).unwrap();
     assert!(!report.is_alarm(), "{}: {report}", dir.display());
@@ -121,7 +121,7 @@ impl Saved {
     }
 }
 
-/// What outlasts a restart of the node.
+/// The state that survives a restart of the node.
 struct Machine {
     home: tempfile::TempDir,
     pair: [Feature; 2],

@@ -13,7 +13,7 @@ use seawall::internals::Bug;
 /// The only type whose file system switches a bug on.
 const WRAPPER: &str = "FaultyVfs";
 
-/// What a binary shows of planted bugs.
+/// The traces of injected bugs that were found in a binary.
 #[derive(Debug, PartialEq, Eq)]
 struct Shown {
     wrapper: bool,
@@ -38,7 +38,7 @@ fn count(bytes: &[u8], texts: &[&str]) -> usize {
     texts.iter().filter(|text| found.contains(**text)).count()
 }
 
-/// The parts of an ELF file that a run loads: not the debug information, which names every type.
+/// The loadable segments of an ELF file. They exclude the debug information, which lists every type.
 fn loaded(elf: &[u8]) -> Vec<&[u8]> {
     const PT_LOAD: u64 = 1;
     let number = |at: usize, len: usize| {
@@ -54,7 +54,7 @@ fn loaded(elf: &[u8]) -> Vec<&[u8]> {
         .collect()
 }
 
-/// The checker's binary beside this test's, built if it is not there.
+/// Returns the path of `seawall-check`, next to the `seawall` binary. Builds it if it is missing.
 fn checker() -> PathBuf {
     let shipped = Path::new(env!("CARGO_BIN_EXE_seawall"));
     let path = shipped.with_file_name("seawall-check");
@@ -78,6 +78,6 @@ fn shipped_programs_hold_no_injected_bug() {
 }
 
 #[test]
-fn the_checker_holds_them_all() {
+fn the_checker_contains_every_injected_bug() {
     assert_eq!(look(&checker()), Shown { wrapper: true, texts: Bug::ALL.len() });
 }

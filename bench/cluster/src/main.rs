@@ -60,7 +60,7 @@ const CLUSTERS: [(&str, &str, Run); 5] = [
     ("raft", "raft-engine", raft_rs::run::<raft_rs::stores::RaftEngine>),
 ];
 
-/// A line for each store of a framework.
+/// Benchmarks each store of a framework, and returns one result row per store.
 fn compare(framework: &str, load: Load, rounds: u32, dir: &Path) -> Result<Vec<Line>> {
     let stores = CLUSTERS.iter().filter(|(of, ..)| *of == framework);
     let mut stores: Vec<_> = stores.map(|(_, store, run)| (*store, run, Vec::new())).collect();

@@ -13,7 +13,7 @@ use seawall_bench::sample::Latencies;
 
 use crate::timeline::Timeline;
 
-/// How long the cluster may take for what is not measured.
+/// The timeout for steps outside the measurement, such as the first election.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Each node takes a snapshot after this many entries. This is openraft's default.
@@ -24,16 +24,16 @@ pub(crate) const RETAINED_ENTRIES: u64 = 1000;
 /// The number of distinct commands.
 const COMMANDS: usize = 4096;
 
-/// What is asked of the cluster.
+/// The workload of one run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
-    /// How many clients write, each one entry after the other.
+    /// The number of concurrent clients. Each has one write in flight at a time.
     pub(crate) clients: usize,
-    /// Bytes of an entry.
+    /// The size of an entry.
     pub(crate) bytes: usize,
-    /// How long is measured.
+    /// The duration of the measurement.
     pub(crate) seconds: f64,
-    /// What is told of each write, under openraft.
+    /// Where to record the timestamps of each write. Only openraft uses it.
     pub(crate) timeline: Option<&'static Timeline>,
 }
 
@@ -44,7 +44,7 @@ impl Load {
         (0..COMMANDS).map(|_| String::from_utf8_lossy(&commands.command(self.bytes)).into_owned()).collect()
     }
 
-    /// When it ends if it begins now.
+    /// The deadline of a measurement that starts now.
     pub(crate) fn until(self) -> Instant {
         Instant::now() + Duration::from_secs_f64(self.seconds)
     }

@@ -1,4 +1,4 @@
-//! A three-node openraft cluster in one process. A write counts once a quorum has stored it and the leader has applied it.
+//! A three-node openraft cluster in one process. A write counts once it is committed and applied on the leader.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -33,7 +33,7 @@ type Raft = openraft::Raft<Types, Machine>;
 fn config() -> Result<Arc<Config>> {
     let config = Config {
         heartbeat_interval: 200,
-        // A busy disk is no reason for an election.
+        // Long timeouts keep a busy disk from triggering an election.
         election_timeout_min: 3_000,
         election_timeout_max: 4_000,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_INTERVAL),
@@ -56,14 +56,14 @@ pub(crate) fn on_raft_log(dir: &Path, load: Load, delay: Option<Duration>) -> Re
     run(dir, load, |_, dir| Ok(raft_log::Log::open(dir, delay)?))
 }
 
-/// Runs three nodes, each over a store in a directory of its own below `dir`, under a load.
+/// Runs the workload on three nodes, each with a store in its own subdirectory of `dir`.
 fn run<L: RaftLogStorage<Types>>(
     dir: &Path,
     load: Load,
     open: impl Fn(u64, &Path) -> Result<L>,
 ) -> Result<Sample> {
     let logs = (1..=3).map(|id| open(id, &dir.join(id.to_string()))).collect::<Result<_>>()?;
-    // A runtime for each run: no task of one store is left when the next begins.
+    // Each run has its own runtime, so that none of its tasks is still running during the next.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_time().build()?;
     runtime.block_on(cluster(dir, load, logs))
 }
@@ -90,7 +90,7 @@ async fn cluster(dir: &Path, load: Load, logs: Vec<impl RaftLogStorage<Types>>) 
     sample
 }
 
-/// The node that takes a first write.
+/// Waits until a leader accepts a write, and returns that leader.
 async fn leader(nodes: &[Raft]) -> Result<&Raft> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -105,7 +105,7 @@ async fn leader(nodes: &[Raft]) -> Result<&Raft> {
     }
 }
 
-/// Lets the clients write for a while.
+/// Runs the clients for the duration of the workload, and returns their latencies.
 async fn write(leader: &Raft, load: Load, commands: &Arc<[String]>) -> Result<Latencies> {
     let until = load.until();
     let client = |number: usize, raft: Raft, commands: Arc<[String]>| async move {

@@ -21,11 +21,11 @@ use crate::measure::{Load, Measurement, PATIENCE, RETAINED_ENTRIES, SNAPSHOT_INT
 const NODES: [u64; 3] = [1, 2, 3];
 const TICK: Duration = Duration::from_millis(100);
 
-/// What the loop needs of a store besides reads.
+/// The write operations that the event loop needs from a store.
 pub(crate) trait Store: Storage + Send + Sized {
     /// A new store whose log begins after a snapshot at index 1.
     fn create(dir: &Path, node: u64, members: ConfState) -> Result<Self>;
-    /// Writes what a ready says, durably if it must be.
+    /// Writes the entries and hard state of a `Ready`, and syncs if it requires that.
     fn persist(&self, ready: &Ready) -> Result<()>;
     /// Writes a commit index, which needs no sync.
     fn commit(&self, index: u64) -> Result<()>;
@@ -33,7 +33,7 @@ pub(crate) trait Store: Storage + Send + Sized {
     fn compact(&self, applied: u64, upto: u64) -> Result<()>;
 }
 
-/// `None` ends a node.
+/// `None` shuts the node down.
 type Mail = Option<Message>;
 
 struct Node<S: Store> {
@@ -45,12 +45,12 @@ struct Node<S: Store> {
 }
 
 impl<S: Store> Node<S> {
-    /// Takes what has arrived, and waits for that if there is nothing to do. `false` at the end.
+    /// Steps raft with the queued messages, waiting up to a tick for one if idle. Returns `false` on shutdown.
     fn receive(&mut self) -> bool {
         let first = if self.raw.has_ready() { None } else { self.inbox.recv_timeout(TICK).ok() };
         for mail in first.into_iter().chain(self.inbox.try_iter()) {
             let Some(message) = mail else { return false };
-            // Raft refuses what is out of date.
+            // Raft rejects stale messages.
             drop(self.raw.step(message));
         }
         if self.ticked.elapsed() >= TICK {
@@ -60,7 +60,7 @@ impl<S: Store> Node<S> {
         true
     }
 
-    /// Handles a ready, if there is one; gives what is committed.
+    /// Handles a `Ready`, if there is one, and returns the committed entries.
     fn turn(&mut self) -> Result<Vec<Entry>> {
         if !self.raw.has_ready() {
             return Ok(Vec::new());
@@ -94,7 +94,7 @@ impl<S: Store> Node<S> {
 
     fn send(&self, messages: Vec<Message>) {
         for message in messages {
-            // A node that has ended takes nothing.
+            // The send fails if the peer has shut down.
             drop(self.peers[message.to as usize - 1].send(Some(message)));
         }
     }
@@ -117,11 +117,11 @@ impl<S: Store> Node<S> {
         measurement.end(&self.write(load, &commands)?)
     }
 
-    /// Lets the clients write for a while.
+    /// Runs the clients for the duration of the workload, and returns their latencies.
     fn write(&mut self, load: Load, commands: &[String]) -> Result<Latencies> {
         let (until, mut sent, mut latencies) = (load.until(), VecDeque::new(), Latencies::default());
         loop {
-            ensure!(self.raw.raft.state == StateRole::Leader, "the first node leads no more");
+            ensure!(self.raw.raft.state == StateRole::Leader, "the first node lost leadership");
             while sent.len() < load.clients && Instant::now() < until {
                 let command = &commands[(latencies.count() as usize + sent.len()) % commands.len()];
                 sent.push_back(Instant::now());
@@ -136,7 +136,7 @@ impl<S: Store> Node<S> {
     }
 }
 
-/// Runs three nodes, each over a store in a directory of its own below `dir`, under a load.
+/// Runs the workload on three nodes, each with a store in its own subdirectory of `dir`.
 pub(crate) fn run<S: Store>(dir: &Path, load: Load) -> Result<Sample> {
     let (peers, inboxes): (Vec<_>, Vec<_>) = NODES.map(|_| channel()).into_iter().unzip();
     let node = |(id, inbox): (u64, _)| {
@@ -145,7 +145,7 @@ pub(crate) fn run<S: Store>(dir: &Path, load: Load) -> Result<Sample> {
             id,
             applied: 1,
             heartbeat_tick: 2,
-            // A busy disk is no reason for an election.
+            // A long timeout keeps a busy disk from triggering an election.
             election_tick: 40,
             max_size_per_msg: 1 << 20,
             batch_append: true,

@@ -22,13 +22,13 @@ pub(crate) const HEAD: &str = "| store | leader: called | returned | durable | f
 /// When a store's `append` was called, when it returned, and when it called back.
 type Append = [Instant; 3];
 
-/// What was seen of each index.
+/// The timestamps of each write, by log index.
 #[derive(Debug, Default)]
 pub(crate) struct Timeline(Mutex<BTreeMap<u64, Write>>);
 
 #[derive(Debug, Default)]
 struct Write {
-    /// When the client sent it, and when it had its answer.
+    /// When the client sent the write, and when it received the response.
     client: Option<[Instant; 2]>,
     appends: Vec<Append>,
 }
@@ -45,7 +45,7 @@ impl Write {
 }
 
 impl Timeline {
-    /// The client has its answer now.
+    /// Records that the client has just received its response.
     pub(crate) fn answered(&self, index: u64, sent: Instant) {
         let client = Some([sent, Instant::now()]);
         lock(&self.0).entry(index).or_default().client = client;
@@ -64,7 +64,7 @@ pub(crate) fn medians(rows: &[Vec<f64>]) -> Option<Vec<f64>> {
     Some((0..rows.first()?.len()).map(column).collect())
 }
 
-/// A store that tells a timeline of its appends, if there is one.
+/// Wraps a store, and records the timestamps of its appends in the timeline, if there is one.
 pub(crate) struct Timed<L>(pub(crate) L, pub(crate) Option<&'static Timeline>);
 
 impl<L: RaftLogStorage<Types>> RaftLogStorage<Types> for Timed<L> {

@@ -64,7 +64,7 @@ impl Subject for Peer {
     fn read(&self, group: u64, first: u64, count: u64) -> anyhow::Result<u64> {
         let mut found: Vec<Entry> = Vec::new();
         self.0.fetch_entries_to::<Entries>(group + 1, first, first + count, None, &mut found)?;
-        anyhow::ensure!(found.len() as u64 == count, "all that were asked for");
+        anyhow::ensure!(found.len() as u64 == count, "the read returned the wrong number of entries");
         Ok(found.iter().map(|entry| entry.data.len() as u64).sum())
     }
 

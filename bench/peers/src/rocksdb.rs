@@ -1,4 +1,4 @@
-//! RocksDB: a tree of sorted runs; its log is synced on each write (`sync = true`).
+//! RocksDB: an LSM tree whose write-ahead log is synced on each write (`sync = true`).
 
 use std::path::Path;
 

@@ -24,7 +24,7 @@ fn last_line(output: &Output) -> Value {
 }
 
 #[test]
-fn usage_is_2_and_says_what_to_do() {
+fn usage_errors_exit_with_2_and_a_hint() {
     for args in [&["explore", "--nested", "9"][..], &["fly"], &["mutants", "--complete"], &[]] {
         let output = check(args, 2);
         assert!(!output.stderr.is_empty());
@@ -42,13 +42,13 @@ fn sizes_and_durations_take_units() {
 }
 
 #[test]
-fn help_is_0_and_names_the_exit_codes() {
+fn help_exits_with_0_and_lists_the_exit_codes() {
     let output = check(&["explore", "--help"], 0);
     assert!(String::from_utf8_lossy(&output.stdout).contains("Exit codes"));
 }
 
 #[test]
-fn a_small_campaign_passes_with_a_certificate() {
+fn a_short_exploration_passes_and_prints_a_json_summary() {
     let output = check(&["explore", "--states", "300", "--max-units", "6", "--nested", "0", "--json"], 0);
     let value = last_line(&output);
     assert_eq!(value["verdict"], "PASS");
@@ -78,7 +78,7 @@ fn the_tour_recovers_every_state_and_catches_the_bug() {
 }
 
 #[test]
-fn no_time_is_not_measured() {
+fn a_zero_time_limit_reports_not_measured() {
     let output = check(&["explore", "--seconds", "0", "--json"], 4);
     assert_eq!(last_line(&output)["verdict"], "NOT-MEASURED");
 }
@@ -91,7 +91,7 @@ fn a_state_is_replayed() {
 }
 
 #[test]
-fn five_kills() {
+fn five_kill_cycles_lose_no_acknowledged_write() {
     let output = check(&["kill", "--cycles", "5", "--json"], 0);
     let value = last_line(&output);
     assert_eq!(
@@ -102,7 +102,7 @@ fn five_kills() {
 }
 
 #[test]
-fn a_scoreboard_goes_on_where_its_file_says() {
+fn a_scoreboard_resumes_from_its_progress_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("progress");
     let row = ["scoreboard", "--row", "stall", "--json", "--progress", file.to_str().unwrap()];
@@ -124,7 +124,7 @@ fn a_scoreboard_goes_on_where_its_file_says() {
 }
 
 #[test]
-fn a_directory_in_use_is_a_usage_error() {
+fn a_non_empty_directory_is_a_usage_error() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("file"), "x").unwrap();
     check(&["kill", "--cycles", "1", "--dir", dir.path().to_str().unwrap()], 2);

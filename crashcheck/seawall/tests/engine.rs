@@ -19,7 +19,7 @@ use seawall_check::subject::EngineSubject;
 use seawall_check::tally::Piece;
 
 #[test]
-fn every_kind_is_produced_and_a_third_is_structural() {
+fn every_step_kind_is_generated_and_30_percent_are_structural() {
     let plan = Plan::new(3, 2, 2);
     let steps = (plan.enumerated()..plan.enumerated() + 4000).flat_map(|n| plan.sequence(n).steps);
     let mut counts: BTreeMap<Kind, u64> = BTreeMap::new();
@@ -43,7 +43,7 @@ fn an_overlap_leaves_nothing_queued() {
 
 /// Skips crash exploration, which leaves time for many more sequences and so for rare combinations of steps.
 #[test]
-fn the_living_handle_passes_sampled_sequences() {
+fn sampled_sequences_pass_without_crash_exploration() {
     let plan = Plan::new(1, 1, 2);
     let default = if cfg!(debug_assertions) { 100 } else { 500 };
     let count = std::env::var("SEAWALL_SEQUENCES").map_or(default, |count| count.parse().unwrap());
@@ -69,7 +69,7 @@ fn the_living_handle_passes_sampled_sequences() {
 
 /// The disk stays full through every restart of the step.
 #[test]
-fn every_kind_of_damage_opens_on_a_full_disk() {
+fn a_corrupt_store_opens_on_a_full_disk() {
     for text in damages().flat_map(|salt| [0, 2, 9].map(|free| format!("rot.{salt},no-space.{free},close.1")))
     {
         let run = execute(&parse_replay(&text).unwrap().0);
@@ -130,7 +130,7 @@ fn the_engine_passes_short_sequences() {
 /// Regression: a crash tore the footer that a recovery wrote, leaving a valid trailer over an incomplete table.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "takes minutes unoptimised; the gate runs it with --release")]
-fn a_torn_footer_never_counts() {
+fn a_torn_footer_is_never_trusted() {
     let bounds = Bounds { nested_depth: 1, tears: Tears::One, ..Bounds::default() };
     for text in ["!", "reopen.0"] {
         let (sequence, _) = parse_replay(text).unwrap();
@@ -141,24 +141,24 @@ fn a_torn_footer_never_counts() {
 
 /// Regression sequences, each with the bug that it exposed.
 #[test]
-fn what_once_failed_passes() {
+fn regression_sequences_pass() {
     let bounds = Bounds { max_subset_units: 5, omissions: 1, ..Bounds::default() };
     for (text, wrong) in [
-        ("errno.8,fail.24", "a spare whose length was not durable became a segment"),
+        ("errno.8,fail.24", "a preallocated segment was used before its length was durable"),
         ("record.193,record.2", "a record relied on a feature whose directory sync had failed"),
-        ("errno.16,fail.81", "a segment without a start was believed to name the cut of another"),
-        ("vote.57,install.62,read-error.144", "a manifest that could not be read once was called missing"),
+        ("errno.16,fail.81", "a segment with no valid start was trusted for where another one ends"),
+        ("vote.57,install.62,read-error.144", "one failed read made a manifest count as missing"),
     ] {
         let (sequence, _) = parse_replay(text).unwrap();
         let failure = first_failure(&execute(&sequence), &bounds);
         assert!(failure.is_none(), "{text}: {wrong}: {failure:?}");
     }
     for (text, wrong) in [
-        ("rot.191,large.28@0.0.15.k1", "the judge missed the sync of an evidence file that was made anew"),
-        ("vote.0@0.0.16.k2", "a verification called a frame damaged whose first copy a crash had lost"),
+        ("rot.191,large.28@0.0.15.k1", "the checker missed the sync of a recreated audit log"),
+        ("vote.0@0.0.16.k2", "verify reported corruption when a crash lost a frame's first copy"),
         (
             "vote.0@0.0.16.k3/8.k8/1.k1/8.kf",
-            "a verification missed the records that a later recovery had carried on",
+            "verify missed the records that a later recovery had copied forward",
         ),
     ] {
         let (sequence, id) = parse_replay(text).unwrap();
@@ -172,7 +172,7 @@ fn what_once_failed_passes() {
 /// Corrupts the high-water file together with each other file.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "takes minutes unoptimised; the gate runs it with --release")]
-fn two_damaged_files_are_never_silent() {
+fn corruption_of_two_files_is_never_silent() {
     for known in [Known::clean(), Known::unclean()] {
         let damages = damaged_files(&known);
         let of_high = |d: &&FileDamage| d.what.starts_with("HIGHWATER");
@@ -198,7 +198,7 @@ fn is_replayed(bug: Bug, steps: &str) {
     let bounds = Bounds { nested_depth: 1, ..Bounds::default() };
     with(Some(Fault::Bug(bug)), || {
         let run = execute(&sequence);
-        let (id, violation, _) = crash_failure(&run, &bounds, None).expect("a planted bug");
+        let (id, violation, _) = crash_failure(&run, &bounds, None).expect("the injected bug is found");
         let text = format!("{}@{id}", sequence_text(&sequence));
         let (again, id) = parse_replay(&text).unwrap();
         let run = execute(&again);
@@ -222,7 +222,7 @@ fn injected_bugs_are_found_quickly() {
 }
 
 #[test]
-fn damage_is_judged() {
+fn corruption_outcomes_are_classified() {
     let known = Known::unclean();
     assert_eq!(known.probe(known.image.clone()), Outcome::Exact);
     let bit = |n| known.probe(flip(&known.image, "IDENTITY", n));
@@ -240,10 +240,10 @@ fn replicas_repair_each_other() {
     let run = |first| replicas::run(2, 256, 1, &Piece { jobs: 2, first, limit: None }, |_| {});
     let whole = run(0);
     assert_eq!(whole.findings, Vec::<String>::new());
-    // Of the four states of an entry's two copies, all but one leave a whole copy.
+    // Each of an entry's two copies is intact or corrupt, so three of the four combinations are repairable.
     assert_eq!((whole["cases"], whole["healed"], whole["unavailable"]), (256, 81, 175));
     let part = run(200);
-    assert_eq!((part["cases"], part["next"]), (56, 256), "a sample goes on where another ended");
+    assert_eq!((part["cases"], part["next"]), (56, 256), "a run must resume at the given case");
 }
 
 #[test]

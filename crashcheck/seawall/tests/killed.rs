@@ -26,7 +26,7 @@ fn left(home: &Path) -> Vec<String> {
 }
 
 #[test]
-fn nothing_stays_of_what_is_killed() {
+fn a_killed_run_leaves_no_files_or_processes() {
     let home = tempfile::tempdir().unwrap();
     for words in [&["kill", "--cycles", "1000"][..], &["scoreboard", "--row", "links", "--seconds", "60"]] {
         for round in 0..KILLS {

@@ -72,7 +72,7 @@ fn truncations() {
 }
 
 #[test]
-fn votes_and_commits_never_fall() {
+fn votes_and_commit_indexes_never_decrease() {
     let s = store(3, 2);
     check(&s, &[act(What::Vote(Vote::new(2, 0, *b"me")))], Ok((1, 3, 2, 3)));
     check(&s, &[act(What::Vote(Vote::new(2, 0, *b"you")))], Err(Refusal::StaleVote));
@@ -82,7 +82,7 @@ fn votes_and_commits_never_fall() {
 }
 
 #[test]
-fn compactions_need_a_pointer() {
+fn compaction_needs_a_covering_snapshot() {
     let s = store(5, 3);
     check(&s, &[act(What::Compact(Index(3)))], Err(Refusal::NotCovered));
     check(&s, &[external(3, 2), act(What::Compact(Index(3)))], Ok((4, 5, 3, 2)));
@@ -125,7 +125,7 @@ fn lasts(history: &History) -> Vec<u64> {
 }
 
 #[test]
-fn unknown_batches_are_allowed_as_prefixes() {
+fn any_prefix_of_the_unacknowledged_batches_is_allowed() {
     let issue = |i| Event::Issue(vec![append(i, 1)]);
     assert_eq!(lasts(&events(vec![issue(1), issue(2)])), [0, 1, 2]);
     assert_eq!(lasts(&events(vec![issue(1), issue(2), Event::Ack(1)])), [1, 2]);
@@ -137,7 +137,7 @@ fn unknown_batches_are_allowed_as_prefixes() {
 }
 
 #[test]
-fn each_moment_knows_which_batches_were_acknowledged() {
+fn acknowledged_batches_are_tracked_at_each_point_in_the_history() {
     let issue = |i| Event::Issue(vec![append(i, 1)]);
     let opened = Event::Opened { kept: vec![3], epoch: Epoch(2) };
     let mut history = events(vec![issue(1), issue(2), Event::Ack(1), Event::Never(2), issue(2), opened]);
@@ -151,7 +151,7 @@ fn each_moment_knows_which_batches_were_acknowledged() {
 }
 
 #[test]
-fn what_the_engine_has_not_reported_is_free() {
+fn the_model_accepts_any_incarnation_until_it_knows_one() {
     let mut seen = store(2, 1);
     let model = seen.clone();
     seen.groups.get_mut(&G).unwrap().incarnation = Some(seawall::Incarnation(9));

@@ -1,4 +1,4 @@
-//! The cases over the stores of the command: seawall passes, a store with any one flaw is found out.
+//! Runs the conformance cases on the built-in stores: seawall passes, and each injected flaw is detected.
 
 use std::io;
 
@@ -41,12 +41,12 @@ fn fails(subject: &dyn Subject, expected: &[&str]) {
 }
 
 #[test]
-fn a_store_in_memory_is_found_out() {
+fn an_in_memory_store_fails_the_durability_cases() {
     fails(&Memory, &["acknowledged_from_cache", "vote_lost", "truncation_resurrected", "purge_forgotten"]);
 }
 
 #[test]
-fn a_store_that_leaves_its_syncs_out_is_found_out_and_the_same_with_them_is_not() {
+fn redb_fails_the_crash_cases_only_without_fsync() {
     let crashes = ["acknowledged_from_cache", "vote_lost", "truncation_resurrected", "history_reordered"];
     fails(&Redb { syncs: false }, &crashes);
     let failed = cases::run(&Redb { syncs: true }).failed;
@@ -54,7 +54,7 @@ fn a_store_that_leaves_its_syncs_out_is_found_out_and_the_same_with_them_is_not(
 }
 
 #[test]
-fn a_store_in_a_real_file_is_there_again() {
+fn a_vote_in_a_real_file_survives_a_reopen() {
     let dir = Place::directory().unwrap();
     let open = || Redb { syncs: true }.open(&dir).unwrap();
     let vote = Vote { term: 2, node: 1 };
@@ -62,28 +62,28 @@ fn a_store_in_a_real_file_is_there_again() {
     assert_eq!(open().vote().unwrap(), Some(vote));
 }
 
-/// What is wrong with a store that is seawall otherwise.
+/// A bug to inject into a wrapper around seawall.
 #[derive(Clone, Copy)]
 enum Flaw {
     /// A truncation waits for the next append.
     LateTruncation,
-    /// Entries are read when the next call comes.
+    /// The first read after an append omits the last entry.
     LateReads,
-    /// Snapshots are in memory.
+    /// Snapshots are kept only in memory.
     SnapshotsInMemory,
     /// A purge removes nothing.
     NoPurge,
-    /// A failed append is called durable.
+    /// A failed append is reported as durable.
     Deaf,
-    /// The callback of a failed append never comes.
+    /// The callback of a failed append is never called.
     Mute,
-    /// A callback is dropped with the store if it is among the last.
+    /// One append's callback is held back, and dropped with the store without being called.
     Forgetful,
-    /// What cannot be read is left out.
+    /// A failed read returns no entries instead of an error.
     ShortReads,
-    /// It writes when it opens.
+    /// Opening the store needs free space, because it appends entries.
     WritesAtOpen,
-    /// A replacement is a new store like any other.
+    /// A store that replaces a lost one behaves like a new store, so the node can vote twice.
     Amnesia,
 }
 
@@ -133,7 +133,7 @@ impl Store for Open {
                     done(result);
                 }
             }),
-            // Nobody who waits for each answer notices: one of many entries at once is kept.
+            // Hold back one of many pipelined appends, so that cases that wait for each callback are unaffected.
             Flaw::Forgetful if entries.len() == 1 && entries[0].id == (Id { term: 1, index: 9 }) => {
                 self.outstanding.push(done);
                 Box::new(|_| ())
@@ -204,7 +204,7 @@ impl Store for Open {
 }
 
 #[test]
-fn each_flaw_fails_the_case_that_is_for_it() {
+fn each_flaw_fails_its_conformance_case() {
     for (flaw, case) in [
         (Flaw::LateTruncation, "history_reordered"),
         (Flaw::LateReads, "readable_before_durable"),
@@ -222,7 +222,7 @@ fn each_flaw_fails_the_case_that_is_for_it() {
 }
 
 #[test]
-fn a_panic_is_a_failure_with_its_text_and_what_cannot_be_asked_is_neither() {
+fn a_panic_counts_as_a_failure_and_an_unmeasured_case_is_not_counted() {
     let mut tally = Tally::default();
     tally.run("good", || Ok(()));
     tally.run("bad", || Err("no".into()));

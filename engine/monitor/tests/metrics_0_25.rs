@@ -1,4 +1,4 @@
-//! An application whose recorder is of `metrics` 0.25. A test program of its own, because recorders are global.
+//! An application with a `metrics` 0.25 recorder. This is a separate test binary because recorders are global.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,4 @@
-//! A monitor on a real store, and the names that others rely on.
+//! Tests a monitor on a real store, and the metric names that the README, alerts and dashboard rely on.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,7 +24,7 @@ fn open(dir: &Path) -> Arc<Engine> {
     Arc::new(engine)
 }
 
-/// The only test with a recorder, and on its own thread alone: the counts are exact.
+/// The counts are exact because only this test installs a recorder, and the recorder is thread-local.
 #[test]
 fn every_metric_is_exported_with_its_value() {
     let _recorder = metrics::set_default_local_recorder(&Recorder);
@@ -46,7 +46,7 @@ fn every_metric_is_exported_with_its_value() {
     let text = String::from_utf8(text).unwrap().replace(r#"cluster="7",node="3""#, "..");
     let untold =
         METRICS.iter().map(|metric| metric.name).filter(|name| !text.contains(&format!("# TYPE {name} ")));
-    assert_eq!(untold.collect::<Vec<_>>(), ["seawall_mirror_sides_in"], "a gauge that nobody set is no zero");
+    assert_eq!(untold.collect::<Vec<_>>(), ["seawall_mirror_sides_in"], "only an unset gauge is omitted");
     for line in [
         "seawall_vote_writes{..} 2",
         "seawall_sync_seconds_count{..} 3",
@@ -64,14 +64,14 @@ fn every_metric_is_exported_with_its_value() {
 }
 
 #[test]
-fn the_group_that_pins_most_comes_first_until_it_is_compacted() {
+fn groups_are_sorted_by_pinned_segments() {
     let dir = tempfile::tempdir().unwrap();
     let engine = create(dir.path());
     let _monitor = Monitor::start(engine.clone(), &dir).unwrap();
     (1..=70).for_each(|group| engine.create_group(GroupId(group)).unwrap());
     let (busy, idle) = (GroupId(70), GroupId(69));
     engine.append(idle, &[Entry::command(1, 1, *b"old")]).unwrap();
-    // A term for each entry: a segment counts once, however many runs it has.
+    // Give each entry its own term, to check that a segment counts once however many terms it holds.
     (1..=40).for_each(|n| engine.append(busy, &[Entry::command(n, n, vec![0; 20_000])]).unwrap());
     let listed =
         || ask(&dir).unwrap().groups.iter().map(|g| (g.group, g.pinned_segments)).collect::<Vec<_>>();
@@ -85,7 +85,7 @@ fn the_group_that_pins_most_comes_first_until_it_is_compacted() {
 }
 
 #[test]
-fn a_dead_socket_is_replaced_and_nothing_else() {
+fn only_a_stale_socket_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join(SOCKET);
     drop(create(dir.path()));
@@ -105,14 +105,14 @@ fn a_dead_socket_is_replaced_and_nothing_else() {
 }
 
 #[test]
-fn the_path_of_a_store_may_be_longer_than_that_of_a_socket() {
+fn a_store_path_may_exceed_the_socket_path_limit() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().join("d".repeat(200));
     let _monitor = Monitor::start(create(&dir), &dir).unwrap();
     assert_eq!(ask(&dir).unwrap().cluster, 7);
 }
 
-/// Every file below a directory, as one text.
+/// Concatenates every file below a directory.
 fn sources(path: &Path) -> String {
     match fs::read_dir(path) {
         Ok(entries) => entries.map(|entry| sources(&entry.unwrap().path())).collect(),
@@ -157,7 +157,7 @@ fn alerts_and_dashboard_use_only_existing_series() {
         dashboard["panels"].as_array().unwrap().iter().flat_map(|panel| panel["targets"].as_array().unwrap());
     let alerts = include_str!("../alerts.yml").lines().filter_map(|line| line.trim().strip_prefix("expr:"));
     let queries: Vec<&str> = targets.map(|target| target["expr"].as_str().unwrap()).chain(alerts).collect();
-    assert!(queries.len() > 20, "both files were understood");
+    assert!(queries.len() > 20, "too few queries were parsed from the dashboard and alerts");
     for query in queries {
         for name in query.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| word.contains('_'))
         {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::{Bench, command};
 
 #[test]
-fn confirms_what_is_durable() {
+fn reports_the_durable_index() {
     let bench = Bench::new();
     let ran = bench.run("append", &["--create", "--batch", "2"], b"a\nb\nc\nd\ne\n").expect_code(0);
     assert_eq!(ran.out(), "appended 5 entries to group 1; durable through index 5\n");
@@ -47,7 +47,7 @@ fn splits_a_batch_that_the_segments_are_too_small_for() {
 }
 
 #[test]
-fn says_which_entry_is_too_large_and_how_far_it_came() {
+fn reports_an_oversized_entry_and_the_durable_index() {
     let bench = Bench::with_lines("a\n");
     let input = [b"b\n".as_slice(), &vec![b'x'; 9 << 20]].concat();
     let ran = bench.run("append", &["--batch", "1"], &input).expect_code(2);
@@ -62,7 +62,7 @@ fn a_missing_input_is_an_input_error() {
     bench.run("append", &["no-such-file"], b"").expect_code(4);
 }
 
-/// An input that does not end, as of `tail -f`: what came is durable all the same.
+/// Entries become durable even while the input stays open, as with `tail -f`.
 #[test]
 fn an_entry_does_not_wait_for_a_full_batch() {
     let bench = Bench::with_lines("a\n");

@@ -1,10 +1,10 @@
-//! `checkpoint`, `restore` and `archive`: what they say, and their exit codes.
+//! The output and exit codes of `checkpoint`, `restore` and `archive`.
 
 use seawall::{Driver, Engine, Mirror, MirrorMode, Options};
 
 use crate::{Bench, run};
 
-/// Runs each line, in which `@` is the bench's directory, against its exit code and a part of its output.
+/// Runs each command line, and checks its exit code and a substring of its output. `@` is the test directory.
 fn check(bench: &Bench, lines: &[(&str, i32, &str)]) {
     for (line, code, said) in lines {
         let words: Vec<_> =
@@ -16,7 +16,7 @@ fn check(bench: &Bench, lines: &[(&str, i32, &str)]) {
 }
 
 #[test]
-fn a_checkpoint_is_read_and_restored_and_not_written() {
+fn a_checkpoint_can_be_read_and_restored_but_not_written() {
     let bench = Bench::with_lines("a needle\nsecond\n");
     let before = bench.bytes();
     check(

@@ -22,7 +22,7 @@ fn refuses_an_option_out_of_range() {
 }
 
 #[test]
-fn a_creation_that_was_cut_short_says_what_to_do() {
+fn an_interrupted_create_is_reported_with_a_next_step() {
     let bench = Bench::new();
     bench.run("create", &["--cluster", "7", "--node", "3"], b"").expect_code(0);
     let path = |name| bench.store().join(name);
@@ -36,7 +36,7 @@ fn a_creation_that_was_cut_short_says_what_to_do() {
 }
 
 #[test]
-fn a_replacement_takes_no_entry_and_a_new_store_says_what_it_means() {
+fn create_mentions_replacement_and_a_replacement_refuses_appends() {
     let new = Bench::new().run("create", &["--cluster", "7", "--node", "3"], b"").expect_code(0);
     assert!(new.out().contains("--replacement"), "{}", new.all());
     let bench = Bench::new();

@@ -1,4 +1,4 @@
-//! `seawall doctor`, on file systems that a machine has or that a test makes.
+//! `seawall doctor`, on existing file systems and on ones that the tests mount.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +13,7 @@ fn doctor(dir: &Path) -> Ran {
     run(&["doctor", dir.to_str().expect("a plain path"), "--json"], b"")
 }
 
-/// What was found of one thing.
+/// Returns the level and the message of the finding for the check `of`.
 fn finding(ran: &Ran, of: &str) -> (String, String) {
     let view: Value = serde_json::from_str(&ran.out()).unwrap_or_else(|e| panic!("{e}: {}", ran.all()));
     let findings = view["findings"].as_array().expect("a list");
@@ -24,7 +24,7 @@ fn finding(ran: &Ran, of: &str) -> (String, String) {
 }
 
 #[test]
-fn a_disk_is_fit_and_nothing_is_left_on_it() {
+fn ext4_passes_unless_mounted_nobarrier_and_no_files_are_left() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let image = home.path().join("disk");
     let file = std::fs::File::create(&image).expect("a file");
@@ -43,18 +43,18 @@ fn a_disk_is_fit_and_nothing_is_left_on_it() {
     let left = std::fs::read_dir(disk.0.path()).expect("it can be listed").flatten();
     assert_eq!(left.filter(|name| name.file_name() != "lost+found").count(), 0);
 
-    // A place that is not there yet is judged by where it would be.
+    // A path that does not exist yet is checked on the file system that would hold it.
     doctor(&disk.0.path().join("not/yet")).expect_code(0);
 
     let remount = ["-o", "remount,nobarrier"];
     let done = Command::new("mount").args(remount).arg(disk.0.path()).status();
-    assert!(done.is_ok_and(|status| status.success()), "ext4 can be told not to flush");
+    assert!(done.is_ok_and(|status| status.success()), "the remount with nobarrier failed");
     let ran = doctor(disk.0.path()).expect_code(1);
     assert!(finding(&ran, "file system").1.contains("mounted with nobarrier"), "{}", ran.all());
 }
 
 #[test]
-fn memory_is_not_fit() {
+fn tmpfs_is_reported_as_unfit() {
     let Some(memory) = Mounted::new(&["-t", "tmpfs", "memory"]) else { return };
     let ran = doctor(memory.0.path()).expect_code(1);
     assert_eq!(finding(&ran, "file system").0, "unfit");
@@ -62,7 +62,7 @@ fn memory_is_not_fit() {
 }
 
 #[test]
-fn an_overlay_is_as_good_as_its_disk_unless_it_is_volatile() {
+fn overlayfs_passes_unless_it_is_volatile() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let [lower, upper, work] = ["lower", "upper", "work"].map(|name| {
         let dir = home.path().join(name);
@@ -84,12 +84,12 @@ fn an_overlay_is_as_good_as_its_disk_unless_it_is_volatile() {
 }
 
 #[test]
-fn a_file_system_that_answers_syncs_and_writes_nothing_is_found_out() {
+fn a_file_system_that_ignores_fsync_is_detected() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let Some(_mounted) = liar::mount(home.path()) else { return };
-    // A neighbour's writes can hide the lie, for a moment.
+    // Retry, because another process's disk writes can briefly hide that the syncs write nothing.
     let ran = (0..20).map(|_| doctor(home.path())).find(|ran| finding(ran, "sync").0 == "unfit");
-    let ran = ran.expect("all its syncs are lies").expect_code(1);
+    let ran = ran.expect("doctor detects the ignored syncs").expect_code(1);
     assert!(finding(&ran, "sync").1.contains("in memory"), "{}", ran.all());
 }
 
@@ -104,7 +104,7 @@ fn a_fuse_mount_is_reported_by_the_doctor_and_by_the_library() {
 }
 
 #[test]
-fn a_place_that_cannot_be_written_to_is_an_error_with_a_next_step() {
+fn an_unwritable_directory_is_an_error_with_a_next_step() {
     let ran = doctor(Path::new("/proc")).expect_code(4);
     assert!(ran.err().contains("next: "), "{}", ran.all());
 }

@@ -17,7 +17,7 @@ fn prints_every_record_in_stream_order() {
     assert_eq!(entries.len(), 3, "{records:?}");
     assert_eq!((&entries[0]["group"], &entries[0]["data"]), (&1.into(), &"text".into()));
     assert_eq!((&entries[1]["group"], &entries[1]["data_hex"]), (&2.into(), &"ff00".into()));
-    assert!(entries[1].get("data").is_none(), "bytes that are not text are not called text");
+    assert!(entries[1].get("data").is_none(), "binary data must appear only as data_hex");
     assert_eq!(entries[2]["state"], "durable");
 
     let of_group = bench.run("dump", &["--json", "--group", "2"], b"").expect_code(0).json();
@@ -60,7 +60,7 @@ fn prints_application_records_and_their_changes() {
 }
 
 #[test]
-fn shows_damage_as_damage() {
+fn reports_a_corrupt_entry() {
     let bench = Bench::with_lines("first line\nsecond line\nthird line\n");
     bench.damage(b"second line");
     let ran = bench.run("dump", &["--json"], b"").expect_code(1);

@@ -1,4 +1,4 @@
-//! Segments that were allocated and never written, on real file systems that are full.
+//! Preallocated but unwritten segments, on real file systems that are full.
 
 use std::fs::File;
 use std::io::Write;
@@ -13,12 +13,12 @@ use crate::{Bench, Mounted, run};
 const G: GroupId = GroupId(1);
 
 #[test]
-fn an_allocated_reserve_takes_votes_and_restarts_on_a_full_disk() {
+fn preallocated_space_allows_votes_and_restarts_on_a_full_disk() {
     for (mkfs, mib) in [("mkfs.ext4", 48), ("mkfs.xfs", 300)] {
         let home = Bench::new();
         let image = home.file("disk", b"");
         File::create(&image).unwrap().set_len(mib << 20).unwrap();
-        // Where this fails, the mount says so.
+        // If mkfs fails, so does the mount below, which reports a skipped test.
         let _ = Command::new(mkfs).args(["-q", &image]).status();
         let Some(disk) = Mounted::new(&["-o", "loop", &image]) else { continue };
         let (store, vfs) = (disk.0.path().join("store"), OsVfs::at(disk.0.path()));
@@ -48,18 +48,18 @@ fn an_allocated_reserve_takes_votes_and_restarts_on_a_full_disk() {
         let longer = vfs.open("most", Access::ReadWrite).unwrap();
         assert!(!longer.has_hole().unwrap());
         longer.set_len(most + 4096).unwrap();
-        assert!(longer.has_hole().unwrap(), "{mkfs}: a hole behind what is allocated");
+        assert!(longer.has_hole().unwrap(), "{mkfs}: expected a hole after the allocated range");
     }
 }
 
 /// `cp -a` on xfs shares all blocks with the copy, so that overwriting the reserve would need free space.
 #[test]
-fn a_reflink_copy_does_not_void_the_reserve() {
+fn reserved_space_stays_usable_after_a_reflink_copy() {
     for is_running in [false, true] {
         let home = Bench::new();
         let image = home.file("disk", b"");
         File::create(&image).unwrap().set_len(300 << 20).unwrap();
-        // Where this fails, the mount says so.
+        // If mkfs fails, so does the mount below, which reports a skipped test.
         let _ = Command::new("mkfs.xfs").args(["-q", "-m", "reflink=1", &image]).status();
         let Some(disk) = Mounted::new(&["-o", "loop", &image]) else { return };
         let (store, vfs) = (disk.0.path().join("store"), OsVfs::at(disk.0.path()));

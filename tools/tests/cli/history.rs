@@ -3,7 +3,7 @@
 use crate::Bench;
 
 #[test]
-fn tells_what_was_done_also_of_a_store_that_refuses() {
+fn prints_the_audit_log_even_if_the_store_is_corrupt() {
     let bench = Bench::with_lines("a\nb\nc\n");
     let before = bench.bytes();
     let ran = bench.run("history", &["--json"], b"").expect_code(0);
@@ -11,7 +11,7 @@ fn tells_what_was_done_also_of_a_store_that_refuses() {
     assert_eq!((&first["what"], &first["act"]), (&"evidence".into(), &"created".into()));
     let text = bench.run("history", &[], b"").expect_code(0).out();
     assert!(text.contains("epoch 1  created"), "{text}");
-    assert_eq!(bench.bytes(), before, "looking writes nothing");
+    assert_eq!(bench.bytes(), before, "history writes nothing");
 
     for (path, _) in bench.bytes().iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "seg")) {
         std::fs::write(path, b"").expect("a file that was just listed");
@@ -22,7 +22,7 @@ fn tells_what_was_done_also_of_a_store_that_refuses() {
 }
 
 #[test]
-fn what_is_not_a_store_is_refused() {
+fn history_refuses_a_path_without_a_store() {
     let bench = Bench::new();
     bench.run("history", &[], b"").expect_code(3);
 }

@@ -3,7 +3,7 @@
 use crate::Bench;
 
 #[test]
-fn gives_back_the_lines() {
+fn prints_the_appended_lines() {
     let input = "one\n\ntwo\r\nthr\u{e9}e\n";
     let bench = Bench::with_lines(input);
     let before = bench.bytes();
@@ -13,7 +13,7 @@ fn gives_back_the_lines() {
 }
 
 #[test]
-fn a_last_line_without_a_newline_comes_back_on_request() {
+fn the_final_newline_is_omitted_on_request() {
     let bench = Bench::with_lines("one\ntwo");
     assert_eq!(bench.run("read", &[], b"").expect_code(0).out(), "one\ntwo\n");
     assert_eq!(bench.run("read", &["--no-final-newline"], b"").expect_code(0).out(), "one\ntwo");
@@ -29,7 +29,7 @@ fn a_range_or_a_group_that_is_not_there_is_a_usage_error() {
 }
 
 #[test]
-fn damage_is_not_read_as_data() {
+fn a_corrupt_entry_is_not_printed() {
     let bench = Bench::with_lines("first line\nsecond line\nthird line\n");
     bench.damage(b"second line");
     let ran = bench.run("read", &[], b"");

@@ -17,7 +17,7 @@ fn leader() -> (Bench, String, Vec<u8>) {
 }
 
 #[test]
-fn an_import_that_broke_off_goes_on_with_what_is_missing() {
+fn an_interrupted_import_resumes_with_the_missing_chunks() {
     let ((leader, rows, export), peer) = (leader(), Bench::with_lines("one\n"));
     let cut = snapshot(&peer, &["import"], &export[..export.len() - 1]).expect_code(3);
     assert!(cut.err().contains("1 chunks are missing"), "{}", cut.all());
@@ -35,7 +35,7 @@ fn an_import_that_broke_off_goes_on_with_what_is_missing() {
 }
 
 #[test]
-fn damage_is_named_never_exported_and_repaired_by_an_import() {
+fn a_corrupt_chunk_fails_reads_and_exports_until_an_import_repairs_it() {
     let (bench, _, export) = leader();
     bench.damage(b"row 77\n");
     for command in ["verify", "read", "export"] {
@@ -46,7 +46,7 @@ fn damage_is_named_never_exported_and_repaired_by_an_import() {
 }
 
 #[test]
-fn what_is_no_sound_export_is_refused_and_its_space_comes_back() {
+fn an_invalid_export_is_refused_and_cancel_frees_its_space() {
     let ((leader, rows, mut export), peer) = (leader(), Bench::with_lines("one\n"));
     snapshot(&peer, &["import", "--group", "2"], &export).expect_code(3);
     *export.last_mut().expect("a byte") ^= 1;

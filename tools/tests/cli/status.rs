@@ -3,7 +3,7 @@
 use crate::Bench;
 
 #[test]
-fn names_the_identity_and_the_groups() {
+fn prints_the_identity_and_the_groups() {
     let bench = Bench::with_lines("a\nb\nc\n");
     bench.run("append", &["--group", "4", "--term", "9"], b"x\n").expect_code(0);
     let before = bench.bytes();
@@ -24,11 +24,11 @@ fn names_the_identity_and_the_groups() {
 }
 
 #[test]
-fn what_is_not_a_store_is_refused() {
+fn status_refuses_a_path_without_a_store() {
     let bench = Bench::new();
     bench.run("status", &[], b"").expect_code(3);
     std::fs::create_dir(bench.store()).expect("a directory");
     let ran = bench.run("status", &[], b"").expect_code(3);
     assert!(ran.err().contains("next: "), "{}", ran.all());
-    assert!(bench.bytes().is_empty(), "looking at an empty directory leaves it empty");
+    assert!(bench.bytes().is_empty(), "status leaves an empty directory empty");
 }

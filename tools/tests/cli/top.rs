@@ -1,11 +1,11 @@
-//! `seawall top` and `seawall metrics`, beside a writer and without one.
+//! `seawall top` and `seawall metrics`, with and without a running writer.
 
 use std::io::{BufRead, BufReader, Write};
 
 use crate::{Bench, command};
 
 #[test]
-fn a_writer_is_seen_while_it_lives() {
+fn top_and_metrics_work_only_while_a_writer_runs() {
     let bench = Bench::with_lines("one\n");
     let store = bench.store();
     let mut writer =

@@ -57,7 +57,7 @@ fn a_store_in_the_current_format_is_left_alone() {
 }
 
 #[test]
-fn a_store_of_an_unknown_format_is_refused_and_not_called_damaged() {
+fn an_unknown_format_is_refused_and_not_reported_as_corruption() {
     let bench = copy_of("7ededbd/closed/0");
     let mut identity = fs::read(bench.store().join("IDENTITY")).expect("the identity");
     (identity[7], identity[4096 + 7]) = (2, 2);

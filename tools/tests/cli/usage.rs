@@ -13,7 +13,7 @@ fn usage_errors_have_their_own_code() {
 
 /// File names and stored entries may contain terminal control sequences.
 #[test]
-fn nothing_that_a_terminal_obeys_comes_through() {
+fn terminal_control_characters_are_escaped() {
     let harmless = |text: &str| {
         let obeyed = |c: char| c.is_control() && c != '\n' || "\u{ad}\u{202e}\u{feff}".contains(c);
         assert!(!text.contains(obeyed) && !text.contains("\nforged"), "{text:?}");
@@ -38,7 +38,7 @@ fn nothing_that_a_terminal_obeys_comes_through() {
 }
 
 #[test]
-fn help_names_the_exit_codes() {
+fn help_lists_the_exit_codes() {
     let help = run(&["--help"], b"").expect_code(0).out();
     for line in ["0  success", "1  the store or archive is damaged", "2  ", "3  refused", "4  "] {
         assert!(help.contains(line), "{line:?} is missing in\n{help}");

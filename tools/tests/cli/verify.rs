@@ -3,7 +3,7 @@
 use crate::Bench;
 
 #[test]
-fn a_sound_store_passes() {
+fn an_intact_store_passes() {
     let bench = Bench::with_lines("a\nb\n");
     let before = bench.bytes();
     let ran = bench.run("verify", &["--json"], b"").expect_code(0);
@@ -16,7 +16,7 @@ fn a_sound_store_passes() {
 }
 
 #[test]
-fn a_flipped_bit_is_named_and_left() {
+fn a_flipped_bit_is_reported_but_not_repaired() {
     let bench = Bench::with_lines("first line\nsecond line\nthird line\n");
     bench.damage(b"second line");
     let before = bench.bytes();
@@ -28,11 +28,11 @@ fn a_flipped_bit_is_named_and_left() {
     } else {
         assert!(ran.err().contains("damaged"), "{}", ran.all());
     }
-    assert_eq!(bench.bytes(), before, "verify mends nothing");
+    assert_eq!(bench.bytes(), before, "verify repairs nothing");
 }
 
 #[test]
-fn a_wrong_byte_in_the_page_cache_of_a_real_file_system_is_no_damage() {
+fn a_bad_byte_in_the_page_cache_is_not_reported_as_disk_corruption() {
     for unit in ["512", "4096"] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let script =

@@ -14,7 +14,7 @@ use openraft_0_10::type_config::alias::{SnapshotOf, VoteOf};
 
 use super::{Raft, Types};
 
-/// What a node calls another by.
+/// An in-process connection to the node `to`.
 #[derive(Clone, Default)]
 pub(crate) struct Wire {
     /// The nodes that are up.

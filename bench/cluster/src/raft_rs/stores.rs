@@ -68,7 +68,7 @@ pub(crate) struct RaftEngine {
     engine: raft_engine::Engine,
     members: ConfState,
     hard: RefCell<HardState>,
-    /// By the first index of each.
+    /// Maps the first index of each term to that term.
     terms: RefCell<BTreeMap<u64, u64>>,
 }
 

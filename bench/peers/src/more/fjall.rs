@@ -1,4 +1,4 @@
-//! fjall: a tree of sorted runs; its journal is synced on each commit (`PersistMode::SyncAll`).
+//! fjall: an LSM tree whose journal is synced on each commit (`PersistMode::SyncAll`).
 
 use std::path::Path;
 

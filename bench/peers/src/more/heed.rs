@@ -1,4 +1,4 @@
-//! LMDB through heed: a copy-on-write tree in a mapping; a commit writes the changed pages and syncs.
+//! LMDB through heed: a memory-mapped copy-on-write B-tree. A commit writes the changed pages and syncs.
 
 use std::ops::Bound;
 use std::path::Path;

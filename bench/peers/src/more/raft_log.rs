@@ -1,4 +1,4 @@
-//! raft-log: the log of Databend, one stream; the cache is as large as its defaults say.
+//! raft-log: Databend's single-stream log, with its default cache size.
 
 use std::io;
 use std::path::Path;
@@ -76,7 +76,7 @@ impl Subject for Peer {
     }
 
     fn read(&self, _group: u64, first: u64, count: u64) -> anyhow::Result<u64> {
-        // Its first index is 0.
+        // Indexes start at 0 in this log, and at 1 in the benchmark.
         let (log, _) = &*lock(&self.state);
         let mut bytes = 0;
         for found in log.read(first - 1, first - 1 + count) {
@@ -95,7 +95,7 @@ impl Subject for Peer {
     }
 
     fn submit(&self, item: Item, done: Done) -> Result<(), (Item, Done)> {
-        // An error on return is told to nobody else: the callback was not taken.
+        // If the write fails here, the callback is dropped without being called, so print the error.
         let flushed = Flushed(Box::new(move |result| done.call(result.map_err(Into::into))));
         if let Err(e) = self.write(&[item], flushed) {
             eprintln!("raft-log: {e}");

@@ -1,4 +1,4 @@
-//! redb: a copy-on-write tree in a file; a commit of default durability syncs.
+//! redb: a copy-on-write B-tree in one file. With the default durability, each commit syncs.
 
 use std::path::Path;
 

@@ -8,7 +8,7 @@ use seawall_bench::grouped::Floors;
 use seawall_bench::lock;
 use seawall_bench::subject::{Item, Subject};
 
-/// A log. Cutting it excludes appends, as its documentation asks.
+/// A log. The lock keeps appends out during truncation, as wal-db's documentation requires.
 pub(crate) struct Peer {
     log: RwLock<Wal<SegmentedStore>>,
     floors: Mutex<Floors>,

@@ -1,13 +1,13 @@
 //! walrus: topics in files that are synced on each append (`FsyncSchedule::SyncEach`). It deletes what was
-//! read, and nothing is read here: it never gives up anything.
+//! read, and the benchmark reads nothing, so it never reclaims space.
 
 use ::walrus_rust::{FsyncSchedule, ReadConsistency, Walrus};
 use seawall_bench::subject::{Item, Subject};
 
-/// As many entries as one of its batches may have.
+/// The maximum number of entries in a walrus batch.
 const BATCH: usize = 2000;
 
-/// A log with one topic, in the process's own directory: walrus takes no other.
+/// A log with one topic, in the process's working directory: this constructor takes no path.
 pub(crate) struct Peer(Walrus);
 
 impl Peer {

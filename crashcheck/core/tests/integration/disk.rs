@@ -13,7 +13,7 @@ use crashcheck_core::disk::{
 };
 use crashcheck_core::profile::Profile;
 
-/// What a store leaves out.
+/// The durability step that a store omits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
     Nothing,
@@ -73,7 +73,7 @@ impl Map {
     }
 }
 
-/// The pair of a whole record, and where it ends.
+/// Returns the `KEY=VALUE` text of an intact record, and the record's end offset.
 fn parse(bytes: &[u8], at: usize, without: Without) -> Option<(String, usize)> {
     let len = usize::from(*bytes.get(at)?);
     let (head, end) = (at + 5, at + 5 + len);
@@ -142,7 +142,7 @@ fn a_crash_during_recovery_is_explored() {
         disk.sync_dir("")
     })
     .unwrap();
-    // It counts its openings in place.
+    // This recovery creates and writes a file in place, so a second crash can leave the file incomplete.
     let report = explore(&recording, |disk, _| {
         match disk.read("count") {
             Err(_) => {}
@@ -215,7 +215,7 @@ fn the_readme_shows_what_a_failure_prints() {
 }
 
 #[test]
-fn a_file_of_terabytes_costs_what_was_written() {
+fn a_sparse_file_of_terabytes_can_be_explored() {
     const FAR: u64 = 1 << 40;
     let recording = record(|disk| {
         let mut file = disk.create("f")?;

@@ -1,4 +1,4 @@
-//! The core against toy stores, hand counts, and a second, naive way to the same states.
+//! Checks crash-state enumeration against toy stores, expected state counts and a naive enumerator.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -24,7 +24,7 @@ use proptest::prelude::*;
 
 use crate::toys::{Disk, Kind, Shows, Toy};
 
-/// Judges nothing; remembers every state that it was given.
+/// Records every crash state that it is given, and reports no violations.
 #[derive(Default)]
 struct Collect(Mutex<Vec<Image>>);
 
@@ -83,10 +83,10 @@ fn independent_writes_give_every_subset() {
     }
     let (images, counters) = states(&disk.trace, &bounds());
     assert_eq!(images.len(), 8);
-    // What the cut before has tried is not made again.
+    // States that the previous crash point produced are not generated again.
     assert_eq!((counters.generated, counters.skipped_duplicate), (8, 0));
     assert!(counters.is_complete());
-    // As one write it is the same; in one block it is all or nothing.
+    // One write of three sectors gives the same states. With atomic blocks it is all or nothing.
     let mut one = Disk::with(&[("f", &[1; 8 * PAGE])]);
     one.write(f, 0, &[b'a'; 3 * PAGE]);
     assert_eq!(count(&one, &bounds()), 8);
@@ -103,7 +103,7 @@ fn writes_of_one_page_keep_their_order() {
     assert_eq!(count(&disk, &bounds()), 4);
     disk.write(f, PAGE, A);
     assert_eq!(count(&disk, &bounds()), 8);
-    // Nothing changes, nothing is added.
+    // A write that changes no bytes adds no states.
     disk.write(f, PAGE, A);
     assert_eq!(count(&disk, &bounds()), 8);
 }
@@ -120,12 +120,12 @@ fn a_sync_makes_only_its_own_file_durable() {
     synced.write(f, 0, A);
     synced.step(Op::SyncData { ino: f });
     synced.write(g, 0, A);
-    // Old and old, new and old, new and new.
+    // The states of (f, g) are (old, old), (new, old) and (new, new).
     assert_eq!(count(&synced, &bounds()), 3);
 }
 
 #[test]
-fn data_sync_keeps_a_growth_and_not_a_shrink() {
+fn fdatasync_persists_file_growth_but_not_truncation() {
     let last = |shrinks: bool, op: fn(Ino) -> Op| {
         let mut disk = Disk::with(&[("f", &[1; 2 * PAGE])]);
         let f = disk.names["f"];
@@ -145,7 +145,7 @@ fn directory_entries_need_a_directory_sync() {
     disk.write(g, 0, b"new");
     disk.step(Op::SyncAll { ino: g });
     assert_eq!(last_cut(&disk.trace, &bounds()).len(), 2);
-    // ext4 commits the name with the length.
+    // On ext4, the journal commit that persists the length also persists the directory entry.
     assert_eq!(last_cut(&disk.trace, &ext4()).len(), 1);
     disk.sync_dir();
     assert_eq!(last_cut(&disk.trace, &bounds()).len(), 1);
@@ -157,16 +157,16 @@ fn directory_entries_need_a_directory_sync() {
     assert_eq!(last_cut(&disk.trace, &bounds()).len(), 3);
     disk.fail(Op::SyncDir { path: String::new() });
     disk.sync_dir();
-    assert_eq!(last_cut(&disk.trace, &bounds()).len(), 3, "after a failed sync names stay in doubt");
+    assert_eq!(last_cut(&disk.trace, &bounds()).len(), 3, "a retried directory sync persists nothing");
 }
 
 #[test]
-fn a_rename_across_directories_needs_both() {
+fn a_rename_across_directories_needs_both_directory_syncs() {
     let mut disk = Disk::with(&[("f", A)]);
     disk.dirs.insert("d".to_owned());
     disk.step(Op::CreateDir { path: "d".to_owned() });
     disk.rename("f", "d/f");
-    // Nothing, the directory, the file in both, all: it cannot be in a directory that is not there.
+    // No change, an empty `d`, the file under both names, or the full rename. `d/f` cannot exist without `d`.
     assert_eq!(last_cut(&disk.trace, &bounds()).len(), 4);
     assert_eq!(last_cut(&disk.trace, &ext4()).len(), 3);
     disk.step(Op::SyncDir { path: "d".to_owned() });
@@ -176,25 +176,25 @@ fn a_rename_across_directories_needs_both() {
 }
 
 #[test]
-fn an_append_may_lose_data_or_length_and_xfs_not_data_alone() {
+fn an_unsynced_append_can_expose_zeros_except_on_xfs() {
     let mut disk = Disk::with(&[("f", A)]);
     let f = disk.names["f"];
     disk.write(f, PAGE, B);
-    // Nothing (with or without the data), zeros, all.
+    // The old length (whether or not the data persisted), the new length with zeros, or the full append.
     assert_eq!(count(&disk, &bounds()), 3);
     assert_eq!(count(&disk, &ext4()), 3);
     assert_eq!(count(&disk, &Bounds { profile: Profile::Xfs, ..bounds() }), 2);
 }
 
 #[test]
-fn a_zero_fill_is_none_half_or_all() {
+fn a_zero_fill_is_persisted_in_halves() {
     let mut disk = Disk::with(&[]);
     let f = disk.create("f");
     disk.sync_dir();
     disk.write(f, 0, &[0; 32 * PAGE]);
     let expected = [0, 16, 32].map(|pages| Bytes(vec![("f".to_owned(), Some(vec![0; pages * PAGE]))]));
     assert_eq!(last_cut(&disk.trace, &bounds()), BTreeSet::from(expected));
-    // Over something else: by halves as well.
+    // The same holds when the zeros overwrite existing data.
     let mut over = Disk::with(&[("f", &[1; 32 * PAGE])]);
     over.write(over.names["f"], 0, &[0; 32 * PAGE]);
     assert_eq!(count(&over, &bounds()), 3);
@@ -218,7 +218,7 @@ fn data_stays_volatile_after_a_failed_sync_until_rewritten() {
 
 #[test]
 fn a_truncation_stays_ordered_with_the_writes_around_it() {
-    // The write is in doubt for good, the shorter length after it is durable.
+    // After the failed sync the write may always be lost, but the truncation that follows it is durable.
     let mut disk = Disk::with(&[("f", &[1; 2 * PAGE])]);
     let f = disk.names["f"];
     disk.write(f, PAGE, A);
@@ -234,7 +234,7 @@ fn a_truncation_stays_ordered_with_the_writes_around_it() {
     let tails = [(1, PAGE + 100), (b'a', PAGE + 100), (1, 2 * PAGE), (b'a', 2 * PAGE)];
     let expected: BTreeSet<_> = tails.into_iter().map(|(tail, len)| state(tail, len)).collect();
     assert_eq!(last_cut(&disk.trace, &bounds()), expected);
-    // The lengths are in doubt for good, the write after them is durable.
+    // After the failed syncs the length changes may always be lost, but the write that follows them is durable.
     let mut disk = Disk::with(&[("f", &[1; 2 * PAGE])]);
     disk.set_len(f, 0);
     disk.write(f, 0, A);
@@ -249,14 +249,14 @@ fn a_truncation_stays_ordered_with_the_writes_around_it() {
 }
 
 #[test]
-fn each_byte_is_torn_both_ways() {
+fn a_write_is_torn_at_every_byte_in_both_directions() {
     let mut disk = Disk::with(&[("f", &[1; PAGE])]);
     let f = disk.names["f"];
     disk.write(f, 100, b"xyz");
-    // Old, new, and two places by two directions.
+    // The old state, the new state, and two tear offsets in each of two directions.
     assert_eq!(count(&disk, &torn()), 2 + 4);
     disk.write(f, 100, b"xyw");
-    // One differing byte more: nothing to tear in it.
+    // The second write changes only one byte, so it adds one state and no torn ones.
     assert_eq!(count(&disk, &torn()), 3 + 4);
     let mut block = Disk::with(&[("f", &[1; 8 * PAGE])]);
     block.write(f, PAGE - 2, b"abcd");
@@ -265,11 +265,11 @@ fn each_byte_is_torn_both_ways() {
 }
 
 #[test]
-fn above_the_bound_two_are_omitted_or_kept() {
+fn above_the_subset_limit_only_a_sample_of_subsets_is_tried() {
     let mut disk = Disk::with(&[("f", &[1; 12 * PAGE])]);
     disk.write(disk.names["f"], 0, &[2; 12 * PAGE]);
     let (images, counters) = states(&disk.trace, &bounds());
-    // 1 + 12 + 66 omitted, as many kept, and the 13 prefixes, of which 0, 1, 2, 10, 11, 12 are there.
+    // 1 + 12 + 66 states lose at most two sectors, and as many keep at most two. 7 of the 13 prefixes are new.
     assert_eq!(images.len(), 79 + 79 + 7);
     assert_eq!((counters.cut_bounds.wide_cuts, counters.cut_bounds.most_free), (1, 12));
     assert!(!counters.is_complete());
@@ -283,11 +283,11 @@ fn too_many_unsynced_operations_are_counted_as_truncated() {
     disk.write(disk.names["f"], 0, &[2; 600 * PAGE]);
     let (images, counters) = states(&disk.trace, &Bounds { omissions: 1, ..bounds() });
     assert_eq!(counters.cut_bounds.truncated_cuts, 1);
-    // 1 + 512 omitted, as many kept, 513 prefixes, of which 0, 1, 511, 512 are there; and the old file.
+    // 1 + 512 states lose at most one sector, and as many keep at most one. 509 of the 513 prefixes are new.
     assert_eq!(images.len(), 513 + 513 + 509);
 }
 
-/// A tree in an order, for sets.
+/// A disk image in a form that implements `Ord`, so that it can be stored in a set.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Bytes(Vec<(String, Option<Vec<u8>>)>);
 
@@ -299,7 +299,7 @@ impl Bytes {
     }
 }
 
-/// Every state of one cut, made without any of the shortcuts.
+/// Enumerates every state at one crash point, without the explorer's optimisations.
 fn cut_states(trace: &Trace, micro: &Micro, steps: usize, bounds: &Bounds) -> Vec<Image> {
     let mut doubt = Doubt::new(Tree::initial(trace), &trace.steps, micro);
     (0..steps).for_each(|_| {
@@ -339,7 +339,7 @@ fn sparse(value: u8, len: usize) -> Vec<u8> {
     (0..len).map(|i| if i % 80 == 0 { value } else { 0 }).collect()
 }
 
-/// Does the operations; gives the disk and what its image was after each step.
+/// Runs the operations. Returns the disk, and its image at the start and after each step.
 fn perform(picks: &[Pick]) -> (Disk, Vec<Image>) {
     let mut disk = Disk::with(&[("a", &sparse(7, 700)), ("b", &sparse(8, 1024))]);
     let mut images = vec![disk.image()];
@@ -370,8 +370,8 @@ fn perform(picks: &[Pick]) -> (Disk, Vec<Image>) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// The exploration tries exactly the states of all cuts, each once; keeping all is the plain replay;
-    /// what a profile orders more is fewer states, and never another one.
+    /// Exploration tries each state of each crash point exactly once, including the state that loses nothing.
+    /// ext4 guarantees more ordering than POSIX, so its states are a subset of the POSIX states.
     #[test]
     fn exploration_is_exact(picks in picks(), tears in any::<bool>(), unit in any::<bool>()) {
         let (disk, images) = perform(&picks);
@@ -389,7 +389,7 @@ proptest! {
             for (steps, volatile) in images.iter().enumerate() {
                 let cut: BTreeSet<_> =
                     cut_states(&disk.trace, &micro, steps, &bounds).iter().map(Bytes::of).collect();
-                prop_assert!(cut.contains(&Bytes::of(volatile)), "what was done is one of the states");
+                prop_assert!(cut.contains(&Bytes::of(volatile)), "the state that loses nothing is missing");
                 plain.extend(cut);
             }
             let (tried, counters) = states(&disk.trace, &bounds);
@@ -404,7 +404,7 @@ proptest! {
         }
     }
 
-    /// A trace whose every change is synced at once leaves one state a cut, and that the right one.
+    /// Once every file and the directory are synced, the only crash state is the disk's current image.
     #[test]
     fn a_fully_synced_trace_has_one_state(picks in picks()) {
         let (disk, _) = perform(&picks);
@@ -420,7 +420,7 @@ proptest! {
     }
 
     #[test]
-    fn ids_are_read_back(seed: u64, run: u64, bits in proptest::collection::btree_set(0usize..512, 0..20),
+    fn ids_round_trip(seed: u64, run: u64, bits in proptest::collection::btree_set(0usize..512, 0..20),
                          cut in 0usize..1000, at in 0usize..4096, new_first: bool) {
         let mut kept = Mask::default();
         bits.iter().for_each(|bit| kept.insert(*bit));
@@ -452,11 +452,11 @@ fn a_rename_without_a_sync_is_found_on_ext4_too() {
     assert_eq!(findings.len(), 3);
     assert!(counters.silent > 3 && counters.violations["P1"] == counters.silent);
     let (counters, _) = find(&toy(Kind::Publish, false), 2, &ext4());
-    assert!(counters.silent > 0, "a rename over a file waits for its length alone");
+    assert!(counters.silent > 0, "ext4 orders a rename after the file's length, but not after its data");
 }
 
 #[test]
-fn an_append_without_a_checksum_is_found_by_tears_alone() {
+fn a_missing_checksum_is_found_only_with_torn_writes() {
     let deep = Bounds { nested_depth: 2, ..torn() };
     let (counters, findings) = find(&toy(Kind::Append, true), 3, &deep);
     assert_eq!((counters.silent, findings.len()), (0, 0), "{findings:?}");
@@ -476,16 +476,16 @@ fn nested_crashes_find_data_exposed_before_it_was_durable() {
     };
     assert_eq!(at(0).counters.distinct, 1);
     let one = at(1);
-    // The start; after it showed 1: lost (wrong), kept (right).
+    // The initial state, and two after recovery exposed count 1: its write is lost (a violation) or kept.
     assert_eq!((one.counters.distinct, one.counters.nested, one.counters.silent), (3, 2, 1));
     assert_eq!(one.findings[0].0.to_string(), "0.0.0.k0/1.k0");
-    // The start; counts 0 and 1 after 1 was shown; counts 1 and 2 after 2 was.
+    // The initial state, counts 0 and 1 after 1 was exposed, and counts 1 and 2 after 2 was exposed.
     let two = at(2);
     assert_eq!(two.counters.panics, 0);
     assert_eq!((two.counters.distinct, two.counters.silent), (5, 2));
     assert_eq!(two.findings.iter().map(|(id, _)| id.path.len()).max(), Some(3));
     let three = at(3);
-    assert!(three.counters.panics > 0, "a fourth opening panics, and that is counted");
+    assert!(three.counters.panics > 0, "the panic in the fourth recovery must be counted");
     assert_eq!(three.counters.violations["P22"], three.counters.panics);
     let (id, panic) = three.findings.iter().find(|(_, wrong)| wrong.property == "P22").unwrap();
     assert!(panic.text.contains("three openings"), "{panic:?}");
@@ -493,7 +493,7 @@ fn nested_crashes_find_data_exposed_before_it_was_durable() {
 }
 
 #[test]
-fn a_finding_is_replayed_by_its_name_and_minimised() {
+fn a_finding_is_replayed_by_its_id_and_minimised() {
     for (kind, limits) in [(Kind::Publish, bounds()), (Kind::Append, torn())] {
         let toy = toy(kind, false);
         let run = toy.run(2);
@@ -507,7 +507,7 @@ fn a_finding_is_replayed_by_its_name_and_minimised() {
             assert_eq!(least.violations[0].property, "P1");
             let missing =
                 least.text.lines().filter(|l| l.contains(" lost: ") || l.contains(" torn, ")).count();
-            assert_eq!(missing, 1, "one loss is enough:\n{}", least.text);
+            assert_eq!(missing, 1, "expected one lost or torn operation:\n{}", least.text);
         }
     }
     let toy = toy(Kind::Publish, false);
@@ -526,7 +526,7 @@ fn a_nested_finding_is_replayed() {
         let again = replay(&Shows, &trace, &bounds, id).unwrap();
         assert_eq!(again.violations[0].text, finding.text, "{}", again.text);
         let small = minimise_state(&Shows, &trace, &bounds, id, "P10");
-        assert!(small.path.len() == 2, "one recovery is enough: {small}");
+        assert!(small.path.len() == 2, "the minimised state must have exactly one nested crash: {small}");
     }
 }
 
@@ -544,7 +544,7 @@ fn a_sequence_is_minimised() {
     assert_eq!(ddmin(&items, |items| items.len() == 20), items);
 }
 
-/// Explores six runs on so many threads, from a run on, until so many states.
+/// Explores runs `first..6` on `jobs` threads, and stops once it has seen `states` distinct states.
 fn pooled(jobs: usize, first: u64, states: u64) -> (Counters, Vec<String>, Progress) {
     let toy = toy(Kind::Publish, false);
     let (mut counters, mut findings) = (Counters::default(), Vec::new());
@@ -566,7 +566,7 @@ fn pooled(jobs: usize, first: u64, states: u64) -> (Counters, Vec<String>, Progr
         }
     });
     if progress.finished {
-        // Run n begins like run n - 1, and its cuts before the last value are the same states.
+        // Run n extends run n - 1, so they share the crash states from before the last value.
         let (distinct, whole) = seen.distinct();
         assert!(whole && (distinct as u64) < counters.distinct);
     }
@@ -574,7 +574,7 @@ fn pooled(jobs: usize, first: u64, states: u64) -> (Counters, Vec<String>, Progr
 }
 
 #[test]
-fn the_number_of_threads_changes_nothing_and_a_budget_resumes() {
+fn results_are_the_same_for_any_thread_count_and_after_resuming() {
     let whole = pooled(1, 0, u64::MAX);
     assert_eq!(whole.2, Progress { next: 6, finished: true });
     assert_eq!(whole.0.runs, 6);
@@ -591,7 +591,7 @@ fn the_number_of_threads_changes_nothing_and_a_budget_resumes() {
 }
 
 #[test]
-fn a_time_limit_stops_a_run_in_its_middle() {
+fn a_time_limit_interrupts_a_run() {
     let toy = toy(Kind::Publish, true);
     let run = toy.run(15);
     let limits = Bounds { nested_depth: 3, max_subset_units: 20, ..torn() };
@@ -608,7 +608,7 @@ fn a_time_limit_stops_a_run_in_its_middle() {
     assert!(!progress.finished && progress.next <= 7, "{progress:?}");
 }
 
-/// Two writes that overlap: what one leaves torn, both leave whole.
+/// Two writes overlap, so that tearing one gives the same image as persisting whole sectors of both.
 #[test]
 fn a_state_that_was_seen_torn_is_not_tried_again() {
     let (disk, _) = perform(&[Pick(0, 0, 1216, 1), Pick(0, 0, 1152, 1)]);

@@ -6,7 +6,7 @@ use crashcheck_core::image::{Content, Image};
 use crashcheck_core::subject::{Checked, Subject, Violation};
 use crashcheck_core::trace::{Cut, Ino, Op, Step, Trace};
 
-/// Does operations to plain byte vectors, and records them.
+/// Applies file operations to plain byte vectors, and records them in a trace.
 #[derive(Clone, Default)]
 pub(crate) struct Disk {
     pub(crate) trace: Trace,
@@ -82,7 +82,7 @@ impl Disk {
     }
 }
 
-/// Two toy stores. Marks: `2v` a value was issued, `2v + 1` it was acknowledged.
+/// Two toy stores. In the trace, `Mark(2v)` means that value `v` was issued, and `Mark(2v + 1)` acknowledged.
 pub(crate) struct Toy {
     pub(crate) kind: Kind,
     pub(crate) right: bool,
@@ -92,8 +92,8 @@ pub(crate) struct Toy {
 pub(crate) enum Kind {
     /// A value is written to `tmp` and renamed over `cur`; recovery removes what is left of `tmp`.
     Publish,
-    /// Records of 40 bytes are appended to a file of zeros; recovery counts those that are valid, copies
-    /// them to a new file and publishes that, and panics if told to.
+    /// Records of 40 bytes are appended to a zero-filled file. Recovery finds the last valid record and
+    /// zeroes everything after it.
     Append,
 }
 
@@ -144,7 +144,7 @@ impl Toy {
         record
     }
 
-    /// What a record holds, if it is one.
+    /// Decodes a record: `None` if it is empty or fails its checksum, and 1000 if it is torn but accepted.
     pub(crate) fn value_of(&self, record: &[u8]) -> Option<u32> {
         let v = record[4];
         let valid = !self.right || record[..4] == checksum(&record[4..]).to_le_bytes();
@@ -158,7 +158,7 @@ impl Toy {
         })
     }
 
-    /// The last value of a disk, and the disk after recovery.
+    /// Runs recovery. Returns the last stored value (`None` for garbage) and the resulting disk.
     pub(crate) fn recover(&self, image: Image) -> (Option<u32>, Disk) {
         let mut disk = Disk::on(image);
         let last = match self.kind {
@@ -174,7 +174,7 @@ impl Toy {
                 let log = disk.names["log"];
                 let records = disk.files[&log].chunks_exact(RECORD).map(|r| self.value_of(r));
                 let last = records.take_while(Option::is_some).last().flatten().unwrap_or(0);
-                // What is after it must not come back.
+                // Zero the tail, so that discarded records cannot reappear.
                 let end = RECORD * usize::try_from(last.min(20)).unwrap();
                 if disk.files[&log][end..].iter().any(|b| *b != 0) {
                     disk.write(log, end, &vec![0; 2048 - end]);
@@ -232,7 +232,7 @@ impl Subject for Toy {
     }
 }
 
-/// A store whose recovery shows what it does not make durable: found only by a crash after it.
+/// A store whose recovery exposes data without making it durable. Only a second crash reveals the bug.
 pub(crate) struct Shows;
 
 impl Subject for Shows {
@@ -248,7 +248,7 @@ impl Subject for Shows {
         let f = disk.names["f"];
         let shows = disk.files[&f][0] + 1;
         assert!(shows < 4, "three openings at most");
-        // It counts its openings, shows the count, and syncs nothing.
+        // Each recovery increments a counter and exposes it without a sync.
         disk.write(f, 0, &[shows]);
         let fell = exposed.is_some_and(|e| shows <= *e);
         let text = format!("shows {shows} after {exposed:?}");

@@ -12,7 +12,7 @@ fn searched(plan: &Plan, mut run: impl FnMut(&[String]) -> Tried<u8>) -> Searche
 }
 
 #[test]
-fn all_short_programs_come_once_and_the_shorter_first() {
+fn short_programs_are_enumerated_once_each_shortest_first() {
     let mut seen = Vec::new();
     let done = searched(&Plan { depth: 2, random: 0, sizes: vec![2], ..Plan::new(Oracle::Kv) }, |program| {
         seen.push(program.join(", "));
@@ -26,7 +26,7 @@ fn all_short_programs_come_once_and_the_shorter_first() {
 
 #[test]
 fn guided_search_finds_a_bug_that_random_search_misses() {
-    // A store with code of its own for each number of keys, and a fault at the last.
+    // Models a store in which each key adds code coverage, and which fails once all eight keys are set.
     let finds = |is_guided: bool| {
         let done = searched(&Plan { random: 2000, ..Plan::new(Oracle::Kv) }, |program| {
             let has = |key: &u64| program.iter().any(|one| one.starts_with(&format!("set k{key}")));
@@ -52,7 +52,7 @@ fn an_interrupted_search_is_reported() {
         _ => fault.take().unwrap_or(Tried::Over),
     });
     assert!(done.to_string().contains("not minimised"), "{done}");
-    // Nor does an error take a finding away.
+    // An error during minimisation does not discard the finding either.
     let mut fault = Some(Tried::Failed(0));
     let done = search(&plan, |program, _| match program.len() {
         ..8 if fault.is_some() => Ok(Tried::Passed(Vec::new())),
@@ -61,7 +61,7 @@ fn an_interrupted_search_is_reported() {
     assert!(done.unwrap().to_string().contains("not minimised"));
 }
 
-/// A consensus log in one file, which is replaced. It forgets a sync when it drops so many entries at once.
+/// A Raft log in one file, replaced by rename. It skips the directory sync when it drops `FAULT` or more entries.
 struct Replaced<const FAULT: usize>(Disk, Vec<String>);
 
 impl<const FAULT: usize> Store for Replaced<FAULT> {

@@ -3,8 +3,8 @@
 //! The sequences of [`generate`](seawall_check::generate) use one feature at a time and explore crash states. A scenario
 //! explores none. It spends its time on longer runs that mix a mirror, segment rewrites, transfers, backups,
 //! corruption and restarts, that keep handles open across those changes, and that read in the middle of other
-//! operations. After each step the store is compared with the [model](seawall_check::oracle), and each operation must stay
-//! within a budget of bytes read and written.
+//! operations. After each step the store is compared with the [model](seawall_check::oracle), and each operation must
+//! stay within a budget of bytes read and written.
 
 use std::collections::BTreeMap;
 use std::fmt;

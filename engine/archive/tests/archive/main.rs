@@ -1,4 +1,4 @@
-//! Archives under an uploader that dies at each call, corruption of each object, and concurrent writers (P42).
+//! Tests archives with an uploader that dies at each call, corruption of each object, and concurrent writers (P42).
 
 #[path = "../../examples/round_trip/history.rs"]
 mod history;
@@ -60,7 +60,7 @@ fn push_at(archive: &Archive, engine: &Engine<MemVfs>, positions: &[u64]) {
     }
 }
 
-/// A restore is exact, or leaves no store and uses no space.
+/// Restores, and checks that the result matches the original, or that a failure leaves only `IDENTITY.new`.
 fn restore(archive: &Archive, position: Option<u64>) -> Result<u64> {
     let vfs = MemVfs::new();
     let reached = archive.restore_in(position.map(Position), &vfs, Purpose::Original);
@@ -118,7 +118,7 @@ fn records_removed_before_a_push_are_reported_as_a_gap() {
 }
 
 #[test]
-fn a_push_that_ends_at_any_call_is_resumed() {
+fn a_push_interrupted_at_any_call_is_resumed() {
     use Fate::{AnswerLost, Done, Doubled, Fails};
     for (before, then, later) in
         [(&[][..], AnswerLost, Fails), (&[3], Fails, Fails), (&[3], Fails, Done), (&[3], Doubled, Done)]
@@ -174,7 +174,7 @@ fn a_restore_fails_cleanly_when_its_storage_vanishes() {
 }
 
 #[test]
-fn a_push_from_outside_outlasts_a_writer() {
+fn an_external_push_succeeds_during_concurrent_writes() {
     for instant in (0..).step_by(5) {
         let ((engine, vfs), (archive, _)) = (node(1, 0), empty());
         push_at(&archive, &engine, &[22]);
@@ -241,7 +241,7 @@ fn a_rolled_back_store_is_refused_even_after_it_catches_up() {
 }
 
 #[test]
-fn each_damaged_object_is_named_and_never_restored_silently() {
+fn each_corrupt_object_is_reported_and_never_restored_silently() {
     let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
     let archive = Archive::create(&home).unwrap();
     push_at(&archive, &engine, &[3, 12, 25]);
@@ -328,7 +328,7 @@ fn a_push_repairs_missing_truncated_and_replaced_objects() {
 }
 
 #[test]
-fn blocks_are_private_and_behind_no_link() {
+fn the_blocks_directory_is_private_and_must_not_be_a_symlink() {
     let home = tempfile::tempdir().unwrap();
     let blocks = home.path().join("blocks");
     Archive::create(&home).unwrap();

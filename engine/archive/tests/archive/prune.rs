@@ -22,7 +22,7 @@ fn pushed() -> (Arc<Engine<MemVfs>>, Archive, Arc<InMemory>) {
     (Arc::new(engine), archive, objects)
 }
 
-/// Checks that every listed point is whole and restores exactly, and returns their positions.
+/// Checks that every listed restore point is intact and restores exactly, and returns their positions.
 fn whole(archive: &Archive) -> Vec<u64> {
     assert_eq!(archive.verify().unwrap().damage, [].into());
     let points = archive.list().unwrap().into_iter().map(|point| point.unwrap().position.0);
@@ -99,7 +99,7 @@ fn a_prune_keeps_recent_points() {
 }
 
 #[test]
-fn a_prune_that_ends_at_any_call_breaks_nothing_and_is_resumed() {
+fn a_prune_interrupted_at_any_call_is_safe_and_is_resumed() {
     let (rule, (_, archive, objects)) = (Retention::keep_last(2), pushed());
     archive.prune(&rule).unwrap();
     let left = [objects_in(&objects, "blocks").len(), objects_in(&objects, "points").len()];
@@ -139,7 +139,7 @@ fn a_push_survives_a_prune_at_any_call() {
 
 /// A failed push has left blocks that the prune takes for garbage, and the next push needs the same bytes.
 #[test]
-fn a_prune_spares_what_others_push_at_any_of_its_calls() {
+fn a_prune_keeps_the_blocks_of_a_concurrent_push() {
     for prunes_too in [false, true] {
         for instant in 0.. {
             let (engine, archive, objects) = pushed();

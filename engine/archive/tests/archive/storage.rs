@@ -1,4 +1,4 @@
-//! A storage in memory whose calls go wrong on request.
+//! An in-memory object store with fault injection.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,21 +9,21 @@ use seawall_archive::object_store::memory::InMemory;
 use seawall_archive::object_store::path::Path;
 use seawall_archive::object_store::*;
 
-/// What becomes of a call.
+/// The outcome to inject into a call.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fate {
     Done,
     Fails,
-    /// A put is done, and fails.
+    /// A put takes effect but returns an error.
     AnswerLost,
-    /// A put is done, and sent again.
+    /// A put takes effect and is then retried.
     Doubled,
     ConditionIgnored,
     /// A put stores nothing and is answered with HTTP 409, which `object_store` reports as `AlreadyExists`.
     Conflict,
 }
 
-/// Asks for the fate of each call, by its verb and the object's name.
+/// Passes each call's verb and object name to a closure, which chooses the outcome.
 #[derive(Clone)]
 pub(crate) struct Storage(pub Arc<InMemory>, pub Arc<dyn Fn(&str) -> Fate + Send + Sync>);
 

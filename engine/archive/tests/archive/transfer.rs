@@ -1,4 +1,4 @@
-//! How much a push sends and a restore fetches, and what both make of conflicts and corruption.
+//! How much a push sends and a restore fetches, and how both handle conflicts and corruption.
 
 use std::fs;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ fn a_push_succeeds_only_if_every_object_was_stored() {
 }
 
 #[test]
-fn a_push_sends_about_what_is_new() {
+fn a_push_uploads_little_more_than_the_new_data() {
     // The second store has a long list of files, and its log crosses the end of a block.
     for (snapshots, filler) in [(0, 1 << 20), (1_000, 0)] {
         let ((engine, _), (archive, objects)) = (large_node(snapshots + 1), empty());
@@ -227,7 +227,7 @@ fn no_archive_is_made_inside_a_store_and_no_store_inside_an_archive() {
 }
 
 #[test]
-fn format_features_travel_with_checkpoints_pushes_and_restores() {
+fn checkpoints_pushes_and_restores_preserve_format_features() {
     let ((engine, _), (archive, _)) = (node(1, 99), empty());
     push_at(&archive, &engine, &[25]);
     engine.enable_feature(Feature::ExactPayloads).unwrap();

@@ -1,7 +1,7 @@
-//! What raft-rs asks of a storage, a test for each point, on the simulated disk.
+//! One test for each requirement that raft-rs places on its storage, on the simulated disk.
 //!
-//! A follower is fed the messages of a leader that does not exist; what it must keep is asked of what a power
-//! loss leaves.
+//! The tests feed a follower messages from a simulated leader. They check durability by reopening the store after a
+//! simulated power loss.
 #![expect(
     clippy::field_reassign_with_default,
     reason = "the codecs generate different structs, which are made alike only this way"
@@ -72,7 +72,7 @@ fn entry(term: u64, index: u64) -> Entry {
     entry
 }
 
-/// What the leader of a term sends: entries after `(index, term)`.
+/// A `MsgAppend` from the leader of `term`. `after` is the index and term of the preceding entry.
 fn append(term: u64, after: (u64, u64), entries: Vec<Entry>, commit: u64) -> Message {
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgAppend);
@@ -97,7 +97,7 @@ fn snapshot_message(term: u64, snapshot: Snapshot) -> Message {
     message
 }
 
-/// Makes one ready durable and advances; the messages that may then go out.
+/// Persists one `Ready` and advances. Returns the messages that may then be sent.
 fn turn(engine: &Arc<Engine<MemVfs>>, raw: &mut Raw) -> Vec<Message> {
     let mut ready = raw.ready();
     let mut writer = Writer::new(engine);
@@ -109,7 +109,7 @@ fn turn(engine: &Arc<Engine<MemVfs>>, raw: &mut Raw) -> Vec<Message> {
     messages
 }
 
-/// The group as a power loss leaves it that keeps nothing but what is synced.
+/// Reopens group 1 after a power loss that drops all unsynced writes.
 fn after_power_loss(vfs: &MemVfs) -> Group<MemVfs> {
     Group::open(&open(&MemVfs::from_image(vfs.durable_image())), 1).unwrap()
 }
@@ -123,11 +123,11 @@ fn terms(group: &Group<MemVfs>) -> Vec<(u64, u64)> {
 fn engine_error(e: &Error) -> &seawall::Error {
     match e {
         Error::Store(StorageError::Other(e)) => e.downcast_ref().expect("the source is the engine's error"),
-        other => panic!("not the engine's: {other}"),
+        other => panic!("not an engine error: {other}"),
     }
 }
 
-/// Whether a call syncs appended frames. The driver's thread syncs other files when it likes.
+/// Whether a call syncs appended frames. The background thread may sync other files at any time.
 fn syncs_frames(call: &Call) -> bool {
     call.kind == CallKind::SyncData && call.path.ends_with(".seg")
 }
@@ -138,7 +138,7 @@ fn fail_syncs(vfs: &MemVfs) {
     })));
 }
 
-/// Holds every sync of frames from now on until the sender goes, and counts them.
+/// Counts the syncs of frames, and blocks them until the returned sender is dropped.
 fn hold_syncs(vfs: &MemVfs) -> (mpsc::Sender<()>, Arc<AtomicUsize>) {
     let (release, held) = mpsc::channel::<()>();
     let (held, syncs) = (Mutex::new(held), Arc::new(AtomicUsize::new(0)));
@@ -193,11 +193,11 @@ fn entries_of_a_new_leader_replace_those_from_their_index_on() {
     raw.step(append(5, (3, 3), vec![entry(5, 4)], 1)).unwrap();
     drop(turn(&engine, &mut raw));
     assert_eq!(terms(raw.store()), [(2, 3), (3, 3), (4, 5)]);
-    assert_eq!(terms(&after_power_loss(&vfs)), [(2, 3), (3, 3), (4, 5)], "a truncation came back");
+    assert_eq!(terms(&after_power_loss(&vfs)), [(2, 3), (3, 3), (4, 5)], "truncated entries reappeared");
 }
 
 #[test]
-fn an_async_ready_goes_on_and_counts_when_the_callback_came() {
+fn an_async_ready_is_readable_at_once_and_durable_at_its_callback() {
     let vfs = created();
     let engine = open(&vfs);
     let mut raw = follower(&engine, 1);
@@ -266,7 +266,7 @@ fn the_readies_of_many_groups_share_one_sync() {
 }
 
 #[test]
-fn a_snapshot_of_the_leader_switches_log_state_and_configuration() {
+fn a_leaders_snapshot_replaces_the_log_state_and_configuration() {
     let vfs = created();
     let engine = open(&vfs);
     let mut raw = follower(&engine, 1);
@@ -313,10 +313,10 @@ fn a_snapshot_allows_compaction_and_reads_report_it() {
     assert_eq!(read(4, 7).unwrap_err(), Error::Store(StorageError::Compacted));
     assert_eq!(read(6, 9).unwrap_err(), Error::Store(StorageError::Unavailable));
     assert_eq!(group.term(4).unwrap_err(), Error::Store(StorageError::Compacted));
-    assert_eq!(group.term(5).unwrap(), 3, "the one before the first is known");
+    assert_eq!(group.term(5).unwrap(), 3, "the term of the last compacted entry is kept");
     assert_eq!(read(6, 8).unwrap().len(), 2);
     let limited = group.entries(6, 8, 1, GetEntriesContext::empty(false)).unwrap();
-    assert_eq!(limited.len(), 1, "at least one");
+    assert_eq!(limited.len(), 1, "a size-limited read returns at least one entry");
     assert_eq!(terms(&after_power_loss(&vfs)), [(6, 3), (7, 3)]);
 }
 
@@ -332,13 +332,13 @@ fn entries_are_stored_in_the_engines_own_records() {
     let stored = engine.read(GroupId(1), Index(2)..Index(4), u64::MAX).unwrap();
     assert_eq!((stored[0].id.index, stored[0].id.term.0), (Index(2), 3));
     assert!(stored[0].data.ends_with(b"entry 2 of term 3") && stored[0].data.len() == 18);
-    assert_eq!(stored[1].kind, EntryKind::Membership, "configuration history is a fold over marked entries");
+    assert_eq!(stored[1].kind, EntryKind::Membership, "the configuration history depends on this entry kind");
     let back = raw.store().entries(3, 4, None, GetEntriesContext::empty(false)).unwrap();
     assert_eq!(back, [change]);
 }
 
 #[test]
-fn a_failed_sync_is_an_error_for_every_ready_and_nobody_waits_for_ever() {
+fn a_failed_sync_fails_the_pending_ready_and_later_ones() {
     let vfs = created();
     let engine = open(&vfs);
     let mut raw = follower(&engine, 1);
@@ -356,7 +356,7 @@ fn a_failed_sync_is_an_error_for_every_ready_and_nobody_waits_for_ever() {
 }
 
 #[test]
-fn a_damaged_group_takes_part_in_no_election_until_a_peer_gave_the_entry_back() {
+fn a_corrupt_group_cannot_start_until_it_is_repaired_from_a_peer() {
     let vfs = created();
     let engine = open(&vfs);
     let mut raw = follower(&engine, 1);
@@ -378,7 +378,7 @@ fn a_damaged_group_takes_part_in_no_election_until_a_peer_gave_the_entry_back() 
     assert!(matches!(engine_error(&refused), seawall::Error::Blocked { .. }));
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     assert!(RawNode::new(&Config { id: 1, ..Config::default() }, group.clone(), &logger).is_err());
-    assert!(group.repair(&entry(4, 3)).is_err(), "not what was acknowledged");
+    assert!(group.repair(&entry(4, 3)).is_err(), "a repair with a different entry must be refused");
     assert!(group.repair(&entry(3, 3)).unwrap());
     group.initial_state().unwrap();
     assert_eq!(terms(&group).len(), 4);
@@ -401,7 +401,7 @@ fn another_nodes_store_is_refused() {
 }
 
 #[test]
-fn what_goes_back_behind_the_snapshot_or_the_vote_is_refused() {
+fn compacted_indexes_gaps_older_snapshots_and_stale_votes_are_refused() {
     let vfs = created();
     let engine = open(&vfs);
     let group = with_entries(&engine);
@@ -422,11 +422,11 @@ fn what_goes_back_behind_the_snapshot_or_the_vote_is_refused() {
     writer.hard_state(&group, &hard).unwrap();
     let stale = writer.submit().map(drop).unwrap_err();
     assert!(matches!(engine_error(&stale), seawall::Error::StaleVote { .. }), "{stale}");
-    assert_eq!(terms(&after_power_loss(&vfs)), [(6, 3), (7, 3)], "nothing of it was written");
+    assert_eq!(terms(&after_power_loss(&vfs)), [(6, 3), (7, 3)], "a refused write changed the log");
 }
 
 #[test]
-fn callbacks_are_answered_when_the_engine_fails_and_when_it_is_dropped() {
+fn callbacks_are_called_when_the_engine_fails_and_when_it_is_dropped() {
     for fails in [false, true] {
         let vfs = created();
         let engine = open(&vfs);
@@ -448,12 +448,12 @@ fn callbacks_are_answered_when_the_engine_fails_and_when_it_is_dropped() {
         let answers: Vec<bool> = (0..10).map(|_| told.recv_timeout(PATIENCE).unwrap()).collect();
         let durable = answers.iter().filter(|durable| **durable).count();
         assert!(told.try_recv().is_err(), "a callback came twice");
-        assert!(terms(&after_power_loss(&vfs)).len() >= durable, "acknowledged and gone: {answers:?}");
+        assert!(terms(&after_power_loss(&vfs)).len() >= durable, "acknowledged entries lost: {answers:?}");
     }
 }
 
 #[test]
-fn what_another_program_wrote_into_a_group_is_an_error() {
+fn a_vote_or_entry_in_a_foreign_encoding_is_an_error() {
     let engine = open(&created());
     let group = Group::open(&engine, 1).unwrap();
     let mut batch = seawall::WriteBatch::new();
@@ -465,9 +465,9 @@ fn what_another_program_wrote_into_a_group_is_an_error() {
     assert!(matches!(read, Err(Error::Store(StorageError::Other(_)))), "{read:?}");
 }
 
-/// More than one batch may hold: it is cut between groups, and durable from its beginning.
+/// A write that exceeds the batch limit is split between groups, and the batches become durable in order.
 #[test]
-fn the_readies_of_many_groups_are_more_than_a_batch() {
+fn readies_that_exceed_one_batch_are_all_stored() {
     let vfs = created();
     let engine = open(&vfs);
     let mut raws: Vec<Raw> = (1..=24).map(|group| follower(&engine, group)).collect();
@@ -513,7 +513,7 @@ fn a_node_that_lost_its_store_starts_once_it_has_caught_up() {
 }
 
 #[test]
-fn a_snapshot_in_chunks_is_installed_when_raft_says_so_and_an_older_one_is_answered() {
+fn a_chunked_snapshot_is_installed_by_its_ready_and_an_older_one_is_ignored() {
     let leader = with_entries(&open(&created())).in_chunks();
     let [older, newer] = [4, 6].map(|index| {
         leader.save_snapshot(index, &voters(), format!("up to {index}").as_bytes()).unwrap();

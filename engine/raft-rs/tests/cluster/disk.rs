@@ -26,7 +26,7 @@ struct Switches {
     no_descriptors: AtomicBool,
 }
 
-/// Lets writes to another store count towards the death of the process.
+/// The countdown to a simulated crash, shared so that writes to the application's own store count too.
 #[derive(Clone)]
 pub(crate) struct Fuse(Arc<Switches>);
 
@@ -63,7 +63,7 @@ impl Disk {
         disk
     }
 
-    /// Starts recording, and installs the fault hook. A dead process is modelled as one whose calls all fail without effect.
+    /// Starts recording, and installs the fault hook. Once the process is dead, all its calls fail without effect.
     fn attach(&self) {
         use CallKind::{Create, List, Open, Remove, Rename, SyncAll, SyncData, SyncDir, Write};
         let switches = self.switches.clone();
@@ -130,7 +130,7 @@ impl Disk {
         self.switches.no_descriptors.load(Relaxed)
     }
 
-    /// Lets another program fill the disk up to these many free bytes.
+    /// Simulates another program filling the disk until only `free` bytes are left.
     pub(crate) fn fill(&mut self, free: u64) {
         self.limit(self.used_blocks() + free / PAGE as u64);
     }
@@ -154,7 +154,7 @@ impl Disk {
         HUGE - self.vfs.available_space().unwrap() / PAGE as u64
     }
 
-    /// Flips a bit at a random place of a file at which the next eight bytes are acceptable, if it finds one.
+    /// Flips a bit at a random offset whose next eight bytes satisfy `is_target`. Gives up after eight tries.
     pub(crate) fn flip(&self, rng: &mut Rng, path: &str, is_target: impl Fn([u8; 8]) -> bool) {
         let file = self.vfs.open(path).unwrap();
         let len = file.len().unwrap();

@@ -1,4 +1,4 @@
-//! The store of an application that keeps its own snapshots. It survives crashes, and its writes are atomic and durable.
+//! The store of an application that keeps its own snapshots. Its writes are atomic and survive crashes.
 
 use std::sync::{Mutex, MutexGuard};
 

@@ -1,4 +1,4 @@
-//! One node: an application that drives two Raft groups on one store, and handles errors as the crate's documentation says.
+//! One node: an application that drives two Raft groups on one store, and handles errors as the crate documents.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -20,7 +20,7 @@ use crate::judge::{Event, Judge, Machine};
 /// The id of the group that all nodes replicate. Each node also has a local group, of which it is the only voter.
 pub(crate) const SHARED: u64 = 100;
 const MAX_BATCH_BYTES: u32 = 4096;
-/// Turns a callback that never comes into a failure.
+/// How long to wait for a callback before the test fails.
 const HANG: Duration = Duration::from_secs(60);
 const ELECTION_TICKS: usize = 5;
 /// The key of the record that holds the state machine.
@@ -72,7 +72,7 @@ pub(crate) struct Replica {
     fetched: Vec<Fetched<MemVfs>>,
 }
 
-/// What a crash destroys.
+/// The in-memory state of a node, which a crash destroys.
 pub(crate) struct Process {
     /// The shared group, then the local one.
     pub(crate) replicas: [Replica; 2],
@@ -95,7 +95,7 @@ pub(crate) struct Node {
     snapshot_every: u64,
 }
 
-/// What one turn of a node works with.
+/// The context for one iteration of a node's event loop.
 struct Turn<'a> {
     disk: &'a Disk,
     judge: &'a mut Judge,

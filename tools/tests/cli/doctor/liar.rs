@@ -21,7 +21,7 @@ pub(super) fn mount(dir: &Path) -> Option<BackgroundSession> {
 #[derive(Default)]
 struct Liar(Mutex<Files>);
 
-/// Files by inode number; the root is 1, and a name that is removed leaves its file.
+/// Files by inode number. The root is inode 1, and an unlinked file keeps its contents.
 #[derive(Default)]
 struct Files {
     names: HashMap<OsString, u64>,

@@ -1,6 +1,6 @@
 //! Budgets for the bytes that one operation reads and writes on each disk.
 //!
-//! A budget is linear in what the operation is about: its payload, one segment, or the store. The constants are
+//! A budget is linear in the data that the operation handles: its payload, one segment, or the store. The constants are
 //! generous. The aim is to catch work that is repeated for each entry or group, not to measure.
 
 use seawall::vfs::Vfs;
@@ -16,7 +16,7 @@ const SMALL_FILES: u64 = 96 << 10;
 /// No operation preallocates more than the reserve and one more segment.
 const MAX_ZERO_FILLED: u64 = 5 * SEGMENT_BYTES;
 
-/// Bytes of the calls on one disk.
+/// The bytes read and written on one disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
     pub read: u64,

@@ -86,7 +86,7 @@ impl<V: Vfs> World<V> {
 }
 
 impl<V: Vfs> Session<'_, V> {
-    /// Gives the group a sound snapshot on every disk, for [`World::corrupt_snapshot`].
+    /// Gives the group an intact snapshot on every disk, for [`World::corrupt_snapshot`].
     pub(super) fn prepare_snapshot_damage(&mut self, id: GroupId) -> Checked {
         if self.group(id).snapshot.is_none() || self.world.damage.snapshots.contains_key(&id) {
             self.publish(id, 4)?;
@@ -94,7 +94,7 @@ impl<V: Vfs> Session<'_, V> {
         self.resync()
     }
 
-    /// Appends a batch, seals it and corrupts it. If a mirror member keeps a sound copy, nothing is lost.
+    /// Appends a batch, seals it and corrupts it. If a mirror member keeps an intact copy, nothing is lost.
     pub(super) fn corrupt_entries(&mut self, id: GroupId, variant: usize) -> Checked {
         if self.world.damage.blocks(id) {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Reads in the middle of another operation.
 //!
 //! Just before selected calls of the file system, the thread that runs the step wakes a second thread and waits while
-//! that one reads, scans or scrubs. Only one of them runs at a time, so a scenario repeats. The exception is a reader
+//! that one reads, scans or scrubs. Only one runs at a time, so a scenario is deterministic. The exception is a reader
 //! that waits for the paused thread: the step then goes on after [`MAX_PAUSE`] and is not paused again. That is a
 //! valid interleaving too, so time never decides whether a check fails.
 
@@ -78,7 +78,7 @@ impl Reader {
         (self.failing == Some(member) && call.kind == CallKind::Read).then_some(Fault::Errno(EIO))
     }
 
-    /// Checks that the groups read as the model has them.
+    /// Checks that reads of the groups match the model.
     fn check<V: Vfs>(self, engine: &Engine<V>, groups: &[(GroupId, Group)]) -> Checked {
         let Self { method, failing } = self;
         match self.first_difference(engine, groups) {
@@ -121,7 +121,7 @@ impl Reader {
 }
 
 impl<V: Vfs> Session<'_, V> {
-    /// Runs `step` while a second thread reads the sound groups other than `changed`.
+    /// Runs `step` while a second thread reads the intact groups other than `changed`.
     pub(super) fn overlapped(
         &mut self,
         salt: u8,

@@ -176,7 +176,7 @@ impl<V: Vfs> Session<'_, V> {
         }
     }
 
-    /// Uses the handles that are left, removes every group, and checks that all space comes back.
+    /// Uses the remaining handles, removes every group, and checks that all space is reclaimed.
     fn finish(&mut self) -> Checked {
         self.audit()?;
         let groups: Vec<_> = self.world.state.groups.keys().map(|id| Act::new(*id, What::Remove)).collect();
@@ -216,7 +216,7 @@ impl<V: Vfs> Session<'_, V> {
         })
     }
 
-    /// Sound groups read as the model has them, corrupt ones fail to, and exactly the corrupt ones are blocked.
+    /// Checks that intact groups match the model, reads of corrupt ones fail, and exactly the corrupt ones are blocked.
     pub(super) fn compare(&self) -> Checked {
         let World { state, damage, .. } = &*self.world;
         let mut seen = State::default();

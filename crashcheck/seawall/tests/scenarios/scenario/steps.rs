@@ -1,4 +1,4 @@
-//! The steps of a scenario that write to the log, take snapshots and look after the store.
+//! The steps of a scenario that write to the log, take snapshots and run maintenance.
 //!
 //! Each derives its operations from the model's current state, and the model decides whether the engine must accept
 //! or refuse them.
@@ -86,7 +86,7 @@ impl<V: Vfs> Session<'_, V> {
         match (result, next.apply(std::slice::from_ref(act))) {
             (Ok(pointer), Ok(())) => {
                 let snapshot = next.groups.get_mut(&act.group).and_then(|group| group.snapshot.as_mut());
-                snapshot.expect("the model just took it").digest = Some(pointer.digest);
+                snapshot.expect("the model just applied the snapshot").digest = Some(pointer.digest);
                 self.world.damage = self.world.damage.left_in(&next);
                 self.world.state = next;
                 Ok(())

@@ -137,7 +137,7 @@ fn after_a_power_loss_at_any_point_of_an_install_the_log_matches_the_state_machi
             disk.track();
             let group = application.attach(Group::open(&open_with(&disk, without_threads()), 1).unwrap());
             let metadata = application.metadata();
-            // Without the application, the store must now say the same.
+            // The store must now report the same state even without the application attached.
             for group in [group, after_power_loss(&disk)] {
                 let restart = group.initial_state().unwrap();
                 assert_eq!(
@@ -153,7 +153,7 @@ fn after_a_power_loss_at_any_point_of_an_install_the_log_matches_the_state_machi
 }
 
 #[test]
-fn a_failed_install_keeps_raft_from_starting_until_it_is_settled() {
+fn a_failed_install_keeps_raft_from_starting_until_it_is_resolved() {
     for takes_effect in [false, true] {
         let vfs = created();
         let engine = open(&vfs);

@@ -60,7 +60,7 @@ pub(super) fn probe(raw: &mut Raw, peer: u64, last: u64) -> Vec<Message> {
     std::mem::take(&mut raw.raft.msgs)
 }
 
-/// What a power loss leaves, with a bit flipped in the last of these bytes, in each file that holds them.
+/// Returns the disk after a power loss, with a bit flipped in the last byte of `needle` in each file that has it.
 pub(super) fn flipped(vfs: &MemVfs, needle: &[u8]) -> MemVfs {
     let mut image = vfs.durable_image();
     for content in image.files.values_mut() {
@@ -311,7 +311,7 @@ fn reads_without_a_free_descriptor_are_retried_and_block_nothing() {
 }
 
 #[test]
-fn a_leader_with_a_corrupt_snapshot_is_blocked_until_it_gets_a_peers() {
+fn a_leader_with_a_corrupt_snapshot_is_blocked_until_repaired_from_a_peer() {
     check_corrupt_snapshot(b"the state up to 5");
     // The format version in a chunk's header.
     check_corrupt_snapshot(b"SWALLCHK\x01\x00");
@@ -336,9 +336,9 @@ fn check_corrupt_snapshot(needle: &[u8]) {
     assert_eq!(terms(start(group).store()), [(6, 3), (7, 3), (8, 4)]);
 }
 
-/// The leader offers more than the disk holds, every time. The follower restarts, snapshots and compacts after each refusal.
+/// The leader always sends more than fits. After each refusal the follower restarts, snapshots and compacts.
 #[test]
-fn a_follower_on_a_full_disk_votes_and_compacts_its_way_out() {
+fn a_follower_on_a_full_disk_stores_votes_and_catches_up_by_compacting() {
     let (vfs, mut refusals) = (small_disk(), 0);
     for term in 3..30 {
         let engine = open_with(&vfs, without_threads());
