@@ -23,12 +23,12 @@ use seawall_format::mend::{self, put};
 use seawall_format::record::{Kind, Name};
 use seawall_format::segment::{self, Ending, EntryRef, Footer, Header, HeaderFact, Run, Seal, file_name};
 
-/// Counts the bytes that are taken.
+/// An allocator that tracks current and peak heap usage.
 struct Counting;
 
 static TAKEN: AtomicUsize = AtomicUsize::new(0);
 static MOST: AtomicUsize = AtomicUsize::new(0);
-/// One test at a time.
+/// Serialises the tests, because they share the allocation counters.
 static ALONE: Mutex<()> = Mutex::new(());
 
 // SAFETY: every call is passed on to the system's allocator unchanged.
@@ -36,13 +36,13 @@ unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let taken = TAKEN.fetch_add(layout.size(), Ordering::Relaxed) + layout.size();
         MOST.fetch_max(taken, Ordering::Relaxed);
-        // SAFETY: the caller's promise is the one that is asked for.
+        // SAFETY: the caller upholds the same contract that `System.alloc` requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
         TAKEN.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller's promise is the one that is asked for.
+        // SAFETY: the caller upholds the same contract that `System.dealloc` requires.
         unsafe { System.dealloc(at, layout) }
     }
 }
@@ -50,7 +50,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static COUNTING: Counting = Counting;
 
-/// The most memory that a call takes at once, in bytes, and what it gives.
+/// Returns a call's peak heap usage in bytes, and its result.
 fn most_in<T>(call: impl FnOnce() -> T) -> (usize, T) {
     let before = TAKEN.load(Ordering::Relaxed);
     MOST.store(before, Ordering::Relaxed);
@@ -99,7 +99,7 @@ fn newest<V: Vfs>(vfs: &V) -> (String, Vec<u8>, Place, segment::Trailer) {
     (file_name(id), bytes, place, trailer)
 }
 
-/// A footer of `runs` over the entries, with one entry said to be damaged, in place of the store's own.
+/// Replaces the newest segment's footer with one that lists `runs` and claims that one entry is corrupt.
 fn forge(vfs: &MemVfs, runs: impl Fn(Name) -> Vec<Run>, shift: u32) -> MemVfs {
     let (name, bytes, place, old) = newest(vfs);
     let [table, run, state] = old
@@ -111,7 +111,7 @@ fn forge(vfs: &MemVfs, runs: impl Fn(Name) -> Vec<Run>, shift: u32) -> MemVfs {
         Name { kind: Kind::Command, group: G, incarnation: Incarnation(1), id: LogId::new(1, 1), leader };
     let mut entries: Vec<_> = table.as_chunks().0.iter().map(EntryRef::decode).collect();
     for (n, entry) in entries.iter_mut().enumerate().filter(|_| shift > 0) {
-        // Each has the bytes of all that come after it.
+        // Each entry overlaps all the entries after it.
         entry.len = old.cut - entry.offset - u32::try_from(n).unwrap() % shift;
     }
     let footer = Footer { entries, runs: runs(first), state };
@@ -130,8 +130,8 @@ fn forge(vfs: &MemVfs, runs: impl Fn(Name) -> Vec<Run>, shift: u32) -> MemVfs {
     MemVfs::from_image(image)
 }
 
-/// Bytes that reads ask for while a store is looked at and verified, by file; its groups' last entries, and the
-/// most memory.
+/// Opens a store read-only and verifies it. Returns the bytes read per file, the peak heap usage, the report and the
+/// last index of group 1.
 fn look(vfs: &MemVfs) -> (BTreeMap<String, usize>, usize, VerifyReport, Index) {
     let read = Arc::new(Mutex::new(BTreeMap::new()));
     let count = read.clone();
@@ -151,7 +151,7 @@ fn look(vfs: &MemVfs) -> (BTreeMap<String, usize>, usize, VerifyReport, Index) {
 }
 
 #[test]
-fn runs_over_the_same_entries_are_damage_and_cost_nothing() {
+fn overlapping_runs_in_a_footer_use_bounded_memory() {
     let _alone = ALONE.lock();
     let vfs = MemVfs::new();
     filled(&vfs, ENTRIES);
@@ -162,7 +162,7 @@ fn runs_over_the_same_entries_are_damage_and_cost_nothing() {
 }
 
 #[test]
-fn entries_over_the_same_bytes_are_damage_and_cost_nothing() {
+fn overlapping_entries_in_a_footer_use_bounded_memory() {
     let _alone = ALONE.lock();
     let vfs = MemVfs::new();
     filled(&vfs, ENTRIES);
@@ -171,12 +171,12 @@ fn entries_over_the_same_bytes_are_damage_and_cost_nothing() {
     let (_, most, _, last) = look(&forged);
     assert_eq!(last, Index(u64::from(ENTRIES)));
     assert!(most < 64 << 20, "{most} bytes");
-    // The table is not believed, and no entry is checked by it: the frames say where entries are.
+    // The forged table is ignored, and the entries are located by scanning the frames.
     let (_, report) = Store::open_read_only_in(forged).unwrap();
     assert!(report.lost.is_empty(), "{} lost", report.lost.len());
 }
 
-/// Holes cost no disk, and claims about them no memory.
+/// A sparse file can be huge without using disk space, so its length is no safe bound for an allocation.
 #[test]
 fn a_sparse_file_that_claims_millions_of_runs_takes_no_memory() {
     let _alone = ALONE.lock();
@@ -201,9 +201,9 @@ fn a_sparse_file_that_claims_millions_of_runs_takes_no_memory() {
     }
 }
 
-/// Headers at every unit of a payload, each of a frame to the end of the segment.
+/// Every unit of a payload holds a forged frame header that claims to extend to the end of the segment.
 #[test]
-fn frames_within_frames_are_checked_twice_at_most() {
+fn nested_frames_cause_at_most_two_passes_over_the_segment() {
     let _alone = ALONE.lock();
     let vfs = MemVfs::new();
     filled(&vfs, 1000);
@@ -236,7 +236,7 @@ fn frames_within_frames_are_checked_twice_at_most() {
     let HeaderFact::Ours(header) = fact else { panic!("{fact:?}") };
     let mut window = Window::new(&file).unwrap();
     let (most, found) = most_in(|| scan::<MemVfs>(&mut window, &fact, &header, Position(0)).unwrap());
-    // Each of them was checked, as far as it claims to reach.
+    // Each frame in `later` was checksummed over its whole claimed length.
     let found = found.expect("the frames before are good");
     let checked: u64 = found.later.iter().map(|later| u64::from(later.header.frame_len)).sum();
     assert!(checked > 0 && checked <= 2 * bytes.len() as u64, "{checked} bytes checked of {}", bytes.len());
@@ -244,7 +244,7 @@ fn frames_within_frames_are_checked_twice_at_most() {
 }
 
 #[test]
-fn what_many_groups_name_is_read_once() {
+fn a_chunk_shared_by_many_groups_is_read_once() {
     let _alone = ALONE.lock();
     const GROUPS: u64 = 40;
     let vfs = MemVfs::new();

@@ -26,7 +26,7 @@ fn small() -> CreateOptions {
     CreateOptions { segment_bytes: 16 << 10, unit: 512, seed: Some([3; 16]), ..CreateOptions::new(1, 1) }
 }
 
-/// The largest that such segments take: few of them fill one.
+/// An entry near the maximum size, so that a few fill a segment.
 fn entry(index: u64) -> Entry {
     let mut data = vec![7; 3_500];
     data[..8].copy_from_slice(&index.to_le_bytes());
@@ -39,7 +39,7 @@ fn segments(home: &Path) -> usize {
     files.filter(|file| file.as_ref().unwrap().file_name().to_string_lossy().ends_with(".seg")).count()
 }
 
-/// Descriptors of this process that lead to segments.
+/// Counts this process's open descriptors for segment files.
 fn open_segments() -> usize {
     let open = std::fs::read_dir("/proc/self/fd").unwrap();
     let targets = open.filter_map(|fd| std::fs::read_link(fd.unwrap().path()).ok());
@@ -55,7 +55,7 @@ fn read_all(engine: &Engine) -> u64 {
         ControlFlow::Continue(())
     });
     seen.unwrap();
-    // One by one, and not in their order.
+    // Also read single entries, in reverse order.
     for n in (group.first.0..=group.last.index.0).rev().step_by(7) {
         assert_eq!(engine.read(G, Index(n)..Index(n + 1), 0).unwrap(), [entry(n)]);
     }
@@ -114,7 +114,7 @@ fn live(home: &Path) {
     engine.close().unwrap();
 }
 
-/// What a child does, with as many descriptors as its parent says.
+/// The child process: runs the parent's task under the given descriptor limit.
 #[test]
 fn child() {
     let Ok(task) = std::env::var(TASK) else { return };
@@ -154,16 +154,16 @@ fn a_store_of_many_segments_needs_few_descriptors() {
     }
 }
 
-/// Whichever call finds no descriptor, the batch is refused with nothing changed, and the handle goes on.
+/// Whichever call fails with EMFILE, the batch has no effect and the handle stays usable.
 #[test]
-fn a_want_of_descriptors_is_a_refusal_and_no_doubt() {
+fn emfile_rejects_the_batch_without_poisoning_the_handle() {
     let vfs = MemVfs::new();
     Engine::create_in(&vfs, &small()).unwrap();
     let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
     engine.create_group(G).unwrap();
     let (mut refused, mut last) = (0, 0);
     for turn in 0..200 {
-        // Half of the time there is none; of the calls that open something in between, each other one finds one.
+        // Of every four turns, two fail all opens, one fails every second open, and one fails none.
         let opens = AtomicUsize::new(0);
         let faults = move |call: &Call| {
             let needs = matches!(call.kind, CallKind::Create | CallKind::Open | CallKind::List);
@@ -183,7 +183,7 @@ fn a_want_of_descriptors_is_a_refusal_and_no_doubt() {
             engine.compact_prefix(G, Index(last - 4)).unwrap();
         }
     }
-    assert!(refused > 50 && last > 200, "{refused} refused, {last} taken");
+    assert!(refused > 50 && last > 200, "{refused} rejected, {last} accepted");
     vfs.set_faults(None);
     engine.append(G, &[entry(last + 1)]).unwrap();
     drop(engine);
@@ -192,9 +192,9 @@ fn a_want_of_descriptors_is_a_refusal_and_no_doubt() {
     assert_eq!(engine.group(G).unwrap().last.index.0, last + 1);
 }
 
-/// Segments that are recycled and written again while a reader has looked them up and not read them.
+/// Segments are recycled and overwritten after a scan has located its entries, but before it has read them.
 #[test]
-fn a_reader_never_meets_another_segment_in_place_of_its_own() {
+fn a_scan_never_returns_data_from_a_recycled_segment() {
     let vfs = MemVfs::new();
     Engine::create_in(&vfs, &small()).unwrap();
     let (engine, _) = Engine::open_in(vfs, options()).unwrap();

@@ -41,7 +41,7 @@ fn reopened<V: Vfs>(vfs: &V, driver: Driver) -> Engine<V> {
 }
 
 #[test]
-fn a_file_that_became_shorter_is_an_error() {
+fn reading_a_truncated_file_returns_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let vfs = OsVfs::at(dir.path().join("store"));
     let engine = reopened(&vfs, Driver::Caller);
@@ -65,7 +65,7 @@ fn a_file_that_became_shorter_is_an_error() {
 }
 
 #[test]
-fn a_disk_that_errs_is_an_error_and_no_damage() {
+fn a_read_error_is_not_reported_as_corruption() {
     let vfs = MemVfs::new();
     let engine = reopened(&vfs, Driver::Caller);
     let read = |index| engine.read(G, Index(index)..Index(index + 1), u64::MAX);
@@ -89,7 +89,7 @@ fn a_disk_that_errs_is_an_error_and_no_damage() {
 }
 
 #[test]
-fn a_snapshot_that_meets_a_full_disk_fails_alone() {
+fn enospc_fails_the_snapshot_but_not_the_log() {
     for driver in [Driver::Caller, Driver::Threads] {
         let vfs = MemVfs::new();
         let engine = reopened(&vfs, driver);
@@ -98,21 +98,21 @@ fn a_snapshot_that_meets_a_full_disk_fails_alone() {
             snapshot.then_some(Fault::Errno(28))
         };
         vfs.set_faults(Some(Arc::new(full)));
-        // Written to again when it is dropped.
+        // `BufWriter` flushes on drop, which writes to the failed snapshot writer again.
         let mut writer = BufWriter::new(engine.snapshot_writer(G, LogId::new(2, 1), b"").unwrap());
         let failed = (0..100_000_u32).find_map(|n| writer.write_all(&n.to_le_bytes()).err());
         assert_eq!(failed.expect("the disk is full").kind(), io::ErrorKind::StorageFull);
         drop(writer);
         let mut writer = engine.snapshot_writer(G, LogId::new(2, 1), b"").unwrap();
         while writer.write(&[3; 4096]).is_ok() {}
-        assert!(writer.write(&[3]).is_err(), "spent");
+        assert!(writer.write(&[3]).is_err(), "a failed writer stays failed");
         assert!(writer.publish().is_err());
         engine.append(G, &[entry(LAST + 1)]).unwrap();
     }
 }
 
 #[test]
-fn a_snapshot_of_too_many_chunks_fails_alone() {
+fn too_many_chunks_fail_the_snapshot_but_not_the_log() {
     let vfs = MemVfs::new();
     drop(reopened(&vfs, Driver::Caller));
     let small = Options { chunk_bytes: 512, ..options(Driver::Caller) };

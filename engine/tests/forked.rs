@@ -26,15 +26,15 @@ fn created(dir: &Path, driver: Driver) -> Engine {
     engine
 }
 
-/// Bytes of many chunks that are like no others.
+/// Data that spans many chunks and differs for each seed.
 fn noise(seed: u32) -> Vec<u8> {
     (0..10_000_000_u32).map(|n| (n ^ seed).wrapping_mul(2_654_435_761).to_le_bytes()[3]).collect()
 }
 
 /// Runs this in a forked child.
 fn start(child: impl FnOnce()) -> libc::pid_t {
-    // SAFETY: the child calls what this file's tests call and ends without unwinding into the parent's frames. The
-    // locks that it takes are held by nobody: the engine's threads wait when it is forked, malloc has its handlers.
+    // SAFETY: the child runs only the closure and exits without unwinding into the parent's frames. No lock that it
+    // takes is held at the fork: the engine's threads are idle, and malloc has fork handlers.
     match unsafe { libc::fork() } {
         0 => {
             // SAFETY: both calls take only integers. A child that waits for a missing thread is killed, failing the test.
@@ -47,7 +47,7 @@ fn start(child: impl FnOnce()) -> libc::pid_t {
     }
 }
 
-/// How a child ended: 0 if it did all that it was to do.
+/// Waits for a child and returns its wait status, which is 0 on success.
 fn end_of(pid: libc::pid_t) -> i32 {
     let mut status = -1;
     // SAFETY: the status is a local that outlives the call.
@@ -61,7 +61,7 @@ fn a_child_may_drop_its_handles_and_changes_nothing() {
         let home = tempfile::tempdir().unwrap();
         let engine = created(&home.path().join("store"), driver);
         let child = start(|| {
-            // SAFETY: the parent's copy is another process's; this one is read once and never again.
+            // SAFETY: the child has its own copy of the engine, and never uses it again.
             drop(unsafe { std::ptr::read(&raw const engine) });
         });
         assert_eq!(end_of(child), 0, "{driver:?}");
@@ -73,7 +73,7 @@ fn a_child_may_drop_its_handles_and_changes_nothing() {
 }
 
 #[test]
-fn a_child_is_refused_and_its_parent_goes_on() {
+fn a_child_cannot_write_and_the_parent_is_unaffected() {
     let home = tempfile::tempdir().unwrap();
     let engine = created(home.path(), Driver::Caller);
     let child = start(|| {
@@ -88,14 +88,14 @@ fn a_child_is_refused_and_its_parent_goes_on() {
 }
 
 #[test]
-fn a_child_waits_for_no_thread_of_a_snapshot() {
+fn a_child_does_not_wait_for_snapshot_threads() {
     let home = tempfile::tempdir().unwrap();
     let engine = created(home.path(), Driver::Threads);
     let some = noise(1);
     let mut writer = engine.snapshot_writer(G, LogId::new(1, 1), b"").unwrap();
     writer.write_all(&some).unwrap();
     writer.publish().unwrap();
-    // The threads of both start when there is something to do, and have done it when there is more noise.
+    // The writer's and reader's threads start on first use. Generating `more` gives them time to become idle.
     let mut writer = engine.snapshot_writer(G, LogId::new(1, 1), b"").unwrap();
     writer.write_all(&noise(2)).unwrap();
     let mut reader = engine.snapshot_reader(G).unwrap();
@@ -104,7 +104,7 @@ fn a_child_waits_for_no_thread_of_a_snapshot() {
     let child = start(|| {
         assert!(writer.write_all(&more).is_err());
         assert_eq!(reader.read_to_end(&mut Vec::new()).unwrap(), some.len() - 1);
-        // SAFETY: the parent's copies are another process's; these are read once and never again.
+        // SAFETY: the child has its own copies of both, and never uses them again.
         unsafe {
             drop(std::ptr::read(&raw const writer));
             drop(std::ptr::read(&raw const reader));
@@ -117,12 +117,12 @@ fn a_child_waits_for_no_thread_of_a_snapshot() {
 }
 
 #[test]
-fn a_child_that_lives_on_does_not_keep_the_lock() {
+fn a_running_child_does_not_keep_the_store_locked() {
     let home = tempfile::tempdir().unwrap();
     let engine = created(home.path(), Driver::Caller);
     let (waits, ends) = std::io::pipe().unwrap();
     let child = start(|| {
-        // SAFETY: this copy of the end that writes is the child's own and is not used again.
+        // SAFETY: the child has its own copy of the pipe's write end, and never uses it again.
         drop(unsafe { std::ptr::read(&raw const ends) });
         assert_eq!((&waits).read(&mut [0]).unwrap(), 1);
     });

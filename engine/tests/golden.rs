@@ -67,7 +67,7 @@ fn golden_store_with_compression() -> MemVfs {
     vfs
 }
 
-/// Every kind of record, two groups, a snapshot, an unclean and a clean end.
+/// Every kind of record, two groups, a snapshot, an unclean shutdown and a clean one.
 fn golden_store() -> MemVfs {
     let vfs = created(*b"golden-store-one");
     let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
@@ -223,7 +223,7 @@ fn layouts() -> BTreeMap<&'static str, Fields> {
 }
 
 #[test]
-fn the_tables_of_the_document_are_the_layouts() {
+fn the_tables_in_format_md_match_the_layouts() {
     let text = std::fs::read_to_string(format_md()).unwrap();
     let mut found: BTreeMap<String, Vec<(String, Range<usize>)>> = BTreeMap::new();
     let mut table = None;
@@ -257,7 +257,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_worked_examples_are_the_golden_bytes() {
+fn the_worked_examples_match_the_golden_files() {
     let text = std::fs::read_to_string(format_md()).unwrap();
     let mut fresh = String::new();
     let mut rest = text.as_str();

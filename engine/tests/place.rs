@@ -48,17 +48,17 @@ fn last(dir: &Path) -> Index {
     Store::open_read_only(dir).unwrap().0.group(G).unwrap().last.index
 }
 
-/// The only test here that changes the process's own directory.
+/// The only test here that changes the process's working directory.
 #[test]
 #[cfg_attr(seawall_portable, ignore = "the portable backend opens files by path")]
-fn a_store_stays_the_directory_that_was_opened() {
+fn an_open_store_keeps_its_directory_across_chdir_and_rename() {
     let home = tempfile::tempdir().unwrap();
     std::env::set_current_dir(home.path()).unwrap();
     Engine::create("mine", &small(1)).unwrap();
     Engine::create("elsewhere/mine", &small(2)).unwrap();
     let engine = opened(Path::new("mine"));
     engine.create_group(G).unwrap();
-    // Enough to rotate, recycle and prepare segments in each place.
+    // Each step appends enough to rotate and preallocate segments.
     std::env::set_current_dir(home.path().join("elsewhere")).unwrap();
     append(&engine, 1..=100);
     assert!(Store::open_read_only("mine").unwrap().0.groups().is_empty());
@@ -76,7 +76,7 @@ fn a_store_stays_the_directory_that_was_opened() {
 
 /// If its directory is removed, an open store reports that when asked, and when it next creates a directory entry.
 #[test]
-fn a_store_that_was_removed_says_so() {
+fn removal_of_the_store_directory_is_reported() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("store");
     with_entries(&dir, 1, 10);
@@ -87,12 +87,12 @@ fn a_store_that_was_removed_says_so() {
     fs::remove_dir_all(home.path().join("moved")).unwrap();
     assert!(engine.status().removed);
     let refused = (11..=100).find_map(|index| engine.append(G, &[entry(index)]).err());
-    let said = refused.expect("it goes on in another segment").to_string();
+    let said = refused.expect("the next rotation must fail").to_string();
     assert!(said.contains("removed under the handle"), "{said}");
     assert!(engine.status().poison.is_some());
 }
 
-/// The kinds of object that can replace a file of the store.
+/// Replaces a file of the store with an object of the kind `by`. Returns false if that combination does not apply.
 fn replaced(dir: &Path, name: &str, by: &str) -> bool {
     let (path, outside) = (dir.join(name), dir.with_extension("outside"));
     if !path.exists() {
@@ -142,7 +142,7 @@ fn nothing_is_written_outside_through_a_link_and_nothing_hangs() {
                         assert!(file.contains(name), "{name} as a {by}: {file}")
                     }
                     Err(e) => panic!("{name} as a {by}: {e}"),
-                    // What an open does not need it does not look at.
+                    // An open does not check files that it does not need.
                     Ok((engine, _)) => {
                         append(&engine, 101..=160);
                         engine.close().unwrap();
@@ -160,7 +160,7 @@ fn nothing_is_written_outside_through_a_link_and_nothing_hangs() {
 }
 
 #[test]
-fn a_sealed_segment_with_a_second_name_is_not_used_again() {
+fn a_hard_linked_segment_is_not_recycled() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("store");
     Engine::create(&dir, &small(1)).unwrap();
@@ -181,7 +181,7 @@ fn a_sealed_segment_with_a_second_name_is_not_used_again() {
 }
 
 #[test]
-fn files_are_their_owners_alone() {
+fn files_are_accessible_only_to_their_owner() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("deep/store");
     with_entries(&dir, 1, 100);
@@ -194,7 +194,7 @@ fn files_are_their_owners_alone() {
 }
 
 #[test]
-fn a_fresh_volume_takes_a_store() {
+fn a_store_can_be_created_next_to_lost_and_found() {
     let home = tempfile::tempdir().unwrap();
     fs::create_dir(home.path().join("lost+found")).unwrap();
     with_entries(home.path(), 1, 3);
@@ -203,7 +203,7 @@ fn a_fresh_volume_takes_a_store() {
 }
 
 #[test]
-fn an_emptied_identity_beside_segments_is_damage() {
+fn an_empty_identity_file_in_a_store_with_segments_is_corruption() {
     let home = tempfile::tempdir().unwrap();
     with_entries(home.path(), 1, 3);
     fs::write(home.path().join("IDENTITY"), "").unwrap();
@@ -213,7 +213,7 @@ fn an_emptied_identity_beside_segments_is_damage() {
 }
 
 #[test]
-fn of_many_creations_one_makes_the_store_and_the_others_do_not_touch_it() {
+fn exactly_one_concurrent_creation_succeeds() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("store");
     let made = std::thread::scope(|scope| {
@@ -233,7 +233,7 @@ fn of_many_creations_one_makes_the_store_and_the_others_do_not_touch_it() {
 }
 
 #[test]
-fn root_who_looks_after_the_store_of_another_leaves_it_usable() {
+fn files_created_by_root_belong_to_the_owner_of_the_directory() {
     let me = fs::metadata("/proc/self").unwrap().uid();
     if me != 0 {
         println!("SKIPPED 1 test: giving files away needs root");
@@ -251,10 +251,10 @@ fn root_who_looks_after_the_store_of_another_leaves_it_usable() {
     }
 }
 
-/// Where the user without rights finds the directories of [`as_nobody`].
+/// The environment variable that passes the directory of [`as_nobody`] to the unprivileged child.
 const NOBODY: &str = "SEAWALL_TEST_OF_NOBODY";
 
-/// Runs a test of this file anew as a user without rights, who has the directory `own` in one that it cannot read.
+/// Reruns a test of this file as an unprivileged user, who owns the directory `own` inside an unreadable parent.
 fn as_nobody(test: &str, prepare: impl FnOnce(&Path)) {
     if fs::metadata("/proc/self").unwrap().uid() != 0 {
         println!("SKIPPED 1 test: to become another user needs root");
@@ -266,7 +266,7 @@ fn as_nobody(test: &str, prepare: impl FnOnce(&Path)) {
     fs::create_dir(&own).unwrap();
     std::os::unix::fs::chown(&own, Some(65_534), Some(65_534)).unwrap();
     prepare(home.path());
-    // A copy, for the way to the program itself may be closed to that user.
+    // Run a copy, because that user may not have access to the test binary's path.
     let program = home.path().join("test");
     fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
     let mut command = Command::new(&program);

@@ -33,7 +33,7 @@ thread_local! {
     static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-/// A simulated disk, under an engine with the bug of [`PLANTED`].
+/// A simulated disk that enables the injected bug in [`PLANTED`].
 #[derive(Clone)]
 struct Disk(MemVfs);
 
@@ -203,9 +203,9 @@ impl Node {
         for Heard { group, index, outcome, image, .. } in heard {
             match outcome {
                 Outcome::Durable => {
-                    assert!(last_of(&image).unwrap()[&group].last.index >= index, "too early")
+                    assert!(last_of(&image).unwrap()[&group].last.index >= index, "acked before durable")
                 }
-                Outcome::NotDurable => assert!(at_the_end[&group].last.index < index, "it was written"),
+                Outcome::NotDurable => assert!(at_the_end[&group].last.index < index, "failed but written"),
                 Outcome::Unknown => {}
             }
         }
@@ -366,7 +366,7 @@ fn variable<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str, default: T) 
 }
 
 #[test]
-fn everybody_is_answered_truly_in_each_schedule() {
+fn every_caller_gets_a_correct_outcome_under_each_schedule() {
     let (seed, schedules) = (variable("SEED", 1), variable("SCHEDULES", 400));
     println!("SEED={seed} SCHEDULES={schedules} cargo test -p seawall --features shuttle --test schedules");
     assert_eq!(failing(seed, schedules), None);
@@ -407,5 +407,5 @@ fn each_lost_wake_up_is_found() {
             })),
         }
     }
-    assert!(missed.is_empty(), "nobody misses {missed:?}");
+    assert!(missed.is_empty(), "no scenario detects the loss of these wake-ups: {missed:?}");
 }

@@ -29,7 +29,7 @@ fn below(state: &mut u64, end: usize) -> usize {
     usize::try_from(random(state) % end).expect("a small number")
 }
 
-/// Damages the bytes in one of the ways of the fault model, or in none that a disk would.
+/// Corrupts the bytes, either as in the fault model or in a way that no disk would.
 fn mutate(bytes: &mut Vec<u8>, state: &mut u64) {
     if bytes.is_empty() {
         bytes.push(0);
@@ -47,7 +47,7 @@ fn mutate(bytes: &mut Vec<u8>, state: &mut u64) {
             bytes.copy_within(sector..end, from);
         }
         5 => {
-            // A length or a count of the decoder's choice.
+            // A boundary value that a decoder may read as a length or a count.
             let value = [0, 1, u32::MAX, 1 << 31, 0xffff][below(state, 5)];
             let field = at.min(bytes.len().saturating_sub(4));
             let width = 4.min(bytes.len() - field);
@@ -123,7 +123,7 @@ fn open_directory(files: &[(String, Vec<u8>)]) {
 }
 
 #[test]
-fn names_that_no_directory_can_hold_are_no_files() {
+fn invalid_file_names_do_not_panic_the_fuzz_target() {
     for mut files in stores() {
         files.extend(["spare-000\0", "snapshots/\0", "", "../x"].map(|name| (name.to_owned(), vec![0; 512])));
         open_directory(&files);
@@ -131,7 +131,7 @@ fn names_that_no_directory_can_hold_are_no_files() {
 }
 
 #[test]
-fn decoders_end_on_any_bytes() {
+fn decoders_neither_panic_nor_hang_on_mutated_bytes() {
     let seeds: Vec<Vec<u8>> = stores().into_iter().flatten().map(|(_, bytes)| bytes).collect();
     let mut state = 1;
     for seed in &seeds {
@@ -152,7 +152,7 @@ fn decoders_end_on_any_bytes() {
 }
 
 #[test]
-fn recovery_ends_on_any_files() {
+fn recovery_neither_panics_nor_hangs_on_mutated_files() {
     let stores = stores();
     let mut state = 2;
     for store in &stores {
@@ -170,9 +170,9 @@ fn recovery_ends_on_any_files() {
     }
 }
 
-/// Numbers at their ends and records that do not follow, under checksums that hold.
+/// Forges boundary values and inconsistent records, with valid checksums.
 #[test]
-fn what_is_taken_of_forged_files_is_consistent() {
+fn state_recovered_from_forged_files_is_consistent() {
     let stores = stores();
     let mut state = 4;
     for n in 0..mutations() {

@@ -150,8 +150,8 @@ const RULES: &[Rule] = &[
         name: "no clock decides anything",
         words: &["Instant::now", "SystemTime"],
         within: &["engine/src", "crashcheck/core/src"],
-        // `write_timeout` waits, syncs and stalls are measured, the pool has a budget; no file and no decision
-        // about one depends on it.
+        // Clocks serve `write_timeout`, the timing of fsyncs and stalls, and the pool's time budget. No file content or
+        // decision about a file depends on them.
         except: &[
             "engine/src/background",
             "engine/src/engine/throttle.rs",
@@ -166,7 +166,7 @@ const RULES: &[Rule] = &[
         name: "no hash order in logic",
         words: &["HashMap<", "HashSet<", "HashMap::", "HashSet::"],
         within: &["engine/src"],
-        // It shows its contents by the groups' numbers alone.
+        // It exposes its contents only in order of group id.
         except: &["engine/src/group_map.rs"],
         everywhere: false,
     },
@@ -192,7 +192,7 @@ const RULES: &[Rule] = &[
 ];
 
 const FILE_LINES: usize = 700;
-/// A file of tests is a list, which is read a case at a time.
+/// Test files may be longer, because they are read one test at a time.
 const TEST_FILE_LINES: usize = 900;
 const FUNCTION_LINES: usize = 80;
 /// The qualifiers that can precede `fn`.
@@ -330,23 +330,23 @@ fn long_functions(source: &Source) -> Vec<String> {
 }
 
 #[test]
-fn modules_use_what_is_below_them() {
+fn modules_use_only_their_allowed_dependencies() {
     let faults: Vec<String> = sources().iter().flat_map(layering).collect();
     check("the layering", &faults);
 }
 
 #[test]
-fn no_modules_use_one_another() {
+fn the_layering_has_no_cycles() {
     let mut below: Vec<&str> = Vec::new();
     for (module, uses) in LAYERS {
         let above: Vec<_> = uses.split_whitespace().filter(|used| !below.contains(used)).collect();
-        assert!(above.is_empty(), "{module} stands above {above:?}");
+        assert!(above.is_empty(), "{module} is listed before its dependencies {above:?}");
         below.push(module);
     }
 }
 
 #[test]
-fn words_stand_where_they_may() {
+fn restricted_words_appear_only_in_allowed_files() {
     let sources = sources();
     for rule in RULES {
         let faults: Vec<String> = sources.iter().flat_map(|source| words(rule, source)).collect();
@@ -355,7 +355,7 @@ fn words_stand_where_they_may() {
 }
 
 #[test]
-fn the_oracle_knows_plain_types_only() {
+fn the_oracle_imports_only_plain_types() {
     let sources = sources();
     let oracle = sources.iter().find(|source| source.path == "crashcheck/seawall/src/oracle.rs");
     let oracle = oracle.expect("the oracle has a file of its own");
@@ -370,7 +370,7 @@ fn the_oracle_knows_plain_types_only() {
 }
 
 #[test]
-fn every_file_says_what_it_owns() {
+fn every_file_has_a_module_comment() {
     let faults: Vec<String> = sources()
         .iter()
         .filter(|source| !source.text.starts_with("//! "))
@@ -415,5 +415,5 @@ fn the_checks_can_fail() {
         Source::new("engine/src/x.rs", "// crate::vfs\n#[cfg(test)]\nmod tests { use crate::vfs; }\n");
     assert_eq!(edges(&source.code), Vec::<&str>::new(), "comments and tests are not edges");
     let source = Source::new("engine/src/x.rs", "#[cfg(test)]\nmod tests;\nuse crate::vfs;\n");
-    assert_eq!(edges(&source.code), ["vfs"], "tests in a file of their own hide nothing");
+    assert_eq!(edges(&source.code), ["vfs"], "code after `mod tests;` is still checked");
 }

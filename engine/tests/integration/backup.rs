@@ -56,7 +56,7 @@ fn go_on(engine: &Engine, rounds: u64) {
     }
 }
 
-/// The bytes of each file, and those that have a second name.
+/// Returns the contents of each file, and the paths of the hard-linked ones.
 fn files(dir: &Path) -> (BTreeMap<PathBuf, Vec<u8>>, Vec<PathBuf>) {
     let all = [dir.to_owned(), dir.join("snapshots")].into_iter().flat_map(|dir| fs::read_dir(dir).unwrap());
     let all = all.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
@@ -65,7 +65,7 @@ fn files(dir: &Path) -> (BTreeMap<PathBuf, Vec<u8>>, Vec<PathBuf>) {
     (all, linked)
 }
 
-/// Checks all of a directory, and gives its last index.
+/// Verifies a store and all its entries. Returns its last index.
 fn whole(dir: &Path) -> u64 {
     let (store, report) = Store::open_read_only(dir).unwrap();
     assert!(!report.is_alarm() && report.unknown.is_empty(), "{report}");
@@ -77,7 +77,7 @@ fn whole(dir: &Path) -> u64 {
 }
 
 #[test]
-fn neither_store_writes_through_a_link() {
+fn neither_store_modifies_a_hard_linked_file() {
     for writer in 0..2 {
         let home = tempfile::tempdir().unwrap();
         let (engine, dir, copy) = running(home.path());
@@ -145,7 +145,7 @@ fn checkpoints_and_seals_during_writes_hold_what_was_acknowledged() {
 }
 
 #[test]
-fn a_place_that_is_taken_is_left_alone() {
+fn a_non_empty_or_invalid_target_is_rejected() {
     let home = tempfile::tempdir().unwrap();
     let (engine, dir, _) = running(home.path());
     for purpose in [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement] {
@@ -182,7 +182,7 @@ fn a_restored_node_votes_once_it_has_caught_up() {
     node.save_vote(G, Vote::new(3, 0, [])).unwrap();
 }
 
-/// Each ending knows the lost term in another way: by a checkpoint, a footer's state, a truncation, a step.
+/// Each case has its own source for the lost term: a state header, a footer's state, a truncation, or `Run::step`.
 #[test]
 fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
     for ending in ["dropped", "closed", "truncated", "sealed"] {
@@ -221,11 +221,11 @@ fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
 }
 
 #[test]
-fn a_segment_that_goes_before_the_archive_has_it_is_counted() {
+fn a_segment_recycled_before_it_is_archived_is_counted() {
     let restart = |vfs: &MemVfs| {
         Engine::open_in(vfs.clone(), Options { unarchived_segments: 3, ..by_caller() }).unwrap().0
     };
-    // Segments that went while the store did this, of a store with a dead one that is pinned.
+    // Starts with an obsolete segment that is pinned for the archive, and counts the pins dropped during `then`.
     let gone = |then: &dyn Fn(&MemVfs, Engine<MemVfs>)| {
         let vfs = MemVfs::new();
         Engine::create_in(&vfs, &small()).unwrap();
@@ -253,7 +253,7 @@ fn a_segment_that_goes_before_the_archive_has_it_is_counted() {
         vfs.set_capacity(Some(0));
         (1..60).for_each(|term| engine.save_vote(G, Vote::new(term, 0, [])).unwrap());
     };
-    assert!(gone(&fill) >= 2, "those of the open before, too");
+    assert!(gone(&fill) >= 2, "segments pinned before the restart count too");
 }
 
 /// A store with a multi-part state header, and its last entry above the durable watermark.
@@ -285,7 +285,7 @@ fn newest_segment(image: &Image) -> (String, Vec<u8>) {
 }
 
 #[test]
-fn a_copy_is_refused_that_needs_a_duplicate_frame_or_a_parity() {
+fn a_copy_that_needs_repair_from_a_duplicate_frame_or_parity_is_rejected() {
     let (vfs, engine) = with_a_large_state();
     let (backup, (name, bytes)) = (engine.backup().unwrap(), newest_segment(&vfs.image()));
     let check = |bytes: Vec<u8>| {
@@ -304,7 +304,7 @@ fn a_copy_is_refused_that_needs_a_duplicate_frame_or_a_parity() {
 }
 
 #[test]
-fn a_checkpoint_that_a_crash_of_a_recovery_tore_is_no_damage_in_a_backup() {
+fn a_state_header_torn_during_recovery_is_not_corruption_in_a_backup() {
     for at in IN_A_CHECKPOINT {
         let crashed = MemVfs::from_image(with_a_large_state().0.image());
         let is_sync = |call: &Call| call.kind == CallKind::SyncData && call.path.ends_with(".seg");

@@ -51,7 +51,7 @@ fn rot(image: &mut Image, bytes: &[u8]) {
             return;
         }
     }
-    panic!("the bytes are nowhere");
+    panic!("no file contains the bytes");
 }
 
 /// Like [`rot`], but on the disk of a store that is open.
@@ -85,7 +85,7 @@ fn rotten() -> Image {
     image
 }
 
-/// The newest segment of a store that was left open, changed.
+/// The image of a crashed store, with `change` applied to its newest segment.
 fn changed_start(change: impl Fn(&mut Vec<u8>)) -> Image {
     let (vfs, engine) = store();
     drop(engine);
@@ -106,7 +106,7 @@ fn assert_whole(image: &Image) {
     assert_eq!(named, []);
     drop(engine);
     let (store, report) = Store::open_read_only_in(vfs).unwrap();
-    assert!(!report.is_alarm(), "what was made good stays good: {report}");
+    assert!(!report.is_alarm(), "the repair must persist: {report}");
     // One valid copy of a state header is enough.
     assert!(store.verify().unwrap().damage.iter().all(|damage| damage.from > 0));
 }
@@ -120,7 +120,7 @@ fn a_header_that_cuts_the_store_otherwise_is_damage() {
 }
 
 #[test]
-fn an_epoch_without_a_checksum_is_not_believed() {
+fn an_epoch_that_fails_its_checksum_is_ignored() {
     assert_whole(&changed_start(|bytes| {
         bytes[..512].fill(0xff);
         bytes[512 + frame::HeaderBytes::at("epoch").start] ^= 1;
@@ -142,7 +142,7 @@ fn corrupt_entries_are_named_and_block_their_group_alone() {
 }
 
 #[test]
-fn a_peer_gives_the_bytes_back_and_no_others() {
+fn repair_accepts_only_the_original_bytes() {
     let image = rotten();
     let (vfs, engine, _) = open(&image);
     let refused = |entry: &Entry| {
@@ -151,10 +151,10 @@ fn a_peer_gives_the_bytes_back_and_no_others() {
         mismatch && vfs.image() == before
     };
     assert!(refused(&Entry::command(2, 1, *b"not what was acknowledged")));
-    assert!(refused(&Entry::command(2, 1, entry(4).data)), "as long as what was acknowledged");
+    assert!(refused(&Entry::command(2, 1, entry(4).data)), "same length, different bytes");
     assert!(refused(&Entry::command(2, 9, entry(2).data.to_vec())), "another term");
     assert!(matches!(engine.repair(G, &entry(9)), Err(Error::PastEnd { .. })));
-    assert!(!engine.repair(G, &entry(4)).unwrap(), "its bytes hold");
+    assert!(!engine.repair(G, &entry(4)).unwrap(), "the entry is intact");
     assert!(matches!(engine.repair(G, &Entry::command(4, 1, *b"other bytes")), Err(Error::Conflict { .. })));
     assert!(engine.repair(G, &entry(2)).unwrap());
     assert_eq!(engine.lost(), [lost(3, 3)]);
@@ -168,7 +168,7 @@ fn a_peer_gives_the_bytes_back_and_no_others() {
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
     engine.append(G, &[entry(6)]).unwrap();
     let kept = vfs.image().files.keys().filter(|n| n.starts_with("quarantine/")).count();
-    assert_eq!(kept, 2, "the damaged bytes were set aside");
+    assert_eq!(kept, 2, "the corrupt bytes are quarantined");
     drop(engine);
     let (_, engine, named) = open(&vfs.image());
     assert_eq!(named, []);
@@ -203,7 +203,7 @@ fn a_crash_inside_a_repair_leaves_the_old_file_or_the_new() {
     drop(engine);
 }
 
-/// A repair fails at one call, in the middle of a rotation too. The close after it takes nothing away.
+/// Fails each call of a repair in turn, including the calls of the rotation that it triggers.
 #[test]
 fn a_close_after_a_repair_that_failed_loses_nothing() {
     for failing in 0.. {
@@ -266,14 +266,14 @@ fn a_scrub_finds_corruption_and_can_resume() {
     assert!(calls > 4, "30 bytes are about two entries");
     assert_eq!(engine.lost(), [lost(2, 2)]);
     assert!(matches!(engine.append(G, &[entry(6)]), Err(Error::Blocked { .. })));
-    assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [], "it is known");
+    assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [], "a known loss is not reported again");
     assert!(engine.repair(G, &entry(2)).unwrap());
     engine.append(G, &[entry(6)]).unwrap();
 }
 
 /// A known loss survives a restart, however many audit events follow it.
 #[test]
-fn what_a_scrub_found_is_lost_after_a_restart_too() {
+fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
     let (vfs, engine) = store();
     (6..=45).for_each(|index| engine.append(OTHER, &[entry(index)]).unwrap());
     engine.close().unwrap();
@@ -302,9 +302,8 @@ fn what_a_scrub_found_is_lost_after_a_restart_too() {
     assert_eq!(open(&vfs.image()).2, []);
 }
 
-/// Findings about a segment that is no longer needed are not logged again.
 #[test]
-fn a_finding_goes_with_its_segment() {
+fn findings_about_an_obsolete_segment_are_not_logged_again() {
     let (vfs, engine) = store();
     (6..=45).for_each(|index| engine.append(OTHER, &[entry(index)]).unwrap());
     engine.close().unwrap();
@@ -321,7 +320,7 @@ fn a_finding_goes_with_its_segment() {
 }
 
 #[test]
-fn a_damaged_chunk_is_named_with_its_bytes() {
+fn a_corrupt_chunk_is_reported_with_its_byte_range() {
     let (vfs, engine) = store();
     let mut writer = engine.snapshot_writer(G, LogId::new(3, 1), b"members").unwrap();
     writer.write_all(&[7; 300]).unwrap();
@@ -354,7 +353,7 @@ fn a_read_only_open_flags_corrupt_entries() {
 }
 
 #[test]
-fn the_strict_policy_refuses() {
+fn the_strict_policy_refuses_to_open_a_corrupt_store() {
     let strict = Options { recovery: RecoveryPolicy::Refuse, ..options() };
     let refused = Engine::open_in(MemVfs::from_image(rotten()), strict).map(|_| ()).unwrap_err();
     let Error::Corrupt { report } = refused else { panic!("{refused}") };
@@ -362,7 +361,7 @@ fn the_strict_policy_refuses() {
 }
 
 #[test]
-fn what_is_truncated_or_covered_is_no_loss_any_more() {
+fn truncating_or_compacting_lost_entries_unblocks_the_group() {
     let (_, engine, _) = open(&rotten());
     let mut batch = WriteBatch::new();
     batch.truncate_suffix(G, Index(3)).append(G, entry(3));
@@ -378,9 +377,9 @@ fn what_is_truncated_or_covered_is_no_loss_any_more() {
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
 }
 
-/// A loss becomes smaller by what is truncated or compacted of it, and a new group has none of the old one's.
+/// A recreated group also inherits none of the old group's losses.
 #[test]
-fn a_loss_is_what_is_left_of_it() {
+fn truncation_and_compaction_shrink_a_lost_range() {
     let (_, engine, _) = open(&rotten());
     engine.truncate_suffix(G, Index(3)).unwrap();
     assert_eq!(engine.lost(), [lost(2, 2)]);
@@ -453,7 +452,7 @@ fn changes_to_stored_bytes_are_in_the_audit_log() {
 }
 
 #[test]
-fn a_scrub_writes_down_what_it_finds() {
+fn a_scrub_records_its_findings_in_the_audit_log() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let mut image = vfs.image();
@@ -463,11 +462,11 @@ fn a_scrub_writes_down_what_it_finds() {
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [lost(3, 3)]);
     assert_eq!(acts(&vfs), [Act::Created, Act::Found]);
     engine.scrub(u64::MAX).unwrap();
-    assert_eq!(acts(&vfs), [Act::Created, Act::Found], "what is known is not written down again");
+    assert_eq!(acts(&vfs), [Act::Created, Act::Found], "a known loss is not logged again");
 }
 
 #[test]
-fn lost_audit_log_is_reported_once_and_the_chain_begins_anew() {
+fn a_missing_audit_log_is_reported_once_and_recreated() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let mut image = vfs.image();
@@ -483,7 +482,7 @@ fn lost_audit_log_is_reported_once_and_the_chain_begins_anew() {
 
 /// A corrupt metadata file is quarantined before it is recreated. A missing one leaves nothing to quarantine.
 #[test]
-fn what_is_left_of_a_small_file_is_kept() {
+fn a_truncated_metadata_file_is_quarantined() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let whole = vfs.image();
@@ -513,7 +512,7 @@ fn what_is_left_of_a_small_file_is_kept() {
 }
 
 #[test]
-fn memberships_are_reported_by_a_store_that_refuses() {
+fn memberships_are_readable_from_a_store_that_fails_to_open() {
     let (vfs, engine) = store();
     let member =
         |index, data: &[u8]| Entry { kind: seawall::EntryKind::Membership, ..Entry::command(index, 1, data) };
@@ -547,7 +546,7 @@ fn last_entry_rots(vfs: &MemVfs) -> (Vec<Lost>, Option<seawall::MaybeAcked>) {
     (report.lost, report.maybe_acked)
 }
 
-/// The first group's five entries alone.
+/// A store with only the first group and its five entries.
 fn one_group(options: Options) -> (MemVfs, Engine<MemVfs>) {
     let (vfs, engine) = store();
     engine.remove_group(G).unwrap();
@@ -560,7 +559,7 @@ fn one_group(options: Options) -> (MemVfs, Engine<MemVfs>) {
 }
 
 #[test]
-fn an_idle_store_leaves_nothing_in_doubt() {
+fn a_saved_watermark_distinguishes_corruption_from_a_torn_write() {
     // Nothing proves that the last entry was acknowledged, so it is dropped and reported in `maybe_acked`.
     let (vfs, _engine) = one_group(options());
     let (named, maybe) = last_entry_rots(&vfs);
@@ -589,7 +588,7 @@ fn the_watermark_is_saved_when_idle() {
             std::thread::sleep(std::time::Duration::from_millis(5));
             reached() >= position
         });
-        assert!(waited.is_some(), "nothing was marked before entry {index}");
+        assert!(waited.is_some(), "the watermark was not saved before entry {index}");
         engine.append(G, &[entry(index)]).unwrap();
     }
 }
@@ -623,17 +622,17 @@ fn a_snapshot_is_repaired_chunk_by_chunk() {
     assert!(matches!(refused, Err(Error::RepairMismatch { .. })), "{refused:?}");
     let damaged = engine.snapshot_reader(G).unwrap().damaged_chunks();
     assert_eq!(damaged.len(), 2);
-    // The one that is missing comes last.
+    // The missing chunk is repaired last.
     for (left, (part, _)) in damaged.iter().enumerate().rev() {
         let raw = whole.read_chunk(part).unwrap();
         assert!(engine.repair_chunk(G, &raw).unwrap());
-        assert!(!engine.repair_chunk(G, &raw).unwrap(), "it holds already");
+        assert!(!engine.repair_chunk(G, &raw).unwrap(), "the chunk is already repaired");
         assert_eq!(engine.lost().len(), left);
     }
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
     assert_eq!(acts(&vfs), [Act::Created, Act::Found, Act::Found, Act::RestoredChunk, Act::RestoredChunk]);
     let kept = vfs.image().files.keys().filter(|n| n.starts_with("quarantine/")).count();
-    assert_eq!(kept, 1, "the one that was there is set aside");
+    assert_eq!(kept, 1, "only the corrupt chunk is quarantined");
     drop(engine);
     let (_, engine, named) = open(&vfs.image());
     assert_eq!(named, []);
@@ -668,7 +667,7 @@ fn a_corrupt_trailer_is_reported_and_repaired() {
         assert!(report.lost.is_empty() && report.repaired.iter().any(|r| r.file == name), "{at}: {report:?}");
         assert_eq!(report.quarantined.len(), 1, "{report:?}");
         let kept = vfs.image().read(&report.quarantined[0]).unwrap();
-        assert!(bytes.ends_with(&kept) && kept.len() < bytes.len(), "what stands behind the frames is kept");
+        assert!(bytes.ends_with(&kept) && kept.len() < bytes.len(), "only the footer is quarantined");
         assert_eq!(engine.read(G, Index(1)..Index(index), u64::MAX).unwrap().len() as u64, index - 1);
         drop(engine);
         let (looking, report) = Store::open_read_only_in(vfs).unwrap();
@@ -677,12 +676,11 @@ fn a_corrupt_trailer_is_reported_and_repaired() {
     }
 }
 
-/// A process that died in a rotation did not close the store.
 #[test]
-fn a_store_that_a_rotation_left_is_not_closed() {
+fn a_crash_during_rotation_is_not_a_clean_shutdown() {
     let (vfs, engine) = store();
     drop(engine);
-    // The active segment's end as a rotation seals it, without a successor's start.
+    // The rotation seals the active segment, then fails to write the next segment's header.
     let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
     vfs.set_faults(Some(std::sync::Arc::new(|call| {
         let starts = call.kind == seawall::vfs::mem::CallKind::Write && call.path.ends_with("4.seg");
@@ -706,7 +704,7 @@ fn a_store_that_a_rotation_left_is_not_closed() {
 
 /// A restart loop does not push older events out of the audit log.
 #[test]
-fn what_is_tried_again_is_written_down_once() {
+fn a_retried_recovery_logs_each_audit_event_once() {
     let (vfs, engine) = one_group(options());
     drop(engine);
     let mut image = vfs.image();
@@ -795,7 +793,7 @@ fn corrupt_record_headers_are_recovered_from_the_next_frame() {
 
 /// A corrupt entry is not a loss if later records remove it, even if they are above the durable watermark.
 #[test]
-fn what_the_last_records_drop_is_no_loss() {
+fn a_corrupt_entry_removed_by_the_last_records_is_not_lost() {
     let acts: [fn(&Engine<MemVfs>); 4] = [
         |engine| engine.truncate_suffix(G, Index(3)).unwrap(),
         |engine| {

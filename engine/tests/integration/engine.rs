@@ -51,7 +51,7 @@ fn texts(engine: &Engine<MemVfs>) -> Vec<String> {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_reopen() {
+fn acknowledged_writes_survive_a_reopen() {
     let (vfs, engine) = fresh();
     engine.append(G, &[entry(1, 1), entry(2, 1), entry(3, 1)]).unwrap();
     engine.save_vote(G, Vote::new(2, 5, *b"candidate")).unwrap();
@@ -71,9 +71,9 @@ fn what_was_acknowledged_is_there_after_reopen() {
     assert_eq!(texts(&engine), lines);
 }
 
-/// After any call, and after an open, the power fails and the disk keeps nothing but what was synced.
+/// Simulates a power loss, which keeps only synced data, after each vote and each reopen.
 #[test]
-fn what_was_acknowledged_survives_a_power_loss() {
+fn acknowledged_writes_survive_a_power_loss() {
     let (vfs, mut engine) = fresh();
     vfs.track();
     let check = |index: u64| {
@@ -120,7 +120,7 @@ fn many_segments_rotate_reopen_and_recycle() {
 /// However entries are removed, their segments are recycled, up to the number that a store keeps. Each regains its full
 /// length, even if a close had truncated it.
 #[test]
-fn segments_without_an_entry_are_used_again() {
+fn segments_without_live_entries_are_recycled() {
     let install = |engine: &Engine<MemVfs>, index| {
         engine.snapshot_writer(G, LogId::new(index, 1), b"").unwrap().install().unwrap();
     };
@@ -150,7 +150,7 @@ fn segments_without_an_entry_are_used_again() {
 }
 
 #[test]
-fn a_segment_is_kept_until_what_emptied_it_is_durable() {
+fn a_segment_is_kept_until_the_truncation_that_emptied_it_is_durable() {
     let (_, engine) = fresh();
     (1..=60).for_each(|index| engine.append(G, &[Entry::command(index, 1, vec![7; 1_000])]).unwrap());
     drop(engine.write(WriteBatch::new().truncate_suffix(G, Index(1)).clone()).unwrap());
@@ -163,9 +163,9 @@ fn a_segment_is_kept_until_what_emptied_it_is_durable() {
     assert_eq!(engine.status().segments, 1);
 }
 
-/// Through rotations and recoveries: a footer names its successor, and a header how its predecessor ended.
+/// Across rotations and recoveries, a footer records the next segment, and a header records where the previous ended.
 #[test]
-fn segments_name_one_another() {
+fn adjacent_segments_link_to_each_other() {
     let (vfs, mut engine) = fresh();
     let shape =
         Shape { identity: engine.identity(), unit: small().unit, size: small().segment_bytes, halvings: 0 };
@@ -194,7 +194,7 @@ fn segments_name_one_another() {
 
 /// A vote is stored twice and survives one corrupt copy. The corruption is reported unless it could be a torn write.
 #[test]
-fn a_vote_is_taken_from_its_duplicate_frame() {
+fn a_corrupt_vote_is_recovered_from_its_duplicate_frame() {
     for marked in [false, true] {
         let (vfs, engine) = fresh();
         engine.append(G, &[entry(1, 1)]).unwrap();
@@ -232,7 +232,7 @@ fn a_vote_is_taken_from_its_duplicate_frame() {
 
 /// The last frame is above the durable watermark.
 #[test]
-fn what_is_in_doubt_is_written_again() {
+fn recovery_rewrites_records_above_the_watermark() {
     let (vfs, engine) = fresh();
     engine.append(G, &[entry(1, 1), entry(2, 1), entry(3, 1)]).unwrap();
     drop(engine);
@@ -250,7 +250,7 @@ fn a_log_that_is_compacted_as_it_grows_removes_no_segment() {
     for index in 1..=600 {
         engine.append(G, &[entry(index, 1)]).unwrap();
         if index % 8 == 0 {
-            // Time for the driver to prepare what it would.
+            // Give the background thread time to preallocate segments.
             std::thread::sleep(Duration::from_millis(2));
             engine.record_external_snapshot(G, LogId::new(index, 1), Digest([1; 32])).unwrap();
             engine.compact_prefix(G, Index(index)).unwrap();
@@ -266,7 +266,7 @@ fn a_log_that_is_compacted_as_it_grows_removes_no_segment() {
         }
     }
     assert!(rotations > 20, "{rotations}");
-    assert_eq!(removed, Vec::<String>::new(), "beside them others are filled with zeros");
+    assert_eq!(removed, Vec::<String>::new(), "a deleted segment costs another zero-fill");
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn files_that_are_named_nearly_as_ours_are_left_alone() {
 }
 
 #[test]
-fn reopening_for_ever_takes_no_space() {
+fn repeated_reopens_create_no_additional_files() {
     let (vfs, mut engine) = fresh();
     engine.append(G, &[entry(1, 1)]).unwrap();
     engine = reopen(&vfs, engine);
@@ -360,7 +360,7 @@ fn a_closed_store_has_no_file_of_a_replaced_snapshot() {
 }
 
 #[test]
-fn a_batch_is_refused_whole() {
+fn an_invalid_batch_is_rejected_atomically() {
     let (_vfs, engine) = fresh();
     let mut batch = WriteBatch::new();
     batch.append(G, entry(1, 1)).append(G, entry(3, 1));
@@ -373,7 +373,7 @@ fn a_batch_is_refused_whole() {
     assert!(matches!(engine.append(G, &[entry(1, 3)]), Err(Error::WouldOverwrite { .. })));
     assert!(matches!(engine.append(G, &[entry(2, 1)]), Err(Error::TermRegression { .. })));
     let snapshot = engine.record_external_snapshot(G, LogId::new(1, 1), Digest([1; 32]));
-    assert!(matches!(snapshot, Err(Error::Conflict { .. })), "of an entry that the log has in another term");
+    assert!(matches!(snapshot, Err(Error::Conflict { .. })), "the log has this index with another term");
     engine.save_vote(G, Vote::new(3, 1, *b"a")).unwrap();
     assert!(matches!(engine.save_vote(G, Vote::new(3, 0, *b"b")), Err(Error::StaleVote { .. })));
     assert!(matches!(engine.commit(G, Index(2)), Err(Error::CommitOutOfRange { .. })));
@@ -399,7 +399,7 @@ fn a_second_writer_is_locked_out_and_a_reader_is_not() {
 }
 
 #[test]
-fn a_group_made_again_sees_nothing_of_the_old_one() {
+fn a_recreated_group_inherits_nothing_from_the_old_one() {
     let (vfs, engine) = fresh();
     engine.append(G, &[entry(1, 1), entry(2, 1)]).unwrap();
     engine.remove_group(G).unwrap();
@@ -433,7 +433,7 @@ fn flushes_overlap_and_acknowledge_in_order() {
 
 /// Dropping a flush completes it: as `Durable` if it was synced, otherwise as `Unknown`. An fsync error is reported.
 #[test]
-fn a_flush_that_is_dropped_is_settled() {
+fn dropping_a_flush_completes_it() {
     let (vfs, engine) = fresh();
     let write = |i| {
         let mut batch = WriteBatch::new();
@@ -461,9 +461,9 @@ fn a_flush_that_is_dropped_is_settled() {
     assert_eq!(ticket.outcome(), Some(Outcome::Unknown));
 }
 
-/// Callbacks of one frame, in whatever order they came.
+/// The callbacks belong to one frame and are registered out of order.
 #[test]
-fn callbacks_are_called_in_the_order_of_the_stream() {
+fn callbacks_run_in_log_order() {
     let (_, engine) = fresh();
     let mut tickets: Vec<_> = (1..=4)
         .map(|i| {
@@ -488,7 +488,7 @@ fn callbacks_are_called_in_the_order_of_the_stream() {
 
 /// After an I/O error the contents of the disk are unknown, even if it was a maintenance write that failed.
 #[test]
-fn an_upkeep_that_fails_poisons() {
+fn a_failed_maintenance_write_poisons_the_handle() {
     let (vfs, engine) = fresh();
     vfs.set_faults(Some(Arc::new(|call| {
         let marks = call.kind == CallKind::Write && call.path == "HIGHWATER";
@@ -531,7 +531,7 @@ fn threads_share_syncs_on_a_real_disk() {
     }
     let mut gap = WriteBatch::new();
     gap.append(GroupId(0), entry(99, 1));
-    let refused = engine.write_then(gap, |_| panic!("nobody is called back for a refused batch"));
+    let refused = engine.write_then(gap, |_| panic!("the callback of a rejected batch ran"));
     assert!(matches!(refused, Err(Error::Gap { .. })));
     let mut batch = WriteBatch::new();
     batch.append(GroupId(0), entry(61, 1));
@@ -547,7 +547,7 @@ fn threads_share_syncs_on_a_real_disk() {
     assert_eq!(engine.group(GroupId(0)).unwrap().last.index, Index(61));
 }
 
-/// Small entries are copied into a frame, large ones are written from where they are, both in pieces.
+/// Small entries are copied into the frame and large ones are written from their own buffers. Both take several writes.
 #[test]
 fn a_frame_of_several_pieces_reads_back() {
     let dir = tempfile::tempdir().unwrap();
@@ -580,9 +580,9 @@ fn a_frame_of_several_pieces_reads_back() {
     }
 }
 
-/// The disk takes for ever to prepare a segment: what is committed by callbacks goes on.
+/// Preallocation hangs, but a batch that fits in the active segment still commits and runs its callback.
 #[test]
-fn no_batch_waits_for_the_preparing_of_segments() {
+fn a_hung_preallocation_does_not_block_commits() {
     let vfs = MemVfs::new();
     Engine::create_in(&vfs, &CreateOptions { segment_bytes: 256 << 10, ..small() }).unwrap();
     let (engine, _) = Engine::open_in(vfs.clone(), Options::default()).unwrap();
@@ -611,9 +611,9 @@ fn no_batch_waits_for_the_preparing_of_segments() {
     engine.close().unwrap();
 }
 
-/// Regression: with a batch without payload in flight after one with payload, the first to complete released both counts.
+/// Both batches are in flight together. The first to complete must release only its own share of the counts.
 #[test]
-fn a_batch_without_payload_settles_after_one_with_it() {
+fn in_flight_bytes_return_to_zero_after_a_batch_without_payload() {
     let (_, engine) = fresh();
     let mut flushes = Vec::new();
     let mut submit = |batch: &mut WriteBatch| {
@@ -629,7 +629,7 @@ fn a_batch_without_payload_settles_after_one_with_it() {
     assert_eq!(engine.status().in_flight_bytes, 0);
 }
 
-/// The newest segment of a store that was opened, used and lost it again.
+/// The newest segment is deleted after a crash, and the open must report it as missing.
 #[test]
 fn a_newest_segment_that_vanished_is_named() {
     let (vfs, engine) = fresh();
@@ -650,9 +650,8 @@ fn a_newest_segment_that_vanished_is_named() {
     assert!(report.is_alarm() && report.maybe_acked.is_some(), "{report:?}");
 }
 
-/// The entries of a missing middle segment are reported as a gap.
 #[test]
-fn a_middle_segment_that_vanished_is_named() {
+fn a_missing_middle_segment_is_reported_as_lost_entries() {
     let (vfs, engine) = fresh();
     (1..=100).for_each(|index| engine.append(G, &[entry(index, 1)]).unwrap());
     drop(engine);
@@ -666,7 +665,7 @@ fn a_middle_segment_that_vanished_is_named() {
 }
 
 #[test]
-fn a_witness_refuses_a_directory_that_was_rolled_back() {
+fn the_rollback_guard_rejects_a_rolled_back_directory() {
     let (vfs, engine) = fresh();
     engine.append(G, &[entry(1, 1)]).unwrap();
     let old = vfs.image();
@@ -688,8 +687,8 @@ fn a_witness_refuses_a_directory_that_was_rolled_back() {
     assert!(matches!(refused, Error::RolledBack { what: "epoch", .. }), "{refused}");
 }
 
-/// Dropping a handle ends its threads, whatever they are about to do; a driver that looked for work
-/// just before and went to sleep just after was waited for without end.
+/// Dropping a handle stops its threads in any state. If the driver thread checks for work just before the drop and goes
+/// to sleep just after it, a lost wake-up would hang the drop.
 #[test]
 fn drop_never_waits_for_a_sleeping_driver() {
     let (done, ended) = std::sync::mpsc::channel();
@@ -701,7 +700,7 @@ fn drop_never_waits_for_a_sleeping_driver() {
             let mut batch = WriteBatch::new();
             batch.append(G, entry(index, 1));
             let ticket = engine.write(batch).unwrap();
-            // The dropped ticket leaves the batch to the driver, which ends at a moment of its own.
+            // Dropping the ticket leaves the batch to the driver thread, which races with the engine's drop.
             let position = ticket.position();
             drop(ticket);
             while index % 2 == 0 && engine.status().durable < position {

@@ -1,4 +1,4 @@
-//! Forged stores with valid checksums: inconsistent records, and counters close to overflow. An open must either return a
+//! Forged stores with valid checksums: inconsistent records, and counters close to overflow. An open must return a
 //! consistent, usable store or report the problem.
 
 use seawall::internals::{SegmentFact, hostile, look};
@@ -59,7 +59,7 @@ fn with_frames(batches: &[Vec<Record>]) -> (MemVfs, Position) {
     (vfs, first)
 }
 
-/// Puts a frame of each of these batches behind the last one.
+/// Appends one forged frame per batch to the newest segment.
 fn add_frames(vfs: &MemVfs, shape: &Shape, batches: &[Vec<Record>]) -> Position {
     let fact = newest(vfs, shape);
     let scan = fact.scan.unwrap();
@@ -121,7 +121,7 @@ fn of(change: impl Fn(&mut Name), mut record: Record) -> Record {
     record
 }
 
-/// What may follow the store of [`left_open`], batch by batch.
+/// Sequences of batches that are valid after the state of [`left_open`].
 fn sound() -> Vec<Vec<Vec<Record>>> {
     let cut = |from| record(Kind::Truncate, from, 2, b"");
     vec![
@@ -140,7 +140,7 @@ fn sound() -> Vec<Vec<Vec<Record>>> {
     ]
 }
 
-/// What may not, and which of its records does not follow.
+/// Invalid sequences, each with a description and the offset of its first invalid record.
 fn unsound() -> Vec<(&'static str, Vec<Vec<Record>>, u64)> {
     let cut = |from| record(Kind::Truncate, from, 2, b"");
     let commit = |index| record(Kind::Commit, index, 0, b"");
@@ -149,12 +149,12 @@ fn unsound() -> Vec<(&'static str, Vec<Vec<Record>>, u64)> {
     vec![
         ("a gap", vec![vec![entry(6)], vec![entry(100)]], 1),
         ("a gap in one frame", vec![vec![entry(6), entry(8)]], 1),
-        ("a gap at once", one(entry(7)), 0),
+        ("a gap at the first record", one(entry(7)), 0),
         ("a gap after a truncation", vec![vec![cut(3)], vec![entry(6)]], 1),
-        ("an entry again", one(entry(5)), 0),
+        ("a duplicate entry", one(entry(5)), 0),
         ("an entry of a lower term", one(of(|name| name.id.term.0 = 1, entry(6))), 0),
         ("an entry of another incarnation", one(of(|name| name.incarnation.0 = 99, entry(6))), 0),
-        ("an entry of no group", one(of(|name| name.group.0 = 8, entry(6))), 0),
+        ("an entry of an unknown group", one(of(|name| name.group.0 = 8, entry(6))), 0),
         ("a truncation above the last", vec![vec![entry(6)], vec![cut(50)]], 1),
         ("a truncation of what is committed", one(cut(2)), 0),
         ("a truncation of what is purged", vec![sound()[3][0].clone(), vec![cut(4)]], 2),
@@ -162,16 +162,16 @@ fn unsound() -> Vec<(&'static str, Vec<Vec<Record>>, u64)> {
         ("a commit index that goes back", one(commit(1)), 0),
         ("a compaction above the last", one(compact(9)), 0),
         ("a compaction that goes back", vec![sound()[3][0].clone(), vec![compact(3)]], 2),
-        ("a group again", one(of(|name| name.incarnation.0 = 1, record(Kind::CreateGroup, 0, 0, b""))), 0),
+        ("a group twice", one(of(|name| name.incarnation.0 = 1, record(Kind::CreateGroup, 0, 0, b""))), 0),
         (
-            "a group that claims another birth",
+            "a new group with the wrong incarnation",
             one(of(|name| name.group.0 = 8, record(Kind::CreateGroup, 0, 0, b""))),
             0,
         ),
-        ("a vote that is none", one(record(Kind::Vote, 0, 3, b"short")), 0),
+        ("a malformed vote", one(record(Kind::Vote, 0, 3, b"short")), 0),
         ("a vote that goes back", one(vote(2, 6)), 0),
-        ("a pointer that is none", one(record(Kind::Snapshot, 4, 2, b"short")), 0),
-        ("an install that keeps what is not there", one(pointer(Kind::Install, 9, 2, true)), 0),
+        ("a malformed snapshot pointer", one(record(Kind::Snapshot, 4, 2, b"short")), 0),
+        ("an install that keeps a missing suffix", one(pointer(Kind::Install, 9, 2, true)), 0),
         ("an install that drops what is committed", one(pointer(Kind::Install, 2, 3, false)), 0),
         (
             "an install below what is purged",
@@ -181,7 +181,7 @@ fn unsound() -> Vec<(&'static str, Vec<Vec<Record>>, u64)> {
     ]
 }
 
-/// Reads all that a handle has.
+/// Reads every entry of every group.
 fn read_all(engine: &Engine<MemVfs>) {
     for group in engine.groups() {
         let status = engine.group(group).unwrap();
@@ -191,7 +191,7 @@ fn read_all(engine: &Engine<MemVfs>) {
 }
 
 #[test]
-fn records_above_the_watermark_that_follow_are_taken() {
+fn consistent_records_above_the_watermark_are_accepted() {
     for batches in sound() {
         let (vfs, _) = with_frames(&batches);
         let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
@@ -204,7 +204,7 @@ fn records_above_the_watermark_that_follow_are_taken() {
 }
 
 #[test]
-fn records_above_the_watermark_that_do_not_follow_are_named() {
+fn inconsistent_records_above_the_watermark_are_reported() {
     for (what, batches, which) in unsound() {
         let (vfs, first) = with_frames(&batches);
         let position = Position(first.0 + which);
@@ -221,7 +221,7 @@ fn records_above_the_watermark_that_do_not_follow_are_named() {
             Ok((engine, report)) => {
                 println!("{what}: {report}");
                 read_all(&engine);
-                panic!("{what} was taken");
+                panic!("{what} was accepted");
             }
         }
         let (store, report) = Store::open_read_only_in(vfs.clone()).unwrap();
@@ -257,7 +257,7 @@ enum At {
     Event,
 }
 
-/// A store that came so far. Of its own files all but the segments are there.
+/// Forges a store in which the counter `at` has reached `number`.
 fn come_to(at: At, number: u64) -> MemVfs {
     let (vfs, shape) = created();
     vfs.remove(&file_name(SegmentId(1))).unwrap();
@@ -287,7 +287,7 @@ fn come_to(at: At, number: u64) -> MemVfs {
     vfs
 }
 
-/// Makes a segment that begins with this group.
+/// Creates a segment whose state header holds this group.
 fn begin(vfs: &MemVfs, header: &Header, group: Group, twin: bool) {
     let (segment, cut) = (header.segment, header.cut);
     vfs.create(&file_name(segment)).unwrap().set_len(header.size).unwrap();
@@ -318,7 +318,7 @@ fn begin(vfs: &MemVfs, header: &Header, group: Group, twin: bool) {
 /// The state at the durable watermark is too large for a state header and its duplicate. A record above the watermark
 /// removes the only group.
 #[test]
-fn a_state_that_no_checkpoint_holds_is_refused() {
+fn a_state_too_large_for_a_state_header_is_rejected() {
     let (vfs, shape) = created();
     vfs.remove(&file_name(SegmentId(1))).unwrap();
     let mut group = Group::new(Incarnation(1));
@@ -335,7 +335,7 @@ fn a_state_that_no_checkpoint_holds_is_refused() {
 }
 
 #[test]
-fn a_store_next_to_the_end_of_numbers_is_looked_at_and_not_written() {
+fn a_store_with_a_nearly_exhausted_counter_opens_only_read_only() {
     for at in [At::Segment, At::Epoch, At::Position, At::Event] {
         let (engine, _) = Engine::open_in(come_to(at, FULL - 1), caller()).unwrap();
         for index in 1..100 {
@@ -360,13 +360,13 @@ fn a_store_next_to_the_end_of_numbers_is_looked_at_and_not_written() {
 }
 
 #[test]
-fn no_number_on_a_disk_is_at_the_end() {
+fn out_of_range_counters_on_disk_are_rejected() {
     for at in [At::Segment, At::Epoch, At::Position, At::Event] {
         for number in [END, END + 1, u64::MAX - 2, u64::MAX - 1, u64::MAX] {
             let vfs = come_to(at, number);
             let writable = Engine::open_in(vfs.copy(), caller());
             match at {
-                // A slot that holds no event.
+                // The audit log slot is ignored as invalid.
                 At::Event => assert!(writable.is_ok(), "{at:?} {number}"),
                 _ => assert!(writable.is_err(), "{at:?} {number}"),
             }
@@ -378,9 +378,8 @@ fn no_number_on_a_disk_is_at_the_end() {
     }
 }
 
-/// The last index of all, and what follows it.
 #[test]
-fn an_index_at_the_end_is_the_last() {
+fn the_maximum_index_is_accepted_and_higher_ones_are_rejected() {
     let last = Index::LAST.0;
     let above = |index| vec![vec![pointer(Kind::Install, index, 3, false)]];
     let (vfs, _) = with_frames(&above(last));
@@ -402,14 +401,14 @@ fn an_index_at_the_end_is_the_last() {
 }
 
 #[test]
-fn a_header_of_a_higher_segment_names_one_that_is_gone() {
+fn a_header_with_a_higher_segment_id_reports_that_segment_missing() {
     let (vfs, shape) = created();
     drop(Engine::open_in(vfs.clone(), caller()).unwrap());
     let fact = newest(&vfs, &shape);
     let header = Header { segment: SegmentId(99), ..*fact.known_header().unwrap() };
     let file = vfs.open(&file_name(fact.id), Access::ReadWrite).unwrap();
     write_all_at::<MemVfs>(&file, &header.encode(), 0).unwrap();
-    // The file holds nothing that lives: an open that went on would prepare it for use, and the next would be refused.
+    // The file has no live data. If this open succeeded it would recycle the file, and the next open would fail.
     let Err(Error::Corrupt { report }) = Engine::open_in(vfs, caller()) else { panic!("it opened") };
     assert_eq!(report.lost, [Lost::File { name: file_name(SegmentId(99)) }]);
 }

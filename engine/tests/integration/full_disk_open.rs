@@ -17,15 +17,15 @@ const BLOCK: u64 = 512;
 
 #[derive(Clone, Copy, Debug)]
 enum Damage {
-    /// One bit of the byte at this offset.
+    /// Flips a bit at this offset.
     Flip(usize),
-    /// One bit of the byte so far before the end.
+    /// Flips a bit this many bytes before the end.
     FlipBack(usize),
-    /// The file keeps so many bytes.
+    /// Truncates the file to this length.
     Keep(usize),
-    /// The file loses so many bytes.
+    /// Removes this many bytes from the end.
     Shorten(usize),
-    /// The file keeps its length and loses its blocks.
+    /// Replaces the contents with a hole of the same length.
     Hollow,
     Remove,
 }
@@ -98,7 +98,7 @@ fn damaged(image: &Image, file: &str, damage: Damage) -> Image {
     image
 }
 
-/// Leaves so many blocks free.
+/// Limits the disk's capacity so that `free` blocks remain.
 fn fill(vfs: &MemVfs, free: u64) {
     let many = 1 << 30;
     vfs.set_capacity(Some(many));
@@ -126,7 +126,7 @@ fn check(image: Image, free: u64, case: &str) -> RecoveryReport {
         let (engine, report) = open(&vfs).unwrap_or_else(|e| panic!("{case}, open {life}: {e}"));
         assert_eq!(report.lost, [], "{case}");
         assert_entries(&engine, G, 1 + life, LAST - life);
-        // Enough votes to fill a segment, so that the high-water file is due again.
+        // Enough votes to fill a segment, so that the high-water file must be written again.
         for rank in 0..if life == 1 { 150 } else { 1 } {
             engine.save_vote(G, Vote::new(2 + life, rank, *b"me")).unwrap_or_else(|e| panic!("{case}: {e}"));
         }
@@ -150,7 +150,7 @@ fn check(image: Image, free: u64, case: &str) -> RecoveryReport {
 }
 
 #[test]
-fn redundant_damage_does_not_need_free_space() {
+fn recoverable_corruption_does_not_need_free_space() {
     for is_closed in [true, false] {
         let image = store(is_closed);
         for (file, damage) in REDUNDANT {
@@ -167,7 +167,7 @@ fn redundant_damage_does_not_need_free_space() {
 
 /// The free space runs out in the middle of a copy or of a file that is created again.
 #[test]
-fn a_few_free_blocks_change_nothing() {
+fn recovery_succeeds_with_only_a_few_free_blocks() {
     let image = store(true);
     for (file, damage) in REDUNDANT.iter().filter(|(_, damage)| !matches!(damage, Damage::Flip(_))) {
         for free in [1, 9, 20] {
@@ -237,7 +237,7 @@ fn find(image: &Image, entry: &Entry) -> (String, usize) {
     image.files.keys().find_map(|name| Some((name.clone(), place(name)?))).unwrap()
 }
 
-/// Neither the scrub nor the open can write its event, and the blocked group still compacts its way out.
+/// Neither the scrub nor the open can write to the audit log, but a compaction still unblocks the group.
 #[test]
 fn a_corrupt_entry_blocks_its_group_alone() {
     let image = damaged(&store(true), "EVIDENCE", Damage::Remove);

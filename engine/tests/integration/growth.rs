@@ -19,7 +19,7 @@ fn open(vfs: &MemVfs, driver: Driver) -> Engine<MemVfs> {
     engine
 }
 
-/// A store with a group, whose segments grow from so many KiB to so many.
+/// A store with one group, whose segments grow from `first` KiB to `full` KiB.
 fn fresh(first: u64, full: u64, unit: u32) -> (MemVfs, Engine<MemVfs>) {
     let (vfs, first_segment_bytes, segment_bytes) = (MemVfs::new(), first * KIB, full * KIB);
     let create = CreateOptions { first_segment_bytes, segment_bytes, unit, ..CreateOptions::new(1, 1) };
@@ -29,7 +29,7 @@ fn fresh(first: u64, full: u64, unit: u32) -> (MemVfs, Engine<MemVfs>) {
     (vfs, engine)
 }
 
-/// KiB of the files whose names hold this.
+/// The sizes in KiB of the files whose names contain `part`.
 fn lengths(vfs: &MemVfs, part: &str) -> Vec<u64> {
     let files = vfs.image().files.into_iter();
     files.filter(|(name, _)| name.contains(part)).map(|(_, file)| file.len / KIB).collect()
@@ -62,9 +62,9 @@ fn durably(engine: &Engine<MemVfs>, batch: WriteBatch) {
     assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable, "{:?}", engine.status().poison);
 }
 
-/// A repair ends a long segment early, and the disk has room for a short one alone.
+/// A repair needs to seal a large segment early, but the disk only has space for a small one.
 #[test]
-fn what_is_queued_keeps_its_room_when_a_segment_is_sealed_early() {
+fn an_early_seal_cannot_take_the_space_of_queued_batches() {
     for free in (0..160).step_by(16) {
         let (vfs, engine) = fresh(16, 256, 512);
         while lengths(&vfs, ".seg").last() != Some(&256) {
@@ -85,7 +85,7 @@ fn what_is_queued_keeps_its_room_when_a_segment_is_sealed_early() {
 }
 
 #[test]
-fn a_store_that_votes_and_restarts_stays_as_small_as_it_was_made() {
+fn votes_and_restarts_do_not_grow_a_store() {
     let (vfs, create) = (MemVfs::new(), CreateOptions::new(1, 1));
     Engine::create_in(&vfs, &create).unwrap();
     assert_eq!((create.initial_bytes(), lengths(&vfs, "").iter().sum()), (1280 * KIB, 1280 + 80));
@@ -98,13 +98,13 @@ fn a_store_that_votes_and_restarts_stays_as_small_as_it_was_made() {
 }
 
 #[test]
-fn segments_double_and_the_rest_is_two_and_a_half() {
+fn segments_double_in_size_and_a_compacted_store_uses_two_and_a_half() {
     let (vfs, engine) = fresh(32, 512, 512);
     (0..800).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
     assert_eq!(lengths(&vfs, ".seg"), [32, 64, 128, 256, 512, 512, 512, 512]);
     durably(&engine, compaction(&engine));
     engine.maintain().unwrap();
-    // From now on dead segments are enough.
+    // From here on, recycled segments must suffice.
     vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Create).then_some(Fault::Errno(5)))));
     for _ in 0..40 {
         (0..20).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
@@ -131,7 +131,7 @@ fn busy() -> (MemVfs, Engine<MemVfs>) {
 }
 
 #[test]
-fn what_a_busy_store_keeps_goes_with_quiet_a_full_disk_or_a_close() {
+fn surplus_segments_are_freed_when_idle_on_a_full_disk_or_at_close() {
     let ends: [fn(&MemVfs, Engine<MemVfs>); 3] = [
         |_, engine| drop(engine.merge(&MergePolicy::EAGER).unwrap()),
         |vfs, engine| {
@@ -159,9 +159,9 @@ fn a_batch_that_needs_a_segment_does_not_wait_until_all_dead_ones_are_removed() 
     assert!(lengths(&vfs, ".seg").len() <= 3);
 }
 
-/// Zeros are synced piece by piece, and what is allocated is synced once.
+/// The test detects zero-filling by its fdatasync after each piece. Plain allocation syncs only once.
 #[test]
-fn zeros_are_written_for_small_frames_unless_a_batch_waits_for_a_thread() {
+fn segments_are_zero_filled_for_small_frames_unless_a_batch_waits_for_the_background_thread() {
     for (driver, bytes, has_zeros) in
         [(Driver::Caller, 8, true), (Driver::Caller, 12_000, false), (Driver::Threads, 8, false)]
     {
@@ -180,9 +180,9 @@ fn zeros_are_written_for_small_frames_unless_a_batch_waits_for_a_thread() {
     }
 }
 
-/// The appends go on from within each piece of zeros, so that they are always ahead.
+/// The fault hook appends during each zero-fill write, so the appends always outpace the zero-fill.
 #[test]
-fn zeros_go_in_small_pieces_beside_appends_and_end_before_the_segment_does() {
+fn zero_fill_uses_small_writes_during_appends_and_stops_before_the_active_segment_is_full() {
     let (vfs, engine) = fresh(4096, 4096, 4096);
     engine.close().unwrap();
     let (engine, (piece, pieces)) = (Arc::new(open(&vfs, Driver::Threads)), std::sync::mpsc::channel());
@@ -202,7 +202,7 @@ fn zeros_go_in_small_pieces_beside_appends_and_end_before_the_segment_does() {
     })));
     append(&engine, 400);
     drop(mine);
-    // Of sixteen pieces; the simulated disk allocates by one write.
+    // Four of the sixteen pieces are zero-filled. The simulated disk allocates the rest with one write.
     let written: Vec<_> =
         pieces.iter().take_while(|(end, _)| *end < 4 << 20).map(|(_, bytes)| bytes).collect();
     assert_eq!(written, [256 << 10; 4]);
@@ -210,7 +210,7 @@ fn zeros_go_in_small_pieces_beside_appends_and_end_before_the_segment_does() {
 }
 
 #[test]
-fn queued_batches_keep_their_segments_in_a_quiet_store() {
+fn queued_batches_keep_their_segments_in_an_idle_store() {
     let (vfs, _) = busy();
     let engine = open(&vfs, Driver::Caller);
     (0..400).for_each(|_| drop(engine.write(entries(&engine, 1, 2000)).unwrap()));
@@ -250,9 +250,9 @@ fn on_a_full_disk_a_long_vote_replaces_another_and_a_longer_one_is_refused() {
     another().unwrap();
 }
 
-/// In one frame with the entry they would need a fresh segment, which the entry may not take of the reserve.
+/// A frame with both the entry and the votes would need a new segment, and entries may not use the reserve.
 #[test]
-fn votes_behind_a_queued_entry_do_not_take_it_into_the_reserve() {
+fn votes_queued_after_an_entry_do_not_push_it_into_the_reserve() {
     for (first, before) in [64, 256].into_iter().flat_map(|first| (0..12).map(move |n| (first, n))) {
         let (vfs, engine) = fresh(first, 256, 512);
         leave_free(&vfs, 0);
@@ -266,7 +266,7 @@ fn votes_behind_a_queued_entry_do_not_take_it_into_the_reserve() {
 
 /// The queue is several times what the reserve holds.
 #[test]
-fn votes_are_taken_behind_entries_that_fill_a_long_segment_of_a_full_disk() {
+fn votes_are_accepted_after_queued_entries_fill_a_large_segment_on_a_full_disk() {
     let (vfs, engine) = fresh(64, 512, 512);
     while lengths(&vfs, ".seg").last() != Some(&512) {
         durably(&engine, entries(&engine, 1, 4000));
@@ -278,7 +278,7 @@ fn votes_are_taken_behind_entries_that_fill_a_long_segment_of_a_full_disk() {
 }
 
 #[test]
-fn a_segment_that_is_cut_to_a_shorter_length_of_the_store_is_named() {
+fn a_segment_truncated_to_a_smaller_valid_segment_size_is_reported() {
     let (vfs, engine) = fresh(16, 64, 512);
     (0..50).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
     engine.maintain().unwrap();
@@ -294,7 +294,7 @@ fn a_segment_that_is_cut_to_a_shorter_length_of_the_store_is_named() {
 }
 
 #[test]
-fn writers_go_on_while_the_reserve_is_exchanged() {
+fn writes_continue_while_the_reserve_is_replaced() {
     for _ in 0..10 {
         let (vfs, _) = fresh(16, 1024, 512);
         let engine = open(&vfs, Driver::Threads);
@@ -315,9 +315,9 @@ fn writers_go_on_while_the_reserve_is_exchanged() {
     }
 }
 
-/// A second segment would be created while a batch waits, so it would not be zero-filled, and the rotation would use it.
+/// A second segment, created while a batch waits, would not be zero-filled, and the rotation would use it.
 #[test]
-fn a_short_queue_asks_for_one_segment_beside_the_reserve() {
+fn a_short_queue_preallocates_only_one_segment_beyond_the_reserve() {
     for first in [16, 64] {
         let (vfs, engine) = fresh(first, 64, 512);
         for _ in 0..200 {
@@ -331,10 +331,10 @@ fn a_short_queue_asks_for_one_segment_beside_the_reserve() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// Whatever is queued is written without a file being made or opened, and whatever is in flight is recovered
-    /// with no block free.
+    /// Queued batches are written without creating or opening a file, and in-flight batches can be recovered on a
+    /// full disk.
     #[test]
-    fn what_is_let_through_has_room_at_every_length(
+    fn admitted_batches_have_space_at_every_segment_size(
         shape in prop_oneof![Just((16u64, 256u64, 512u32)), Just((16, 100, 512)), Just((64, 512, 4096))],
         steps in proptest::collection::vec((0..16u8, prop_oneof![3 => 0..3_000usize, 1 => 0..25_000usize]), 1..120),
     ) {
@@ -370,7 +370,7 @@ proptest! {
     }
 }
 
-/// Writes what is queued, as many frames at once as may be; a full copy of the disk opens each time.
+/// Flushes the queue with as many frames in flight as allowed. After each round, a copy must open on a full disk.
 fn write_all(vfs: &MemVfs, engine: &Engine<MemVfs>) {
     let opening = [CallKind::Create, CallKind::Open];
     vfs.set_faults(Some(Arc::new(move |call| opening.contains(&call.kind).then_some(Fault::Errno(5)))));

@@ -32,7 +32,7 @@ fn vote(term: u64, len: usize) -> Vote {
     Vote::new(term, 0, vec![7; len])
 }
 
-/// Groups that each take a vote in one frame: as one batch, or as batches that met behind a sync.
+/// Every group votes in the same frame: in one batch or, if `apart`, in separate batches that are queued together.
 fn storm(segment_bytes: u64, groups: u64, apart: bool) {
     let (vfs, engine) = fresh(segment_bytes, 4096, caller());
     for group in 1..=groups {
@@ -57,17 +57,17 @@ fn storm(segment_bytes: u64, groups: u64, apart: bool) {
 }
 
 #[test]
-fn an_election_storm_is_one_batch() {
+fn an_election_storm_fits_in_one_batch() {
     storm(16 << 20, 3_000, false);
 }
 
 #[test]
-fn an_election_storm_forms_one_frame_behind_a_sync() {
+fn an_election_storm_of_separate_batches_is_committed() {
     storm(1 << 20, 400, true);
 }
 
 #[test]
-fn one_group_votes_often_behind_a_sync() {
+fn one_group_can_queue_many_votes_before_a_sync() {
     let (_, engine) = fresh(1 << 20, 4096, caller());
     engine.create_group(G).unwrap();
     for term in 1..=2_000 {
@@ -78,7 +78,7 @@ fn one_group_votes_often_behind_a_sync() {
 }
 
 #[test]
-fn a_group_that_was_taken_can_vote() {
+fn every_admitted_group_has_space_to_vote() {
     let (_, engine) = fresh(64 << 10, 512, caller());
     let taken = (1..).find(|group| match engine.create_group(GroupId(*group)) {
         Ok(()) => false,
@@ -96,13 +96,13 @@ fn a_group_that_was_taken_can_vote() {
     }
     let refused = engine.save_vote(GroupId(1), vote(2, 65 + 240));
     assert!(matches!(refused, Err(Error::StateFull { .. })), "{refused:?}");
-    // What it gives back is there for others.
+    // Removing a group frees its share of the state for the others.
     engine.remove_group(GroupId(taken)).unwrap();
     engine.save_vote(GroupId(1), vote(2, 65 + 100)).unwrap();
 }
 
 #[test]
-fn create_refuses_a_shape_without_room_for_a_vote_and_an_entry() {
+fn create_rejects_segments_too_small_for_a_vote_and_an_entry() {
     for kib in (16..=64).step_by(4) {
         for unit in [512, 4096] {
             let create = CreateOptions { segment_bytes: kib << 10, unit, ..CreateOptions::new(1, 1) };
@@ -114,7 +114,7 @@ fn create_refuses_a_shape_without_room_for_a_vote_and_an_entry() {
                 }
                 other => {
                     other.unwrap();
-                    assert!(unit == 512 || ![16, 20, 32].contains(&kib), "{kib} KiB of {unit} is taken");
+                    assert!(unit == 512 || ![16, 20, 32].contains(&kib), "{kib} KiB of {unit} accepted");
                     let (engine, _) = Engine::open_in(vfs, caller()).unwrap();
                     engine.create_group(G).unwrap();
                     for n in 1..=100 {
@@ -128,7 +128,7 @@ fn create_refuses_a_shape_without_room_for_a_vote_and_an_entry() {
 }
 
 #[test]
-fn no_index_is_the_last_of_all() {
+fn indexes_above_the_maximum_are_rejected() {
     let (vfs, engine) = fresh(64 << 10, 512, caller());
     engine.create_group(G).unwrap();
     let last = Index::LAST.next();
@@ -137,7 +137,7 @@ fn no_index_is_the_last_of_all() {
     };
     let id = LogId { index: last, term: 3.into() };
     out_of_range(engine.record_external_snapshot(G, id, Digest([1; 32])));
-    // One below is the last that a log has: it is kept, and nothing follows it.
+    // `Index::LAST` itself is valid, but nothing can follow it.
     let id = LogId { index: Index::LAST, ..id };
     engine.record_external_snapshot(G, id, Digest([1; 32])).unwrap();
     engine.compact_prefix(G, Index::LAST).unwrap();
@@ -160,9 +160,8 @@ fn no_index_is_the_last_of_all() {
     engine.close().unwrap();
 }
 
-/// Limits and times at the end of what a caller can say.
 #[test]
-fn no_limit_and_no_time_is_too_high() {
+fn maximum_limits_and_timeouts_do_not_overflow() {
     let highest = Options { max_in_flight_bytes: u64::MAX, max_in_flight_entries: u64::MAX, ..caller() };
     let (_, engine) = fresh(64 << 10, 512, highest);
     engine.create_group(G).unwrap();
@@ -189,7 +188,7 @@ enum Step {
 }
 
 fn step(most: usize) -> impl Strategy<Value = (u64, Step)> {
-    // Most are small, so that many meet in one frame; some are as large as can be.
+    // Most are small, so that many share a frame. Some are close to the size limit.
     let len = prop_oneof![4 => 0..40usize, 1 => 0..most];
     let step = prop_oneof![
         4 => len.clone().prop_map(Step::Vote),
@@ -205,7 +204,7 @@ fn step(most: usize) -> impl Strategy<Value = (u64, Step)> {
     (1..12u64, step)
 }
 
-/// Adds the operation as it is allowed on what the engine has and the batch does not change.
+/// Adds the operation, with arguments based on the group's current state. The batch must not have changed that group.
 fn add(engine: &Engine<MemVfs>, batch: &mut WriteBatch, group: GroupId, step: &Step) {
     let Ok(now) = engine.group(group) else {
         batch.create_group(group);
@@ -229,10 +228,10 @@ fn add(engine: &Engine<MemVfs>, batch: &mut WriteBatch, group: GroupId, step: &S
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// What is let through is written, at the smallest shapes, alone and with others in one frame; the writer
-    /// asserts each bound that was promised. What was acknowledged is there after a reopen.
+    /// With the smallest segment sizes, every admitted batch is written, in its own frame or a shared one. The writer
+    /// asserts each bound that admission assumed. Acknowledged writes must survive a reopen.
     #[test]
-    fn what_admission_lets_through_has_room(
+    fn every_admitted_batch_has_space(
         shape in prop_oneof![Just((16u64, 512u32)), Just((20, 512)), Just((40, 4096)), Just((64, 4096))],
         batches in proptest::collection::vec((proptest::collection::vec(step(6_000), 1..60), any::<bool>()), 1..30),
     ) {
@@ -252,7 +251,7 @@ proptest! {
                 Err(e @ (Error::Io { .. } | Error::Poisoned { .. } | Error::NoSpace { .. })) => {
                     prop_assert!(false, "{}", e);
                 }
-                // A rule or a limit.
+                // The batch is invalid or exceeds a limit.
                 Err(_) => {}
             }
         }
@@ -269,9 +268,9 @@ proptest! {
     }
 }
 
-/// A close leaves a segment as long as what it holds, and the reserve as it was.
+/// A close truncates the active segment to its contents and leaves the reserve unchanged.
 #[test]
-fn restarts_with_a_line_each_take_no_segment_each() {
+fn a_restart_with_one_small_append_does_not_cost_a_whole_segment() {
     let (vfs, engine) = fresh(256 << 10, 4096, caller());
     engine.create_group(G).unwrap();
     engine.close().unwrap();

@@ -57,13 +57,13 @@ fn all(engine: &Node) -> Vec<Entry> {
 }
 
 #[test]
-fn a_slow_group_pins_a_few_short_files_and_its_readers_notice_nothing() {
+fn a_slow_group_pins_few_segments_and_rewrites_do_not_affect_its_readers() {
     let ((disk, engine), done) = (scattered(Driver::Threads, 1), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !done.load(SeqCst) {
                 assert!((1..).zip(all(&engine)).all(|(index, entry)| entry == slow(index)));
-                // The same entry again is compared with what is stored.
+                // A duplicate append also reads the stored entry, to compare the two.
                 engine.append(SLOW, &[slow(1)]).unwrap();
             }
         });
@@ -83,7 +83,7 @@ fn a_slow_group_pins_a_few_short_files_and_its_readers_notice_nothing() {
 }
 
 #[test]
-fn entries_that_go_at_any_call_of_a_merge_stay_gone() {
+fn entries_removed_at_any_step_of_a_rewrite_stay_removed() {
     let changes: [fn(&Node); 5] = [
         |engine| compact(engine, 7),
         |engine| compact(engine, 18),
@@ -104,7 +104,7 @@ fn entries_that_go_at_any_call_of_a_merge_stay_gone() {
             let (disk, engine) = scattered(Driver::Caller, 18);
             let (engine, calls) = (Arc::new(engine), Arc::new(AtomicU64::new(0)));
             let (weak, seen, is_written) = (Arc::downgrade(&engine), calls.clone(), AtomicBool::new(false));
-            // Up to the file's last sync: after that, who recycles waits for the merge.
+            // Only until the new file's final fsync. After that, recycling would block on the rewrite.
             disk.set_faults(Some(Arc::new(move |call| {
                 if !is_written.fetch_or(call.kind == CallKind::SyncAll, SeqCst)
                     && seen.fetch_add(1, SeqCst) == nth
@@ -126,7 +126,7 @@ fn entries_that_go_at_any_call_of_a_merge_stay_gone() {
 }
 
 #[test]
-fn a_dump_has_each_live_entry_at_whichever_of_its_calls_a_merge_comes() {
+fn a_dump_lists_every_live_entry_despite_a_concurrent_rewrite() {
     for at in 0.. {
         let (disk, engine) = scattered(Driver::Caller, 16);
         let (store, _) = Store::open_read_only_in(disk.clone()).unwrap();
@@ -155,14 +155,14 @@ fn a_damaged_entry_stays_where_it_is_until_it_is_repaired() {
     }
     let held = engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap();
     assert!(held.contains("fails its checksum"), "{held}");
-    assert_eq!(engine.pinned_segments(SLOW), 3, "those before it, itself, and those after it");
+    assert_eq!(engine.pinned_segments(SLOW), 3, "the corrupt segment and one on each side of it");
     assert!(engine.repair(SLOW, &slow(20)).unwrap());
     assert_eq!(engine.merge(&MergePolicy::EAGER).unwrap().held, None);
     assert_eq!((engine.pinned_segments(SLOW), all(&engine).len()), (1, 40));
 }
 
 #[test]
-fn a_full_disk_says_what_a_merge_needs_and_so_much_is_enough() {
+fn a_rewrite_on_a_full_disk_reports_how_much_space_it_needs() {
     let (disk, engine) = scattered(Driver::Caller, 40);
     disk.set_capacity(Some(1 << 20));
     let used = (1 << 20) - disk.available_space().unwrap() / 512;
@@ -179,7 +179,7 @@ fn a_full_disk_says_what_a_merge_needs_and_so_much_is_enough() {
 }
 
 #[test]
-fn a_full_disk_waits_for_no_entry_to_die() {
+fn a_rewrite_on_a_nearly_full_disk_ignores_the_minimum_age() {
     let (disk, engine) = scattered(Driver::Caller, 40);
     let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
     disk.set_capacity(Some(1 << 20));
@@ -189,7 +189,7 @@ fn a_full_disk_waits_for_no_entry_to_die() {
 }
 
 #[test]
-fn an_archive_holds_no_merge_back_on_a_full_disk_and_each_segment_is_missed_once() {
+fn a_full_disk_overrides_archive_pins_and_counts_each_dropped_segment_once() {
     let (disk, _) = scattered(Driver::Caller, 40);
     let options = Options { driver: Driver::Caller, unarchived_segments: 100, ..Options::default() };
     let (engine, _) = Engine::open_in(disk.clone(), options).unwrap();
@@ -228,7 +228,7 @@ fn space_amplification_is_reported_whether_or_not_anything_is_merged() {
 }
 
 #[test]
-fn a_round_in_which_nothing_died_makes_no_call() {
+fn a_rewrite_without_new_garbage_does_no_io() {
     let (disk, engine) = scattered(Driver::Caller, 40);
     engine.merge(&MergePolicy::EAGER).unwrap();
     disk.set_faults(Some(Arc::new(|call| panic!("{call:?}"))));
@@ -236,7 +236,7 @@ fn a_round_in_which_nothing_died_makes_no_call() {
 }
 
 #[test]
-fn each_bound_of_a_policy_holds_a_merge_back() {
+fn each_policy_threshold_can_prevent_a_rewrite() {
     let (_, engine) = scattered(Driver::Caller, 8);
     let eager = MergePolicy::EAGER;
     let age = std::time::Duration::MAX;
@@ -255,7 +255,7 @@ fn each_bound_of_a_policy_holds_a_merge_back() {
 }
 
 #[test]
-fn a_close_does_not_wait_for_the_rate_of_a_merge() {
+fn close_does_not_wait_for_a_rate_limited_rewrite() {
     let (disk, engine) = scattered(Driver::Caller, 40);
     drop(engine);
     let merge = Some(MergePolicy { bytes_per_second: 1, ..MergePolicy::EAGER });
@@ -266,7 +266,7 @@ fn a_close_does_not_wait_for_the_rate_of_a_merge() {
 }
 
 #[test]
-fn a_backup_that_begins_during_a_merge_keeps_its_files() {
+fn a_backup_that_begins_during_a_rewrite_keeps_its_files() {
     let (disk, engine) = scattered(Driver::Caller, 20);
     let (engine, backup) = (Arc::new(engine), Arc::new(std::sync::Mutex::new(None)));
     let (weak, taken) = (Arc::downgrade(&engine), backup.clone());
@@ -286,7 +286,7 @@ fn a_backup_that_begins_during_a_merge_keeps_its_files() {
 }
 
 #[test]
-fn a_merge_that_was_cut_short_is_opened_on_a_full_disk() {
+fn a_store_opens_on_a_full_disk_after_an_interrupted_rewrite() {
     let (disk, engine) = scattered(Driver::Caller, 40);
     disk.set_faults(Some(Arc::new(|call| (call.kind == CallKind::SyncDir).then_some(Fault::Errno(5)))));
     engine.merge(&MergePolicy::EAGER).unwrap_err();
@@ -300,7 +300,7 @@ fn a_merge_that_was_cut_short_is_opened_on_a_full_disk() {
 }
 
 #[test]
-fn entries_that_die_soon_are_not_moved_and_those_that_stay_are() {
+fn only_long_lived_entries_are_rewritten() {
     let (_, engine) = scattered(Driver::Caller, 0);
     let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
     for index in 1..=80 {
@@ -314,7 +314,7 @@ fn entries_that_die_soon_are_not_moved_and_those_that_stay_are() {
 }
 
 #[test]
-fn nothing_is_moved_between_two_compactions_unless_they_stay_far_behind() {
+fn a_regularly_compacted_group_is_rewritten_only_if_compaction_lags_far_behind() {
     let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
     for is_behind in [false, true] {
         let (_, engine) = scattered(Driver::Caller, 0);
@@ -330,7 +330,7 @@ fn nothing_is_moved_between_two_compactions_unless_they_stay_far_behind() {
 }
 
 #[test]
-fn a_known_slow_group_keeps_no_segment_longer_than_the_fast_one() {
+fn a_known_slow_group_pins_full_segments_no_longer_than_the_fast_one() {
     let (disk, engine) = scattered(Driver::Caller, 0);
     let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
     for index in 1..=80u64 {
@@ -349,9 +349,9 @@ fn a_known_slow_group_keeps_no_segment_longer_than_the_fast_one() {
     }
 }
 
-/// The footer has a row for each run, and not for each batch that adds to one.
+/// The footer has one row per run of consecutive entries, however many batches extend the run.
 #[test]
-fn a_segment_keeps_no_room_for_runs_that_it_does_not_have() {
+fn footer_space_is_reserved_per_run_and_not_per_batch() {
     let (_, engine) = scattered(Driver::Caller, 0);
     let before = engine.status().segments;
     for first in (1..500).step_by(50) {

@@ -70,7 +70,7 @@ fn entry(index: u64) -> Entry {
     Entry::command(index, 1, format!("entry {index:08}.").repeat(60).into_bytes())
 }
 
-/// Appends, and reads each entry back; the last index.
+/// Appends entries and reads each one back. Returns the last index.
 fn append<V: Vfs>(engine: &Engine<V>, entries: u64) -> u64 {
     let last = engine.group(GROUP).unwrap().last.index.0;
     for index in last + 1..=last + entries {
@@ -122,7 +122,7 @@ fn kill(disk: &MemVfs) {
 }
 
 #[test]
-fn a_member_that_is_not_awaited_holds_nothing_up() {
+fn a_hung_member_does_not_block_commits_that_do_not_need_it() {
     let cases = [
         (MirrorMode::Either, Side::First),
         (MirrorMode::Either, Side::Second),
@@ -143,7 +143,7 @@ fn a_member_that_is_not_awaited_holds_nothing_up() {
 }
 
 #[test]
-fn a_member_that_stalls_is_put_out_and_comes_back() {
+fn a_stalled_member_is_marked_degraded_and_rejoins() {
     for (mode, side) in MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side))) {
         let mirror = Mirror { patience: Duration::from_millis(30), max_lag_bytes: 100_000, ..patient(mode) };
         let (disks, engine) = paired(with(mirror));
@@ -189,7 +189,7 @@ fn members_fail_in_turn_and_rejoin_during_writes() {
 
 /// The new member's page cache then shows a file length that never reached the disk.
 #[test]
-fn a_copy_whose_sync_failed_is_made_again() {
+fn a_resync_copies_a_file_again_after_a_failed_sync() {
     for failing in 0..20 {
         let disks = [MemVfs::new(), MemVfs::new()];
         disks[1].track();
@@ -227,7 +227,7 @@ fn a_member_keeps_its_lock_while_a_call_hangs() {
 }
 
 #[test]
-fn when_both_members_are_full_votes_go_on() {
+fn votes_succeed_when_both_members_are_full() {
     for mode in MODES {
         let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(mode)) });
         disks.iter().for_each(|disk| disk.set_capacity(Some(700)));
@@ -239,7 +239,7 @@ fn when_both_members_are_full_votes_go_on() {
 }
 
 #[test]
-fn a_member_that_fails_behind_what_was_acknowledged_never_goes_on_alone() {
+fn a_member_that_lacks_acknowledged_writes_never_continues_alone() {
     let options = Options { driver: Driver::Caller, ..with(patient(MirrorMode::Standby)) };
     let (disks, engine) = paired(options.clone());
     append(&engine, 3);
@@ -277,7 +277,7 @@ fn an_open_repairs_the_last_frame_of_a_member() {
 }
 
 #[test]
-fn real_directories_are_bound_repaired_and_replaced() {
+fn real_directories_are_mirrored_repaired_and_replaced() {
     let home = tempfile::tempdir().unwrap();
     let [first, second] = ["first", "second"].map(|name| home.path().join(name));
     let mirror = Mirror { dir: second.clone(), ..patient(MirrorMode::Both) };

@@ -31,7 +31,7 @@ fn open(disks: &[MemVfs; 2], seed: u64) -> Engine<Mirrored<MemVfs>> {
     engine
 }
 
-/// Some calls fail or pause. From one of them on the power is gone, for both disks.
+/// Makes random calls fail or pause. After a seeded number of calls, all fail on both disks, as in a power loss.
 fn trouble(disks: &[MemVfs; 2], seed: u64) {
     let calls = AtomicU64::new(0);
     let faults = Arc::new(move |call: &Call| {
@@ -49,7 +49,7 @@ fn trouble(disks: &[MemVfs; 2], seed: u64) {
     disks.iter().for_each(|disk| disk.set_faults(Some(faults.clone())));
 }
 
-/// Appends and compacts until the store fails; the last index that was acknowledged.
+/// Appends and compacts until the store fails. Returns the last acknowledged index.
 fn write(engine: &Engine<Mirrored<MemVfs>>, group: GroupId) -> u64 {
     let mut acked = engine.group(group).unwrap().last.index.0;
     while engine.append(group, &[entry(acked + 1)]).is_ok() {
@@ -64,7 +64,7 @@ fn write(engine: &Engine<Mirrored<MemVfs>>, group: GroupId) -> u64 {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_each_power_loss() {
+fn acknowledged_entries_survive_each_power_loss() {
     let seeds = std::env::var("SEAWALL_SEEDS").unwrap_or("0..30".into());
     let (from, to) = seeds.split_once("..").expect("SEAWALL_SEEDS is FROM..TO");
     for seed in from.parse().unwrap()..to.parse().unwrap() {

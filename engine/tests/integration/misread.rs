@@ -52,7 +52,7 @@ fn rotten(vfs: &MemVfs, entry: &Entry) -> MemVfs {
     MemVfs::from_image(image)
 }
 
-/// What a disk does to the bytes of one read.
+/// A way to corrupt the result of one read.
 type Harm = fn(&mut [u8]);
 
 const HARMS: [Harm; 3] =
@@ -61,7 +61,7 @@ const HARMS: [Harm; 3] =
 /// The names of the files that were read.
 type Reads = Arc<Mutex<Vec<String>>>;
 
-/// Lets one read from now on give wrong bytes, by its number. Before the next call the disk is as it was.
+/// Makes read number `wrong`, counted from now, return corrupt bytes. The file is restored before the next call.
 fn misread(vfs: &MemVfs, wrong: Option<usize>, harm: Harm) -> Reads {
     let (disk, reads, is_ours) = (vfs.clone(), Reads::default(), AtomicBool::new(false));
     let (seen, right) = (reads.clone(), Mutex::new(None::<(_, u64, Vec<u8>)>));
@@ -96,7 +96,7 @@ fn misread(vfs: &MemVfs, wrong: Option<usize>, harm: Harm) -> Reads {
     reads
 }
 
-/// Ends it.
+/// Stops the fault injection, after one more call that lets the hook restore the file.
 fn calm(vfs: &MemVfs) {
     vfs.list("").unwrap();
     vfs.set_faults(None);
@@ -111,7 +111,7 @@ fn assert_whole(vfs: &MemVfs, engine: &Engine<MemVfs>) {
 }
 
 #[test]
-fn each_read_of_an_open_and_after_it_may_be_wrong_once() {
+fn any_single_bad_read_during_an_open_or_a_scrub_is_tolerated() {
     let left = store();
     let mut noted = 0;
     for harm in HARMS {
@@ -139,7 +139,7 @@ fn each_read_of_an_open_and_after_it_may_be_wrong_once() {
 }
 
 #[test]
-fn a_repaired_segment_has_the_bytes_of_the_damaged_one() {
+fn a_bad_read_during_a_repair_is_not_copied_into_the_new_segment() {
     let damaged = rotten(&store(), &entry(3));
     for harm in HARMS {
         for wrong in 0.. {
@@ -159,7 +159,7 @@ fn a_repaired_segment_has_the_bytes_of_the_damaged_one() {
 
 /// The frame is larger than the read buffer, so the vote is read again after the entry is found to be corrupt.
 #[test]
-fn a_vote_beside_a_corrupt_entry_is_the_one_that_was_saved() {
+fn a_bad_read_does_not_change_a_vote_in_a_frame_with_a_corrupt_entry() {
     let (vfs, engine) = begun(16 << 20);
     let vote = Vote::new(7, 0, *b"me");
     let mut batch = WriteBatch::new();
@@ -184,7 +184,7 @@ fn a_vote_beside_a_corrupt_entry_is_the_one_that_was_saved() {
 /// After a failed fsync, a frame may exist only in the page cache. Rereading wrong bytes evicts it, and so does memory
 /// pressure.
 #[test]
-fn what_the_cache_alone_holds_may_go_at_any_read_of_an_open() {
+fn recovery_tolerates_page_cache_eviction_at_any_read() {
     for (failing, evicting) in (0..30).flat_map(|sync| (0..30).map(move |read| (sync, read))) {
         let (vfs, engine) = begun(16 << 10);
         let syncs = AtomicUsize::new(0);

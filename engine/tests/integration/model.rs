@@ -89,7 +89,7 @@ impl Group {
 
 type Model = BTreeMap<u64, Group>;
 
-/// What the model says of a step: whether it is let through.
+/// Applies a step to the model. Returns whether the engine should accept it.
 fn apply(model: &mut Model, step: &Step) -> bool {
     match step {
         Step::Create(g) => {
@@ -301,7 +301,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_engine_is_the_model(steps in steps()) {
+    fn the_engine_matches_the_model(steps in steps()) {
         let vfs = MemVfs::new();
         let create = CreateOptions { segment_bytes: 16 << 10, unit: 512, seed: Some([1; 16]), ..CreateOptions::new(1, 1) };
         Engine::create_in(&vfs, &create).unwrap();

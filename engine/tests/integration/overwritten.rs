@@ -14,7 +14,7 @@ fn open(disk: &MemVfs) -> seawall::Result<Engine<MemVfs>> {
 /// Append, truncate the last entry, vote (which saves the watermark of earlier records), close, crash, rotate and rewrite.
 const STEPS: [u8; 6] = *b"atvcdm";
 
-/// Leaves a store after these steps, and gives its entries.
+/// Runs the steps on a store and returns its entries.
 fn run(disk: &MemVfs, steps: &[u8]) -> Vec<Entry> {
     let (mut engine, mut term) = (open(disk).unwrap(), 1);
     engine.create_group(GROUP).unwrap();
@@ -43,7 +43,7 @@ fn run(disk: &MemVfs, steps: &[u8]) -> Vec<Entry> {
 }
 
 #[test]
-fn what_a_missing_segment_had_overwritten_does_not_come_back() {
+fn overwritten_entries_do_not_reappear_when_a_segment_is_missing() {
     for n in 0..STEPS.len().pow(3) {
         let after = [n % 6, n / 6 % 6, n / 36].map(|digit| STEPS[digit]);
         let disk = MemVfs::new();

@@ -30,7 +30,7 @@ fn entry(index: u64, term: u64) -> Entry {
     Entry::command(index, term, vec![u8::try_from(index % 251).unwrap(); 100])
 }
 
-/// Runs `write` until it is done and `read` meanwhile.
+/// Calls `read` in a loop on another thread until `write` returns.
 fn beside(write: impl FnOnce() + Send, read: impl Fn() + Sync) {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -44,9 +44,9 @@ fn beside(write: impl FnOnce() + Send, read: impl Fn() + Sync) {
     });
 }
 
-/// Sealed entries are found a run at a time.
+/// In a sealed segment, a read looks up a whole run of consecutive entries at once.
 #[test]
-fn a_read_leaves_a_sealed_run_where_queued_entries_replace_it() {
+fn a_read_returns_queued_entries_that_overwrite_sealed_ones() {
     let engine = fresh();
     engine.append(G, &[1, 2, 3, 4, 5].map(|index| entry(index, 1))).unwrap();
     engine.seal_now().unwrap();
@@ -94,7 +94,7 @@ fn a_scan_sees_what_a_read_sees() {
     assert_eq!(pending.wait(), Outcome::Durable);
 }
 
-/// Writes eight entries in place of all.
+/// Replaces the whole log with eight entries of this term.
 fn replace(engine: &Engine<MemVfs>, term: u64) {
     let mut batch = WriteBatch::new();
     batch.truncate_suffix(G, Index(1));
@@ -104,9 +104,9 @@ fn replace(engine: &Engine<MemVfs>, term: u64) {
     assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
 }
 
-/// The segment of the view is written over between the reads of its first entry and its second.
+/// The segment is recycled and overwritten between the reads of the first entry and the second.
 #[test]
-fn a_view_whose_entries_are_gone_is_begun_again() {
+fn a_read_restarts_if_its_entries_are_replaced() {
     let (vfs, engine) = on_disk();
     let engine = Arc::new(engine);
     replace(&engine, 1);
@@ -126,9 +126,9 @@ fn a_view_whose_entries_are_gone_is_begun_again() {
     assert_eq!(entries.iter().map(|entry| entry.id.term.0).collect::<Vec<_>>(), [199; 8]);
 }
 
-/// The truncation gets the position that the refused one would have had, between two views of one read.
+/// Between two index lookups of one read, a truncation gets the position that the rejected one would have had.
 #[test]
-fn a_refused_truncation_hides_no_later_one_from_a_read() {
+fn a_read_detects_a_truncation_that_follows_a_rejected_one() {
     let (vfs, engine) = on_disk();
     let engine = Arc::new(engine);
     let from = |first: u64, term| {
@@ -152,7 +152,7 @@ fn a_refused_truncation_hides_no_later_one_from_a_read() {
 }
 
 #[test]
-fn a_read_without_a_limit_is_one_view_of_the_log() {
+fn a_read_without_a_limit_sees_a_consistent_log() {
     let engine = fresh();
     let write = || (1..200).for_each(|term| replace(&engine, term));
     beside(write, || {
@@ -164,7 +164,7 @@ fn a_read_without_a_limit_is_one_view_of_the_log() {
 }
 
 #[test]
-fn what_was_compacted_and_recycled_under_a_reader_is_missing_and_never_damaged() {
+fn concurrent_compaction_and_recycling_never_look_like_corruption_to_a_reader() {
     let engine = fresh();
     let write = || {
         for index in 1..2_000 {
@@ -182,14 +182,14 @@ fn what_was_compacted_and_recycled_under_a_reader_is_missing_and_never_damaged()
 }
 
 #[test]
-fn a_limit_is_reached_before_the_end_is_an_error() {
+fn a_read_past_the_end_succeeds_if_it_reaches_its_byte_limit_first() {
     let engine = fresh();
     engine.append(G, &[entry(1, 1), entry(2, 1), entry(3, 1)]).unwrap();
     let read = |to, limit| engine.read(G, Index(1)..Index(to), limit).map(|entries| entries.len());
     assert_eq!(read(4, u64::MAX).unwrap(), 3);
     assert_eq!(read(9, 0).unwrap(), 1, "at least one");
     assert_eq!(read(9, 2 * Entry::OVERHEAD + 250).unwrap(), 2);
-    assert_eq!(read(9, 250).unwrap(), 1, "an entry counts more than its bytes");
+    assert_eq!(read(9, 250).unwrap(), 1, "per-entry overhead counts towards the limit");
     assert!(matches!(read(9, 1 << 20), Err(Error::PastEnd { .. })));
     assert!(matches!(read(9, u64::MAX), Err(Error::PastEnd { .. })));
     let present = |range| engine.read_present(G, range, u64::MAX).unwrap().len();

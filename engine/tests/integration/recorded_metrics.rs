@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 
-/// Keeps the metric of one name.
+/// A recorder that keeps only the metric with this name.
 struct One(&'static str, Arc<AtomicU64>);
 
 impl One {
@@ -34,7 +34,7 @@ impl Recorder for One {
     }
 }
 
-/// What a counter counts during a call; of a gauge, the bits of its last value.
+/// Returns how much a counter increases while `during` runs or, for a gauge, the bits of its last value.
 pub(crate) fn told(name: &'static str, during: impl FnOnce()) -> u64 {
     let one = One(name, Arc::default());
     metrics::with_local_recorder(&one, during);

@@ -26,7 +26,7 @@ fn vote(entry: &Entry) -> Vote {
     Vote::new(entry.id.term.0, 0, [])
 }
 
-/// The next entry, with the token that is asked for.
+/// The next entry, containing the group's current rejoin token.
 fn with_token(engine: &Engine<MemVfs>) -> Entry {
     let command = format!("<{}>", engine.rejoin_token(G).unwrap().unwrap());
     Entry::command(engine.group(G).unwrap().last.index.next().0, 3, command.into_bytes())
@@ -67,7 +67,7 @@ fn a_group_is_recovering_over_rotations_and_restarts_until_it_has_both_tokens() 
 }
 
 #[test]
-fn what_follows_the_last_token_is_left_and_no_vote_below_its_term_is_taken() {
+fn catch_up_stops_at_the_last_token_and_rejects_a_vote_below_its_term() {
     let (_, engine) = replacement();
     engine.catch_up(G, &[with_token(&engine)], vote).unwrap();
     let entries = [with_token(&engine), Entry::command(3, 5, [])];
@@ -81,7 +81,7 @@ fn what_follows_the_last_token_is_left_and_no_vote_below_its_term_is_taken() {
 }
 
 #[test]
-fn tokens_count_for_one_group_of_one_incarnation() {
+fn tokens_are_valid_for_only_one_incarnation_of_one_group() {
     let (_, engine) = replacement();
     let entries = rejoin(&engine);
     let mut at_once = WriteBatch::new();

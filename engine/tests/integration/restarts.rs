@@ -64,9 +64,9 @@ fn make_sparse(vfs: &MemVfs) {
     }
 }
 
-/// Sparse files are no reserve: on a full disk, every open fails with `NoSpace` and creates no segment.
+/// Sparse files reserve no space: on a full disk, every open fails with `NoSpace` and creates no segment.
 #[test]
-fn a_reserve_of_holes_is_made_anew() {
+fn sparse_reserve_segments_are_reallocated() {
     let vfs = prepared();
     make_sparse(&vfs);
     vfs.set_capacity(Some(0));
@@ -87,7 +87,7 @@ fn a_reserve_of_holes_is_made_anew() {
 
 /// This holds whether the application or a background thread runs the maintenance.
 #[test]
-fn an_upkeep_makes_as_many_prepared_segments_as_are_missing() {
+fn maintenance_replaces_all_missing_preallocated_segments() {
     for driver in [Driver::Caller, Driver::Threads] {
         let vfs = prepared();
         let names = vfs.list("").unwrap();
@@ -105,16 +105,16 @@ fn an_upkeep_makes_as_many_prepared_segments_as_are_missing() {
 }
 
 #[test]
-fn closes_on_a_full_disk_leave_the_reserve_as_it_was() {
+fn clean_restarts_on_a_full_disk_preserve_the_reserve() {
     lives(|engine| engine.close().unwrap());
 }
 
 #[test]
-fn deaths_on_a_full_disk_leave_the_reserve_as_it_was() {
+fn crashes_on_a_full_disk_preserve_the_reserve() {
     lives(drop);
 }
 
-/// Votes go on where entries end, through as many segments as they fill.
+/// Once appends fail with `NoSpace`, votes still succeed, however many segments they fill.
 #[test]
 fn votes_on_a_full_disk_rotate_within_the_reserve() {
     let vfs = prepared();
@@ -134,7 +134,7 @@ fn votes_on_a_full_disk_rotate_within_the_reserve() {
 
 /// On a full disk, a batch that would not fit after the queued ones is rejected. Every admitted batch is written.
 #[test]
-fn what_is_queued_has_its_room() {
+fn queued_batches_have_reserved_space() {
     let vfs = prepared();
     let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
     engine.maintain().unwrap();
@@ -151,7 +151,7 @@ fn what_is_queued_has_its_room() {
     engine.save_vote(G, Vote::new(1, 0, *b"me")).unwrap();
 }
 
-/// Whatever call of the disk fails, an open says so or is as good as another, and the next one finds what was there.
+/// Whichever call fails, the open returns an error or its normal result, and the next open finds all the data.
 #[test]
 fn an_open_may_fail_at_any_call() {
     let vfs = prepared();
@@ -175,7 +175,7 @@ fn an_open_may_fail_at_any_call() {
     let (whole, first, calls) = opened(u64::MAX);
     let (names, first) = (whole.list("").unwrap(), first.unwrap());
     for name in names.iter().filter(|name| name.starts_with("spare-")) {
-        assert!(!whole.open(name, Access::Read).unwrap().has_hole().unwrap(), "{name} is no reserve");
+        assert!(!whole.open(name, Access::Read).unwrap().has_hole().unwrap(), "{name} is sparse");
     }
     assert_eq!((first.repaired.len(), first.quarantined.len()), (1, 1), "{first}");
     for failing in 0..calls {
@@ -190,10 +190,10 @@ fn an_open_may_fail_at_any_call() {
     }
 }
 
-/// A failed sync leaves bytes in the page cache alone. What an open accepted of them, it must not drop before it has
-/// written them again.
+/// After a failed fsync, data may exist only in the page cache. If recovery accepts such data, it must rewrite it
+/// before evicting it.
 #[test]
-fn what_only_the_cache_holds_is_written_again() {
+fn recovery_rewrites_data_that_is_only_in_the_page_cache() {
     for unit in [512, 4096] {
         for failure in [SyncFailure::KeptClean, SyncFailure::Partial, SyncFailure::Late] {
             let vfs = MemVfs::new();
@@ -222,7 +222,7 @@ fn what_only_the_cache_holds_is_written_again() {
 
 /// A copy made during recovery may capture the old segment at any step, and miss the new one.
 #[test]
-fn a_recovery_leaves_the_last_frame_until_a_trailer_names_the_next_segment() {
+fn recovery_keeps_the_last_frame_until_a_trailer_links_to_the_next_segment() {
     let (disk, group) = (MemVfs::new(), GroupId(1));
     let open = |disk: &MemVfs| {
         Engine::open_in(disk.clone(), Options { driver: Driver::Caller, ..Options::default() })

@@ -40,7 +40,7 @@ fn entry(group: u64, index: u64, len: usize) -> Entry {
     Entry::command(index, 1, text.bytes().cycle().take(len).collect::<Vec<_>>())
 }
 
-/// Gives each group three committed entries, in turns.
+/// Appends and commits three entries per group, interleaving the groups.
 fn fill(engine: &Engine<MemVfs>, groups: u64, len: usize) {
     for index in 0..=3 {
         for first in (1..=groups).step_by(100) {
@@ -97,7 +97,7 @@ fn each_byte_is_read_about_once_however_many_groups_there_are() {
 }
 
 #[test]
-fn a_restore_fits_where_the_store_did() {
+fn a_restore_needs_no_more_space_than_the_original_store() {
     for (groups, len) in [(1, 20_000), (300, 2_000), (3_000, 100), (6_000, 10)] {
         let (vfs, engine) = create(&CreateOptions::new(1, 1));
         fill(&engine, groups, len);
@@ -125,7 +125,7 @@ fn snapshot_bytes(group: u64) -> Vec<u8> {
     (0..1_000).flat_map(|n| format!("[state {group}.{n}]").into_bytes()).collect()
 }
 
-/// Three groups with a snapshot and three entries each, in a segment that ends in this way.
+/// Three groups with a snapshot and three entries each. `ending` leaves their segment active, rotated or closed.
 fn three_groups(ending: &str) -> MemVfs {
     let (vfs, engine) = create(&CreateOptions { segment_bytes: 256 << 10, ..CreateOptions::new(1, 1) });
     let mut batch = WriteBatch::new();

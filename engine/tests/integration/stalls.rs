@@ -15,19 +15,19 @@ const OTHER: GroupId = GroupId(2);
 /// How long a caller may wait before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What the next calls do.
+/// Selects the call that stalls, and records it.
 #[derive(Default)]
 struct State {
     /// The sync that stalls, counted from the next one on.
     nth: Option<u32>,
     /// Whether writes are counted too.
     writes: bool,
-    /// What stalls.
+    /// The file or directory whose call is stalled.
     held: Option<String>,
     done: bool,
 }
 
-/// A simulated disk of which one sync does not return until it is let go.
+/// A simulated disk on which one fsync hangs until the test releases it.
 #[derive(Default)]
 struct Stalls {
     disk: MemVfs,
@@ -55,7 +55,7 @@ impl Stalls {
         *self.state.0.lock().unwrap() = State { nth: Some(nth), ..State::default() };
     }
 
-    /// Waits until a sync stalls, and says which; `None` if what runs is done.
+    /// Waits until a call stalls and returns its path, or `None` if the operation finishes first.
     fn held(&self) -> Option<String> {
         let (state, changed) = &*self.state;
         let state = changed.wait_while(state.lock().unwrap(), |state| state.held.is_none() && !state.done);
@@ -123,7 +123,7 @@ fn look(engine: &Engine<MemVfs>) {
     assert_eq!(engine.groups(), [G, OTHER]);
     drop(engine.lost());
     assert_eq!(engine.snapshot_reader(OTHER).unwrap().id(), LogId::new(1, 1));
-    // A batch is taken, and can be read, before anything of it is durable.
+    // A batch is accepted and readable before it is durable.
     let mut batch = WriteBatch::new();
     batch.vote(OTHER, Vote::new(9, 9, *b"taken"));
     engine.write(batch).unwrap().on_durable(drop);
@@ -161,7 +161,7 @@ fn check(
             });
             let seen = wait.recv_timeout(PATIENCE);
             vfs.let_go();
-            assert!(seen.is_ok(), "somebody waits for sync {nth} of {what}");
+            assert!(seen.is_ok(), "a caller is blocked by sync {nth} of {what}");
             stalled.push(what);
             true
         });
@@ -179,7 +179,7 @@ fn nothing(_: &Stalls, _: &Engine<MemVfs>) {}
 /// Stalls each write and fsync of a few frames and a rotation in turn. The application is notified and abandons the store.
 /// Once the stalled call has returned, it finds all acknowledged data.
 #[test]
-fn a_store_whose_disk_does_not_answer_is_given_up() {
+fn a_store_on_a_hung_disk_can_be_abandoned_and_reopened() {
     let mut stalled = Vec::new();
     for nth in 1.. {
         let (vfs, engine) = started(Driver::Caller);
@@ -218,19 +218,19 @@ fn a_store_whose_disk_does_not_answer_is_given_up() {
         let outcomes = waiting.join().unwrap();
         let durable = outcomes.iter().take_while(|outcome| **outcome == Outcome::Durable).count() as u64;
         assert!(outcomes[durable as usize..].iter().all(|outcome| *outcome != Outcome::Durable));
-        // The thread that watched ends on its own.
+        // The stall watchdog thread exits asynchronously, so the store may still be locked.
         let again = std::iter::repeat_with(open).find(|opened| !matches!(opened, Err(Error::Locked)));
-        let (engine, report) = again.expect("it goes on for ever").unwrap();
+        let (engine, report) = again.expect("the iterator is infinite").unwrap();
         assert!(!report.is_alarm(), "{report}");
         let there = engine.group(G).unwrap().last.index.0;
-        assert!((300 + durable..=400).contains(&there), "{durable} acknowledged, {there} there");
+        assert!((300 + durable..=400).contains(&there), "{durable} acknowledged, last index {there}");
         let read = engine.read(G, Index(301)..Index(there + 1), u64::MAX).unwrap();
         assert!(read.iter().eq((301..=there).map(entry).collect::<Vec<_>>().iter()));
     }
     assert!(stalled.iter().any(|what| what == "HIGHWATER") && stalled.len() > 10, "{stalled:?}");
 }
 
-/// Lets calls hang for as long as the lock is held.
+/// Makes the selected calls hang while the returned mutex is locked.
 fn hang(disk: &MemVfs, which: impl Fn(&Call) -> bool + Send + Sync + 'static) -> Arc<Mutex<()>> {
     let answers = Arc::<Mutex<()>>::default();
     let waits = answers.clone();
@@ -264,7 +264,7 @@ fn two_concurrent_hung_syncs_are_both_reported() {
     let stalled = answers.lock().unwrap();
     std::thread::scope(|scope| {
         let heard = [1, 2].map(|index| {
-            // So large that it does not wait for the one before it.
+            // Large enough to be written without waiting for the previous frame's fsync.
             let mut batch = WriteBatch::new();
             batch.append(G, Entry::command(index, 1, vec![1; 100_000]));
             let ticket = engine.write(batch).unwrap();
@@ -279,7 +279,7 @@ fn two_concurrent_hung_syncs_are_both_reported() {
 /// Preallocation hangs while two batches need the segment, and both stalls are reported. Abandoning the store wakes the
 /// caller that is waiting for the other's system call.
 #[test]
-fn a_wait_for_space_behind_a_stall_is_reported_and_ended() {
+fn a_wait_for_a_hung_preallocation_is_reported_and_ended_by_abandon() {
     let (vfs, engine) = started(Driver::Caller);
     let prepares = |call: &Call| call.kind == CallKind::Write && call.path.starts_with("spare-");
     let (answers, told) = (hang(&vfs.disk, prepares), listen(&engine));
@@ -305,9 +305,9 @@ fn a_wait_for_space_behind_a_stall_is_reported_and_ended() {
     assert_eq!(engine.status().stalled, None);
 }
 
-/// A busy disk is no stall: what is under way counts from the last call that returned.
+/// A slow disk is not stalled: the stall time is measured from the last call that returned.
 #[test]
-fn a_segment_that_is_prepared_piece_by_piece_holds_nobody_up() {
+fn each_preallocation_write_resets_the_stall_timer() {
     let disk = MemVfs::default();
     Engine::create_in(&disk, &CreateOptions { segment_bytes: 4 << 20, ..CreateOptions::new(1, 1) }).unwrap();
     let options = Options { driver: Driver::Caller, ..Options::default() };
@@ -338,7 +338,7 @@ fn a_segment_that_is_prepared_piece_by_piece_holds_nobody_up() {
 
 /// With background threads, a submitter makes no call that can hang, however full the segment is when the disk stalls.
 #[test]
-fn whoever_submits_is_answered_when_the_store_is_given_up() {
+fn abandon_wakes_a_blocked_submitter() {
     for before in 0..16 {
         let (vfs, engine) = started(Driver::Threads);
         // This leaves preallocated segments. Otherwise the first batch might find no space, and no frame would be written.
@@ -359,7 +359,7 @@ fn whoever_submits_is_answered_when_the_store_is_given_up() {
                 };
                 done.send((301 + before..).find_map(submit)).unwrap();
             });
-            // Of a frame that is written, and of a batch that has no room.
+            // Two stalls are reported: the frame being written, and the batch waiting for space.
             let heard = [(), ()].map(|()| told.recv_timeout(PATIENCE).is_ok());
             engine.abandon();
             let refused = answered.recv_timeout(PATIENCE);
@@ -375,7 +375,7 @@ fn whoever_submits_is_answered_when_the_store_is_given_up() {
 
 /// Saving an idle store's watermark blocks no caller: a concurrent batch becomes durable and its callback runs.
 #[test]
-fn an_idle_watermark_that_hangs_holds_no_callback_up() {
+fn a_hung_watermark_save_does_not_delay_callbacks() {
     let disk = MemVfs::default();
     Engine::create_in(&disk, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
     let options = Options { mark_when_idle: Some(Duration::from_millis(1)), ..Options::default() };
@@ -398,13 +398,13 @@ fn an_idle_watermark_that_hangs_holds_no_callback_up() {
     engine.write(batch).unwrap().on_durable(move |outcome| done.send(outcome).unwrap());
     let outcome = answered.recv_timeout(PATIENCE);
     drop(stalled);
-    assert!(marks.is_ok(), "an idle store is marked");
+    assert!(marks.is_ok(), "an idle store saves its watermark");
     assert_eq!(outcome, Ok(Outcome::Durable));
 }
 
 /// With background threads, a caller that waits for admission makes no system call that can hang.
 #[test]
-fn a_wait_for_admission_ends_in_time_when_a_sync_hangs() {
+fn a_wait_for_admission_times_out_when_a_sync_hangs() {
     let disk = MemVfs::default();
     Engine::create_in(&disk, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
     let options = Options { max_in_flight_entries: 1, ..Options::default() };
@@ -426,7 +426,7 @@ fn a_wait_for_admission_ends_in_time_when_a_sync_hangs() {
         batch.append(G, entry(index));
         batch
     };
-    // Nobody waits for it, and nothing is in flight.
+    // This batch stays queued, because no thread waits for it and no frame is in flight.
     let queued = engine.write(append(1)).unwrap();
     let (done, answered) = mpsc::channel();
     std::thread::scope(|scope| {
@@ -441,7 +441,7 @@ fn a_wait_for_admission_ends_in_time_when_a_sync_hangs() {
 
 /// If a write hangs, abandoning the store wakes the threads that are waiting to write after it.
 #[test]
-fn a_repair_waits_for_no_write_of_a_store_that_is_given_up() {
+fn abandon_wakes_a_repair_that_waits_for_a_hung_write() {
     let (vfs, engine) = started(Driver::Caller);
     // The repair of an entry in the active segment must seal it, so it waits for the write.
     let corrupt = Entry::command(301, 1, *b"an entry in the active segment");
@@ -460,7 +460,7 @@ fn a_repair_waits_for_no_write_of_a_store_that_is_given_up() {
         let (done, wait) = mpsc::channel();
         let engine = &engine;
         scope.spawn(move || done.send(engine.repair(G, &corrupt)).unwrap());
-        // Before the store is given up, or after: it makes no difference.
+        // The result is the same whether the repair starts before or after `abandon`.
         std::thread::yield_now();
         engine.abandon();
         let answered = wait.recv_timeout(PATIENCE);
@@ -471,7 +471,7 @@ fn a_repair_waits_for_no_write_of_a_store_that_is_given_up() {
 }
 
 #[test]
-fn a_stall_may_give_the_store_up_by_itself() {
+fn abandon_on_stall_poisons_the_store_when_a_sync_hangs() {
     let (vfs, engine) = started(Driver::Threads);
     let answers = hang(&vfs.disk, |call| call.kind == CallKind::SyncData);
     let stalled = answers.lock().unwrap();
@@ -487,9 +487,9 @@ fn a_stall_may_give_the_store_up_by_itself() {
     assert!(told.is_ok() && engine.status().poison.is_some());
 }
 
-/// The handle is gone by then, and others wait for the same disk.
+/// `close` has consumed the handle, so the application cannot call `abandon` to wake the other waiters.
 #[test]
-fn a_stall_gives_a_store_up_that_is_being_closed() {
+fn abandon_on_stall_also_applies_during_close() {
     let (vfs, engine) = started(Driver::Caller);
     let answers = hang(&vfs.disk, |call| call.kind == CallKind::SyncData);
     let stalled = answers.lock().unwrap();
@@ -510,7 +510,7 @@ fn a_stall_gives_a_store_up_that_is_being_closed() {
 }
 
 #[test]
-fn a_store_that_was_given_up_is_not_closed() {
+fn closing_an_abandoned_store_fails_and_is_not_a_clean_shutdown() {
     let (vfs, engine) = started(Driver::Caller);
     engine.abandon();
     assert!(matches!(engine.close(), Err(Error::Poisoned { .. })));
@@ -518,9 +518,9 @@ fn a_store_that_was_given_up_is_not_closed() {
     assert!(!report.clean && !report.is_alarm(), "{report}");
 }
 
-/// Its disk may not answer: the files are left to the next open.
+/// An abandoned store does not delete the files itself, because its disk may be hung.
 #[test]
-fn a_snapshot_that_a_store_no_longer_takes_is_removed_by_the_next_open() {
+fn a_snapshot_rejected_by_an_abandoned_store_is_removed_by_the_next_open() {
     let (vfs, engine) = started(Driver::Caller);
     let writer = engine.snapshot_writer(G, LogId::new(300, 1), b"").unwrap();
     let (tell, removed) = mpsc::channel();
@@ -540,7 +540,7 @@ fn a_snapshot_that_a_store_no_longer_takes_is_removed_by_the_next_open() {
 
 /// A call that fails has returned, so it is not a stall.
 #[test]
-fn a_sync_that_failed_is_no_stall() {
+fn a_failed_write_or_sync_is_not_a_stall() {
     for kind in [CallKind::Write, CallKind::SyncData] {
         let (vfs, engine) = started(Driver::Caller);
         vfs.disk
@@ -551,7 +551,7 @@ fn a_sync_that_failed_is_no_stall() {
 }
 
 #[test]
-fn a_rotation_that_stalls_is_waited_for_by_who_appends() {
+fn a_stalled_rotation_blocks_only_writers() {
     let act = |engine: &Engine<_>| append(engine, G, 301..=330);
     // A stalled preallocation blocks only the batches that need the segment, and a vote does not.
     let is_spare = |what: &str| what.starts_with("spare-");
@@ -563,12 +563,12 @@ fn a_rotation_that_stalls_is_waited_for_by_who_appends() {
 }
 
 #[test]
-fn a_background_thread_that_stalls_is_waited_for_by_nobody() {
+fn a_stall_with_background_threads_blocks_neither_reads_nor_submissions() {
     check(Driver::Threads, nothing, |engine| append(engine, G, 301..=306), |_| false);
 }
 
 #[test]
-fn a_recycling_that_stalls_stops_no_append() {
+fn stalled_recycling_does_not_block_votes() {
     let snapshot = |_: &Stalls, engine: &Engine<_>| {
         engine.record_external_snapshot(G, LogId::new(150, 1), Digest([1; 32])).unwrap();
     };
@@ -587,11 +587,11 @@ fn rot(vfs: &Stalls, of: &Entry) {
             return write_all_at::<MemVfs>(&file, &[!of.data[0]], at as u64).unwrap();
         }
     }
-    panic!("the entry is nowhere");
+    panic!("no segment contains the entry");
 }
 
 #[test]
-fn a_repair_that_stalls_stops_no_reader() {
+fn a_stalled_repair_does_not_block_reads() {
     let act = |engine: &Engine<_>| assert!(engine.repair(G, &entry(150)).unwrap());
     let stalled = check(Driver::Caller, |vfs, _| rot(vfs, &entry(150)), act, |_| false);
     for what in ["EVIDENCE", "repair.new", "the directory"] {
@@ -600,7 +600,7 @@ fn a_repair_that_stalls_stops_no_reader() {
 }
 
 #[test]
-fn a_scrub_whose_audit_log_stalls_stops_no_vote() {
+fn a_scrub_stalled_on_the_audit_log_does_not_block_votes() {
     let act = |engine: &Engine<_>| assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 1);
     let stalled = check(Driver::Caller, |vfs, _| rot(vfs, &entry(150)), act, |_| true);
     assert!(stalled.iter().any(|what| what == "EVIDENCE"), "{stalled:?}");

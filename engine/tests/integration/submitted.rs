@@ -34,7 +34,7 @@ fn caller() -> Options {
     Options { driver: Driver::Caller, ..Options::default() }
 }
 
-/// An entry of so many bytes, in a batch of its own.
+/// A batch with one entry of `len` bytes.
 fn sized(group: GroupId, index: u64, len: usize) -> WriteBatch {
     let mut batch = WriteBatch::new();
     batch.append(group, Entry::command(index, 1, vec![7; len]));
@@ -59,7 +59,7 @@ fn terms(engine: &Engine<MemVfs>) -> Vec<u64> {
 }
 
 #[test]
-fn a_refused_batch_leaves_what_is_pending_as_it_was() {
+fn a_rejected_batch_leaves_pending_writes_unchanged() {
     let engine = fresh(Driver::Caller);
     let ticket = engine.write(entries(1..=4, 1)).unwrap();
     let before = engine.status();
@@ -78,7 +78,7 @@ fn a_refused_batch_leaves_what_is_pending_as_it_was() {
     assert_eq!(terms(&engine), [1; 4]);
 }
 
-/// One run of entries is durable in part. The batch cuts that part short, and comes back to the group.
+/// Only entries 1 to 5 are durable. The batch truncates within them, writes to another group, then returns to this one.
 #[test]
 fn a_refused_truncation_makes_no_entry_durable() {
     let engine = fresh(Driver::Caller);
@@ -98,7 +98,7 @@ fn a_refused_truncation_makes_no_entry_durable() {
     assert_eq!(terms(&engine), [1; 10]);
 }
 
-/// A batch that is let through: for one of two groups an entry, a vote, or a truncation or a compaction of so many.
+/// Builds a valid batch for two groups. An operation appends, votes, or truncates or compacts by `count` entries.
 fn valid(engine: &Engine<MemVfs>, term: u64, ops: &[(bool, u8, u64)]) -> WriteBatch {
     let status = [G, OTHER].map(|group| engine.group(group).unwrap());
     let mut bounds = status.map(|group| (group.purged.index.0, group.last.index.0));
@@ -127,7 +127,7 @@ fn valid(engine: &Engine<MemVfs>, term: u64, ops: &[(bool, u8, u64)]) -> WriteBa
 }
 
 proptest! {
-    /// Each batch is refused once, while frames are queued, written and durable.
+    /// An invalid variant of each batch is submitted first, while earlier batches are queued, written or durable.
     #[test]
     fn a_refused_batch_leaves_no_trace(
         steps in vec(
@@ -160,7 +160,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_pending_is_read_after_a_compaction_beyond_the_log() {
+fn pending_entries_are_readable_after_a_compaction_beyond_the_log() {
     let engine = fresh(Driver::Caller);
     let first = engine.write(entries(1..=3, 1)).unwrap();
     let mut batch = WriteBatch::new();
@@ -173,7 +173,7 @@ fn what_is_pending_is_read_after_a_compaction_beyond_the_log() {
 }
 
 #[test]
-fn what_is_pending_is_read_after_a_truncation() {
+fn pending_entries_are_readable_after_a_truncation() {
     let engine = fresh(Driver::Caller);
     drop(engine.write(entries(1..=4, 1)).unwrap());
     let mut batch = WriteBatch::new();
@@ -184,9 +184,9 @@ fn what_is_pending_is_read_after_a_truncation() {
     assert_eq!(terms(&engine), [1, 1, 2]);
 }
 
-/// Be it durable, pending or before it in the batch. Each group has its own.
+/// The original may be durable, pending or earlier in the same batch. Duplicates are detected per group.
 #[test]
-fn an_entry_that_is_there_is_not_written_again() {
+fn a_duplicate_entry_is_not_written_again() {
     let engine = fresh(Driver::Caller);
     engine.create_group(OTHER).unwrap();
     let submitted = || engine.status().submitted.0;
@@ -206,7 +206,7 @@ fn an_entry_that_is_there_is_not_written_again() {
     assert_eq!(engine.read(OTHER, Index(1)..Index(3), u64::MAX).unwrap(), [entry(1, 1), entry(2, 1)]);
 }
 
-/// What a future says, on a thread of its own that sleeps until it is woken.
+/// Blocks on a future, parking the current thread until it is woken.
 fn awaited(future: impl Future<Output = Outcome>) -> Outcome {
     struct Sleeper(std::thread::Thread);
     impl std::task::Wake for Sleeper {
@@ -264,7 +264,7 @@ fn all_callers_of_one_frame_get_the_outcome() {
 
 /// A caller at the in-flight limit writes the queued frames, waits for those in flight, and continues once below it.
 #[test]
-fn a_batch_waits_for_room_and_no_longer() {
+fn a_batch_waits_only_while_the_in_flight_limit_is_reached() {
     let (_, engine) = opened(64 << 10, Options { max_in_flight_entries: 1, ..caller() });
     drop(engine.write(entries(1..=1, 1)).unwrap());
     drop(engine.write_timeout(entries(2..=2, 1), PATIENCE).unwrap());
@@ -273,14 +273,14 @@ fn a_batch_waits_for_room_and_no_longer() {
     let (done, waited) = mpsc::channel();
     let waiting = engine.clone();
     std::thread::spawn(move || done.send(waiting.write_timeout(entries(3..=3, 1), Duration::MAX).is_ok()));
-    assert!(waited.recv_timeout(Duration::from_millis(50)).is_err(), "there is no room");
+    assert!(waited.recv_timeout(Duration::from_millis(50)).is_err(), "the in-flight limit is reached");
     flush.sync().acknowledge().unwrap();
     assert_eq!(waited.recv_timeout(PATIENCE), Ok(true));
 }
 
 /// Completed batches no longer count against the store's or a group's limit, so each round is admitted like the first.
 #[test]
-fn what_is_settled_makes_room() {
+fn completed_batches_free_in_flight_capacity() {
     let limits =
         Options { max_in_flight_entries: 8, max_in_flight_bytes: 4_000, max_batch_bytes: 4_000, ..caller() };
     let (_, engine) = opened(64 << 10, limits);
@@ -301,7 +301,7 @@ fn what_is_settled_makes_room() {
 /// The application writes as many frames as allowed and syncs none. After a crash, recovery has space to copy them, even
 /// with the groups' state at its maximum size.
 #[test]
-fn what_is_under_way_can_be_written_again() {
+fn recovery_has_space_to_rewrite_all_in_flight_frames() {
     for (syncs, len) in [(1, 10), (3, 10)].into_iter().chain((100..3_500).step_by(200).map(|len| (64, len))) {
         let (vfs, engine) = opened(32 << 10, Options { max_syncs_in_flight: syncs, ..caller() });
         let groups = (2..).take_while(|group| engine.create_group(GroupId(*group)).is_ok()).count();
@@ -334,7 +334,7 @@ fn a_large_frame_is_written_during_a_sync() {
         None
     })));
     let waiting = std::thread::spawn(move || ticket.wait());
-    assert!(written.recv_timeout(Duration::from_millis(50)).is_err(), "it is small");
+    assert!(written.recv_timeout(Duration::from_millis(50)).is_err(), "a small frame must wait");
     drop(engine.write(sized(G, 3, 100_000)).unwrap());
     assert!(written.recv_timeout(PATIENCE).is_ok());
     held.sync().acknowledge().unwrap();
@@ -343,7 +343,7 @@ fn a_large_frame_is_written_during_a_sync() {
 
 /// A flush opens no file and syncs the segment that it wrote to, in whatever order the application acknowledges.
 #[test]
-fn file_handles_are_used_again() {
+fn file_handles_are_reused() {
     let (vfs, engine) = opened(64 << 10, Options { max_syncs_in_flight: 3, ..caller() });
     let (told, opens) = mpsc::channel();
     vfs.set_faults(Some(Arc::new(move |call| {
@@ -371,9 +371,9 @@ fn file_handles_are_used_again() {
     assert_eq!(engine.read(G, Index(1)..Index(160), u64::MAX).unwrap().len(), 159);
 }
 
-/// What nobody waits for is committed all the same. Callbacks that may block have a thread, for which a drop waits.
+/// Callbacks that may block run on a dedicated thread, and dropping the engine waits for them.
 #[test]
-fn the_store_has_threads_for_what_nobody_waits_for() {
+fn background_threads_commit_unawaited_batches_and_run_callbacks() {
     let engine = fresh(Driver::Threads);
     let ticket = engine.write(entries(1..=1, 1)).unwrap();
     let position = ticket.position();
@@ -382,7 +382,7 @@ fn the_store_has_threads_for_what_nobody_waits_for() {
         std::thread::sleep(Duration::from_millis(10));
         engine.status().durable >= position
     });
-    assert!(settled, "nobody commits it");
+    assert!(settled, "the batch was never committed");
     let called = Arc::new(Mutex::new(Vec::new()));
     for index in 2..=4 {
         let called = called.clone();
@@ -401,7 +401,7 @@ fn the_store_has_threads_for_what_nobody_waits_for() {
 
 /// Dropping a store waits for its own fsyncs, but not for those left to the application, which may never run them.
 #[test]
-fn a_drop_waits_for_its_own_syncs_alone() {
+fn drop_waits_only_for_the_engines_own_syncs() {
     let (_, engine) = opened(64 << 10, caller());
     let ticket = engine.write(entries(1..=1, 1)).unwrap();
     let flush = engine.begin_flush().unwrap().unwrap();
@@ -444,7 +444,7 @@ fn a_stall_is_reported_once_for_each_frame() {
     engine.on_stall(limit, watch).unwrap();
     drop(engine.write(entries(1..=1, 1)).unwrap());
     let held = engine.begin_flush().unwrap().unwrap();
-    assert!(told.recv_timeout(3 * limit).is_err(), "the host may take its time");
+    assert!(told.recv_timeout(3 * limit).is_err(), "a flush held by the application is not a stall");
     assert_eq!(engine.status().stalled, None);
     held.sync().acknowledge().unwrap();
     let (go_on, wait) = mpsc::channel();
@@ -463,7 +463,7 @@ fn a_stall_is_reported_once_for_each_frame() {
             let waiting = scope.spawn(move || ticket.wait());
             assert!(told.recv_timeout(PATIENCE).unwrap() >= limit);
             assert!(engine.status().stalled.unwrap() >= limit);
-            assert!(told.recv_timeout(3 * limit).is_err(), "it was told");
+            assert!(told.recv_timeout(3 * limit).is_err(), "the stall was reported twice");
             if index == 4 {
                 let queued = engine.write(entries(5..=5, 1)).unwrap();
                 engine.abandon();

@@ -92,7 +92,7 @@ fn forged(sender: &Sender, change: impl FnOnce(&mut Manifest)) -> Vec<u8> {
 }
 
 #[test]
-fn a_wrong_manifest_leaves_the_transfer_as_it_was() {
+fn an_invalid_manifest_leaves_the_transfer_unchanged() {
     let ((engine, vfs), sender) = (node(2, options()), peer(5));
     let (receiver, manifest) = (engine.snapshot_receiver(GROUP), sender.manifest());
     install(&engine, &peer(4)).unwrap();
@@ -128,11 +128,11 @@ fn a_wrong_manifest_leaves_the_transfer_as_it_was() {
 }
 
 #[test]
-fn a_lie_about_the_length_of_a_chunk_that_is_here_harms_nothing() {
+fn a_forged_length_for_an_existing_chunk_does_not_corrupt_it() {
     let ((engine, _), sender) = (node(2, options()), peer(5));
     install(&engine, &sender).unwrap();
     let (receiver, lie) = (engine.snapshot_receiver(GROUP), forged(&sender, |m| m.chunks[0].raw_len = 100));
-    let [part] = receiver.offer(&lie).unwrap()[..] else { panic!("one is missing") };
+    let [part] = receiver.offer(&lie).unwrap()[..] else { panic!("expected one missing chunk") };
     assert_eq!(refusal(receiver.put(&sender.chunk(part.hash).unwrap())), Refusal::OversizedChunk);
     assert_eq!(refusal(receiver.put(&part.file([1; 16], &noise(5, 100)))), Refusal::AlteredChunk);
     assert_eq!(refusal(receiver.finish(&lie)), Refusal::Incomplete(1));
@@ -141,7 +141,7 @@ fn a_lie_about_the_length_of_a_chunk_that_is_here_harms_nothing() {
 }
 
 #[test]
-fn each_wrong_chunk_is_refused_by_name() {
+fn each_invalid_chunk_is_rejected_with_a_specific_reason() {
     let ((engine, vfs), sender, other) = (node(2, options()), peer(5), peer(6));
     let (receiver, part, foreign) =
         (engine.snapshot_receiver(GROUP), sender.chunks()[0], other.chunks()[0].hash);
@@ -162,7 +162,7 @@ fn each_wrong_chunk_is_refused_by_name() {
     assert_eq!(refusal(receiver.put(&part.file([1; 16], &bomb))), Refusal::AlteredChunk);
     let open_bomb = ChunkRef { raw_len: 8 << 20, ..part }.file([1; 16], &bomb);
     assert_eq!(refusal(receiver.put(&open_bomb)), Refusal::OversizedChunk);
-    assert_eq!(files(&vfs), 1, "the offer alone");
+    assert_eq!(files(&vfs), 1, "only the offered manifest is stored");
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn a_snapshot_of_an_earlier_incarnation_is_refused() {
 }
 
 #[test]
-fn a_full_disk_ends_the_transfer_and_nothing_else() {
+fn a_full_disk_fails_only_the_transfer() {
     let (old, new) = (peer(4), peer(5));
     for blocks in 0..10 {
         let (engine, vfs) = node(2, options());
@@ -192,7 +192,7 @@ fn a_full_disk_ends_the_transfer_and_nothing_else() {
 }
 
 #[test]
-fn the_space_for_a_peer_that_vanished_comes_back() {
+fn the_files_of_an_abandoned_transfer_can_be_reclaimed() {
     let ways: [fn(&Engine<MemVfs>); 3] = [
         |e| e.snapshot_receiver(GROUP).cancel(),
         |e| e.remove_group(GROUP).unwrap(),
@@ -232,7 +232,7 @@ fn a_snapshot_that_contradicts_committed_entries_is_dropped() {
 }
 
 #[test]
-fn neither_side_loses_a_snapshot_to_a_newer_one() {
+fn a_newer_snapshot_does_not_delete_one_in_use_by_a_sender_or_receiver() {
     let ((leader, _), (engine, _)) = (node(1, options()), node(2, options()));
     let (old, new) = (store(&leader, 5, &noise(5, 2048)), store(&leader, 6, &noise(6, 2048)));
     let (receiver, received) = (engine.snapshot_receiver(GROUP), receive(&engine, &old).unwrap());
@@ -243,7 +243,7 @@ fn neither_side_loses_a_snapshot_to_a_newer_one() {
 }
 
 #[test]
-fn what_outlives_its_handle_removes_no_file_of_the_next() {
+fn dropping_a_received_snapshot_after_a_reopen_removes_no_files() {
     let (engine, vfs) = node(2, options());
     let late = receive(&engine, &peer(5)).unwrap();
     engine.close().unwrap();
@@ -270,7 +270,7 @@ fn the_same_snapshot_again_repairs_a_lost_manifest_or_chunk() {
 }
 
 #[test]
-fn leaders_that_send_at_once_leave_one_whole_snapshot() {
+fn concurrent_transfers_leave_one_complete_snapshot() {
     let bytes = |index: u8| [noise(0, 2048), noise(index, 2048)].concat();
     let senders = [1, 2, 3, 3].map(|index| store(&node(1, options()).0, index.into(), &bytes(index)));
     for _ in 0..30 {
@@ -290,14 +290,14 @@ fn leaders_that_send_at_once_leave_one_whole_snapshot() {
 }
 
 #[test]
-fn the_offer_of_a_peer_that_vanished_gives_its_space_back() {
+fn an_idle_transfer_expires_and_frees_its_space() {
     let sender = peer(5);
     for (idle, offers) in [(Duration::MAX, 1), (Duration::ZERO, 0)] {
         let (engine, vfs) = node(2, Options { max_incoming_idle: idle, ..options() });
         let receiver = engine.snapshot_receiver(GROUP);
         let parts = receiver.offer(&sender.manifest()).unwrap();
         receiver.put(&sender.chunk(parts[0].hash).unwrap()).unwrap();
-        assert_eq!(receiver.offer(&sender.manifest()).unwrap(), parts[1..], "a peer that returns goes on");
+        assert_eq!(receiver.offer(&sender.manifest()).unwrap(), parts[1..], "a repeated offer resumes");
         engine.maintain().unwrap();
         let files = vfs.image().files.keys().filter(|path| path.starts_with("snapshots/")).count();
         assert_eq!((engine.incoming_snapshots().len(), files), (offers, 2 * offers));
@@ -305,7 +305,7 @@ fn the_offer_of_a_peer_that_vanished_gives_its_space_back() {
 }
 
 #[test]
-fn an_offer_that_was_left_makes_way_for_the_log_and_takes_nothing_that_was_received() {
+fn an_idle_transfer_expires_on_a_full_disk_but_a_received_snapshot_survives() {
     let ((engine, vfs), sender) =
         (node(2, Options { max_incoming_idle: Duration::ZERO, ..options() }), peer(5));
     let received = receive(&engine, &sender).unwrap();
@@ -318,7 +318,7 @@ fn an_offer_that_was_left_makes_way_for_the_log_and_takes_nothing_that_was_recei
 }
 
 #[test]
-fn an_insertion_moves_no_later_boundary() {
+fn an_insertion_changes_only_one_chunk() {
     for driver in [Driver::Caller, Driver::Threads] {
         let ((leader, _), (engine, _)) =
             (node(1, Options { driver, chunk_bytes: 16 << 10, ..options() }), node(2, options()));
@@ -330,7 +330,7 @@ fn an_insertion_moves_no_later_boundary() {
             let word = |at: &usize| u32::from_le_bytes(rest[at - 4..*at].try_into().unwrap());
             let least = (4096..=16 << 10)
                 .min_by_key(|at| word(at).wrapping_mul(0x915f_77f5).wrapping_add(0x3463_6463));
-            assert_eq!(least, Some(*len as usize), "as format.md says, or versions share no chunks");
+            assert_eq!(least, Some(*len as usize), "must match format.md, so versions share chunks");
             &rest[*len as usize..]
         });
         bytes.insert(30_000, 7);
@@ -342,7 +342,7 @@ fn an_insertion_moves_no_later_boundary() {
 }
 
 #[test]
-fn one_snapshot_that_many_install_at_once_is_counted_once() {
+fn concurrent_installs_of_one_snapshot_leak_no_files() {
     let (engine, vfs) = node(2, options());
     for sender in (1..60).map(peer) {
         let (all, start) = ([(); 4].map(|()| receive(&engine, &sender).unwrap()), std::sync::Barrier::new(4));
@@ -356,14 +356,14 @@ fn one_snapshot_that_many_install_at_once_is_counted_once() {
 }
 
 #[test]
-fn a_chunk_that_another_snapshot_brought_meanwhile_is_not_asked_for() {
+fn a_chunk_stored_meanwhile_by_another_snapshot_is_not_requested() {
     let ((engine, _), manifest) = (node(2, options()), peer(5).manifest());
     assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 4);
     drop(store(&engine, 1, &noise(5, 512)));
     assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 3);
 }
 
-/// Opens a store, and has it read each of its files for a snapshot: to resume an offer and to repair. Gives what an offer lacks.
+/// Reads each snapshot file by opening the store, resuming a transfer and trying a repair. Returns the missing chunks.
 fn read_each_file(vfs: &MemVfs, offered: &[u8], own: &[u8]) -> seawall::Result<Vec<ChunkRef>> {
     let (engine, report) = Engine::open_in(vfs.clone(), options())?;
     assert!(!report.is_alarm(), "{report}");
@@ -373,7 +373,7 @@ fn read_each_file(vfs: &MemVfs, offered: &[u8], own: &[u8]) -> seawall::Result<V
 }
 
 #[test]
-fn whichever_call_finds_no_descriptor_no_file_of_a_snapshot_is_accused_or_lost() {
+fn emfile_never_reports_snapshot_corruption_or_loses_a_transfer() {
     let ((engine, before), sender) = (node(2, options()), peer(5));
     let (own, offered) = (noise(5, 512), sender.manifest());
     drop(store(&engine, 1, &own));

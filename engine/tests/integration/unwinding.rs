@@ -11,12 +11,12 @@ const G: GroupId = GroupId(1);
 /// How long a caller may wait before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A disk on which, from now on, the first such call on a segment panics.
+/// Makes the next call of this kind on a segment panic.
 fn break_next(vfs: &MemVfs, kind: CallKind) {
     let broken = AtomicBool::new(false);
     vfs.set_faults(Some(Arc::new(move |call: &Call| {
         let hits = call.kind == kind && call.path.ends_with(".seg");
-        assert!(!hits || broken.swap(true, Ordering::SeqCst), "a planted panic");
+        assert!(!hits || broken.swap(true, Ordering::SeqCst), "an injected panic");
         None
     })));
 }
@@ -53,7 +53,7 @@ fn check(driver: Driver, call: CallKind, expected: Outcome) {
         }
     });
     for _ in 2..=7 {
-        let outcome = outcomes.recv_timeout(PATIENCE).expect("somebody hangs");
+        let outcome = outcomes.recv_timeout(PATIENCE).expect("a waiter was never woken");
         // Frames that completed before the panic are durable. None is reported as durable after it.
         assert!(outcome == expected || outcome == Outcome::Durable || outcome == Outcome::NotDurable);
     }
@@ -73,13 +73,13 @@ fn check(driver: Driver, call: CallKind, expected: Outcome) {
 }
 
 #[test]
-fn a_write_that_panics_poisons_and_hangs_nobody() {
+fn a_panic_in_a_write_poisons_the_handle_and_wakes_all_waiters() {
     check(Driver::Caller, CallKind::Write, Outcome::Unknown);
     check(Driver::Threads, CallKind::Write, Outcome::Unknown);
 }
 
 #[test]
-fn a_sync_that_panics_poisons_and_hangs_nobody() {
+fn a_panic_in_a_sync_poisons_the_handle_and_wakes_all_waiters() {
     check(Driver::Caller, CallKind::SyncData, Outcome::Unknown);
     check(Driver::Threads, CallKind::SyncData, Outcome::Unknown);
 }

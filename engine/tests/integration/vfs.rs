@@ -51,15 +51,15 @@ contracts! {
     names_are_created_once,
     names_are_listed_sorted,
     a_rename_replaces,
-    an_unlinked_file_works_on,
+    an_unlinked_file_stays_usable,
     reads_and_writes_are_positioned,
     slices_are_written_after_one_another,
-    what_the_cache_drops_is_there,
-    a_gap_and_a_longer_length_are_zeros,
-    what_is_allocated_is_zeros_and_no_hole,
-    a_cut_forgets_the_bytes,
+    cache_eviction_loses_no_data,
+    gaps_and_extensions_read_as_zeros,
+    allocated_space_reads_as_zeros_and_is_not_sparse,
+    truncation_discards_the_bytes,
     read_only_refuses_writes,
-    the_lock_is_the_inodes,
+    the_lock_belongs_to_the_inode,
     syncs_succeed,
     entropy_differs,
 }
@@ -132,7 +132,7 @@ fn a_rename_replaces<V: Vfs>(vfs: &V) {
     assert_eq!(contents(vfs, "d/old"), b"new");
 }
 
-fn an_unlinked_file_works_on<V: Vfs>(vfs: &V) {
+fn an_unlinked_file_stays_usable<V: Vfs>(vfs: &V) {
     let file = vfs.create("f").unwrap();
     write_all_at::<V>(&file, b"bytes", 0).unwrap();
     vfs.remove("f").unwrap();
@@ -164,8 +164,8 @@ fn reads_and_writes_are_positioned<V: Vfs>(vfs: &V) {
     assert_eq!(kind(read_exact_at(&file, &mut buf, 1490)), ErrorKind::UnexpectedEof);
 }
 
-/// Also what is not on the disk yet.
-fn what_the_cache_drops_is_there<V: Vfs>(vfs: &V) {
+/// This includes data that has not been synced yet.
+fn cache_eviction_loses_no_data<V: Vfs>(vfs: &V) {
     let file = vfs.create("f").unwrap();
     write_all_at::<V>(&file, &[1; 200_000], 0).unwrap();
     file.sync_data().unwrap();
@@ -177,7 +177,7 @@ fn what_the_cache_drops_is_there<V: Vfs>(vfs: &V) {
     }
 }
 
-/// More of them than one call takes, and some that are empty.
+/// Uses more slices than one system call accepts, some of them empty.
 fn slices_are_written_after_one_another<V: Vfs>(vfs: &V) {
     let file = vfs.create("f").unwrap();
     let parts: Vec<Vec<u8>> = (0..3000usize).map(|n| vec![u8::try_from(n % 251).unwrap(); n % 3]).collect();
@@ -191,7 +191,7 @@ fn slices_are_written_after_one_another<V: Vfs>(vfs: &V) {
     assert!(bytes == whole);
 }
 
-fn a_gap_and_a_longer_length_are_zeros<V: Vfs>(vfs: &V) {
+fn gaps_and_extensions_read_as_zeros<V: Vfs>(vfs: &V) {
     let file = vfs.create("f").unwrap();
     write_all_at::<V>(&file, b"x", 2000).unwrap();
     file.set_len(3000).unwrap();
@@ -200,7 +200,7 @@ fn a_gap_and_a_longer_length_are_zeros<V: Vfs>(vfs: &V) {
     assert_eq!(contents(vfs, "f"), want);
 }
 
-fn what_is_allocated_is_zeros_and_no_hole<V: Vfs>(vfs: &V) {
+fn allocated_space_reads_as_zeros_and_is_not_sparse<V: Vfs>(vfs: &V) {
     let file = vfs.create("f").unwrap();
     write_all_at::<V>(&file, b"ab", 0).unwrap();
     if !file.allocate(1 << 20).unwrap() {
@@ -211,7 +211,7 @@ fn what_is_allocated_is_zeros_and_no_hole<V: Vfs>(vfs: &V) {
     assert!(contents(vfs, "f") == [&b"ab"[..], &vec![0; (1 << 20) - 2]].concat());
 }
 
-fn a_cut_forgets_the_bytes<V: Vfs>(vfs: &V) {
+fn truncation_discards_the_bytes<V: Vfs>(vfs: &V) {
     let file = vfs.create("f").unwrap();
     write_all_at::<V>(&file, &[9; 1200], 0).unwrap();
     file.set_len(600).unwrap();
@@ -232,19 +232,19 @@ fn read_only_refuses_writes<V: Vfs>(vfs: &V) {
     assert_eq!(file.len().unwrap(), 0);
 }
 
-fn the_lock_is_the_inodes<V: Vfs>(vfs: &V) {
+fn the_lock_belongs_to_the_inode<V: Vfs>(vfs: &V) {
     let first = vfs.create("f").unwrap();
     let second = vfs.open("f", Access::ReadWrite).unwrap();
     let other = vfs.create("g").unwrap();
     assert!(first.try_lock().unwrap());
-    assert!(first.try_lock().unwrap(), "again by its holder");
+    assert!(first.try_lock().unwrap(), "the holder can lock again");
     assert!(!second.try_lock().unwrap());
     assert!(other.try_lock().unwrap());
     vfs.rename("f", "h").unwrap();
     assert!(!vfs.open("h", Access::Read).unwrap().try_lock().unwrap());
-    assert!(!second.try_lock().unwrap(), "kept when another description closes");
+    assert!(!second.try_lock().unwrap(), "still held after another handle closes");
     drop(first);
-    assert!(second.try_lock().unwrap(), "given back at close");
+    assert!(second.try_lock().unwrap(), "released on close");
 }
 
 fn syncs_succeed<V: Vfs>(vfs: &V) {
@@ -265,7 +265,7 @@ fn entropy_differs<V: Vfs>(vfs: &V) {
 }
 
 #[test]
-fn the_roots_directories_are_made_and_a_missing_root_is_seen() {
+fn a_missing_root_is_reported_and_created_with_its_parents() {
     let dir = tempfile::tempdir().unwrap();
     let vfs = OsVfs::at(dir.path().join("a/b/c"));
     assert_eq!(kind(vfs.list("")), ErrorKind::NotFound);
@@ -280,7 +280,7 @@ fn the_roots_directories_are_made_and_a_missing_root_is_seen() {
 
 #[test]
 #[cfg(all(target_os = "linux", not(seawall_portable)))]
-fn a_file_is_released_only_when_its_last_name_is_gone() {
+fn a_file_is_released_only_after_its_last_link_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     let (vfs, other) = (OsVfs::at(dir.path()), dir.path().join("other"));
     vfs.create("f").unwrap().set_len(9 << 20).unwrap();
@@ -296,7 +296,7 @@ fn a_file_is_released_only_when_its_last_name_is_gone() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_file_systems_kind_is_named() {
+fn the_file_system_type_is_detected() {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap();
     let of = |point: &str| {
         let lines = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
@@ -313,11 +313,11 @@ fn a_file_systems_kind_is_named() {
 
 #[test]
 #[should_panic(expected = "not a path inside the store")]
-fn a_path_out_of_the_store_is_our_fault() {
+fn a_path_outside_the_store_panics() {
     drop(OsVfs::at("/nowhere").list("../etc"));
 }
 
-// ---- the simulated disk alone ----
+// ---- Tests of the simulated disk only ----
 
 /// A tracked disk with one durable file `f` of the given bytes.
 fn disk_with(bytes: &[u8]) -> (MemVfs, MemFile) {
@@ -352,7 +352,7 @@ fn data_is_durable_when_synced() {
 }
 
 #[test]
-fn a_cut_is_durable_only_by_fsync() {
+fn truncation_needs_fsync_to_be_durable() {
     let (vfs, file) = disk_with(&[1; 2000]);
     file.set_len(100).unwrap();
     file.sync_data().unwrap();
@@ -365,7 +365,7 @@ fn a_cut_is_durable_only_by_fsync() {
 }
 
 #[test]
-fn what_was_cut_off_never_comes_back() {
+fn truncated_bytes_do_not_reappear_when_the_file_grows() {
     let (vfs, file) = disk_with(&[1; 2000]);
     for len in [100, 1900] {
         file.set_len(len).unwrap();
@@ -376,7 +376,7 @@ fn what_was_cut_off_never_comes_back() {
 }
 
 #[test]
-fn a_length_that_a_failed_sync_lost_hides_the_bytes_past_it() {
+fn a_size_update_lost_by_a_failed_sync_hides_the_appended_bytes() {
     let (vfs, file) = disk_with(&[1; 10]);
     vfs.set_faults(nth(CallKind::SyncAll, 0, Fault::FailSync(SyncFailure::KeptClean)));
     write_all_at::<MemVfs>(&file, &[2; 100], 0).unwrap();
@@ -389,7 +389,7 @@ fn a_length_that_a_failed_sync_lost_hides_the_bytes_past_it() {
 }
 
 #[test]
-fn names_are_durable_with_their_directory() {
+fn directory_entries_are_durable_after_a_directory_sync() {
     let vfs = MemVfs::new();
     vfs.track();
     vfs.create_dir("d").unwrap();
@@ -409,7 +409,7 @@ fn names_are_durable_with_their_directory() {
 }
 
 #[test]
-fn a_rename_is_durable_in_one_piece() {
+fn a_rename_becomes_durable_atomically() {
     let (vfs, _file) = disk_with(b"old");
     vfs.create_dir("d").unwrap();
     vfs.sync_dir("").unwrap();
@@ -419,7 +419,7 @@ fn a_rename_is_durable_in_one_piece() {
         let image = vfs.durable_image();
         assert_eq!((image.read("f").is_some(), image.read("d/g").is_some()), (f, g), "{sync:?}");
     }
-    // A new file under the old name must not outlive the rename that freed it.
+    // If a new file under the old name is durable, the rename that freed the name must be durable too.
     vfs.rename("d/g", "f").unwrap();
     vfs.create("d/g").unwrap();
     vfs.sync_dir("d").unwrap();
@@ -433,9 +433,9 @@ fn without_tracking_there_is_no_durable_image() {
     drop(MemVfs::new().durable_image());
 }
 
-/// Both images after each of the four failures and a second, successful sync.
+/// Checks the page cache and the disk after each kind of failure, and the disk again after a second sync.
 #[test]
-fn the_four_failures_of_a_sync() {
+fn each_sync_failure_mode_leaves_the_expected_state() {
     let new = [2; 3 * PAGE];
     for (failure, first_ok, second_ok) in [
         (SyncFailure::KeptClean, false, true),
@@ -459,7 +459,7 @@ fn the_four_failures_of_a_sync() {
             }
         }
         assert_eq!(file.sync_data().is_ok(), second_ok, "{failure:?}");
-        assert_eq!(durable(&vfs), disk, "{failure:?}: a later sync keeps nothing of it");
+        assert_eq!(durable(&vfs), disk, "{failure:?}: a later sync does not retry the write");
         file.sync_data().expect("reported once");
         write_all_at::<MemVfs>(&file, &new, 0).unwrap();
         file.sync_data().unwrap();
@@ -476,14 +476,14 @@ fn a_sync_error_is_reported_to_each_file_handle_once() {
     assert!(first.sync_data().is_err());
     let late_comer = vfs.open("f", Access::ReadWrite).unwrap();
     late_comer.sync_data().expect("opened after the error was reported");
-    first.sync_data().expect("told already");
+    first.sync_data().expect("already reported to this handle");
     assert!(second.sync_data().is_err());
-    second.sync_data().expect("told already");
+    second.sync_data().expect("already reported to this handle");
     assert_eq!(durable(&vfs), b"old");
 }
 
 #[test]
-fn an_untold_error_meets_the_next_opener() {
+fn an_unreported_sync_error_goes_to_the_next_handle_opened() {
     let (vfs, first) = disk_with(b"old");
     vfs.set_faults(nth(CallKind::SyncAll, 0, Fault::FailSync(SyncFailure::Late)));
     first.sync_all().unwrap();
@@ -494,7 +494,7 @@ fn an_untold_error_meets_the_next_opener() {
 }
 
 #[test]
-fn a_failed_directory_sync_leaves_the_names_in_doubt() {
+fn a_failed_directory_sync_can_lose_directory_entries() {
     for (failure, first_ok, kept) in [
         (SyncFailure::KeptClean, false, &[][..]),
         (SyncFailure::Reverted, false, &[]),
@@ -515,7 +515,7 @@ fn a_failed_directory_sync_leaves_the_names_in_doubt() {
 }
 
 #[test]
-fn faults_see_every_call_and_fail_it() {
+fn the_fault_hook_sees_every_call_and_can_fail_it() {
     let (vfs, file) = disk_with(&[1; 100]);
     vfs.rename("f", "g").unwrap();
     vfs.set_faults(nth(CallKind::Write, 0, Fault::ShortWrite(3)));
@@ -612,7 +612,7 @@ fn the_recording_is_exact() {
 }
 
 #[test]
-fn a_file_without_a_name_is_in_no_recording() {
+fn an_unlinked_file_is_not_recorded() {
     let vfs = MemVfs::new();
     let file = vfs.create("gone").unwrap();
     vfs.remove("gone").unwrap();
@@ -625,18 +625,18 @@ fn a_file_without_a_name_is_in_no_recording() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_gives_back() {
+fn a_full_disk_rejects_writes_until_space_is_freed() {
     let vfs = MemVfs::new();
     vfs.set_capacity(Some(4));
     assert_eq!(vfs.available_space().unwrap(), 4 * PAGE as u64);
     let file = vfs.create("f").unwrap();
     file.set_len(100 * PAGE as u64).unwrap();
-    assert_eq!(vfs.available_space().unwrap(), 4 * PAGE as u64, "holes take nothing");
+    assert_eq!(vfs.available_space().unwrap(), 4 * PAGE as u64, "holes use no space");
     write_all_at::<MemVfs>(&file, &[0; PAGE], 0).unwrap();
-    assert_eq!(vfs.available_space().unwrap(), 3 * PAGE as u64, "written zeros do");
-    assert_eq!(file.write_at(&[1; 5 * PAGE], 10).unwrap(), 4 * PAGE - 10, "what fits");
+    assert_eq!(vfs.available_space().unwrap(), 3 * PAGE as u64, "written zeros use space");
+    assert_eq!(file.write_at(&[1; 5 * PAGE], 10).unwrap(), 4 * PAGE - 10, "a short write");
     assert_eq!(kind(file.write_at(&[1], 4 * PAGE as u64)), ErrorKind::StorageFull);
-    write_all_at::<MemVfs>(&file, &[2; 4 * PAGE], 0).expect("over what is there");
+    write_all_at::<MemVfs>(&file, &[2; 4 * PAGE], 0).expect("an overwrite needs no space");
     let second = vfs.create("g").unwrap();
     assert_eq!(kind(second.write_at(&[1], 0)), ErrorKind::StorageFull);
     vfs.remove("f").unwrap();
@@ -649,7 +649,7 @@ fn a_full_disk_refuses_and_gives_back() {
 }
 
 #[test]
-fn a_copy_is_another_disk() {
+fn a_copy_is_an_independent_disk() {
     let (vfs, file) = disk_with(b"shared");
     assert!(file.try_lock().unwrap());
     vfs.set_capacity(Some(9));
@@ -672,7 +672,7 @@ fn a_copy_is_another_disk() {
 }
 
 #[test]
-fn equal_bytes_are_equal_contents() {
+fn contents_compare_by_their_bytes() {
     let mut content = Content::from_bytes(&[1; 1000]);
     content.write(0, &[0; 512]);
     content.write(512, &[0; 10]);

@@ -30,7 +30,7 @@ fn dies_during_open(vfs: &MemVfs, at: u64) -> bool {
     calls.load(Ordering::Relaxed) > at
 }
 
-/// A killed store on a disk without a free block. `votes` of them were written after the disk filled up.
+/// A crashed store on a full disk, with `votes` votes written after the disk filled up.
 fn full_store(votes: u64) -> MemVfs {
     let (vfs, engine) = store_of(1, 32 << 10);
     (0..ENTRIES).for_each(|_| append(&engine, G, 1000).unwrap());

@@ -1,4 +1,4 @@
-//! Nothing that was made for a removed group changes the group that takes its id.
+//! Handles and guarded batches of a removed group cannot change a new group with the same id.
 
 use seawall::{Error, Index, Refusal, WriteBatch};
 

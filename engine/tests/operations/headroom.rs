@@ -61,7 +61,7 @@ fn a_full_log_can_always_be_compacted() {
 }
 
 #[test]
-fn the_signal_comes_before_the_refusal_whatever_is_left_of_the_last_segment() {
+fn the_low_space_signal_precedes_no_space_errors_at_any_disk_size() {
     for first_segment_bytes in [0, 32 << 10] {
         for kib in (340..400).step_by(2) {
             let vfs = MemVfs::new();
@@ -86,7 +86,7 @@ fn the_application_can_ask_for_room_for_its_first_snapshot() {
 }
 
 #[test]
-fn an_urgent_entry_is_accepted_and_lets_no_other_in() {
+fn only_urgent_entries_may_use_the_headroom() {
     let (_, engine) = on_disk_of(2000);
     engine.set_snapshot_headroom(500 << 10);
     fill(&engine);

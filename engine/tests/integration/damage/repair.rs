@@ -21,7 +21,7 @@ fn a_trailer_counts_the_entries_that_are_left_to_repair() {
     assert_eq!((counted, after), (2, [(1, len), (0, len)]));
 }
 
-/// To be repaired, an entry of the active segment must first be in a sealed one. The next segment is none of the reserve.
+/// Repairing an entry in the active segment seals that segment first. The next one must not come from the reserve.
 #[test]
 fn a_repair_leaves_the_reserve_alone() {
     let (vfs, engine) = store();
@@ -36,7 +36,7 @@ fn a_repair_leaves_the_reserve_alone() {
     assert_eq!(engine.status().reserve, reserve);
 }
 
-/// A row of the entry table names the bytes of the next entry, which a repair must not write over.
+/// A corrupt row of the entry table points at the next entry's bytes, which a repair must not overwrite.
 #[test]
 fn a_repair_does_not_trust_a_corrupt_table() {
     let (vfs, engine) = store();
@@ -45,7 +45,7 @@ fn a_repair_does_not_trust_a_corrupt_table() {
     let find = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).position(|window| window == part);
     let mut files = image.files.keys().map(|name| (name.clone(), image.read(name).unwrap()));
     let (name, mut bytes) =
-        files.find(|(_, bytes)| find(bytes, &entry(2).data).is_some()).expect("it is somewhere");
+        files.find(|(_, bytes)| find(bytes, &entry(2).data).is_some()).expect("a file contains the entry");
     let place = |index| u32::try_from(find(&bytes, &entry(index).data).unwrap()).unwrap().to_le_bytes();
     let (second, third) = (place(2), place(3));
     let len = u32::try_from(entry(2).data.len()).unwrap().to_le_bytes();

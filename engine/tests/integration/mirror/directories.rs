@@ -61,7 +61,7 @@ fn a_refused_open_changes_nothing() {
     fs::write(last_file(&at("corrupt-a"), "manifest"), "garbage").unwrap();
     fs::create_dir(at("empty")).unwrap();
 
-    // The two directories, whether a rollback guard rejects the store, and a part of the refusal.
+    // The two directories, whether a rollback guard rejects the store, and a substring of the expected error.
     let cases = [
         ("checkpoint", "empty", false, "IsBackup"),
         ("truncated", "empty", false, "Corrupt"),
@@ -120,7 +120,7 @@ fn foreign_files_do_not_block_a_new_disk_but_a_store_does() {
         fs::create_dir_all(dirs[lost].join(".Trash-0")).unwrap();
         fs::write(dirs[lost].join("notes.previous"), "kept").unwrap();
         let _socket = std::os::unix::net::UnixListener::bind(dirs[lost].join("monitor.sock")).unwrap();
-        assert!(engine.resync().is_err(), "a directory without a badge is only written on request");
+        assert!(engine.resync().is_err(), "a non-member directory is only written on request");
         engine.resync_new_disk().unwrap();
         engine.close().unwrap();
         assert_eq!(fs::read(dirs[lost].join("notes.previous")).unwrap(), b"kept");

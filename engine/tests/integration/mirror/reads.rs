@@ -125,9 +125,9 @@ fn a_slow_read_succeeds_when_the_other_member_fails() {
     assert_readable(&engine, "the first disk is slow");
 }
 
-/// A member that fills up is put out. Until then its free space must not make the store refuse appends.
+/// A member that fills up is marked degraded. Until then, its lack of space must not make the store reject appends.
 #[test]
-fn free_space_is_that_of_the_member_with_more() {
+fn appends_continue_while_one_member_has_free_space() {
     for side in Side::BOTH {
         let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(MirrorMode::Both)) });
         disks[side].set_capacity(Some(700));

@@ -32,7 +32,7 @@ impl Random {
     }
 }
 
-/// One random call on a path; what came of it, as text.
+/// Makes one random call and returns its result as text.
 fn random_call<V: Vfs>(vfs: &V, random: &mut Random) -> String {
     let (path, to) = (random.path(), random.path());
     let (offset, bytes) = (random.below(3000), random.bytes());
@@ -52,7 +52,7 @@ fn random_call<V: Vfs>(vfs: &V, random: &mut Random) -> String {
     format!("{:?}", result.map_err(|e| e.kind()))
 }
 
-/// The whole tree, read through the seam.
+/// Reads the whole tree through the `Vfs` trait.
 fn tree<V: Vfs>(vfs: &V, dir: &str, into: &mut Image) {
     for name in vfs.list(dir).unwrap() {
         let path = if dir.is_empty() { name } else { format!("{dir}/{name}") };
@@ -93,7 +93,7 @@ fn compare_with_simulated<V: Vfs>(at: fn(&Path) -> V) {
     }
 }
 
-/// What is durable of one file, worked out from the recording in the plainest way.
+/// A simple reference model that derives one file's durable contents from the recording.
 fn durable_bytes(trace: &Trace, ino: Ino) -> Vec<u8> {
     let start = trace.inos.iter().find(|(_, i)| **i == ino);
     let mut live = start.map(|(path, _)| trace.initial.read(path).unwrap()).unwrap_or_default();
@@ -120,7 +120,7 @@ fn durable_bytes(trace: &Trace, ino: Ino) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_durable_follows_from_the_recording() {
+fn the_durable_state_matches_a_replay_of_the_recording() {
     for seed in 100..400 {
         let vfs = MemVfs::new();
         let mut random = Random(seed);
@@ -133,7 +133,7 @@ fn what_is_durable_follows_from_the_recording() {
             if step % 20 != 19 {
                 continue;
             }
-            // Names reach the disk in the end; each file then shows what was synced of it.
+            // Sync the directories, so that every file appears in the durable image with its synced contents.
             let now = vfs.image();
             vfs.sync_dir("").unwrap();
             now.dirs.iter().for_each(|dir| vfs.sync_dir(dir).unwrap());
