@@ -1,8 +1,7 @@
 //! Mutation testing of the engine's file operations: omits each sync, or ignores each error, and expects a violation.
 //!
-//! A call site is named by its file, function and call, so that the name survives edits above it. Every sync in the source
-//! is listed, even if no sequence reaches it. A mutation that goes undetected fails the run, unless [`EXPLAINED`] gives
-//! the reason.
+//! A call site is named by its file, function and call, so that the name survives edits above it. Every sync outside
+//! `vfs/` is listed, even if no sequence reaches it. An undetected mutation fails the run, unless [`EXPLAINED`] says why.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -89,6 +88,27 @@ the next open writes the footer again, from the frames
 the next open sweeps what is left
     snapshot/collect.rs remove remove";
 
+/// Current and released prefixes of call sites that were renamed. A filter matches either name.
+const RENAMED: &[(&str, &str)] = &[
+    ("audit_log.rs recreate", "evidence.rs open"),
+    ("audit_log.rs zero_fill", "evidence.rs create"),
+    ("audit_log.rs", "evidence.rs"),
+    ("log/preallocate.rs sync_length", "log/spares.rs settle"),
+    ("log/preallocate.rs write_zeros allocate", "log/spares.rs allocate allocate"),
+    ("log/preallocate.rs", "log/spares.rs"),
+    ("log/repair.rs replace", "log/repair.rs exchange"),
+    ("log/repair.rs write_copy", "log/repair.rs exchange"),
+    ("log/rewrite/", "log/merge/"),
+    ("mirror/repair.rs", "mirror/heal.rs"),
+    ("recovery/apply.rs continue_in_new_segment", "recovery/apply.rs carry"),
+    ("recovery/apply.rs create_segment_file", "recovery/apply.rs place_fresh"),
+];
+
+fn is_selected(name: &str, part: &str) -> bool {
+    let released = RENAMED.iter().find_map(|(now, then)| Some([then, name.strip_prefix(now)?].concat()));
+    name.contains(part) || released.is_some_and(|name| name.contains(part))
+}
+
 /// The reason why a mutation cannot be detected, if there is one.
 fn explained(place: &str, change: Change) -> Option<&'static str> {
     let mut reason = "";
@@ -164,7 +184,7 @@ pub fn run(
 ) -> Result<Vec<Row>> {
     let places = places(seed, jobs)?;
     let mut changes: Vec<(&CallSite, Change)> = Vec::new();
-    for place in places.iter().filter(|place| place.name.contains(part)) {
+    for place in places.iter().filter(|place| is_selected(&place.name, part)) {
         changes.extend(SYNCS.iter().any(|call| place.name.contains(call)).then_some((place, LeftOut)));
         changes.extend((!place.is_best_effort).then_some((place, ErrorIgnored)));
     }
@@ -345,4 +365,10 @@ fn failing(before: &[Step], kind: u8, call: u8) -> Sequence {
 fn visited(sequence: &Sequence) -> BTreeSet<(Site, bool)> {
     // Violations are ignored here: `explore` reports them.
     sites(|| drop(quiet_result(|| execute(sequence))))
+}
+
+#[test]
+fn a_filter_matches_current_and_released_names() {
+    let selects = |part| is_selected("log/preallocate.rs sync_length set_len", part);
+    assert_eq!(["sync_length", "spares.rs settle set_len", "log/merge"].map(selects), [true, true, false]);
 }
