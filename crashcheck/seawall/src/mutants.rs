@@ -13,13 +13,13 @@ use seawall::vfs::mem::Image;
 use serde::Serialize;
 
 use super::campaign::{first_failure, minimise};
-use super::certificate::sequence_text;
+use super::certificate::{parse_replay, sequence_text};
 use super::execute::{execute, stall, stalls};
 use super::generate::{Plan, Sequence};
 use super::inject::{Fault, Unchecked, with};
 use super::media::{Known, Outcome, damaged_files, damaged_sectors, flip};
 use super::tally::{each, seconds};
-use super::{backup, kill, mirror, misread, quiet_result, replacement, replicas, step, within};
+use super::{backup, kill, mirror, misread, quiet_result, replacement, replicas, within};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
 
@@ -82,6 +82,8 @@ const OF_COMPRESSION: &[Bug] = &[
     Bug::MarkerNotEscaped,
     Bug::RepairNotCompressed,
 ];
+/// Sequences for bugs that the general search finds only after hundreds of others.
+const FIRST: &str = "! refused.3 interrupt.0 fail-sync.224 install.4 read-error.9 rotate.0,fail.26";
 /// Sequences to explore with torn writes.
 const TORN: &str = "reopen.0 rotate.0";
 
@@ -90,7 +92,7 @@ fn table(text: &'static str) -> impl Iterator<Item = String> {
 }
 
 fn parsed(text: &str) -> Sequence {
-    Sequence::of(step::parse(text).expect("hints are well-formed"))
+    parse_replay(text).expect("hints are well-formed").0
 }
 
 /// Returns the sequences to try first: the tables above, and failures of the first few fsyncs, reads and writes.
@@ -238,8 +240,10 @@ impl BugSearch {
         match self.fault {
             Fault::Bug(Bug::ResolvedAnew) => return self.moved(),
             Fault::Bug(Bug::GivenUpUnlocked) => return self.stalled(),
+            Fault::Bug(Bug::TrailerWithTables) => return self.torn(),
+            Fault::Bug(Bug::EvidenceAfterAct) => return self.all(hints(), 1),
             Fault::Bug(bug) if OF_REPLICAS.contains(&bug) => return self.replicas(),
-            Fault::Bug(bug) if OF_REPLACEMENT.contains(&bug) => return self.amnesia(),
+            Fault::Bug(bug) if OF_REPLACEMENT.contains(&bug) => return self.replacement(),
             Fault::Bug(bug) if bug.name().starts_with("Backup") => {
                 return hunt_in_backups(self.fault, backup::cases(backup::STRIDE));
             }
@@ -269,7 +273,7 @@ impl BugSearch {
         }
         let plan = Plan::new(seed, 2, 2);
         let short = (0..64).map(|number| plan.sequence(number));
-        self.all(hints().chain(short), 0)
+        self.all(FIRST.split(' ').map(parsed).chain(hints()).chain(short), 0)
             .or_else(|| self.torn())
             .or_else(|| self.all(hints(), 1))
             .or_else(|| if is_of_media { None } else { self.media() })
@@ -284,7 +288,7 @@ impl BugSearch {
     }
 
     /// Searches in the node replacement test.
-    fn amnesia(&self) -> Option<Kill> {
+    fn replacement(&self) -> Option<Kill> {
         (0..).take_while(|_| !self.late()).find_map(|seed| {
             let (_, finding) = with(Some(self.fault), || replacement::finding(seed))?;
             replacement::finding(seed).is_none().then(|| self.kill("P31", finding))
