@@ -14,6 +14,7 @@ pub(crate) mod builder;
 pub(crate) mod collect;
 pub(crate) mod footprint;
 pub(crate) mod incoming;
+mod load;
 mod read_ahead;
 pub(crate) mod reader;
 pub(crate) mod usage;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::flush::Appended;
 use super::{CommitQueue, Flush, Guard};
 use crate::error::{Error, Result};
 use crate::log::{Log, LogTail, SegmentReader};
@@ -38,7 +37,7 @@ pub(super) fn sync_previous_segment<V: Vfs>(
     before: Option<Arc<SegmentReader<V>>>,
     file: Arc<V::File>,
     span: u64,
-) -> Result<Appended<V>> {
+) -> Result<(Arc<V::File>, u64, LogTail)> {
     let (last, tail) = (log.position, log.tail());
     let Some(before) = before.filter(|it| it.path != log.active.reader.path) else {
         return Ok((file, span, tail));

@@ -41,7 +41,7 @@ pub(crate) enum Rotation {
 }
 
 /// The handle that a frame was written through, the frame's length in the segment, and the new end of the log.
-pub(super) type Appended<V> = (Arc<<V as Vfs>::File>, u64, LogTail);
+type Appended<V> = (Arc<<V as Vfs>::File>, u64, LogTail);
 
 impl<V: Vfs> CommitQueue<V> {
     /// Writes the first queued frame for the application to sync. Returns `None` if no frame may be written now.

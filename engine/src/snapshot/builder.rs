@@ -17,8 +17,8 @@ use seawall_format::snapshot::{
     ChunkBytes, ChunkRef, FileName, MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_MEMBERSHIP_BYTES, Manifest,
 };
 
-use crate::snapshot::reader::read_manifest;
-use crate::snapshot::usage::ChunkUse;
+use crate::snapshot::load::read_manifest;
+use crate::snapshot::usage::{BLOCK, ChunkUse};
 use crate::snapshot::writer::{Packer, Writer, Writers};
 use crate::snapshot::{SnapshotSpec, graver};
 use crate::sync::{Mutex, lock};
@@ -26,9 +26,6 @@ use crate::types::Digest;
 use crate::vfs::Vfs;
 
 mod pull;
-
-/// The least disk space that a file takes. Shorter chunks would save nothing.
-pub(crate) const BLOCK: usize = 4096;
 
 /// A durable snapshot that no pointer record refers to yet. Its files stay until [`ChunkUse::point`],
 /// [`discard`](super::collect::discard) or the next open, so it is safe to drop if the pointer's outcome is

@@ -10,7 +10,7 @@ use std::io;
 use seawall_format::snapshot::{FileName, PART};
 
 use crate::failpoints::Bug;
-use crate::snapshot::reader::read_manifest;
+use crate::snapshot::load::read_manifest;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR, SnapshotFault, SnapshotIo};
 use crate::sync::{Mutex, lock};

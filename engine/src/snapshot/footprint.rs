@@ -5,30 +5,9 @@
 
 use std::io;
 
-use seawall_format::layout::Field;
-use seawall_format::snapshot::{ChunkBytes, Manifest};
-
-use crate::snapshot::builder::BLOCK;
-use crate::snapshot::usage::ChunkUse;
+use crate::snapshot::usage::{ChunkUse, Footprint, blocks};
 use crate::sync::Mutex;
 use crate::vfs::{Access, File, Vfs};
-
-/// Bytes on disk of one snapshot.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Footprint {
-    pub bytes: u64,
-    /// If `false`, `bytes` is an upper bound.
-    pub is_measured: bool,
-}
-
-/// What the chunks of a snapshot take if none is shared or compressed.
-pub(crate) fn most_bytes(manifest: &Manifest) -> u64 {
-    manifest.chunks.iter().map(|part| blocks(ChunkBytes::LEN as u64 + u64::from(part.raw_len))).sum()
-}
-
-fn blocks(len: u64) -> u64 {
-    len.next_multiple_of(BLOCK as u64)
-}
 
 /// Measures snapshots, largest first, while `matters` accepts their upper bound. Returns the new largest
 /// size, or `None` if nothing was measured. Never waits for the table's lock, which may be held during slow

@@ -13,7 +13,7 @@ use seawall_format::snapshot::{ChunkRef, FileName, Manifest, SnapshotSpec};
 
 use crate::failpoints::{Bug, failpoint};
 use crate::snapshot::collect::release_all;
-use crate::snapshot::reader::{Scratch, load_chunk, load_unchecked_on_error, read_manifest_as};
+use crate::snapshot::load::{Scratch, load_chunk, load_unchecked_on_error, read_manifest_as};
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::writer::Writer;
 use crate::snapshot::{SnapshotFault, judged};

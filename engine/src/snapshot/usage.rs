@@ -1,4 +1,4 @@
-//! Reference counts for the files in `snapshots/`. Does no I/O: callers remove files while they hold the
+//! Reference counts and sizes of the files in `snapshots/`. Does no I/O: callers remove files while they hold the
 //! lock.
 //!
 //! - `live` counts the durable pointers to a manifest, or the live manifests that list a chunk.
@@ -12,13 +12,33 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use seawall_format::snapshot::{FileName, Manifest};
+use seawall_format::layout::Field;
+use seawall_format::snapshot::{ChunkBytes, FileName, Manifest};
 
 use crate::snapshot::SnapshotFault;
-use crate::snapshot::footprint::{Footprint, most_bytes};
 use crate::sync::{Condvar, Mutex, lock};
 use crate::types::Digest;
 use crate::vfs::OutOfDescriptors;
+
+/// The least disk space that a file takes. Shorter chunks would save nothing.
+pub(crate) const BLOCK: usize = 4096;
+
+/// Bytes on disk of one snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Footprint {
+    pub bytes: u64,
+    /// If `false`, `bytes` is an upper bound.
+    pub is_measured: bool,
+}
+
+/// What the chunks of a snapshot take if none is shared or compressed.
+pub(crate) fn most_bytes(manifest: &Manifest) -> u64 {
+    manifest.chunks.iter().map(|part| blocks(ChunkBytes::LEN as u64 + u64::from(part.raw_len))).sum()
+}
+
+pub(super) fn blocks(len: u64) -> u64 {
+    len.next_multiple_of(BLOCK as u64)
+}
 
 /// What is known of a file's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, ChunkRef, Flaw, Manifest};
 
 use crate::failpoints::failpoint;
-use crate::snapshot::reader::unpack;
+use crate::snapshot::load::unpack;
 use crate::types::{Digest, GroupId};
 use crate::vfs::Vfs;
 

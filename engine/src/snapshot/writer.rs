@@ -16,7 +16,7 @@ use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName};
 
 use crate::failpoints::failpoint;
-use crate::snapshot::reader::{Scratch, load_chunk};
+use crate::snapshot::load::{Scratch, load_chunk};
 use crate::snapshot::usage::{self, ChunkUse, NameClaim};
 use crate::snapshot::{DIR, SnapshotFault, SnapshotIo, graver, judged};
 use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};

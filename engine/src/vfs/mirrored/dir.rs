@@ -1,19 +1,31 @@
 //! One member's directory, from when it joins the mirror until it is taken out of service.
 //!
 //! It tracks the current names of the files that are open for writing, so that a rejoining member can open
-//! the same ones. No lock is held during I/O.
+//! the same ones. During a resync it keeps the files that a rollback needs. No lock is held during I/O.
 
 use std::collections::BTreeSet;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::{Arc, Weak};
 
 use seawall_format::mirror::{Badge, Role, Side};
 
 use super::handle::Handle;
-use super::journal::JournalState;
+use super::journal::{kept_name, parent, publish};
 use super::{role_file, unless};
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
+
+/// Bytes that are copied at once.
+const PIECE: u64 = 1 << 20;
+
+/// What has happened to the recorded files since the resync began. Empty for a member that is not being resynchronised.
+#[derive(Default)]
+pub(crate) struct JournalState {
+    /// Files that must be kept before they change.
+    pub untouched: BTreeSet<String>,
+    /// Files that were kept by a rename. A descriptor that was opened before that refers to the kept file.
+    pub moved: BTreeSet<String>,
+}
 
 /// Files that are open for writing, each with the name that it has now.
 pub(crate) type WritableFiles<V> = Vec<(Weak<Handle<V>>, String)>;
@@ -41,7 +53,7 @@ impl<V: Vfs> Dir<V> {
 
     /// Writes its badge. Durable on return.
     pub(crate) fn write_role(&self, badge: &Badge) -> io::Result<()> {
-        assert_eq!(badge.side, self.side, "a side wears its own badge");
+        assert_eq!(badge.side, self.side, "the badge belongs to another member");
         let file = lock(&self.lock).clone().expect("a side that is written is locked");
         role_file::write::<V>(&file, badge)?;
         if badge.role != Role::Copy {
@@ -88,9 +100,10 @@ impl<V: Vfs> Dir<V> {
         Ok(())
     }
 
+    #[track_caller]
     pub(crate) fn remove(&self, path: &str) -> io::Result<()> {
         if !self.keep_by_rename(path)? {
-            unless(io::ErrorKind::NotFound, self.vfs.remove(path))?;
+            unless(ErrorKind::NotFound, self.vfs.remove(path))?;
         }
         self.unname(path);
         Ok(())
@@ -99,5 +112,53 @@ impl<V: Vfs> Dir<V> {
     fn unname(&self, path: &str) {
         lock(&self.written).retain(|(_, name)| name != path);
         lock(&self.uncopied).remove(path);
+    }
+
+    pub(crate) fn is_untouched(&self, path: &str) -> bool {
+        lock(&self.recorded).untouched.contains(path)
+    }
+
+    pub(crate) fn was_moved(&self, path: &str) -> bool {
+        lock(&self.recorded).moved.contains(path)
+    }
+
+    /// Keeps a recorded file that is about to lose its name. Returns whether it was one, and is therefore gone.
+    fn keep_by_rename(&self, path: &str) -> io::Result<bool> {
+        if !self.is_untouched(path) {
+            return Ok(false);
+        }
+        unless(ErrorKind::NotFound, self.vfs.rename(path, &kept_name(path)))?;
+        let mut recorded = lock(&self.recorded);
+        recorded.untouched.remove(path);
+        recorded.moved.insert(path.to_owned());
+        Ok(true)
+    }
+
+    /// Frees a name for another file. The rename that keeps the recorded file must be durable first.
+    fn vacate(&self, path: &str) -> io::Result<()> {
+        if self.was_moved(path) { self.vfs.sync_dir(parent(path)) } else { Ok(()) }
+    }
+
+    /// Keeps a recorded file that is about to be written or renamed. Durable on return.
+    pub(crate) fn keep_by_copy(&self, path: &str) -> io::Result<()> {
+        if !self.is_untouched(path) {
+            return Ok(());
+        }
+        let from = self.vfs.open(path, Access::Again)?;
+        let mut is_unreadable = false;
+        let copied = publish(&self.vfs, &kept_name(path), |to| {
+            let (len, mut piece) = (from.len()?, Vec::new());
+            (0..len.div_ceil(PIECE)).map(|n| n * PIECE).try_for_each(|at| {
+                piece.resize(usize::try_from(PIECE.min(len - at)).expect("a piece is small"), 0);
+                read_exact_at(&from, &mut piece, at).inspect_err(|_| is_unreadable = true)?;
+                write_all_at::<V>(to, &piece, at)?;
+                to.sync_data()
+            })
+        });
+        if is_unreadable {
+            // A bad sector must not fail every attempt: the next one finds the name free, and copies the whole file.
+            self.keep_by_rename(path)?;
+        }
+        copied.map(|()| _ = lock(&self.recorded).untouched.remove(path))
     }
 }

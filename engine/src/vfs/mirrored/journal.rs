@@ -14,13 +14,9 @@ use std::io::{self, ErrorKind};
 
 use seawall_format::mirror::{Badge, JOURNAL, Journal, Role, SUFFIX};
 
-use super::dir::Dir;
 use super::unless;
-use crate::sync::lock;
 use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 
-/// Bytes that are copied at once.
-const PIECE: u64 = 1 << 20;
 /// Enough for two million files.
 const MAX_JOURNAL_BYTES: u64 = 256 << 20;
 
@@ -29,11 +25,11 @@ pub(crate) fn is_kept(path: &str) -> bool {
     path.ends_with(SUFFIX)
 }
 
-fn kept_name(path: &str) -> String {
+pub(super) fn kept_name(path: &str) -> String {
     format!("{path}{SUFFIX}")
 }
 
-fn parent(path: &str) -> &str {
+pub(super) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
@@ -43,7 +39,11 @@ pub(crate) fn join(dir: &str, name: &str) -> String {
 }
 
 /// Creates or replaces a file atomically. Durable on return.
-fn publish<V: Vfs>(vfs: &V, path: &str, fill: impl FnOnce(&V::File) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn publish<V: Vfs>(
+    vfs: &V,
+    path: &str,
+    fill: impl FnOnce(&V::File) -> io::Result<()>,
+) -> io::Result<()> {
     let unfinished = join(parent(path), &kept_name("NEW"));
     unless(ErrorKind::NotFound, vfs.remove(&unfinished))?;
     let file = vfs.create(&unfinished)?;
@@ -128,64 +128,5 @@ impl Rollback {
             }
         }
         sync_dirs(vfs, subdirs)
-    }
-}
-
-/// What has happened to the recorded files since the resync began. Empty for a member that is not being resynchronised.
-#[derive(Default)]
-pub(crate) struct JournalState {
-    /// Files that must be kept before they change.
-    pub untouched: BTreeSet<String>,
-    /// Files that were kept by a rename. A descriptor that was opened before that refers to the kept file.
-    pub moved: BTreeSet<String>,
-}
-
-impl<V: Vfs> Dir<V> {
-    pub(crate) fn is_untouched(&self, path: &str) -> bool {
-        lock(&self.recorded).untouched.contains(path)
-    }
-
-    pub(crate) fn was_moved(&self, path: &str) -> bool {
-        lock(&self.recorded).moved.contains(path)
-    }
-
-    /// Keeps a recorded file that is about to lose its name. Returns whether it was one, and is therefore gone.
-    pub(super) fn keep_by_rename(&self, path: &str) -> io::Result<bool> {
-        if !self.is_untouched(path) {
-            return Ok(false);
-        }
-        unless(ErrorKind::NotFound, self.vfs.rename(path, &kept_name(path)))?;
-        let mut recorded = lock(&self.recorded);
-        recorded.untouched.remove(path);
-        recorded.moved.insert(path.to_owned());
-        Ok(true)
-    }
-
-    /// Frees a name for another file. The rename that keeps the recorded file must be durable first.
-    pub(super) fn vacate(&self, path: &str) -> io::Result<()> {
-        if self.was_moved(path) { self.vfs.sync_dir(parent(path)) } else { Ok(()) }
-    }
-
-    /// Keeps a recorded file that is about to be written or renamed. Durable on return.
-    pub(crate) fn keep_by_copy(&self, path: &str) -> io::Result<()> {
-        if !self.is_untouched(path) {
-            return Ok(());
-        }
-        let from = self.vfs.open(path, Access::Again)?;
-        let mut is_unreadable = false;
-        let copied = publish(&self.vfs, &kept_name(path), |to| {
-            let (len, mut piece) = (from.len()?, Vec::new());
-            (0..len.div_ceil(PIECE)).map(|n| n * PIECE).try_for_each(|at| {
-                piece.resize(usize::try_from(PIECE.min(len - at)).expect("a piece is small"), 0);
-                read_exact_at(&from, &mut piece, at).inspect_err(|_| is_unreadable = true)?;
-                write_all_at::<V>(to, &piece, at)?;
-                to.sync_data()
-            })
-        });
-        if is_unreadable {
-            // A bad sector must not fail every attempt: the next one finds the name free, and copies the whole file.
-            self.keep_by_rename(path)?;
-        }
-        copied.map(|()| _ = lock(&self.recorded).untouched.remove(path))
     }
 }
