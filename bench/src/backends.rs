@@ -125,6 +125,6 @@ fn rate(way: Way, path: &Path, bytes: usize, threads: usize, time: Duration) -> 
     };
     std::thread::scope(|scope| {
         let running: Vec<_> = (0..threads).map(|thread| scope.spawn(move || one(thread))).collect();
-        running.into_iter().map(|one| one.join().expect("a thread of a measurement")).sum()
+        running.into_iter().map(|one| one.join().expect("a benchmark thread does not panic")).sum()
     })
 }

@@ -82,7 +82,7 @@ impl<'a> Home<'a> {
             .stdout(Stdio::piped())
             .spawn()
             .with_context(|| format!("starting {}", self.executable.display()))?;
-        let answers = BufReader::new(child.stdout.take().expect("a pipe was asked for"));
+        let answers = BufReader::new(child.stdout.take().expect("the stream is piped"));
         let mut served = Served { child, answers, _dir: Rc::clone(&self.dir) };
         let opened = served.answer()?;
         Ok((served, opened))
@@ -110,7 +110,7 @@ impl Served {
     }
 
     fn request(&mut self, request: &impl Serialize) -> anyhow::Result<()> {
-        let requests = self.child.stdin.as_mut().expect("a pipe was asked for");
+        let requests = self.child.stdin.as_mut().expect("the stream is piped");
         Ok(writeln!(requests, "{}", serde_json::to_string(request)?)?)
     }
 

@@ -143,7 +143,7 @@ impl Run {
             window.wait_for(1);
             let elapsed = begun.elapsed();
             queue.close();
-            host.join().expect("the host does not panic");
+            host.join().expect("the application thread does not panic");
             result?;
             Ok(Sample::new(window.close()?, elapsed))
         })

@@ -85,8 +85,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_lies_on_a_file_system() {
-        let environment = Environment::of(&std::env::temp_dir()).expect("Linux tells");
+    fn the_environment_has_a_kernel_processors_and_a_date() {
+        let environment = Environment::of(&std::env::temp_dir()).expect("Linux provides these details");
         assert!(!environment.kernel.is_empty() && environment.processors > 0, "{environment:?}");
         assert!(environment.date.starts_with("20"), "{environment:?}");
     }

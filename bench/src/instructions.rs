@@ -165,7 +165,7 @@ fn callbacks(engine: &Engine, units: u64) -> anyhow::Result<()> {
         let mut batch = WriteBatch::new();
         batch.append(GROUP, Entry::command(index, 1, data.clone()));
         let sender = sender.clone();
-        engine.write_then(batch, move |outcome| sender.send(outcome).expect("somebody listens"))?;
+        engine.write_then(batch, move |outcome| sender.send(outcome).expect("the receiver is alive"))?;
     }
     drop(sender);
     let durable = receiver.iter().filter(|outcome| *outcome == Outcome::Durable).count();

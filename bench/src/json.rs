@@ -100,7 +100,7 @@ impl Commands {
             "{{\"sku\":\"SKU-{sku:05}\",\"category\":\"{category}\",\"quantity\":{quantity},\
              \"unit_price_cents\":{price},\"tax_included\":true}},"
         )
-        .expect("a string accepts any text");
+        .expect("writing to a String cannot fail");
     }
 }
 

@@ -112,7 +112,7 @@ fn rows(
     let mut push = |closed, cache, costs: &[Cost]| {
         let column = |of: fn(&Cost) -> f64| median(&costs.iter().map(of).collect::<Vec<_>>());
         let seconds = column(|cost| cost.seconds);
-        let most = costs.iter().max_by_key(|cost| cost.anonymous_kib).expect("it was opened");
+        let most = costs.iter().max_by_key(|cost| cost.anonymous_kib).expect("an open was measured");
         rows.push(Row { engine, mib, groups, closed, cache, cost: Cost { seconds, ..*most } });
     };
     let open = |home: &Home<'_>, cache| -> anyhow::Result<Cost> {

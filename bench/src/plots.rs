@@ -155,7 +155,7 @@ fn of_clusters(lines: &[Line]) -> Vec<Panel> {
 
 /// Ratios outside of the range are drawn at its edge.
 fn ratios(path: &Path, panels: &[Panel], range: Range<f64>) -> Drawn {
-    let height = |rows: &[_]| u32::try_from(rows.len()).expect("few") * ROW + MARGIN + 10;
+    let height = |rows: &[_]| u32::try_from(rows.len()).expect("a small number") * ROW + MARGIN + 10;
     let all: u32 = panels.iter().map(|(_, rows)| height(rows)).sum();
     let root = SVGBackend::new(path, (WIDTH, all)).into_drawing_area();
     root.fill(&WHITE)?;

@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn an_engine_that_does_not_sync_is_listed_separately() {
-        let environment = Environment::of(&std::env::temp_dir()).expect("Linux tells");
+        let environment = Environment::of(&std::env::temp_dir()).expect("Linux provides these details");
         let records = vec![
             record("W1-256", RAW, 100, 100),
             record("W2", RAW, 1000, 20),

@@ -96,12 +96,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sample_comes_back_from_the_wire() {
+    fn a_sample_round_trips_through_json() {
         let mut latencies = Latencies::default();
         (1..=100).for_each(|n| latencies.record(Duration::from_micros(n)));
         let sample = Sample::new(latencies, Duration::from_millis(10));
         let text = serde_json::to_string(&sample).expect("a sample can be written");
-        let back: Sample = serde_json::from_str(&text).expect("and read");
+        let back: Sample = serde_json::from_str(&text).expect("a sample can be parsed");
         assert_eq!(back.acks, 100);
         assert!((back.seconds - 0.01).abs() < 1e-6);
         let again = back.latencies;

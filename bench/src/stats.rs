@@ -45,7 +45,7 @@ impl Estimate {
 
     /// Estimates the median of `values`, which must not be empty.
     pub fn of(values: &[f64]) -> Self {
-        assert!(!values.is_empty(), "a median of nothing");
+        assert!(!values.is_empty(), "a median needs at least one value");
         let mut random = fastrand::Rng::with_seed(SEED);
         let mut again = || {
             let resampled: Vec<f64> = values.iter().map(|_| values[random.usize(..values.len())]).collect();

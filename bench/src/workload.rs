@@ -27,7 +27,7 @@ impl Payloads {
     #[must_use]
     pub fn get(&self, number: u64) -> Arc<[u8]> {
         let at = number % self.0.len() as u64;
-        self.0[usize::try_from(at).expect("it is below a length")].clone()
+        self.0[usize::try_from(at).expect("the offset is within the buffer")].clone()
     }
 }
 

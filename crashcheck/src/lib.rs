@@ -33,5 +33,5 @@ use crashcheck_console::{self as console, escape};
 
 /// Locks a mutex, and passes on the panic of a thread that held it.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().expect("no panic while it is held")
+    mutex.lock().expect("the lock is not poisoned")
 }

@@ -141,8 +141,8 @@ impl Admission {
 
     /// Returns the load of batches that have become durable.
     pub(crate) fn release(&mut self, groups: &mut SubmittedGroups, group: GroupId, load: Load) {
-        self.in_flight.bytes = self.in_flight.bytes.checked_sub(load.bytes).expect("they were charged");
-        self.in_flight.entries = self.in_flight.entries.checked_sub(load.entries).expect("they were charged");
+        self.in_flight.bytes = self.in_flight.bytes.checked_sub(load.bytes).expect("counted earlier");
+        self.in_flight.entries = self.in_flight.entries.checked_sub(load.entries).expect("counted earlier");
         if let Some(group) = groups.get_mut(group) {
             // The group may have been removed and created again.
             group.share = group.share.saturating_sub(load.bytes);

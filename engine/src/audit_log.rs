@@ -112,7 +112,7 @@ impl<V: Vfs> AuditLog<V> {
             return Ok(Self::after(vfs, Self::recreate(vfs)?, store, epoch, newest, AppendState::default()));
         }
         let file = vfs.open(NAME, Access::ReadWrite)?;
-        assert_eq!(found.events.len(), found.slots.len(), "each event has its bytes");
+        assert_eq!(found.events.len(), found.slots.len(), "each event has one raw slot");
         let numbers = found.events.iter().map(|noted| noted.sequence);
         let unsettled: Vec<_> = numbers.zip(found.slots.iter().copied()).collect();
         let whole = found.gone.is_empty() && found.newest() == newest;
@@ -183,7 +183,7 @@ impl<V: Vfs> AuditLog<V> {
             return Ok(false);
         }
         let before = self.newest.swap(noted.sequence, Ordering::AcqRel);
-        assert_eq!(before + 1, noted.sequence, "events are numbered one by one");
+        assert_eq!(before + 1, noted.sequence, "event numbers are consecutive");
         end.head = *blake3::hash(&raw).as_bytes();
         Ok(true)
     }
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn events_come_back_in_order_and_the_oldest_gives_way() {
+    fn events_are_read_back_and_the_oldest_is_overwritten() {
         for events in [0, 1, 5, SLOTS - 1, SLOTS, SLOTS + 1, 3 * SLOTS + 7] {
             let (vfs, _) = audit_log(events);
             let found = read(&vfs, &STORE).unwrap();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn any_flipped_bit_leaves_every_event_and_is_noticed() {
+    fn any_bit_flip_is_detected_and_loses_no_event() {
         let (vfs, _) = audit_log(5);
         for bit in 0..4 * Slot::LEN as u64 * 8 {
             let copy = MemVfs::from_image(vfs.image());
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_on_after_a_gap_and_after_a_loss() {
+    fn numbering_continues_after_missing_events_or_a_missing_file() {
         let (vfs, audit_log) = audit_log(3);
         drop(audit_log);
         let found = read(&vfs, &STORE).unwrap();
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_was_lost_is_back_with_the_next_event() {
+    fn a_corrupt_copy_is_repaired_with_the_next_event() {
         let (vfs, audit_log) = audit_log(4);
         drop(audit_log);
         let found = damaged(&vfs, Slot::LEN as u64 + 9);

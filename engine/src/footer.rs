@@ -45,12 +45,12 @@ fn read_rows<const LEN: usize>(
     seed: u32,
     mut take: impl FnMut(&[u8; LEN]) -> bool,
 ) -> std::io::Result<Option<u32>> {
-    assert!((part.end - part.start).is_multiple_of(LEN as u64), "a table is whole rows");
+    assert!((part.end - part.start).is_multiple_of(LEN as u64), "a table has no partial row");
     let mut raw = Vec::new();
     let (mut at, mut sum) = (part.start, seed);
     while at < part.end {
         let len = (part.end - at).min(ROWS * LEN as u64);
-        raw.resize(usize::try_from(len).expect("some rows"), 0);
+        raw.resize(usize::try_from(len).expect("a bounded number of rows"), 0);
         read_exact_at(file, &mut raw, at)?;
         if !raw.as_chunks::<LEN>().0.iter().all(&mut take) {
             return Ok(None);
@@ -89,7 +89,7 @@ pub fn read_table(
         table.push(at);
         frames.contains(&u64::from(at.offset)) && frames.contains(&at.end())
     })?;
-    assert!(sum.is_none() || table.len() == trailer.entries as usize, "each row gives a place");
+    assert!(sum.is_none() || table.len() == trailer.entries as usize, "each row gives a location");
     if sum != Some(trailer.table_crc) {
         return Ok(None);
     }

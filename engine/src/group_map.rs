@@ -62,7 +62,7 @@ impl<T> ByGroup<T> {
         if self.get_mut(group).is_none() {
             self.insert(group, T::default());
         }
-        self.all.get_index_mut(self.recent).expect("a new one stands behind all").1
+        self.all.get_index_mut(self.recent).expect("the group was just found or inserted").1
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -91,7 +91,7 @@ impl<V: Vfs> HighWaterFile<V> {
         if high == *reached {
             return Ok(());
         }
-        assert!(high > *reached, "what is written down never goes back");
+        assert!(high > *reached, "the high-water mark only increases");
         let raw = high.encode(&self.store);
         assert_eq!(
             HighWater::decode(&raw, &self.store),
@@ -119,7 +119,7 @@ mod tests {
     use crate::vfs::mem::MemVfs;
 
     #[test]
-    fn neither_the_log_nor_its_audit_log_goes_back() {
+    fn the_log_position_and_audit_event_number_never_decrease() {
         let store = b"high-water store";
         let high = |position, evidence| HighWater {
             epoch: Epoch(2),

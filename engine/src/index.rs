@@ -58,11 +58,11 @@ impl GroupIndex {
     #[inline]
     fn check(&self) {
         let end = self.active.last().map_or(0, |run| run.start + run.count);
-        assert_eq!(end as usize, self.places.len(), "the last run has the last places");
+        assert_eq!(end as usize, self.places.len(), "the last run ends at the last location");
         let Some(first) = self.active.first() else { return };
-        assert_eq!(first.start, 0, "the first run has the first places");
+        assert_eq!(first.start, 0, "the first run starts at the first location");
         let sealed = self.sealed.last().map(|sealed| sealed.run.last());
-        assert!(sealed < Some(first.name.id.index), "the active segment goes on after the sealed ones");
+        assert!(sealed < Some(first.name.id.index), "active entries come after sealed entries");
     }
 
     /// Drops the entries that a new one replaces: those at or above its index, and those of other
@@ -80,7 +80,7 @@ impl GroupIndex {
     /// Appends a run of a sealed segment.
     fn take(&mut self, segment: SegmentId, run: Run) {
         let incarnation = self.first().map_or(run.name.incarnation, |first| first.incarnation);
-        assert_eq!(run.name.incarnation, incarnation, "entries of another incarnation gave way");
+        assert_eq!(run.name.incarnation, incarnation, "entries of other incarnations were dropped");
         assert!(self.sealed.last().is_none_or(|last| last.run.last() < run.name.id.index), "runs ascend");
         self.sealed.push(SealedRun { segment, run });
         self.check();
@@ -146,7 +146,7 @@ impl GroupIndex {
             }
         };
         let before = self.places.len();
-        assert!((last.start + last.count) as usize == before, "the last run has the last places");
+        assert!((last.start + last.count) as usize == before, "the last run ends at the last location");
         self.places.extend(places);
         assert!(self.places.len() > before, "a run has an entry");
         last.count = count(self.places.len()) - last.start;
@@ -265,7 +265,7 @@ impl Index {
             });
             sealed.splice(old, live);
         }
-        assert_eq!(after, before, "a merge moves each live entry");
+        assert_eq!(after, before, "a segment rewrite moves each live entry");
         if after == 0 {
             self.emptied.insert(segment);
         } else {
@@ -286,7 +286,7 @@ impl Index {
         let Self { groups, live, emptied, .. } = self;
         assert!(
             live.last_key_value().is_none_or(|(last, _)| *last < segment),
-            "segments come in their order"
+            "segments are added in id order"
         );
         // Counted before any of them can be dropped.
         if !runs.is_empty() {
@@ -362,7 +362,7 @@ impl Index {
             }
             entries.extend_from_slice(&g.places);
         }
-        assert_eq!(entries.is_empty(), runs.is_empty(), "each place is of a run");
+        assert_eq!(entries.is_empty(), runs.is_empty(), "each entry location belongs to a run");
         (entries, runs)
     }
 
@@ -590,7 +590,7 @@ mod tests {
     proptest! {
         /// Reading all run tables reproduces the writer's index.
         #[test]
-        fn run_tables_give_the_index_back(steps in steps()) {
+        fn the_index_can_be_rebuilt_from_run_tables(steps in steps()) {
             let (mut index, mut tables) = (Index::default(), Vec::new());
             let (mut purged, mut next) = (0, 1);
             for step in steps.into_iter().chain([Step::Seal]) {
@@ -634,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn settle_names_every_hole() {
+    fn every_range_of_missing_entries_is_reported() {
         let mut index = filled(3..=5, 5);
         let mut groups = Groups::new();
         let record = crate::record::Record {

@@ -158,7 +158,7 @@ fn scan_until_stable<T, A: Ord>(
         }
         (before, error) = (now, text);
     }
-    unreachable!("attempts are counted")
+    unreachable!("the last attempt always returns")
 }
 
 impl<V: Vfs> Store<V> {

@@ -163,7 +163,7 @@ impl<V: Vfs> Log<V> {
     #[must_use]
     pub(crate) fn fits_active(&self, encoded: &Encoded, records: &[Record]) -> bool {
         assert_eq!(encoded.header.segment, self.active.header.segment, "the frame was made for this segment");
-        assert_eq!(encoded.header.offset, self.active.offset, "the frame was made for this place");
+        assert_eq!(encoded.header.offset, self.active.offset, "the frame was encoded for this offset");
         let more = FooterBound::of(records, &encoded.directory);
         let mut footer = self.active.footer_bound(&more);
         failpoint!(StateBoundOfFrame, footer += (more.state * records.len()) as u64);
@@ -198,7 +198,7 @@ impl<V: Vfs> Log<V> {
         let mut catalog = segments.catalog();
         for count in &encoded.directory.counts {
             let run = records.split_off(..*count as usize).expect("the record index lists these records");
-            let own = sizes.split_off(..run.len()).expect("and their sizes");
+            let own = sizes.split_off(..run.len()).expect("the record index lists each size");
             let last = run.last().expect("an item is not empty");
             position.0 += run.len() as u64;
             if last.name.kind.is_entry() {
@@ -218,7 +218,7 @@ impl<V: Vfs> Log<V> {
         let taken = end + self.active.largest_state;
         catalog.traffic.note_frame(header.payload_len as usize, taken, self.active.header.size);
         drop(catalog);
-        assert!(records.is_empty(), "each record of the frame was taken");
+        assert!(records.is_empty(), "each record of the frame was applied");
         assert_eq!(*position, header.last(), "the frame ends at the log's position");
         std::mem::swap(&mut self.active.echo, &mut encoded.directory.echo);
         self.room = encoded.into_room();
@@ -342,7 +342,7 @@ impl<V: Vfs> Log<V> {
         let coded = control::encode_each(self.groups.ascending());
         assert!(
             coded.len() as u64 <= self.active.largest_state,
-            "a state takes no more than was let through"
+            "the encoded state is within the admitted size"
         );
         coded
     }
@@ -428,7 +428,7 @@ fn take_control<V: Vfs>(
 ) {
     let name = &record.name;
     if let Some(digest) = retired(groups, record) {
-        assert!(catalog.retired.last().is_none_or(|(at, _)| *at < position), "the first was retired first");
+        assert!(catalog.retired.last().is_none_or(|(at, _)| *at < position), "snapshots retire in log order");
         catalog.retired.push((position, digest));
     }
     if matches!(name.kind, Kind::Truncate | Kind::Compact | Kind::Install | Kind::RemoveGroup) {

@@ -42,7 +42,7 @@ pub(crate) fn keep<V: Vfs>(vfs: &V, path: &str, file: &V::File, bytes: Range<u64
         vfs.sync_dir(DIR).map_err(Error::io("sync", DIR))?;
         return Ok(copy);
     }
-    unreachable!("one name is free")
+    unreachable!("some file name is unused")
 }
 
 fn windows(bytes: &Range<u64>) -> impl Iterator<Item = Range<u64>> {

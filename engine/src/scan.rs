@@ -385,7 +385,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         let header = frame.header;
         let mut end = at + header.span();
         if header.kind == FrameKind::Checkpoint {
-            assert!(self.scan.checkpoint.is_none(), "a segment has one checkpoint");
+            assert!(self.scan.checkpoint.is_none(), "a segment has one state header");
             let unparsed = || io::Error::new(io::ErrorKind::InvalidData, "a state header does not parse");
             let payload = self.window.get(u64::from(frame.payload_offset), header.payload_len as usize)?;
             let (mut checkpoint, parts) = StateHeader::decode(payload).ok_or_else(unparsed)?;
@@ -479,7 +479,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
                         Some(left) if !later.whole => broken = left,
                         _ => taken = header.frame_len,
                     }
-                    assert!(taken > 0, "the survey goes on");
+                    assert!(taken > 0, "the search for later frames advances");
                     found.push(later);
                 }
                 let Some(next) = at.checked_add(taken) else { break };
@@ -492,7 +492,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
 
     fn finish(mut self) -> io::Result<Scan> {
         let end = self.scan.offset;
-        assert!(self.scan.header.cut <= self.scan.position, "a walk goes on from the cut");
+        assert!(self.scan.header.cut <= self.scan.position, "the scan is not before the segment's start");
         failpoint!(ZerosEndLog if self.window.get(u64::from(end), 4)?.iter().all(|b| *b == 0), return Ok(self.scan));
         self.survey()?;
         let survey = self.survey.take().expect("just made");
@@ -540,7 +540,7 @@ pub(crate) fn records<F: File>(window: &mut Window<'_, F>, frame: &Frame) -> io:
         Ok(Record { name, data: window.get(u64::from(at.offset), at.len as usize)?.into() })
     };
     let records: Vec<_> = places(frame).map(read).collect::<io::Result<_>>()?;
-    assert_eq!(records.len(), frame.header.records as usize, "a directory names each record of its frame");
+    assert_eq!(records.len(), frame.header.records as usize, "the record index lists each record");
     Ok(records)
 }
 
@@ -572,7 +572,7 @@ pub(crate) fn replay(
             transition::apply(groups, last, &record);
             first = last.next();
         }
-        assert_eq!(first, frame.header.last().next(), "a directory names each record of its frame");
+        assert_eq!(first, frame.header.last().next(), "the record index lists each record");
     }
     unsound
 }

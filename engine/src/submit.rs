@@ -189,7 +189,7 @@ impl ValidatedBatch {
                 line.pending.truncate(kept);
                 continue;
             }
-            match self.changed.pop().expect("each control record has one") {
+            match self.changed.pop().expect("each control record has an undo entry") {
                 UndoEntry::Changed(before, kept) => {
                     let line = groups.get_mut(group).expect("nothing removed it since");
                     let mut pending = std::mem::take(&mut line.pending);
@@ -311,7 +311,7 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
                 UndoEntry::Absent
             }
             Some(_) if kind == Kind::RemoveGroup => {
-                let line = self.groups.remove(group).expect("just seen");
+                let line = self.groups.remove(group).expect("checked above");
                 self.draft.growth -= weight(&line.state);
                 UndoEntry::Removed(Box::new(line))
             }
@@ -364,7 +364,7 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
     /// Returns the remaining operations.
     #[inline]
     fn append<'o>(&mut self, mut ops: &'o mut [(GroupId, Op)]) -> Result<&'o mut [(GroupId, Op)]> {
-        let [(group, Op::Append(entry)), ..] = &*ops else { unreachable!("the caller has seen it") };
+        let [(group, Op::Append(entry)), ..] = &*ops else { unreachable!("checked by the caller") };
         let (group, mut id) = (*group, entry.id);
         let Some(line) = self.groups.get_mut(group) else { return Err(Error::UnknownGroup { group }) };
         let (last, incarnation) = (line.state.last, line.state.incarnation);
@@ -378,7 +378,7 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
             assert!(records.len() < records.capacity(), "there is room for a record of each operation");
             let Op::Append(Entry { leader, kind, data, .. }) = std::mem::replace(op, Op::AbortableGuard)
             else {
-                unreachable!("just seen")
+                unreachable!("checked above")
             };
             *bytes += data.len() as u64;
             records.push(Record {

@@ -109,7 +109,7 @@ pub(crate) fn change(group: &mut Group, position: Position, record: &Record) {
                 install(group, position, pointer, keep_suffix);
             }
         }
-        Kind::CreateGroup | Kind::RemoveGroup => unreachable!("no change of a group"),
+        Kind::CreateGroup | Kind::RemoveGroup => unreachable!("these kinds do not modify a group"),
     }
 }
 
@@ -140,9 +140,9 @@ mod tests {
         Record { name: Name { kind, group, incarnation, id, leader }, data: data.into() }
     }
 
-    /// A log of the entries 3 to 7, committed up to 5, with a snapshot of a peer's up to 9.
+    /// A log of the entries 3 to 7, committed up to 5, with a peer's snapshot up to 9.
     #[test]
-    fn each_kind_of_record_follows_at_its_own_indexes() {
+    fn each_record_kind_is_valid_only_at_the_expected_indexes() {
         let id = LogId::new(9, 4);
         let pointer = SnapshotPointer { id, owner: SnapshotOwner::External, digest: Digest([1; 32]) };
         let mut group = Group::new(Incarnation(3));
@@ -169,7 +169,7 @@ mod tests {
             let fits = |index: &u64| follows(&group, &record(kind, LogId::new(*index, term), data));
             assert_eq!((0..=11).filter(fits).collect::<Vec<_>>(), expected, "{kind:?} of term {term}");
         }
-        // Of an empty log nothing is left to compact.
+        // An empty log has nothing left to compact.
         let mut empty = group.clone();
         (empty.purged, empty.last) = (id, id);
         assert!(!follows(&empty, &record(Kind::Compact, id, &[])));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_follows_a_lower_one_and_a_group_its_own_creation() {
+    fn votes_must_increase_and_a_group_starts_with_its_create_record() {
         let mut group = Group::new(Incarnation(3));
         let follows_vote = |group: &Group, term, rank| {
             let data = Record::vote_data(&Vote::new(term, rank, *b"v"));
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn purge_beyond_last_survives_a_checkpoint() {
+    fn a_purge_beyond_the_last_entry_survives_state_encoding() {
         let mut group = Group::new(Incarnation(3));
         group.last = LogId::new(9, 3);
         compact(&mut group, LogId::new(100, 5));

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_that_are_not_text_have_another_name() {
+    fn non_utf8_bytes_are_printed_as_data_hex() {
         let text = |bytes: &[u8]| serde_json::to_string(&Data::new(bytes)).expect("plain JSON");
         assert_eq!(text(b"caf\xc3\xa9\n"), "{\"data\":\"caf\u{e9}\\n\"}");
         assert_eq!(text(b""), r#"{"data":""}"#);

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_figure_is_not_a_verdict() {
+    fn a_missing_figure_is_reported_as_not_measured() {
         check([&[10.0], &[5.0], &[]], "the faster peer", "not measured");
         check([&[10.0, f64::NAN], &[5.0; 2], &[1.0; 2]], "raft-engine", "not measured");
     }

@@ -109,7 +109,7 @@ impl Seen {
     pub(crate) fn insert(&self, key: u128) {
         // The sets hash the key's low half, so select the shard with the high half.
         let shard = usize::try_from(key >> 122).expect("six bits");
-        let mut shard = self.shards[shard].lock().expect("no panic while it is held");
+        let mut shard = self.shards[shard].lock().expect("the lock is not poisoned");
         if shard.len() < self.per_shard {
             shard.insert(key);
         } else if !shard.contains(&key) {
@@ -120,7 +120,7 @@ impl Seen {
     /// Returns the number of distinct states, and whether that count is exact.
     #[must_use]
     pub fn distinct(&self) -> (usize, bool) {
-        let sizes = self.shards.iter().map(|s| s.lock().expect("no panic while it is held").len());
+        let sizes = self.shards.iter().map(|s| s.lock().expect("the lock is not poisoned").len());
         (sizes.sum(), !self.full.load(Ordering::Relaxed))
     }
 }

@@ -52,7 +52,7 @@ impl<'a> Doubt<'a> {
     /// Returns the state before the first step, with nothing pending.
     #[must_use]
     pub fn new(tree: Tree, steps: &'a [Step], micro: &'a Micro) -> Self {
-        assert_eq!(micro.starts.len(), steps.len() + 1, "these are other steps");
+        assert_eq!(micro.starts.len(), steps.len() + 1, "the micro-operations belong to other steps");
         Self { micro, base: tree, pending: Vec::new(), steps, at: 0 }
     }
 

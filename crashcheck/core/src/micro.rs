@@ -275,7 +275,7 @@ impl Splitter {
                 self.suspect.insert(*ino, covered);
             }
             Op::SyncDir { path } => {
-                let dir = self.tree.dir(path).unwrap_or_else(|| panic!("{path} is synced and not there"));
+                let dir = self.tree.dir(path).unwrap_or_else(|| panic!("fsync of missing directory {path}"));
                 self.synced.insert(self.step(), dir);
             }
             Op::SyncData { .. } | Op::SyncAll { .. } | Op::SyncRange { .. } | Op::Mark(_) => {}
@@ -347,14 +347,14 @@ impl Splitter {
         after.sort_unstable();
         after.dedup();
         let id = self.ops.len();
-        assert!(after.last().is_none_or(|last| *last < id), "order goes backwards");
+        assert!(after.last().is_none_or(|last| *last < id), "an operation depends on a later one");
         self.ops.push(MicroOp { step: self.step(), effect, after });
         id
     }
 
     /// Adds a data or size change and applies it to the tracked tree.
     fn add_to_file(&mut self, ino: Ino, effect: Effect, after: Vec<usize>) -> usize {
-        effect.apply_to(self.tree.bodies.get_mut(&ino).expect("it was there for its changes"));
+        effect.apply_to(self.tree.bodies.get_mut(&ino).expect("the changed file exists"));
         self.add(effect, after)
     }
 

@@ -40,7 +40,7 @@ pub fn minimise_state<S: Subject>(subject: &S, run: &S::Run, bounds: &Bounds, id
     if !violates(id) {
         return id.clone();
     }
-    let (first, recoveries) = id.path.split_first().expect("a name has a cut");
+    let (first, recoveries) = id.path.split_first().expect("a state id has a crash point");
     let through = |recoveries: &[(usize, Choice)]| {
         let path = [&[*first], recoveries].concat();
         Id { path, ..id.clone() }

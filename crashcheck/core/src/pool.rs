@@ -35,7 +35,7 @@ pub fn pool<W, R: Send>(
     each: impl Fn(u64, W, &AtomicBool) -> Option<R> + Sync,
     mut take: impl FnMut(u64, R) -> ControlFlow<()>,
 ) -> Progress {
-    assert!(jobs > 0, "nobody to do the work");
+    assert!(jobs > 0, "at least one worker is required");
     let begun = Instant::now();
     let (source, stop) = (Mutex::new((first..).zip(work.fuse())), AtomicBool::new(false));
     let draw = || source.lock().expect("the work does not panic").next();

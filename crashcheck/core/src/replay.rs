@@ -62,7 +62,7 @@ pub fn replay<S: Subject>(
     bounds: &Bounds,
     id: &Id,
 ) -> Result<Replayed, ReplayError> {
-    assert!(!id.path.is_empty(), "a name has a cut");
+    assert!(!id.path.is_empty(), "a state id has a crash point");
     let mut trace = subject.trace(run).clone();
     let mut done =
         Replayed { text: String::new(), violations: Vec::new(), image: Image::default(), orders: Vec::new() };

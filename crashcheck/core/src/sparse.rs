@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_equal_if_they_hold_the_same() {
+    fn a_truncated_list_equals_one_built_from_the_remaining_items() {
         let numbers = [1, BLOCK - 1, BLOCK, 3 * BLOCK + 1, 1 << 50];
         for keep in 0..=numbers.len() {
             for len in [

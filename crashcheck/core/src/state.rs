@@ -187,7 +187,7 @@ impl<'a> View<'a> {
         }
         let body = self.body(ino, choice);
         if torn.is_none() {
-            let file = self.files.get_mut(&ino).expect("it was looked at");
+            let file = self.files.get_mut(&ino).expect("the file was looked up above");
             file.memo.insert(key, (body.sum, body.len));
         }
         (body.sum, body.len)

@@ -245,7 +245,7 @@ impl App {
 
     /// Waits for the last batch by callback, which puts the marker in the trace at the exact moment of acknowledgement.
     fn call_back(&mut self) {
-        let (number, ticket) = self.tickets.pop().expect("a batch was taken");
+        let (number, ticket) = self.tickets.pop().expect("a batch was accepted");
         let (called, mem) = (self.called.clone(), self.disk.0.clone());
         let recording = self.recording;
         self.uncalled += 1;
@@ -646,7 +646,7 @@ pub fn add_to_batch(mut batch: WriteBatch, acts: &[Act]) -> WriteBatch {
             What::Truncate(from) => batch.truncate_suffix(group, *from),
             What::Compact(upto) => batch.compact_prefix(group, *upto),
             What::Snapshot(s) => {
-                batch.external_snapshot(group, s.id, s.digest.expect("external ones are known"))
+                batch.external_snapshot(group, s.id, s.digest.expect("an external snapshot has a digest"))
             }
             What::Install(_) => unreachable!("an install is not part of a batch"),
         };

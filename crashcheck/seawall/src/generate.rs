@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_names_one_sequence() {
+    fn the_seed_and_number_determine_the_sequence() {
         let (a, b) = (Plan::new(4, 2, 2), Plan::new(4, 2, 2));
         assert!((0..2000).all(|n| a.sequence(n) == b.sequence(n)));
         assert!((0..2000).any(|n| a.sequence(n) != Plan::new(5, 2, 2).sequence(n)));

@@ -107,8 +107,8 @@ impl Known {
         let (group, last) = (GROUPS[1], state.groups[&GROUPS[1]].last);
         let next = Entry::command(last.index.0 + 1, last.term.0, payload(7, 60));
         let acts = [Act::new(group, What::Append(next))];
-        state.apply(&acts).expect("it follows the last");
-        let ticket = engine.write(write_batch(&acts)).expect("it follows the last");
+        state.apply(&acts).expect("the batch continues the log");
+        let ticket = engine.write(write_batch(&acts)).expect("the batch continues the log");
         assert_eq!(ticket.wait(), types::Outcome::Durable, "nothing fails");
         let last = ticket.position();
         engine.close().expect("nothing fails");
@@ -250,7 +250,7 @@ impl Known {
         }
         Outcome::Silent(format!(
             "{}; the report: {report}",
-            first.expect("the whole state is always possible")
+            first.expect("the complete state is always a candidate")
         ))
     }
 }
@@ -575,11 +575,11 @@ impl Known {
 /// If the store cannot be opened or written to.
 pub fn torn_tail(known: &Known) -> (Image, State) {
     let mem = MemVfs::from_image(known.image.clone());
-    let (engine, _) = open(&mem).expect("it is sound");
+    let (engine, _) = open(&mem).expect("the store is intact");
     let state = known.state();
     let last = state.groups[&GROUPS[1]].last;
     let next = Entry::command(last.index.0 + 1, last.term.0, payload(8, 1500));
-    let ticket = engine.write(write_batch(&[Act::new(GROUPS[1], What::Append(next))])).expect("it follows");
+    let ticket = engine.write(write_batch(&[Act::new(GROUPS[1], What::Append(next))])).expect("valid append");
     let flush = engine.begin_flush().expect("nothing fails").expect("a batch is queued");
     let image = mem.image();
     drop((flush, ticket));
@@ -599,10 +599,10 @@ fn foreign() -> Vec<Image> {
         for index in 1..=6 {
             batch.append(group, Entry::command(index, 3, payload(index + 70_000, 80)));
         }
-        let outcome = engine.write(batch).expect("taken").wait();
+        let outcome = engine.write(batch).expect("the batch is accepted").wait();
         assert_eq!(outcome, types::Outcome::Durable, "nothing fails");
     }
-    assert!(observe(&engine).is_ok(), "the other store is whole");
+    assert!(observe(&engine).is_ok(), "the other store is intact");
     drop(engine);
     let reopen = |_| {
         drop(open(&mem).expect("nothing was damaged"));

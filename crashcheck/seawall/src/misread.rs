@@ -60,9 +60,9 @@ pub fn cases() -> impl Iterator<Item = Case> + Send {
 /// Returns three stores: closed, left open, and left open with a torn tail.
 fn subjects() -> Vec<Arc<Subject>> {
     let subject = |name, now: Image, known: &Known| {
-        let older = known.older().pop().expect("it has a past");
+        let older = known.older().pop().expect("the store has an older image");
         let (used, reads) = with_misread(None, || use_all(&now));
-        let (state, _) = used.unwrap_or_else(|(_, text)| panic!("the store {name}, misread nowhere: {text}"));
+        let (state, _) = used.unwrap_or_else(|(_, text)| panic!("store {name} fails without faults: {text}"));
         Arc::new(Subject { name, disk: Source { now, older }, state, reads })
     };
     let (clean, unclean) = (Known::clean(), Known::unclean());

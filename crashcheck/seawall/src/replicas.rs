@@ -113,7 +113,7 @@ fn find(image: &Image, bytes: &[u8]) -> (String, u64) {
         let at = all.windows(bytes.len()).position(|window| window == bytes)?;
         Some((name.clone(), at as u64))
     });
-    found.expect("an entry's bytes stand somewhere")
+    found.expect("some file contains the entry's payload")
 }
 
 #[derive(Clone, Copy)]

@@ -116,7 +116,7 @@ mod tests {
 
     fn recordings(count: usize) -> Vec<SpecTrace> {
         let runs = sequences(3).take(count).map(|s| execute(&s));
-        runs.map(|run| translate(&run).expect("a sound run is a trace")).collect()
+        runs.map(|run| translate(&run).expect("a correct run translates to a trace")).collect()
     }
 
     #[test]

@@ -34,7 +34,7 @@ impl Index<&str> for Tally {
 
 impl IndexMut<&str> for Tally {
     fn index_mut(&mut self, name: &str) -> &mut u64 {
-        self.numbers.get_mut(name).unwrap_or_else(|| panic!("{name} is not counted here"))
+        self.numbers.get_mut(name).unwrap_or_else(|| panic!("unknown counter {name}"))
     }
 }
 

@@ -316,7 +316,7 @@ pub fn explore(
         let listed = generate(&timeline, settings, started, sender);
         judged.join().expect("a worker does not panic").map(|()| listed)
     })?;
-    let summary = shared.into_inner().expect("no panic while it is held");
+    let summary = shared.into_inner().expect("the lock is not poisoned");
     Ok(Summary { generated, complete, seconds: started.elapsed().as_secs_f64(), ..summary })
 }
 

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_flags_and_data() {
+    fn mount_options_are_split_into_flags_and_data() {
         let (bits, data) = flags(&FileSystem::Xfs.options("-o noatime,logbsize=32k,ro"));
         let always = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         assert_eq!(bits, MsFlags::MS_NOATIME | MsFlags::MS_RDONLY | always);

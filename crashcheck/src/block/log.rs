@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_bytes_are_those_of_the_kernel() {
+    fn the_layout_matches_dm_log_writes() {
         let bytes = bytes(&log());
         assert_eq!(bytes[..8], *b"rhswfsj\0");
         // The first entry: sector 8, two sectors, no flag, and then its data.
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_is_flushed_is_three_entries() {
+    fn a_write_with_flush_and_fua_is_read_as_three_entries() {
         let mut bytes = bytes(&[Entry::Write { offset: 0, data: vec![1; 512].into() }]);
         bytes[512 + 16] = (FLUSH | FUA | METADATA) as u8;
         let entries = read(&mut &bytes[..]).unwrap();

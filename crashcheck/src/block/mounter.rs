@@ -97,7 +97,7 @@ impl Mounter {
             }
         }
         self.late = true;
-        let mut process = self.process.take().expect("it was asked");
+        let mut process = self.process.take().expect("the process was started");
         process.child.kill()?;
         reap(&mut process.child, "the mount helper process")?;
         Ok(None)

@@ -179,7 +179,7 @@ impl TreeWalk {
 fn write(root: BorrowedFd<'_>) -> io::Result<bool> {
     for number in 0..NAMES {
         let name = if number == 0 { format!("{PROBE}\0") } else { format!("{PROBE}-{number}\0") };
-        let name = CStr::from_bytes_with_nul(name.as_bytes()).expect("it ends in the one zero");
+        let name = CStr::from_bytes_with_nul(name.as_bytes()).expect("the only NUL is at the end");
         let mut file = match beneath(root, name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL) {
             Ok(file) => File::from(file),
             Err(Errno::EXIST) => continue,
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_name_and_a_link_are_left_as_they_are() {
+    fn the_probe_leaves_existing_names_and_symlinks_untouched() {
         let (home, root) = tree();
         let outside = home.path().join("host");
         symlink(&outside, root.join(PROBE)).unwrap();

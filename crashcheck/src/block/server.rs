@@ -283,7 +283,7 @@ impl Filesystem for DeviceFs {
         reply: ReplyData,
     ) {
         let len = u64::from(size).min(self.size.saturating_sub(offset));
-        let mut data = vec![0; usize::try_from(len).expect("as many as were asked for")];
+        let mut data = vec![0; usize::try_from(len).expect("at most the requested size")];
         match self.image.read_exact_at(&mut data, offset) {
             Ok(()) => reply.data(&data),
             Err(_) => reply.error(Errno::EIO),

@@ -147,7 +147,7 @@ impl Timeline {
     ) -> ControlFlow<()> {
         self.places.iter().try_for_each(|place| {
             self.each(place, bounds, &mut |choice| {
-                visit(place, choice, self.disk(place, choice).expect("it was listed for this place"))
+                visit(place, choice, self.disk(place, choice).expect("valid at this crash point"))
             })
         })
     }
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn all_subsets_between_flushes_and_nothing_older() {
+    fn any_subset_of_unflushed_writes_may_be_lost_but_no_flushed_write() {
         let log = vec![write(0, 1, 1), Entry::Flush, write(1, 2, 1), write(1, 3, 1), write(2, 4, 1)];
         let expected: &[&[u8]] = &[
             &[0, 0, 0, 0],
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_are_counted_and_the_start_is_not() {
+    fn acknowledgement_marks_are_counted_but_the_start_mark_is_not() {
         let mark = |text: &str| Entry::Mark(text.to_owned());
         let log = vec![
             write(0, 1, 1),

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_tool_is_named_with_its_package() {
+    fn a_missing_tool_is_reported_with_its_package() {
         let missing = tool("mkfs.nothing", "nothing-progs").unwrap_err();
         assert!(missing.0.contains("mkfs.nothing") && missing.0.contains("nothing-progs"), "{missing}");
     }

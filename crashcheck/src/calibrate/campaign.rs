@@ -162,7 +162,7 @@ pub(super) fn on_devices<T: Sync, R: Send>(
         });
         done.inspect_err(|_| next.store(items.len(), Ordering::Relaxed))
     })?;
-    Ok(results.into_inner().expect("no panic while it is held").into_values().collect())
+    Ok(results.into_inner().expect("the lock is not poisoned").into_values().collect())
 }
 
 /// Which writeback to force, and after how many operations.

@@ -149,7 +149,7 @@ fn crash(
         let place = timeline.places.iter().find(|place| place.marks == marks).context("a mark was lost")?;
         let cached = Some(timeline.in_doubt(place).min(MAX_FREE)).filter(|cached| *cached > 0);
         for kept in [0].into_iter().chain(cached).map(Mask::first) {
-            let disk = timeline.disk(place, &Choice { kept, tear: None }).expect("so many are in doubt");
+            let disk = timeline.disk(place, &Choice { kept, tear: None }).expect("a valid choice");
             let seen =
                 device.inspect(&disk, || group.iter().map(|(number, _)| observed(*number)).collect())?;
             let seen = seen.unwrap_or_else(|refused| vec![refused; group.len()]);
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_leave_no_gap_and_add_up_to_all() {
+    fn samples_are_evenly_spread_and_the_seeds_cover_every_case() {
         for number in 0..400 {
             assert_eq!((1..=4).filter(|seed| is_drawn(number, 4, *seed)).count(), 1);
             assert_eq!((0..4).filter(|at| is_drawn(4 * number + at, 4, 1)).count(), 1);

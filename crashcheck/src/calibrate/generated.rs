@@ -105,6 +105,6 @@ fn paths(tree: &Tree, call: Act) -> Option<[&'static str; 2]> {
         Rename(from, to) => (differ(from, to) && is_empty(to)).then_some([to, from]),
         Exchange(one, other) => (differ(one, other) && differ(other, one)).then_some([one, other]),
         Link(from, to) => (at(from).is_some() && is_free(to)).then_some([to, from]),
-        _ => unreachable!("{call:?} is none of the calls"),
+        _ => unreachable!("unexpected call {call:?}"),
     }
 }

@@ -66,7 +66,7 @@ pub(super) fn judge((program, acts): &Program, seen: String, profile: Profile) -
             .replace("\"\"", ".")
             .replace('"', ""),
         forgotten: is_forgotten(acts, &seen),
-        nearest: nearest.expect("a crash leaves something"),
+        nearest: nearest.expect("the model allows at least one outcome"),
         seen,
     })
 }

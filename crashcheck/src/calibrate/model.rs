@@ -29,7 +29,7 @@ pub fn predict(litmus: &Litmus, profile: Profile) -> Vec<BTreeSet<String>> {
     let mut doubt = Doubt::new(before, &steps, &micro);
     let mut allowed = vec![outcomes(&doubt, litmus.acts)];
     for part in parts {
-        let begun = allowed.last_mut().expect("there is one for no operation");
+        let begun = allowed.last_mut().expect("the list starts with the initial state");
         let mut returned = BTreeSet::new();
         for _ in part {
             doubt.advance();
@@ -62,7 +62,7 @@ fn steps_of(setup: &[Act], acts: &[Act]) -> (Tree, Vec<Vec<Step>>) {
 
 fn outcomes(doubt: &Doubt<'_>, acts: &[Act]) -> BTreeSet<String> {
     let mut view = View::new(doubt);
-    assert!(view.order.len() <= MOST, "{acts:?} has too much in doubt: {}", view.order.len());
+    assert!(view.order.len() <= MOST, "{acts:?} has too many unsynced operations: {}", view.order.len());
     let order = view.order.clone();
     let bounds = Bounds { max_subset_units: MOST, ..Bounds::default() };
     let mut found = BTreeSet::new();
@@ -84,7 +84,7 @@ fn ops(tree: &Tree, act: &Act) -> Vec<Op> {
     let own = str::to_owned;
     let file = |path: &str| match tree.names.get(&tree.name(path)) {
         Some(Entry::File(ino)) => *ino,
-        other => panic!("{path} is no file: {other:?}"),
+        other => panic!("{path} is not a file: {other:?}"),
     };
     let write = |path: &str, offset, letter, len| Op::Write {
         ino: file(path),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn each_profile_only_adds_order() {
+    fn each_profile_allows_a_subset_of_the_posix_strict_outcomes() {
         for litmus in LITMUS {
             let strict = predict(litmus, Profile::PosixStrict);
             assert_eq!(strict.len(), litmus.acts.len() + 1);
@@ -190,10 +190,10 @@ mod tests {
             emptied(Profile::Ext4NoAutoDaAlloc) && emptied(Profile::Xfs) && emptied(Profile::PosixStrict)
         );
         let zeros = |profile| after("two appends, each synced", profile).contains("a=100x0");
-        assert!(!zeros(Profile::Xfs), "a growth comes with its data");
+        assert!(!zeros(Profile::Xfs), "the size grows only with the data");
         assert!(zeros(Profile::Ext4) && zeros(Profile::Btrfs));
         let overtaken =
             |profile| after("rename to another directory", profile).contains("d/ e/ d/a=4096xA d/b=empty");
-        assert!(overtaken(Profile::PosixStrict) && !overtaken(Profile::Ext4), "names keep their order");
+        assert!(overtaken(Profile::PosixStrict) && !overtaken(Profile::Ext4), "namespace ops are ordered");
     }
 }

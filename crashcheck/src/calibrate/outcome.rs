@@ -28,7 +28,7 @@ fn runs(bytes: &[u8]) -> String {
         let shown =
             if letter.is_ascii_alphabetic() { char::from(letter).to_string() } else { letter.to_string() };
         let plus = if text.is_empty() { "" } else { "+" };
-        write!(text, "{plus}{}x{shown}", run.len()).expect("a string takes it");
+        write!(text, "{plus}{}x{shown}", run.len()).expect("writing to a String cannot fail");
     }
     if text.is_empty() { "empty".to_owned() } else { text }
 }

@@ -219,7 +219,7 @@ impl<'m> Machine<'m> {
             LossPolicy::Random => ([8, 128, 256][draw.below(3)], draw.below(2) * draw.below(free.len() + 1)),
         };
         let lost = free[from..].iter().copied().filter(|_| draw.below(256) < share);
-        let loss = point.losing(lost).expect("nothing durable needs what is in doubt");
+        let loss = point.losing(lost).expect("no durable operation depends on an unsynced one");
         if !self.options.tears || lose != LossPolicy::Random {
             return loss;
         }

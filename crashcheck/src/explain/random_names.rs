@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_does_not_stand_for_a_word_or_another_directory() {
+    fn a_wildcard_does_not_match_a_word_or_another_directory() {
         assert!(may_be_same("fsync of job.*/data", "fsync of job.qwhzkp/data"));
         for other in ["job.accounts/data", "job.qwhzkp/index", "job.qwhzkp/sub/data", "log.qwhzkp/data"] {
             assert!(!may_be_same("fsync of job.*/data", &format!("fsync of {other}")), "{other}");

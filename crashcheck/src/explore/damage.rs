@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_avoid_holes_and_preallocated_zeros() {
+    fn corruption_offsets_avoid_holes_and_preallocated_zeros() {
         let mut content = Content::default();
         let runs = [5000..5100, 1 << 30..(1 << 30) + 100];
         runs.iter().for_each(|run| content.write(run.start, &[7; 100]));

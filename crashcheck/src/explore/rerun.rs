@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checker_that_fails_regardless_of_the_state_accuses_nothing() {
+    fn checker_failures_unrelated_to_the_state_do_not_count() {
         for percent in [0, 10, 30, 50, 70] {
             let mut draw = Rng(1);
             assert_eq!(counted(|_, _| draw.below(100) < percent), 0, "{percent} %");

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn tears_that_count_are_everywhere_in_a_small_write_and_at_the_fields_of_a_large_one() {
+    fn small_writes_are_torn_at_every_byte_and_large_ones_at_field_boundaries() {
         let places = |data: &[u8], tears| {
             let write = Op::Write { ino: Ino(0), offset: 0, data: data.into() };
             let micro = micro([create(0), Op::SetLen { ino: Ino(0), len: 4096 }, write]);
@@ -429,14 +429,14 @@ mod tests {
         search.add(&STAGES);
         let first: Vec<Met> = new_ones(&mut search).take(32).collect();
         let several = |search: &Search<'_>| {
-            search.shares().iter().find(|(stage, _)| *stage == Stage::Several).expect("it is one").1
+            search.shares().iter().find(|(stage, _)| *stage == Stage::Several).expect("it was added").1
         };
         assert!(several(&search) < 100, "{:?}", search.shares());
         let rest: Vec<Met> = new_ones(&mut search).collect();
         assert!(search.shares().iter().all(|(_, share)| *share == 100), "{:?}", search.shares());
         let losses: BTreeSet<&Loss> = first.iter().chain(&rest).map(|met| &met.loss).collect();
         assert_eq!(losses.len(), first.len() + rest.len());
-        // All sets of at most two writes lost, or all, or all but one, at each cut.
+        // All sets of at most two writes lost, or all, or all but one, at each crash point.
         assert!(losses.len() > 200, "{}", losses.len());
         assert_eq!(search.next(), None);
     }

@@ -318,7 +318,7 @@ impl WorkerPool {
         if self.end.is_some_and(|end| Instant::now() >= end) {
             return Ok(None);
         }
-        assert_eq!(self.waiting, 0, "answers would be mixed up");
+        assert_eq!(self.waiting, 0, "no other job may be pending, or results would be mismatched");
         self.give(loss)?;
         Ok(self.take()?.map(|(_, outcome)| outcome))
     }
@@ -406,10 +406,10 @@ mod tests {
         let loss = Loss::default();
         let (mut workers, (given, results)) = workers();
         assert!(workers.ask(&loss).unwrap().is_none());
-        assert!(given.try_recv().is_err(), "nothing was asked");
+        assert!(given.try_recv().is_err(), "no job was sent");
         workers.give(&loss).unwrap();
         assert!(workers.take().unwrap().is_none(), "its worker still has it");
-        // An answer that is there is taken all the same.
+        // A result that has already arrived is still returned.
         results.send((0, Ok(Ok(())))).unwrap();
         assert_eq!(workers.take().unwrap(), Some((0, Ok(()))));
     }

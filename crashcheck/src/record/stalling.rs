@@ -44,7 +44,7 @@ impl StallingDir {
     pub fn stall(&self) -> MutexGuard<'_, ()> {
         // Wait until the serving thread has left any earlier stall. Otherwise the lookup below would deadlock.
         let _ = rustix::fs::statfs(&self.dir);
-        let guard = self.silence.lock().expect("nobody panics under the silence");
+        let guard = self.silence.lock().expect("the lock is not poisoned");
         // The lookup fails, and the thread that answered it then blocks on the guard.
         drop(fs::metadata(self.dir.join(".crashcheck/stall")));
         guard

@@ -331,7 +331,7 @@ impl TraceWriter {
         let calls = &mut self.recording.calls;
         *self.calls.entry(name).or_insert_with(|| {
             calls.push(name.to_owned());
-            u32::try_from(calls.len() - 1).expect("few calls have names")
+            u32::try_from(calls.len() - 1).expect("fewer than 2^32 call names")
         })
     }
 

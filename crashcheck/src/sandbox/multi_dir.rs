@@ -42,7 +42,7 @@ pub(crate) fn of(dirs: &[PathBuf]) -> anyhow::Result<Vec<Part>> {
         dirs.len() <= MOST && dirs.iter().all(|dir| within(dir) == 1),
         Usage(format!("name at most {MOST} directories, each once, and none within another"))
     );
-    let top = first.ancestors().find(|above| within(above) == dirs.len()).expect("the root holds all");
+    let top = first.ancestors().find(|above| within(above) == dirs.len()).expect("/ contains every path");
     let text = |path: &Path| names::text(path.as_os_str());
     dirs.iter().map(|dir| Ok(Part { name: text(dir.strip_prefix(top)?), dir: text(dir) })).collect()
 }

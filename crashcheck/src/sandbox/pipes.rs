@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_come_one_by_one() {
+    fn complete_lines_are_returned_one_at_a_time() {
         let (from, mut to) = io::pipe().unwrap();
         let mut capture = Capture::new(from, Keep::First(100)).unwrap();
         to.write_all(b"one\r\n\n two\nthr").unwrap();

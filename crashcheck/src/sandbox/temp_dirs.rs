@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_of_the_table_is_read_as_it_was_written() {
+    fn octal_escapes_in_mount_table_paths_are_decoded() {
         assert_eq!(plain(b"/a\\040b/\\134x\\0"), PathBuf::from("/a b/\\x\\0"));
     }
 }

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_settings_that_forbid_user_namespaces_are_named() {
+    fn only_the_settings_that_forbid_user_namespaces_are_reported() {
         let sys = tempfile::tempdir().unwrap();
         assert_eq!(forbidden(sys.path()), None, "a kernel may lack the settings");
         let set = |name: &str, value: &str| {

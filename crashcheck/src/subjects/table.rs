@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_gives_its_classes() {
+    fn a_failed_row_lists_its_failure_classes() {
         let classes = r#"{"symptom": "gone", "cause": "", "id": "1", "lost": [], "missing_sync": "fsync of a", "profiles": ["posix-strict", "ext4"], "states": 3},
             {"symptom": "torn", "cause": "", "id": "2", "lost": [], "missing_sync": null, "profiles": ["posix-strict"], "states": 1}"#;
         let row = Row::of(&subject(Expected::Fail), &line("FAIL", classes), 2.5);
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn no_result_is_a_broken_harness() {
+    fn a_missing_result_is_reported_as_a_broken_harness() {
         for line in ["", "{}", "crashcheck: no such file", &line("HARNESS-BROKEN", "")] {
             let row = Row::of(&subject(Expected::Fail), line, 1.0);
             assert_eq!(row.verdict, Verdict::HarnessBroken, "{line}");
@@ -437,7 +437,7 @@ mod tests {
         assert_eq!(verdict(&both), Verdict::HarnessBroken);
         let both = [row(Pass, Verdict::NotMeasured), row(Fail, Verdict::Pass)];
         assert_eq!(verdict(&both), Verdict::Fail);
-        assert_eq!(verdict(&[]), Verdict::NotMeasured, "no row says nothing");
+        assert_eq!(verdict(&[]), Verdict::NotMeasured, "an empty table is not a pass");
     }
 
     #[test]
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_is_named_must_be_confirmed() {
+    fn a_sync_reported_as_missing_must_be_confirmed() {
         for (confirmed, expected) in [(true, Verdict::Pass), (false, Verdict::Fail)] {
             let class = json!({
                 "symptom": "gone", "cause": "", "id": "1", "lost": [], "profiles": [], "missing_sync": "fsync of a",

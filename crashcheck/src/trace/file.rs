@@ -47,13 +47,13 @@ pub fn encode(recording: &Recording) -> Vec<u8> {
         true => (WITHOUT_METADATA, postcard::to_allocvec(recording)),
         false => (VERSION, postcard::to_allocvec(&(recording, &recording.metadata))),
     };
-    let bytes = bytes.expect("a recording has an encoding");
-    let mut packed = zstd::bulk::compress(&bytes, LEVEL).expect("memory is compressed into memory");
+    let bytes = bytes.expect("a recording can be serialised");
+    let mut packed = zstd::bulk::compress(&bytes, LEVEL).expect("in-memory compression cannot fail");
     let mut out = MAGIC.to_vec();
     let need = bytes.len().saturating_sub(FREE).div_ceil(UNPACKS);
     if let Some(more @ 1..) = need.checked_sub(packed.len()) {
         packed.extend_from_slice(&SILENT);
-        packed.extend_from_slice(&u32::try_from(more).expect("a part of 8 GiB").to_le_bytes());
+        packed.extend_from_slice(&u32::try_from(more).expect("the padding is below 4 GiB").to_le_bytes());
         packed.resize(packed.len() + more, 0);
     }
     out.extend_from_slice(&version.to_le_bytes());

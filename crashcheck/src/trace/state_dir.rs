@@ -213,7 +213,7 @@ impl<'r> StateDir<'r> {
             self.shown.remove(path);
             self.dirs.remove(path);
             if let Entry::File(ino) = entry {
-                let held = self.files.get_mut(ino).expect("a file that is shown is held");
+                let held = self.files.get_mut(ino).expect("every file of the state is tracked");
                 held.paths.retain(|other| other != path);
                 if held.paths.is_empty() {
                     held.watch.into_iter().for_each(|watch| self.watcher.forget(watch));

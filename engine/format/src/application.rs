@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_weight_follows_overwrites_and_deletions() {
+    fn the_accounted_size_tracks_overwrites_and_deletions() {
         let mut records = Records::default();
         records.apply(Change::new(b"a", Some(b"123")));
         records.apply(Change::new(b"b", Some(b"")));

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_holds_under_its_seed() {
+    fn a_checksum_verifies_only_with_the_same_seed_and_bytes() {
         let mut raw = *b"some bytes....";
         assert!(!holds(&raw, 7));
         seal(&mut raw, 7);

@@ -184,8 +184,8 @@ impl Evidence {
 /// Encodes an event. `previous` is the BLAKE3 hash of the preceding slot. Overlong text is truncated.
 #[must_use]
 pub fn encode(noted: &Noted, store: &[u8; 16], previous: &[u8; 32]) -> Slot {
-    assert!(noted.sequence < END, "a reader takes what is written");
-    assert!(noted.epoch.0 < END, "a reader takes what is written");
+    assert!(noted.sequence < END, "the value is within the decoder's limit");
+    assert!(noted.epoch.0 < END, "the value is within the decoder's limit");
     let event = &noted.event;
     let mut len = event.text.len().min(TEXT_LEN);
     while !event.text.is_char_boundary(len) {
@@ -200,7 +200,7 @@ pub fn encode(noted: &Noted, store: &[u8; 16], previous: &[u8; 32]) -> Slot {
         sequence: noted.sequence,
         epoch: noted.epoch,
         act: event.act,
-        text_len: u32::try_from(len).expect("below a slot"),
+        text_len: u32::try_from(len).expect("the text fits a slot"),
         from: event.bytes.start,
         to: event.bytes.end,
         group: event.group,
@@ -279,7 +279,7 @@ pub fn examine(raw: &[u8], store: &[u8; 16]) -> Evidence {
         out.slots.push(*slot);
         before = Some(*slot);
     }
-    assert_eq!(out.slots.len(), out.events.len(), "each event has its bytes");
+    assert_eq!(out.slots.len(), out.events.len(), "each event has one raw slot");
     assert!(out.events.len() as u64 <= SLOTS, "a ring has no more events than slots");
     out
 }

@@ -115,7 +115,7 @@ layout! {
 /// The length of a frame's header.
 pub const HEADER_LEN: usize = HeaderBytes::LEN;
 const _: () = assert!(HEADER_LEN <= 512, "a header is within the first alignment unit");
-const _: () = assert!(TWIN_DISTANCE as usize >= ZEROS.len(), "a frame and its twin share no alignment unit");
+const _: () = assert!(TWIN_DISTANCE as usize >= ZEROS.len(), "a frame's copies share no alignment unit");
 /// The offset at which the header checksum's coverage starts.
 const CHECKED: usize = HEADER_LEN - Header::LEN;
 
@@ -373,8 +373,8 @@ impl Encoded {
     /// # Panics
     /// If the frame has no duplicate.
     pub fn make_twin(&mut self, salt: u64) {
-        assert!(self.header.twin > 0, "a frame without a twin");
-        assert!(!self.apart, "what is written twice is in one piece");
+        assert!(self.header.twin > 0, "the frame has no duplicate");
+        assert!(!self.apart, "a duplicated frame is encoded in one buffer");
         let offset = self.header.offset + self.header.twin;
         put_header(&mut self.bytes, &Header { is_twin: true, offset, ..self.header }, salt);
     }
@@ -409,8 +409,8 @@ pub fn encode(draft: &Draft<'_>, place: &Place) -> Encoded {
 #[must_use]
 pub fn encode_in(room: Room, draft: &Draft<'_>, place: &Place) -> Encoded {
     assert!(draft.offset.is_multiple_of(place.unit), "a frame starts on an alignment unit");
-    assert!(draft.state.is_empty() || draft.kind == FrameKind::Checkpoint, "a checkpoint alone has a state");
-    assert!(draft.apart > 0, "a piece has bytes");
+    assert!(draft.state.is_empty() || draft.kind == FrameKind::Checkpoint, "only state headers hold state");
+    assert!(draft.apart > 0, "the zero-copy threshold is positive");
     let salt = place.salt();
     let Room { mut directory, mut bytes } = room;
     bytes.clear();
@@ -433,7 +433,7 @@ pub fn encode_in(room: Room, draft: &Draft<'_>, place: &Place) -> Encoded {
         while bytes.len() < frame_len {
             bytes.resize(frame_len.min(bytes.len() + 1024), 0);
         }
-        assert_eq!(bytes.len(), frame_len, "the bytes are as many as the header says");
+        assert_eq!(bytes.len(), frame_len, "the encoded length matches the header");
     }
     let checked = if draft.kind == FrameKind::Checkpoint { payload..content } else { HEADER_LEN..payload };
     let content_crc = crc(seed(salt), &bytes[checked]);

@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_different_answers() {
+    fn unknown_magic_corruption_and_a_newer_version_are_distinguished() {
         let identity = Identity { cluster: 1, node: 2, store: [3; 16] };
         let file = encode(&Shape { identity, unit: 512, size: 16 << 10, halvings: 0 }, 0);
         let copy = &file[..4096];
@@ -250,7 +250,7 @@ mod tests {
         let mut impossible = copy.to_vec();
         impossible[CopyBytes::at("unit")].fill(0);
         seal(&mut impossible[..CopyBytes::LEN], 0);
-        assert_eq!(decode(&impossible), Copy::Damaged, "no store has a unit of no bytes");
+        assert_eq!(decode(&impossible), Copy::Damaged, "an alignment unit of 0 is invalid");
         seal(&mut rotten[..CopyBytes::LEN], 0);
         assert_eq!(decode(&rotten), Copy::Newer(2));
     }

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_changes_where_everything_holds() {
+    fn recomputing_checksums_leaves_valid_files_unchanged() {
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/");
         let read = |name: &str| std::fs::read(format!("{golden}{name}")).expect("a golden file");
         let same = |name: &str, mend: &dyn Fn(&mut [u8])| {

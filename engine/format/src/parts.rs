@@ -78,7 +78,7 @@ impl Parts {
     /// Pads the state and appends the parity. Returns the parts concatenated.
     #[must_use]
     pub fn cut(&self, mut state: Vec<u8>) -> Vec<u8> {
-        assert_eq!(state.len(), self.len, "it is the state that was measured");
+        assert_eq!(state.len(), self.len, "the state has the length that the parts were sized for");
         state.resize(self.count() * self.each, 0);
         (self.count() - PARITY..self.count()).for_each(|place| self.rebuild(&mut state, place));
         state
@@ -88,7 +88,7 @@ impl Parts {
     /// cannot be rebuilt.
     #[must_use]
     pub fn join(&self, mut parts: Vec<u8>, missing: &[usize]) -> Option<Vec<u8>> {
-        assert_eq!(parts.len(), self.count() * self.each, "each part has its place");
+        assert_eq!(parts.len(), self.count() * self.each, "the buffer holds exactly all parts");
         if missing.len() > PARITY || matches!(missing, [one, other] if one % PARITY == other % PARITY) {
             return None;
         }
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_state_is_written_little_more_than_once() {
+    fn a_large_state_has_little_parity_overhead() {
         for unit in [512, 4096] {
             assert!((0..14_000).all(|len| Parts::of(len, unit).is_none()));
             for len in (21_000..40 << 20).step_by(4_999) {
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_no_writer_gives_do_not_parse() {
+    fn impossible_lengths_are_rejected() {
         for (len, each) in [(0, 0), (9, 0), (9, 9), (33, 1), (1 << 31, 1 << 30)] {
             assert_eq!(Parts::decode(&Parts { len, each }.encode()), None, "{len} bytes in parts of {each}");
         }

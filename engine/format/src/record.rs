@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_name_is_coded_wherever_it_starts() {
+    fn the_longest_record_header_round_trips_at_any_offset() {
         let longest = Name {
             group: GroupId(u64::MAX),
             incarnation: Incarnation(u64::MAX),
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_pass_under_no_other_name_and_in_no_other_segment() {
+    fn a_payload_checksum_depends_on_the_record_header_and_segment() {
         let mut sums = std::collections::BTreeSet::new();
         for n in 0..4u64.pow(6) {
             let [salt, group, incarnation, index, term, kind] =
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn varints_at_their_edges() {
+    fn varints_round_trip_at_boundary_values() {
         for n in [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX] {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, n);

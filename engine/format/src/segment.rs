@@ -210,7 +210,7 @@ impl EntryRef {
     /// Decodes a row of the entry table.
     #[must_use]
     pub fn decode(raw: &[u8; ENTRY_LEN]) -> Self {
-        Self::take(&mut &raw[..]).expect("numbers alone")
+        Self::take(&mut &raw[..]).expect("any bytes are valid here")
     }
 
     /// Where the entry's bytes end in the file.
@@ -281,7 +281,7 @@ impl Run {
 
     /// Drops the entries below `index`, which must not be above the last.
     pub fn skip_to(&mut self, index: Index) {
-        assert!(index <= self.last(), "an entry is left");
+        assert!(index <= self.last(), "at least one entry must remain");
         let gone = self.below(index);
         let step = if gone == 0 { self.step } else { 0 };
         *self = Self { name: self.name.at(gone), count: self.count - gone, start: self.start + gone, step };
@@ -289,8 +289,8 @@ impl Run {
 
     fn encode(&self, out: &mut Vec<u8>) {
         assert!(self.count > 0, "a run has an entry");
-        assert!(self.name.kind.is_entry(), "entries alone come in runs");
-        assert!(self.name.fits(self.count), "a reader takes what is written");
+        assert!(self.name.kind.is_entry(), "only entries form runs");
+        assert!(self.name.fits(self.count), "the value is within the decoder's limit");
         let Name { kind, group, incarnation, id, leader } = self.name;
         let mut tag = [0; 16];
         tag[..leader.as_bytes().len()].copy_from_slice(leader.as_bytes());
@@ -399,9 +399,9 @@ impl Trailer {
     /// Encodes the trailer.
     #[must_use]
     pub fn encode(&self, salt: u64) -> [u8; TrailerBytes::LEN] {
-        assert!(self.cut <= self.footer, "a footer stands behind the frames");
-        assert!(self.position.0 < END, "a reader takes what is written");
-        assert!(self.next.0 < END, "a reader takes what is written");
+        assert!(self.cut <= self.footer, "the footer comes after the frames");
+        assert!(self.position.0 < END, "the value is within the decoder's limit");
+        assert!(self.next.0 < END, "the value is within the decoder's limit");
         let mut raw = [0; TrailerBytes::LEN];
         TrailerBytes { magic: TRAILER_MAGIC, version: FORMAT_VERSION, trailer: *self, crc: 0 }
             .put(&mut &mut raw[..]);
@@ -511,7 +511,7 @@ impl Footer {
         out.resize(self.span(place.unit), 0);
         let start = out.len() - TrailerBytes::LEN;
         let [.., last] = trailer.parts();
-        assert!(last.end <= u64::from(at) + start as u64, "the trailer stands behind all that it names");
+        assert!(last.end <= u64::from(at) + start as u64, "the trailer follows the parts it describes");
         out[start..].copy_from_slice(&trailer.encode(place.salt()));
         (out, trailer)
     }

@@ -274,7 +274,7 @@ impl Manifest {
     /// If the lengths of the chunks do not add up.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        assert!(self.adds_up(), "a builder counts what it cuts");
+        assert!(self.adds_up(), "the chunk lengths add up to the total");
         let SnapshotSpec { identity, group, incarnation, id, ref membership } = self.spec;
         let length = |len: usize| u32::try_from(len).expect("bounded by the builder");
         let header = ManifestHeader {
@@ -312,7 +312,7 @@ impl Manifest {
             return Err(Flaw::Corrupt("the contents do not match the hash in the file name"));
         }
         check_header(head, MANIFEST_MAGIC)?;
-        let ManifestBytes { header, .. } = Field::take(&mut &head[..]).expect("numbers alone");
+        let ManifestBytes { header, .. } = Field::take(&mut &head[..]).expect("any bytes are valid here");
         let ManifestHeader { identity, group, incarnation, id, .. } = header;
         if header.chunk_count > MAX_CHUNKS || header.membership_len > MAX_MEMBERSHIP_BYTES {
             return Err(Flaw::Corrupt("counts above the format's bounds"));
@@ -327,7 +327,7 @@ impl Manifest {
             return Err(Flaw::Corrupt("the contents do not match the trailing hash"));
         }
         let (membership, chunks) = content[ManifestBytes::LEN..].split_at(membership_len);
-        let chunk = |mut raw: &[u8]| ChunkRef::take(&mut raw).expect("bytes and a number");
+        let chunk = |mut raw: &[u8]| ChunkRef::take(&mut raw).expect("any bytes are valid here");
         let decoded = Self {
             spec: SnapshotSpec { identity, group, incarnation, id, membership: membership.to_vec() },
             chunk_bytes: header.chunk_bytes,

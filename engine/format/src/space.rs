@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_surely_fits_does() {
+    fn content_below_the_fast_path_threshold_always_fits() {
         for (size, unit) in
             [16 << 10, 36 << 10, 64 << 10, 1 << 20].into_iter().flat_map(|size| [(size, 512), (size, 4096)])
         {

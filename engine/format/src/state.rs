@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_reads_back_and_no_prefix_passes() {
+    fn the_state_round_trips_and_every_truncation_is_rejected() {
         let bytes = encode(&sample());
         assert_eq!(decode(&bytes), Some(sample()));
         for cut in 0..bytes.len() {
@@ -253,13 +253,13 @@ mod tests {
         }
         let mut groups = sample();
         groups.get_mut(&GroupId(7)).unwrap().last.index = Index(END);
-        assert_eq!(decode(&encode(&groups)), None, "no index is so high");
+        assert_eq!(decode(&encode(&groups)), None, "the index is out of range");
         groups.get_mut(&GroupId(7)).unwrap().last.index = Index(3);
         assert_eq!(decode(&encode(&groups)), None, "no commit index is above the last");
     }
 
     #[test]
-    fn no_group_takes_more_than_its_weight() {
+    fn an_encoded_group_never_exceeds_its_accounted_size() {
         let most = LogId::new(u64::MAX - 1, u64::MAX);
         let pointer = SnapshotPointer { id: most, owner: SnapshotOwner::External, digest: Digest([255; 32]) };
         let mut group = Group {

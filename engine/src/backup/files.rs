@@ -171,7 +171,7 @@ impl Files {
 
     /// Hides the bytes of a segment's file that are not part of the segment, and tags it if it is sealed.
     pub(super) fn settle(&mut self, fact: &SegmentFact, shape: &Shape) {
-        let file = Arc::make_mut(&mut self.0).get_mut(&file_name(fact.id)).expect("it was looked at");
+        let file = Arc::make_mut(&mut self.0).get_mut(&file_name(fact.id)).expect("the file was scanned");
         file.len = file.len.min(fact.most(shape) + 1);
         if let Some(trailer) = fact.footer.as_ref().map(|footer| footer.trailer) {
             file.blank = trailer.cut.into()..trailer.footer.into();

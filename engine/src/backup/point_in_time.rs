@@ -44,7 +44,7 @@ impl Backup {
     /// Returns the bookmark of this backup's last durable position.
     pub fn bookmark(&self) -> Result<Bookmark> {
         let fact = self.newest();
-        let start = fact.known_header().expect("a log ends behind a header").chain;
+        let start = fact.known_header().expect("the newest segment has a header").chain;
         let last = self.boundaries(fact)?.into_iter().rfind(|(end, _)| end.position <= self.durable);
         let (end, chain) = last.ok_or_else(|| no_frames(fact))?;
         Ok(Bookmark { segment: fact.id.0, start, position: end.position.0, chain })
@@ -100,7 +100,7 @@ impl Backup {
         // The log can end in a segment only after all the records that recovery rewrote into it.
         let mut limit = position;
         let fact = self.segments_since(earlier).rfind(|fact| {
-            let header = fact.known_header().expect("the others were left out");
+            let header = fact.known_header().expect("segments without a header were filtered out");
             let is_complete = header.recovered_to <= limit;
             limit = if is_complete { limit } else { limit.min(header.cut) };
             is_complete

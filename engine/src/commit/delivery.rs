@@ -47,7 +47,7 @@ impl Delivery {
         }
         match &self.thread {
             Some((sender, _)) => {
-                assert!(self.waiting.is_empty(), "no callback is overtaken");
+                assert!(self.waiting.is_empty(), "no earlier callback is still queued");
                 sender.send((callbacks, outcome)).expect("the thread outlives its sender");
                 false
             }
@@ -87,7 +87,7 @@ pub(super) fn call_waiting(delivery: &Mutex<Delivery>) {
         if delivery.calling && !done {
             return None;
         }
-        assert_eq!(delivery.calling, done, "one thread calls at a time");
+        assert_eq!(delivery.calling, done, "one thread runs callbacks at a time");
         let next = delivery.waiting.pop_front();
         delivery.calling = next.is_some();
         next

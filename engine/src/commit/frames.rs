@@ -71,7 +71,7 @@ impl Frame {
 
     /// Empties the frame for reuse, unless its records are still shared. Freeing them can be slow: hold no lock.
     pub(super) fn cleared(mut self: Box<Self>) -> Option<Box<Self>> {
-        assert!(self.callbacks.is_empty() && self.inline_callbacks.is_empty(), "all were delivered");
+        assert!(self.callbacks.is_empty() && self.inline_callbacks.is_empty(), "callbacks are drained");
         Arc::get_mut(&mut self.records)?.clear();
         (self.content, self.gate) = Default::default();
         Some(self)
@@ -140,7 +140,7 @@ impl Frames {
     #[inline]
     pub(super) fn holding(&mut self, position: Position) -> &mut Frame {
         if self.queued.back().is_some_and(|frame| frame.last == position) {
-            return self.queued.back_mut().expect("just seen");
+            return self.queued.back_mut().expect("checked above");
         }
         self.iter_mut().find(|frame| frame.last >= position).expect("it is queued or in flight")
     }

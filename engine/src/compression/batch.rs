@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_result_does_not_depend_on_the_assistant() {
+    fn the_result_is_the_same_with_and_without_the_worker_thread() {
         let codec = Arc::new(Codec::new(Dictionary::new(*b"a marker", b"entry number".to_vec()).unwrap()));
         let worker = CompressionWorker::start(codec.clone());
         let entry = |n: usize| format!("entry number {n}, ").repeat(n % 100).into_bytes().into();

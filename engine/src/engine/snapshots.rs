@@ -275,7 +275,7 @@ mod tests {
     use crate::vfs::mem::MemVfs;
     use crate::{CreateOptions, Index, Lost, Options, Store};
 
-    /// Release 7ededbd could store such a pointer.
+    /// An earlier release could store such a pointer.
     #[test]
     fn an_open_reports_a_snapshot_of_another_incarnation() {
         let (vfs, group, id) = (MemVfs::new(), GroupId(1), LogId::new(5, 1));

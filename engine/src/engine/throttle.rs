@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_waits_for_those_before_it_and_idle_time_is_not_saved() {
+    fn requests_wait_for_earlier_ones_and_idle_time_earns_no_credit() {
         let throttle = Throttle::new(NonZeroU64::new(1000).unwrap());
         let delays =
             [0, 0, 200, 9000, 9000].map(|now| throttle.delay(Duration::from_millis(now), 500).as_millis());

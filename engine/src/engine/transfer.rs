@@ -276,7 +276,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
             _ => return Err(self.refuse(Refusal::NotOffered)),
         };
         let sealed = builder.and_then(SnapshotBuilder::finish).map_err(|e| self.failed(e))?;
-        assert_eq!(sealed.digest, digest, "the offer is the manifest");
+        assert_eq!(sealed.digest, digest, "the sealed manifest is the one that was offered");
         let reader = SnapshotReader::open_pinned(vfs, &self.engine.identity(), digest, known);
         collect::discard(vfs, known, digest).map_err(Error::io("clean up", SNAPSHOTS))?;
         metrics::histogram!("seawall_transfer_seconds").record(since.elapsed());

@@ -69,7 +69,7 @@ pub fn open_directory(files: &[(&str, &[u8])]) {
             Ok(_) | Err(Error::NumbersSpent { .. }) => {}
             // The open now examines that segment. If its entry table and a frame are both corrupt, it reports the loss.
             Err(Error::Corrupt { .. }) if reads_found_corruption => {}
-            Err(e) => panic!("closed ({closed:?}) and not to be opened again: {e}"),
+            Err(e) => panic!("cannot reopen after close ({closed:?}): {e}"),
         }
     }
 }

@@ -99,7 +99,7 @@ impl<V: Vfs> FileCache<V> {
 
     /// Adds a newly opened file to the queue, and evicts another if the cache is full.
     fn keep(&self, cached: &Arc<CachedFile<V>>) {
-        const { assert!(V::OPEN_FILES > 0, "a file is read while it is open") };
+        const { assert!(V::OPEN_FILES > 0, "reading needs at least one open file") };
         self.close_down_to(V::OPEN_FILES - 1);
         lock(&self.open).push_back(Arc::downgrade(cached));
     }
@@ -117,7 +117,7 @@ impl<V: Vfs> FileCache<V> {
         let mut closed = Vec::new();
         let mut open = lock(&self.open);
         while open.len() > most {
-            let Some(cached) = open.pop_front().expect("longer than that").upgrade() else { continue };
+            let Some(cached) = open.pop_front().expect("the queue is not empty").upgrade() else { continue };
             if most > 0 && cached.used.swap(false, Ordering::Relaxed) {
                 open.push_back(Arc::downgrade(&cached));
             } else {
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_again_stays_open_and_the_others_are_closed() {
+    fn a_hot_file_stays_open_while_others_are_evicted() {
         let (vfs, cache, files) = cache();
         let opens = counted(&vfs, None);
         for turn in 0..9 {
@@ -222,11 +222,11 @@ mod tests {
             assert_eq!(&read, file.path().as_bytes());
             assert!(lock(&cache.open).len() <= MemVfs::OPEN_FILES);
         }
-        assert_eq!(opens.load(Ordering::Relaxed), 1 + 4, "the first once, each other anew");
+        assert_eq!(opens.load(Ordering::Relaxed), 1 + 4, "the hot file once, the others each time");
     }
 
     #[test]
-    fn a_reader_keeps_its_file_handle_and_none_is_kept_of_what_is_gone() {
+    fn a_reader_keeps_an_evicted_handle_and_dropped_files_are_released() {
         let (vfs, cache, files) = cache();
         let reads = files[0].open().unwrap();
         files.iter().for_each(|file| drop(file.open().unwrap()));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_open_makes_way_where_no_descriptor_is_free() {
+    fn cached_handles_are_closed_when_descriptors_run_out() {
         let (vfs, _, files) = cache();
         files[0].open().unwrap();
         let opens = counted(&vfs, Some(Fault::Errno(24)));

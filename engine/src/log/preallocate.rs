@@ -77,7 +77,7 @@ pub(crate) fn sync_handle<V: Vfs>(cache: &FileCache<V>, path: &str) -> Result<Ar
 /// The first spare name that is not taken.
 #[must_use]
 pub(crate) fn free_name(is_taken: impl Fn(&String) -> bool) -> String {
-    (1..).map(spare_name).find(|name| !is_taken(name)).expect("few spares")
+    (1..).map(spare_name).find(|name| !is_taken(name)).expect("some file name is unused")
 }
 
 /// How a piece of a spare is filled.
@@ -175,9 +175,9 @@ mod tests {
     use super::*;
     use crate::vfs::mem::{CallKind, MemVfs};
 
-    /// A concurrent fsync waits for at most one piece.
+    /// A concurrent fsync waits for at most 1 MiB of zero-fill.
     #[test]
-    fn zeros_are_synced_piece_by_piece() {
+    fn zero_fill_syncs_after_each_write() {
         let vfs = MemVfs::new();
         let calls = Arc::new(Mutex::new(Vec::new()));
         let seen = calls.clone();

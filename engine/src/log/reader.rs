@@ -177,13 +177,13 @@ impl<V: Vfs> SegmentReader<V> {
             return self.table(n);
         }
         let raw = ahead.table.get(self, self.row(n), segment::ENTRY_LEN)?;
-        Ok(EntryRef::decode(raw.try_into().expect("as many as were asked for")))
+        Ok(EntryRef::decode(raw.try_into().expect("the read has the requested length")))
     }
 
     /// Where a row of the entry table starts in the file.
     fn row(&self, n: u32) -> u64 {
         let trailer = self.trailer.as_ref().expect("a sealed segment has a table");
-        assert!(n < trailer.entries, "the index names what is in the table");
+        assert!(n < trailer.entries, "the index points into the entry table");
         trailer.parts()[0].start + u64::from(n) * segment::ENTRY_LEN as u64
     }
 
@@ -288,7 +288,7 @@ mod tests {
 
     /// A sequential read triggers read-ahead, and no read returns bytes of another offset or file.
     #[test]
-    fn a_block_is_read_ahead_of_who_goes_on() {
+    fn sequential_reads_trigger_read_ahead() {
         const AHEAD: u64 = BLOCK as u64;
         const END: u64 = 1_110 + AHEAD;
         const LATE: u64 = END + 1 + GAP;

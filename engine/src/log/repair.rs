@@ -246,7 +246,7 @@ mod tests {
     use crate::vfs::mem::MemVfs;
 
     #[test]
-    fn a_copy_has_every_byte_and_no_more() {
+    fn a_copy_is_identical_to_its_source() {
         for len in [0, 1, PIECE, 2 * PIECE + 7] {
             let vfs = MemVfs::new();
             let bytes: Vec<u8> = (0..len).map(|n| (n % 251) as u8).collect();

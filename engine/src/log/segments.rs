@@ -141,7 +141,7 @@ impl<V: Vfs> Catalog<V> {
         runs: &[segment::Run],
         reader: Arc<SegmentReader<V>>,
     ) {
-        let (id, others) = sources.split_last().expect("a merge has a source");
+        let (id, others) = sources.split_last().expect("a rewrite has a source segment");
         self.index.merged(sources, runs);
         self.sealed.insert(*id, reader);
         self.dead.remove(id);
@@ -347,7 +347,7 @@ impl<V: Vfs> Segments<V> {
             self.note_progress();
             let mut catalog = self.catalog();
             // Only open spares can be taken, so this one is still there.
-            let spare = catalog.spares.iter_mut().find(|spare| spare.name == path).expect("it was not open");
+            let spare = catalog.spares.iter_mut().find(|spare| spare.name == path).expect("nobody took it");
             assert!(spare.opened.is_none(), "one thread opens prepared segments");
             (spare.settled, spare.opened) = (true, Some(opened));
         }

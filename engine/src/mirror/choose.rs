@@ -101,9 +101,9 @@ mod tests {
         all
     }
 
-    /// Checks every pair of badges.
+    /// Checks every pair of member files.
     #[test]
-    fn no_member_is_spared_without_proof() {
+    fn an_excluded_member_may_be_ahead_unless_proven_stale() {
         for found in
             places().into_iter().flat_map(|one| places().into_iter().map(move |two| [one.clone(), two]))
         {

@@ -83,7 +83,7 @@ pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options
     let dirs = Side::BOTH.map(|side| {
         Dir::new(side, sides[side].clone(), 0, locks[side].take().filter(|_| chooser.is_ours(side)))
     });
-    let stream = Stream::new(dirs, newest.expect("a side counts"), mirror, options.driver == Driver::Threads);
+    let stream = Stream::new(dirs, newest.expect("usable member"), mirror, options.driver == Driver::Threads);
     stream.start(out.as_ref()).inspect_err(|_| stream.stop()).map_err(Error::io("start", "the mirror"))?;
     Ok(OpenMirror { stream, places, shape, out, healed, has_links })
 }
@@ -187,7 +187,7 @@ impl<'a> Chooser<'a> {
         };
         let kept = out.as_ref().map_or(Side::First, |out| out.side.other());
         let InspectedMember { shape, accepted, .. } =
-            looks[kept].take().expect("a side that counts was looked at")?;
+            looks[kept].take().expect("a usable member was inspected")?;
         accepted?;
         Ok((shape, out.map(|out| self.allow::<V>(out)).transpose()?))
     }

@@ -131,7 +131,7 @@ mod tests {
     use crate::segment::{Ending, Footer, Seal, file_name};
     use crate::types::{Identity, Position};
 
-    /// Any two files share an empty table.
+    /// An empty table matches in any two files, so it does not prove that they are copies of each other.
     #[test]
     fn an_older_copy_that_shares_no_byte_repairs_nothing() {
         let identity = Identity { store: [1; 16], cluster: 1, node: 1 };

@@ -59,7 +59,7 @@ impl<V: Vfs> MirrorWorker<V> {
         stream.ask(side.other(), move |dir| {
             let (tree, written) = (tree(&dir.vfs)?, lock(&dir.written).clone());
             lock(&dir.uncopied).clone_from(&tree.files);
-            let stream = weak.upgrade().expect("it makes this call");
+            let stream = weak.upgrade().expect("the stream is alive while it runs this call");
             stream.follow(side, Box::new(move |dir| align(dir, &tree, &written)));
             Ok(())
         })?;
@@ -170,7 +170,7 @@ impl<F: File> FileCopy<F> {
     }
 
     fn files(&self) -> (&F, &F) {
-        (&self.from.get().expect("there is a file").1, &self.to.get().expect("an earlier call opened it").0)
+        (&self.from.get().expect("the source is open").1, &self.to.get().expect("the target is open").0)
     }
 
     /// The name of the copy, if it was needed for a rollback when it was opened.

@@ -42,7 +42,7 @@ pub(crate) fn accept(
 
 /// Fails if a counter is so close to overflow that the new handle could exhaust it.
 fn check_numbers(facts: &Facts, verdict: &Verdict) -> Result<()> {
-    let newest = facts.segments.last().expect("there is a newest").id;
+    let newest = facts.segments.last().expect("there is at least one segment").id;
     let event = facts.evidence.newest().max(facts.audit_log_reached());
     let numbers = [
         ("epoch", facts.epoch.0),

@@ -198,7 +198,7 @@ fn continue_in_new_segment<V: Vfs>(
         shape.shortest(|len| len >= min_segment_len && space(len).with_state(weight).holds_again(above));
     let mut spares: Vec<_> =
         facts.spares.iter().filter(|(_, len)| *len >= min_segment_len).cloned().collect();
-    let segment = facts.segments.last().expect("there is a newest").id.next();
+    let segment = facts.segments.last().expect("there is at least one segment").id.next();
     if spares.iter().all(|(_, len)| *len < least) && vfs.available_space().is_ok_and(|free| free / 2 < least)
     {
         reclaim_leftover(look, &mut verdict, least, shape)?;
@@ -407,7 +407,7 @@ fn create_segment_file<V: Vfs>(
             None => {
                 let is_free =
                     |name: &String| facts.spares.iter().chain(&facts.sparse).all(|(n, _)| n != name);
-                let path = (0..).map(spare_name).find(is_free).expect("few spares");
+                let path = (0..).map(spare_name).find(is_free).expect("some file name is unused");
                 zero_fill(vfs, &path, least)?;
                 (path, least)
             }

@@ -288,7 +288,7 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
 fn check_successor<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let Some(footer) = &facts.segments[verdict.newest].footer else { return };
     let next = footer.trailer.next;
-    let highest = facts.segments.last().expect("there is a newest").id;
+    let highest = facts.segments.last().expect("there is at least one segment").id;
     if highest < next && !V::planted(Bug::MissingLastUnseen) {
         verdict.report.lost.push(Lost::File { name: file_name(next) });
     }

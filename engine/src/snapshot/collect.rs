@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_want_of_descriptors_leaves_files_to_the_next_open() {
+    fn emfile_defers_file_removal_to_the_next_open() {
         let removed = |errno| {
             let error = OutOfDescriptors::of_opening(io::Error::from_raw_os_error(errno));
             left_over(Err(SnapshotIo::named("snapshots/file", error)))

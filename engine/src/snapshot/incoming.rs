@@ -144,7 +144,7 @@ impl<V: Vfs> Incoming<V> {
 
     /// Durably stores a verified chunk. Returns `false` if it was already present.
     pub(crate) fn put(&self, part: &ChunkRef, stored: &[u8]) -> io::Result<bool> {
-        if lock(&self.arrivals)[self.at(part.hash).expect("one of the offer")] >= ChunkState::Left {
+        if lock(&self.arrivals)[self.at(part.hash).expect("an offered chunk")] >= ChunkState::Left {
             return Ok(false);
         }
         self.place_chunk(part, stored)?;
@@ -206,7 +206,7 @@ impl<V: Vfs> Incoming<V> {
 
     /// `false` if another thread has synced the chunk meanwhile.
     fn set(&self, part: &ChunkRef, to: ChunkState) -> bool {
-        let arrival = &mut lock(&self.arrivals)[self.at(part.hash).expect("one of the offer")];
+        let arrival = &mut lock(&self.arrivals)[self.at(part.hash).expect("an offered chunk")];
         let is_news = *arrival != ChunkState::Synced;
         if is_news {
             *arrival = to;

@@ -75,7 +75,7 @@ fn seal<V: Vfs>(vfs: &V, known: &Known, index: u64, bytes: &[u8]) -> io::Result<
     builder.finish()
 }
 
-/// Seals, and tells the table that the pointer is durable.
+/// Seals a snapshot, and records its pointer as durable in the usage table.
 fn publish<V: Vfs>(vfs: &V, known: &Known, index: u64, bytes: &[u8]) -> Digest {
     let digest = seal(vfs, known, index, bytes).unwrap().digest;
     known.lock().unwrap().point(digest);
@@ -125,7 +125,7 @@ fn files(image: &Image) -> Vec<&str> {
 }
 
 #[test]
-fn every_size_comes_back_and_survives_a_power_loss() {
+fn every_size_round_trips_and_survives_a_power_loss() {
     for len in [0, 1, 63, 64, 65, 127, 128, 129, 640, 1000] {
         for (bytes, level) in [(noise(len, 1), None), (noise(len, 1), Some(3)), (text(len), Some(3))] {
             let (vfs, known) = (disk(), Known::default());
@@ -164,7 +164,7 @@ fn a_real_directory_works_too() {
 }
 
 #[test]
-fn only_what_shrinks_is_compressed() {
+fn incompressible_chunks_are_stored_uncompressed() {
     for threads in [0, 2] {
         let stored = |bytes: &[u8], level| {
             let (vfs, known) = (disk(), Known::default());
@@ -201,7 +201,7 @@ fn equal_chunks_are_stored_once() {
 }
 
 #[test]
-fn the_same_snapshot_again_is_the_same_files() {
+fn publishing_an_identical_snapshot_changes_no_file() {
     let (vfs, known) = (disk(), Known::default());
     let first = publish(&vfs, &known, 1, &noise(200, 1));
     let before = vfs.image();

@@ -373,7 +373,7 @@ impl ChunkUse {
 
     fn unhold(&mut self, name: FileName) {
         let usage = self.usage(name);
-        assert!(usage.held > 0, "a hold is given back once");
+        assert!(usage.held > 0, "a reference is released only once");
         usage.held -= 1;
     }
 

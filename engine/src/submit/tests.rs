@@ -26,7 +26,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 #[test]
-fn a_batch_is_weighed_divided_and_joined() {
+fn a_batch_tracks_its_size_across_split_and_join() {
     let group = GroupId(1);
     let mut batch = WriteBatch::new();
     assert!(batch.is_empty());
@@ -44,7 +44,7 @@ fn a_batch_is_weighed_divided_and_joined() {
 }
 
 #[test]
-fn what_is_durable_takes_little_memory() {
+fn excess_capacity_is_freed_once_all_entries_are_durable() {
     for (runs, kept) in [(KEPT_CAPACITY, KEPT_CAPACITY), (KEPT_CAPACITY + 1, 1)] {
         let mut line = SubmittedGroup::new(Group::new(Incarnation(1)));
         let runs = runs as u64;
@@ -61,7 +61,7 @@ fn what_is_durable_takes_little_memory() {
 proptest! {
     /// Compares the runs with a model that stores the position of every entry.
     #[test]
-    fn what_is_not_durable_is_pending(steps in steps()) {
+    fn entries_are_pending_until_durable(steps in steps()) {
         let mut line = SubmittedGroup::new(Group::new(Incarnation(1)));
         let mut positions = Vec::<u64>::new();
         let (mut next, mut durable) = (1, 0);

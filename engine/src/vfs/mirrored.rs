@@ -228,7 +228,7 @@ impl<V: Vfs> MirroredFile<V> {
         kind: Kind,
         run: impl Fn(&V::File) -> io::Result<()> + Send + Sync + 'static,
     ) -> io::Result<()> {
-        assert_eq!(self.handle.access, Access::ReadWrite, "who only looks changes nothing");
+        assert_eq!(self.handle.access, Access::ReadWrite, "a read-only handle must not write");
         let handle = self.handle.clone();
         let is_left_out = V::planted(Bug::MirrorSyncsOneSide) && matches!(kind, Kind::Sync { .. });
         self.vfs.stream.call(kind, move |dir| match handle.open_on(dir) {

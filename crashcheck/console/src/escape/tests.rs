@@ -81,10 +81,10 @@ fn control_characters_are_escaped() {
         let text = format!("a{c}b");
         let shown = word(&text);
         assert!(!shown.chars().any(is_obeyed), "U+{:04X} in a word", u32::from(c));
-        assert_eq!(unworded(&shown), text, "U+{:04X} is not told apart", u32::from(c));
+        assert_eq!(unworded(&shown), text, "U+{:04X} does not round-trip", u32::from(c));
         let shown = lines(&text);
         assert!(!shown.chars().any(|c| is_obeyed(c) && c != '\n'), "U+{:04X} in lines", u32::from(c));
-        assert_eq!(lines(&word(&text)), word(&text), "U+{:04X} is shown twice", u32::from(c));
+        assert_eq!(lines(&word(&text)), word(&text), "U+{:04X} is escaped twice", u32::from(c));
     }
     assert_eq!(word("\u{e9}\u{4e16} e\u{301} it's \"so\""), "\u{e9}\u{4e16} e\u{301} it's \"so\"");
     assert_eq!(word("a\x1b[31m\n\0\u{202e}\\"), "a\\x1b[31m\\n\\x00\\u{202e}\\\\");

@@ -42,7 +42,7 @@ pub(super) fn fail_whole(fault: Option<Fault>) -> io::Result<()> {
     match fault {
         None => Ok(()),
         Some(Fault::Errno(number)) => Err(io::Error::from_raw_os_error(number)),
-        Some(other) => panic!("{other:?} does not fit this call"),
+        Some(other) => panic!("{other:?} cannot be injected into this call"),
     }
 }
 

@@ -164,7 +164,7 @@ impl Names {
             pending.change.apply(kept);
         }
         let mut ready = ready.into_iter();
-        self.pending.retain(|_| !ready.next().expect("one for each"));
+        self.pending.retain(|_| !ready.next().expect("one flag per pending operation"));
     }
 }
 

@@ -119,7 +119,7 @@ pub(super) fn failing(purpose: Purpose) -> Judged<u64> {
             return must("write", written).map(|_| failing);
         }
     }
-    unreachable!("calls are counted")
+    unreachable!("the loop returns after the last call")
 }
 
 /// In every second case, files from an earlier attempt cannot be removed.
@@ -130,7 +130,7 @@ pub(super) fn beside(operations: usize) -> Judged<u64> {
         let waiting = writer.clone();
         source.set_faults(Some(Arc::new(move |call: &Call| {
             let mut life = waiting.lock().expect("no panic").take_if(|_| call.number == case / 2)?;
-            life.run_to(TAKEN + operations).expect("a reader disturbs nobody");
+            life.run_to(TAKEN + operations).expect("a backup does not make writes fail");
             None
         })));
         disk.set_faults(Some(Arc::new(move |call: &Call| {
@@ -148,7 +148,7 @@ pub(super) fn beside(operations: usize) -> Judged<u64> {
             return Ok(case);
         }
     }
-    unreachable!("calls are counted")
+    unreachable!("the loop returns after the last call")
 }
 
 pub(super) fn rotting(purpose: Purpose) -> Judged<u64> {

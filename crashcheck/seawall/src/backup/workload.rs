@@ -88,7 +88,7 @@ impl Workload {
     }
 
     fn operate(&self, n: usize) -> seawall::Result<()> {
-        let (engine, salt) = (self.engine(), u8::try_from(n).expect("few"));
+        let (engine, salt) = (self.engine(), u8::try_from(n).expect("a small number"));
         let id = if b"Gb".contains(&SCRIPT[n]) { SLOW } else { GROUP };
         let Ok(group) = engine.group(id) else { return engine.create_group(id) };
         let (last, term) = (group.last, group.vote.map_or(1, |vote| vote.key.term.0));
@@ -104,7 +104,7 @@ impl Workload {
                 let index = Index(last.index.0 - 1);
                 let mut writer =
                     engine.snapshot_writer(id, LogId { index, term: engine.term(id, index)? }, b"members")?;
-                writer.write_all(&[salt; 300]).expect("there is room");
+                writer.write_all(&[salt; 300]).expect("the disk is not full");
                 writer.publish().map(drop)
             }
             b'b' => append(40),

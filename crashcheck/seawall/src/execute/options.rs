@@ -33,7 +33,7 @@ pub(super) fn of(sequence: &Sequence) -> CreateOptions {
 /// Returns the smallest segment size that the engine accepts with this alignment unit.
 fn smallest_segment(unit: u32) -> u64 {
     let is_taken = |size: &u64| space::fault(*size, unit).is_none() && Space::is_enough(*size, unit);
-    (4096..1 << 20).step_by(4096).find(is_taken).expect("no segment is large")
+    (4096..1 << 20).step_by(4096).find(is_taken).expect("a size below 1 MiB is valid")
 }
 
 /// The options of every open.

@@ -18,7 +18,7 @@ impl App {
             let mut acts = self.append_acts(salt.wrapping_add(n));
             if n == 1 && salt & 64 != 0 {
                 // A batch without payload, in the group of the first.
-                let id = before.take().expect("the first batch was taken");
+                let id = before.take().expect("the first batch was accepted");
                 acts = vec![Act::new(id, What::Commit(self.history.now().live().groups[&id].last.index))];
             }
             before = Some(acts[0].group);

@@ -18,7 +18,7 @@ pub fn write_snapshot<V: Vfs>(
     issue: impl FnOnce(),
 ) -> Result<SnapshotPointer, Error> {
     let (What::Snapshot(snapshot) | What::Install(snapshot)) = &act.what else {
-        unreachable!("only snapshots are written so");
+        unreachable!("the action is a snapshot or an install");
     };
     let mut writer = engine.snapshot_writer(act.group, snapshot.id, &snapshot.membership)?;
     // `read_from` syncs several chunks at a time, so both ways of writing are exercised.

@@ -43,7 +43,7 @@ fn hang(disk: &MemVfs, nth: u64, tell: Sender<bool>) -> Sender<()> {
     let (seen, returns): (_, Mutex<Receiver<()>>) = (AtomicU64::new(0), Mutex::new(returns));
     disk.set_faults(Some(Arc::new(move |call: &Call| {
         if HANGING.contains(&call.kind) && seen.fetch_add(1, Ordering::Relaxed) == nth {
-            tell.send(true).expect("the host listens");
+            tell.send(true).expect("the receiver is alive");
             // Returns when the sender is dropped.
             let _ = returns.lock().expect("one call hangs").recv();
         }
@@ -63,19 +63,19 @@ pub fn stall(nth: u64, answer: Answer) -> Option<Vec<Violation>> {
         let acts = app.plan(salt, |planner| planner.filler());
         app.issue(acts);
     }
-    let last = app.engine().write(WriteBatch::new()).expect("an empty batch is taken");
+    let last = app.engine().write(WriteBatch::new()).expect("an empty batch is accepted");
     let (tell, heard) = channel();
     let let_go = hang(&app.disk.0, nth, tell.clone());
     let fault = current();
     let writer = thread::spawn(move || {
         let _ = with(fault, || last.wait());
         drop(last);
-        tell.send(false).expect("the host listens");
+        tell.send(false).expect("the receiver is alive");
     });
-    if !heard.recv().expect("the writer says when it ends") {
+    if !heard.recv().expect("the writer signals before it exits") {
         return None;
     }
-    assert!(nth + 1 < CALLS, "every call is tried");
+    assert!(nth + 1 < CALLS, "CALLS is large enough to cover every call");
     let left = app.answer(answer);
     drop(let_go);
     writer.join().expect("it does not panic");

@@ -122,7 +122,7 @@ impl Recording {
                 }
             }
             run(&engine, n..n + 1)?;
-            disk.mark(u32::try_from(n).expect("few"));
+            disk.mark(u32::try_from(n).expect("a small number"));
             out.push(side_out(&engine));
             holds(&engine, &STATES[n + 1..=n + 1], "P32", "under the open handle")?;
             failed = failed.or((calls.load(Relaxed) > first).then_some(n));
@@ -244,7 +244,7 @@ impl Crashes {
         let steps = match self {
             Self::Calm => 0..end,
             Self::Failing { to_the_end, .. } => {
-                let steps = life.steps(life.failed.expect("the call is made"));
+                let steps = life.steps(life.failed.expect("the failing call was reached"));
                 steps.start..if to_the_end { end } else { steps.end }
             }
             Self::Nested { operation } => life.steps(operation).end - 2..life.steps(operation).end,

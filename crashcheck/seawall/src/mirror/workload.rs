@@ -42,14 +42,14 @@ fn operate<V: Vfs>(engine: &Engine<V>, n: usize) -> seawall::Result<()> {
     if n == 0 {
         return engine.create_group(GROUP);
     }
-    let (group, salt) = (engine.group(GROUP)?, u8::try_from(n).expect("few"));
+    let (group, salt) = (engine.group(GROUP)?, u8::try_from(n).expect("a small number"));
     let last = group.last.index;
     match n {
         1 | 13 => engine.save_vote(GROUP, Vote::new(n as u64, 0, [salt])),
         5 => engine.truncate_suffix(GROUP, last),
         9 | 15 => {
             let mut writer = engine.snapshot_writer(GROUP, LogId::new(last.0, 1), b"members")?;
-            writer.write_all(&[salt; 300]).expect("one side takes it");
+            writer.write_all(&[salt; 300]).expect("one mirror member accepts the write");
             writer.publish().map(drop)
         }
         16 => engine.compact_prefix(GROUP, Index(last.0 - 1)),

@@ -191,7 +191,7 @@ fn ends(fact: &SegmentFact, file: &<FaultyVfs as Vfs>::File) -> seawall::Result<
         HeaderFact::Recycled(from) => format!("recycled {from}"),
         HeaderFact::Blank => "blank".into(),
         HeaderFact::Damaged => "damaged".into(),
-        HeaderFact::Foreign(_) | HeaderFact::Newer(_) => unreachable!("a look refuses it"),
+        HeaderFact::Foreign(_) | HeaderFact::Newer(_) => unreachable!("a read-only open rejects it"),
     };
     if let Some(footer) = &fact.footer {
         let runs = list(&footer.runs, "; ", |run| format!("{}x{}+{}", name(&run.name), run.count, run.start));

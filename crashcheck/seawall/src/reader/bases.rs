@@ -54,7 +54,7 @@ impl BaseStores {
         let mut images: Vec<Image> = known.iter().map(|k| k.image.clone()).collect();
         images.push(torn_tail(&known[0]).0);
         images.push(golden()?);
-        assert_eq!(images.len(), PLAIN, "those that others follow");
+        assert_eq!(images.len(), PLAIN, "PLAIN counts the images added so far");
         images.push(Known::merged().image);
         let mut random = Random::new(seed);
         for _ in 0..SEQUENCES {

@@ -204,7 +204,7 @@ fn change_file(r: &mut Random, image: &mut Image, (_, file, _, len, mend): &Smal
 
 /// Modifies a frame's segment: some of its frames, its header or its footer.
 fn change_segment(bases: &BaseStores, r: &mut Random, image: &mut Image, standing: &FrameLocation) {
-    let content = image.files.get_mut(&standing.file).expect("the frame stands in it");
+    let content = image.files.get_mut(&standing.file).expect("the frame's file exists");
     let mut bytes = content.to_bytes();
     let len = bytes.len();
     match r.below(6) {

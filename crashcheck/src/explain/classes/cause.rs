@@ -149,7 +149,7 @@ impl<'s> Causes<'s> {
     /// The last step of the same kind as the first lost one after which a sync still prevents the loss.
     pub(super) fn latest(&self, lost: &Lost) -> usize {
         let mut steps = (lost.first..lost.end).rev();
-        steps.find(|step| self.changes[*step] == Some(lost.change)).expect("the first is one")
+        steps.find(|step| self.changes[*step] == Some(lost.change)).expect("the first lost step matches")
     }
 
     /// What a step changes.

@@ -130,7 +130,7 @@ mod tests {
     use crashcheck_core::trace::{Ino, Step};
 
     #[test]
-    fn a_random_part_is_a_star() {
+    fn random_parts_of_a_path_become_wildcards() {
         let create = |path: &str, ino| Op::Create { path: path.to_owned(), ino: Ino(ino) };
         let rename = |from: &str, to: &str| Op::Rename { from: from.to_owned(), to: to.to_owned() };
         let check = |ops: &[Op], path: &str, alike: &str| {

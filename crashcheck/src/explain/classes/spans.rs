@@ -63,7 +63,7 @@ impl Span {
                 let to = Self::at(micro, cut + after, message).to;
                 spans.push(Self { from: cut - before, to, symptom, messages: BTreeSet::new() });
             }
-            spans.last_mut().expect("there is one").messages.insert(normalised(message));
+            spans.last_mut().expect("the list is not empty").messages.insert(normalised(message));
         }
         Ok(spans)
     }
@@ -128,7 +128,7 @@ mod tests {
 
     /// The checker fails for a range of crash points, of which the search reached only some.
     #[test]
-    fn a_span_has_its_ends_wherever_the_search_ended() {
+    fn the_bounds_of_a_failing_span_are_found_after_a_partial_search() {
         let check = |came_to: &[usize], most: usize| {
             let create = Op::Create { path: "a".to_owned(), ino: Ino(0) };
             let ops = std::iter::once(create).chain((1..100).map(|len| Op::SetLen { ino: Ino(0), len }));

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_line_stays() {
+    fn an_acknowledged_line_must_survive_a_crash() {
         let check = |line: &str, expected: Result<(), &str>| {
             let ops = vec![create("log", FILE), write(0, line), Op::Mark(0)];
             let notes = vec![Note::Ack("one".to_owned())];

@@ -107,7 +107,7 @@ mod tests {
         let trace = Trace { steps: ops.into_iter().map(Step::from).collect(), ..Trace::default() };
         let micro = MicroTrace::new(&trace, Profile::PosixStrict, Unit::Sector);
         let kinds = [&[1][..], &[2; 7], &[3, 4]].concat();
-        // After what was said, before the sync, one of each other kind, and the rest by halves.
+        // After the acknowledgement, before the sync, one of each other kind, then the rest by bisection.
         assert_eq!(cuts(&micro, &kinds, 0), [10, 8, 2, 0, 9, 1, 6, 4, 5, 7, 3]);
         assert_eq!(cuts(&micro, &kinds, 8), [10, 8, 9]);
         let groups = groups(&micro, &kinds, 0);

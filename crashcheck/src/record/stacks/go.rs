@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_is_inlined_into_itself_ends() {
+    fn decoding_terminates_on_a_call_inlined_into_itself() {
         let table = table();
         table.image.file.write_all_at(&9_u32.to_le_bytes(), 8).unwrap();
         assert_eq!(table.calls(0x1009).unwrap().len(), MOST_INLINED);

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ring_ends_and_a_length_is_not_believed() {
+    fn a_cyclic_list_terminates_and_a_huge_length_is_rejected() {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(&8_u64.to_le_bytes(), 8).unwrap();
         let memory = Memory::new(&file);

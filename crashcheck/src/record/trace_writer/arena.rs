@@ -35,7 +35,7 @@ impl Arena {
             let bytes = prepared.unwrap_or_else(|| Vec::with_capacity(PIECE.max(bytes.len())));
             self.pieces.push(Piece { bytes, steps: Vec::new() });
         }
-        let piece = self.pieces.last_mut().expect("there is one with room");
+        let piece = self.pieces.last_mut().expect("a buffer with free space exists");
         let from = piece.bytes.len();
         piece.bytes.extend_from_slice(bytes);
         piece.steps.push((step, from..piece.bytes.len()));
@@ -78,7 +78,7 @@ mod tests {
     use crashcheck_core::trace::Ino;
 
     #[test]
-    fn each_step_gets_its_own_bytes_across_pieces() {
+    fn each_step_gets_its_own_bytes_across_buffer_boundaries() {
         let sizes = [1, PIECE - 2, 2, PIECE + 1, 0, 3];
         let bytes = |i: usize| vec![u8::try_from(i).unwrap(); sizes[i]];
         let mut written = Arena::default();

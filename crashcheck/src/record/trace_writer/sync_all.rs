@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_moved_is_synced_where_it_is() {
+    fn a_renamed_directory_is_synced_at_its_new_path() {
         let steps = [
             Op::CreateDir { path: path("a") },
             Op::Create { path: path("a/f"), ino: Ino(7) },

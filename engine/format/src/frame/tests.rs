@@ -71,7 +71,7 @@ fn frames_read_back() {
     }
 }
 
-/// Payloads are written from where they are if they are large, few, and written once.
+/// Payloads are written without a copy if they are large and few, and the frame has no duplicate.
 #[test]
 fn large_payloads_are_not_copied() {
     let is_apart = |records: &[Record]| encode(&draft(records, 1_000), &PLACE).apart;
@@ -80,7 +80,7 @@ fn large_payloads_are_not_copied() {
     assert!(!is_apart(&[record(Kind::Vote, 0, 1_000)]));
 }
 
-/// Every changed byte is detected. Corrupt entry payloads or padding leave all names readable.
+/// Every changed byte is detected. Corrupt entry payloads or padding leave all record headers readable.
 #[test]
 fn corruption_is_classified_by_location() {
     let (records, state) = (with_a_vote(), vec![5; 50]);
@@ -107,7 +107,7 @@ fn corruption_is_classified_by_location() {
 
 /// A header with a valid checksum is rejected if it disagrees with the record index.
 #[test]
-fn a_directory_agrees_with_its_header() {
+fn a_record_index_that_disagrees_with_the_header_is_rejected() {
     let records = entries(3, 30);
     let encoded = encode(&draft(&records, usize::MAX), &PLACE);
     let (header, bytes) = (encoded.header, bytes_of(&encoded, &records));
@@ -121,7 +121,7 @@ fn a_directory_agrees_with_its_header() {
 
 /// Each inconsistent field alone makes a header invalid.
 #[test]
-fn numbers_that_do_not_add_up_are_refused() {
+fn inconsistent_header_fields_are_rejected() {
     let (records, plain) = (with_a_vote(), entries(1, 20));
     let batch = encode(&draft(&records, usize::MAX), &PLACE).header;
     let last = u32::MAX - batch.twin - batch.frame_len;
@@ -153,7 +153,7 @@ fn numbers_that_do_not_add_up_are_refused() {
 
 /// A frame is valid only where it was written.
 #[test]
-fn a_frame_belongs_to_its_place() {
+fn a_frame_is_bound_to_its_store_segment_epoch_and_offset() {
     let header = encode(&draft(&with_a_vote(), usize::MAX), &PLACE).header;
     assert!(stands_here(&header, &PLACE, 1024));
     assert!(!stands_here(&header, &PLACE, 1536));
@@ -164,14 +164,14 @@ fn a_frame_belongs_to_its_place() {
     ];
     assert!(others.iter().all(|place| !stands_here(&header, place, 1024) && place.salt() != PLACE.salt()));
     let twin = |twin| stands_here(&Header { is_twin: true, twin, ..header }, &PLACE, 1024);
-    assert!(twin(1024) && !twin(1025) && !twin(0), "the first copy stands before it");
+    assert!(twin(1024) && !twin(1025) && !twin(0), "the first copy must precede the duplicate");
     let bytes = bytes_of(&encode(&draft(&with_a_vote(), usize::MAX), &PLACE), &[]);
     assert_eq!(probe(&bytes, &PLACE, 1536), Probe::Other);
 }
 
 /// Changing a frame's contents or position changes the chain value after it.
 #[test]
-fn the_chain_holds_what_stands_before() {
+fn the_chain_value_depends_on_the_preceding_frame() {
     let header = encode(&draft(&with_a_vote(), usize::MAX), &PLACE).header;
     let headers = [
         header,
@@ -186,7 +186,7 @@ fn the_chain_holds_what_stands_before() {
 }
 
 #[test]
-fn a_blank_unit_is_zeros_alone() {
+fn an_alignment_unit_is_blank_only_if_all_zero() {
     let mut unit = vec![0; 1024];
     unit[512] = 1;
     assert_eq!(probe(&unit, &PLACE, 512), Probe::Blank);

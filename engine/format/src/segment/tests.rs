@@ -15,7 +15,7 @@ fn name(index: u64) -> Name {
 }
 
 #[test]
-fn a_name_is_read_as_it_is_written() {
+fn segment_file_names_round_trip() {
     for id in [1, 0xab, END - 1].map(SegmentId) {
         assert_eq!(parse_name(&file_name(id)), Some(id));
     }
@@ -27,7 +27,7 @@ fn a_name_is_read_as_it_is_written() {
 
 /// Decoding tells a valid header from a recycled, foreign, newer or impossible one.
 #[test]
-fn a_header_is_what_its_bytes_say() {
+fn decoding_classifies_segment_headers() {
     let shape = Shape { identity: identity(), unit: 512, size: 16 << 10, halvings: 0 };
     let header = Header { segment: PLACE.segment, epoch: PLACE.epoch, ..Header::first(&shape) };
     let (whole, ours) = (header.encode(), |raw: &[u8]| Header::decode(raw, PLACE.segment, &identity()));
@@ -45,7 +45,7 @@ fn a_header_is_what_its_bytes_say() {
         raw[at] ^= 4;
         assert_eq!(ours(&raw), HeaderFact::Damaged, "byte {at}");
     }
-    // A newer format may have a longer header, and none a shorter one.
+    // A newer format may have a longer header, but never a shorter one.
     let claims = |version: u32, len: usize| {
         let mut raw = whole.clone();
         put::<HeaderBytes>(&mut raw, "version", &version);
@@ -61,9 +61,9 @@ fn a_header_is_what_its_bytes_say() {
     assert_eq!(ours(&beyond.encode()), HeaderFact::Damaged);
 }
 
-/// A run against the list of its indexes.
+/// Compares a run with the list of its indexes.
 #[test]
-fn a_run_is_its_entries_one_by_one() {
+fn a_run_behaves_like_the_list_of_its_entries() {
     let run = Run { name: name(5), count: 4, start: 7, step: 0 };
     let indexes: Vec<u64> = (5..9).collect();
     assert_eq!(run.last(), Index(8));
@@ -90,7 +90,7 @@ fn a_run_is_its_entries_one_by_one() {
 }
 
 #[test]
-fn a_row_that_no_writer_gives_is_refused() {
+fn an_invalid_run_table_row_is_rejected() {
     let run = Run { name: name(5), count: 4, start: 7, step: 0 };
     let mut raw = Vec::new();
     run.encode(&mut raw);
@@ -109,7 +109,7 @@ fn a_row_that_no_writer_gives_is_refused() {
 
 /// Runs refer to disjoint, ascending rows, and may skip some.
 #[test]
-fn runs_lie_apart() {
+fn runs_must_not_overlap() {
     let adds_up = |entries: usize, runs: &[(u32, u32)]| {
         let entries = vec![EntryRef { offset: 0, len: 0, crc: 0 }; entries];
         let runs =
@@ -122,7 +122,7 @@ fn runs_lie_apart() {
 
 /// A trailer is valid only in its own segment, and only if the file holds all the parts that it describes.
 #[test]
-fn a_trailer_names_the_parts_of_its_footer() {
+fn a_trailer_locates_the_parts_of_its_footer() {
     let entries: Vec<_> = EntryRef::following(&[(9, 1), (9, 2), (9, 3)], 1024).collect();
     let footer = Footer {
         entries,

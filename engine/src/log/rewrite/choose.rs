@@ -104,7 +104,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn merging_ends_within_the_bound(shares in proptest::collection::vec((0..26u32, 1..=100u64), 1..80)) {
+        fn rewriting_bounds_disk_usage(shares in proptest::collection::vec((0..26u32, 1..=100u64), 1..80)) {
             let lives = shares.iter().map(|(shift, percent)| (MERGED.size >> shift) * percent / 100);
             let mut all: Vec<_> = lives.clone().map(|live| candidate(MERGED.size, live)).collect();
             settle(&mut all);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_die_soon_bring_no_dense_neighbour_along() {
+    fn short_lived_entries_do_not_cause_a_dense_neighbour_to_be_rewritten() {
         let (dense, sparse) = (candidate(MERGED.bound(8 << 20), 8 << 20), candidate(MERGED.size, 6 << 20));
         let choice = |next| choose(&[dense, next], &MergePolicy::default(), MERGED, u64::MAX);
         assert_eq!(choice(sparse), Choice::Merge(0..2));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_moved_is_passed_by_nothing() {
+    fn a_rewrite_never_spans_an_unmovable_segment_or_exceeds_free_space() {
         let sparse = candidate(MERGED.size, 1000);
         let held = RewriteCandidate { movable: false, ..sparse };
         let choice = |all: &[RewriteCandidate], free| choose(all, &MergePolicy::default(), MERGED, free);

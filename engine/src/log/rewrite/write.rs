@@ -75,7 +75,7 @@ impl<V: Vfs> Merger<V> {
         sources: &[&SourceSegment<V>],
         pace: &mut dyn RewritePacer,
     ) -> Attempt<Option<u64>> {
-        let last = sources.last().expect("a merge has a source");
+        let last = sources.last().expect("a rewrite has a source segment");
         let _span =
             tracing::debug_span!(target: "seawall::log::merge::write", "merge", into = last.trailer.segment.0, of = sources.len()).entered();
         let mut runs = Vec::new();
@@ -110,7 +110,7 @@ impl<V: Vfs> Merger<V> {
         runs: &[(&SourceSegment<V>, Run)],
         pace: &mut dyn RewritePacer,
     ) -> Attempt<(Trailer, Vec<Run>)> {
-        let (last, others) = sources.split_last().expect("a merge has a source");
+        let (last, others) = sources.split_last().expect("a rewrite has a source segment");
         let previous = others.first().map_or(SegmentId(0), |first| first.trailer.segment);
         let Trailer { seal, segment, epoch, next, position, footer, .. } = last.trailer;
         let impossible = || {

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_keep_step_with_the_frames_and_end_before_the_segment_does() {
+    fn zero_fill_is_paced_by_writes_and_ends_before_the_active_segment_is_full() {
         let fill = |percent, written| traffic(256, percent).fill(Piece { written, ..BUSY });
         assert_eq!(fill(40, 0.0), None);
         assert_eq!([0.4, 0.6].map(|written| fill(65, written)), [Some(Zeros::Spread), None]);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn large_frames_get_zeros_only_while_the_log_is_idle() {
+    fn with_large_frames_zero_fill_runs_only_while_the_log_is_idle() {
         let fill = |percent, piece| traffic(100 << 10, percent).fill(piece);
         assert_eq!(
             [10, 65, 87, 88].map(|percent| fill(percent, BUSY)),

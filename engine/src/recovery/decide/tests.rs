@@ -144,7 +144,7 @@ fn expected(found: [Found; 3], reached: Option<u64>) -> std::result::Result<u64,
 }
 
 #[test]
-fn every_combination_of_facts_has_its_answer() {
+fn every_combination_of_segment_states_gives_the_expected_decision() {
     let mut counts = BTreeMap::new();
     for n in 0..5 * 5 * 5 * 4 {
         let found = [ALL[n % 5], ALL[n / 5 % 5], ALL[n / 25 % 5]];
@@ -183,7 +183,7 @@ fn the_decision_table_is_total() {
 
 /// Any one sign that an incomplete segment was in service makes it corrupt rather than unfinished.
 #[test]
-fn one_sign_of_exposure_is_enough() {
+fn any_sign_of_use_makes_an_incomplete_segment_corrupt() {
     type Change = fn(&mut SegmentFact);
     let signs: [(Change, bool); 6] = [
         (|_| {}, false),
@@ -201,7 +201,7 @@ fn one_sign_of_exposure_is_enough() {
 }
 
 #[test]
-fn a_spare_that_was_a_later_segment_names_it() {
+fn a_preallocated_file_with_a_later_segment_id_reveals_a_lost_segment() {
     for (stray, is_lost) in [(2, false), (3, false), (4, true)] {
         let mut facts = facts([Found::Rotated, Found::Rotated, Found::Open], Some(3));
         facts.stray = SegmentId(stray);

@@ -86,7 +86,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
                 // vectors.
                 let (first, mut rest) = (hashed.len(), &own[ChunkBytes::LEN..]);
                 for (number, raw_len) in chunks {
-                    let raw = rest.split_off(..raw_len as usize).expect("it was cut from these");
+                    let raw = rest.split_off(..raw_len as usize).expect("the chunk is within the buffer");
                     hashed.push((number, ChunkRef { hash: Digest::of(raw), raw_len }));
                 }
                 // Sync after each turn, because the reader may block while another builder waits for these
@@ -122,6 +122,6 @@ impl<V: Vfs> SnapshotBuilder<V> {
             self.chunks[number] = part;
         }
         self.given = std::mem::take(&mut *lock(&given));
-        end.expect("each thread went on to the end").map(|()| self.len() - before)
+        end.expect("the threads read until EOF or an error").map(|()| self.len() - before)
     }
 }

@@ -9,7 +9,7 @@ use crate::vfs::mem::{CallKind, Fault, MemFile, SyncFailure};
 /// A bug number that no bug has.
 const NONE: usize = usize::MAX;
 
-/// A simulated disk whose program has the bug of that number.
+/// A simulated disk that enables the injected bug number `BUG`.
 #[derive(Clone)]
 struct Buggy<const BUG: usize>(MemVfs);
 
@@ -54,7 +54,7 @@ impl<const BUG: usize> Vfs for Buggy<BUG> {
     }
 }
 
-/// Whether a snapshot survives whose chunks an earlier process left in the cache only.
+/// Whether a snapshot survives a power loss if an earlier process left its chunks only in the page cache.
 fn survives_left_overs<const BUG: usize>() -> bool {
     let vfs = disk();
     vfs.set_faults(Some(Arc::new(|call| {
@@ -73,12 +73,12 @@ fn survives_left_overs<const BUG: usize>() -> bool {
 }
 
 #[test]
-fn a_trusted_left_over_is_lost() {
+fn reusing_an_unsynced_leftover_chunk_loses_data() {
     assert!(survives_left_overs::<NONE>());
     assert!(!survives_left_overs::<{ Bug::StaleChunkReused as usize }>());
 }
 
-/// What a reader gives of two chunks after `change` was done to the first one's file.
+/// Reads a snapshot of two chunks after applying `change` to the first chunk's file.
 fn given<const BUG: usize>(level: Option<i32>, change: impl Fn(&mut Vec<u8>)) -> io::Result<Vec<u8>> {
     let (vfs, known) = (disk(), Known::default());
     let mut builder = builder(&vfs, &known, 1, level);
@@ -92,20 +92,20 @@ fn given<const BUG: usize>(level: Option<i32>, change: impl Fn(&mut Vec<u8>)) ->
     read(&Buggy::<BUG>(MemVfs::from_image(image)), digest)
 }
 
-/// Whether wrong bytes are given without an error.
+/// Whether wrong bytes are returned without an error.
 fn silent<const BUG: usize>(level: Option<i32>, change: impl Fn(&mut Vec<u8>)) -> bool {
     given::<BUG>(level, change).is_ok_and(|bytes| bytes != text(128))
 }
 
 #[test]
-fn an_unchecked_chunk_is_silent() {
+fn skipping_the_chunk_hash_causes_silent_corruption() {
     let flip = |bytes: &mut Vec<u8>| *bytes.last_mut().unwrap() ^= 1;
     assert!(!silent::<NONE>(None, flip));
     assert!(silent::<{ Bug::ChunkHashUnchecked as usize }>(None, flip));
 }
 
 #[test]
-fn a_short_chunk_is_silent() {
+fn accepting_a_truncated_chunk_causes_silent_corruption() {
     let cut = |bytes: &mut Vec<u8>| bytes.truncate(bytes.len() - 5);
     for level in [None, Some(3)] {
         assert!(!silent::<NONE>(level, cut));
@@ -114,7 +114,7 @@ fn a_short_chunk_is_silent() {
 }
 
 #[test]
-fn a_foreign_chunk_is_silent() {
+fn accepting_a_foreign_chunk_causes_silent_corruption() {
     let (other, known) = (disk(), Known::default());
     let foreign = SnapshotSpec { identity: Identity { store: [8; 16], ..WHO }, ..spec(1) };
     let mut builder = SnapshotBuilder::new(other.clone(), foreign, None, CHUNK, known).unwrap();

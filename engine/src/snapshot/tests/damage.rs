@@ -30,7 +30,7 @@ fn refused(image: &Image, digest: Digest, file: &str, changed: &[u8], good: &[u8
         .and_then(|mut reader| reader.read_to_end(&mut given))
         .expect_err("damage must not be read");
     assert_eq!(fault(&error), faults[0]);
-    assert!(good.starts_with(&given) && given.len() % 64 == 0, "only whole sound chunks are given");
+    assert!(good.starts_with(&given) && given.len() % 64 == 0, "only intact chunks are returned");
     faults.into_iter().next().unwrap()
 }
 
@@ -71,7 +71,7 @@ fn every_truncation_and_extension_is_found() {
             let fault = refused(image, digest, file, &bytes[..len], good);
             assert!(
                 !matches!(fault, SnapshotFault::Unreadable { .. }),
-                "the disk gave all there is: {fault}"
+                "truncation is not an I/O error: {fault}"
             );
         }
         for extra in 1..40 {
@@ -81,7 +81,7 @@ fn every_truncation_and_extension_is_found() {
 }
 
 #[test]
-fn no_more_is_read_than_a_manifest_can_have() {
+fn an_oversized_manifest_is_rejected_by_its_length() {
     let (vfs, known) = (disk(), Known::default());
     let digest = publish(&vfs, &known, 1, &noise(64, 1));
     let file = vfs.open(&format!("{DIR}/{digest}.manifest"), Access::ReadWrite).unwrap();
@@ -94,7 +94,7 @@ fn no_more_is_read_than_a_manifest_can_have() {
 }
 
 #[test]
-fn a_missing_file_is_named() {
+fn a_missing_file_is_reported() {
     each_file(|image, digest, file, _, _| {
         let mut image = image.clone();
         image.files.remove(file);
@@ -105,7 +105,7 @@ fn a_missing_file_is_named() {
 }
 
 #[test]
-fn every_damaged_chunk_is_named_at_once() {
+fn verify_reports_all_corrupt_chunks_in_one_pass() {
     let (vfs, known) = (disk(), Known::default());
     let digest = publish(&vfs, &known, 1, &noise(256, 1));
     let mut image = vfs.image();
@@ -166,7 +166,7 @@ fn forged(change: impl FnOnce(&mut [u8])) -> Result<SnapshotReader<MemVfs>, Snap
 }
 
 #[test]
-fn a_forged_manifest_allocates_nothing_and_is_refused() {
+fn a_forged_manifest_is_rejected() {
     forged(|_| {}).expect("unchanged, the forgery is a good manifest");
     for field in ["chunk_count", "chunk_bytes", "total_len", "membership_len"].map(ManifestBytes::at) {
         for fill in [0x00, 0x7f, 0xff] {
@@ -183,7 +183,7 @@ fn a_forged_manifest_allocates_nothing_and_is_refused() {
 }
 
 #[test]
-fn a_forged_chunk_allocates_nothing_and_is_refused() {
+fn a_forged_chunk_is_rejected() {
     each_file(|image, digest, file, bytes, good| {
         if !file.ends_with("chunk") {
             return;

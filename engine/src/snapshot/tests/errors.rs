@@ -83,7 +83,7 @@ fn any_call_that_fails_once_changes_nothing() {
 }
 
 #[test]
-fn a_chunk_that_no_descriptor_is_free_for_is_not_called_damaged() {
+fn emfile_is_not_reported_as_chunk_corruption() {
     let (vfs, known, _, newer) = shared();
     vfs.set_faults(Some(Arc::new(|call| {
         matches!(call.kind, CallKind::Open | CallKind::Create).then_some(Fault::Errno(EMFILE))
@@ -117,7 +117,7 @@ fn a_failed_sync_is_not_retried_and_its_bytes_are_not_trusted() {
 }
 
 #[test]
-fn an_interrupted_sync_does_not_invite_a_retry() {
+fn an_interrupted_sync_is_not_reported_as_retryable() {
     let (vfs, known, older, newer) = shared();
     let before = vfs.image();
     vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::SyncData).then_some(Fault::Errno(4)))));
@@ -128,7 +128,7 @@ fn an_interrupted_sync_does_not_invite_a_retry() {
 }
 
 #[test]
-fn short_and_interrupted_writes_go_on() {
+fn short_and_interrupted_writes_are_resumed() {
     let (vfs, known, _, newer) = shared();
     vfs.set_faults(Some(Arc::new(|call| match (call.kind, call.number % 3) {
         (CallKind::Write, 0) => Some(Fault::Errno(4)),
@@ -173,10 +173,10 @@ fn a_read_error_fails_that_read_only() {
 }
 
 #[test]
-fn a_left_over_is_written_anew() {
+fn leftover_chunks_of_a_dead_process_are_rewritten() {
     for swept in [false, true] {
         let (vfs, known) = (disk(), Known::default());
-        // The process dies in the middle: the chunks are in the cache, their syncs went wrong.
+        // The process dies mid-snapshot: the chunks are in the page cache, but their syncs did not persist them.
         vfs.set_faults(Some(Arc::new(|call| {
             (call.kind == CallKind::SyncData).then_some(Fault::FailSync(SyncFailure::Late))
         })));
@@ -186,7 +186,7 @@ fn a_left_over_is_written_anew() {
         vfs.set_faults(None);
         assert_eq!(vfs.image().files.len(), 3);
 
-        // The same kernel, another process.
+        // A new process starts without a reboot, so the page cache is unchanged.
         let mut table = load(&vfs, &WHO, &[]);
         if swept {
             assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().removed, 3);

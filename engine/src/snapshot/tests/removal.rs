@@ -11,7 +11,7 @@ fn parts(seeds: &[u64]) -> Vec<u8> {
 }
 
 #[test]
-fn retiring_keeps_what_is_shared() {
+fn retiring_a_snapshot_keeps_shared_chunks() {
     let (vfs, known) = (disk(), Known::default());
     let first = publish(&vfs, &known, 1, &parts(&[1, 2, 2]));
     let second = publish(&vfs, &known, 2, &parts(&[2, 3]));
@@ -28,7 +28,7 @@ fn retiring_keeps_what_is_shared() {
 }
 
 #[test]
-fn a_manifest_that_many_name_is_read_once() {
+fn a_manifest_with_many_pointers_is_read_once() {
     let (vfs, known) = (disk(), Known::default());
     let digest = publish(&vfs, &known, 1, &parts(&[1]));
     let opened = Arc::new(AtomicUsize::new(0));
@@ -42,7 +42,7 @@ fn a_manifest_that_many_name_is_read_once() {
 }
 
 #[test]
-fn each_pointer_counts() {
+fn files_are_kept_until_the_last_pointer_is_retired() {
     let (vfs, known) = (disk(), Known::default());
     let digest = publish(&vfs, &known, 1, &parts(&[1]));
     assert_eq!(publish(&vfs, &known, 1, &parts(&[1])), digest);
@@ -53,14 +53,14 @@ fn each_pointer_counts() {
 }
 
 #[test]
-fn a_retirement_may_overtake_its_pointer() {
+fn a_snapshot_may_be_retired_before_its_pointer_is_registered() {
     let (vfs, known) = (disk(), Known::default());
     let shared = publish(&vfs, &known, 1, &parts(&[1, 2]));
     let sealed = seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap().digest;
     retire(&vfs, &known, sealed).unwrap();
     known.lock().unwrap().point(sealed);
     assert_eq!((known.lock().unwrap().pointers(sealed), vfs.image().files.len()), (0, 5));
-    // The next pointer to the same is not taken for that one.
+    // A later pointer to the same snapshot is not mistaken for the retired one.
     assert_eq!(publish(&vfs, &known, 2, &parts(&[2, 3])), sealed);
     assert_eq!(known.lock().unwrap().pointers(sealed), 1);
     let mut table = load(&vfs, &WHO, &[shared]);
@@ -69,7 +69,7 @@ fn a_retirement_may_overtake_its_pointer() {
 }
 
 #[test]
-fn what_is_being_built_or_sealed_is_not_collected() {
+fn chunks_of_unpublished_snapshots_are_not_collected() {
     let (vfs, known) = (disk(), Known::default());
     let older = publish(&vfs, &known, 1, &parts(&[1, 2]));
     let sealed = seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap().digest;
@@ -156,13 +156,13 @@ fn a_sweep_removes_our_left_overs_and_nothing_else() {
     }
     assert_eq!(after, before);
     assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().removed, 0);
-    // The counts are those of a table that saw the snapshot being made.
+    // The loaded table has the same reference counts as the one that built the snapshot.
     retire(&vfs, &Mutex::new(table), live).unwrap();
     assert_eq!(vfs.image().files.len(), others.len());
 }
 
 #[test]
-fn a_sweep_names_missing_chunks() {
+fn a_sweep_reports_missing_chunks() {
     let (vfs, known) = (disk(), Known::default());
     let live = publish(&vfs, &known, 1, &parts(&[1, 2]));
     let gone = format!("{DIR}/{}.chunk", Digest::of(&noise(64, 2)));
@@ -196,7 +196,7 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     retire(&vfs, &known, good).unwrap();
     assert_eq!(vfs.image().files.keys().filter(|name| name.ends_with("chunk")).count(), 3);
 
-    // The leader sends the snapshot again: the manifest is whole again, and so is the snapshot.
+    // The leader sends the snapshot again, which repairs the manifest and therefore the snapshot.
     let sealed = seal(&vfs, &known, 1, &parts(&[1, 2])).unwrap();
     assert_eq!((sealed.digest, sealed.repaired), (bad, vec![format!("{DIR}/{bad}.manifest")]));
     known.lock().unwrap().point(bad);
@@ -207,12 +207,12 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     assert_eq!(
         sweep(&after, &mut table, |_, _| Ok(())).unwrap().removed,
         1,
-        "now the third chunk is nobody's"
+        "the third chunk is now unreferenced"
     );
 }
 
 #[test]
-fn a_snapshot_that_was_made_again_may_lose_its_old_pointer_first() {
+fn a_rebuilt_snapshot_survives_when_its_old_pointer_is_retired_first() {
     let (vfs, known) = (disk(), Known::default());
     let digest = publish(&vfs, &known, 1, &parts(&[1, 2]));
     let mut image = vfs.image();
@@ -238,7 +238,7 @@ fn a_damaged_live_chunk_is_not_shared_but_repaired() {
     vfs.track();
     let known = Arc::new(Mutex::new(load(&vfs, &WHO, &[older])));
 
-    // A repair that fails leaves the damaged file, for it is not ours to remove.
+    // A failed repair leaves the corrupt file in place, because it belongs to the older snapshot.
     vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Rename).then_some(Fault::Errno(5)))));
     seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap_err();
     vfs.set_faults(None);
@@ -266,6 +266,6 @@ fn a_failed_removal_is_swept_at_the_next_open() {
 
 #[test]
 #[should_panic(expected = "needed file")]
-fn retiring_what_no_pointer_names_is_our_mistake() {
+fn retiring_an_unknown_snapshot_panics() {
     let _ = retire(&disk(), &Known::default(), Digest([1; 32]));
 }

@@ -19,7 +19,7 @@ fn seal_on<V: Vfs>(vfs: &V, known: &Known, threads: usize, bytes: &[u8]) -> io::
     builder.finish()
 }
 
-/// The same, of which the middle comes from a reader.
+/// Like `seal_on`, but passes the middle of `bytes` through `read_from`.
 fn pull_on<V: Vfs>(vfs: &V, known: &Known, threads: usize, bytes: &[u8]) -> io::Result<SealedSnapshot> {
     let mut builder = builder(vfs, known, 2, Some(1)).on_threads(threads);
     let (start, end) = (bytes.len() / 9, bytes.len() - bytes.len() / 9);
@@ -35,7 +35,7 @@ fn sample() -> Vec<u8> {
 }
 
 #[test]
-fn the_files_are_those_of_one_thread() {
+fn the_files_do_not_depend_on_the_thread_count() {
     for len in [0, 1, 64, 65, 640, sample().len()] {
         let bytes = &sample()[..len];
         let (alone, known) = (disk(), Known::default());
@@ -58,7 +58,7 @@ fn the_files_are_those_of_one_thread() {
 }
 
 #[test]
-fn a_reader_that_fails_leaves_what_it_gave_and_the_cuts_are_those_of_writes() {
+fn read_from_resumes_after_an_error_with_the_same_chunks_as_write() {
     struct Broken;
     impl Read for Broken {
         fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
@@ -92,7 +92,7 @@ fn the_manifest_comes_after_every_sync() {
 }
 
 #[test]
-fn a_thread_writes_eight_chunks_before_it_syncs_one_and_no_more() {
+fn a_thread_syncs_chunks_in_batches_of_eight() {
     let vfs = disk();
     vfs.record();
     assert_eq!(pull_on(&vfs, &Known::default(), 0, &noise(64 * 200, 1)).unwrap().chunks, 200);
@@ -122,7 +122,7 @@ fn a_thread_syncs_its_files_before_it_waits_for_those_of_another() {
         });
     }
     for _ in 0..2 {
-        ends.recv_timeout(Duration::from_secs(60)).expect("they wait for each other").unwrap();
+        ends.recv_timeout(Duration::from_secs(60)).expect("the threads deadlocked").unwrap();
     }
 }
 
@@ -134,12 +134,12 @@ fn threads_without_work_keep_no_file_unsynced() {
     idle.write_all(&bytes).unwrap();
     let (done, end) = std::sync::mpsc::channel();
     std::thread::spawn(move || done.send(seal_on(&vfs, &known, 0, &bytes)));
-    assert_eq!(end.recv_timeout(Duration::from_secs(60)).expect("it waits for the first").unwrap().chunks, 5);
+    assert_eq!(end.recv_timeout(Duration::from_secs(60)).expect("the builder is blocked").unwrap().chunks, 5);
 }
 
 /// The panic is injected at every call.
 #[test]
-fn a_thread_that_panics_gives_its_files_up() {
+fn a_thread_that_panics_releases_its_files() {
     let names = [1, 2].map(|n| FileName::Chunk(Digest([n; 32])));
     for at in 0.. {
         let (vfs, known) = (disk(), Known::default());
@@ -155,7 +155,7 @@ fn a_thread_that_panics_gives_its_files_up() {
     }
 }
 
-/// One thread's sync fails while another finds the disk full. The sync error must win, because it poisons.
+/// One thread's sync fails while another finds the disk full. The sync error must win, because it poisons the engine.
 #[test]
 fn a_failed_sync_is_reported_before_a_full_disk() {
     let pull_all = |vfs: &MemVfs, known: &Known, threads, bytes: &[u8]| {
@@ -164,7 +164,7 @@ fn a_failed_sync_is_reported_before_a_full_disk() {
     };
     for seal in [seal_on, pull_on, pull_all] {
         let (vfs, me) = (disk(), std::thread::current().id());
-        // Whether another thread is in a sync, and whether a file was given up since.
+        // Whether another thread is in a sync, and whether a file has been removed since.
         let (state, changed) = (Mutex::new((false, false)), Condvar::new());
         vfs.set_faults(Some(Arc::new(move |call| {
             let (mut held, is_me) = (state.lock().unwrap(), std::thread::current().id() == me);
@@ -226,7 +226,7 @@ fn fail_each_call(seal: fn(&MemVfs, &Known) -> io::Result<SealedSnapshot>) {
 }
 
 #[test]
-fn a_damaged_chunk_is_met_where_it_stands() {
+fn a_missing_chunk_is_reported_after_all_earlier_chunks_are_read() {
     let (vfs, known) = (disk(), Known::default());
     let digest = publish(&vfs, &known, 1, &noise(64 * 9, 1));
     for damaged in 0..9 {
@@ -286,7 +286,7 @@ fn meet(vfs: &MemVfs, kind: CallKind) -> Arc<(Mutex<(u32, bool)>, Condvar)> {
 }
 
 #[test]
-fn chunks_are_on_their_way_together() {
+fn chunks_are_synced_and_read_concurrently() {
     let (vfs, known) = (disk(), Known::default());
     let written = meet(&vfs, CallKind::SyncData);
     let digest = seal_on(&vfs, &known, 2, &sample()).unwrap().digest;
@@ -301,7 +301,7 @@ fn chunks_are_on_their_way_together() {
 }
 
 #[test]
-fn who_has_threads_touches_no_whole_chunk() {
+fn with_worker_threads_the_caller_does_no_io_on_full_chunks() {
     let (vfs, known) = (disk(), Known::default());
     let (me, touched) = (std::thread::current().id(), Arc::new(Mutex::new(Vec::new())));
     let seen = touched.clone();
@@ -337,7 +337,7 @@ fn a_thread_that_fails_reads_nothing_more() {
 }
 
 #[test]
-fn threads_are_gone_with_who_read_ahead() {
+fn dropping_the_prefetcher_joins_its_threads() {
     let alive = Arc::new(());
     let chunks = [ChunkRef { hash: Digest([1; 32]), raw_len: 1 }; 9];
     let load = || {

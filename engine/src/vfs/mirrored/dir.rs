@@ -54,7 +54,7 @@ impl<V: Vfs> Dir<V> {
     /// Writes its badge. Durable on return.
     pub(crate) fn write_role(&self, badge: &Badge) -> io::Result<()> {
         assert_eq!(badge.side, self.side, "the badge belongs to another member");
-        let file = lock(&self.lock).clone().expect("a side that is written is locked");
+        let file = lock(&self.lock).clone().expect("a member is locked before it is written");
         role_file::write::<V>(&file, badge)?;
         if badge.role != Role::Copy {
             *lock(&self.recorded) = JournalState::default();

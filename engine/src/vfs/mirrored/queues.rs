@@ -72,7 +72,7 @@ impl<V: Vfs> Task<V> {
     }
 
     fn fault(&self, side: Side) -> SideFault {
-        lock(&self.errors)[side].as_ref().expect("it failed there, and nobody was told yet").into()
+        lock(&self.errors)[side].as_ref().expect("the member's error is set and not yet taken").into()
     }
 }
 
@@ -201,7 +201,7 @@ impl<V: Vfs> MemberQueues<V> {
         if self.queues[side].phase == Phase::Out {
             return;
         }
-        assert!(Arc::ptr_eq(task, &self.queues[side].queue[0]), "calls are made in their order");
+        assert!(Arc::ptr_eq(task, &self.queues[side].queue[0]), "calls run in queue order");
         let (other, succeeded) = (side.other(), result.is_ok());
         lock(&task.errors)[side] = result.err();
         task.succeeded[side].set(succeeded).expect("a call is made once");
@@ -279,7 +279,7 @@ impl<V: Vfs> MemberQueues<V> {
     /// Puts a joining member in service. It now gets calls when they are issued, not after the other has run
     /// them.
     pub(super) fn let_in(&mut self, side: Side) {
-        assert_eq!(self.queues[side].phase, Phase::Joining, "it was waited for first");
+        assert_eq!(self.queues[side].phase, Phase::Joining, "only a joining member enters service");
         let waiting = self.queues[side.other()].queue.clone();
         waiting
             .iter()

@@ -87,7 +87,7 @@ impl<V: Vfs> Stream<V> {
 
     /// Runs a member's next call, without holding the lock.
     fn step<'a>(&'a self, mut queues: Guard<'a, V>, side: Side) -> Guard<'a, V> {
-        let task = queues.next(side).expect("there is one").clone();
+        let task = queues.next(side).expect("a task is ready").clone();
         let dir = queues.queues[side].dir.clone();
         queues.queues[side].busy = true;
         drop(queues);
@@ -209,7 +209,7 @@ impl<V: Vfs> Stream<V> {
                 let load = (queues.is_overdue(*side), queues.queues[*side].queue.len());
                 (!queues.is_current(*side), !queues.is_in(*side), load)
             };
-            let best = Side::BOTH.into_iter().min_by_key(rank).expect("there are two");
+            let best = Side::BOTH.into_iter().min_by_key(rank).expect("a mirror has two members");
             if queues.is_current(best) || queues.stopped.is_some() {
                 let dir = |side: Side| queues.queues[side].dir.clone();
                 return (dir(best), queues.is_current(best.other()).then(|| dir(best.other())));
@@ -290,7 +290,7 @@ impl<V: Vfs> Stream<V> {
         let mut queues = lock(&self.queues);
         let (generation, is_stopped) = (queues.generation, queues.stopped.is_some());
         let lane = &mut queues.queues[side];
-        assert_eq!(lane.phase, Phase::Out, "one at a time brings a side back");
+        assert_eq!(lane.phase, Phase::Out, "only one resync of a member runs at a time");
         // Its abandoned calls keep files of the other member open.
         let undone = std::mem::take(&mut lane.queue);
         let last = (!lane.busy && !is_stopped).then(|| {

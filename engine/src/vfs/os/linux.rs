@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forked_child_writes_nothing_and_lets_the_lock_be() {
+    fn a_forked_child_cannot_write_or_unlock() {
         let home = tempfile::tempdir().unwrap();
         let vfs = OsDir::at(home.path());
         let file = vfs.create("f").unwrap();
@@ -467,7 +467,7 @@ mod tests {
         refused(child.remove("f"));
         drop(shared);
         let other = vfs.open("f", Access::ReadWrite).unwrap();
-        assert!(!other.try_lock().unwrap(), "the child gave the lock back");
+        assert!(!other.try_lock().unwrap(), "the child released the parent's lock");
         // A descriptor that a child still holds must not keep the lock.
         let kept = file.file.try_clone().unwrap();
         drop(file);

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_of_the_last_interval_of_one_open() {
+    fn rates_cover_the_last_interval_and_reset_on_reopen() {
         let view = &mut View::new(reading(1, 10, [50, 50, 0], 1.0));
         let first = ["1,500 records/s, 2.00 KiB/s", "50/s, mean 1.00 ms, 99 % within 1.00 ms"];
         check(view, reading(1, 12, [150, 50, 0], 1.1), &first);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_or_not_counted_is_reported() {
+    fn faults_and_missing_metrics_are_reported() {
         let values =
             json!({ "seawall_stalled_seconds": 2.5, "seawall_damaged_groups": 1, "seawall_is_removed": 1 });
         let reading = json!({ "poison": "\x1b[2J", "values": values, "groups": [{ "damaged": true }] });
