@@ -221,7 +221,7 @@ impl<'a> Device<'a> {
             let timeline = self.record(&before, |recording| perform(litmus, plan, recording))?;
             row.runs += 1;
             for (place, choice) in self.chosen(&timeline) {
-                let disk = timeline.disk(place, &choice).context("it was listed for this place")?;
+                let disk = timeline.disk(place, &choice).context("the state is not at this crash point")?;
                 if !known.insert((disk.hash(), place.marks)) {
                     continue;
                 }

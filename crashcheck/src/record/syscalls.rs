@@ -149,8 +149,8 @@ mod tests {
 
     #[test]
     fn a_device_is_identified_while_its_file_system_is_stalled() {
-        if missing().is_some() {
-            return;
+        if let Some(why) = missing() {
+            return println!("SKIPPED 1 test: {why}");
         }
         let asked = within(|_| {
             let (dir, path) = (StallingDir::mount(MOUNTED.as_ref())?, Path::new(MOUNTED).join("a"));

@@ -21,13 +21,9 @@ fn a_flipped_bit_is_reported_but_not_repaired() {
     bench.damage(b"second line");
     let before = bench.bytes();
     let ran = bench.run("verify", &["--json"], b"").expect_code(1);
-    if let Some(found) = ran.json().first() {
-        assert_eq!(found["ok"], false);
-        let damage = found["damage"].as_array().expect("a list");
-        assert!(damage.iter().all(|d| d["from"].as_u64() < d["to"].as_u64()), "{found}");
-    } else {
-        assert!(ran.err().contains("damaged"), "{}", ran.all());
-    }
+    let found = &ran.json()[0];
+    assert_eq!(found["ok"], false);
+    assert!(found["damage"][0]["from"].as_u64() < found["damage"][0]["to"].as_u64(), "{found}");
     assert_eq!(bench.bytes(), before, "verify repairs nothing");
 }
 

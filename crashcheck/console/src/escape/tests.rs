@@ -162,8 +162,7 @@ fn read_by_shell(line: &str) -> Vec<u8> {
 #[test]
 fn shell_quoting_round_trips() {
     if !std::path::Path::new("/bin/bash").exists() {
-        eprintln!("not run, because there is no bash");
-        return;
+        return println!("SKIPPED 1 test: there is no bash");
     }
     let code_points: Vec<char> = all().skip(1).collect();
     let texts = code_points.chunks(0x1000).map(|chunk| chunk.iter().collect::<String>().into_bytes());

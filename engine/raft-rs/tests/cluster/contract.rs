@@ -57,6 +57,12 @@ fn follower(engine: &Arc<Engine<MemVfs>>, group: u64) -> Raw {
     RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!())).unwrap()
 }
 
+fn new_follower() -> (MemVfs, Arc<Engine<MemVfs>>, Raw) {
+    let vfs = created();
+    let engine = open(&vfs);
+    (vfs, engine.clone(), follower(&engine, 1))
+}
+
 /// A group with the entries 2 to 7 of term 3, of which those up to 6 are committed.
 fn with_entries(engine: &Arc<Engine<MemVfs>>) -> Group<MemVfs> {
     let mut raw = follower(engine, 1);
@@ -140,6 +146,10 @@ fn fail_syncs(vfs: &MemVfs) {
 
 /// Counts the syncs of frames, and blocks them until the returned sender is dropped.
 fn hold_syncs(vfs: &MemVfs) -> (mpsc::Sender<()>, Arc<AtomicUsize>) {
+    hold_syncs_then(vfs, None)
+}
+
+fn hold_syncs_then(vfs: &MemVfs, fault: Option<Fault>) -> (mpsc::Sender<()>, Arc<AtomicUsize>) {
     let (release, held) = mpsc::channel::<()>();
     let (held, syncs) = (Mutex::new(held), Arc::new(AtomicUsize::new(0)));
     let counted = syncs.clone();
@@ -148,16 +158,14 @@ fn hold_syncs(vfs: &MemVfs) -> (mpsc::Sender<()>, Arc<AtomicUsize>) {
             counted.fetch_add(1, Ordering::Relaxed);
             let _ = held.lock().unwrap().recv();
         }
-        None
+        fault.filter(|_| syncs_frames(call))
     })));
     (release, syncs)
 }
 
 #[test]
 fn hard_state_and_entries_are_durable_when_persisted_messages_go_out() {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     raw.step(append(3, (1, 1), vec![entry(3, 2), entry(3, 3)], 2)).unwrap();
     let messages = turn(&engine, &mut raw);
     assert!(messages.iter().any(|m| m.get_msg_type() == MessageType::MsgAppendResponse && m.index == 3));
@@ -170,9 +178,7 @@ fn hard_state_and_entries_are_durable_when_persisted_messages_go_out() {
 
 #[test]
 fn a_vote_is_durable_before_it_is_sent() {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     let mut request = append(7, (9, 6), Vec::new(), 0);
     request.set_msg_type(MessageType::MsgRequestVote);
     request.from = 3;
@@ -185,9 +191,7 @@ fn a_vote_is_durable_before_it_is_sent() {
 
 #[test]
 fn entries_of_a_new_leader_replace_those_from_their_index_on() {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     raw.step(append(3, (1, 1), (2..8).map(|index| entry(3, index)).collect(), 1)).unwrap();
     drop(turn(&engine, &mut raw));
     raw.step(append(5, (3, 3), vec![entry(5, 4)], 1)).unwrap();
@@ -198,9 +202,7 @@ fn entries_of_a_new_leader_replace_those_from_their_index_on() {
 
 #[test]
 fn an_async_ready_is_readable_at_once_and_durable_at_its_callback() {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     let (release, _) = hold_syncs(&vfs);
     let (durable, told) = mpsc::channel();
     for index in 2..5 {
@@ -228,9 +230,7 @@ fn an_async_ready_is_readable_at_once_and_durable_at_its_callback() {
 
 #[test]
 fn a_ready_that_need_not_be_synced_is_not_waited_for() {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     raw.step(append(3, (1, 1), vec![entry(3, 2)], 1)).unwrap();
     drop(turn(&engine, &mut raw));
     raw.step(append(3, (2, 3), Vec::new(), 2)).unwrap();
@@ -267,9 +267,7 @@ fn the_readies_of_many_groups_share_one_sync() {
 
 #[test]
 fn a_leaders_snapshot_replaces_the_log_state_and_configuration() {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     raw.step(append(3, (1, 1), vec![entry(3, 2)], 1)).unwrap();
     drop(turn(&engine, &mut raw));
     let mut conf = voters();
@@ -322,9 +320,7 @@ fn a_snapshot_allows_compaction_and_reads_report_it() {
 
 #[test]
 fn entries_are_stored_in_the_engines_own_records() {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (_, engine, mut raw) = new_follower();
     let mut change = entry(3, 3);
     change.set_entry_type(raft::eraftpb::EntryType::EntryConfChangeV2);
     raw.step(append(3, (1, 1), vec![entry(3, 2), change.clone()], 1)).unwrap();
@@ -339,9 +335,7 @@ fn entries_are_stored_in_the_engines_own_records() {
 
 #[test]
 fn a_failed_sync_fails_the_pending_ready_and_later_ones() {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     fail_syncs(&vfs);
     raw.step(append(3, (1, 1), vec![entry(3, 2)], 1)).unwrap();
     let ready = raw.ready();
@@ -357,9 +351,7 @@ fn a_failed_sync_fails_the_pending_ready_and_later_ones() {
 
 #[test]
 fn a_corrupt_group_cannot_start_until_it_is_repaired_from_a_peer() {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     for index in 2..6 {
         raw.step(append(3, (index - 1, if index == 2 { 1 } else { 3 }), vec![entry(3, index)], 1)).unwrap();
         drop(turn(&engine, &mut raw));
@@ -432,7 +424,7 @@ fn callbacks_are_called_when_the_engine_fails_and_when_it_is_dropped() {
         let engine = open(&vfs);
         let group = Group::open(&engine, 1).unwrap();
         group.bootstrap(&voters(), b"").unwrap();
-        let (release, _) = hold_syncs(&vfs);
+        let (release, _) = hold_syncs_then(&vfs, fails.then_some(Fault::FailSync(SyncFailure::KeptClean)));
         let (done, told) = mpsc::channel();
         for index in 2..12 {
             let mut writer = Writer::new(&engine);
@@ -440,13 +432,11 @@ fn callbacks_are_called_when_the_engine_fails_and_when_it_is_dropped() {
             let done = done.clone();
             writer.submit().unwrap().on_durable(move |result| done.send(result.is_ok()).unwrap());
         }
-        if fails {
-            fail_syncs(&vfs);
-        }
         drop(release);
         drop((group, engine));
         let answers: Vec<bool> = (0..10).map(|_| told.recv_timeout(PATIENCE).unwrap()).collect();
         let durable = answers.iter().filter(|durable| **durable).count();
+        assert!(!fails || durable == 0, "acknowledged although every fsync failed: {answers:?}");
         assert!(told.try_recv().is_err(), "a callback came twice");
         assert!(terms(&after_power_loss(&vfs)).len() >= durable, "acknowledged entries lost: {answers:?}");
     }
@@ -519,9 +509,7 @@ fn a_chunked_snapshot_is_installed_by_its_ready_and_an_older_one_is_ignored() {
         leader.save_snapshot(index, &voters(), format!("up to {index}").as_bytes()).unwrap();
         (leader.snapshot(0, 1).unwrap(), leader.sender(1).unwrap())
     });
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     let group = raw.store().clone();
     for ((snapshot, sender), before) in [(newer, 1), (older, 6)] {
         for hash in group.offer(&snapshot).unwrap() {

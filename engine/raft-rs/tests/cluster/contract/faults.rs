@@ -8,8 +8,8 @@ use seawall_raft::{engine_error, is_recoverable};
 use super::{
     Arc, CallKind, ConfState, Config, Content, CreateOptions, Engine, Entry, Error, Fault, GetEntriesContext,
     Group, GroupId, MemVfs, Message, MessageType, Mutex, Options, Raw, RawNode, Snapshot, Storage,
-    StorageError, Writer, after_power_loss, append, created, entry, follower, open, terms, turn, voters,
-    with_entries,
+    StorageError, Writer, after_power_loss, append, created, entry, follower, new_follower, open, terms,
+    turn, voters, with_entries,
 };
 
 pub(super) fn open_with(vfs: &MemVfs, options: Options) -> Arc<Engine<MemVfs>> {
@@ -75,9 +75,7 @@ pub(super) fn flipped(vfs: &MemVfs, needle: &[u8]) -> MemVfs {
 
 /// A store with the entries 2 to 299 of term 3, most of them in sealed segments, which an open does not read.
 pub(super) fn long_log(commit: u64) -> MemVfs {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     for first in (2..300).step_by(2) {
         let after = (first - 1, if first == 2 { 1 } else { 3 });
         raw.step(append(3, after, large(3, first..first + 2), commit)).unwrap();
@@ -173,9 +171,7 @@ fn a_durable_state_machine_resumes_with_its_own_index_and_configuration() {
 
 #[test]
 fn a_node_does_not_campaign_with_a_configuration_that_is_two_changes_old() {
-    let vfs = created();
-    let engine = open(&vfs);
-    let mut raw = follower(&engine, 1);
+    let (vfs, engine, mut raw) = new_follower();
     let mut entries: Vec<_> = (2..7).map(|index| entry(3, index)).collect();
     [1, 3].into_iter().for_each(|at| entries[at].set_entry_type(EntryType::EntryConfChange));
     raw.step(append(3, (1, 1), entries, 1)).unwrap();
