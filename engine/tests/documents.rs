@@ -66,7 +66,7 @@ fn the_recovery_table_cites_existing_tests() {
     let page = include_str!("../../docs/design/recovery.md");
     let (_, table) = page.split_once("| Tested by |").expect("the table of findings");
     let (tests, scoreboard) = (
-        ["tests", "tests/integration", "tests/operations"].map(sources).concat(),
+        ["tests", "tests/integration", "tests/integration/operations"].map(sources).concat(),
         sources("../crashcheck/seawall/src"),
     );
     let mut rows = 0;

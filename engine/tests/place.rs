@@ -278,9 +278,9 @@ fn as_nobody(test: &str, prepare: impl FnOnce(&Path)) {
 
 #[test]
 #[cfg_attr(seawall_portable, ignore = "the portable backend has no syncfs")]
-fn directories_that_may_not_be_read_may_hold_a_store() {
+fn a_store_works_under_unreadable_directories() {
     let Some(home) = std::env::var_os(NOBODY).map(std::path::PathBuf::from) else {
-        as_nobody("directories_that_may_not_be_read_may_hold_a_store", |home| {
+        as_nobody("a_store_works_under_unreadable_directories", |home| {
             fs::create_dir(home.join("drop")).unwrap();
             fs::set_permissions(home.join("drop"), fs::Permissions::from_mode(0o733)).unwrap();
         });
@@ -295,9 +295,9 @@ fn directories_that_may_not_be_read_may_hold_a_store() {
 }
 
 #[test]
-fn a_spare_of_another_user_is_made_anew() {
+fn a_preallocated_segment_of_another_user_is_replaced() {
     let Some(home) = std::env::var_os(NOBODY).map(std::path::PathBuf::from) else {
-        as_nobody("a_spare_of_another_user_is_made_anew", |home| {
+        as_nobody("a_preallocated_segment_of_another_user_is_replaced", |home| {
             with_entries(&home.join("own"), 1, 100);
             for entry in fs::read_dir(home.join("own")).unwrap() {
                 let path = entry.unwrap().path();

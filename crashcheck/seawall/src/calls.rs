@@ -71,7 +71,7 @@ the first frame's sync makes the length durable, and this one only makes that sy
 this only keeps concurrent syncs short, and the whole file is synced at the end
     log/preallocate.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
     the absence of log/rewrite/write.rs put sync_data; log/repair.rs copy sync_data
-engine/tests/operations/features.rs checks each crash state and each failing call of enabling a feature
+engine/tests/integration/operations/features.rs checks each crash state and each failing call of enabling a feature
     identity.rs sync_name sync_dir
 no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
     identity.rs upgrade sync_data

@@ -11,15 +11,12 @@ use std::sync::Arc;
 use seawall::backup::{Backup, BackupFile, Purpose};
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs};
-use seawall::{
-    CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, Lost, Mirror, MirrorMode, Options, Store,
-    Vote,
-};
+use seawall::{CreateOptions, Engine, Entry, Error, Index, Lost, Mirror, MirrorMode, Options, Store, Vote};
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, new_store, segments_of, with_group, without_threads};
 
 fn small() -> CreateOptions {
-    CreateOptions { segment_bytes: 64 << 10, unit: 512, ..CreateOptions::new(1, 1) }
+    segments_of(64 << 10)
 }
 
 fn entry(index: u64) -> Entry {
@@ -186,7 +183,7 @@ fn a_restored_node_votes_once_it_has_caught_up() {
 #[test]
 fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
     for ending in ["dropped", "closed", "truncated", "sealed"] {
-        let (vfs, options) = (MemVfs::new(), by_caller());
+        let (vfs, options) = (MemVfs::new(), without_threads());
         Engine::create_in(&vfs, &small()).unwrap();
         let (engine, _) = Engine::open_in(vfs.clone(), options.clone()).unwrap();
         let append = |index, term| engine.append(G, &[Entry::command(index, term, [])]).unwrap();
@@ -223,12 +220,11 @@ fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
 #[test]
 fn a_segment_recycled_before_it_is_archived_is_counted() {
     let restart = |vfs: &MemVfs| {
-        Engine::open_in(vfs.clone(), Options { unarchived_segments: 3, ..by_caller() }).unwrap().0
+        Engine::open_in(vfs.clone(), Options { unarchived_segments: 3, ..without_threads() }).unwrap().0
     };
     // Starts with an obsolete segment that is pinned for the archive, and counts the pins dropped during `then`.
     let gone = |then: &dyn Fn(&MemVfs, Engine<MemVfs>)| {
-        let vfs = MemVfs::new();
-        Engine::create_in(&vfs, &small()).unwrap();
+        let vfs = new_store(&small());
         let engine = restart(&vfs);
         engine.create_group(G).unwrap();
         engine.archived(&engine.backup().unwrap().bookmark().unwrap());
@@ -258,22 +254,14 @@ fn a_segment_recycled_before_it_is_archived_is_counted() {
 
 /// A store with a multi-part state header, and its last entry above the durable watermark.
 fn with_a_large_state() -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
-    Engine::create_in(
-        &vfs,
+    let (vfs, engine) = with_group(
         &CreateOptions { segment_bytes: 256 << 10, first_segment_bytes: u64::MAX, ..small() },
-    )
-    .unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), by_caller()).unwrap();
-    engine.create_group(G).unwrap();
+        without_threads(),
+    );
     engine.save_vote(G, Vote::new(1, 0, vec![7; 20_000])).unwrap();
     engine.seal_now().unwrap();
     engine.append(G, &[entry(1)]).unwrap();
     (vfs, engine)
-}
-
-fn by_caller() -> Options {
-    Options { driver: Driver::Caller, ..Options::default() }
 }
 
 /// An offset in the state header's first copy, and one in its second part.
@@ -309,7 +297,7 @@ fn a_state_header_torn_during_recovery_is_not_corruption_in_a_backup() {
         let crashed = MemVfs::from_image(with_a_large_state().0.image());
         let is_sync = |call: &Call| call.kind == CallKind::SyncData && call.path.ends_with(".seg");
         crashed.set_faults(Some(Arc::new(move |call| is_sync(call).then_some(Fault::Errno(5)))));
-        assert!(Engine::open_in(crashed.clone(), by_caller()).is_err());
+        assert!(Engine::open_in(crashed.clone(), without_threads()).is_err());
         let mut image = crashed.image();
         let (name, mut bytes) = newest_segment(&image);
         bytes[at] ^= 1;
@@ -317,7 +305,7 @@ fn a_state_header_torn_during_recovery_is_not_corruption_in_a_backup() {
         let restored = MemVfs::new();
         let backup = Backup::of_vfs(MemVfs::from_image(image)).unwrap();
         backup.write_in(&restored, Purpose::Original, &|_, _| ()).unwrap();
-        let (engine, report) = Engine::open_in(restored.clone(), by_caller()).unwrap();
+        let (engine, report) = Engine::open_in(restored.clone(), without_threads()).unwrap();
         assert!(!report.is_alarm() && engine.group(G).unwrap().last == entry(1).id, "{report}");
         assert_eq!(Store::open_read_only_in(restored).unwrap().0.verify().unwrap().damage, [], "byte {at}");
     }

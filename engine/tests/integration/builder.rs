@@ -3,6 +3,8 @@
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Engine, Error, Feature, Options};
 
+use crate::fixtures::new_store;
+
 fn small() -> CreateOptions {
     CreateOptions { segment_bytes: 1 << 16, ..CreateOptions::new(7, 1) }
 }
@@ -22,8 +24,7 @@ fn a_new_store_has_only_the_features_that_were_asked_for() {
 
 #[test]
 fn opening_applies_the_options_the_headroom_and_the_features() {
-    let vfs = MemVfs::new();
-    Engine::create_in(&vfs, &small()).unwrap();
+    let vfs = new_store(&small());
     let builder = Engine::builder().feature(Feature::ExactPayloads).snapshot_headroom(3 << 20);
 
     let other_node = builder.clone().options(Options { expect: Some((7, 2)), ..Options::default() });

@@ -15,12 +15,9 @@ use seawall_format::layout::Field;
 use seawall_format::types::Shape;
 use seawall_format::{frame, mend, segment};
 
-const G: GroupId = GroupId(1);
-const OTHER: GroupId = GroupId(2);
+use crate::fixtures::{G, new_store, open_intact, segments_of, small_chunks};
 
-fn options() -> Options {
-    Options { driver: Driver::Caller, chunk_bytes: 512, ..Options::default() }
-}
+const OTHER: GroupId = GroupId(2);
 
 fn entry(index: u64) -> Entry {
     Entry::command(index, 1, format!("the bytes of entry {index}").into_bytes())
@@ -28,11 +25,9 @@ fn entry(index: u64) -> Entry {
 
 /// Two groups of five entries each, every one in a batch of its own.
 fn store() -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
-    let create =
-        CreateOptions { segment_bytes: 32 << 10, unit: 512, seed: Some([5; 16]), ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let create = CreateOptions { seed: Some([5; 16]), ..segments_of(32 << 10) };
+    let vfs = new_store(&create);
+    let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     for group in [G, OTHER] {
         engine.create_group(group).unwrap();
         (1..=5).for_each(|i| engine.append(group, &[entry(i)]).unwrap());
@@ -66,7 +61,7 @@ fn rot_beneath(vfs: &MemVfs, bytes: &[u8]) {
 
 fn open(image: &Image) -> (MemVfs, Engine<MemVfs>, Vec<Lost>) {
     let vfs = MemVfs::from_image(image.clone());
-    let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert_eq!(report.lost, engine.lost());
     (vfs, engine, report.lost)
 }
@@ -112,7 +107,7 @@ fn assert_whole(image: &Image) {
 }
 
 #[test]
-fn a_header_that_cuts_the_store_otherwise_is_damage() {
+fn a_header_with_a_different_geometry_is_corruption() {
     assert_whole(&changed_start(|bytes| {
         bytes[segment::HeaderBytes::at("unit")].fill(0);
         mend::segment_header(bytes);
@@ -128,7 +123,7 @@ fn an_epoch_that_fails_its_checksum_is_ignored() {
 }
 
 #[test]
-fn corrupt_entries_are_named_and_block_their_group_alone() {
+fn corrupt_entries_are_reported_and_block_only_their_group() {
     let (_, engine, named) = open(&rotten());
     assert_eq!(named, [lost(2, 3)]);
     assert_eq!(engine.group(G).unwrap().lost, named);
@@ -178,7 +173,7 @@ fn repair_accepts_only_the_original_bytes() {
 #[test]
 fn a_crash_inside_a_repair_leaves_the_old_file_or_the_new() {
     let vfs = MemVfs::from_image(rotten());
-    let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     for calls in 0.. {
         let seen = std::sync::atomic::AtomicU64::new(0);
         let dies = move |_: &seawall::vfs::mem::Call| {
@@ -294,7 +289,7 @@ fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
     // The finding is logged again before the audit log would overwrite it, not at every open.
     let newest = Store::evidence_in(&vfs).unwrap().newest();
     drop(engine);
-    (0..5).for_each(|_| drop(Engine::open_in(vfs.clone(), options()).unwrap()));
+    (0..5).for_each(|_| drop(Engine::open_in(vfs.clone(), small_chunks()).unwrap()));
     assert_eq!(Store::evidence_in(&vfs).unwrap().newest(), newest);
     let (vfs, engine, _) = open(&vfs.image());
     assert!(engine.repair(G, &entry(4)).unwrap());
@@ -315,7 +310,7 @@ fn findings_about_an_obsolete_segment_are_not_logged_again() {
     drop(engine);
     let newest = Store::evidence_in(&vfs).unwrap().newest();
     assert!(newest > 40);
-    drop(Engine::open_in(vfs.clone(), options()).unwrap());
+    drop(Engine::open_in(vfs.clone(), small_chunks()).unwrap());
     assert_eq!(Store::evidence_in(&vfs).unwrap().newest(), newest);
 }
 
@@ -354,7 +349,7 @@ fn a_read_only_open_flags_corrupt_entries() {
 
 #[test]
 fn the_strict_policy_refuses_to_open_a_corrupt_store() {
-    let strict = Options { recovery: RecoveryPolicy::Refuse, ..options() };
+    let strict = Options { recovery: RecoveryPolicy::Refuse, ..small_chunks() };
     let refused = Engine::open_in(MemVfs::from_image(rotten()), strict).map(|_| ()).unwrap_err();
     let Error::Corrupt { report } = refused else { panic!("{refused}") };
     assert_eq!(report.lost, [lost(2, 3)]);
@@ -443,11 +438,11 @@ fn changes_to_stored_bytes_are_in_the_audit_log() {
     let mut image = vfs.image();
     rot(&mut image, b"SEAWALL\x01");
     let vfs = MemVfs::from_image(image);
-    let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert!(report.is_alarm() && report.quarantined.len() == 1, "{report}");
     assert_eq!(acts(&vfs), [Act::Created, Act::Restored, Act::Mended]);
     drop(engine);
-    drop(Engine::open_in(vfs.clone(), options()).unwrap());
+    drop(Engine::open_in(vfs.clone(), small_chunks()).unwrap());
     assert_eq!(acts(&vfs), [Act::Created, Act::Restored, Act::Mended]);
 }
 
@@ -472,11 +467,11 @@ fn a_missing_audit_log_is_reported_once_and_recreated() {
     let mut image = vfs.image();
     image.files.remove(seawall_format::evidence::NAME);
     let vfs = MemVfs::from_image(image);
-    let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert!(report.is_alarm() && report.lost.is_empty(), "{report}");
     assert_eq!(acts(&vfs), [Act::Mended]);
     drop(engine);
-    let (_, report) = Engine::open_in(vfs, options()).unwrap();
+    let (_, report) = Engine::open_in(vfs, small_chunks()).unwrap();
     assert!(!report.is_alarm(), "{report}");
 }
 
@@ -500,7 +495,7 @@ fn a_truncated_metadata_file_is_quarantined() {
             None => drop(image.files.remove(name)),
         }
         let vfs = MemVfs::from_image(image);
-        let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
+        let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
         assert!(report.repaired.iter().any(|repair| repair.file == name), "{report:?}");
         let kept = report.quarantined.iter().map(|copy| vfs.image().read(copy).unwrap()).collect::<Vec<_>>();
         let expected = left.filter(|len| *len > 0).map(|len| content[..len].to_vec());
@@ -534,7 +529,7 @@ fn memberships_are_readable_from_a_store_that_fails_to_open() {
         image.files.keys().filter(|n| n.starts_with("snapshots/")).cloned().collect();
     snapshots.iter().for_each(|n| drop(image.files.remove(n)));
     let vfs = MemVfs::from_image(image);
-    assert!(matches!(Engine::open_in(vfs.clone(), options()), Err(Error::Corrupt { .. })));
+    assert!(matches!(Engine::open_in(vfs.clone(), small_chunks()), Err(Error::Corrupt { .. })));
     assert_eq!(told(&vfs), all[1..]);
 }
 
@@ -542,7 +537,7 @@ fn memberships_are_readable_from_a_store_that_fails_to_open() {
 fn last_entry_rots(vfs: &MemVfs) -> (Vec<Lost>, Option<seawall::MaybeAcked>) {
     let mut image = vfs.image();
     rot(&mut image, &entry(5).data);
-    let (_, report) = Engine::open_in(MemVfs::from_image(image), options()).unwrap();
+    let (_, report) = Engine::open_in(MemVfs::from_image(image), small_chunks()).unwrap();
     (report.lost, report.maybe_acked)
 }
 
@@ -561,13 +556,13 @@ fn one_group(options: Options) -> (MemVfs, Engine<MemVfs>) {
 #[test]
 fn a_saved_watermark_distinguishes_corruption_from_a_torn_write() {
     // Nothing proves that the last entry was acknowledged, so it is dropped and reported in `maybe_acked`.
-    let (vfs, _engine) = one_group(options());
+    let (vfs, _engine) = one_group(small_chunks());
     let (named, maybe) = last_entry_rots(&vfs);
     let maybe = maybe.unwrap();
     assert!(named.is_empty() && maybe.above < maybe.observed, "{maybe:?}");
 
     // Once the watermark is saved, the entry is reported as lost and the `maybe_acked` range is empty.
-    let (vfs, engine) = one_group(options());
+    let (vfs, engine) = one_group(small_chunks());
     engine.maintain().unwrap();
     let (named, maybe) = last_entry_rots(&vfs);
     let maybe = maybe.unwrap();
@@ -577,7 +572,7 @@ fn a_saved_watermark_distinguishes_corruption_from_a_torn_write() {
 #[test]
 fn the_watermark_is_saved_when_idle() {
     let idle = Some(std::time::Duration::from_millis(1));
-    let options = Options { driver: Driver::Threads, mark_when_idle: idle, ..options() };
+    let options = Options { driver: Driver::Threads, mark_when_idle: idle, ..small_chunks() };
     let (vfs, engine) = one_group(options);
     let store = engine.identity().store;
     let reached = || seawall::internals::read_high_water(&vfs, &store).unwrap().unwrap().position;
@@ -663,7 +658,7 @@ fn a_corrupt_trailer_is_reported_and_repaired() {
         let (looking, _) = Store::open_read_only_in(vfs.clone()).unwrap();
         let damage = looking.verify().unwrap().damage;
         assert!(damage.iter().any(|d| d.file == name && d.what.contains("the footer")), "{at}: {damage:?}");
-        let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
+        let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
         assert!(report.lost.is_empty() && report.repaired.iter().any(|r| r.file == name), "{at}: {report:?}");
         assert_eq!(report.quarantined.len(), 1, "{report:?}");
         let kept = vfs.image().read(&report.quarantined[0]).unwrap();
@@ -681,7 +676,7 @@ fn a_crash_during_rotation_is_not_a_clean_shutdown() {
     let (vfs, engine) = store();
     drop(engine);
     // The rotation seals the active segment, then fails to write the next segment's header.
-    let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     vfs.set_faults(Some(std::sync::Arc::new(|call| {
         let starts = call.kind == seawall::vfs::mem::CallKind::Write && call.path.ends_with("4.seg");
         starts.then_some(seawall::vfs::mem::Fault::Errno(5))
@@ -696,8 +691,7 @@ fn a_crash_during_rotation_is_not_a_clean_shutdown() {
     vfs.set_faults(None);
     let (_, report) = Store::open_read_only_in(vfs.clone()).unwrap();
     assert!(!report.clean && report.tail == seawall::Tail::Ended, "{report:?}");
-    let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
-    assert!(!report.is_alarm(), "{report:?}");
+    let engine = open_intact(&vfs, small_chunks());
     engine.close().unwrap();
     assert_eq!(Store::open_read_only_in(vfs).unwrap().1.tail, seawall::Tail::Sealed);
 }
@@ -705,7 +699,7 @@ fn a_crash_during_rotation_is_not_a_clean_shutdown() {
 /// A restart loop does not push older events out of the audit log.
 #[test]
 fn a_retried_recovery_logs_each_audit_event_once() {
-    let (vfs, engine) = one_group(options());
+    let (vfs, engine) = one_group(small_chunks());
     drop(engine);
     let mut image = vfs.image();
     rot(&mut image, &entry(5).data);
@@ -717,11 +711,11 @@ fn a_retried_recovery_logs_each_audit_event_once() {
     let no_quarantine = |call: &Call| call.path.starts_with("quarantine").then_some(Fault::Errno(5));
     vfs.set_faults(Some(std::sync::Arc::new(no_quarantine)));
     for _ in 0..10 {
-        let refused = Engine::open_in(vfs.clone(), options()).map(drop);
+        let refused = Engine::open_in(vfs.clone(), small_chunks()).map(drop);
         assert!(matches!(refused, Err(Error::Io { .. })), "{refused:?}");
     }
     vfs.set_faults(None);
-    let (_, report) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (_, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert_eq!(acts(&vfs), [Act::Created, Act::Cut, Act::Mended]);
     let events = Store::evidence_in(&vfs).unwrap().events;
     let (cut, mended) = (&events[1].event, &events[2].event);
@@ -733,14 +727,9 @@ fn a_retried_recovery_logs_each_audit_event_once() {
 #[test]
 fn corrupt_record_headers_are_recovered_from_the_next_frame() {
     let vfs = MemVfs::new();
-    let create = CreateOptions {
-        segment_bytes: 128 << 10,
-        unit: 512,
-        seed: Some([5; 16]),
-        ..CreateOptions::new(1, 1)
-    };
+    let create = CreateOptions { seed: Some([5; 16]), ..segments_of(128 << 10) };
     let identity = Engine::create_in(&vfs, &create).unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     engine.create_group(G).unwrap();
     engine.append(G, &[entry(1), entry(2), entry(3)]).unwrap();
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
@@ -783,7 +772,7 @@ fn corrupt_record_headers_are_recovered_from_the_next_frame() {
                 let header = &rotten[0].header;
                 named[0] = Lost::Unnamed { from: header.first, to: header.last() };
             }
-            match Engine::open_in(MemVfs::from_image(image), options()).map(drop) {
+            match Engine::open_in(MemVfs::from_image(image), small_chunks()).map(drop) {
                 Err(Error::Corrupt { report }) => assert_eq!(report.lost, named, "{first}, {count}, {part}"),
                 other => panic!("{first}, {count}, {part}: {other:?}"),
             }

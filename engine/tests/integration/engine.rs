@@ -14,20 +14,15 @@ use seawall::{
 use seawall_format::segment::{file_name, parse_name};
 use seawall_format::types::Shape;
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, new_store, open_intact, segments_of, small_chunks, with_group};
 
 fn small() -> CreateOptions {
-    CreateOptions { segment_bytes: 16 << 10, unit: 512, seed: Some([9; 16]), ..CreateOptions::new(1, 1) }
-}
-
-fn caller() -> Options {
-    Options { driver: Driver::Caller, chunk_bytes: 512, ..Options::default() }
+    CreateOptions { seed: Some([9; 16]), ..segments_of(16 << 10) }
 }
 
 fn fresh() -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
-    Engine::create_in(&vfs, &small()).unwrap();
-    let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
+    let vfs = new_store(&small());
+    let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert!(report.clean && !report.is_alarm(), "{report:?}");
     engine.create_group(G).unwrap();
     (vfs, engine)
@@ -35,9 +30,7 @@ fn fresh() -> (MemVfs, Engine<MemVfs>) {
 
 fn reopen(vfs: &MemVfs, engine: Engine<MemVfs>) -> Engine<MemVfs> {
     drop(engine);
-    let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
-    assert!(!report.is_alarm(), "{report:?}");
-    engine
+    open_intact(vfs, small_chunks())
 }
 
 fn entry(index: u64, term: u64) -> Entry {
@@ -66,7 +59,7 @@ fn acknowledged_writes_survive_a_reopen() {
     let engine = reopen(&vfs, engine);
     assert_eq!(engine.group(G).unwrap(), before);
     engine.close().unwrap();
-    let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
+    let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert!(report.clean && report.maybe_acked.is_none());
     assert_eq!(texts(&engine), lines);
 }
@@ -77,7 +70,8 @@ fn acknowledged_writes_survive_a_power_loss() {
     let (vfs, mut engine) = fresh();
     vfs.track();
     let check = |index: u64| {
-        let (engine, report) = Engine::open_in(MemVfs::from_image(vfs.durable_image()), caller()).unwrap();
+        let (engine, report) =
+            Engine::open_in(MemVfs::from_image(vfs.durable_image()), small_chunks()).unwrap();
         assert!(!report.is_alarm(), "{index}: {report}");
         assert_eq!(engine.group(G).unwrap().vote, Some(Vote::new(index, 0, *b"v")));
         assert_eq!(texts(&engine).len() as u64, index);
@@ -130,7 +124,7 @@ fn segments_without_live_entries_are_recycled() {
             engine.append(G, &[Entry::command(index, 1, vec![7; 1_000])]).unwrap();
             if index == 5 {
                 engine.close().unwrap();
-                engine = Engine::open_in(vfs.clone(), caller()).unwrap().0;
+                engine = Engine::open_in(vfs.clone(), small_chunks()).unwrap().0;
             }
         }
         assert!(engine.status().segments > 10);
@@ -221,7 +215,7 @@ fn a_corrupt_vote_is_recovered_from_its_duplicate_frame() {
         let damage = Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage;
         let named: Vec<_> = damage.iter().map(|damage| (damage.from, damage.to)).collect();
         assert_eq!(named, if marked { vec![(first, first + unit)] } else { vec![] });
-        let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
+        let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
         assert_eq!((report.repaired.len(), report.quarantined.len()), (usize::from(marked), 0), "{report}");
         assert_eq!(engine.group(G).unwrap().vote, Some(vote));
         // A frame above the durable watermark is copied to the new segment, and the old segment ends before it.
@@ -236,16 +230,13 @@ fn recovery_rewrites_records_above_the_watermark() {
     let (vfs, engine) = fresh();
     engine.append(G, &[entry(1, 1), entry(2, 1), entry(3, 1)]).unwrap();
     drop(engine);
-    let (_, report) = Engine::open_in(vfs, caller()).unwrap();
+    let (_, report) = Engine::open_in(vfs, small_chunks()).unwrap();
     assert_eq!(report.rewritten, 3);
 }
 
 #[test]
 fn a_log_that_is_compacted_as_it_grows_removes_no_segment() {
-    let vfs = MemVfs::new();
-    Engine::create_in(&vfs, &small()).unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), Options::default()).unwrap();
-    engine.create_group(G).unwrap();
+    let (vfs, engine) = with_group(&small(), Options::default());
     vfs.record();
     for index in 1..=600 {
         engine.append(G, &[entry(index, 1)]).unwrap();
@@ -270,7 +261,7 @@ fn a_log_that_is_compacted_as_it_grows_removes_no_segment() {
 }
 
 #[test]
-fn files_that_are_named_nearly_as_ours_are_left_alone() {
+fn foreign_files_with_similar_names_are_left_alone() {
     let (vfs, mut engine) = fresh();
     let names = ["spare-", "spare-0000000000000001.old", "spare-00000000000000FF", "spare-notes"];
     let size = usize::try_from(small().segment_bytes).unwrap();
@@ -284,7 +275,7 @@ fn files_that_are_named_nearly_as_ours_are_left_alone() {
         }
     }
     drop(engine);
-    let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
+    let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert!(report.unknown.iter().map(String::as_str).eq(names), "{report:?}");
     drop(engine);
     for (name, len) in names.into_iter().zip([0, 10, size, size]) {
@@ -341,7 +332,7 @@ fn a_closed_store_has_no_file_of_a_replaced_snapshot() {
     for driver in [Driver::Caller, Driver::Threads] {
         let (vfs, engine) = fresh();
         drop(engine);
-        let options = Options { driver, ..caller() };
+        let options = Options { driver, ..small_chunks() };
         let (engine, _) = Engine::open_in(vfs.clone(), options).unwrap();
         engine.append(G, &[entry(1, 1)]).unwrap();
         for byte in 0..4 {
@@ -387,7 +378,7 @@ fn an_invalid_batch_is_rejected_atomically() {
 fn a_second_writer_is_locked_out_and_a_reader_is_not() {
     let (vfs, engine) = fresh();
     engine.append(G, &[entry(1, 1)]).unwrap();
-    assert!(matches!(Engine::open_in(vfs.clone(), caller()), Err(Error::Locked)));
+    assert!(matches!(Engine::open_in(vfs.clone(), small_chunks()), Err(Error::Locked)));
     let before = vfs.image();
     let (store, report) = Store::open_read_only_in(vfs.clone()).unwrap();
     assert!(report.lost.is_empty());
@@ -583,10 +574,8 @@ fn a_frame_of_several_pieces_reads_back() {
 /// Preallocation hangs, but a batch that fits in the active segment still commits and runs its callback.
 #[test]
 fn a_hung_preallocation_does_not_block_commits() {
-    let vfs = MemVfs::new();
-    Engine::create_in(&vfs, &CreateOptions { segment_bytes: 256 << 10, ..small() }).unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), Options::default()).unwrap();
-    engine.create_group(G).unwrap();
+    let (vfs, engine) =
+        with_group(&CreateOptions { segment_bytes: 256 << 10, ..small() }, Options::default());
     let (began, preparing) = mpsc::channel();
     let (go_on, wait) = mpsc::channel::<()>();
     let wait = Mutex::new(wait);
@@ -631,22 +620,22 @@ fn in_flight_bytes_return_to_zero_after_a_batch_without_payload() {
 
 /// The newest segment is deleted after a crash, and the open must report it as missing.
 #[test]
-fn a_newest_segment_that_vanished_is_named() {
+fn a_missing_newest_segment_is_reported() {
     let (vfs, engine) = fresh();
     engine.append(G, &[entry(1, 1)]).unwrap();
     engine.close().unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), caller()).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     engine.append(G, &[entry(2, 1)]).unwrap();
     drop(engine);
     let mut image = vfs.image();
     let newest = image.files.keys().rfind(|n| n.ends_with(".seg")).unwrap().clone();
     image.files.remove(&newest);
-    let refused = Engine::open_in(MemVfs::from_image(image.clone()), caller()).map(|_| ()).unwrap_err();
+    let refused = Engine::open_in(MemVfs::from_image(image.clone()), small_chunks()).map(|_| ()).unwrap_err();
     let Error::Corrupt { report } = refused else { panic!("{refused}") };
     assert_eq!(report.lost, [seawall::Lost::File { name: newest }]);
     // If the high-water file is missing too, the end of the log is unknown, and that is reported.
     image.files.remove("HIGHWATER");
-    let (_, report) = Engine::open_in(MemVfs::from_image(image), caller()).unwrap();
+    let (_, report) = Engine::open_in(MemVfs::from_image(image), small_chunks()).unwrap();
     assert!(report.is_alarm() && report.maybe_acked.is_some(), "{report:?}");
 }
 
@@ -658,7 +647,7 @@ fn a_missing_middle_segment_is_reported_as_lost_entries() {
     let names = vfs.list("").unwrap();
     let segments: Vec<_> = names.iter().filter(|name| name.ends_with(".seg")).collect();
     vfs.remove(segments[1]).unwrap();
-    let refused = Engine::open_in(vfs, caller()).map(drop).unwrap_err();
+    let refused = Engine::open_in(vfs, small_chunks()).map(drop).unwrap_err();
     let Error::Corrupt { report } = refused else { panic!("{refused}") };
     let [Lost::Entries { group: G, from, to, .. }] = report.lost[..] else { panic!("{report}") };
     assert!(Index(1) < from && from < to && to < Index(100), "{report}");
@@ -673,7 +662,7 @@ fn the_rollback_guard_rejects_a_rolled_back_directory() {
     let seen = Witness { epoch: engine.epoch(), commits: [(G, Index(2))].into() };
     drop(engine);
     let open = |image, witness: &Witness| {
-        let options = Options { witness: Some(witness.clone()), ..caller() };
+        let options = Options { witness: Some(witness.clone()), ..small_chunks() };
         Engine::open_in(MemVfs::from_image(image), options).map(|(engine, _)| engine.epoch())
     };
     let next = open(vfs.image(), &seen).unwrap();
@@ -707,7 +696,7 @@ fn drop_never_waits_for_a_sleeping_driver() {
                 std::thread::yield_now();
             }
             drop(engine);
-            let (engine, _) = Engine::open_in(vfs.clone(), caller()).unwrap();
+            let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
             if engine.group(G).unwrap().last.index != Index(index) {
                 engine.append(G, &[entry(index, 1)]).unwrap();
             }

@@ -5,8 +5,8 @@ use seawall::internals::{SegmentFact, hostile, look};
 use seawall::vfs::mem::MemVfs;
 use seawall::vfs::{Access, File, Vfs, write_all_at};
 use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, Epoch, Error, GroupId, Incarnation, Index, LeaderTag,
-    LogId, Lost, Options, Position, SegmentId, SnapshotOwner, SnapshotPointer, Store, Vote,
+    CreateOptions, Digest, Engine, Entry, Epoch, Error, Incarnation, Index, LeaderTag, LogId, Lost, Position,
+    SegmentId, SnapshotOwner, SnapshotPointer, Store, Vote,
 };
 use seawall_format::frame::{self, Draft, FrameKind};
 use seawall_format::highwater::{self, HighWater};
@@ -17,16 +17,11 @@ use seawall_format::state::{Checkpoint, Group, Groups};
 use seawall_format::types::{END, FULL, Shape};
 use seawall_format::{evidence, mend};
 
-const G: GroupId = GroupId(1);
-
-fn caller() -> Options {
-    Options { driver: Driver::Caller, ..Options::default() }
-}
+use crate::fixtures::{G, open_intact, segments_of, without_threads};
 
 fn created() -> (MemVfs, Shape) {
     let vfs = MemVfs::new();
-    let create =
-        CreateOptions { segment_bytes: 64 << 10, unit: 512, seed: Some([4; 16]), ..CreateOptions::new(1, 1) };
+    let create = CreateOptions { seed: Some([4; 16]), ..segments_of(64 << 10) };
     let identity = Engine::create_in(&vfs, &create).unwrap();
     (vfs, Shape { identity, unit: 512, size: 64 << 10, halvings: 0 })
 }
@@ -34,7 +29,7 @@ fn created() -> (MemVfs, Shape) {
 /// A store that was not closed: entries 1 to 5 of term 2, the commit index 2, a vote.
 fn left_open() -> (MemVfs, Shape) {
     let (vfs, shape) = created();
-    let (engine, _) = Engine::open_in(vfs.clone(), caller()).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
     engine.create_group(G).unwrap();
     engine.save_vote(G, Vote::new(2, 7, *b"vote")).unwrap();
     for index in 1..=5 {
@@ -194,7 +189,7 @@ fn read_all(engine: &Engine<MemVfs>) {
 fn consistent_records_above_the_watermark_are_accepted() {
     for batches in sound() {
         let (vfs, _) = with_frames(&batches);
-        let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
+        let (engine, report) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
         assert!(!report.is_alarm(), "{batches:?}: {report}");
         read_all(&engine);
         engine.close().unwrap();
@@ -215,7 +210,7 @@ fn inconsistent_records_above_the_watermark_are_reported() {
             );
         };
         let before = vfs.image();
-        match Engine::open_in(vfs.copy(), caller()) {
+        match Engine::open_in(vfs.copy(), without_threads()) {
             Err(Error::Corrupt { report }) => named(&report.lost),
             Err(e) => panic!("{what}: {e}"),
             Ok((engine, report)) => {
@@ -241,8 +236,7 @@ fn a_watermark_within_a_frame_covers_all_of_it() {
     let file = vfs.open(highwater::NAME, Access::ReadWrite).unwrap();
     write_all_at::<MemVfs>(&file, &high.encode(&store), 0).unwrap();
     for _ in 0..2 {
-        let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
-        assert!(!report.is_alarm(), "{report}");
+        let engine = open_intact(&vfs, without_threads());
         assert_eq!(engine.group(G).unwrap().last.index, Index(9));
         read_all(&engine);
     }
@@ -329,7 +323,7 @@ fn a_state_too_large_for_a_state_header_is_rejected() {
     let (store, report) = Store::open_read_only_in(vfs.clone()).unwrap();
     assert!(report.lost.is_empty() && store.groups().is_empty(), "{report}");
     let before = vfs.image();
-    let refused = Engine::open_in(vfs.clone(), caller()).err();
+    let refused = Engine::open_in(vfs.clone(), without_threads()).err();
     assert!(matches!(refused, Some(Error::StateFull { .. })), "{refused:?}");
     assert_eq!(vfs.image(), before);
 }
@@ -337,7 +331,7 @@ fn a_state_too_large_for_a_state_header_is_rejected() {
 #[test]
 fn a_store_with_a_nearly_exhausted_counter_opens_only_read_only() {
     for at in [At::Segment, At::Epoch, At::Position, At::Event] {
-        let (engine, _) = Engine::open_in(come_to(at, FULL - 1), caller()).unwrap();
+        let (engine, _) = Engine::open_in(come_to(at, FULL - 1), without_threads()).unwrap();
         for index in 1..100 {
             engine.append(G, &[Entry::command(index, 1, vec![1; 3000])]).unwrap();
         }
@@ -346,7 +340,7 @@ fn a_store_with_a_nearly_exhausted_counter_opens_only_read_only() {
         for number in [FULL, FULL + 1, END - 2, END - 1] {
             let vfs = come_to(at, number);
             let before = vfs.image();
-            let refused = Engine::open_in(vfs.clone(), caller()).err();
+            let refused = Engine::open_in(vfs.clone(), without_threads()).err();
             assert!(
                 matches!(refused, Some(Error::NumbersSpent { found, .. }) if found == number),
                 "{at:?} {number}: {refused:?}"
@@ -364,7 +358,7 @@ fn out_of_range_counters_on_disk_are_rejected() {
     for at in [At::Segment, At::Epoch, At::Position, At::Event] {
         for number in [END, END + 1, u64::MAX - 2, u64::MAX - 1, u64::MAX] {
             let vfs = come_to(at, number);
-            let writable = Engine::open_in(vfs.copy(), caller());
+            let writable = Engine::open_in(vfs.copy(), without_threads());
             match at {
                 // The audit log slot is ignored as invalid.
                 At::Event => assert!(writable.is_ok(), "{at:?} {number}"),
@@ -383,7 +377,7 @@ fn the_maximum_index_is_accepted_and_higher_ones_are_rejected() {
     let last = Index::LAST.0;
     let above = |index| vec![vec![pointer(Kind::Install, index, 3, false)]];
     let (vfs, _) = with_frames(&above(last));
-    let (engine, report) = Engine::open_in(vfs, caller()).unwrap();
+    let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
     assert!(!report.is_alarm(), "{report}");
     let refused = engine.append(G, &[Entry::command(last + 1, 3, *b"")]);
     assert!(matches!(refused, Err(Error::OutOfRange { .. })), "{refused:?}");
@@ -393,7 +387,7 @@ fn the_maximum_index_is_accepted_and_higher_ones_are_rejected() {
     for index in [last + 1, u64::MAX - 1, u64::MAX] {
         // The frame's record index is invalid, so the log ends before it.
         let (vfs, first) = with_frames(&above(index));
-        let (engine, report) = Engine::open_in(vfs, caller()).unwrap();
+        let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
         assert_eq!(report.position, Position(first.0 - 1));
         assert_eq!(engine.group(G).unwrap().last, LogId::new(5, 2));
         read_all(&engine);
@@ -403,12 +397,12 @@ fn the_maximum_index_is_accepted_and_higher_ones_are_rejected() {
 #[test]
 fn a_header_with_a_higher_segment_id_reports_that_segment_missing() {
     let (vfs, shape) = created();
-    drop(Engine::open_in(vfs.clone(), caller()).unwrap());
+    drop(Engine::open_in(vfs.clone(), without_threads()).unwrap());
     let fact = newest(&vfs, &shape);
     let header = Header { segment: SegmentId(99), ..*fact.known_header().unwrap() };
     let file = vfs.open(&file_name(fact.id), Access::ReadWrite).unwrap();
     write_all_at::<MemVfs>(&file, &header.encode(), 0).unwrap();
     // The file has no live data. If this open succeeded it would recycle the file, and the next open would fail.
-    let Err(Error::Corrupt { report }) = Engine::open_in(vfs, caller()) else { panic!("it opened") };
+    let Err(Error::Corrupt { report }) = Engine::open_in(vfs, without_threads()) else { panic!("it opened") };
     assert_eq!(report.lost, [Lost::File { name: file_name(SegmentId(99)) }]);
 }

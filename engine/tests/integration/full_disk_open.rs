@@ -3,11 +3,12 @@
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::vfs::{Access, File, Vfs, write_all_at};
 use seawall::{
-    Act, CreateOptions, Digest, Driver, Engine, Entry, GroupId, Index, LogId, Lost, MergePolicy, Mirror,
-    MirrorMode, Options, RecoveryReport, Side, Store, Vote,
+    Act, Digest, Engine, Entry, GroupId, Index, LogId, Lost, MergePolicy, Mirror, MirrorMode, Options,
+    RecoveryReport, Side, Store, Vote,
 };
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, new_store, segments_of, without_threads};
+
 /// The group whose entries fill most of each segment.
 const BULK: GroupId = GroupId(2);
 const LAST: u64 = 120;
@@ -53,14 +54,12 @@ fn entry(group: GroupId, index: u64) -> Entry {
 }
 
 fn open(vfs: &MemVfs) -> seawall::Result<(Engine<MemVfs>, RecoveryReport)> {
-    Engine::open_in(vfs.clone(), Options { driver: Driver::Caller, merge: None, ..Options::default() })
+    Engine::open_in(vfs.clone(), Options { merge: None, ..without_threads() })
 }
 
 /// A store with entries of two groups in several segments and a complete reserve.
 fn store(is_closed: bool) -> Image {
-    let vfs = MemVfs::new();
-    let create = CreateOptions { segment_bytes: 64 << 10, unit: 512, ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
+    let vfs = new_store(&segments_of(64 << 10));
     let (engine, _) = open(&vfs).unwrap();
     [G, BULK].into_iter().for_each(|group| engine.create_group(group).unwrap());
     for index in 1..=LAST {
@@ -257,7 +256,7 @@ fn a_corrupt_entry_blocks_its_group_alone() {
 fn a_damaged_mirror_opens_with_both_disks_full() {
     let open_both = |disks: &[MemVfs; 2]| {
         let (disks, mirror) = (disks.clone(), Some(Mirror::new("second", MirrorMode::Both)));
-        let options = Options { driver: Driver::Caller, merge: None, mirror, ..Options::default() };
+        let options = Options { merge: None, mirror, ..without_threads() };
         Engine::open_mirrored_in(move |side| disks[usize::from(side == Side::Second)].clone(), options)
     };
     let disks = [MemVfs::from_image(store(true)), MemVfs::new()];

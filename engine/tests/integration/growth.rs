@@ -10,13 +10,13 @@ use seawall::{
     Outcome, Vote, WriteBatch,
 };
 
+use crate::fixtures::{open_intact, without_threads};
+
 const G: GroupId = GroupId(0);
 const KIB: u64 = 1024;
 
 fn open(vfs: &MemVfs, driver: Driver) -> Engine<MemVfs> {
-    let (engine, report) = Engine::open_in(vfs.clone(), Options { driver, ..Options::default() }).unwrap();
-    assert!(!report.is_alarm(), "{report:?}");
-    engine
+    open_intact(vfs, Options { driver, ..Options::default() })
 }
 
 /// A store with one group, whose segments grow from `first` KiB to `full` KiB.
@@ -396,7 +396,7 @@ fn a_small_commit_is_not_charged_for_a_whole_folio() {
     };
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     Engine::create(&dir, &CreateOptions::new(1, 1)).unwrap();
-    let (engine, _) = Engine::open(&dir, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+    let (engine, _) = Engine::open(&dir, without_threads()).unwrap();
     engine.create_group(G).unwrap();
     let Some(before) = charged() else { return println!("SKIPPED 1 test: the kernel does not count I/O") };
     (1..=400).for_each(|index| engine.append(G, &[Entry::command(index, 1, *b"small")]).unwrap());

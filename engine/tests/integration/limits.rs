@@ -3,20 +3,14 @@
 use proptest::prelude::*;
 use seawall::vfs::mem::MemVfs;
 use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Vote,
-    WriteBatch,
+    CreateOptions, Digest, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Vote, WriteBatch,
 };
 
-const G: GroupId = GroupId(1);
-
-fn caller() -> Options {
-    Options { driver: Driver::Caller, ..Options::default() }
-}
+use crate::fixtures::{G, new_store, without_threads};
 
 fn fresh(segment_bytes: u64, unit: u32, options: Options) -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
     let create = CreateOptions { segment_bytes, unit, seed: Some([3; 16]), ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
+    let vfs = new_store(&create);
     let (engine, _) = Engine::open_in(vfs.clone(), options).unwrap();
     (vfs, engine)
 }
@@ -34,7 +28,7 @@ fn vote(term: u64, len: usize) -> Vote {
 
 /// Every group votes in the same frame: in one batch or, if `apart`, in separate batches that are queued together.
 fn storm(segment_bytes: u64, groups: u64, apart: bool) {
-    let (vfs, engine) = fresh(segment_bytes, 4096, caller());
+    let (vfs, engine) = fresh(segment_bytes, 4096, without_threads());
     for group in 1..=groups {
         drop(engine.write(WriteBatch::new().create_group(GroupId(group)).clone()).unwrap());
     }
@@ -49,7 +43,7 @@ fn storm(segment_bytes: u64, groups: u64, apart: bool) {
     drop(engine.write(batch).unwrap());
     flush(&engine);
     drop(engine);
-    let (engine, report) = Engine::open_in(vfs, caller()).unwrap();
+    let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
     assert!(!report.is_alarm(), "{report:?}");
     for group in 1..=groups {
         assert_eq!(engine.group(GroupId(group)).unwrap().vote, Some(vote(9, 11)));
@@ -68,7 +62,7 @@ fn an_election_storm_of_separate_batches_is_committed() {
 
 #[test]
 fn one_group_can_queue_many_votes_before_a_sync() {
-    let (_, engine) = fresh(1 << 20, 4096, caller());
+    let (_, engine) = fresh(1 << 20, 4096, without_threads());
     engine.create_group(G).unwrap();
     for term in 1..=2_000 {
         drop(engine.write(WriteBatch::new().vote(G, vote(term, 11)).clone()).unwrap());
@@ -79,7 +73,7 @@ fn one_group_can_queue_many_votes_before_a_sync() {
 
 #[test]
 fn every_admitted_group_has_space_to_vote() {
-    let (_, engine) = fresh(64 << 10, 512, caller());
+    let (_, engine) = fresh(64 << 10, 512, without_threads());
     let taken = (1..).find(|group| match engine.create_group(GroupId(*group)) {
         Ok(()) => false,
         Err(Error::StateFull { size, limit }) => {
@@ -115,7 +109,7 @@ fn create_rejects_segments_too_small_for_a_vote_and_an_entry() {
                 other => {
                     other.unwrap();
                     assert!(unit == 512 || ![16, 20, 32].contains(&kib), "{kib} KiB of {unit} accepted");
-                    let (engine, _) = Engine::open_in(vfs, caller()).unwrap();
+                    let (engine, _) = Engine::open_in(vfs, without_threads()).unwrap();
                     engine.create_group(G).unwrap();
                     for n in 1..=100 {
                         engine.save_vote(G, vote(n, 64)).unwrap();
@@ -129,7 +123,7 @@ fn create_rejects_segments_too_small_for_a_vote_and_an_entry() {
 
 #[test]
 fn indexes_above_the_maximum_are_rejected() {
-    let (vfs, engine) = fresh(64 << 10, 512, caller());
+    let (vfs, engine) = fresh(64 << 10, 512, without_threads());
     engine.create_group(G).unwrap();
     let last = Index::LAST.next();
     let out_of_range = |result: Result<(), Error>| {
@@ -154,7 +148,7 @@ fn indexes_above_the_maximum_are_rejected() {
     assert!(engine.compact_prefix(G, last).is_err());
     assert!(engine.scrub(u64::MAX).unwrap().wrapped);
     drop(engine);
-    let (engine, report) = Engine::open_in(vfs, caller()).unwrap();
+    let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
     assert!(!report.is_alarm(), "{report:?}");
     assert_eq!(engine.group(G).unwrap().last, id);
     engine.close().unwrap();
@@ -162,7 +156,8 @@ fn indexes_above_the_maximum_are_rejected() {
 
 #[test]
 fn maximum_limits_and_timeouts_do_not_overflow() {
-    let highest = Options { max_in_flight_bytes: u64::MAX, max_in_flight_entries: u64::MAX, ..caller() };
+    let highest =
+        Options { max_in_flight_bytes: u64::MAX, max_in_flight_entries: u64::MAX, ..without_threads() };
     let (_, engine) = fresh(64 << 10, 512, highest);
     engine.create_group(G).unwrap();
     let mut batch = WriteBatch::new();
@@ -236,7 +231,7 @@ proptest! {
         batches in proptest::collection::vec((proptest::collection::vec(step(6_000), 1..60), any::<bool>()), 1..30),
     ) {
         let (kib, unit) = shape;
-        let (vfs, engine) = fresh(kib << 10, unit, caller());
+        let (vfs, engine) = fresh(kib << 10, unit, without_threads());
         for (steps, flushed) in &batches {
             let mut batch = WriteBatch::new();
             let mut seen = std::collections::BTreeSet::new();
@@ -258,7 +253,7 @@ proptest! {
         flush(&engine);
         let before = engine.status();
         drop(engine);
-        let (engine, report) = Engine::open_in(vfs, caller()).unwrap();
+        let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
         prop_assert!(!report.is_alarm(), "{:?}", report);
         for (group, was) in &before.groups {
             let now = engine.group(*group).unwrap();
@@ -271,19 +266,19 @@ proptest! {
 /// A close truncates the active segment to its contents and leaves the reserve unchanged.
 #[test]
 fn a_restart_with_one_small_append_does_not_cost_a_whole_segment() {
-    let (vfs, engine) = fresh(256 << 10, 4096, caller());
+    let (vfs, engine) = fresh(256 << 10, 4096, without_threads());
     engine.create_group(G).unwrap();
     engine.close().unwrap();
     let space = || vfs.image().files.values().map(|content| content.len).sum::<u64>();
     let begun = space();
     for index in 1..=30 {
-        let (engine, report) = Engine::open_in(vfs.clone(), caller()).unwrap();
+        let (engine, report) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
         assert!(report.clean && !report.is_alarm(), "{report:?}");
         engine.append(G, &[Entry::command(index, 1, *b"a line")]).unwrap();
         engine.close().unwrap();
     }
     assert!(space() - begun < 30 * (32 << 10) + (512 << 10), "{} bytes more", space() - begun);
-    let (engine, _) = Engine::open_in(vfs.clone(), caller()).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
     assert_eq!(engine.read(G, Index(1)..Index(31), u64::MAX).unwrap().len(), 30);
     engine.record_external_snapshot(G, LogId::new(30, 1), Digest([1; 32])).unwrap();
     engine.compact_prefix(G, Index(30)).unwrap();

@@ -1,15 +1,17 @@
 //! Tests of the public API, in one binary so that the generic engine is compiled once.
 //!
-//! Tests that change the state of their process, or start child processes, have binaries of their own.
+//! Tests that change the state of their process have binaries of their own.
 
 mod backup;
 mod builder;
 mod damage;
 mod engine;
 mod errors;
+mod fixtures;
 mod forged;
 mod full_disk_open;
 mod growth;
+mod io_errors;
 mod limits;
 mod mapped;
 mod merge;
@@ -17,6 +19,7 @@ mod mirror;
 mod mirror_chaos;
 mod misread;
 mod model;
+mod operations;
 mod overwritten;
 mod reads;
 mod recorded_metrics;

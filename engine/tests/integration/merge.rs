@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
 use seawall::vfs::{Access, Vfs, write_all_at};
-use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, MergePolicy, Options, Store,
-};
+use seawall::{Digest, Driver, Engine, Entry, Error, GroupId, Index, MergePolicy, Options, Store};
+
+use crate::fixtures::{new_store, open_intact, segments_of, without_threads};
 
 const SEGMENT: u64 = 64 << 10;
 const SLOW: GroupId = GroupId(1);
@@ -17,19 +17,12 @@ type Node = Engine<MemVfs>;
 
 fn open(disk: &MemVfs, driver: Driver) -> Node {
     let options = Options { driver, merge: Some(MergePolicy::EAGER), ..Options::default() };
-    let (engine, report) = Engine::open_in(disk.clone(), options).unwrap();
-    assert!(!report.is_alarm(), "{report}");
-    engine
+    open_intact(disk, options)
 }
 
 /// A store in which each segment holds a few entries of the slow group.
 fn scattered(driver: Driver, rounds: u64) -> (MemVfs, Node) {
-    let disk = MemVfs::new();
-    Engine::create_in(
-        &disk,
-        &CreateOptions { segment_bytes: SEGMENT, unit: 512, ..CreateOptions::new(1, 1) },
-    )
-    .unwrap();
+    let disk = new_store(&segments_of(SEGMENT));
     disk.track();
     let engine = open(&disk, driver);
     [SLOW, FAST].into_iter().for_each(|group| engine.create_group(group).unwrap());
@@ -191,7 +184,7 @@ fn a_rewrite_on_a_nearly_full_disk_ignores_the_minimum_age() {
 #[test]
 fn a_full_disk_overrides_archive_pins_and_counts_each_dropped_segment_once() {
     let (disk, _) = scattered(Driver::Caller, 40);
-    let options = Options { driver: Driver::Caller, unarchived_segments: 100, ..Options::default() };
+    let options = Options { unarchived_segments: 100, ..without_threads() };
     let (engine, _) = Engine::open_in(disk.clone(), options).unwrap();
     disk.set_capacity(Some(1 << 20));
     assert!(engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap().contains("archive"));
@@ -218,7 +211,7 @@ fn space_amplification_is_reported_whether_or_not_anything_is_merged() {
     }
     engine.truncate_suffix(FAST, Index(1)).unwrap();
     drop(engine);
-    let options = Options { driver: Driver::Caller, merge: None, ..Options::default() };
+    let options = Options { merge: None, ..without_threads() };
     let (engine, _) = Engine::open_in(disk, options).unwrap();
     let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
     // One entry in 21 is live.

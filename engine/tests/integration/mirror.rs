@@ -17,6 +17,8 @@ use seawall::{
     SideFault, Store, Vote,
 };
 
+use crate::fixtures::segments_of;
+
 mod directories;
 mod reads;
 mod resync;
@@ -27,7 +29,7 @@ const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode
 type Pair = Engine<Mirrored<MemVfs>>;
 
 fn small() -> CreateOptions {
-    CreateOptions { segment_bytes: 32 << 10, unit: 512, ..CreateOptions::new(1, 1) }
+    segments_of(32 << 10)
 }
 
 /// No member is marked degraded because of a timeout.

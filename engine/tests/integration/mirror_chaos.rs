@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use seawall::vfs::Mirrored;
 use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
-use seawall::{CreateOptions, Digest, Engine, Entry, GroupId, Index, Mirror, MirrorMode, Options};
+use seawall::{Digest, Engine, Entry, GroupId, Index, Mirror, MirrorMode, Options};
 use seawall_format::checksum::mix;
+
+use crate::fixtures::segments_of;
 
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 
@@ -70,7 +72,7 @@ fn acknowledged_entries_survive_each_power_loss() {
     for seed in from.parse().unwrap()..to.parse().unwrap() {
         println!("SEAWALL_SEEDS={seed}..{}", seed + 1);
         let mut disks = [MemVfs::new(), MemVfs::new()];
-        let small = CreateOptions { segment_bytes: 32 << 10, unit: 512, ..CreateOptions::new(1, 1) };
+        let small = segments_of(32 << 10);
         Engine::create_in(&disks[0], &small).unwrap();
         let mut engine = open(&disks, seed);
         GROUPS.iter().for_each(|group| engine.create_group(*group).unwrap());

@@ -6,12 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs, write_all_at};
-use seawall::{
-    Act, CreateOptions, Driver, Engine, Entry, GroupId, Index, Options, Outcome, RecoveryReport, Store, Vote,
-    WriteBatch,
-};
+use seawall::{Act, CreateOptions, Engine, Entry, Index, Outcome, RecoveryReport, Store, Vote, WriteBatch};
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, new_store, segments_of, without_threads};
+
 const LAST: u64 = 40;
 
 fn entry(index: u64) -> Entry {
@@ -19,15 +17,14 @@ fn entry(index: u64) -> Entry {
 }
 
 fn open(vfs: &MemVfs) -> (Engine<MemVfs>, RecoveryReport) {
-    let options = Options { driver: Driver::Caller, ..Options::default() };
+    let options = without_threads();
     Engine::open_in(vfs.clone(), options).unwrap()
 }
 
 /// A store with a group.
 fn begun(segment_bytes: u64) -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
-    let create = CreateOptions { segment_bytes, unit: 512, seed: Some([3; 16]), ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
+    let create = CreateOptions { seed: Some([3; 16]), ..segments_of(segment_bytes) };
+    let vfs = new_store(&create);
     let (engine, _) = open(&vfs);
     engine.create_group(G).unwrap();
     (vfs, engine)

@@ -8,9 +8,9 @@ use std::io::{Read, Write};
 
 use proptest::prelude::*;
 use seawall::vfs::mem::MemVfs;
-use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, SnapshotOwner, Vote,
-};
+use seawall::{CreateOptions, Digest, Engine, Entry, Error, GroupId, Index, LogId, SnapshotOwner, Vote};
+
+use crate::fixtures::{new_store, open_intact, segments_of, small_chunks};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -220,14 +220,8 @@ fn content(index: u64, len: usize) -> Vec<u8> {
     vec![u8::try_from(index % 256).unwrap(); len]
 }
 
-fn options() -> Options {
-    Options { driver: Driver::Caller, chunk_bytes: 512, ..Options::default() }
-}
-
 fn open(vfs: &MemVfs) -> Engine<MemVfs> {
-    let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
-    assert!(!report.is_alarm(), "{report:?}");
-    engine
+    open_intact(vfs, small_chunks())
 }
 
 /// Does the step on the engine.
@@ -302,9 +296,8 @@ proptest! {
 
     #[test]
     fn the_engine_matches_the_model(steps in steps()) {
-        let vfs = MemVfs::new();
-        let create = CreateOptions { segment_bytes: 16 << 10, unit: 512, seed: Some([1; 16]), ..CreateOptions::new(1, 1) };
-        Engine::create_in(&vfs, &create).unwrap();
+        let create = CreateOptions { seed: Some([1; 16]), ..segments_of(16 << 10) };
+        let vfs = new_store(&create);
         let mut engine = open(&vfs);
         let mut model = Model::new();
         for step in &steps {

@@ -2,13 +2,14 @@
 
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
-use seawall::{CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, MergePolicy, Options, Vote};
+use seawall::{Engine, Entry, Error, GroupId, Index, MergePolicy, Vote};
+
+use crate::fixtures::{new_store, segments_of, without_threads};
 
 const GROUP: GroupId = GroupId(1);
 
 fn open(disk: &MemVfs) -> seawall::Result<Engine<MemVfs>> {
-    Engine::open_in(disk.clone(), Options { driver: Driver::Caller, ..Options::default() })
-        .map(|(engine, _)| engine)
+    Engine::open_in(disk.clone(), without_threads()).map(|(engine, _)| engine)
 }
 
 /// Append, truncate the last entry, vote (which saves the watermark of earlier records), close, crash, rotate and rewrite.
@@ -46,12 +47,7 @@ fn run(disk: &MemVfs, steps: &[u8]) -> Vec<Entry> {
 fn overwritten_entries_do_not_reappear_when_a_segment_is_missing() {
     for n in 0..STEPS.len().pow(3) {
         let after = [n % 6, n / 6 % 6, n / 36].map(|digit| STEPS[digit]);
-        let disk = MemVfs::new();
-        Engine::create_in(
-            &disk,
-            &CreateOptions { segment_bytes: 16 << 10, unit: 512, ..CreateOptions::new(1, 1) },
-        )
-        .unwrap();
+        let disk = new_store(&segments_of(16 << 10));
         let (entries, image) = (run(&disk, &[b"aaaactttaac", &after[..]].concat()), disk.image());
         open(&disk).unwrap();
         for name in image.files.keys().filter(|name| name.ends_with(".seg")) {

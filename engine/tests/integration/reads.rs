@@ -10,20 +10,15 @@ use seawall::{
     WriteBatch,
 };
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, segments_of, with_group};
 
 fn fresh() -> Engine<MemVfs> {
     on_disk().1
 }
 
 fn on_disk() -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
-    let small =
-        CreateOptions { segment_bytes: 16 << 10, unit: 512, seed: Some([9; 16]), ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &small).unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), Options::default()).unwrap();
-    engine.create_group(G).unwrap();
-    (vfs, engine)
+    let small = CreateOptions { seed: Some([9; 16]), ..segments_of(16 << 10) };
+    with_group(&small, Options::default())
 }
 
 fn entry(index: u64, term: u64) -> Entry {

@@ -1,22 +1,18 @@
 //! Replacement stores: what a recovering group rejects, and how it rejoins.
 
 use seawall::vfs::mem::MemVfs;
-use seawall::{
-    CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, Options, Store, Vote, WriteBatch,
-};
+use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Options, Store, Vote, WriteBatch};
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, new_store, segments_of, without_threads};
 
 fn open(vfs: &MemVfs) -> Engine<MemVfs> {
-    let options = Options { driver: Driver::Caller, max_in_flight_entries: 8, ..Options::default() };
+    let options = Options { max_in_flight_entries: 8, ..without_threads() };
     Engine::open_in(vfs.clone(), options).unwrap().0
 }
 
 fn replacement() -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
-    let create =
-        CreateOptions { segment_bytes: 16 << 10, unit: 512, replacement: true, ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
+    let create = CreateOptions { replacement: true, ..segments_of(16 << 10) };
+    let vfs = new_store(&create);
     let engine = open(&vfs);
     engine.create_group(G).unwrap();
     (vfs, engine)

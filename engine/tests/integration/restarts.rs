@@ -10,32 +10,25 @@ use seawall::{
     CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, Options, Outcome, Vote, WriteBatch,
 };
 
-const G: GroupId = GroupId(1);
-
-fn options() -> Options {
-    Options { driver: Driver::Caller, ..Options::default() }
-}
+use crate::fixtures::{G, with_group, without_threads};
 
 /// Votes after each restart on a full disk, for more restarts than there are preallocated segments.
 fn lives(ends: impl Fn(Engine<MemVfs>)) {
     let vfs = prepared();
-    let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
     ends(engine);
     vote_in_each_life(&vfs, ends);
 }
 
 /// A store with a group and its whole reserve.
 fn prepared() -> MemVfs {
-    let vfs = MemVfs::new();
     let create = CreateOptions {
         segment_bytes: 256 << 10,
         unit: 4096,
         seed: Some([3; 16]),
         ..CreateOptions::new(1, 1)
     };
-    Engine::create_in(&vfs, &create).unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
-    engine.create_group(G).unwrap();
+    let (vfs, engine) = with_group(&create, without_threads());
     engine.maintain().unwrap();
     engine.close().unwrap();
     vfs
@@ -46,7 +39,7 @@ fn vote_in_each_life(vfs: &MemVfs, ends: impl Fn(Engine<MemVfs>)) {
     let spares = || vfs.image().files.keys().filter(|name| name.starts_with("spare-")).count();
     let begun = spares();
     for term in 1..=20 {
-        let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
+        let (engine, report) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
         assert!(!report.is_alarm(), "{term}: {report:?}");
         engine.save_vote(G, Vote::new(term, 0, *b"me")).unwrap();
         ends(engine);
@@ -73,12 +66,12 @@ fn sparse_reserve_segments_are_reallocated() {
     let names = || vfs.list("").unwrap().into_iter().filter(|name| !name.starts_with("spare-"));
     let before: Vec<String> = names().collect();
     for _ in 0..10 {
-        let refused = Engine::open_in(vfs.clone(), options()).map(drop).unwrap_err();
+        let refused = Engine::open_in(vfs.clone(), without_threads()).map(drop).unwrap_err();
         assert!(matches!(refused, Error::NoSpace { doing: "preallocating a segment" }), "{refused}");
         assert!(names().eq(before.iter().cloned()), "{:?}", names().collect::<Vec<_>>());
     }
     vfs.set_capacity(None);
-    let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, report) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
     assert!(!report.is_alarm() && report.caveat.is_some_and(|said| said.contains("holes")), "{report}");
     engine.maintain().unwrap();
     engine.close().unwrap();
@@ -92,7 +85,7 @@ fn maintenance_replaces_all_missing_preallocated_segments() {
         let vfs = prepared();
         let names = vfs.list("").unwrap();
         names.iter().filter(|name| name.starts_with("spare-")).for_each(|name| vfs.remove(name).unwrap());
-        let (engine, _) = Engine::open_in(vfs, Options { driver, ..options() }).unwrap();
+        let (engine, _) = Engine::open_in(vfs, Options { driver, ..without_threads() }).unwrap();
         if driver == Driver::Caller {
             engine.maintain().unwrap();
         }
@@ -118,7 +111,7 @@ fn crashes_on_a_full_disk_preserve_the_reserve() {
 #[test]
 fn votes_on_a_full_disk_rotate_within_the_reserve() {
     let vfs = prepared();
-    let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
     vfs.set_capacity(Some(0));
     let refused =
         (1..).find_map(|index| engine.append(G, &[Entry::command(index, 1, vec![7; 20_000])]).err());
@@ -127,7 +120,7 @@ fn votes_on_a_full_disk_rotate_within_the_reserve() {
         engine.save_vote(G, Vote::new(term, 0, *b"me")).unwrap();
     }
     engine.close().unwrap();
-    let (engine, report) = Engine::open_in(vfs, options()).unwrap();
+    let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
     assert!(!report.is_alarm(), "{report}");
     assert_eq!(engine.group(G).unwrap().vote, Some(Vote::new(200, 0, *b"me")));
 }
@@ -136,7 +129,7 @@ fn votes_on_a_full_disk_rotate_within_the_reserve() {
 #[test]
 fn queued_batches_have_reserved_space() {
     let vfs = prepared();
-    let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
     engine.maintain().unwrap();
     vfs.set_capacity(Some(0));
     let submit = |index| {
@@ -155,7 +148,7 @@ fn queued_batches_have_reserved_space() {
 #[test]
 fn an_open_may_fail_at_any_call() {
     let vfs = prepared();
-    let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
+    let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
     let entries = [1, 2].map(|index| Entry::command(index, 1, *b"kept"));
     entries.iter().for_each(|entry| engine.append(G, std::slice::from_ref(entry)).unwrap());
     drop(engine);
@@ -168,7 +161,7 @@ fn an_open_may_fail_at_any_call() {
             seen.fetch_add(1, Ordering::Relaxed);
             (call.number == failing).then_some(Fault::Errno(5))
         })));
-        let report = Engine::open_in(vfs.clone(), options()).map(|(_, report)| report);
+        let report = Engine::open_in(vfs.clone(), without_threads()).map(|(_, report)| report);
         vfs.set_faults(None);
         (vfs, report, calls.load(Ordering::Relaxed))
     };
@@ -183,7 +176,7 @@ fn an_open_may_fail_at_any_call() {
         if let Ok(report) = report {
             assert_eq!((&report, vfs.list("").unwrap()), (&first, names.clone()), "call {failing}");
         }
-        let (engine, next) = Engine::open_in(vfs, options()).unwrap();
+        let (engine, next) = Engine::open_in(vfs, without_threads()).unwrap();
         let known = next.repaired.iter().all(|repair| first.repaired.contains(repair));
         assert!(next.lost.is_empty() && known, "after call {failing}: {next}");
         assert_eq!(engine.read(G, Index(1)..Index(3), u64::MAX).unwrap(), entries);
@@ -196,11 +189,8 @@ fn an_open_may_fail_at_any_call() {
 fn recovery_rewrites_data_that_is_only_in_the_page_cache() {
     for unit in [512, 4096] {
         for failure in [SyncFailure::KeptClean, SyncFailure::Partial, SyncFailure::Late] {
-            let vfs = MemVfs::new();
             let create = CreateOptions { unit, seed: Some([3; 16]), ..CreateOptions::new(1, 1) };
-            Engine::create_in(&vfs, &create).unwrap();
-            let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
-            engine.create_group(G).unwrap();
+            let (vfs, engine) = with_group(&create, without_threads());
             let entries = [1, 2, 3].map(|index| Entry::command(index, 1, [7; 1000]));
             engine.append(G, &entries[..2]).unwrap();
             let fails =
@@ -210,9 +200,9 @@ fn recovery_rewrites_data_that_is_only_in_the_page_cache() {
             vfs.set_faults(None);
             drop(engine);
             // An fsync failure is reported once, possibly only to the next caller of fsync.
-            assert!(told || Engine::open_in(vfs.clone(), options()).is_err());
+            assert!(told || Engine::open_in(vfs.clone(), without_threads()).is_err());
             for _ in 0..2 {
-                let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
+                let (engine, report) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
                 assert!(!report.is_alarm(), "{unit}, {failure:?}: {report}");
                 assert_eq!(engine.read(G, Index(1)..Index(4), u64::MAX).unwrap(), entries);
             }
@@ -224,15 +214,13 @@ fn recovery_rewrites_data_that_is_only_in_the_page_cache() {
 #[test]
 fn recovery_keeps_the_last_frame_until_a_trailer_links_to_the_next_segment() {
     let (disk, group) = (MemVfs::new(), GroupId(1));
-    let open = |disk: &MemVfs| {
-        Engine::open_in(disk.clone(), Options { driver: Driver::Caller, ..Options::default() })
-    };
+    let open = |disk: &MemVfs| Engine::open_in(disk.clone(), without_threads());
     Engine::create_in(&disk, &CreateOptions::new(1, 1)).unwrap();
     let (engine, _) = open(&disk).unwrap();
     engine.create_group(group).unwrap();
     (1..=2).for_each(|index| engine.append(group, &[Entry::command(index, 1, *b"entry")]).unwrap());
     drop(engine);
-    let (before, now) = (disk.image(), disk.clone());
+    let (before, now, (sender, last_indexes)) = (disk.image(), disk.clone(), std::sync::mpsc::channel());
     disk.set_faults(Some(Arc::new(move |_| {
         let mut copy = before.clone();
         copy.files.extend(
@@ -242,10 +230,11 @@ fn recovery_keeps_the_last_frame_until_a_trailer_links_to_the_next_segment() {
                 .filter(|(name, _)| name.ends_with(".seg") && before.files.contains_key(name)),
         );
         if let Ok((engine, _)) = open(&MemVfs::from_image(copy)) {
-            assert_eq!(engine.group(group).unwrap().last.index.0, 2);
+            sender.send(engine.group(group).unwrap().last.index.0).unwrap();
         }
         None
     })));
     open(&disk).unwrap();
     disk.set_faults(None);
+    assert_eq!(last_indexes.try_iter().collect::<std::collections::BTreeSet<_>>(), [2].into());
 }

@@ -14,17 +14,17 @@ use seawall::{
     Outcome, Store, Term, WriteBatch,
 };
 
+use crate::fixtures::{new_store, without_threads};
+
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
 
 fn open(vfs: &MemVfs) -> Engine<MemVfs> {
-    let options =
-        Options { driver: Driver::Caller, zstd_level: None, chunk_bytes: 4096, ..Options::default() };
+    let options = Options { zstd_level: None, chunk_bytes: 4096, ..without_threads() };
     Engine::open_in(vfs.clone(), options).unwrap().0
 }
 
 fn create(options: &CreateOptions) -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
-    Engine::create_in(&vfs, options).unwrap();
+    let vfs = new_store(options);
     let engine = open(&vfs);
     (vfs, engine)
 }
@@ -292,7 +292,7 @@ fn a_target_inside_the_store_is_refused() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("store");
     Engine::create(&dir, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
-    let (engine, _) = Engine::open(&dir, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+    let (engine, _) = Engine::open(&dir, without_threads()).unwrap();
     symlink("store/snapshots", home.path().join("link")).unwrap();
     symlink("store/absent", home.path().join("dangling")).unwrap();
     let names = || [&dir, &dir.join("snapshots"), home.path()].map(|dir| fs::read_dir(dir).unwrap().count());

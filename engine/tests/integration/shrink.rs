@@ -4,9 +4,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use seawall::vfs::mem::{CallKind, MemVfs};
-use seawall::{CreateOptions, Driver, Engine, Entry, GroupId, Index, MergePolicy, Options};
+use seawall::{CreateOptions, Engine, Entry, Index, MergePolicy, Options};
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, open_intact, with_group, without_threads};
+
 const KIB: u64 = 1024;
 /// How long a background thread may take before it counts as hung.
 const HUNG: Duration = Duration::from_secs(120);
@@ -17,17 +18,10 @@ fn entry(index: u64) -> Entry {
 
 /// A store whose segments have grown from 64 KiB to 2 MiB, with 600 entries that were synced one by one.
 fn grown(options: Options) -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
     let create = CreateOptions { first_segment_bytes: 64 * KIB, ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), options).unwrap();
-    engine.create_group(G).unwrap();
+    let (vfs, engine) = with_group(&create, options);
     append(&engine, 600);
     (vfs, engine)
-}
-
-fn without_threads() -> Options {
-    Options { driver: Driver::Caller, ..Options::default() }
 }
 
 fn append(engine: &Engine<MemVfs>, count: u64) {
@@ -36,8 +30,7 @@ fn append(engine: &Engine<MemVfs>, count: u64) {
 }
 
 fn check_reopens_with(vfs: &MemVfs, count: u64) {
-    let (engine, report) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
-    assert!(!report.is_alarm(), "{report:?}");
+    let engine = open_intact(vfs, without_threads());
     assert_eq!(engine.group(G).unwrap().last.index.0, count);
     let entries = engine.read(G, Index(1)..Index(count + 1), u64::MAX).unwrap();
     assert!(entries.into_iter().eq((1..=count).map(entry)));

@@ -10,7 +10,8 @@ use seawall::{
     Ticket, Vote, WriteBatch,
 };
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, new_store, with_group, without_threads};
+
 const OTHER: GroupId = GroupId(2);
 /// How long a caller may wait before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -211,8 +212,7 @@ fn a_store_on_a_hung_disk_can_be_abandoned_and_reopened() {
         engine.abandon();
         assert!(last.wait_for(PATIENCE).is_some_and(|outcome| outcome != Outcome::Durable));
         drop((engine, last));
-        let open =
-            || Engine::open_in(vfs.disk.clone(), Options { driver: Driver::Caller, ..Options::default() });
+        let open = || Engine::open_in(vfs.disk.clone(), without_threads());
         assert!(matches!(open(), Err(Error::Locked)));
         vfs.let_go();
         let outcomes = waiting.join().unwrap();
@@ -255,11 +255,9 @@ fn listen(engine: &Engine<MemVfs>) -> mpsc::Receiver<Duration> {
 
 #[test]
 fn two_concurrent_hung_syncs_are_both_reported() {
-    let disk = MemVfs::default();
-    Engine::create_in(&disk, &CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) }).unwrap();
-    let options = Options { driver: Driver::Caller, ..Options::default() };
-    let (engine, _) = Engine::open_in(disk.clone(), options).unwrap();
-    engine.create_group(G).unwrap();
+    let options = without_threads();
+    let (disk, engine) =
+        with_group(&CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) }, options);
     let (answers, told) = (hang(&disk, |call| call.kind == CallKind::SyncData), listen(&engine));
     let stalled = answers.lock().unwrap();
     std::thread::scope(|scope| {
@@ -308,9 +306,8 @@ fn a_wait_for_a_hung_preallocation_is_reported_and_ended_by_abandon() {
 /// A slow disk is not stalled: the stall time is measured from the last call that returned.
 #[test]
 fn each_preallocation_write_resets_the_stall_timer() {
-    let disk = MemVfs::default();
-    Engine::create_in(&disk, &CreateOptions { segment_bytes: 4 << 20, ..CreateOptions::new(1, 1) }).unwrap();
-    let options = Options { driver: Driver::Caller, ..Options::default() };
+    let disk = new_store(&CreateOptions { segment_bytes: 4 << 20, ..CreateOptions::new(1, 1) });
+    let options = without_threads();
     let engine = Arc::new(Engine::open_in(disk.clone(), options).unwrap().0);
     engine.create_group(G).unwrap();
     let (host, before) = (Arc::downgrade(&engine), Mutex::new(None::<Instant>));
@@ -376,11 +373,9 @@ fn abandon_wakes_a_blocked_submitter() {
 /// Saving an idle store's watermark blocks no caller: a concurrent batch becomes durable and its callback runs.
 #[test]
 fn a_hung_watermark_save_does_not_delay_callbacks() {
-    let disk = MemVfs::default();
-    Engine::create_in(&disk, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
     let options = Options { mark_when_idle: Some(Duration::from_millis(1)), ..Options::default() };
-    let engine = Engine::open_in(disk.clone(), options).unwrap().0;
-    engine.create_group(G).unwrap();
+    let (disk, engine) =
+        with_group(&CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }, options);
     // The first save of the watermark may be the one that follows every open.
     let store = engine.identity().store;
     let reached = || seawall::internals::read_high_water(&disk, &store).unwrap().unwrap().position;
@@ -405,11 +400,9 @@ fn a_hung_watermark_save_does_not_delay_callbacks() {
 /// With background threads, a caller that waits for admission makes no system call that can hang.
 #[test]
 fn a_wait_for_admission_times_out_when_a_sync_hangs() {
-    let disk = MemVfs::default();
-    Engine::create_in(&disk, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
     let options = Options { max_in_flight_entries: 1, ..Options::default() };
-    let engine = Engine::open_in(disk.clone(), options).unwrap().0;
-    engine.create_group(G).unwrap();
+    let (disk, engine) =
+        with_group(&CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }, options);
     // Keep the driver thread busy, or it might write the frame first.
     let ((tell, busy), (go_on, wait)) = (mpsc::channel(), mpsc::channel::<()>());
     let mut vote = WriteBatch::new();
@@ -534,7 +527,7 @@ fn a_snapshot_rejected_by_an_abandoned_store_is_removed_by_the_next_open() {
     assert!(matches!(writer.publish(), Err(Error::Poisoned { .. })));
     assert_eq!(removed.try_iter().count(), 0);
     drop(engine);
-    Engine::open_in(vfs.disk, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+    Engine::open_in(vfs.disk, without_threads()).unwrap();
     assert_eq!(removed.try_iter().count(), 1);
 }
 
@@ -608,9 +601,8 @@ fn a_scrub_stalled_on_the_audit_log_does_not_block_votes() {
 
 #[test]
 fn the_status_has_the_age_of_the_oldest_record_that_is_not_durable() {
-    let vfs = MemVfs::new();
-    Engine::create_in(&vfs, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
-    let (engine, _) = Engine::open_in(vfs, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+    let vfs = new_store(&CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) });
+    let (engine, _) = Engine::open_in(vfs, without_threads()).unwrap();
     engine.create_group(G).unwrap();
     let submit = |index| engine.write(WriteBatch::new().append(G, entry(index)).clone()).unwrap();
     for first in [1, 3] {

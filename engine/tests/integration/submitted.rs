@@ -7,11 +7,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome,
-    OverloadReason, Vote, WriteBatch,
+    Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, OverloadReason, Vote,
+    WriteBatch,
 };
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, segments_of, with_group, without_threads};
+
 const OTHER: GroupId = GroupId(2);
 /// How long a caller may wait before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -22,16 +23,7 @@ fn fresh(driver: Driver) -> Engine<MemVfs> {
 
 /// A new store with one group.
 fn opened(segment_bytes: u64, options: Options) -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
-    let create = CreateOptions { segment_bytes, unit: 512, ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), options).unwrap();
-    engine.create_group(G).unwrap();
-    (vfs, engine)
-}
-
-fn caller() -> Options {
-    Options { driver: Driver::Caller, ..Options::default() }
+    with_group(&segments_of(segment_bytes), options)
 }
 
 /// A batch with one entry of `len` bytes.
@@ -135,7 +127,7 @@ proptest! {
             1..30,
         ),
     ) {
-        let engine = opened(1 << 20, caller()).1;
+        let engine = opened(1 << 20, without_threads()).1;
         engine.create_group(OTHER).unwrap();
         let seen = || {
             let read = |group| engine.read_present(group, Index(0)..Index::LAST, u64::MAX).unwrap();
@@ -265,7 +257,7 @@ fn all_callers_of_one_frame_get_the_outcome() {
 /// A caller at the in-flight limit writes the queued frames, waits for those in flight, and continues once below it.
 #[test]
 fn a_batch_waits_only_while_the_in_flight_limit_is_reached() {
-    let (_, engine) = opened(64 << 10, Options { max_in_flight_entries: 1, ..caller() });
+    let (_, engine) = opened(64 << 10, Options { max_in_flight_entries: 1, ..without_threads() });
     drop(engine.write(entries(1..=1, 1)).unwrap());
     drop(engine.write_timeout(entries(2..=2, 1), PATIENCE).unwrap());
     let flush = engine.begin_flush().unwrap().unwrap();
@@ -281,8 +273,12 @@ fn a_batch_waits_only_while_the_in_flight_limit_is_reached() {
 /// Completed batches no longer count against the store's or a group's limit, so each round is admitted like the first.
 #[test]
 fn completed_batches_free_in_flight_capacity() {
-    let limits =
-        Options { max_in_flight_entries: 8, max_in_flight_bytes: 4_000, max_batch_bytes: 4_000, ..caller() };
+    let limits = Options {
+        max_in_flight_entries: 8,
+        max_in_flight_bytes: 4_000,
+        max_batch_bytes: 4_000,
+        ..without_threads()
+    };
     let (_, engine) = opened(64 << 10, limits);
     engine.create_group(OTHER).unwrap();
     for index in 1..=50 {
@@ -303,7 +299,7 @@ fn completed_batches_free_in_flight_capacity() {
 #[test]
 fn recovery_has_space_to_rewrite_all_in_flight_frames() {
     for (syncs, len) in [(1, 10), (3, 10)].into_iter().chain((100..3_500).step_by(200).map(|len| (64, len))) {
-        let (vfs, engine) = opened(32 << 10, Options { max_syncs_in_flight: syncs, ..caller() });
+        let (vfs, engine) = opened(32 << 10, Options { max_syncs_in_flight: syncs, ..without_threads() });
         let groups = (2..).take_while(|group| engine.create_group(GroupId(*group)).is_ok()).count();
         assert!(groups > 10);
         let mut flushes = Vec::new();
@@ -313,7 +309,7 @@ fn recovery_has_space_to_rewrite_all_in_flight_frames() {
             flushes.push(flush);
         }
         assert!(flushes.len() == syncs as usize || syncs == 64 && flushes.len() > 1, "{}", flushes.len());
-        let (engine, report) = Engine::open_in(MemVfs::from_image(vfs.image()), caller()).unwrap();
+        let (engine, report) = Engine::open_in(MemVfs::from_image(vfs.image()), without_threads()).unwrap();
         assert!(!report.is_alarm(), "{report}");
         assert_eq!(engine.group(G).unwrap().last.index, Index(flushes.len() as u64));
     }
@@ -322,7 +318,7 @@ fn recovery_has_space_to_rewrite_all_in_flight_frames() {
 /// During another frame's fsync, a small frame waits for more batches. It is written once it is large enough.
 #[test]
 fn a_large_frame_is_written_during_a_sync() {
-    let (vfs, engine) = opened(1 << 20, caller());
+    let (vfs, engine) = opened(1 << 20, without_threads());
     drop(engine.write(sized(G, 1, 10)).unwrap());
     let held = engine.begin_flush().unwrap().unwrap();
     let ticket = engine.write(sized(G, 2, 10)).unwrap();
@@ -344,7 +340,7 @@ fn a_large_frame_is_written_during_a_sync() {
 /// A flush opens no file and syncs the segment that it wrote to, in whatever order the application acknowledges.
 #[test]
 fn file_handles_are_reused() {
-    let (vfs, engine) = opened(64 << 10, Options { max_syncs_in_flight: 3, ..caller() });
+    let (vfs, engine) = opened(64 << 10, Options { max_syncs_in_flight: 3, ..without_threads() });
     let (told, opens) = mpsc::channel();
     vfs.set_faults(Some(Arc::new(move |call| {
         if call.kind == CallKind::Open && call.path.ends_with(".seg") {
@@ -366,7 +362,7 @@ fn file_handles_are_reused() {
     assert!(engine.status().segments > 5);
     assert_eq!(engine.read(G, Index(1)..Index(160), u64::MAX).unwrap().len(), 159);
     drop(engine);
-    let (engine, report) = Engine::open_in(vfs, caller()).unwrap();
+    let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
     assert!(!report.is_alarm(), "{report}");
     assert_eq!(engine.read(G, Index(1)..Index(160), u64::MAX).unwrap().len(), 159);
 }
@@ -402,14 +398,14 @@ fn background_threads_commit_unawaited_batches_and_run_callbacks() {
 /// Dropping a store waits for its own fsyncs, but not for those left to the application, which may never run them.
 #[test]
 fn drop_waits_only_for_the_engines_own_syncs() {
-    let (_, engine) = opened(64 << 10, caller());
+    let (_, engine) = opened(64 << 10, without_threads());
     let ticket = engine.write(entries(1..=1, 1)).unwrap();
     let flush = engine.begin_flush().unwrap().unwrap();
     drop(engine);
     assert_eq!(ticket.outcome(), Some(Outcome::Unknown));
     drop(flush);
 
-    let (vfs, engine) = opened(64 << 10, caller());
+    let (vfs, engine) = opened(64 << 10, without_threads());
     let ticket = engine.write(entries(1..=1, 1)).unwrap();
     let (began, syncing) = mpsc::channel();
     let (go_on, wait) = mpsc::channel::<()>();
@@ -435,7 +431,7 @@ fn drop_waits_only_for_the_engines_own_syncs() {
 /// A slow fsync by the engine is reported once per frame. Abandoning the store fails the queued batches at once.
 #[test]
 fn a_stall_is_reported_once_for_each_frame() {
-    let (vfs, engine) = opened(64 << 10, caller());
+    let (vfs, engine) = opened(64 << 10, without_threads());
     let (tell, told) = mpsc::channel();
     let limit = Duration::from_millis(20);
     let watch = move |since| {

@@ -14,13 +14,11 @@ use seawall_format::layout::Field;
 use seawall_format::mend;
 use seawall_format::snapshot::{FileName, Manifest, ManifestBytes};
 
+use crate::fixtures::{noise, small_chunks};
+
 const GROUP: GroupId = GroupId(1);
 
 type Sender = SnapshotSender<MemVfs>;
-
-fn options() -> Options {
-    Options { driver: Driver::Caller, chunk_bytes: 512, ..Options::default() }
-}
 
 fn node(id: u8, options: Options) -> (Engine<MemVfs>, MemVfs) {
     let (vfs, seed) = (MemVfs::new(), Some([id; 16]));
@@ -33,13 +31,7 @@ fn node(id: u8, options: Options) -> (Engine<MemVfs>, MemVfs) {
 }
 
 fn open(vfs: &MemVfs) -> Engine<MemVfs> {
-    Engine::open_in(vfs.clone(), options()).unwrap().0
-}
-
-fn noise(seed: u8, len: usize) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
-    bytes
+    Engine::open_in(vfs.clone(), small_chunks()).unwrap().0
 }
 
 fn store(engine: &Engine<MemVfs>, index: u64, content: &[u8]) -> Sender {
@@ -51,7 +43,7 @@ fn store(engine: &Engine<MemVfs>, index: u64, content: &[u8]) -> Sender {
 
 /// A peer's snapshot of four chunks.
 fn peer(index: u8) -> Sender {
-    store(&node(1, options()).0, index.into(), &noise(index, 2048))
+    store(&node(1, small_chunks()).0, index.into(), &noise(index.into(), 2048))
 }
 
 fn receive(engine: &Engine<MemVfs>, sender: &Sender) -> seawall::Result<Received<MemVfs>> {
@@ -93,7 +85,7 @@ fn forged(sender: &Sender, change: impl FnOnce(&mut Manifest)) -> Vec<u8> {
 
 #[test]
 fn an_invalid_manifest_leaves_the_transfer_unchanged() {
-    let ((engine, vfs), sender) = (node(2, options()), peer(5));
+    let ((engine, vfs), sender) = (node(2, small_chunks()), peer(5));
     let (receiver, manifest) = (engine.snapshot_receiver(GROUP), sender.manifest());
     install(&engine, &peer(4)).unwrap();
     drop(receive(&engine, &sender).unwrap());
@@ -129,7 +121,7 @@ fn an_invalid_manifest_leaves_the_transfer_unchanged() {
 
 #[test]
 fn a_forged_length_for_an_existing_chunk_does_not_corrupt_it() {
-    let ((engine, _), sender) = (node(2, options()), peer(5));
+    let ((engine, _), sender) = (node(2, small_chunks()), peer(5));
     install(&engine, &sender).unwrap();
     let (receiver, lie) = (engine.snapshot_receiver(GROUP), forged(&sender, |m| m.chunks[0].raw_len = 100));
     let [part] = receiver.offer(&lie).unwrap()[..] else { panic!("expected one missing chunk") };
@@ -142,7 +134,7 @@ fn a_forged_length_for_an_existing_chunk_does_not_corrupt_it() {
 
 #[test]
 fn each_invalid_chunk_is_rejected_with_a_specific_reason() {
-    let ((engine, vfs), sender, other) = (node(2, options()), peer(5), peer(6));
+    let ((engine, vfs), sender, other) = (node(2, small_chunks()), peer(5), peer(6));
     let (receiver, part, foreign) =
         (engine.snapshot_receiver(GROUP), sender.chunks()[0], other.chunks()[0].hash);
     let chunk = sender.chunk(part.hash).unwrap();
@@ -167,7 +159,7 @@ fn each_invalid_chunk_is_rejected_with_a_specific_reason() {
 
 #[test]
 fn a_snapshot_of_an_earlier_incarnation_is_refused() {
-    let (engine, vfs) = node(2, options());
+    let (engine, vfs) = node(2, small_chunks());
     let (own, received) = (store(&engine, 1, b"own").manifest(), receive(&engine, &peer(5)).unwrap());
     engine.remove_group(GROUP).unwrap();
     engine.create_group(GROUP).unwrap();
@@ -180,7 +172,7 @@ fn a_snapshot_of_an_earlier_incarnation_is_refused() {
 fn a_full_disk_fails_only_the_transfer() {
     let (old, new) = (peer(4), peer(5));
     for blocks in 0..10 {
-        let (engine, vfs) = node(2, options());
+        let (engine, vfs) = node(2, small_chunks());
         install(&engine, &old).unwrap();
         vfs.set_capacity(Some(1 << 30));
         vfs.set_capacity(Some((1 << 30) - vfs.available_space().unwrap() / 512 + blocks));
@@ -199,7 +191,7 @@ fn the_files_of_an_abandoned_transfer_can_be_reclaimed() {
         |e| drop(store(e, 6, b"")),
     ];
     for (way, left) in ways.into_iter().zip([0, 0, 1]) {
-        let (engine, vfs) = node(2, options());
+        let (engine, vfs) = node(2, small_chunks());
         drop((receive(&engine, &peer(5)).unwrap(), engine));
         let engine = open(&vfs);
         assert_eq!((files(&vfs), engine.incoming_snapshots().len()), (5, 1));
@@ -211,7 +203,7 @@ fn the_files_of_an_abandoned_transfer_can_be_reclaimed() {
 #[test]
 fn offers_are_bounded_in_number_and_in_bytes() {
     for (max_incoming_bytes, most) in [(u64::MAX, 64), (40 << 10, 2)] {
-        let ((engine, _), sender) = (node(2, Options { max_incoming_bytes, ..options() }), peer(5));
+        let ((engine, _), sender) = (node(2, Options { max_incoming_bytes, ..small_chunks() }), peer(5));
         let offer =
             |n| engine.snapshot_receiver(GroupId(n)).offer(&forged(&sender, |m| m.spec.group = GroupId(n)));
         (2..=most + 1).for_each(|n| engine.create_group(GroupId(n)).unwrap());
@@ -224,7 +216,7 @@ fn offers_are_bounded_in_number_and_in_bytes() {
 
 #[test]
 fn a_snapshot_that_contradicts_committed_entries_is_dropped() {
-    let (engine, vfs) = node(2, options());
+    let (engine, vfs) = node(2, small_chunks());
     engine.append(GROUP, &[Entry::command(1, 1, *b"of another term")]).unwrap();
     engine.commit(GROUP, Index(1)).unwrap();
     assert!(matches!(install(&engine, &peer(1)), Err(Error::Committed { .. })));
@@ -233,7 +225,7 @@ fn a_snapshot_that_contradicts_committed_entries_is_dropped() {
 
 #[test]
 fn a_newer_snapshot_does_not_delete_one_in_use_by_a_sender_or_receiver() {
-    let ((leader, _), (engine, _)) = (node(1, options()), node(2, options()));
+    let ((leader, _), (engine, _)) = (node(1, small_chunks()), node(2, small_chunks()));
     let (old, new) = (store(&leader, 5, &noise(5, 2048)), store(&leader, 6, &noise(6, 2048)));
     let (receiver, received) = (engine.snapshot_receiver(GROUP), receive(&engine, &old).unwrap());
     receiver.offer(&new.manifest()).unwrap();
@@ -244,7 +236,7 @@ fn a_newer_snapshot_does_not_delete_one_in_use_by_a_sender_or_receiver() {
 
 #[test]
 fn dropping_a_received_snapshot_after_a_reopen_removes_no_files() {
-    let (engine, vfs) = node(2, options());
+    let (engine, vfs) = node(2, small_chunks());
     let late = receive(&engine, &peer(5)).unwrap();
     engine.close().unwrap();
     let engine = open(&vfs);
@@ -256,7 +248,7 @@ fn dropping_a_received_snapshot_after_a_reopen_removes_no_files() {
 #[test]
 fn the_same_snapshot_again_repairs_a_lost_manifest_or_chunk() {
     for lost_chunks in [0, 1] {
-        let ((engine, vfs), sender) = (node(2, options()), peer(5));
+        let ((engine, vfs), sender) = (node(2, small_chunks()), peer(5));
         install(&engine, &sender).unwrap();
         let manifest = FileName::Manifest(engine.snapshot(GROUP).unwrap().unwrap().digest);
         engine.close().unwrap();
@@ -271,10 +263,10 @@ fn the_same_snapshot_again_repairs_a_lost_manifest_or_chunk() {
 
 #[test]
 fn concurrent_transfers_leave_one_complete_snapshot() {
-    let bytes = |index: u8| [noise(0, 2048), noise(index, 2048)].concat();
-    let senders = [1, 2, 3, 3].map(|index| store(&node(1, options()).0, index.into(), &bytes(index)));
+    let bytes = |index: u8| [noise(0, 2048), noise(index.into(), 2048)].concat();
+    let senders = [1, 2, 3, 3].map(|index| store(&node(1, small_chunks()).0, index.into(), &bytes(index)));
     for _ in 0..30 {
-        let (engine, vfs) = node(2, Options { driver: Driver::Threads, ..options() });
+        let (engine, vfs) = node(2, Options { driver: Driver::Threads, ..small_chunks() });
         let send = |sender| loop {
             match install(&engine, sender) {
                 Err(Error::Transfer { .. }) => std::thread::yield_now(),
@@ -293,7 +285,7 @@ fn concurrent_transfers_leave_one_complete_snapshot() {
 fn an_idle_transfer_expires_and_frees_its_space() {
     let sender = peer(5);
     for (idle, offers) in [(Duration::MAX, 1), (Duration::ZERO, 0)] {
-        let (engine, vfs) = node(2, Options { max_incoming_idle: idle, ..options() });
+        let (engine, vfs) = node(2, Options { max_incoming_idle: idle, ..small_chunks() });
         let receiver = engine.snapshot_receiver(GROUP);
         let parts = receiver.offer(&sender.manifest()).unwrap();
         receiver.put(&sender.chunk(parts[0].hash).unwrap()).unwrap();
@@ -307,7 +299,7 @@ fn an_idle_transfer_expires_and_frees_its_space() {
 #[test]
 fn an_idle_transfer_expires_on_a_full_disk_but_a_received_snapshot_survives() {
     let ((engine, vfs), sender) =
-        (node(2, Options { max_incoming_idle: Duration::ZERO, ..options() }), peer(5));
+        (node(2, Options { max_incoming_idle: Duration::ZERO, ..small_chunks() }), peer(5));
     let received = receive(&engine, &sender).unwrap();
     vfs.set_capacity(Some(0));
     let filled = (1..).try_for_each(|index| engine.append(GROUP, &[Entry::command(index, 1, [7; 30_000])]));
@@ -321,7 +313,7 @@ fn an_idle_transfer_expires_on_a_full_disk_but_a_received_snapshot_survives() {
 fn an_insertion_changes_only_one_chunk() {
     for driver in [Driver::Caller, Driver::Threads] {
         let ((leader, _), (engine, _)) =
-            (node(1, Options { driver, chunk_bytes: 16 << 10, ..options() }), node(2, options()));
+            (node(1, Options { driver, chunk_bytes: 16 << 10, ..small_chunks() }), node(2, small_chunks()));
         let mut bytes = noise(1, 1 << 20);
         install(&engine, &store(&leader, 1, &bytes)).unwrap();
         let lengths: Vec<_> =
@@ -343,7 +335,7 @@ fn an_insertion_changes_only_one_chunk() {
 
 #[test]
 fn concurrent_installs_of_one_snapshot_leak_no_files() {
-    let (engine, vfs) = node(2, options());
+    let (engine, vfs) = node(2, small_chunks());
     for sender in (1..60).map(peer) {
         let (all, start) = ([(); 4].map(|()| receive(&engine, &sender).unwrap()), std::sync::Barrier::new(4));
         std::thread::scope(|scope| {
@@ -357,7 +349,7 @@ fn concurrent_installs_of_one_snapshot_leak_no_files() {
 
 #[test]
 fn a_chunk_stored_meanwhile_by_another_snapshot_is_not_requested() {
-    let ((engine, _), manifest) = (node(2, options()), peer(5).manifest());
+    let ((engine, _), manifest) = (node(2, small_chunks()), peer(5).manifest());
     assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 4);
     drop(store(&engine, 1, &noise(5, 512)));
     assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 3);
@@ -365,7 +357,7 @@ fn a_chunk_stored_meanwhile_by_another_snapshot_is_not_requested() {
 
 /// Reads each snapshot file by opening the store, resuming a transfer and trying a repair. Returns the missing chunks.
 fn read_each_file(vfs: &MemVfs, offered: &[u8], own: &[u8]) -> seawall::Result<Vec<ChunkRef>> {
-    let (engine, report) = Engine::open_in(vfs.clone(), options())?;
+    let (engine, report) = Engine::open_in(vfs.clone(), small_chunks())?;
     assert!(!report.is_alarm(), "{report}");
     let missing = engine.snapshot_receiver(GROUP).offer(offered)?;
     assert!(!engine.repair_chunk(GROUP, own)?, "the chunk is sound");
@@ -374,7 +366,7 @@ fn read_each_file(vfs: &MemVfs, offered: &[u8], own: &[u8]) -> seawall::Result<V
 
 #[test]
 fn emfile_never_reports_snapshot_corruption_or_loses_a_transfer() {
-    let ((engine, before), sender) = (node(2, options()), peer(5));
+    let ((engine, before), sender) = (node(2, small_chunks()), peer(5));
     let (own, offered) = (noise(5, 512), sender.manifest());
     drop(store(&engine, 1, &own));
     let receiver = engine.snapshot_receiver(GROUP);

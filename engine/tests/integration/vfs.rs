@@ -428,7 +428,7 @@ fn a_rename_becomes_durable_atomically() {
 }
 
 #[test]
-#[should_panic(expected = "not kept apart")]
+#[should_panic(expected = "not tracked")]
 fn without_tracking_there_is_no_durable_image() {
     drop(MemVfs::new().durable_image());
 }

@@ -73,7 +73,7 @@ impl Inner {
     }
 
     pub(super) fn durable_image(&self) -> Image {
-        assert!(self.tracking, "what is durable is not kept apart: record, set faults or call track first");
+        assert!(self.tracking, "durable state is not tracked: call track, record or set_faults first");
         self.image_of(self.names.durable(), Inode::durable)
     }
 

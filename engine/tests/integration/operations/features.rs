@@ -7,6 +7,7 @@ use seawall::vfs::mem::Fault;
 use seawall::{Error, Feature};
 
 use super::*;
+use crate::fixtures::segments_of;
 
 const FEATURE: Feature = Feature::ExactPayloads;
 
@@ -28,7 +29,7 @@ fn the_store_stays_locked_and_keeps_the_feature() {
 fn each_crash_state_opens_without_an_alarm() {
     let recording = record(|disk: &Disk| {
         let vfs = MemVfs::from(disk.clone());
-        let create = CreateOptions { segment_bytes: 16 << 10, unit: 512, ..CreateOptions::new(1, 1) };
+        let create = segments_of(16 << 10);
         Engine::create_in(&vfs, &create)?;
         let engine = open(&vfs);
         disk.record();

@@ -9,11 +9,11 @@ use seawall::vfs::Vfs;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
 use seawall::vfs::os::OsVfs;
 use seawall::{
-    CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, OverloadReason,
-    SnapshotFault,
+    CreateOptions, Driver, Engine, Entry, Error, Index, LogId, Options, OverloadReason, SnapshotFault,
 };
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, segments_of};
+
 const LAST: u64 = 60;
 const EIO: i32 = 5;
 
@@ -27,8 +27,7 @@ fn entry(index: u64) -> Entry {
 
 /// A store of several sealed segments and one snapshot, closed and opened again.
 fn reopened<V: Vfs>(vfs: &V, driver: Driver) -> Engine<V> {
-    let create =
-        CreateOptions { segment_bytes: 16 << 10, unit: 512, seed: Some([6; 16]), ..CreateOptions::new(1, 1) };
+    let create = CreateOptions { seed: Some([6; 16]), ..segments_of(16 << 10) };
     Engine::create_in(vfs, &create).unwrap();
     let (engine, _) = Engine::open_in(vfs.clone(), options(driver)).unwrap();
     engine.create_group(G).unwrap();

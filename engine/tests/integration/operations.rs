@@ -8,19 +8,21 @@ mod features;
 mod handles;
 mod headroom;
 mod records;
+#[cfg(target_os = "linux")]
 mod waiting;
 
 use std::io::{Read, Write};
 
 use seawall::vfs::mem::MemVfs;
 use seawall::vfs::{Access, Vfs, write_all_at};
-use seawall::{CreateOptions, Driver, Engine, Entry, GroupId, LogId, Options, SnapshotWriter};
+use seawall::{CreateOptions, Engine, Entry, GroupId, LogId, Options, SnapshotWriter};
 
-const G: GroupId = GroupId(1);
+use crate::fixtures::{G, new_store, noise, without_threads};
+
 const OTHER: GroupId = GroupId(2);
 
 fn options() -> Options {
-    Options { driver: Driver::Caller, chunk_bytes: 4096, ..Options::default() }
+    Options { chunk_bytes: 4096, ..without_threads() }
 }
 
 fn open(vfs: &MemVfs) -> Engine<MemVfs> {
@@ -29,10 +31,9 @@ fn open(vfs: &MemVfs) -> Engine<MemVfs> {
 
 /// A store of a node with two empty groups.
 fn store_of(node: u64, segment_bytes: u64) -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
     let create =
         CreateOptions { segment_bytes, unit: 512, first_segment_bytes: 0, ..CreateOptions::new(1, node) };
-    Engine::create_in(&vfs, &create).unwrap();
+    let vfs = new_store(&create);
     let engine = open(&vfs);
     [G, OTHER].into_iter().for_each(|group| engine.create_group(group).unwrap());
     (vfs, engine)
@@ -40,13 +41,6 @@ fn store_of(node: u64, segment_bytes: u64) -> (MemVfs, Engine<MemVfs>) {
 
 fn store() -> (MemVfs, Engine<MemVfs>) {
     store_of(1, 64 << 10)
-}
-
-/// Bytes that do not compress, and differ for each seed.
-fn noise(seed: u64, len: usize) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
 }
 
 fn entry(group: GroupId, index: u64, len: usize) -> Entry {

@@ -56,7 +56,7 @@ fn a_paused_process_keeps_its_store() {
         return append(&engine, G, 10).unwrap();
     }
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "waiting::a_paused_process_keeps_its_store"]).env(IS_CHILD, "1");
+    command.args(["--exact", "operations::waiting::a_paused_process_keeps_its_store"]).env(IS_CHILD, "1");
     let child = command.stdout(std::process::Stdio::piped()).spawn().unwrap();
     let pid = Pid::from_child(&child);
     assert!(waitpid(Some(pid), WaitOptions::UNTRACED).unwrap().is_some_and(|(_, status)| status.stopped()));

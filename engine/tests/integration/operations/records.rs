@@ -8,6 +8,7 @@ use seawall::{
 };
 
 use super::*;
+use crate::fixtures::new_store;
 
 fn write(
     engine: &Engine<MemVfs>,
@@ -32,8 +33,7 @@ fn default_store() -> (MemVfs, Engine<MemVfs>) {
 }
 
 fn created(options: &CreateOptions) -> (MemVfs, Engine<MemVfs>) {
-    let vfs = MemVfs::new();
-    Engine::create_in(&vfs, options).unwrap();
+    let vfs = new_store(options);
     let engine = open(&vfs);
     engine.create_group(G).unwrap();
     (vfs, engine)
