@@ -82,7 +82,7 @@ const OF_COMPRESSION: &[Bug] = &[
     Bug::MarkerNotEscaped,
     Bug::RepairNotCompressed,
 ];
-/// Sequences for bugs that the general search finds only after hundreds of others.
+/// Sequences for bugs that the general search finds only after hundreds of others. `!` is the store's creation.
 const FIRST: &str = "! refused.3 interrupt.0 fail-sync.224 install.4 read-error.9 rotate.0,fail.26";
 /// Sequences to explore with torn writes.
 const TORN: &str = "reopen.0 rotate.0";

@@ -100,7 +100,7 @@ impl<V: Vfs> Dir<V> {
         Ok(())
     }
 
-    #[track_caller]
+    #[track_caller] // So that `mutate-calls` attributes the removal to the caller.
     pub(crate) fn remove(&self, path: &str) -> io::Result<()> {
         if !self.keep_by_rename(path)? {
             unless(ErrorKind::NotFound, self.vfs.remove(path))?;
