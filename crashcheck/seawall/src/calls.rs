@@ -1,7 +1,8 @@
 //! Mutation testing of the engine's file operations: omits each sync, or ignores each error, and expects a violation.
 //!
 //! A call site is named by its file, function and call, so that the name survives edits above it. Every sync outside
-//! `vfs/` is listed, even if no sequence reaches it. An undetected mutation fails the run, unless [`EXPLAINED`] says why.
+//! the file-system backends is listed, even if no sequence reaches it. An undetected mutation fails the run, unless
+//! [`EXPLAINED`] says why.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use serde::Serialize;
 use crate::execute::{damages, execute};
 use crate::generate::{Plan, Sequence};
 use crate::inject::{Fault, SYNCS, Site, sites};
-use crate::mutants::{Kill, hints, hunt_in, hunt_in_backups, hunt_in_mirror};
+use crate::mutants::{Kill, hints, hunt_in, hunt_in_backups, hunt_in_mirror, hunt_in_resync};
 use crate::step::{Kind, Step};
 use crate::tally::{each, seconds};
 use crate::{backup, mirror, quiet_result};
@@ -23,6 +24,8 @@ use Change::{ErrorIgnored, LeftOut};
 const ENGINE: &str = "engine/src";
 /// The source that only the mirror tests reach.
 const MIRROR: &str = "engine/src/mirror/";
+/// The mirror's resync journal and role file. Their syncs are omitted, but their errors are not mutated.
+const JOURNAL: &str = "engine/src/vfs/mirrored/";
 /// The source that only the backup tests reach.
 const BACKUP: &str = "engine/src/backup/";
 /// How many random sequences are run, in addition to the hints, to find the call sites.
@@ -71,6 +74,9 @@ the first frame's sync makes the length durable, and this one only makes that sy
 this only keeps concurrent syncs short, and the whole file is synced at the end
     log/preallocate.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
     the absence of log/rewrite/write.rs put sync_data; log/repair.rs copy sync_data
+    vfs/mirrored/dir.rs keep_by_copy sync_data
+on the modelled file systems, changes to one name become durable in order
+    vfs/mirrored/dir.rs vacate sync_dir
 engine/tests/integration/operations/features.rs checks each crash state and each failing call of enabling a feature
     identity.rs sync_name sync_dir
 no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
@@ -163,8 +169,8 @@ impl Row {
 /// A call site, with the shortest sequences that reach it (`made`) and in which its call fails (`failed`).
 struct CallSite {
     name: String,
-    /// The source ignores the error itself.
-    is_best_effort: bool,
+    /// False if the source ignores the error itself, or is in [`JOURNAL`].
+    mutates_error: bool,
     /// `None` if no sequence reaches it.
     site: Option<Site>,
     made: Vec<Sequence>,
@@ -186,7 +192,7 @@ pub fn run(
     let mut changes: Vec<(&CallSite, Change)> = Vec::new();
     for place in places.iter().filter(|place| is_selected(&place.name, part)) {
         changes.extend(SYNCS.iter().any(|call| place.name.contains(call)).then_some((place, LeftOut)));
-        changes.extend((!place.is_best_effort).then_some((place, ErrorIgnored)));
+        changes.extend(place.mutates_error.then_some((place, ErrorIgnored)));
     }
     let (count, one) = (changes.len(), |(place, change): (&CallSite, Change)| hunt(place, change, patience));
     Ok(each(jobs, changes.into_iter(), one, |row| progress(count, row)))
@@ -202,6 +208,7 @@ fn hunt(place: &CallSite, change: Change, patience: Duration) -> Row {
         }
         LeftOut if site.file.starts_with(MIRROR) => hunt_in_mirror(Fault::LeftOut(site), patience),
         ErrorIgnored if site.file.starts_with(MIRROR) => hunt_in_mirror(Fault::Ignored(site), patience),
+        LeftOut if site.file.starts_with(JOURNAL) => hunt_in_resync(Fault::LeftOut(site), patience),
         LeftOut => hunt_in(Fault::LeftOut(site), &place.made, patience),
         ErrorIgnored => hunt_in(Fault::Ignored(site), &place.failed, patience)
             .or_else(|| hunt_in(Fault::Ignored(site), &later(&place.failed), patience)),
@@ -224,6 +231,7 @@ fn places(seed: u64, jobs: usize) -> Result<Vec<CallSite>> {
     let workspace = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
     let mut files = Vec::new();
     collect(&workspace.join(ENGINE), &mut files).context("the engine's source")?;
+    collect(&workspace.join(JOURNAL), &mut files).context("the engine's source")?;
     let mut visits = visits(seed, jobs);
     let mut places = Vec::new();
     for path in files {
@@ -236,8 +244,9 @@ fn places(seed: u64, jobs: usize) -> Result<Vec<CallSite>> {
                 visits.keys().find(|site| (site.file, site.line, site.call) == (file, line, call)).copied();
             let (made, failed) = site.and_then(|site| visits.remove(&site)).unwrap_or_default();
             let code = text.lines().nth(line as usize - 1).unwrap_or_default();
-            let is_best_effort = code.contains("drop(") || code.contains("let _ =");
-            places.push(CallSite { name: name(file, &text, line, call), is_best_effort, site, made, failed });
+            let mutates_error =
+                !(code.contains("drop(") || code.contains("let _ =") || file.starts_with(JOURNAL));
+            places.push(CallSite { name: name(file, &text, line, call), mutates_error, site, made, failed });
         }
     }
     ensure!(visits.is_empty(), "{:?} are called and not found in the source", visits.keys());
@@ -321,13 +330,15 @@ fn visits(seed: u64, jobs: usize) -> Visits {
         });
         until_none.collect::<Vec<_>>()
     };
-    let mirrored =
-        sites(|| drop(mirror::failing_once())).into_iter().filter(|(site, _)| site.file.starts_with(MIRROR));
-    let mut visits: Visits = mirrored.map(|(site, _)| (site, Default::default())).collect();
-    let copied = sites(|| backup::of_calls().into_iter().for_each(|case| drop(case.run()))).into_iter();
-    visits.extend(
-        copied.filter(|(site, _)| site.file.starts_with(BACKUP)).map(|(site, _)| (site, Default::default())),
-    );
+    let mut visits = Visits::new();
+    for (dir, seen) in [
+        (MIRROR, sites(|| drop(mirror::failing_once()))),
+        (JOURNAL, sites(|| mirror::resync_crashes().iter().for_each(|case| drop(case.run(true))))),
+        (BACKUP, sites(|| backup::of_calls().into_iter().for_each(|case| drop(case.run())))),
+    ] {
+        let inside = seen.into_iter().filter(|(site, _)| site.file.starts_with(dir));
+        visits.extend(inside.map(|(site, _)| (site, Default::default())));
+    }
     for (seen, sequence) in each(jobs, whole.chain(failing), until_none, |_| ()).into_iter().flatten() {
         for (site, failed) in seen {
             let (made, failing) = visits.entry(site).or_default();
@@ -347,10 +358,10 @@ fn visits(seed: u64, jobs: usize) -> Visits {
 
 /// The steps before the failing call: none, a rotation, each kind of corruption, and two corruptions.
 fn befores() -> impl Iterator<Item = Vec<Step>> {
-    let rot = |salt| Step::new(Kind::Rot, salt);
-    let two = [rot(128), rot(131)].to_vec();
+    let corrupt = |salt| Step::new(Kind::Rot, salt);
+    let two = [corrupt(128), corrupt(131)].to_vec();
     let first = [Vec::new(), vec![Step::new(Kind::Rotate, 0)], two];
-    first.into_iter().chain(damages().map(move |salt| vec![rot(salt)]))
+    first.into_iter().chain(damages().map(move |salt| vec![corrupt(salt)]))
 }
 
 /// A sequence whose mutating call number `call` fails with `EROFS`. The low three bits of `kind` select the operation,

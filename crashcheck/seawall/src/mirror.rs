@@ -13,11 +13,13 @@ use crate::quiet_result;
 mod crashes;
 mod member_dir;
 mod member_faults;
+mod rollback;
 mod single_error;
 pub(crate) mod workload;
 
 use crashes::{Crashes, MemberFailure};
 use member_faults::{MemberCorruption, MemberFault};
+use rollback::Resync;
 
 const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby];
 
@@ -35,9 +37,10 @@ pub struct Case {
 #[derive(Clone, Debug)]
 enum CaseKind {
     MemberFault(MemberFault),
-    Rot(MemberCorruption),
+    Corruption(MemberCorruption),
     Crashes(Crashes),
     FailsOnce(usize),
+    Rollback(Resync),
 }
 
 /// Returns the cases, cheapest first. Failing calls and corrupt sectors are sampled by `stride`, with a different
@@ -56,7 +59,11 @@ pub fn cases(stride: usize) -> Vec<Case> {
         (side == Side::First).then_some(CaseKind::Crashes(Crashes::Calm)).into_iter().collect()
     });
     add(&|first, _, _| {
-        MemberCorruption::all().skip(first / 4).step_by(stride.div_ceil(4)).map(CaseKind::Rot).collect()
+        MemberCorruption::all()
+            .skip(first / 4)
+            .step_by(stride.div_ceil(4))
+            .map(CaseKind::Corruption)
+            .collect()
     });
     add(&|first, mode, side| {
         let failing = (0..crashes::calls(mode, side))
@@ -73,6 +80,7 @@ pub fn cases(stride: usize) -> Vec<Case> {
             (first / 4..workload::OPERATIONS).step_by(stride.div_ceil(4)).filter(|_| side == Side::First);
         nested.map(|operation| CaseKind::Crashes(Crashes::Nested { operation })).collect()
     });
+    all.extend(resync_crashes());
     all
 }
 
@@ -85,6 +93,13 @@ pub fn failing_once() -> Vec<Case> {
         .collect()
 }
 
+/// Returns the cases that crash a resync and its rollback.
+pub(crate) fn resync_crashes() -> Vec<Case> {
+    [Resync::DiskFull, Resync::Behind, Resync::Restarted]
+        .map(|resync| Case { mode: MirrorMode::Both, side: Side::Second, what: CaseKind::Rollback(resync) })
+        .into()
+}
+
 impl Case {
     /// Returns the number of states checked and the violations. With `hurry`, it stops at the first violation.
     #[must_use]
@@ -94,7 +109,8 @@ impl Case {
         let run = || match what {
             CaseKind::MemberFault(mishap) => one(mishap.judge(*mode, *side)),
             CaseKind::FailsOnce(call) => one(single_error::judge(*call).map(drop)),
-            CaseKind::Rot(rot) => one(rot.judge(*mode, *side)),
+            CaseKind::Corruption(corruption) => one(corruption.judge(*mode, *side)),
+            CaseKind::Rollback(resync) => resync.judge().unwrap_or_else(|wrong| one(Err(wrong))),
             CaseKind::Crashes(crashes) => {
                 crashes.judge(*mode, *side, hurry).unwrap_or_else(|wrong| one(Err(wrong)))
             }

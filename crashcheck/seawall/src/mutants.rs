@@ -199,6 +199,11 @@ pub fn hunt_in_mirror(fault: Fault, limit: Duration) -> Option<Kill> {
     BugSearch::new(fault, limit).mirrored(mirror::failing_once())
 }
 
+/// Searches for a fault in the crash states of a resync and its rollback.
+pub(crate) fn hunt_in_resync(fault: Fault, limit: Duration) -> Option<Kill> {
+    BugSearch::new(fault, limit).mirrored(mirror::resync_crashes())
+}
+
 /// Searches for a fault in the backup tests.
 #[must_use]
 pub fn hunt_in_backups(fault: Fault, cases: Vec<backup::Case>) -> Option<Kill> {

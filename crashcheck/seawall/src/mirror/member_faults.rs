@@ -16,7 +16,7 @@ use super::workload::{
 use crate::execute::{self, create_options, open_options};
 use crate::inject::FaultyVfs;
 
-const HALF: usize = OPERATIONS / 2;
+pub(super) const HALF: usize = OPERATIONS / 2;
 
 /// Returns a synchronised mirror after this many operations.
 pub(super) fn paired(options: &CreateOptions, mode: MirrorMode, operations: usize) -> Judged<(MemVfs, Pair)> {
@@ -30,7 +30,7 @@ pub(super) fn paired(options: &CreateOptions, mode: MirrorMode, operations: usiz
 }
 
 /// Runs the second half of the operations while every call on one member fails.
-fn outage(disk: &MemVfs, engine: &Pair, side: Side) -> Judged {
+pub(super) fn outage(disk: &MemVfs, engine: &Pair, side: Side) -> Judged {
     disk.set_faults(Some(Arc::new(move |call: &Call| {
         call.path.starts_with(&at(side, "")).then_some(Fault::Errno(EIO))
     })));
