@@ -20,7 +20,7 @@ use seawall::{
 };
 use seawall_format::frame::{self, Place};
 use seawall_format::mend::{self, put};
-use seawall_format::record::{Kind, Name};
+use seawall_format::record::{Kind, Name, take_items};
 use seawall_format::segment::{self, Ending, EntryRef, Footer, Header, HeaderFact, Run, Seal, file_name};
 
 /// An allocator that tracks current and peak heap usage.
@@ -148,6 +148,15 @@ fn look(vfs: &MemVfs) -> (BTreeMap<String, usize>, usize, VerifyReport, Index) {
     vfs.set_faults(None);
     let read = read.lock().unwrap().clone();
     (read, most, report, last)
+}
+
+#[test]
+fn a_huge_record_count_is_refused_before_allocation() {
+    let _alone = ALONE.lock();
+    // Group, incarnation, index and term 1, no leader tag, and a count of 2^28 - 1.
+    let bytes = [Kind::Command as u8, 1, 1, 1, 1, 0, 0xff, 0xff, 0xff, 0x7f];
+    let (most, items) = most_in(|| take_items(&bytes, false));
+    assert!(items.is_none() && most < 1 << 20, "{most} bytes");
 }
 
 #[test]

@@ -515,13 +515,4 @@ mod tests {
         }
         assert_eq!(take_varint(&mut &[0xff; 11][..]), None);
     }
-
-    #[test]
-    fn a_huge_count_is_refused_before_allocation() {
-        let mut bytes = vec![Kind::Command as u8];
-        [1, 1, 1, 1].iter().for_each(|n| put_varint(&mut bytes, *n));
-        bytes.push(0);
-        put_varint(&mut bytes, u64::from(u32::MAX));
-        assert_eq!(take_items(&bytes, false), None);
-    }
 }
