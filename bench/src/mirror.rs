@@ -178,7 +178,7 @@ impl Args {
         row: &mut Row,
     ) -> anyhow::Result<()> {
         if row.trouble == Trouble::Rotted {
-            rot(disk.inner.root())?;
+            corrupt(disk.inner.root())?;
         }
         disk.set(row.trouble);
         thread::sleep(Duration::from_millis(self.lasts));
@@ -204,7 +204,7 @@ impl Args {
 }
 
 /// Changes a byte in some of the first entries, which are in the oldest segment.
-fn rot(dir: &Path) -> anyhow::Result<()> {
+fn corrupt(dir: &Path) -> anyhow::Result<()> {
     let paths = fs::read_dir(dir)?.flatten().map(|file| file.path());
     let oldest =
         paths.filter(|path| path.extension().is_some_and(|end| end == "seg")).min().context("no segment")?;

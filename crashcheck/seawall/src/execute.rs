@@ -312,7 +312,7 @@ impl App {
             Kind::Backup => self.back_up(step.salt),
             Kind::Record => self.change_records(step),
             Kind::Compress => self.compress(step.salt),
-            Kind::Rot => self.rot(step.salt),
+            Kind::Rot => self.corrupt(step.salt),
             Kind::Maintain => self.maintain(step.salt),
             Kind::Scatter => self.scatter(step.salt),
             Kind::Merge => self.merge(step.salt),

@@ -121,8 +121,8 @@ impl Plan {
     #[must_use]
     pub fn new(seed: u64, length: u32, groups: usize) -> Self {
         let singles = Kind::ALL.iter().flat_map(|kind| [0, 3].map(|salt| vec![Step::new(*kind, salt)]));
-        let rotten = damages().map(|salt| vec![Step::new(Kind::Rot, salt), Step::new(Kind::Reopen, 0)]);
-        let short: Vec<_> = singles.chain(rotten).collect();
+        let corrupted = damages().map(|salt| vec![Step::new(Kind::Rot, salt), Step::new(Kind::Reopen, 0)]);
+        let short: Vec<_> = singles.chain(corrupted).collect();
         // The empty sequence comes twice, with and without the store's creation.
         let mut starts = vec![0, 2, 2 + short.len() as u64];
         for k in 1..=length {

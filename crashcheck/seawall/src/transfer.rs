@@ -217,10 +217,10 @@ impl TransferTest {
         let foreign = version.send_to(TransferNode::create(CLUSTER + 1, 2, &[GROUP], 0)?.engine());
         ensure(foreign.is_err(), "P39", || "a snapshot of another cluster is installed".into())?;
         let (hash, chunk) = version.chunks.first_key_value().expect("no snapshot is empty");
-        for is_rot in [false, true] {
+        for is_corrupt in [false, true] {
             let (mut node, path) =
                 (TransferNode::create(CLUSTER, 2, &[GROUP, OTHER], 0)?, FileName::Chunk(*hash).path());
-            if is_rot {
+            if is_corrupt {
                 node.publish(OTHER, version.content.clone())?;
             } else {
                 let receiver = node.engine().snapshot_receiver(GROUP);
@@ -228,7 +228,7 @@ impl TransferTest {
             }
             // Leave the chunk unsynced, as a writer that was killed before its fsync would.
             let mut bytes = must("read", node.disk.read(&path))?;
-            bytes[90] ^= u8::from(is_rot);
+            bytes[90] ^= u8::from(is_corrupt);
             must(
                 "write",
                 node.disk.remove(&path).and_then(|()| node.disk.create_new(&path)?.write_at(&bytes, 0)),

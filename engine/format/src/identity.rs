@@ -244,14 +244,14 @@ mod tests {
         let copy = &file[..4096];
         assert!(matches!(decode(copy), Copy::Good { shape, .. } if shape.identity == identity));
         assert_eq!(decode(&[0; 4096]), Copy::NotOurs);
-        let mut rotten = copy.to_vec();
-        rotten[CopyBytes::at("version").start] = 2;
-        assert_eq!(decode(&rotten), Copy::Damaged, "a flipped version is damage, not a newer program");
+        let mut corrupted = copy.to_vec();
+        corrupted[CopyBytes::at("version").start] = 2;
+        assert_eq!(decode(&corrupted), Copy::Damaged, "a flipped version is damage, not a newer program");
         let mut impossible = copy.to_vec();
         impossible[CopyBytes::at("unit")].fill(0);
         seal(&mut impossible[..CopyBytes::LEN], 0);
         assert_eq!(decode(&impossible), Copy::Damaged, "an alignment unit of 0 is invalid");
-        seal(&mut rotten[..CopyBytes::LEN], 0);
-        assert_eq!(decode(&rotten), Copy::Newer(2));
+        seal(&mut corrupted[..CopyBytes::LEN], 0);
+        assert_eq!(decode(&corrupted), Copy::Newer(2));
     }
 }

@@ -103,7 +103,7 @@ fn a_linked_segment_is_not_repaired_in_place() {
     engine.checkpoint(&copy).unwrap();
     drop(engine);
     let linked = fs::File::options().write(true).open(&files(&copy).1[0]).unwrap();
-    linked.write_all_at(b"rot", linked.metadata().unwrap().len() - 20).unwrap();
+    linked.write_all_at(b"bad", linked.metadata().unwrap().len() - 20).unwrap();
     let before = files(&copy);
     assert!(matches!(Engine::open(&dir, Options::default()), Err(Error::Unusual { .. })));
     assert!(files(&copy) == before);

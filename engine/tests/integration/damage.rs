@@ -6,7 +6,7 @@ use std::io::Write;
 
 use seawall::internals::look;
 use seawall::vfs::mem::{Call, Fault, Image, MemVfs};
-use seawall::vfs::{Access, Vfs, write_all_at};
+use seawall::vfs::{Access, Vfs};
 use seawall::{
     Act, CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Lost, Options, Outcome,
     Position, Proof, RecoveryPolicy, Store, Term, Vote, WriteBatch,
@@ -15,7 +15,7 @@ use seawall_format::layout::Field;
 use seawall_format::types::Shape;
 use seawall_format::{frame, mend, segment};
 
-use crate::fixtures::{G, new_store, open_intact, segments_of, small_chunks};
+use crate::fixtures::{G, corrupt, locate, new_store, open_intact, segments_of, small_chunks};
 
 const OTHER: GroupId = GroupId(2);
 
@@ -36,27 +36,11 @@ fn store() -> (MemVfs, Engine<MemVfs>) {
 }
 
 /// Flips a bit in the first occurrence of `bytes` in any file.
-fn rot(image: &mut Image, bytes: &[u8]) {
-    let names: Vec<String> = image.files.keys().cloned().collect();
-    for name in names {
-        let mut content = image.read(&name).unwrap();
-        if let Some(at) = content.windows(bytes.len()).position(|w| w == bytes) {
-            content[at + 3] ^= 4;
-            image.put(&name, &content);
-            return;
-        }
-    }
-    panic!("no file contains the bytes");
-}
-
-/// Like [`rot`], but on the disk of a store that is open.
-fn rot_beneath(vfs: &MemVfs, bytes: &[u8]) {
-    let (before, mut image) = (vfs.image(), vfs.image());
-    rot(&mut image, bytes);
-    for name in image.files.keys().filter(|name| image.read(name) != before.read(name)) {
-        let file = vfs.open(name, Access::ReadWrite).unwrap();
-        write_all_at::<MemVfs>(&file, &image.read(name).unwrap(), 0).unwrap();
-    }
+fn corrupt_image(image: &mut Image, bytes: &[u8]) {
+    let (name, at) = locate(image, bytes);
+    let mut content = image.read(&name).unwrap();
+    content[at + 3] ^= 4;
+    image.put(&name, &content);
 }
 
 fn open(image: &Image) -> (MemVfs, Engine<MemVfs>, Vec<Lost>) {
@@ -71,12 +55,12 @@ fn lost(from: u64, to: u64) -> Lost {
 }
 
 /// A store that was not closed, with entries 2 and 3 of the first group corrupt.
-fn rotten() -> Image {
+fn corrupted() -> Image {
     let (vfs, engine) = store();
     drop(engine);
     let mut image = vfs.image();
-    rot(&mut image, &entry(2).data);
-    rot(&mut image, &entry(3).data);
+    corrupt_image(&mut image, &entry(2).data);
+    corrupt_image(&mut image, &entry(3).data);
     image
 }
 
@@ -124,7 +108,7 @@ fn an_epoch_that_fails_its_checksum_is_ignored() {
 
 #[test]
 fn corrupt_entries_are_reported_and_block_only_their_group() {
-    let (_, engine, named) = open(&rotten());
+    let (_, engine, named) = open(&corrupted());
     assert_eq!(named, [lost(2, 3)]);
     assert_eq!(engine.group(G).unwrap().lost, named);
     assert!(matches!(engine.read(G, Index(2)..Index(3), 1), Err(Error::Damaged { .. })));
@@ -138,7 +122,7 @@ fn corrupt_entries_are_reported_and_block_only_their_group() {
 
 #[test]
 fn repair_accepts_only_the_original_bytes() {
-    let image = rotten();
+    let image = corrupted();
     let (vfs, engine, _) = open(&image);
     let refused = |entry: &Entry| {
         let before = vfs.image();
@@ -172,7 +156,7 @@ fn repair_accepts_only_the_original_bytes() {
 
 #[test]
 fn a_crash_inside_a_repair_leaves_the_old_file_or_the_new() {
-    let vfs = MemVfs::from_image(rotten());
+    let vfs = MemVfs::from_image(corrupted());
     let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     for calls in 0.. {
         let seen = std::sync::atomic::AtomicU64::new(0);
@@ -203,7 +187,7 @@ fn a_crash_inside_a_repair_leaves_the_old_file_or_the_new() {
 fn a_close_after_a_repair_that_failed_loses_nothing() {
     for failing in 0.. {
         let (vfs, engine) = store();
-        rot_beneath(&vfs, &entry(2).data);
+        corrupt(&vfs, &entry(2).data);
         let seen = std::sync::atomic::AtomicU64::new(0);
         let fails = move |_: &seawall::vfs::mem::Call| {
             let now = seen.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == failing;
@@ -229,7 +213,7 @@ fn corruption_in_a_sealed_segment_is_found_by_reading_and_repaired() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let mut image = vfs.image();
-    rot(&mut image, &entry(2).data);
+    corrupt_image(&mut image, &entry(2).data);
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, [], "sealed segments are not read at open");
     assert!(matches!(engine.read(G, Index(1)..Index(4), u64::MAX), Err(Error::Damaged { .. })));
@@ -244,7 +228,7 @@ fn a_scrub_finds_corruption_and_can_resume() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let mut image = vfs.image();
-    rot(&mut image, &entry(2).data);
+    corrupt_image(&mut image, &entry(2).data);
     let (_, engine, _) = open(&image);
     let (mut entries, mut found) = (0, Vec::new());
     let mut calls = 0;
@@ -273,8 +257,8 @@ fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
     (6..=45).for_each(|index| engine.append(OTHER, &[entry(index)]).unwrap());
     engine.close().unwrap();
     let mut image = vfs.image();
-    rot(&mut image, &entry(4).data);
-    (6..=45).for_each(|index| rot(&mut image, &entry(index).data));
+    corrupt_image(&mut image, &entry(4).data);
+    (6..=45).for_each(|index| corrupt_image(&mut image, &entry(index).data));
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, []);
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 41);
@@ -303,7 +287,7 @@ fn findings_about_an_obsolete_segment_are_not_logged_again() {
     (6..=45).for_each(|index| engine.append(OTHER, &[entry(index)]).unwrap());
     engine.close().unwrap();
     let mut image = vfs.image();
-    (6..=45).for_each(|index| rot(&mut image, &entry(index).data));
+    (6..=45).for_each(|index| corrupt_image(&mut image, &entry(index).data));
     let (vfs, engine, _) = open(&image);
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 40);
     [G, OTHER].iter().for_each(|group| engine.remove_group(*group).unwrap());
@@ -336,7 +320,7 @@ fn a_corrupt_chunk_is_reported_with_its_byte_range() {
 
 #[test]
 fn a_read_only_open_flags_corrupt_entries() {
-    let (store, report) = Store::open_read_only_in(MemVfs::from_image(rotten())).unwrap();
+    let (store, report) = Store::open_read_only_in(MemVfs::from_image(corrupted())).unwrap();
     assert_eq!(report.lost, [lost(2, 3)]);
     let records: Vec<_> = store.records().unwrap().map(Result::unwrap).collect();
     let damaged: Vec<u64> =
@@ -350,14 +334,14 @@ fn a_read_only_open_flags_corrupt_entries() {
 #[test]
 fn the_strict_policy_refuses_to_open_a_corrupt_store() {
     let strict = Options { recovery: RecoveryPolicy::Refuse, ..small_chunks() };
-    let refused = Engine::open_in(MemVfs::from_image(rotten()), strict).map(|_| ()).unwrap_err();
+    let refused = Engine::open_in(MemVfs::from_image(corrupted()), strict).map(|_| ()).unwrap_err();
     let Error::Corrupt { report } = refused else { panic!("{refused}") };
     assert_eq!(report.lost, [lost(2, 3)]);
 }
 
 #[test]
 fn truncating_or_compacting_lost_entries_unblocks_the_group() {
-    let (_, engine, _) = open(&rotten());
+    let (_, engine, _) = open(&corrupted());
     let mut batch = WriteBatch::new();
     batch.truncate_suffix(G, Index(3)).append(G, entry(3));
     assert!(matches!(engine.write(batch), Err(Error::Blocked { .. })), "entry 2 is still lost");
@@ -366,7 +350,7 @@ fn truncating_or_compacting_lost_entries_unblocks_the_group() {
     assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
     assert_eq!(engine.lost(), []);
 
-    let (_, engine, _) = open(&rotten());
+    let (_, engine, _) = open(&corrupted());
     engine.record_external_snapshot(G, LogId::new(3, 1), seawall::Digest([1; 32])).unwrap();
     engine.compact_prefix(G, Index(3)).unwrap();
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
@@ -375,18 +359,18 @@ fn truncating_or_compacting_lost_entries_unblocks_the_group() {
 /// A recreated group also inherits none of the old group's losses.
 #[test]
 fn truncation_and_compaction_shrink_a_lost_range() {
-    let (_, engine, _) = open(&rotten());
+    let (_, engine, _) = open(&corrupted());
     engine.truncate_suffix(G, Index(3)).unwrap();
     assert_eq!(engine.lost(), [lost(2, 2)]);
     assert!(engine.repair(G, &entry(2)).unwrap());
     engine.append(G, &[entry(3)]).unwrap();
 
-    let (_, engine, _) = open(&rotten());
+    let (_, engine, _) = open(&corrupted());
     engine.record_external_snapshot(G, LogId::new(2, 1), seawall::Digest([1; 32])).unwrap();
     engine.compact_prefix(G, Index(2)).unwrap();
     assert_eq!(engine.lost(), [lost(3, 3)]);
 
-    let (_, engine, _) = open(&rotten());
+    let (_, engine, _) = open(&corrupted());
     let mut batch = WriteBatch::new();
     batch.remove_group(G).create_group(G);
     assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
@@ -425,7 +409,7 @@ fn acts(vfs: &MemVfs) -> Vec<Act> {
 
 #[test]
 fn changes_to_stored_bytes_are_in_the_audit_log() {
-    let (vfs, engine, _) = open(&rotten());
+    let (vfs, engine, _) = open(&corrupted());
     assert_eq!(acts(&vfs), [Act::Created]);
     engine.repair(G, &entry(2)).unwrap();
     assert_eq!(acts(&vfs), [Act::Created, Act::Restored]);
@@ -436,7 +420,7 @@ fn changes_to_stored_bytes_are_in_the_audit_log() {
 
     // A corrupt copy of the identity is repaired, quarantined, and recorded once in the audit log.
     let mut image = vfs.image();
-    rot(&mut image, b"SEAWALL\x01");
+    corrupt_image(&mut image, b"SEAWALL\x01");
     let vfs = MemVfs::from_image(image);
     let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert!(report.is_alarm() && report.quarantined.len() == 1, "{report}");
@@ -451,7 +435,7 @@ fn a_scrub_records_its_findings_in_the_audit_log() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let mut image = vfs.image();
-    rot(&mut image, &entry(3).data);
+    corrupt_image(&mut image, &entry(3).data);
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, [], "a sealed segment's entries are not read at open");
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [lost(3, 3)]);
@@ -534,9 +518,9 @@ fn memberships_are_readable_from_a_store_that_fails_to_open() {
 }
 
 /// Corrupts the last entry of a group in a store that was not closed.
-fn last_entry_rots(vfs: &MemVfs) -> (Vec<Lost>, Option<seawall::MaybeAcked>) {
+fn corrupt_last_entry(vfs: &MemVfs) -> (Vec<Lost>, Option<seawall::MaybeAcked>) {
     let mut image = vfs.image();
-    rot(&mut image, &entry(5).data);
+    corrupt_image(&mut image, &entry(5).data);
     let (_, report) = Engine::open_in(MemVfs::from_image(image), small_chunks()).unwrap();
     (report.lost, report.maybe_acked)
 }
@@ -557,14 +541,14 @@ fn one_group(options: Options) -> (MemVfs, Engine<MemVfs>) {
 fn a_saved_watermark_distinguishes_corruption_from_a_torn_write() {
     // Nothing proves that the last entry was acknowledged, so it is dropped and reported in `maybe_acked`.
     let (vfs, _engine) = one_group(small_chunks());
-    let (named, maybe) = last_entry_rots(&vfs);
+    let (named, maybe) = corrupt_last_entry(&vfs);
     let maybe = maybe.unwrap();
     assert!(named.is_empty() && maybe.above < maybe.observed, "{maybe:?}");
 
     // Once the watermark is saved, the entry is reported as lost and the `maybe_acked` range is empty.
     let (vfs, engine) = one_group(small_chunks());
     engine.maintain().unwrap();
-    let (named, maybe) = last_entry_rots(&vfs);
+    let (named, maybe) = corrupt_last_entry(&vfs);
     let maybe = maybe.unwrap();
     assert_eq!((named, maybe.above), (vec![lost(5, 5)], maybe.observed));
 }
@@ -702,7 +686,7 @@ fn a_retried_recovery_logs_each_audit_event_once() {
     let (vfs, engine) = one_group(small_chunks());
     drop(engine);
     let mut image = vfs.image();
-    rot(&mut image, &entry(5).data);
+    corrupt_image(&mut image, &entry(5).data);
     let newest = image.files.keys().rfind(|name| name.ends_with(".seg")).unwrap().clone();
     let mut bytes = image.read(&newest).unwrap();
     bytes[40] ^= 1;
@@ -759,17 +743,17 @@ fn corrupt_record_headers_are_recovered_from_the_next_frame() {
     assert_eq!(frames.len(), expected.len() + 1);
     for first in 0..expected.len() {
         for (count, part) in [(1, 0), (1, frame::HEADER_LEN), (2, frame::HEADER_LEN)] {
-            let Some(rotten) = frames[..expected.len()].get(first..first + count) else { continue };
+            let Some(corrupted) = frames[..expected.len()].get(first..first + count) else { continue };
             let mut image = vfs.image();
             let mut bytes = image.read(&name).unwrap();
-            for header in rotten.iter().map(|frame| &frame.header) {
+            for header in corrupted.iter().map(|frame| &frame.header) {
                 let copies = if header.twin > 0 { vec![0, header.twin] } else { vec![0] };
                 copies.iter().for_each(|copy| bytes[(header.offset + copy) as usize + part] ^= 1);
             }
             image.put(&name, &bytes);
             let mut named = expected[first..].to_vec();
             if count == 2 {
-                let header = &rotten[0].header;
+                let header = &corrupted[0].header;
                 named[0] = Lost::Unnamed { from: header.first, to: header.last() };
             }
             match Engine::open_in(MemVfs::from_image(image), small_chunks()).map(drop) {
@@ -801,7 +785,7 @@ fn a_corrupt_entry_removed_by_the_last_records_is_not_lost() {
         act(&engine);
         drop(engine);
         let mut image = vfs.image();
-        rot(&mut image, &entry(3).data);
+        corrupt_image(&mut image, &entry(3).data);
         let (vfs, engine, named) = open(&image);
         assert_eq!(named, [], "act {n}");
         drop(engine);
@@ -820,7 +804,7 @@ fn separate_corruptions_are_reported_separately() {
     engine.commit(G, Index(1)).unwrap();
     drop(engine);
     let mut image = vfs.image();
-    [entry(2), entry(5), ours, theirs].iter().for_each(|entry| rot(&mut image, &entry.data));
+    [entry(2), entry(5), ours, theirs].iter().for_each(|entry| corrupt_image(&mut image, &entry.data));
     let of =
         |group, index| Lost::Entries { group, from: Index(index), to: Index(index), term: Some(Term(2)) };
     assert_eq!(open(&image).2, [lost(2, 2), lost(5, 5), of(G, 6), of(OTHER, 7)]);

@@ -1,6 +1,7 @@
-//! Options and in-memory stores that most tests start from.
+//! Options and in-memory stores that most tests start from, and ways to corrupt them.
 
-use seawall::vfs::mem::MemVfs;
+use seawall::vfs::mem::{Image, MemVfs};
+use seawall::vfs::{Access, Vfs, write_all_at};
 use seawall::{CreateOptions, Driver, Engine, GroupId, Options};
 
 pub(crate) const G: GroupId = GroupId(1);
@@ -37,6 +38,24 @@ pub(crate) fn with_group(create: &CreateOptions, options: Options) -> (MemVfs, E
     let engine = open_intact(&vfs, options);
     engine.create_group(G).unwrap();
     (vfs, engine)
+}
+
+/// The first file that holds these bytes, and their offset in it.
+pub(crate) fn locate(image: &Image, bytes: &[u8]) -> (String, usize) {
+    let offset = |name| image.read(name)?.windows(bytes.len()).position(|window| window == bytes);
+    image.files.keys().find_map(|name| Some((name.clone(), offset(name)?))).expect("the bytes are stored")
+}
+
+/// Flips one bit of a file. A second call flips it back.
+pub(crate) fn flip(vfs: &MemVfs, name: &str, at: usize) {
+    let byte = vfs.read(name).unwrap()[at] ^ 1;
+    write_all_at::<MemVfs>(&vfs.open(name, Access::ReadWrite).unwrap(), &[byte], at as u64).unwrap();
+}
+
+/// Flips a bit in the first copy of these bytes. The store may be open.
+pub(crate) fn corrupt(vfs: &MemVfs, bytes: &[u8]) {
+    let (name, at) = locate(&vfs.image(), bytes);
+    flip(vfs, &name, at);
 }
 
 /// Bytes that do not compress, and differ for each seed.

@@ -1,13 +1,13 @@
 //! A damaged store opens on a full disk: with the right state and report, and able to vote, truncate and compact.
 
 use seawall::vfs::mem::{Image, MemVfs};
-use seawall::vfs::{Access, File, Vfs, write_all_at};
+use seawall::vfs::{Access, File, Vfs};
 use seawall::{
     Act, Digest, Engine, Entry, GroupId, Index, LogId, Lost, MergePolicy, Mirror, MirrorMode, Options,
     RecoveryReport, Side, Store, Vote,
 };
 
-use crate::fixtures::{G, new_store, segments_of, without_threads};
+use crate::fixtures::{G, corrupt, locate, new_store, segments_of, without_threads};
 
 /// The group whose entries fill most of each segment.
 const BULK: GroupId = GroupId(2);
@@ -222,25 +222,17 @@ fn the_audit_log_is_created_again_once_there_is_space() {
     fill(&vfs, 0);
     let (engine, _) = open(&vfs).unwrap();
     vfs.set_capacity(None);
-    let (file, at) = find(&vfs.image(), &entry(G, 7));
-    let file = vfs.open(&file, Access::ReadWrite).unwrap();
-    write_all_at::<MemVfs>(&file, b"X", at as u64).unwrap();
+    corrupt(&vfs, &entry(G, 7).data);
     assert!(engine.repair(G, &entry(G, 7)).unwrap());
     let acts: Vec<_> = Store::evidence_in(&vfs).unwrap().events.iter().map(|noted| noted.event.act).collect();
     assert!(acts.contains(&Act::Restored), "{acts:?}");
-}
-
-/// The file and the offset of an entry's payload.
-fn find(image: &Image, entry: &Entry) -> (String, usize) {
-    let place = |name: &String| image.read(name)?.windows(entry.data.len()).position(|at| *at == *entry.data);
-    image.files.keys().find_map(|name| Some((name.clone(), place(name)?))).unwrap()
 }
 
 /// Neither the scrub nor the open can write to the audit log, but a compaction still unblocks the group.
 #[test]
 fn a_corrupt_entry_blocks_its_group_alone() {
     let image = damaged(&store(true), "EVIDENCE", Damage::Remove);
-    let (file, at) = find(&image, &entry(BULK, 7));
+    let (file, at) = locate(&image, &entry(BULK, 7).data);
     let vfs = MemVfs::from_image(damaged(&image, &file, Damage::Flip(at)));
     fill(&vfs, 0);
     let (engine, _) = open(&vfs).unwrap();

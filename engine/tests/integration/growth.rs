@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use seawall::vfs::Vfs;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
-use seawall::vfs::{Access, Vfs, write_all_at};
 use seawall::{
     CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, MergePolicy, Options,
     Outcome, Vote, WriteBatch,
 };
 
-use crate::fixtures::{open_intact, without_threads};
+use crate::fixtures::{corrupt, open_intact, without_threads};
 
 const G: GroupId = GroupId(0);
 const KIB: u64 = 1024;
@@ -70,14 +70,12 @@ fn an_early_seal_cannot_take_the_space_of_queued_batches() {
         while lengths(&vfs, ".seg").last() != Some(&256) {
             durably(&engine, entries(&engine, 1, 3000));
         }
-        let rotten = Entry::command(engine.group(G).unwrap().last.index.0 + 1, 1, *b"these bytes rot");
-        engine.append(G, std::slice::from_ref(&rotten)).unwrap();
-        let (name, file) = vfs.image().files.into_iter().rfind(|(name, _)| name.ends_with(".seg")).unwrap();
-        let at = file.to_bytes().windows(rotten.data.len()).position(|bytes| *bytes == *rotten.data).unwrap();
-        write_all_at::<MemVfs>(&vfs.open(&name, Access::ReadWrite).unwrap(), b"?", at as u64).unwrap();
+        let victim = Entry::command(engine.group(G).unwrap().last.index.0 + 1, 1, *b"to be corrupted");
+        engine.append(G, std::slice::from_ref(&victim)).unwrap();
+        corrupt(&vfs, &victim.data);
         leave_free(&vfs, free * KIB);
         let queued: Vec<_> = (0..40).map(|_| engine.write(entries(&engine, 1, 3000)).unwrap()).collect();
-        assert!(matches!(engine.repair(G, &rotten), Err(Error::NoSpace { .. })));
+        assert!(matches!(engine.repair(G, &victim), Err(Error::NoSpace { .. })));
         for ticket in queued {
             assert_eq!(ticket.wait(), Outcome::Durable, "{free} KiB: {:?}", engine.status().poison);
         }

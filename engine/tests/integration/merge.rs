@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
+use seawall::vfs::Vfs;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
-use seawall::vfs::{Access, Vfs, write_all_at};
 use seawall::{Digest, Driver, Engine, Entry, Error, GroupId, Index, MergePolicy, Options, Store};
 
-use crate::fixtures::{new_store, open_intact, segments_of, without_threads};
+use crate::fixtures::{corrupt, new_store, open_intact, segments_of, without_threads};
 
 const SEGMENT: u64 = 64 << 10;
 const SLOW: GroupId = GroupId(1);
@@ -141,11 +141,7 @@ fn a_dump_lists_every_live_entry_despite_a_concurrent_rewrite() {
 #[test]
 fn a_damaged_entry_stays_where_it_is_until_it_is_repaired() {
     let (disk, engine) = scattered(Driver::Caller, 40);
-    for (name, content) in &disk.image().files {
-        if let Some(at) = content.to_bytes().windows(11).position(|bytes| *bytes == *slow(20).data) {
-            write_all_at::<MemVfs>(&disk.open(name, Access::ReadWrite).unwrap(), b"?", at as u64).unwrap();
-        }
-    }
+    corrupt(&disk, &slow(20).data);
     let held = engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap();
     assert!(held.contains("fails its checksum"), "{held}");
     assert_eq!(engine.pinned_segments(SLOW), 3, "the corrupt segment and one on each side of it");

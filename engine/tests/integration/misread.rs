@@ -38,7 +38,7 @@ fn store() -> MemVfs {
 }
 
 /// The same store, with an entry of its first segment corrupt in both its frame and the duplicate frame.
-fn rotten(vfs: &MemVfs, entry: &Entry) -> MemVfs {
+fn corrupted(vfs: &MemVfs, entry: &Entry) -> MemVfs {
     let name = vfs.list("").unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap();
     let mut image = vfs.image();
     let mut content = image.read(&name).unwrap();
@@ -137,7 +137,7 @@ fn any_single_bad_read_during_an_open_or_a_scrub_is_tolerated() {
 
 #[test]
 fn a_bad_read_during_a_repair_is_not_copied_into_the_new_segment() {
-    let damaged = rotten(&store(), &entry(3));
+    let damaged = corrupted(&store(), &entry(3));
     for harm in HARMS {
         for wrong in 0.. {
             let vfs = damaged.copy();
@@ -164,7 +164,7 @@ fn a_bad_read_does_not_change_a_vote_in_a_frame_with_a_corrupt_entry() {
     assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
     // Two later frames store a watermark that covers it, so one of them may be misread.
     (3..=4).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
-    let damaged = rotten(&vfs, &entry(1));
+    let damaged = corrupted(&vfs, &entry(1));
     for wrong in 0.. {
         let vfs = damaged.copy();
         let reads = misread(&vfs, Some(wrong), |bytes| bytes[0] ^= 1);

@@ -13,11 +13,11 @@ mod waiting;
 
 use std::io::{Read, Write};
 
+use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
-use seawall::vfs::{Access, Vfs, write_all_at};
 use seawall::{CreateOptions, Engine, Entry, GroupId, LogId, Options, SnapshotWriter};
 
-use crate::fixtures::{G, new_store, noise, without_threads};
+use crate::fixtures::{G, corrupt, flip, locate, new_store, noise, without_threads};
 
 const OTHER: GroupId = GroupId(2);
 
@@ -70,19 +70,4 @@ fn snapshot_of(engine: &Engine<MemVfs>, group: GroupId) -> std::io::Result<Vec<u
 
 fn files(vfs: &MemVfs, suffix: &str) -> Vec<String> {
     vfs.image().files.into_keys().filter(|name| name.ends_with(suffix)).collect()
-}
-
-/// Flips one bit of a file. A second call flips it back.
-fn flip(vfs: &MemVfs, name: &str, at: usize) {
-    let byte = vfs.read(name).unwrap()[at] ^ 1;
-    write_all_at::<MemVfs>(&vfs.open(name, Access::ReadWrite).unwrap(), &[byte], at as u64).unwrap();
-}
-
-/// The file and offset at which some bytes are stored.
-fn find(vfs: &MemVfs, bytes: &[u8]) -> (String, usize) {
-    let place = |name: String| {
-        let at = vfs.read(&name).unwrap().windows(bytes.len()).position(|window| window == bytes)?;
-        Some((name, at))
-    };
-    files(vfs, "").into_iter().find_map(place).expect("the bytes are stored")
 }

@@ -14,7 +14,7 @@ use seawall::{
     Outcome, Store, Term, WriteBatch,
 };
 
-use crate::fixtures::{new_store, without_threads};
+use crate::fixtures::{locate, new_store, without_threads};
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
 
@@ -150,15 +150,6 @@ fn checkpoint(ending: &str) -> Image {
     written(&Backup::of_vfs(three_groups(ending)).unwrap(), Purpose::Checkpoint).image()
 }
 
-/// The file that holds these bytes, and where.
-fn find(image: &Image, needle: &[u8]) -> (String, usize) {
-    let within = |path: &String| {
-        let at = image.read(path)?.windows(needle.len()).position(|bytes| bytes == needle)?;
-        Some((path.clone(), at))
-    };
-    image.files.keys().find_map(within).unwrap()
-}
-
 fn flip(image: &mut Image, (path, at): (String, usize)) {
     let mut bytes = image.read(&path).unwrap();
     bytes[at] ^= 1;
@@ -199,7 +190,7 @@ fn check_blocked(image: &Image, lost: &Lost, repair: impl Fn(&Engine<MemVfs>)) {
 fn a_corrupt_entry_in_a_backup_blocks_its_group_alone() {
     for (ending, index) in [("active", 2), ("active", 3), ("rotated", 2), ("closed", 3)] {
         let (mut image, sound) = (checkpoint(ending), entry(2, index, 50));
-        let place = find(&image, &sound.data);
+        let place = locate(&image, &sound.data);
         flip(&mut image, place);
         let lost =
             Lost::Entries { group: GroupId(2), from: Index(index), to: Index(index), term: Some(Term(1)) };
@@ -241,9 +232,9 @@ fn a_corrupt_or_missing_snapshot_file_in_a_backup_blocks_its_group_alone() {
 #[test]
 fn a_corrupt_entry_table_in_a_backup_loses_nothing() {
     let mut image = checkpoint("closed");
-    let (path, at) = find(&image, &entry(2, 2, 50).data);
+    let (path, at) = locate(&image, &entry(2, 2, 50).data);
     let row = [u32::try_from(at).unwrap(), 50].map(u32::to_le_bytes).concat();
-    let place = find(&image, &row);
+    let place = locate(&image, &row);
     assert_eq!(place.0, path);
     flip(&mut image, place);
     for purpose in [Purpose::Original, Purpose::Replacement] {
@@ -257,7 +248,7 @@ fn a_corrupt_entry_table_in_a_backup_loses_nothing() {
 fn no_checkpoint_is_made_of_a_corrupt_store() {
     for ending in ["active", "closed"] {
         let mut image = three_groups(ending).image();
-        let place = find(&image, &entry(2, 2, 50).data);
+        let place = locate(&image, &entry(2, 2, 50).data);
         flip(&mut image, place);
         let made = Backup::of_vfs(MemVfs::from_image(image))
             .and_then(|backup| backup.write_in(&MemVfs::new(), Purpose::Checkpoint, &|_, _| ()));

@@ -4,13 +4,12 @@ use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs};
-use seawall::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 use seawall::{
     CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Term,
     Ticket, Vote, WriteBatch,
 };
 
-use crate::fixtures::{G, new_store, with_group, without_threads};
+use crate::fixtures::{G, corrupt, new_store, with_group, without_threads};
 
 const OTHER: GroupId = GroupId(2);
 /// How long a caller may wait before it counts as hung.
@@ -437,12 +436,9 @@ fn a_wait_for_admission_times_out_when_a_sync_hangs() {
 fn abandon_wakes_a_repair_that_waits_for_a_hung_write() {
     let (vfs, engine) = started(Driver::Caller);
     // The repair of an entry in the active segment must seal it, so it waits for the write.
-    let corrupt = Entry::command(301, 1, *b"an entry in the active segment");
-    engine.append(G, std::slice::from_ref(&corrupt)).unwrap();
-    let active = vfs.disk.list("").unwrap().into_iter().filter(|name| name.ends_with(".seg")).max().unwrap();
-    let (bytes, file) = (vfs.disk.read(&active).unwrap(), vfs.disk.open(&active, Access::ReadWrite).unwrap());
-    let at = bytes.windows(corrupt.data.len()).position(|window| *window == *corrupt.data).unwrap();
-    write_all_at::<MemVfs>(&file, b"?", at as u64).unwrap();
+    let victim = Entry::command(301, 1, *b"an entry in the active segment");
+    engine.append(G, std::slice::from_ref(&victim)).unwrap();
+    corrupt(&vfs.disk, &victim.data);
     let mut batch = WriteBatch::new();
     batch.append(G, entry(302));
     let ticket = engine.write(batch).unwrap();
@@ -452,7 +448,7 @@ fn abandon_wakes_a_repair_that_waits_for_a_hung_write() {
         assert!(vfs.held().is_some());
         let (done, wait) = mpsc::channel();
         let engine = &engine;
-        scope.spawn(move || done.send(engine.repair(G, &corrupt)).unwrap());
+        scope.spawn(move || done.send(engine.repair(G, &victim)).unwrap());
         // The result is the same whether the repair starts before or after `abandon`.
         std::thread::yield_now();
         engine.abandon();
@@ -570,23 +566,10 @@ fn stalled_recycling_does_not_block_votes() {
     assert!(stalled.len() >= 2 && stalled[1..].iter().all(|what| what == "the directory"), "{stalled:?}");
 }
 
-/// Flips a byte of an entry on the simulated disk.
-fn rot(vfs: &Stalls, of: &Entry) {
-    for name in vfs.disk.list("").unwrap().iter().filter(|name| name.ends_with(".seg")) {
-        let file = vfs.disk.open(name, Access::ReadWrite).unwrap();
-        let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-        read_exact_at(&file, &mut bytes, 0).unwrap();
-        if let Some(at) = bytes.windows(of.data.len()).position(|window| *window == *of.data) {
-            return write_all_at::<MemVfs>(&file, &[!of.data[0]], at as u64).unwrap();
-        }
-    }
-    panic!("no segment contains the entry");
-}
-
 #[test]
 fn a_stalled_repair_does_not_block_reads() {
     let act = |engine: &Engine<_>| assert!(engine.repair(G, &entry(150)).unwrap());
-    let stalled = check(Driver::Caller, |vfs, _| rot(vfs, &entry(150)), act, |_| false);
+    let stalled = check(Driver::Caller, |vfs, _| corrupt(&vfs.disk, &entry(150).data), act, |_| false);
     for what in ["EVIDENCE", "repair.new", "the directory"] {
         assert!(stalled.iter().any(|stalled| stalled == what), "{stalled:?}");
     }
@@ -595,7 +578,7 @@ fn a_stalled_repair_does_not_block_reads() {
 #[test]
 fn a_scrub_stalled_on_the_audit_log_does_not_block_votes() {
     let act = |engine: &Engine<_>| assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 1);
-    let stalled = check(Driver::Caller, |vfs, _| rot(vfs, &entry(150)), act, |_| true);
+    let stalled = check(Driver::Caller, |vfs, _| corrupt(&vfs.disk, &entry(150).data), act, |_| true);
     assert!(stalled.iter().any(|what| what == "EVIDENCE"), "{stalled:?}");
 }
 

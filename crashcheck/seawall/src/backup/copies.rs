@@ -157,7 +157,7 @@ pub(super) fn rotting(purpose: Purpose) -> Judged<u64> {
     for (path, file) in backup.files().iter().filter(|(path, _)| path.contains('.')) {
         let (bytes, raw) = (must("read", life.disk.read(path))?, must("open", life.disk.open(path))?);
         for (at, byte) in (0..file.bytes()).zip(bytes).skip(100).step_by(512) {
-            must("rot", raw.write_at(&[byte ^ 1], at))?;
+            must("corrupt", raw.write_at(&[byte ^ 1], at))?;
             let disk = MemVfs::new();
             let is_done = write(&backup, &disk, purpose).is_ok();
             judge(disk.image(), purpose, &PAST.1[TAKEN], is_done)?;

@@ -177,7 +177,7 @@ impl App {
     }
 
     /// Corrupts this store or, for salts below [`IN_PLACE`], a copy of it on a full disk.
-    pub(super) fn rot(&mut self, salt: u8) {
+    pub(super) fn corrupt(&mut self, salt: u8) {
         match salt.checked_sub(IN_PLACE) {
             None => self.corrupt_on_full_disk(salt),
             Some(which) => self.damage(CORRUPTIONS[usize::from(which) % CORRUPTIONS.len()]),

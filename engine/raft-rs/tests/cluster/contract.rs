@@ -356,15 +356,7 @@ fn a_corrupt_group_cannot_start_until_it_is_repaired_from_a_peer() {
         raw.step(append(3, (index - 1, if index == 2 { 1 } else { 3 }), vec![entry(3, index)], 1)).unwrap();
         drop(turn(&engine, &mut raw));
     }
-    let mut image = vfs.durable_image();
-    for content in image.files.values_mut() {
-        let mut bytes = content.to_bytes();
-        if let Some(at) = bytes.windows(17).position(|window| window == b"entry 3 of term 3") {
-            bytes[at] ^= 1;
-            *content = Content::from_bytes(&bytes);
-        }
-    }
-    let group = Group::open(&open(&MemVfs::from_image(image)), 1).unwrap();
+    let group = Group::open(&open(&faults::flipped(&vfs, b"entry 3 of term 3")), 1).unwrap();
     assert_eq!(group.lost().len(), 1);
     let refused = group.initial_state().unwrap_err();
     assert!(matches!(engine_error(&refused), seawall::Error::Blocked { .. }));

@@ -111,7 +111,7 @@ fn verify_reports_all_corrupt_chunks_in_one_pass() {
     let mut image = vfs.image();
     let chunks: Vec<_> =
         files(&image).iter().filter(|f| f.ends_with("chunk")).map(|f| f.to_string()).collect();
-    chunks.iter().for_each(|file| image.put(file, b"rot"));
+    chunks.iter().for_each(|file| image.put(file, b"bad"));
     let faults = verify(&MemVfs::from_image(image), &WHO, digest);
     assert_eq!(faults.iter().map(SnapshotFault::file).collect::<Vec<_>>(), chunks);
 }
@@ -141,9 +141,9 @@ fn unknown_magic_newer_version_and_corruption_are_distinguished() {
         let mut magic = bytes.to_vec();
         magic[0] ^= 0xff;
         assert_eq!(refused(image, digest, file, &magic, good), SnapshotFault::NotOurs { file: name() });
-        let mut rot = bytes.to_vec();
-        *rot.last_mut().unwrap() ^= 1;
-        assert!(matches!(refused(image, digest, file, &rot, good), SnapshotFault::Corrupt { .. }));
+        let mut corrupt = bytes.to_vec();
+        *corrupt.last_mut().unwrap() ^= 1;
+        assert!(matches!(refused(image, digest, file, &corrupt, good), SnapshotFault::Corrupt { .. }));
         if file.ends_with("chunk") {
             let mut newer = bytes.to_vec();
             newer[ChunkBytes::at("version")].copy_from_slice(&2u32.to_le_bytes());

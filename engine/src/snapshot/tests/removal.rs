@@ -180,7 +180,7 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     let bad = publish(&vfs, &known, 1, &parts(&[1, 2]));
     let good = publish(&vfs, &known, 2, &parts(&[2, 3]));
     let mut image = vfs.image();
-    image.put(&format!("{DIR}/{bad}.manifest"), b"rot");
+    image.put(&format!("{DIR}/{bad}.manifest"), b"bad");
     let [left_over, chunk] = [Digest([1; 32]), Digest::of(&noise(64, 2))];
     image.put(&format!("{DIR}/{left_over}.manifest"), b"of no pointer");
     image.put(&format!("{DIR}/{chunk}.chunk.part"), b"half");
@@ -216,7 +216,7 @@ fn a_rebuilt_snapshot_survives_when_its_old_pointer_is_retired_first() {
     let (vfs, known) = (disk(), Known::default());
     let digest = publish(&vfs, &known, 1, &parts(&[1, 2]));
     let mut image = vfs.image();
-    image.put(&format!("{DIR}/{digest}.manifest"), b"rot");
+    image.put(&format!("{DIR}/{digest}.manifest"), b"bad");
     let vfs = MemVfs::from_image(image);
     let known = Arc::new(Mutex::new(load(&vfs, &WHO, &[digest])));
     assert_eq!(seal(&vfs, &known, 1, &parts(&[1, 2])).unwrap().digest, digest);

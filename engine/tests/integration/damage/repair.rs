@@ -5,7 +5,7 @@ use super::*;
 /// An open reads the entries of a sealed segment for as long as its trailer counts damaged ones.
 #[test]
 fn a_trailer_counts_the_entries_that_are_left_to_repair() {
-    let (vfs, engine, _) = open(&rotten());
+    let (vfs, engine, _) = open(&corrupted());
     let shape = Shape { identity: engine.identity(), unit: 512, size: 32 << 10, halvings: 0 };
     let sealed = vfs.list("").unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap();
     let left = || {
@@ -26,7 +26,7 @@ fn a_trailer_counts_the_entries_that_are_left_to_repair() {
 fn a_repair_leaves_the_reserve_alone() {
     let (vfs, engine) = store();
     engine.maintain().unwrap();
-    rot_beneath(&vfs, &entry(2).data);
+    corrupt(&vfs, &entry(2).data);
     let reserve = engine.status().reserve;
     vfs.set_capacity(Some(0));
     assert!(matches!(engine.repair(G, &entry(2)), Err(Error::NoSpace { .. })));

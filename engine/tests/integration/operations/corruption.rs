@@ -35,8 +35,7 @@ fn each_read_of_a_corrupt_entry_blocks_its_group_until_it_is_repaired() {
         let (vfs, engine) = store();
         (0..3).for_each(|_| append(&engine, G, 100).unwrap());
         engine.close().unwrap();
-        let (name, at) = find(&vfs, &entry(G, 2, 100).data);
-        flip(&vfs, &name, at);
+        corrupt(&vfs, &entry(G, 2, 100).data);
         let engine = open(&vfs);
         check_lost(&engine, &[]);
         read(&engine);
@@ -59,7 +58,7 @@ fn an_entry_that_verifies_again_unblocks_its_group() {
     for route in routes {
         let (vfs, engine) = store();
         append(&engine, G, 100).unwrap();
-        let (name, at) = find(&vfs, &entry(G, 1, 100).data);
+        let (name, at) = locate(&vfs.image(), &entry(G, 1, 100).data);
         flip(&vfs, &name, at);
         assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 1);
         flip(&vfs, &name, at);
@@ -169,8 +168,7 @@ fn bad_sector() -> (MemVfs, Engine<MemVfs>, Vec<(GroupId, Entry)>) {
     engine.create_group(GroupId(3)).unwrap();
     engine.seal_now().unwrap();
     for (_, entry) in &copies {
-        let (name, at) = find(&vfs, &entry.data);
-        flip(&vfs, &name, at);
+        corrupt(&vfs, &entry.data);
     }
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 40);
     (vfs, engine, copies)

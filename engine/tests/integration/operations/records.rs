@@ -174,8 +174,7 @@ fn a_corrupt_copy_is_repaired_and_the_loss_of_both_is_reported() {
     append(&engine, OTHER, 10).unwrap();
     drop(engine);
     let corrupt_one_copy = || {
-        let (file, at) = find(&vfs, b"a unique value");
-        flip(&vfs, &file, at);
+        corrupt(&vfs, b"a unique value");
         Engine::open_in(vfs.copy(), options())
     };
     let (engine, report) = corrupt_one_copy().unwrap();
@@ -250,8 +249,7 @@ fn a_replacement_keeps_only_the_encoding_and_other_copies_keep_all() {
 fn a_blocked_group_accepts_records() {
     let (vfs, engine) = store();
     append(&engine, G, 100).unwrap();
-    let (file, at) = find(&vfs, &entry(G, 1, 100).data);
-    flip(&vfs, &file, at);
+    corrupt(&vfs, &entry(G, 1, 100).data);
     assert!(engine.read(G, Index(1)..Index(2), u64::MAX).is_err());
     assert!(matches!(engine.save_vote(G, Vote::new(1, 0, [])), Err(Error::Blocked { .. })));
     put(&engine, "k", "v").unwrap();
