@@ -24,7 +24,7 @@ use Change::{ErrorIgnored, LeftOut};
 const ENGINE: &str = "engine/src";
 /// The source that only the mirror tests reach.
 const MIRROR: &str = "engine/src/mirror/";
-/// The mirror's resync journal and role file. Their syncs are omitted, but their errors are not mutated.
+/// The mirror's resync journal and role file. Only [`Change::LeftOut`] is applied to their calls.
 const JOURNAL: &str = "engine/src/vfs/mirrored/";
 /// The source that only the backup tests reach.
 const BACKUP: &str = "engine/src/backup/";

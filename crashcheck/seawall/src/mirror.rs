@@ -43,8 +43,8 @@ enum CaseKind {
     Rollback(Resync),
 }
 
-/// Returns the cases, cheapest first. Failing calls and corrupt sectors are sampled by `stride`, with a different
-/// offset for each mode and member.
+/// Returns the cases, with the cheapest kinds first. Failing calls and corrupt sectors are sampled by `stride`, with a
+/// different offset for each mode and member.
 #[must_use]
 pub fn cases(stride: usize) -> Vec<Case> {
     let pairs = || MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side))).enumerate();

@@ -29,6 +29,7 @@ pub(super) enum Resync {
     DiskFull,
 }
 
+/// The second member on its own, as the system under test.
 struct Survivor {
     resync: Resync,
     has_failed: AtomicBool,
@@ -89,6 +90,10 @@ impl Resync {
         let resynced = engine.resync();
         disk.set_faults(None);
         must("resync", resynced)?;
+        // Once the resync has returned, only the new state is acceptable.
+        let alone = replaced(&disk.durable_image(), Side::First, &Image::default());
+        let (survivor, _) = must("open after the resync", open(&alone, MODE, Some(Side::Second)))?;
+        holds(&survivor, &STATES[OPERATIONS..], "P34", "after the resync")?;
         Ok((disk.take_trace(), std::mem::take(&mut images.lock().unwrap())))
     }
 
@@ -99,7 +104,8 @@ impl Resync {
         let bounds = Bounds { max_subset_units: 4, omissions: 1, ..Bounds::default() };
         let mut sink = Sink { stop: Some(&survivor.has_failed), ..Sink::new(0, 0) };
         explore(&survivor, &trace, &bounds, &mut sink);
-        // A resync sets each file's length three times. Roll back from before the second, when it is one byte too long.
+        // A resync extends each file by a byte, restores its length, and finally sets the new length. Take the images
+        // in which a file is extended, so that the rollback also has to truncate it.
         for image in images.iter().skip(1).step_by(3) {
             let disk = replaced(image, Side::First, &Image::default());
             disk.record();
