@@ -45,17 +45,21 @@ pub enum Feature {
 pub enum Release {
     /// Commit 7ededbd, the first release that later ones can be rolled back to. It knows no [`Feature`].
     Commit7ededbd,
+    /// Commit ea81978, the last release with version 0.1.0. It knows [`Feature::ExactPayloads`],
+    /// [`Feature::LegacyChecksums`], [`Feature::ApplicationRecords`] and [`Feature::CompressedEntries`].
+    CommitEa81978,
 }
 
 impl Release {
     /// All of them, oldest first.
-    pub const ALL: &[Self] = &[Self::Commit7ededbd];
+    pub const ALL: &[Self] = &[Self::Commit7ededbd, Self::CommitEa81978];
 
     /// The abbreviated commit hash that identifies the release.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Commit7ededbd => "7ededbd",
+            Self::CommitEa81978 => "ea81978",
         }
     }
 
@@ -64,6 +68,9 @@ impl Release {
     pub fn supports(self, feature: Feature) -> bool {
         let known = match self {
             Self::Commit7ededbd => 0,
+            Self::CommitEa81978 => {
+                EXACT_PAYLOADS | LEGACY_CHECKSUMS | APPLICATION_RECORDS | COMPRESSED_ENTRIES
+            }
         };
         feature.bit() & !known == 0
     }
