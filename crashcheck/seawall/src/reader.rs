@@ -22,7 +22,7 @@ use seawall::vfs::mem::MemVfs;
 use serde::Serialize;
 
 use bases::BaseStores;
-use cases::{InputKind, ReaderCase};
+use cases::{DecodeRequest, ReaderCase};
 use pipe::PythonReader;
 
 use super::inject::FaultyVfs;
@@ -58,7 +58,7 @@ impl Counts {
         self.tally["cases"] += 1;
         self.tally["panics"] += u64::from(panicked);
         *self.kinds.entry(case.kind).or_default() += 1;
-        if matches!(case.ask, InputKind::Directory) {
+        if matches!(case.ask, DecodeRequest::Directory) {
             *self.answers.entry(amount(&ours)).or_default() += 1;
         }
         if ours == theirs {
@@ -158,15 +158,15 @@ fn answer_of(bases: &BaseStores, case: &ReaderCase) -> String {
     let shape = &bases.shapes[case.base];
     let disk = || FaultyVfs(MemVfs::from_image(case.image.clone()));
     let answer = || match &case.ask {
-        InputKind::Directory => answer::store(disk()),
-        InputKind::Segment(name) => answer::segment(&disk(), name, shape),
-        InputKind::Identity => answer::identity(&disk()),
-        InputKind::HighWater => answer::high_water(&disk(), &shape.identity.store),
-        InputKind::Evidence => answer::events(&disk(), &shape.identity.store),
-        InputKind::Snapshot(digest) => answer::snapshot(&disk(), shape, *digest),
-        InputKind::Frame { place, at, bytes } => answer::frame(bytes, place, *at),
-        InputKind::State(bytes) => answer::coded_state(bytes),
-        InputKind::Items { bytes, is_echo } => answer::directory(bytes, *is_echo),
+        DecodeRequest::Directory => answer::store(disk()),
+        DecodeRequest::Segment(name) => answer::segment(&disk(), name, shape),
+        DecodeRequest::Identity => answer::identity(&disk()),
+        DecodeRequest::HighWater => answer::high_water(&disk(), &shape.identity.store),
+        DecodeRequest::Evidence => answer::events(&disk(), &shape.identity.store),
+        DecodeRequest::Snapshot(digest) => answer::snapshot(&disk(), shape, *digest),
+        DecodeRequest::Frame { place, at, bytes } => answer::frame(bytes, place, *at),
+        DecodeRequest::State(bytes) => answer::coded_state(bytes),
+        DecodeRequest::Items { bytes, is_echo } => answer::directory(bytes, *is_echo),
     };
     quiet_result(answer).unwrap_or_else(|panic| format!("panic: {panic}"))
 }

@@ -113,9 +113,9 @@ pub(super) fn fuzz(args: &FuzzArgs) -> anyhow::Result<Exit> {
 }
 
 /// The exploration of a program that fails.
-struct FailingProgram(Explored);
+struct FailedExploration(Explored);
 
-impl fmt::Display for FailingProgram {
+impl fmt::Display for FailedExploration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         (1..)
             .zip(&self.0.classes)
@@ -190,7 +190,7 @@ impl Adapter<'_> {
     }
 
     /// Explores the crashes after the first `known` operations of a program.
-    fn run(&mut self, program: &[String], known: usize) -> anyhow::Result<Tried<FailingProgram>> {
+    fn run(&mut self, program: &[String], known: usize) -> anyhow::Result<Tried<FailedExploration>> {
         let (Some(recording), Some(left)) = (self.record(program)?, self.left()) else {
             return Ok(Tried::Over);
         };
@@ -230,7 +230,7 @@ impl Adapter<'_> {
         }
         if explored.failed > 0 {
             self.first_failure.get_or_insert(self.begun.elapsed().as_secs_f64());
-            return Ok(Tried::Failed(FailingProgram(explored)));
+            return Ok(Tried::Failed(FailedExploration(explored)));
         }
         if self.left().is_none() {
             return Ok(Tried::Over);
@@ -241,7 +241,7 @@ impl Adapter<'_> {
         Ok(Tried::Passed(sites(&recording)))
     }
 
-    fn print_report(self, searched: &Searched<FailingProgram>) -> anyhow::Result<Exit> {
+    fn print_report(self, searched: &Searched<FailedExploration>) -> anyhow::Result<Exit> {
         let (program, explored) = searched.found.as_ref().map(|(program, found)| (program, &found.0)).unzip();
         let short = || "not all short programs were tried: raise --seconds, or lower --depth".to_owned();
         let reason = self.unmeasured.or((!searched.is_short_done).then(short)).filter(|_| program.is_none());

@@ -51,14 +51,14 @@ pub struct StateDir<'r> {
     shown: Entries,
     /// Every directory, including the root, with its metadata if that is known.
     dirs: BTreeMap<Arc<str>, Option<Attributes<'r>>>,
-    files: HashMap<Ino, KnownFile<'r>>,
+    files: HashMap<Ino, TrackedFile<'r>>,
     /// The files to look at for the next state, besides those that differ between states.
     stale: BTreeSet<Ino>,
 }
 
 /// A file in the directory. Its contents and metadata are `None` if they are unknown.
 #[derive(Debug)]
-struct KnownFile<'r> {
+struct TrackedFile<'r> {
     paths: Vec<Arc<str>>,
     contents: Option<Contents>,
     attributes: Option<Attributes<'r>>,
@@ -265,7 +265,7 @@ impl<'r> StateDir<'r> {
         let watch = self.watcher.add(&at, Target::File(ino))?;
         let contents = Some(Contents::default());
         self.files
-            .insert(ino, KnownFile { paths: vec![Arc::clone(path)], contents, attributes: None, watch });
+            .insert(ino, TrackedFile { paths: vec![Arc::clone(path)], contents, attributes: None, watch });
         self.stale.insert(ino);
         Ok(())
     }

@@ -17,7 +17,7 @@ use crate::media::flip_bit;
 
 /// What the readers must decode.
 #[derive(Clone, Debug)]
-pub(super) enum InputKind {
+pub(super) enum DecodeRequest {
     Directory,
     Segment(String),
     Identity,
@@ -50,7 +50,7 @@ pub(super) struct ReaderCase {
     /// The modified store.
     pub(super) image: Image,
     /// What to decode.
-    pub(super) ask: InputKind,
+    pub(super) ask: DecodeRequest,
 }
 
 /// A prime stride, so that stepping through a store's bits visits each once.
@@ -95,7 +95,7 @@ fn bit_of_a_store(bases: &BaseStores, round: u64) -> ReaderCase {
         }
         bit -= content.len * 8;
     }
-    ReaderCase { kind: "directory, one bit", base, image, ask: InputKind::Directory }
+    ReaderCase { kind: "directory, one bit", base, image, ask: DecodeRequest::Directory }
 }
 
 fn any_store(bases: &BaseStores, r: &mut Random) -> (usize, Image) {
@@ -111,7 +111,7 @@ fn coarse(bases: &BaseStores, r: &mut Random) -> ReaderCase {
         damage_any(bases, r, &mut image);
         (base, image)
     };
-    ReaderCase { kind: "directory, files and sectors", base, image, ask: InputKind::Directory }
+    ReaderCase { kind: "directory, files and sectors", base, image, ask: DecodeRequest::Directory }
 }
 
 fn damage_any(bases: &BaseStores, r: &mut Random, image: &mut Image) {
@@ -150,7 +150,7 @@ fn several(bases: &BaseStores, r: &mut Random) -> ReaderCase {
             break;
         }
     }
-    ReaderCase { kind: "directory, several faults", base, image, ask: InputKind::Directory }
+    ReaderCase { kind: "directory, several faults", base, image, ask: DecodeRequest::Directory }
 }
 
 /// Modifies one file of a store and recomputes its checksums.
@@ -171,16 +171,22 @@ fn changed_store(bases: &BaseStores, r: &mut Random) -> ReaderCase {
             }
         }
     }
-    ReaderCase { kind: "directory, checksums made to hold", base, image, ask: InputKind::Directory }
+    ReaderCase { kind: "directory, checksums made to hold", base, image, ask: DecodeRequest::Directory }
 }
 
 /// A metadata file that stores everything twice: its case label, name, question, slot length and checksum function.
-type SmallFile = (&'static str, &'static str, InputKind, usize, fn(&mut [u8]));
+type SmallFile = (&'static str, &'static str, DecodeRequest, usize, fn(&mut [u8]));
 
 static SMALL: [SmallFile; 3] = [
-    ("identity", identity::NAME, InputKind::Identity, identity::CopyBytes::LEN, mend::identity),
-    ("high-water file", highwater::NAME, InputKind::HighWater, highwater::SlotBytes::LEN, mend::high_water),
-    ("evidence", evidence::NAME, InputKind::Evidence, evidence::SlotBytes::LEN, mend::evidence),
+    ("identity", identity::NAME, DecodeRequest::Identity, identity::CopyBytes::LEN, mend::identity),
+    (
+        "high-water file",
+        highwater::NAME,
+        DecodeRequest::HighWater,
+        highwater::SlotBytes::LEN,
+        mend::high_water,
+    ),
+    ("evidence", evidence::NAME, DecodeRequest::Evidence, evidence::SlotBytes::LEN, mend::evidence),
 ];
 
 /// Where the second copy begins.
@@ -263,14 +269,14 @@ fn segment_of(
     let file = r.pick(&names).clone();
     let others = [&bases.images[0], r.pick(&bases.images), &bases.images[base]];
     change(r, image.files.get_mut(&file).expect("it is there"), &file, &others);
-    ReaderCase { kind, base, image, ask: InputKind::Segment(file) }
+    ReaderCase { kind, base, image, ask: DecodeRequest::Segment(file) }
 }
 
 fn mended_segment(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let standing = r.pick(&bases.frames);
     let mut image = bases.images[standing.base].clone();
     change_segment(bases, r, &mut image, standing);
-    let ask = InputKind::Segment(standing.file.clone());
+    let ask = DecodeRequest::Segment(standing.file.clone());
     ReaderCase { kind: "segment, checksums made to hold", base: standing.base, image, ask }
 }
 
@@ -328,7 +334,7 @@ fn frame(bases: &BaseStores, r: &mut Random, kind: &'static str, holds: bool) ->
             bytes[usize::try_from(bit / 8).expect("small")] ^= 1 << (bit % 8);
         }
     }
-    ReaderCase { kind, base: *base, image, ask: InputKind::Frame { place: *place, at: *at, bytes } }
+    ReaderCase { kind, base: *base, image, ask: DecodeRequest::Frame { place: *place, at: *at, bytes } }
 }
 
 fn small_file(bases: &BaseStores, r: &mut Random) -> ReaderCase {
@@ -344,7 +350,7 @@ fn small_file(bases: &BaseStores, r: &mut Random) -> ReaderCase {
                 (0..=r.below(2)).for_each(|_| flip_bit(content, (at + r.below(len as u64)) * 8 + r.below(8)));
             }
         }
-        (_, None) => return ReaderCase { kind, base, image, ask: InputKind::Directory },
+        (_, None) => return ReaderCase { kind, base, image, ask: DecodeRequest::Directory },
     }
     ReaderCase { kind, base, image, ask }
 }
@@ -383,7 +389,7 @@ fn snapshot(bases: &BaseStores, r: &mut Random) -> ReaderCase {
             damage(r, &file, image.files.get_mut(&file).expect("it is there"), &[&bases.images[base]]);
         }
     }
-    ReaderCase { kind: "snapshot", base, image, ask: InputKind::Snapshot(digest) }
+    ReaderCase { kind: "snapshot", base, image, ask: DecodeRequest::Snapshot(digest) }
 }
 
 fn digest_of(path: &str) -> Digest {
@@ -420,7 +426,7 @@ fn coded_state(bases: &BaseStores, r: &mut Random) -> ReaderCase {
             }
         }
     }
-    ReaderCase { kind: "state", base, image, ask: InputKind::State(spoiled(r, bytes)) }
+    ReaderCase { kind: "state", base, image, ask: DecodeRequest::State(spoiled(r, bytes)) }
 }
 
 /// Makes a few changes to the bytes, or occasionally replaces them with random ones.
@@ -482,7 +488,7 @@ fn coded_items(bases: &BaseStores, r: &mut Random) -> ReaderCase {
         bytes = made_up(r, is_echo);
     }
     let bytes = spoiled(r, bytes);
-    ReaderCase { kind: "directory of a frame", base, image, ask: InputKind::Items { bytes, is_echo } }
+    ReaderCase { kind: "directory of a frame", base, image, ask: DecodeRequest::Items { bytes, is_echo } }
 }
 
 fn made_up(r: &mut Random, is_echo: bool) -> Vec<u8> {

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use seawall::vfs::mem::{Content, Image, PAGE};
 
 use super::bases::BaseStores;
-use super::cases::{InputKind, ReaderCase};
+use super::cases::{DecodeRequest, ReaderCase};
 use crate::media::sectors;
 
 const SERVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/reader/serve.py");
@@ -111,22 +111,22 @@ fn encode(case: &ReaderCase, base: &Image) -> Vec<u8> {
         put_changes(out, base, &case.image);
     };
     match &case.ask {
-        InputKind::Directory => {
+        DecodeRequest::Directory => {
             about(&mut out, b'D');
             put_number(&mut out, u32::from(case.image.dirs.contains("snapshots")));
         }
-        InputKind::Segment(name) => {
+        DecodeRequest::Segment(name) => {
             about(&mut out, b'W');
             put(&mut out, name.as_bytes());
         }
-        InputKind::Identity => about(&mut out, b'I'),
-        InputKind::HighWater => about(&mut out, b'H'),
-        InputKind::Evidence => about(&mut out, b'E'),
-        InputKind::Snapshot(digest) => {
+        DecodeRequest::Identity => about(&mut out, b'I'),
+        DecodeRequest::HighWater => about(&mut out, b'H'),
+        DecodeRequest::Evidence => about(&mut out, b'E'),
+        DecodeRequest::Snapshot(digest) => {
             about(&mut out, b'S');
             put(&mut out, &digest.0);
         }
-        InputKind::Frame { place, at, bytes } => {
+        DecodeRequest::Frame { place, at, bytes } => {
             out.push(b'F');
             put(&mut out, &place.store);
             for n in [place.segment.0, place.epoch.0, u64::from(place.unit), u64::from(*at)] {
@@ -134,11 +134,11 @@ fn encode(case: &ReaderCase, base: &Image) -> Vec<u8> {
             }
             put(&mut out, bytes);
         }
-        InputKind::State(bytes) => {
+        DecodeRequest::State(bytes) => {
             out.push(b'G');
             put(&mut out, bytes);
         }
-        InputKind::Items { bytes, is_echo } => {
+        DecodeRequest::Items { bytes, is_echo } => {
             out.push(b'N');
             put_number(&mut out, u32::from(*is_echo));
             put(&mut out, bytes);

@@ -19,9 +19,9 @@ use crate::oracle::State;
 use crate::tally::Piece;
 use crate::watermarks::{Frame, frames};
 
-/// What really happened to a bad frame.
+/// How recovery should classify a bad frame, given the watermarks that survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum ActualFault {
+enum ExpectedClass {
     Torn,
     Corrupt,
     Maybe,
@@ -47,7 +47,7 @@ enum FrameDamage {
 
 struct Trial {
     what: String,
-    truth: ActualFault,
+    truth: ExpectedClass,
     image: Image,
     wanted: State,
 }
@@ -55,7 +55,7 @@ struct Trial {
 /// Damages every frame of the newest segment, and tears one that is being written.
 pub(super) fn matrix(row: &mut Row, _: Size, piece: &Piece) {
     let known = Known::unclean();
-    let called: Mutex<BTreeMap<(ActualFault, Verdict), u64>> = Mutex::default();
+    let called: Mutex<BTreeMap<(ExpectedClass, Verdict), u64>> = Mutex::default();
     let widest = AtomicU64::new(0);
     row.run(piece, corrupted(&known).chain(torn(&known)), |_, trial| {
         let (verdict, width) = judge(&trial);
@@ -63,10 +63,10 @@ pub(super) fn matrix(row: &mut Row, _: Size, piece: &Piece) {
         widest.fetch_max(width, Ordering::Relaxed);
         *called.lock().expect("no panic under the lock").entry((truth, verdict)).or_default() += 1;
         case(match (truth, verdict) {
-            (_, Verdict::Silent) | (ActualFault::Corrupt, Verdict::AboveWatermark) => {
+            (_, Verdict::Silent) | (ExpectedClass::Corrupt, Verdict::AboveWatermark) => {
                 Err(("silent", format!("{what}: {truth:?} but classified as {verdict:?}")))
             }
-            (ActualFault::Torn, Verdict::Lost) => {
+            (ExpectedClass::Torn, Verdict::Lost) => {
                 Err(("false_alarms", format!("{what}: torn but reported as lost")))
             }
             _ => Ok(()),
@@ -86,8 +86,11 @@ fn corrupted(known: &Known) -> impl Iterator<Item = Trial> + Send {
         let damaged = damages(&known.image, &file, frame);
         let (file, whole) = (file.clone(), whole.clone());
         damaged.map(move |(what, image)| {
-            let truth =
-                if frame.last <= known.proven(&image) { ActualFault::Corrupt } else { ActualFault::Maybe };
+            let truth = if frame.last <= known.proven(&image) {
+                ExpectedClass::Corrupt
+            } else {
+                ExpectedClass::Maybe
+            };
             Trial { what: format!("{file}: {what}"), truth, image, wanted: whole.clone() }
         })
     })
@@ -116,7 +119,12 @@ fn torn(known: &Known) -> impl Iterator<Item = Trial> + Send {
     (frame.at..=frame.at + frame.len).map(move |end| {
         let rest = usize::try_from(frame.at + frame.len - end).expect("small");
         let image = changed(&image, &file, |content| content.write(end, &vec![0; rest]));
-        Trial { what: format!("torn at byte {end}"), truth: ActualFault::Torn, image, wanted: wanted.clone() }
+        Trial {
+            what: format!("torn at byte {end}"),
+            truth: ExpectedClass::Torn,
+            image,
+            wanted: wanted.clone(),
+        }
     })
 }
 
