@@ -14,7 +14,6 @@ use anyhow::{Context, Result, bail, ensure};
 use futures_util::{Stream, TryStreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::AppendEntriesResponse as AppendResult; // Remove this line for openraft 0.10.2 or later.
 use openraft::raft::*;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};

@@ -8,7 +8,7 @@ use openraft_0_10::BasicNode;
 use openraft_0_10::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft_0_10::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft_0_10::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft_0_10::type_config::alias::{SnapshotOf, VoteOf};
 
@@ -48,7 +48,7 @@ impl RaftNetworkV2<Types> for Wire {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         self.peer()?.append_entries(request).await.map_err(|e| failed(e).into())
     }
 

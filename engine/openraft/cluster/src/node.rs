@@ -1,8 +1,9 @@
 //! The parts of a node that read the same with both versions of openraft, but have different types.
 
-/// Defines `VERSION` and `StateMachine` for the `openraft` in scope. `$borrow` is the method that reads its metrics.
+/// Defines `VERSION` and `StateMachine` for the `openraft` in scope. `$borrow` is the method that reads its metrics,
+/// and `$append_reply` makes the result of an append serializable.
 macro_rules! define_node {
-    ($borrow:ident) => {
+    ($borrow:ident, $append_reply:path) => {
         use std::collections::BTreeMap;
         use std::sync::Arc;
 
@@ -95,7 +96,9 @@ macro_rules! define_node {
                 let (raft, transfer) = (&self.raft, &self.machine.transfer);
                 Box::pin(async move {
                     Ok(match call {
-                        Call::Append => encode(&raft.append_entries(decode(&body[..])?).await?),
+                        Call::Append => {
+                            encode(&$append_reply(raft.append_entries(decode(&body[..])?).await?))
+                        }
                         Call::Vote => encode(&raft.vote(decode(&body[..])?).await?),
                         Call::Transfer => {
                             let install = |vote, meta, parcel| {

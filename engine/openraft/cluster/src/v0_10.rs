@@ -8,7 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendError, VoteRequest, VoteResponse,
 };
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{
@@ -18,7 +18,7 @@ use openraft_0_10 as openraft;
 use seawall_openraft::Parcel;
 use seawall_openraft::v0_10::{Log, Snapshots};
 
-crate::node::define_node!(borrow_watched);
+crate::node::define_node!(borrow_watched, append_reply);
 
 openraft::declare_raft_types!(pub(crate) Types: D = Set, R = ());
 
@@ -31,6 +31,13 @@ type Snapshot = SnapshotOf<Types, Parcel>;
 
 fn snapshot((meta, snapshot): (Meta, Parcel)) -> Snapshot {
     Snapshot { meta, snapshot }
+}
+
+/// `AppendResult` has no serde support.
+type AppendReply = Result<Option<LogIdOf<Types>>, StreamAppendError<Types>>;
+
+fn append_reply(result: AppendResult<Types>) -> AppendReply {
+    result.map_err(Into::into)
 }
 
 fn down<E: From<NetworkError<Types>>>(e: io::Error) -> E {
@@ -88,8 +95,9 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Sent<AppendEntriesResponse<Types>> {
-        self.call(Call::Append, request).await.map_err(down)
+    ) -> Sent<AppendResult<Types>> {
+        let reply: AppendReply = self.call(Call::Append, request).await.map_err(down::<RPCError<Types>>)?;
+        Ok(reply.map_err(Into::into))
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Sent<VoteResponse<Types>> {

@@ -17,7 +17,7 @@ use openraft_0_9 as openraft;
 use seawall_openraft::Parcel;
 use seawall_openraft::v0_9::{Log, Snapshots};
 
-crate::node::define_node!(borrow);
+crate::node::define_node!(borrow, std::convert::identity);
 
 openraft::declare_raft_types!(pub(crate) Types: D = Set, R = (), SnapshotData = Parcel);
 

@@ -25,12 +25,12 @@ fn the_suite_of_0_9_passes_with_a_restart_before_every_call() {
 
 #[test]
 fn the_suite_of_0_10_passes() {
-    passes(&suites::ten(Restarts::Never), 45);
+    passes(&suites::ten(Restarts::Never), 47);
 }
 
 #[test]
 fn the_suite_of_0_10_passes_with_a_restart_before_every_call() {
-    passes(&suites::ten(Restarts::EveryCall), 45);
+    passes(&suites::ten(Restarts::EveryCall), 47);
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn the_suite_of_0_10_passes_with_string_ids_and_an_encrypting_codec() {
     for restarts in [Restarts::Never, Restarts::EveryCall] {
         passes(
             &suites::ten_with::<Named>(|node, group| Log::open_with(node, group, Cipher::RANDOM), restarts),
-            45,
+            47,
         );
     }
 }
@@ -46,6 +46,6 @@ fn the_suite_of_0_10_passes_with_string_ids_and_an_encrypting_codec() {
 #[test]
 fn the_suite_of_0_10_passes_with_uuids_one_leader_per_term_a_custom_entry_and_postcard() {
     for restarts in [Restarts::Never, Restarts::EveryCall] {
-        passes(&suites::ten_with::<Own>(|node, group| Log::open_with(node, group, Postcard), restarts), 45);
+        passes(&suites::ten_with::<Own>(|node, group| Log::open_with(node, group, Postcard), restarts), 47);
     }
 }

@@ -37,13 +37,13 @@ openraft_0_10::declare_raft_types!(
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OwnEntry {
     id: LogIdOf<Own>,
-    payload: EntryPayload<String, Uuid, BasicNode>,
+    payload: EntryPayload<String, Membership<Uuid, BasicNode>>,
     pub(crate) trace: u32,
 }
 
 impl RaftEntry for OwnEntry {
     type CommittedLeaderId = leader_id_std::CommittedLeaderId<u64>;
-    type Payload = EntryPayload<String, Uuid, BasicNode>;
+    type Payload = EntryPayload<String, Membership<Uuid, BasicNode>>;
 
     fn new(id: LogIdOf<Own>, payload: Self::Payload) -> Self {
         Self { id, payload, trace: 0 }
@@ -51,10 +51,6 @@ impl RaftEntry for OwnEntry {
 
     fn log_id_parts(&self) -> (&CommittedLeaderIdOf<Own>, u64) {
         (self.id.committed_leader_id(), self.id.index())
-    }
-
-    fn set_log_id(&mut self, id: LogIdOf<Own>) {
-        self.id = id;
     }
 
     fn get_membership(&self) -> Option<Membership<Uuid, BasicNode>> {
