@@ -5,6 +5,7 @@
 //! application that the entries are committed.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use super::Engine;
@@ -15,13 +16,28 @@ use crate::sync::{Mutex, lock};
 use crate::types::{Entry, GroupId, Identity, Vote, VoteKey};
 use crate::vfs::Vfs;
 
-/// The first tokens that this handle has seen committed. They are not persisted: after a restart, the first is requested
-/// again.
-pub(super) type Replacement = Mutex<BTreeSet<String>>;
+pub(super) type Replacement = Mutex<Attempt>;
+
+/// One handle's attempt to rejoin. It is not persisted: after a restart, two new tokens are requested.
+pub(super) struct Attempt {
+    /// Part of each token. Without it, a copy of the store from before it rejoined would accept the old tokens in the
+    /// peers' logs, and rejoin without the entries that the node has acknowledged since.
+    nonce: u64,
+    /// The first tokens that this handle has seen committed.
+    seen: BTreeSet<String>,
+}
+
+impl Default for Attempt {
+    fn default() -> Self {
+        // The standard library seeds this hasher from the operating system, and that needs no file descriptor.
+        Self { nonce: RandomState::new().hash_one(()), seen: BTreeSet::new() }
+    }
+}
 
 impl<V: Vfs> Engine<V> {
     /// The token that the cluster must commit next before a group of a [replacement](crate::CreateOptions::replacement) can
-    /// rejoin. Returns `None` once the group has rejoined. Do not start its Raft instance before that.
+    /// rejoin. Returns `None` once the group has rejoined. Do not start its Raft instance before that. A token is valid
+    /// only for this handle.
     ///
     /// Propose any command that contains these ASCII bytes unchanged, pass the committed entries to [`Engine::catch_up`],
     /// and call this again. No entry from before the loss can contain a token, so a quorum that commits one has superseded
@@ -50,16 +66,22 @@ impl<V: Vfs> Engine<V> {
     /// # Errors
     /// [`Error::UnknownGroup`].
     pub fn rejoin_token(&self, group: GroupId) -> Result<Option<String>> {
-        let Some((seen, [first, second])) = self.tokens(group)? else { return Ok(None) };
-        Ok(Some(if lock(seen).contains(&first) || V::planted(Bug::OneToken) { second } else { first }))
+        let Some((attempt, [first, second])) = self.tokens(group)? else { return Ok(None) };
+        Ok(Some(if lock(attempt).seen.contains(&first) || V::planted(Bug::OneToken) {
+            second
+        } else {
+            first
+        }))
     }
 
     /// The tokens of a group that is recovering.
     fn tokens(&self, group: GroupId) -> Result<Option<(&Replacement, [String; 2])>> {
         let (status, Identity { node, store, .. }) = (self.group(group)?, self.identity());
-        let store = if V::planted(Bug::TokenOfNode) { 0 } else { u128::from_be_bytes(store) };
-        let token = |nth| format!("rejoin-{node}-{group}-{}-{store:032x}-{nth}", status.incarnation.0);
-        Ok(self.replacement.as_ref().filter(|_| status.recovering).map(|seen| (seen, [1, 2].map(token))))
+        let Some(attempt) = self.replacement.as_ref().filter(|_| status.recovering) else { return Ok(None) };
+        let unique = u128::from_be_bytes(store) ^ u128::from(lock(attempt).nonce);
+        let unique = if V::planted(Bug::TokenOfNode) { 0 } else { unique };
+        let token = |nth| format!("rejoin-{node}-{group}-{}-{unique:032x}-{nth}", status.incarnation.0);
+        Ok(Some((attempt, [1, 2].map(token))))
     }
 
     /// Appends a peer's entries to a recovering group. The peer must know that they are **committed**. Durable on return.
@@ -90,7 +112,7 @@ impl<V: Vfs> Engine<V> {
     ) -> Result<()> {
         // Read this before the tokens, which prove nothing about a group that is recreated afterwards.
         let incarnation = self.group(group)?.incarnation;
-        let Some((seen, [first, second])) = self.tokens(group)? else { return Ok(()) };
+        let Some((attempt, [first, second])) = self.tokens(group)? else { return Ok(()) };
         let find = |token: &str| {
             let holds = |at| plain(at).windows(token.len()).any(|part| part == token.as_bytes());
             (0..committed.len()).find(|at| holds(*at) || V::planted(Bug::AnyEntryRejoins))
@@ -118,7 +140,7 @@ impl<V: Vfs> Engine<V> {
         }
         self.await_durable(&self.write_timeout(end, Duration::MAX)?)?;
         if find(&first).is_some() {
-            lock(seen).insert(first);
+            lock(attempt).seen.insert(first);
         }
         Ok(())
     }

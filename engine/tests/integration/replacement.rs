@@ -99,3 +99,12 @@ fn a_new_group_has_nothing_to_recover() {
     engine.create_new_group(GroupId(2)).unwrap();
     engine.append(GroupId(2), &[Entry::command(1, 1, [])]).unwrap();
 }
+
+#[test]
+fn a_copy_from_before_the_catch_up_does_not_accept_the_tokens_of_that_catch_up() {
+    let (vfs, engine) = replacement();
+    drop(engine);
+    let copy = open(&vfs.copy());
+    copy.catch_up(G, &rejoin(&open(&vfs)), vote).unwrap();
+    assert_recovering(&copy, G);
+}
