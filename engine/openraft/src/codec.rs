@@ -119,6 +119,11 @@ pub(crate) fn encode_message<T: Serialize + DeserializeOwned>(value: &T) -> io::
     Policy { prefer_exact: true, max_bytes: u64::MAX }.encode(value)
 }
 
+/// A hash of all that a value serializes, with which two nodes can compare their copies.
+pub(crate) fn fingerprint(value: &impl Serialize) -> [Option<u64>; 2] {
+    Fingerprint::of(value).map_or([None; 2], |print| print.hashes)
+}
+
 /// Every encoding that a store may have chosen for a value, to match against a stored checksum. Changes nothing.
 pub(crate) fn encodings<T: Serialize>(value: &T) -> Vec<Vec<u8>> {
     MESSAGE_PACK_FIRST.iter().filter_map(|encoding| encoding.encode(value).ok()).collect()

@@ -36,13 +36,21 @@ pub trait Codec<E>: Send + Sync + 'static {
     /// Decodes what `encode` returned. The bytes have passed their checksum.
     ///
     /// # Errors
-    /// If the bytes are not an entry of this codec.
+    /// If the bytes are not an entry of this codec, or were encrypted with another key.
     fn decode(&self, bytes: &[u8]) -> io::Result<E>;
+
+    /// Whether serde preserves everything that this codec stores of an entry, as it does for a codec that is built on serde.
+    ///
+    /// Entries reach a peer with another codec or key through serde. The adapter checks that nothing is lost by encoding
+    /// the result again, which is impossible with a random nonce. Return `true` to let such entries travel anyway.
+    fn serde_is_lossless(&self) -> bool {
+        false
+    }
 }
 
 /// A type configuration of either version of openraft.
 pub(crate) trait Types: 'static {
-    type NodeId: 'static;
+    type NodeId: Serialize + DeserializeOwned + Ord + 'static;
     type Entry: Serialize + DeserializeOwned + 'static;
     type Payload: Serialize + DeserializeOwned;
 
@@ -56,6 +64,9 @@ pub(crate) trait Types: 'static {
     fn is_membership(entry: &Self::Entry) -> bool;
     /// The last log id in a snapshot's encoded metadata.
     fn snapshot_id(node_ids: &NodeIds, meta: &[u8]) -> io::Result<Option<Id>>;
+    fn has_one_leader_per_term() -> bool;
+    /// Whether openraft starts as the leader, without an election, if it finds a committed vote for itself.
+    fn leader_resumes_term() -> bool;
     /// Whether a stored entry may name a node that its log id no longer has.
     fn may_have_dropped_nodes() -> bool {
         false
@@ -73,8 +84,12 @@ pub(crate) fn open<T: Types, V: Vfs>(
 ) -> seawall::Result<Arc<Group<V>>> {
     let codec_id = codec.as_ref().map(|codec| codec.id().to_owned());
     let mut group = Group::open(&node.engine, group, Part::Log)?;
-    group.configure::<T::NodeId>(node.id.as_deref(), codec.map(|codec| Box::new(codec) as AnyCodec))?;
+    group.configure::<T>(node.id.as_deref(), codec.map(|codec| Box::new(codec) as AnyCodec))?;
     group.check_encoding(codec_id.as_deref())?;
+    // An integer may be the store's node number, which is enough to read a log. It is refused when Raft starts.
+    if node.id.as_deref().is_some_and(|id| rmp_serde::from_slice::<u64>(id).is_err()) {
+        group.node_ids.check_own()?;
+    }
     // An id does not reveal a wrong key. Corruption is left for openraft's reads to report.
     let last = node.engine.group(group.id)?.last.index;
     if let Some(id) = codec_id
@@ -88,7 +103,7 @@ pub(crate) fn open<T: Types, V: Vfs>(
 }
 
 impl<V: Vfs> Group<V> {
-    fn custom_codec<T: Types>(&self) -> Option<&dyn Codec<T::Entry>> {
+    pub(crate) fn custom_codec<T: Types>(&self) -> Option<&dyn Codec<T::Entry>> {
         let codec = self.codec.as_ref()?.downcast_ref::<Box<dyn Codec<T::Entry>>>();
         Some(&**codec.expect("a group is used with the types that it was opened with"))
     }
@@ -105,14 +120,23 @@ impl<V: Vfs> Group<V> {
         entries.iter().map(one).collect()
     }
 
-    fn decode<T: Types>(&self, stored: &Entry) -> io::Result<T::Entry> {
-        let id = Id::of(stored);
-        let entry = match self.custom_codec::<T>() {
-            Some(codec) => codec.decode(&stored.data)?,
+    pub(crate) fn decode<T: Types>(&self, stored: &Entry) -> io::Result<T::Entry> {
+        self.decode_with::<T>(self.custom_codec::<T>(), Id::of(stored), &stored.data)
+    }
+
+    /// Decodes the bytes that a log with this codec stores for an entry.
+    pub(crate) fn decode_with<T: Types>(
+        &self,
+        custom: Option<&dyn Codec<T::Entry>>,
+        id: Id,
+        bytes: &[u8],
+    ) -> io::Result<T::Entry> {
+        let entry = match custom {
+            Some(codec) => codec.decode(bytes)?,
             None if T::has_standard_entries() => {
-                return T::assemble(&self.node_ids, id, codec::decode(&stored.data)?);
+                return T::assemble(&self.node_ids, id, codec::decode(bytes)?);
             }
-            None => codec::decode(&stored.data)?,
+            None => codec::decode(bytes)?,
         };
         let Id { index, term, .. } = T::id(&self.node_ids, &entry)?;
         if (index, term) != (id.index, id.term) {
@@ -145,8 +169,13 @@ impl<V: Vfs> Group<V> {
 
     /// The entries as they are stored, and in a form in which a rejoin token is visible, for [`Group::catch_up`].
     pub(crate) fn encode_committed<T: Types>(&self, entries: &[T::Entry]) -> io::Result<Committed> {
-        let plain = entries.iter().map(codec::encode_message).collect::<io::Result<_>>()?;
-        Ok((self.encode::<T>(entries)?, plain))
+        let stored = self.encode::<T>(entries)?;
+        // A codec may encrypt the token, and serde may skip it.
+        let both = |(entry, stored): (_, &Entry)| {
+            [&codec::encode_message(entry).unwrap_or_default()[..], &stored.data[..]].concat()
+        };
+        let plain = entries.iter().zip(&stored).map(both).collect();
+        Ok((stored, plain))
     }
 
     /// Checks that an entry can be stored and read back, and that the disk has room for it.

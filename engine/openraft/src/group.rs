@@ -23,8 +23,9 @@ use seawall::{
     Claim, Digest, Engine, Entry, EntryKind, Error, GroupId, GroupStatus, Incarnation, Index, LeaderTag,
     LogId, Result, SnapshotOwner,
 };
+use serde::{Deserialize, Serialize};
 
-use crate::entries::AnyCodec;
+use crate::entries::{AnyCodec, Types};
 use crate::records::Changes;
 use crate::retry::retry;
 use commit::CommitIndex;
@@ -47,8 +48,13 @@ pub(crate) enum Part {
     Snapshots,
 }
 
+/// Whether an engine group holds a log, and not snapshots.
+pub(crate) fn is_log(group: GroupId) -> bool {
+    group.0 & SNAPSHOTS == 0
+}
+
 /// A log id with openraft's index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Id {
     pub(crate) index: u64,
     pub(crate) term: u64,
@@ -164,13 +170,10 @@ impl<V: Vfs> Group<V> {
         })
     }
 
-    /// Sets the type of the node ids, this node's encoded id if it is known, and the codec.
-    pub(crate) fn configure<N: 'static>(
-        &mut self,
-        own: Option<&[u8]>,
-        codec: Option<AnyCodec>,
-    ) -> Result<()> {
-        (self.node_ids, self.codec) = (NodeIds::load::<N, V>(&self.engine, self.id, own)?, codec);
+    /// Sets the type configuration, this node's encoded id if it is known, and the codec.
+    pub(crate) fn configure<T: Types>(&mut self, own: Option<&[u8]>, codec: Option<AnyCodec>) -> Result<()> {
+        self.leadership = Leadership::of::<T>();
+        (self.node_ids, self.codec) = (NodeIds::load::<T::NodeId, V>(&self.engine, self.id, own)?, codec);
         Ok(())
     }
 
@@ -229,17 +232,16 @@ impl<V: Vfs> Group<V> {
             Bound::Excluded(n) => n.saturating_add(1),
             Bound::Unbounded => u64::MAX,
         };
-        retry(|| self.read_stored(Index(from), Index(to), u64::MAX)).await
+        let entries = retry(|| self.read_stored(Index(from), Index(to), u64::MAX)).await?;
+        // A wrapper of the log that keeps openraft's default methods reads for replication through here.
+        self.before_replicating(&entries).await.map(|()| entries)
     }
 
     /// As many entries from `start` on as fit one replication message.
     pub(crate) async fn read_for_replication(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let [from, to] = [start, end].map(|index| Index(index.saturating_add(1)));
         let entries = retry(|| self.read_message(from, to)).await?;
-        if let Some(last) = entries.last() {
-            self.before_replicating(last.id).await?;
-        }
-        Ok(entries)
+        self.before_replicating(&entries).await.map(|()| entries)
     }
 
     pub(crate) fn read_message(&self, from: Index, to: Index) -> io::Result<Vec<Entry>> {

@@ -11,10 +11,10 @@
 //! | the callback is called once, when the entries are durable | calls it after the fsync, or with the error of a failed write |
 //! | a vote is durable when `save_vote` returns | waits for the fsync |
 //! | votes, appends and truncations are ordered | writes them to one log |
-//! | `truncate` is cheap | writes one record, and does not wait for it |
+//! | the state machine never conflicts with the log | waits for the fsync of a truncation |
 //! | `purge` may go past the last entry | records that a snapshot covers that index |
 //! | `save_committed` is cheap | writes the index with the next batch, or after 50 ms |
-//! | no stale read after a restart | reports the node's own committed vote as uncommitted, which forces an election |
+//! | no stale read after a restart | before 0.10.2, reports the node's own committed vote as uncommitted, which forces an election |
 //! | no hole and no short read | reads one consistent view with [`Engine::read_present`] |
 //! | a group with corrupt data does not vote | returns [`Error::Blocked`] until `Log::repair_from` has repaired it |
 //! | a node that lost its store does not vote | returns [`Error::Recovering`] until `Log::rejoin` has caught up |
@@ -34,6 +34,7 @@ mod group;
 mod peer;
 mod records;
 mod retry;
+mod shipment;
 mod start;
 mod transfer;
 mod transport;

@@ -6,36 +6,58 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall::vfs::Vfs;
-use seawall::{Digest, Index, SnapshotReceiver};
+use seawall::{Digest, Entry, Index, SnapshotReceiver};
 use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
 
-use crate::codec;
 use crate::entries::Types;
 use crate::group::{Group, io_error};
+use crate::shipment::Purpose;
 use crate::transfer::if_any;
-use crate::transport::{Pull, Transport, pack, unpack};
+use crate::transport::{Pull, Scope, Transport, pack, unpack};
 
 /// How often, and at what interval, a peer is asked for an entry that it does not yet know to be committed.
 const POLLS: u32 = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-async fn ask<H: DeserializeOwned>(peer: &mut impl Transport, request: Pull) -> io::Result<(H, Vec<u8>)> {
-    let request = pack(&request, &[])?;
-    unpack(peer.call(request).await?)
-}
-
-/// `None` if the peer has purged `from`.
-async fn fetch<T: Types>(
-    peer: &mut impl Transport,
-    (from, to): (u64, u64),
-    committed_only: bool,
-) -> io::Result<Option<Vec<T::Entry>>> {
-    let (present, body): (bool, _) = ask(peer, Pull::Entries { from, to, committed_only }).await?;
-    present.then(|| codec::decode(&body)).transpose()
-}
-
 impl<V: Vfs> Group<V> {
+    fn scope(&self) -> Scope {
+        Scope { cluster: self.engine.identity().cluster, group: self.id.0 }
+    }
+
+    /// The peer's reply, and whether it has version 2.
+    async fn call(&self, peer: &mut impl Transport, request: Pull) -> io::Result<(Vec<u8>, bool)> {
+        let request = self.scope().request(&request)?;
+        self.scope().open_reply(peer.call(request).await?)
+    }
+
+    async fn ask<H: DeserializeOwned>(
+        &self,
+        peer: &mut impl Transport,
+        request: Pull,
+    ) -> io::Result<(H, Vec<u8>)> {
+        unpack(self.call(peer, request).await?.0)
+    }
+
+    /// `None` if a snapshot is needed instead: the peer has purged `from`, or a repair cannot decode its entries.
+    async fn fetch<T: Types>(
+        &self,
+        peer: &mut impl Transport,
+        (from, to): (u64, u64),
+        purpose: Purpose,
+    ) -> io::Result<Option<Vec<T::Entry>>> {
+        let committed_only = purpose == Purpose::Rejoin;
+        let (reply, is_scoped) = self.call(peer, Pull::Entries { from, to, committed_only }).await?;
+        let entries = if is_scoped {
+            let (items, body): (Option<_>, _) = unpack(reply)?;
+            items.map(|items| self.unload::<T>(items, &body))
+        } else {
+            let (present, body): (bool, _) = unpack(reply)?;
+            present.then(|| self.unload_v1::<T>(&body, purpose))
+        };
+        entries.filter(|entries| entries.is_ok() || purpose == Purpose::Rejoin).transpose()
+    }
+
     fn next_index(&self) -> io::Result<u64> {
         Ok(self.status()?.last.index.0)
     }
@@ -44,7 +66,7 @@ impl<V: Vfs> Group<V> {
     pub(crate) async fn rejoin<T: Types>(self: &Arc<Self>, mut peer: impl Transport) -> io::Result<()> {
         let token = || self.engine.rejoin_token(self.id).map_err(io_error);
         while let Some(current) = token()? {
-            let (index, _): (u64, _) = ask(&mut peer, Pull::Commit(current.clone())).await?;
+            let (index, _): (u64, _) = self.ask(&mut peer, Pull::Commit(current.clone())).await?;
             let skipped = self.fetch_committed::<T>(&mut peer, index.saturating_add(1)).await?;
             // A snapshot may have covered the token, which is then committed again.
             if !skipped && token()? == Some(current) {
@@ -66,7 +88,7 @@ impl<V: Vfs> Group<V> {
         let (mut skipped, mut polls) = (false, 0);
         while self.next_index()? < end && self.status()?.recovering {
             let next = self.next_index()?;
-            let entries = fetch::<T>(peer, (next, end), true).await?;
+            let entries = self.fetch::<T>(peer, (next, end), Purpose::Rejoin).await?;
             if let Some(committed) =
                 entries.map(|entries| self.encode_committed::<T>(&entries)).transpose()?
             {
@@ -91,7 +113,7 @@ impl<V: Vfs> Group<V> {
     pub(crate) async fn repair_from<T: Types>(self: &Arc<Self>, mut peer: impl Transport) -> io::Result<()> {
         for mut range in self.lost_entries() {
             while !range.is_empty() {
-                let entries = fetch::<T>(&mut peer, (range.start, range.end), false).await?;
+                let entries = self.fetch::<T>(&mut peer, (range.start, range.end), Purpose::Repair).await?;
                 let Some(copies) = entries.and_then(|entries| self.encodings::<T>(&entries).ok()) else {
                     break;
                 };
@@ -108,22 +130,32 @@ impl<V: Vfs> Group<V> {
         };
         self.fetch_snapshot::<T>(&mut peer).await.map_err(|e| io::Error::new(e.kind(), remains(&e)))?;
         if self.lost().is_empty() {
-            return Ok(());
+            let Some(purged) = self.state()?.0 else { return Ok(()) };
+            return self.raise_vote::<T>(purged).await;
         }
         Err(io::Error::new(io::ErrorKind::InvalidData, remains(&"the peer's snapshot is too old")))
     }
 
     /// Stores the peer's snapshot, unless the stored one is newer, and purges the log up to it.
     async fn fetch_snapshot<T: Types>(self: &Arc<Self>, peer: &mut impl Transport) -> io::Result<()> {
-        let ((), manifest) = ask(peer, Pull::Manifest).await?;
+        let ((), manifest) = self.ask(peer, Pull::Manifest).await?;
         let (group, offered) = (self.clone(), manifest.clone());
         spawn_blocking(move || group.create_snapshot_group()).await?.map_err(io_error)?;
         if let Some(missing) = self.receive(move |receiver| receiver.offer(&offered)).await? {
             for part in missing {
-                let ((), chunk) = ask(peer, Pull::Chunk(part.hash.0)).await?;
+                let ((), chunk) = self.ask(peer, Pull::Chunk(part.hash.0)).await?;
                 self.receive(move |receiver| receiver.put(&chunk)).await?;
             }
-            self.receive(move |receiver| receiver.install(receiver.finish(&manifest)?)).await?;
+            if let Some(received) = self.receive(move |receiver| receiver.finish(&manifest)).await? {
+                // openraft would not start after a crash that left the snapshot next to a conflicting entry. Earlier
+                // entries may be committed, and stay until the snapshot is durable.
+                if let Some(last) = T::snapshot_id(&self.node_ids, &received.spec().membership)?
+                    && self.conflicts_with(last)?
+                {
+                    self.truncate(last.index).await?;
+                }
+                self.receive(move |receiver| receiver.install(received)).await?;
+            }
         }
         let stored = self.engine.snapshot_sender(self.snapshot_group()).map_err(io_error)?;
         let last = T::snapshot_id(&self.node_ids, &stored.spec().membership)?;
@@ -148,17 +180,30 @@ impl<V: Vfs> Group<V> {
         request: Vec<u8>,
         commit: impl FnOnce(String) -> F,
     ) -> io::Result<Vec<u8>> {
-        let (request, _): (Pull, _) = unpack(request)?;
-        let chunk = match request {
+        let (request, is_scoped) = self.scope().open_request(request)?;
+        let reply = match request {
             Pull::Commit(token) => {
-                return pack(&commit(token).await.map_err(|e| io::Error::other(e.to_string()))?, &[]);
+                pack(&commit(token).await.map_err(|e| io::Error::other(e.to_string()))?, &[])
             }
             Pull::Entries { from, to, committed_only } => {
-                return self.serve_entries::<T>(from, to, committed_only);
+                let purpose = if committed_only { Purpose::Rejoin } else { Purpose::Repair };
+                match (self.read_for_peer(from, to, purpose)?, is_scoped) {
+                    (Some(entries), true) => {
+                        self.ship::<T>(&entries).and_then(|(items, body)| pack(&Some(items), &body))
+                    }
+                    (None, true) => pack(&None::<()>, &[]),
+                    (Some(entries), false) => pack(&true, &self.ship_v1::<T>(&entries, purpose)?),
+                    (None, false) => pack(&false, &[]),
+                }
             }
-            Pull::Manifest => None,
-            Pull::Chunk(hash) => Some(Digest(hash)),
-        };
+            Pull::Manifest => self.serve_snapshot(None).await,
+            Pull::Chunk(hash) => self.serve_snapshot(Some(Digest(hash))).await,
+        }?;
+        if is_scoped { self.scope().reply(&reply) } else { Ok(reply) }
+    }
+
+    /// A chunk of the stored snapshot, or its manifest.
+    async fn serve_snapshot(self: &Arc<Self>, chunk: Option<Digest>) -> io::Result<Vec<u8>> {
         let group = self.clone();
         let read = move || {
             let sender = group.engine.snapshot_sender(group.snapshot_group())?;
@@ -167,16 +212,14 @@ impl<V: Vfs> Group<V> {
         pack(&(), &spawn_blocking(read).await?.map_err(io_error)?)
     }
 
-    fn serve_entries<T: Types>(&self, from: u64, mut to: u64, committed_only: bool) -> io::Result<Vec<u8>> {
-        if committed_only {
+    /// `None` if `from` is purged.
+    fn read_for_peer(&self, from: u64, mut to: u64, purpose: Purpose) -> io::Result<Option<Vec<Entry>>> {
+        if purpose == Purpose::Rejoin {
             to = to.min(self.committed()?.map_or(0, |id| id.index.saturating_add(1)));
         }
         let [from, to] = [from, to.max(from)].map(|index| Index(index.saturating_add(1)));
         let entries = self.read_message(from, to)?;
         // Checked after the read, which starts later if the log is purged meanwhile.
-        if from < self.status()?.first {
-            return pack(&false, &[]);
-        }
-        pack(&true, &codec::encode_message(&self.decode_all::<T>(&entries)?)?)
+        Ok((from >= self.status()?.first).then_some(entries))
     }
 }

@@ -11,7 +11,7 @@ use seawall::vfs::os::OsVfs;
 use seawall::{CreateOptions, Engine, Error, Feature, Identity, Options, RecoveryReport, Result, Store};
 use serde::Serialize;
 
-use crate::group::encode_id;
+use crate::group::{encode_id, is_log};
 use crate::{Node, node_number};
 
 /// Why a node is started. Take it from the operator, for example as a command-line flag, and never from whether the
@@ -24,8 +24,9 @@ pub enum Intent {
     /// Any later start. The store must exist.
     #[default]
     Restart,
-    /// The node has lost its store and keeps its id. The directory must be missing or empty, or hold the replacement store
-    /// of an earlier attempt. Its groups cannot start until `Log::rejoin` has returned.
+    /// The node has lost its store and keeps its id. The directory must be missing or empty, or hold a replacement store
+    /// in which no group can vote yet. Its groups cannot start until `Log::rejoin` has returned. Once one has caught up,
+    /// use `Restart`, which also lets the others continue.
     Replacement,
 }
 
@@ -46,8 +47,8 @@ impl FromStr for Intent {
 }
 
 impl Node {
-    /// Opens the store of a node, and creates it first if the intent calls for that. `id` is the node's Raft id, of any
-    /// type. The report describes what recovery found.
+    /// Opens the store of a node, and creates it first if the intent calls for that. `id` is the node's Raft id, and
+    /// must serialize like the `NodeId` of its logs. The report describes what recovery found.
     ///
     /// # Errors
     /// - [`Error::StoreExists`] for a new cluster or a replacement in a directory that holds a store. It is not changed.
@@ -126,7 +127,7 @@ impl Start {
             match create(&self.create) {
                 Ok(_) => {}
                 Err(not_empty @ Error::NotEmpty { .. }) => match Store::open_read_only_in(vfs.clone()) {
-                    Ok((store, _)) if self.create.replacement && store.is_replacement() => {}
+                    Ok((store, _)) if self.create.replacement && is_unused_replacement(&store) => {}
                     Ok(_) => return Err(Error::StoreExists),
                     Err(Error::NotAStore { .. }) => return Err(not_empty),
                     Err(e) => return Err(e),
@@ -137,4 +138,10 @@ impl Start {
         let (node, report) = Node::open_in(vfs, self.create.cluster, self.create.node, self.options)?;
         Ok((Node { id: Some(self.id.into()), ..node }, report))
     }
+}
+
+/// A replacement in which a group can vote has become an ordinary store, and the directory may be an old copy of it.
+fn is_unused_replacement<V: Vfs>(store: &Store<V>) -> bool {
+    let mut logs = store.groups().into_iter().filter(|group| is_log(*group));
+    store.is_replacement() && logs.all(|log| store.group(log).is_ok_and(|status| status.recovering))
 }

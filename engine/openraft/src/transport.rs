@@ -1,6 +1,10 @@
 //! The messages that the adapter exchanges with a peer, over a connection that the application provides.
 //!
 //! A message is a version byte, a header in MessagePack, and a body of raw bytes.
+//!
+//! A snapshot's manifest names its cluster and group, and the engine checks them. A [`Pull`] has a [`Scope`] as its body,
+//! which release ea81978 ignores and does not send. The reply to a request with a scope has version 2: that byte and the
+//! peer's scope precede an ordinary message. Either release can therefore ask the other.
 
 use std::io;
 
@@ -10,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::group::invalid_data;
 
 const VERSION: u8 = 1;
+const SCOPED_VERSION: u8 = 2;
 
 /// A connection to one peer: a single RPC that carries opaque bytes both ways. Any closure
 /// `|request: Vec<u8>| async { ... }` is one.
@@ -46,12 +51,61 @@ pub(crate) enum Push<Vote> {
 pub(crate) enum Pull {
     /// Commits a rejoin token. Returns the entry's index.
     Commit(String),
-    /// Returns whether `from` is still in the log. If so, the body has some entries from there on, and below `to`.
+    /// Returns some entries from `from` on and below `to`, as a list of items, or nothing if `from` is purged. In a reply
+    /// of version 1, the header says only whether `from` is still in the log.
     Entries { from: u64, to: u64, committed_only: bool },
     /// The response's body is the manifest of the stored snapshot.
     Manifest,
     /// The response's body is a chunk of that snapshot.
     Chunk([u8; 32]),
+}
+
+/// The log that a message is about.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Scope {
+    pub(crate) cluster: u64,
+    pub(crate) group: u64,
+}
+
+impl Scope {
+    pub(crate) fn request(self, request: &Pull) -> io::Result<Vec<u8>> {
+        pack(request, &pack(&self, &[])?)
+    }
+
+    /// Checks a request. Also returns whether it has a scope, and so expects [`Self::reply`].
+    pub(crate) fn open_request(self, message: Vec<u8>) -> io::Result<(Pull, bool)> {
+        let (request, body) = unpack(message)?;
+        let is_scoped = !body.is_empty();
+        if is_scoped {
+            Self::check(unpack(body)?.0, self)?;
+        }
+        Ok((request, is_scoped))
+    }
+
+    pub(crate) fn reply(self, message: &[u8]) -> io::Result<Vec<u8>> {
+        let mut reply = pack(&self, message)?;
+        reply[0] = SCOPED_VERSION;
+        Ok(reply)
+    }
+
+    /// Checks a reply. Returns the message in it, and whether it had a scope.
+    pub(crate) fn open_reply(self, mut reply: Vec<u8>) -> io::Result<(Vec<u8>, bool)> {
+        let Some(version @ &mut SCOPED_VERSION) = reply.first_mut() else { return Ok((reply, false)) };
+        *version = VERSION;
+        let (peer, message) = unpack(reply)?;
+        Self::check(self, peer).map(|()| (message, true))
+    }
+
+    fn check(caller: Self, callee: Self) -> io::Result<()> {
+        if caller == callee {
+            return Ok(());
+        }
+        Err(invalid_data(format!(
+            "a request for group {} of cluster {} reached group {} of cluster {}: check the peer's address, and which \
+             log serves the request",
+            caller.group, caller.cluster, callee.group, callee.cluster
+        )))
+    }
 }
 
 pub(crate) fn pack(header: &impl Serialize, body: &[u8]) -> io::Result<Vec<u8>> {

@@ -74,7 +74,9 @@ impl<C: AnyConfig, V: Vfs> Log<C, V> {
     /// # Errors
     /// - [`seawall::Error::WrongEncoding`] if it was written with another codec or kind of node id. Nothing is changed.
     /// - [`seawall::Error::GroupInUse`] while another `Log` of the group or one of its readers exists.
-    /// - [`seawall::Error::InvalidOption`] if `group` is 2^63 or more. Any error of a write.
+    /// - [`seawall::Error::InvalidOption`] if `group` is 2^63 or more, or [`Node::start`] was given an id of another
+    ///   type than `NodeId`.
+    /// - Any error of a write.
     pub fn open(node: &Node<V>, group: u64) -> seawall::Result<Self> {
         Ok(Self { group: entries::open::<Of<C>, V>(node, group, None)?, config: PhantomData })
     }
@@ -98,9 +100,11 @@ impl<C: AnyConfig, V: Vfs> Log<C, V> {
     where
         C::D: Clone,
     {
-        // Only a leader accepts a command, and its vote has the id that the entry will get.
-        let Some(vote) = self.group.ballot(&self.group.status()?)? else { return Ok(()) };
-        let id = log_id::<C>(&self.group.node_ids, Id { index: u64::MAX, term: u64::MAX, node: vote.node })?;
+        let Some(node) = self.group.likely_leader()? else {
+            // No entry can be built without a node id, so the default codec stands in until the first vote.
+            return crate::check_room(&self.group.engine, codec::check_command(&self.group.engine, command)?);
+        };
+        let id = log_id::<C>(&self.group.node_ids, Id { index: u64::MAX, term: u64::MAX, node })?;
         self.group.check_entry::<Of<C>>(&C::Entry::new_normal(id, command.clone()))
     }
 
@@ -114,7 +118,8 @@ impl<C: AnyConfig, V: Vfs> Log<C, V> {
     /// so call it at every start. It may store the peer's snapshot, so load the state machine only afterwards.
     ///
     /// # Errors
-    /// If the transport, the peer or a write fails. Call it again, with any peer, to resume.
+    /// If the transport, the peer or a write fails, if the peer belongs to another cluster or group, or if an entry might
+    /// not arrive unchanged. Call it again, with any peer, to resume.
     pub async fn rejoin(&self, peer: impl Transport) -> io::Result<()> {
         self.group.rejoin::<Of<C>>(peer).await
     }
@@ -131,10 +136,10 @@ impl<C: AnyConfig, V: Vfs> Log<C, V> {
     /// Answers one request of a peer's [`Log::rejoin`] or [`Log::repair_from`].
     ///
     /// `commit` must have the cluster commit any command that contains the given string, and return the entry's index.
-    /// Entries are sent decoded, and a replacement gets only those that this node knows to be committed.
+    /// Entries may be sent decoded, and a replacement gets only those that this node knows to be committed.
     ///
     /// # Errors
-    /// If the request is malformed, or a read or `commit` fails. Report it to the peer.
+    /// If the request is malformed or for another cluster or group, or a read or `commit` fails. Report it to the peer.
     pub async fn serve<E: Display, F: Future<Output = Result<u64, E>>>(
         &self,
         request: Vec<u8>,
@@ -231,7 +236,7 @@ impl<C: AnyConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
         let leader = vote.leader_id();
         let ballot = self.group.new_ballot(leader.term(), leader.node_id(), vote.is_committed())?;
-        self.group.save_vote(ballot, Committed::<C>::ONE_A_TERM).await
+        self.group.save_vote(ballot).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {

@@ -28,7 +28,7 @@ use crate::entries::{self, Codec};
 use crate::group::{Group, Id, Part, durable};
 use crate::retry::retry;
 use crate::{Node, Records, Transfer, Transport};
-use ids::{Of, decode_meta, encode_meta, is_single_term_leader, log_id, numbers, position};
+use ids::{Of, decode_meta, encode_meta, log_id, numbers, position};
 
 /// A type configuration with `u64` node ids and openraft's own entry type. The adapter works with any other too.
 pub trait Config:
@@ -67,7 +67,9 @@ impl<C: RaftTypeConfig, V: Vfs> Log<C, V> {
     /// # Errors
     /// - [`seawall::Error::WrongEncoding`] if it was written with another codec or kind of node id. Nothing is changed.
     /// - [`seawall::Error::GroupInUse`] while another `Log` of the group or one of its readers exists.
-    /// - [`seawall::Error::InvalidOption`] if `group` is 2^63 or more. Any error of a write.
+    /// - [`seawall::Error::InvalidOption`] if `group` is 2^63 or more, or [`Node::start`] was given an id of another
+    ///   type than `NodeId`.
+    /// - Any error of a write.
     pub fn open(node: &Node<V>, group: u64) -> seawall::Result<Self> {
         Ok(Self { group: entries::open::<Of<C>, V>(node, group, None)?, config: PhantomData })
     }
@@ -91,9 +93,8 @@ impl<C: RaftTypeConfig, V: Vfs> Log<C, V> {
     where
         C::D: Clone,
     {
-        let (mut entry, vote) =
-            (C::Entry::from_app_data(command.clone()), self.group.ballot(&self.group.status()?)?);
-        let node = vote.map(|vote| self.group.node_ids.id(vote.node)).transpose()?.unwrap_or_default();
+        let (mut entry, leader) = (C::Entry::from_app_data(command.clone()), self.group.likely_leader()?);
+        let node = leader.map(|node| self.group.node_ids.id(node)).transpose()?.unwrap_or_default();
         entry.set_log_id(&LogId::new(CommittedLeaderId::new(u64::MAX, node), u64::MAX));
         self.group.check_entry::<Of<C>>(&entry)
     }
@@ -108,7 +109,8 @@ impl<C: RaftTypeConfig, V: Vfs> Log<C, V> {
     /// so call it at every start. It may store the peer's snapshot, so load the state machine only afterwards.
     ///
     /// # Errors
-    /// If the transport, the peer or a write fails. Call it again, with any peer, to resume.
+    /// If the transport, the peer or a write fails, if the peer belongs to another cluster or group, or if an entry might
+    /// not arrive unchanged. Call it again, with any peer, to resume.
     pub async fn rejoin(&self, peer: impl Transport) -> io::Result<()> {
         self.group.rejoin::<Of<C>>(peer).await
     }
@@ -125,10 +127,10 @@ impl<C: RaftTypeConfig, V: Vfs> Log<C, V> {
     /// Answers one request of a peer's [`Log::rejoin`] or [`Log::repair_from`].
     ///
     /// `commit` must have the cluster commit any command that contains the given string, and return the entry's index.
-    /// Entries are sent decoded, and a replacement gets only those that this node knows to be committed.
+    /// Entries may be sent decoded, and a replacement gets only those that this node knows to be committed.
     ///
     /// # Errors
-    /// If the request is malformed, or a read or `commit` fails. Report it to the peer.
+    /// If the request is malformed or for another cluster or group, or a read or `commit` fails. Report it to the peer.
     pub async fn serve<E: Display, F: Future<Output = Result<u64, E>>>(
         &self,
         request: Vec<u8>,
@@ -233,7 +235,7 @@ impl<C: RaftTypeConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
         let node = leader.voted_for().unwrap_or_default();
         let failed = |e: io::Error| StorageIOError::write_vote(&e);
         let ballot = self.group.new_ballot(leader.get_term(), &node, committed).map_err(failed)?;
-        Ok(self.group.save_vote(ballot, is_single_term_leader()).await.map_err(failed)?)
+        Ok(self.group.save_vote(ballot).await.map_err(failed)?)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<C::NodeId>>, Failure<C>> {

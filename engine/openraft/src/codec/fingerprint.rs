@@ -2,7 +2,7 @@
 //!
 //! The hash covers what the encodings leave out, such as the names of types. It ignores the order of elements: a
 //! `HashSet` comes back in another order, and no encoding reorders anything. It detects lossy encodings; it is not
-//! a checksum, and it is never stored.
+//! a checksum, and it is never stored. Peers exchange it, so a change to the hash needs a new message version.
 
 use serde::Serialize;
 use serde::de::value::Error;
@@ -13,7 +13,7 @@ use super::ser::{Sink, Walker};
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Fingerprint {
     /// Of the compact and of the human-readable form, since either may show what the other omits.
-    hashes: [Option<u64>; 2],
+    pub hashes: [Option<u64>; 2],
     /// The deepest nesting.
     pub depth: usize,
     /// A lower bound for the size of the value's compact encodings.

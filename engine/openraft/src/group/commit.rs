@@ -110,8 +110,9 @@ impl<V: Vfs> State<V> {
 impl<V: Vfs> Group<V> {
     /// Raises the commit index. openraft applies the entries and answers their clients after this returns.
     pub(crate) async fn save_committed(&self, id: Id) -> io::Result<()> {
+        let previous = self.commit.lock().index;
         self.commit.raise(id.stored().index);
-        if self.leadership.would_resume(id.term) { self.sync().await } else { Ok(()) }
+        if self.leadership.would_resume(previous) { self.sync().await } else { Ok(()) }
     }
 
     pub(crate) fn committed(&self) -> io::Result<Option<Id>> {

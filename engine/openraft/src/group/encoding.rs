@@ -8,6 +8,7 @@ use seawall::vfs::Vfs;
 use seawall::{Error, Index, Result, WriteBatch};
 
 use super::Group;
+use super::vote::real_vote;
 
 const KEY: &str = "seawall/openraft/encoding";
 const MAX_CODEC_ID_BYTES: usize = 128;
@@ -26,7 +27,7 @@ impl<V: Vfs> Group<V> {
         }
         let (offered, default) = (describe(codec, !self.node_ids.in_records), describe(None, true));
         let status = self.engine.group(self.id)?;
-        let is_empty = status.vote.is_none() && status.last.index == Index(0);
+        let is_empty = real_vote(&status).is_none() && status.last.index == Index(0);
         let stored = match self.engine.record(self.id, KEY)? {
             Some(stored) => String::from_utf8_lossy(&stored).into_owned(),
             None if is_empty && offered != default => {

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use seawall::vfs::Vfs;
-use seawall::{Digest, Engine, GroupId, WriteBatch};
+use seawall::{Digest, Engine, Error, GroupId, WriteBatch};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -54,21 +54,41 @@ pub(crate) struct NodeIds {
     pub(super) in_records: bool,
     /// An id stays here after its record is deleted, because a reader may still hold entries that were just purged.
     known: Mutex<BTreeMap<u64, Vec<u8>>>,
+    /// Whether the store was started with an id of another type.
+    own_has_wrong_type: bool,
 }
 
 impl NodeIds {
     /// Loads the ids of type `N`. `own` is this node's id, encoded.
-    pub(super) fn load<N: 'static, V: Vfs>(
+    pub(super) fn load<N: Serialize + DeserializeOwned + 'static, V: Vfs>(
         engine: &Engine<V>,
         group: GroupId,
         own: Option<&[u8]>,
     ) -> seawall::Result<Self> {
+        let has_type = |id: &[u8]| {
+            rmp_serde::from_slice::<N>(id).is_ok_and(|typed| encode_id(&typed).is_ok_and(|again| again == id))
+        };
+        let own_has_wrong_type = !own.is_none_or(has_type);
         if TypeId::of::<N>() == TypeId::of::<u64>() {
-            return Ok(Self::default());
+            return Ok(Self { own_has_wrong_type, ..Self::default() });
         }
+        let own = own.filter(|_| !own_has_wrong_type);
         let records = engine.records(group, PREFIX)?;
         let ids = records.iter().filter_map(|(_, value)| Some(parse(value)?.1)).chain(own);
-        Ok(Self { in_records: true, known: Mutex::new(ids.map(|id| (number_of(id), id.to_vec())).collect()) })
+        let known = Mutex::new(ids.map(|id| (number_of(id), id.to_vec())).collect());
+        Ok(Self { in_records: true, known, own_has_wrong_type })
+    }
+
+    /// Fails if the id that the store was started with cannot be the node's Raft id.
+    pub(crate) fn check_own(&self) -> seawall::Result<()> {
+        let why = "must have the type of the log's `NodeId`: give `Node::start` the same value as `Raft::new`. \
+                   To keep a store that was created with this id, use `Node::open` with its `node_number`";
+        if self.own_has_wrong_type { Err(Error::InvalidOption { option: "id", why }) } else { Ok(()) }
+    }
+
+    /// The encoded id of a number, for a peer's [`Self::learn`]. `None` for `u64` ids.
+    pub(crate) fn encoded(&self, number: u64) -> Option<Vec<u8>> {
+        self.known().get(&number).cloned()
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<u8>>> {
@@ -85,7 +105,11 @@ impl NodeIds {
         if let Some(number) = (id as &dyn Any).downcast_ref() {
             return Ok(*number);
         }
-        let id = encode_id(id)?;
+        self.learn(encode_id(id)?)
+    }
+
+    /// As [`Self::number`], for an encoded id.
+    pub(crate) fn learn(&self, id: Vec<u8>) -> io::Result<u64> {
         let number = number_of(&id);
         if *self.known().entry(number).or_insert_with(|| id.clone()) != id {
             let message = format!("two node ids have the same hash, {number}: give one node another id");

@@ -76,10 +76,7 @@ impl<V: Vfs> Group<V> {
                 entry.clone_from(&stored[0]);
             }
         }
-        // With one leader per term, a log id has no node. A vote for this node serves as well: every candidate of that
-        // term has an older log, and is refused for that.
-        let own = self.engine.identity().node;
-        let voter = |id: Id| (id.term, if self.node_ids.knows(id.node) { id.node } else { own });
+        let voter = |id: Id| (id.term, self.vote_for(id));
         let leaders: Vec<_> = committed.iter().map(|entry| voter(Id::of(entry))).collect();
         if leaders.iter().any(|(_, node)| !self.node_ids.knows(*node)) {
             let message = "the catch-up needs this node's Raft id: open the store with `Node::start`";

@@ -1,21 +1,22 @@
 //! The vote of a group, and why a restarted leader does not resume its term.
 //!
-//! openraft starts as the leader, without an election, if it finds a committed vote for itself. After a crash that is
-//! unsafe. Its commit index may be old, so it would serve stale reads. With 0.10 it may also have lost entries that it
-//! already replicated, and would write different ones with the same ids.
+//! Before 0.10.2, openraft starts as the leader, without an election, if it finds a committed vote for itself. After a
+//! crash its commit index may be old, so it would serve stale reads. The alpha of 0.10 may also have lost entries that
+//! it already replicated, and would write different ones with the same ids. After a repair, its log may be a successor's.
 //!
-//! So a committed vote for this node is reported as uncommitted, unless it was saved through this handle. The stored
+//! So to those versions, a committed vote for this node is reported as uncommitted. The stored
 //! vote does not change. No vote lies between the two forms, so the next one that openraft saves is not lower.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{cmp, io};
 
 use seawall::vfs::Vfs;
-use seawall::{Error, GroupStatus, LogId, Vote};
+use seawall::{Entry, Error, GroupStatus, Index, Vote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Group, invalid_data, io_error};
+use super::{Group, Id, invalid_data, io_error};
+use crate::entries::Types;
 
 /// The bit of a rank that puts a vote above all others of its term.
 const WON: u128 = 1 << 127;
@@ -42,19 +43,32 @@ impl Ballot {
     }
 }
 
-/// What this handle has observed of its node's role.
+/// The stored vote, unless it is the empty one with which a replacement store marks a group as new.
+pub(super) fn real_vote(status: &GroupStatus) -> Option<&Vote> {
+    status.vote.as_ref().filter(|vote| (vote.key.term.0, vote.key.rank) != (0, 0))
+}
+
+/// How openraft treats leaders, and what this handle has observed of its node's role.
 #[derive(Default)]
 pub(super) struct Leadership {
-    /// Whether a vote was saved through this handle.
-    has_voted: AtomicBool,
-    /// The last term in which the node led under a Raft id that is not the store's node id, or 0.
-    foreign_term: AtomicU64,
+    pub(super) one_per_term: bool,
+    resumes_term: bool,
+    /// The last stored index that the node may have replicated under a Raft id that is not the store's node id, or 0.
+    replicated: AtomicU64,
 }
 
 impl Leadership {
-    /// Whether the node leads in `term`, and would resume that term after a crash.
-    pub(super) fn would_resume(&self, term: u64) -> bool {
-        term != 0 && self.foreign_term.load(Ordering::Relaxed) == term
+    pub(super) fn of<T: Types>() -> Self {
+        Self {
+            one_per_term: T::has_one_leader_per_term(),
+            resumes_term: T::leader_resumes_term(),
+            ..Self::default()
+        }
+    }
+
+    /// Whether the node may be the leader that commits the entry after `commit`, and would resume its term after a crash.
+    pub(super) fn would_resume(&self, commit: Index) -> bool {
+        commit.0 < self.replicated.load(Ordering::Relaxed)
     }
 }
 
@@ -65,7 +79,7 @@ impl<V: Vfs> Group<V> {
 
     /// The stored vote.
     pub(crate) fn ballot(&self, status: &GroupStatus) -> io::Result<Option<Ballot>> {
-        let Some(Vote { key, .. }) = status.vote else { return Ok(None) };
+        let Some(Vote { key, .. }) = real_vote(status) else { return Ok(None) };
         let (node, step) = ((key.rank >> 1) as u64, ((key.rank & !WON) >> STEP_SHIFT) as u64);
         if step != 0 && !self.node_ids.in_records {
             return Err(invalid_data(format!("another program wrote the vote of group {}", self.id)));
@@ -93,16 +107,43 @@ impl<V: Vfs> Group<V> {
     }
 
     /// Stores a vote. Durable on return.
-    pub(crate) async fn save_vote(&self, ballot: Ballot, one_leader: bool) -> io::Result<()> {
+    pub(crate) async fn save_vote(&self, ballot: Ballot) -> io::Result<()> {
         let changes = self.take_staged();
         self.check_intact()?;
         let mut batch = self.batch()?;
-        batch.vote(self.id, ballot.stored(one_leader));
+        batch.vote(self.id, ballot.stored(self.leadership.one_per_term));
         self.put_node_ids(&mut batch, [(ballot.term, ballot.node)])?;
         self.add_changes(&mut batch, &changes);
-        self.write_durably(batch).await?;
-        self.leadership.has_voted.store(true, Ordering::Relaxed);
-        Ok(())
+        self.write_durably(batch).await
+    }
+
+    /// Raises the vote to the leader of a peer's snapshot. openraft assumes that no entry is newer than the vote, and
+    /// would otherwise accept entries of a deposed leader.
+    pub(crate) async fn raise_vote<T: Types>(&self, last: Id) -> io::Result<()> {
+        let (status, node) = (self.status()?, self.vote_for(last));
+        if status.recovering || !self.node_ids.knows(node) {
+            return Ok(());
+        }
+        let ballot = self.new_ballot(last.term, &self.node_ids.id::<T::NodeId>(node)?, false)?;
+        let is_higher = status.vote.is_none_or(|Vote { key, .. }| {
+            key.term.0 < last.term || (!self.leadership.one_per_term && key < ballot.stored(false).key)
+        });
+        if is_higher { self.save_vote(ballot).await } else { Ok(()) }
+    }
+
+    /// The node to vote for in the term of a committed entry.
+    ///
+    /// With one leader per term, a log id has no node. A vote for this node serves as well: every candidate of that term
+    /// has an older log, and is refused for that.
+    pub(super) fn vote_for(&self, id: Id) -> u64 {
+        if self.node_ids.knows(id.node) { id.node } else { self.engine.identity().node }
+    }
+
+    /// A node that can stand for the leader of a future entry, if any id is known. Only a leader accepts a command, and
+    /// its vote has the id that the entry will get.
+    pub(crate) fn likely_leader(&self) -> io::Result<Option<u64>> {
+        let node = self.ballot(&self.status()?)?.map_or(self.engine.identity().node, |vote| vote.node);
+        Ok(self.node_ids.knows(node).then_some(node))
     }
 
     /// The vote that openraft starts with. Fails while the group is recovering, so that openraft does not start.
@@ -111,24 +152,30 @@ impl<V: Vfs> Group<V> {
         if status.recovering {
             return Err(io_error(Error::Recovering { group: self.id }));
         }
+        self.node_ids.check_own().map_err(io_error)?;
         let mut ballot = self.ballot(&status)?;
         if let Some(ballot) = &mut ballot
             && ballot.node == self.engine.identity().node
         {
-            ballot.committed &= self.leadership.has_voted.load(Ordering::Relaxed);
+            ballot.committed &= !self.leadership.resumes_term;
         }
         Ok(ballot)
     }
 
-    /// Called before entries up to `last` are sent to a follower, which only a leader does.
+    /// Called before entries are returned to openraft. Once it has started, only a leader reads uncommitted ones, to send
+    /// them to a follower.
     ///
     /// If the vote names another node, the application's Raft id is not the store's node id, and [`Self::vote`] will not
     /// recognize the vote after a restart. Resuming the term is made safe instead: entries are durable before they are
     /// sent, and commit indexes before they are applied.
-    pub(super) async fn before_replicating(&self, last: LogId) -> io::Result<()> {
+    pub(super) async fn before_replicating(&self, entries: &[Entry]) -> io::Result<()> {
+        let Some(Entry { id: last, .. }) = entries.last().filter(|_| self.leadership.resumes_term) else {
+            return Ok(());
+        };
         let (status, own) = (self.status()?, self.engine.identity().node);
-        if self.ballot(&status)?.is_some_and(|vote| vote.term == last.term.0 && vote.node != own) {
-            self.leadership.foreign_term.store(last.term.0, Ordering::Relaxed);
+        let is_foreign = |vote: Ballot| vote.committed && vote.term == last.term.0 && vote.node != own;
+        if last.index > self.commit.get(&status) && self.ballot(&status)?.is_some_and(is_foreign) {
+            self.leadership.replicated.fetch_max(last.index.0, Ordering::Relaxed);
             if status.durable_last < last.index {
                 return self.write_durably(seawall::WriteBatch::new()).await;
             }

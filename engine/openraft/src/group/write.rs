@@ -146,7 +146,8 @@ impl<V: Vfs> Group<V> {
         }
     }
 
-    /// Removes the entries from `from` on. It does not wait: the truncation is durable before any later write is.
+    /// Removes the entries from `from` on. Durable on return, because the state machine may be on another disk, and
+    /// openraft does not start if that has advanced while the conflicting entries are still in the log.
     pub(crate) async fn truncate(&self, from: u64) -> io::Result<()> {
         let (status, mut from) = (self.status()?, Index(from.saturating_add(1)));
         if purged(&status).is_none() {
@@ -155,7 +156,17 @@ impl<V: Vfs> Group<V> {
         let mut batch = self.commit.batch(&status);
         batch.truncate_suffix(self.id, from);
         self.add_changes(&mut batch, &self.take_staged());
-        self.submit(batch).await.map(drop)
+        self.write_durably(batch).await
+    }
+
+    /// Whether the log has an uncommitted entry of another leader at the index of a committed id.
+    pub(crate) fn conflicts_with(&self, id: Id) -> io::Result<bool> {
+        let (status, index) = (self.status()?, id.stored().index);
+        if index > status.last.index || index < status.first || index <= self.commit.get(&status) {
+            return Ok(false);
+        }
+        let own = self.id_at(index)?;
+        Ok(own.term != id.term || (own.node != id.node && !self.leadership.one_per_term))
     }
 
     /// Removes the entries up to an id, which a snapshot of the state machine covers.
@@ -173,8 +184,7 @@ impl<V: Vfs> Group<V> {
         if id.index < status.purged.index || purged(&status).is_some_and(|last| last.index == upto.index) {
             return if changes.is_empty() { Ok(()) } else { self.submit(batch).await.map(drop) };
         }
-        let is_uncommitted = id.index <= status.last.index && id.index > commit;
-        if is_uncommitted && self.engine.term(self.id, id.index).map_err(io_error)? != id.term {
+        if self.conflicts_with(upto)? {
             // The snapshot comes from another leader's log, so none of the uncommitted entries is valid.
             batch.truncate_suffix(self.id, status.first.max(commit.next()));
         }

@@ -112,6 +112,21 @@ impl<C: AnyConfig> Types for Of<C> {
         entry.get_membership().is_some()
     }
 
+    fn has_one_leader_per_term() -> bool {
+        Committed::<C>::ONE_A_TERM
+    }
+
+    /// Only the alpha does. `cfg` cannot test a dependency's version, so this tests for a type that came with the release:
+    /// if openraft has it, the glob import shadows the local alias.
+    fn leader_resumes_term() -> bool {
+        type AppendError<C> = PhantomData<C>;
+        let local = TypeId::of::<AppendError<C>>();
+        {
+            use openraft_0_10::raft::*;
+            TypeId::of::<AppendError<C>>() == local
+        }
+    }
+
     fn snapshot_id(node_ids: &NodeIds, meta: &[u8]) -> io::Result<Option<Id>> {
         let meta: SnapshotMetaOf<C> = codec::decode(meta)?;
         meta.last_log_id.map(|id| numbers::<C>(node_ids, &id)).transpose()

@@ -21,7 +21,7 @@ use crate::entries::Types;
 use crate::group::{Id, NodeIds, cast};
 
 /// Whether `single-term-leader` is enabled. Without it, `CommittedLeaderId` is an alias of `LeaderId`.
-pub(super) fn is_single_term_leader() -> bool {
+fn is_single_term_leader() -> bool {
     TypeId::of::<CommittedLeaderId<u64>>() != TypeId::of::<LeaderId<u64>>()
 }
 
@@ -75,6 +75,14 @@ impl<C: RaftTypeConfig> Types for Of<C> {
     fn snapshot_id(node_ids: &NodeIds, meta: &[u8]) -> io::Result<Option<Id>> {
         let meta = decode_meta::<C::NodeId, C::Node>(meta)?;
         meta.last_log_id.map(|id| numbers(node_ids, &id)).transpose()
+    }
+
+    fn has_one_leader_per_term() -> bool {
+        is_single_term_leader()
+    }
+
+    fn leader_resumes_term() -> bool {
+        true
     }
 
     /// An entry may have been stored before the feature was enabled.

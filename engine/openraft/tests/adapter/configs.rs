@@ -198,12 +198,78 @@ async fn votes_for_string_ids_are_ordered_as_openraft_orders_them() {
 }
 
 #[tokio::test]
-async fn a_restarted_leader_with_a_string_id_must_be_elected_again() {
-    let mut store = Store::<Named>::new(Encoding::Default);
+async fn a_restarted_leader_of_0_9_with_a_uuid_must_be_elected_again() {
+    use openraft_0_9::Vote;
+    use openraft_0_9::storage::RaftLogStorage as _;
+    let store = start(&MemVfs::new(), Intent::NewCluster, &Uuid::from(1));
+    let open = || v0_9::Log::<nine::Own, _>::open(&store, 1).unwrap();
     for (node, stays_committed) in [(1, false), (2, true)] {
-        store.log.save_vote(&vote::<Named>(node, node, true)).await.unwrap();
-        let found = store.after_power_loss().log.read_vote().await.unwrap();
-        assert_eq!(found, Some(vote::<Named>(node, node, stays_committed)));
+        let mut kept = open();
+        kept.save_vote(&Vote::new_committed(node, node.into())).await.unwrap();
+        assert_eq!(kept.read_vote().await.unwrap().unwrap().committed, stays_committed);
+        drop(kept);
+        assert_eq!(open().read_vote().await.unwrap().unwrap().committed, stays_committed);
+    }
+}
+
+#[tokio::test]
+async fn an_id_of_the_wrong_type_is_refused() {
+    let is_refusal = |e| matches!(e, Error::InvalidOption { option: "id", .. });
+    for text in ["1", "00000000-0000-0001-ffff-fffffffffffe"] {
+        let node = start(&MemVfs::new(), Intent::NewCluster, &text);
+        assert!(Log::<Numbered, _>::open(&node, 1).is_err_and(is_refusal));
+        assert!(v0_9::Log::<nine::Own, _>::open(&node, 2).is_err_and(is_refusal));
+    }
+    let mut log = Log::<Named, _>::open(&start(&MemVfs::new(), Intent::NewCluster, &1), 1).unwrap();
+    assert!(is_refusal(log.read_vote().await.unwrap_err().downcast().unwrap()));
+}
+
+async fn uses_a_new_group<C: Types>(intent: Intent, encoding: Encoding) {
+    let node = start(&MemVfs::new(), intent, &C::NodeId::from(1));
+    node.engine().create_new_group(GroupId(1)).unwrap();
+    let mut log = encoding.open::<C>(&node).unwrap();
+    assert_eq!(log.read_vote().await.unwrap(), None);
+    log.check_command(&"small".into()).unwrap();
+    assert!(log.check_command(&"x".repeat(node.engine().max_entry_bytes() as usize)).is_err());
+    for term in [0, 1] {
+        log.save_vote(&vote::<C>(term, 2, true)).await.unwrap();
+    }
+    commit(&log, 1, "first".into()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_new_group_opens_and_checks_commands_before_its_first_vote() {
+    for intent in [Intent::Replacement, Intent::NewCluster] {
+        for encoding in ENCODINGS {
+            uses_a_new_group::<Named>(intent, encoding).await;
+            uses_a_new_group::<Own>(intent, encoding).await;
+            uses_a_new_group::<Numbered>(intent, encoding).await;
+        }
+    }
+}
+
+/// Node 3 led in term 3, and its last entries were never committed.
+#[tokio::test]
+async fn a_repair_with_a_successors_snapshot_drops_conflicting_entries_and_raises_the_vote() {
+    for term in [3, 5] {
+        let [peer, mut store] =
+            [Store::<Named>::new(Encoding::Default), Store::filled(Encoding::Default).await];
+        let successor = vote::<Named>(term, 4, false);
+        let last = LogIdOf::<Named>::new(successor.leader_id().to_committed(), 11);
+        peer.snapshot(last.clone());
+        store
+            .log
+            .blocking_append((10..14).map(|index| RaftEntry::new_blank(id::<Named>(3, index))))
+            .await
+            .unwrap();
+        store.snapshot(id::<Named>(2, 4));
+        let mut image = store.vfs.durable_image();
+        image.files.retain(|name, _| !name.ends_with(".chunk"));
+        let store = Store::<Named>::open(MemVfs::from_image(image), Intent::Restart, Encoding::Default);
+        store.log.repair_from(|request| peer.serve(request)).await.unwrap();
+        let mut log = store.after_power_loss().log;
+        assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(last));
+        assert_eq!(log.read_vote().await.unwrap(), Some(successor));
     }
 }
 

@@ -204,13 +204,11 @@ async fn votes_appends_and_truncations_are_one_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn truncate_waits_for_no_sync_and_is_exclusive_in_0_10_and_inclusive_in_0_9() {
-    let (vfs, node, mut log) = fresh();
+async fn truncate_is_exclusive_in_0_10_and_inclusive_in_0_9() {
+    let (_, node, mut log) = fresh();
     append(&mut log, 1, 0..9).await;
-    let release = hold_syncs(&vfs);
-    tokio::time::timeout(PATIENCE, log.truncate_after(Some(id(1, 5)))).await.unwrap().unwrap();
+    log.truncate_after(Some(id(1, 5))).await.unwrap();
     assert_eq!(indexes(&mut log).await, [0, 1, 2, 3, 4, 5]);
-    drop(release);
     drop(log);
     let mut log = v0_9::Log::<stable::Types, MemVfs>::open(&node, 1).unwrap();
     let at = openraft_0_9::LogId::new(openraft_0_9::CommittedLeaderId::new(1, 7), 5);

@@ -152,25 +152,42 @@ fn meta(index: u64) -> SnapshotMetaOf<Types> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_leader_must_be_elected_again_and_a_follower_keeps_its_vote() {
+async fn openraft_0_10_learns_that_it_led_and_can_campaign_at_once() {
     let mut store = Store::new();
     store.vote(Vote::new_committed(3, OWN)).await;
-    assert_eq!(store.log.read_vote().await.unwrap(), Some(Vote::new_committed(3, OWN)));
-    let mut store = store.after_power_loss();
-    assert_eq!(store.log.read_vote().await.unwrap(), Some(Vote::new(3, OWN)));
-    store.vote(Vote::new_committed(4, 7)).await;
-    assert_eq!(store.after_power_loss().log.read_vote().await.unwrap(), Some(Vote::new_committed(4, 7)));
+    assert_eq!(store.after_power_loss().log.read_vote().await.unwrap(), Some(Vote::new_committed(3, OWN)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_with_another_id_than_its_store_syncs_before_it_replicates_or_applies() {
+async fn a_leader_of_0_9_with_another_id_than_its_store_syncs_before_it_applies() {
+    use openraft_0_9::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
+    use openraft_0_9::{CommittedLeaderId, Entry, EntryPayload, LogId, RaftLogReader as _, Vote};
+    let store = Store::new();
+    let open = |store: &Store| v0_9::Log::<stable::Types, _>::open(&store.node, 2).unwrap();
+    let mut log = open(&store);
+    Store::run(&store.node, log.save_vote(&Vote::new_committed(1, 7))).await.unwrap();
+    for (index, role) in (0..).zip(["wrapped leader", "leader", "follower"]) {
+        let log_id = LogId::new(CommittedLeaderId::new(1, 7), index);
+        Store::run(&store.node, log.blocking_append([Entry { log_id, payload: EntryPayload::Blank }]))
+            .await
+            .unwrap();
+        match role {
+            "wrapped leader" => log.try_get_log_entries(index..).await.unwrap(),
+            "leader" => log.limited_get_log_entries(index, index + 1).await.unwrap(),
+            _ => log.try_get_log_entries(..index).await.unwrap(),
+        };
+        Store::run(&store.node, log.save_committed(Some(log_id))).await.unwrap();
+        let durable = open(&store.after_power_loss()).read_committed().await.unwrap();
+        assert_eq!(durable == Some(log_id), role != "follower", "{role}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_truncation_is_durable_on_return() {
     let mut store = Store::new();
-    store.vote(Vote::new_committed(1, 7)).await;
-    store.log.append([entry(1, 0, text(1))], IOFlushed::noop()).await.unwrap();
-    Store::run(&store.node, store.log.limited_get_log_entries(0, 1)).await.unwrap();
-    assert_eq!(store.after_power_loss().log.get_log_state().await.unwrap().last_log_id, Some(id(1, 0)));
-    Store::run(&store.node, store.log.save_committed(Some(id(1, 0)))).await.unwrap();
-    assert_eq!(store.after_power_loss().log.read_committed().await.unwrap(), Some(id(1, 0)));
+    store.append(entry(1, 0, text(1))).await.unwrap();
+    Store::run(&store.node, store.log.truncate_after(None)).await.unwrap();
+    assert_eq!(store.after_power_loss().log.get_log_state().await.unwrap().last_log_id, None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,6 +6,8 @@ mod codecs;
 mod configs;
 mod contract;
 mod faults;
+mod peers;
+mod released;
 mod start;
 mod suites;
 mod types;

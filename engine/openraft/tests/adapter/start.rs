@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use seawall::Error;
+use seawall::{Entry, Error, GroupId, Vote};
 use seawall_openraft::{Intent, Node, node_number};
 
 fn start(dir: &Path, intent: &str, id: &str) -> seawall::Result<Node> {
@@ -55,6 +55,28 @@ async fn a_replacement_resumes_and_never_becomes_a_new_node() {
         close(node).await;
     }
     assert!(matches!(start(dir.path(), "new-cluster", "a"), Err(Error::StoreExists)));
+}
+
+#[tokio::test]
+async fn a_replacement_does_not_resume_once_any_group_can_vote() {
+    for is_new_group in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let node = start(dir.path(), "replacement", "a").unwrap();
+        seawall_openraft::v0_10::Snapshots::<crate::types::Named>::open(&node, 1).unwrap();
+        node.engine().create_group(GroupId(1)).unwrap();
+        close(node).await;
+        let node = start(dir.path(), "replacement", "a").unwrap();
+        let (engine, group) = (node.engine(), GroupId(2));
+        if is_new_group { engine.create_new_group(group) } else { engine.create_group(group) }.unwrap();
+        for (index, token) in (1..).zip(std::iter::from_fn(|| engine.rejoin_token(group).unwrap())) {
+            engine
+                .catch_up(group, &[Entry::command(index, 1, token.into_bytes())], |_| Vote::new(1, 0, []))
+                .unwrap();
+        }
+        close(node).await;
+        assert!(matches!(start(dir.path(), "replacement", "a"), Err(Error::StoreExists)));
+        assert!(start(dir.path(), "restart", "a").unwrap().engine().group(GroupId(1)).unwrap().recovering);
+    }
 }
 
 #[test]

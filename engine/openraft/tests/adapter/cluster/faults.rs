@@ -229,6 +229,10 @@ impl World {
         engine.remove_group(other)?;
         self.routes().processes.remove(&id);
         drop(raft.shutdown().await);
+        if self.history.one_in(2) {
+            // If it was the leader, it now gets the data of a successor.
+            self.settle().await?;
+        }
         self.start_group(id, store, log, machine.snapshots).await.map(drop)
     }
 

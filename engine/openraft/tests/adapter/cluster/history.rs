@@ -59,6 +59,7 @@ pub(crate) enum Event {
     SnapshotInstalled,
     EntryRepaired,
     SnapshotRepaired,
+    RepairedByAdapter,
     NoDescriptor,
     LowSpace,
     StoppedOnFullDisk,
@@ -66,7 +67,7 @@ pub(crate) enum Event {
 }
 
 impl Event {
-    pub(crate) const ALL: [Self; 17] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::Write,
         Self::Read,
         Self::OversizedRefused,
@@ -80,6 +81,7 @@ impl Event {
         Self::SnapshotInstalled,
         Self::EntryRepaired,
         Self::SnapshotRepaired,
+        Self::RepairedByAdapter,
         Self::NoDescriptor,
         Self::LowSpace,
         Self::StoppedOnFullDisk,

@@ -1,0 +1,216 @@
+//! What arrives from a peer: entries under every pair of codecs, and nothing from another cluster or group.
+
+use std::io::{self, ErrorKind};
+
+use openraft::entry::RaftEntry;
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf};
+use openraft::vote::leader_id_adv::LeaderId;
+use openraft::{EntryPayload, LogIdOptionExt, RaftLogReader};
+use openraft_0_10 as openraft;
+use seawall::vfs::mem::MemVfs;
+use seawall::{GroupId, Index};
+use seawall_openraft::v0_10::{Log, Snapshots};
+use seawall_openraft::{Codec, Intent, Node};
+use serde::{Deserialize, Serialize};
+
+use crate::codecs::Cipher;
+use crate::contract::corrupted;
+use crate::released::without_scope;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Command {
+    text: String,
+    #[serde(skip)]
+    hidden: u8,
+}
+
+impl std::fmt::Display for Command {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+openraft::declare_raft_types!(Types: D = Command, R = ());
+
+type Entry = EntryOf<Types>;
+
+/// Codecs that also store the field that serde skips. The number is a key.
+#[derive(Clone, Copy, Debug)]
+enum Keyed {
+    Deterministic(u8),
+    Random(u8),
+    /// Like `Random`, and declares that serde loses nothing.
+    Declared(u8),
+    /// Applies the key only to the text, and does not notice a wrong one.
+    Unauthenticated(u8),
+}
+use Keyed::{Declared, Deterministic, Random, Unauthenticated};
+
+impl Keyed {
+    fn cipher(self) -> Cipher {
+        let (mut cipher, key) = match self {
+            Deterministic(key) => (Cipher::DETERMINISTIC, key),
+            Random(key) | Declared(key) => (Cipher::RANDOM, key),
+            Unauthenticated(_) => (Cipher::DETERMINISTIC, 0),
+        };
+        cipher.key = [key; 32];
+        cipher
+    }
+
+    fn mask(self, text: &str) -> String {
+        let key = if let Unauthenticated(key) = self { key } else { 0 };
+        text.bytes().map(|byte| char::from(byte ^ key)).collect()
+    }
+}
+
+impl Codec<Entry> for Keyed {
+    fn id(&self) -> &str {
+        "keyed"
+    }
+
+    fn encode(&self, entry: &Entry) -> io::Result<Vec<u8>> {
+        let EntryPayload::Normal(command) = &entry.payload else { unreachable!("all entries are commands") };
+        self.cipher().encode(&(entry.log_id, self.mask(&command.text), command.hidden))
+    }
+
+    fn decode(&self, bytes: &[u8]) -> io::Result<Entry> {
+        let (id, text, hidden): (_, String, _) = self.cipher().decode(bytes)?;
+        Ok(Entry::new_normal(id, Command { text: self.mask(&text), hidden }))
+    }
+
+    fn serde_is_lossless(&self) -> bool {
+        matches!(self, Declared(_))
+    }
+}
+
+struct Store {
+    vfs: MemVfs,
+    node: Node<MemVfs>,
+    log: Log<Types, MemVfs>,
+}
+
+/// The cluster and the group.
+const OURS: (u64, u64) = (1, 1);
+
+fn id(index: u64) -> LogIdOf<Types> {
+    LogIdOf::<Types>::new(LeaderId { term: 1, node_id: 2 }, index)
+}
+
+impl Store {
+    fn open(vfs: MemVfs, intent: Intent, (cluster, group): (u64, u64), codec: Option<Keyed>) -> Self {
+        vfs.track();
+        let (node, _) =
+            Node::start_in(vfs.clone(), intent, cluster, &1, |create, _| create.segment_bytes = 256 << 10)
+                .unwrap();
+        let log = codec.map_or_else(|| Log::open(&node, group), |codec| Log::open_with(&node, group, codec));
+        Self { vfs, node, log: log.unwrap() }
+    }
+
+    fn replacement(codec: Option<Keyed>) -> Self {
+        Self::open(MemVfs::new(), Intent::Replacement, OURS, codec)
+    }
+
+    async fn filled(scope: (u64, u64), codec: Option<Keyed>, hidden: u8) -> Self {
+        let store = Self::open(MemVfs::new(), Intent::NewCluster, scope, codec);
+        for text in ["first", "second", "third"] {
+            store.commit(text.into(), hidden).await.unwrap();
+        }
+        store
+    }
+
+    async fn corrupt(codec: Option<Keyed>, hidden: u8) -> Self {
+        let store = Self::filled(OURS, codec, hidden).await;
+        let first = store.node.engine().read(GroupId(1), Index(1)..Index(2), u64::MAX).unwrap();
+        Self::open(corrupted(&store.vfs, &first[0].data), Intent::Restart, OURS, codec)
+    }
+
+    async fn commit(&self, text: String, hidden: u8) -> io::Result<u64> {
+        let mut log = self.log.clone();
+        let index = log.get_log_state().await?.last_log_id.next_index();
+        log.blocking_append([Entry::new_normal(id(index), Command { text, hidden })]).await.unwrap();
+        log.save_committed(Some(id(index))).await.map(|()| index)
+    }
+
+    async fn serve(&self, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        self.log.serve(request, |token| self.commit(token, 0)).await
+    }
+
+    async fn entries(&self) -> Vec<Entry> {
+        self.log.clone().try_get_log_entries(..).await.unwrap()
+    }
+}
+
+#[tokio::test]
+async fn a_replacement_gets_equal_entries_or_none() {
+    // The peer's codec, the replacement's, the skipped field, and whether it works with messages of version 2 and of 1.
+    for (from, to, hidden, works) in [
+        (Some(Deterministic(1)), Some(Deterministic(1)), 7, [true, false]),
+        (Some(Random(1)), Some(Random(1)), 7, [true, false]),
+        (Some(Deterministic(1)), Some(Random(2)), 0, [true, false]),
+        (Some(Deterministic(1)), Some(Deterministic(2)), 7, [false, false]),
+        (Some(Unauthenticated(1)), Some(Unauthenticated(2)), 7, [false, false]),
+        (Some(Random(1)), Some(Random(2)), 0, [false, false]),
+        (Some(Declared(1)), Some(Declared(2)), 0, [true, true]),
+        (Some(Deterministic(1)), None, 0, [true, true]),
+        (Some(Deterministic(1)), None, 7, [false, false]),
+        (None, Some(Random(1)), 0, [true, false]),
+        (None, None, 0, [true, true]),
+    ] {
+        for (convert, works) in [std::convert::identity, without_scope].into_iter().zip(works) {
+            let (peer, store) = (Store::filled(OURS, from, hidden).await, Store::replacement(to));
+            let result = store.log.rejoin(|request| peer.serve(convert(request))).await;
+            let expected = if works {
+                (Ok(()), peer.entries().await)
+            } else {
+                (Err(ErrorKind::InvalidData), Vec::new())
+            };
+            assert_eq!((result.map_err(|e| e.kind()), store.entries().await), expected, "{from:?} to {to:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_repair_restores_what_serde_skips_and_also_works_with_version_1() {
+    let codec = Some(Deterministic(1));
+    for (convert, hidden) in [std::convert::identity, without_scope].into_iter().zip([7, 0]) {
+        let (peer, store) = (Store::filled(OURS, codec, hidden).await, Store::corrupt(codec, hidden).await);
+        store.log.repair_from(|request| peer.serve(convert(request))).await.unwrap();
+        assert_eq!(store.entries().await, peer.entries().await);
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_exchanged_with_another_cluster_or_group() {
+    for scope @ (cluster, group) in [(2, 1), (1, 2)] {
+        let (other, store) = (Store::filled(scope, None, 0).await, Store::replacement(None));
+        let is_refused = |result: io::Result<()>| {
+            result.is_err_and(|e| {
+                e.to_string().contains(&format!("reached group {group} of cluster {cluster}"))
+            })
+        };
+        assert!(is_refused(store.log.rejoin(|request| other.serve(request)).await));
+        assert!(is_refused(
+            Store::corrupt(None, 0).await.log.repair_from(|request| other.serve(request)).await
+        ));
+        assert_eq!(other.entries().await.len(), 3, "it committed a stranger's token");
+
+        // A transport delivers a reply that was meant for one of the other log's own peers.
+        let misdeliver = |request| async {
+            let reply = other.serve(request).await?;
+            assert!(is_refused(store.log.rejoin(|_| async { Ok(reply.clone()) }).await));
+            Ok(reply)
+        };
+        Store::open(MemVfs::new(), Intent::Replacement, scope, None).log.rejoin(misdeliver).await.unwrap();
+        assert_eq!(store.entries().await, []);
+
+        let snapshots = Snapshots::<Types, _>::open(&other.node, group).unwrap();
+        snapshots
+            .save(&SnapshotMetaOf::<Types> { last_log_id: Some(id(1)), ..Default::default() }, b"")
+            .unwrap();
+        let (_, parcel) = snapshots.transfer().current().unwrap().unwrap();
+        let transfer = Snapshots::<Types, _>::open(&store.node, 1).unwrap().transfer();
+        let follower = |request| transfer.serve(request, |(), _, parcel| transfer.install(parcel));
+        assert!(parcel.send::<_, ()>((), follower).await.unwrap_err().to_string().contains("belongs to"));
+    }
+}
