@@ -14,7 +14,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::members::{self, Change};
-use crate::network::{Peer, Request};
+use crate::messages::Request;
+use crate::network::Peer;
 use crate::{Command, Node, Outcome, Refusal};
 
 /// How long a client's request may take. It is below etcdctl's default of 5 s, so that the client hears the reason.

@@ -5,7 +5,7 @@
 //! 1. `http` accepts the request, and `admission` refuses it if the node is overloaded.
 //! 2. `etcd` decodes it into a transaction.
 //! 3. `consensus` batches it with others, and proposes the batch here or forwards it to the leader.
-//! 4. openraft stores it in seawall, and replicates it through `network` and `wire`.
+//! 4. openraft stores it in seawall, and replicates it through `network`, `messages` and `wire`.
 //! 5. `machine` applies it to the map in `kv`.
 //!
 //! `supervisor` holds everything that concerns storage faults: the start, the catch-up of a replacement, and repair.
@@ -18,6 +18,7 @@ mod http;
 mod kv;
 mod machine;
 mod members;
+mod messages;
 mod network;
 mod settings;
 mod supervisor;

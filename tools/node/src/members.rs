@@ -72,5 +72,5 @@ fn pending_promotion(raft: &RaftMetrics<Types>) -> Option<BTreeSet<u64>> {
             .flatten()
             .is_some_and(|last| Some(last.index + PROMOTION_LAG) >= raft.last_log_index)
     };
-    members.learner_ids().find(has_caught_up).map(|id| [id].into())
+    members.non_write_voter_ids().find(has_caught_up).map(|id| [id].into())
 }

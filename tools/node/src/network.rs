@@ -11,13 +11,13 @@ use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::*;
 use openraft::type_config::alias::VoteOf;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::consensus::{self, LeaderRequest};
+use crate::consensus;
 use crate::machine::Snapshot;
+use crate::messages::{AppendReply, Request};
 use crate::wire::{Connection, decode, encode};
 use crate::{Node, Types};
 
@@ -28,21 +28,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 /// A connection that stays silent this long is closed. The peer may have lost power.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_CONNECTIONS: usize = 256;
-
-#[derive(Serialize, Deserialize)]
-pub(crate) enum Request {
-    Append(AppendEntriesRequest<Types>),
-    PreVote(VoteRequest<Types>),
-    Vote(VoteRequest<Types>),
-    TransferLeader(TransferLeaderRequest<Types>),
-    /// One step of a snapshot that the leader sends.
-    Transfer(Bytes),
-    /// One step of a replacement's catch-up, or of a repair.
-    Fetch(Bytes),
-    /// Asks for a snapshot that covers more than the log does now.
-    TakeSnapshot,
-    ForLeader(LeaderRequest),
-}
 
 /// The way to one other node.
 #[derive(Clone)]
@@ -115,7 +100,10 @@ async fn serve_connection(node: &Arc<Node>, mut connection: Connection) -> io::R
 async fn answer(node: &Arc<Node>, request: Request) -> anyhow::Result<Bytes> {
     let raft = || node.raft().ok_or_else(|| anyhow::anyhow!("the node is starting or repairing its store"));
     Ok(match request {
-        Request::Append(request) => encode(&raft()?.append_entries(request).await?),
+        Request::Append(request) => {
+            let last = request.last_log_id();
+            encode(&AppendReply::new(raft()?.append_entries(request).await?, last))
+        }
         Request::PreVote(request) => encode(&raft()?.pre_vote(request).await?),
         Request::Vote(request) => encode(&raft()?.vote(request).await?),
         Request::TransferLeader(request) => encode(&raft()?.handle_transfer_leader(request).await?),
@@ -162,8 +150,10 @@ impl RaftNetworkV2<Types> for Peer {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Sent<AppendEntriesResponse<Types>> {
-        self.call(Request::Append(request)).await.map_err(unreachable)
+    ) -> Sent<AppendResult<Types>> {
+        let (previous, last) = (request.prev_log_id, request.last_log_id());
+        let reply = self.call::<AppendReply>(Request::Append(request)).await;
+        reply.and_then(|reply| reply.into_result(previous, last)).map_err(unreachable)
     }
 
     async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Sent<VoteResponse<Types>> {

@@ -9,14 +9,14 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use openraft::BasicNode;
 use openraft::storage::RaftLogStorage;
-use seawall_openraft::Intent;
 use seawall_openraft::seawall::Error;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::guard::{self, Guard};
-use crate::network::{Network, Peer, Request};
+use crate::messages::Request;
+use crate::network::{Network, Peer};
 use crate::{Log, Node, Raft, Settings, Types};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,8 +31,7 @@ const REPLACE: &str = "move the directory aside, and start with --intent replace
 pub(crate) fn open_store(settings: &Settings) -> anyhow::Result<seawall_openraft::Node> {
     let Settings { dir, intent, cluster, id, .. } = settings;
     let path = guard::path(settings)?;
-    // A new store starts a new record.
-    let guard = if *intent == Intent::Restart { Guard::read(&path)? } else { None };
+    let guard = Guard::for_start(settings, &path)?;
     let started = seawall_openraft::Node::start_with(dir, *intent, *cluster, id, |_, options| {
         options.witness = guard.map(Guard::witness);
         options.mark_when_idle = Some(Duration::from_millis(100));
@@ -44,6 +43,9 @@ pub(crate) fn open_store(settings: &Settings) -> anyhow::Result<seawall_openraft
             Error::NotAStore { .. } => {
                 "pass --intent new-cluster for a new node, or replacement for a lost store".into()
             }
+            Error::StoreExists => format!(
+                "check --dir, --id and --intent: leave out --intent if this is the node's current store, or else {REPLACE}"
+            ),
             _ => "check --dir, --id, --cluster and --intent".into(),
         };
         anyhow::Error::new(e).context(format!("cannot open the store in {}; {advice}", dir.display()))

@@ -18,6 +18,9 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::lock;
 
+#[cfg(test)]
+mod tests;
+
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_HANDSHAKE_BYTES: usize = 256;
 const MAX_MESSAGE_BYTES: usize = 32 << 20;

@@ -183,3 +183,30 @@ async fn a_start_on_the_wrong_directory_or_an_old_backup() {
     cluster.start(1, "");
     assert_eq!(cluster.get(1, "after").await, b"the backup");
 }
+
+#[tokio::test]
+async fn an_intent_that_is_left_in_the_command_line() {
+    let mut cluster = Cluster::running(3, "").await;
+    cluster.kill(1);
+    let (store, copy) = (cluster.store(1), cluster.store(4));
+    fs::remove_dir_all(&store).unwrap();
+    assert!(cluster.refusal(1, "--intent new-cluster").await.contains("start with --intent replacement"));
+    assert!(!store.exists(), "the refused start created a store");
+
+    // Without a peer, the replacement cannot catch up.
+    cluster.start(1, &format!("--intent replacement --members 1={}", cluster.address(1, 2380)));
+    eventually("it waits", async || cluster.log(1).contains("another node").then_some(())).await;
+    cluster.kill(1);
+    assert!(Command::new("cp").arg("-r").args([&store, &copy]).status().unwrap().success());
+    cluster.start(1, "--intent replacement");
+    cluster.counted(1, "completed_replacements").await;
+    cluster.kill(1);
+    assert!(cluster.refusal(1, "--intent replacement").await.contains("leave out --intent"));
+    fs::remove_dir_all(&store).and_then(|()| fs::rename(&copy, &store)).unwrap();
+    assert!(cluster.refusal(1, "--intent replacement").await.contains("it is an old copy"));
+
+    // The guard does not keep the machine from becoming another member.
+    fs::remove_dir_all(&store).unwrap();
+    cluster.start(1, "--id 9 --intent new-cluster --join");
+    eventually("it starts", async || cluster.log(1).contains("serves clients").then_some(())).await;
+}

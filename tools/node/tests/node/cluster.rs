@@ -12,6 +12,8 @@ use etcd_client::Client;
 /// How long a condition may take to come true before the test counts as hung.
 const HUNG: Duration = Duration::from_secs(90);
 
+pub const CURRENT_BUILD: &str = env!("CARGO_BIN_EXE_seawall-node");
+
 pub struct Cluster {
     pub dir: tempfile::TempDir,
     network: String,
@@ -67,6 +69,10 @@ impl Cluster {
 
     /// `flags` replace the defaults of the same name. They may name files in the cluster's directory.
     pub fn start(&mut self, n: usize, flags: &str) {
+        self.start_build(CURRENT_BUILD, n, flags);
+    }
+
+    pub fn start_build(&mut self, program: &str, n: usize, flags: &str) {
         let (client, peer) = (self.address(n, 2379), self.address(n, 2380));
         let defaults = [
             ("--id", n.to_string()),
@@ -76,7 +82,7 @@ impl Cluster {
             ("--listen-peer", peer),
             ("--stall-timeout", "60s".into()),
         ];
-        let mut command = Command::new(env!("CARGO_BIN_EXE_seawall-node"));
+        let mut command = Command::new(program);
         command.arg("serve").args(flags.split_whitespace());
         for (flag, value) in defaults.iter().filter(|(flag, _)| !flags.contains(flag)) {
             command.args([flag, value.as_str()]);

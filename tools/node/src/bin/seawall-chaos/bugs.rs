@@ -8,8 +8,8 @@ use std::{fs, io};
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
-use openraft::{LogState, OptionalSend, RaftLogReader};
-use seawall_node::{Log, Settings, Types};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
+use seawall_node::{Command, Log, Settings, Types};
 use tokio::sync::Mutex;
 use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -29,7 +29,7 @@ pub enum Bug {
     ResurrectedEntry,
     /// A node that lost its disk starts as a new member, and votes at once
     VotingReplacement,
-    /// A restarted leader resumes its term without an election
+    /// A follower does not apply writes, and serves reads from its old state
     StaleRead,
 }
 
@@ -103,7 +103,16 @@ impl RaftLogReader<Types> for BuggyLog {
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let entries = self.log.try_get_log_entries(range).await?;
+        let mut entries = self.log.try_get_log_entries(range).await?;
+        // openraft applies what it reads here. It replicates what it reads with `limited_get_log_entries`.
+        for entry in &mut entries {
+            if self.bug == Bug::StaleRead
+                && entry.log_id.leader_id.node_id != self.id
+                && let EntryPayload::Normal(Command::Transactions(transactions)) = &mut entry.payload
+            {
+                transactions.clear();
+            }
+        }
         Ok(self.resurrect(entries))
     }
 
@@ -114,16 +123,7 @@ impl RaftLogReader<Types> for BuggyLog {
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
         let unsynced = *self.unsynced_vote.lock().await;
-        let mut vote = unsynced.or(self.log.read_vote().await?);
-        if let Some(vote) = &mut vote
-            && self.bug == Bug::StaleRead
-            && vote.leader_id.node_id == self.id
-        {
-            // The adapter hides that the node won this election. An entry of that term proves it.
-            let last = self.log.get_log_state().await?.last_log_id;
-            vote.committed |= last.is_some_and(|last| last.leader_id == vote.leader_id);
-        }
-        Ok(vote)
+        Ok(unsynced.or(self.log.read_vote().await?))
     }
 }
 

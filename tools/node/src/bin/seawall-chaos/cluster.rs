@@ -318,6 +318,10 @@ impl<'a> Cluster<'a> {
             }
             let server = &self.servers[node];
             if server.agent.is_some() && server.is_wanted && self.now() >= server.restart_at {
+                if server.start == Start::Join {
+                    // The rollback guard belongs to the machine's previous member. etcd has none.
+                    drop(fs::remove_file(format!("{}.guard", name(node))));
+                }
                 self.ask_agent(node, &Request::Start(self.command(node)))?;
                 self.events.starts += 1;
                 let server = &mut self.servers[node];

@@ -1,0 +1,73 @@
+//! Frames that nodes of release ea81978 exchanged. A line of a file has the frames of one exchange, in hexadecimal.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use openraft::raft::{TransferLeaderResponse, VoteResponse};
+
+use super::*;
+use crate::consensus::Failure;
+use crate::messages::{AppendReply, Request};
+use crate::{Outcome, Types};
+
+fn released<const N: usize>(file: &str) -> Vec<[Vec<u8>; N]> {
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ea81978.tar.gz");
+    let text = Command::new("tar").args(["-xzOf", archive, file]).output().unwrap().stdout;
+    let frame = |hex: &str| {
+        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+    };
+    let exchange = |line: &str| line.split(' ').map(frame).collect::<Vec<Vec<u8>>>().try_into().unwrap();
+    str::from_utf8(&text).unwrap().lines().map(exchange).collect()
+}
+
+#[track_caller]
+fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> T {
+    let value = decode(bytes).unwrap();
+    assert_eq!(encode(&value).unwrap(), bytes);
+    value
+}
+
+#[test]
+fn released_requests_and_replies_keep_their_encoding() {
+    let (mut kinds, mut appends, mut transfers) = (BTreeSet::new(), BTreeSet::new(), 0);
+    for [sent, reply] in released("wire/requests.txt") {
+        kinds.insert(sent[0]);
+        let mut request = decode(&sent).unwrap();
+        if let (Request::Vote(vote), Some(1)) = (&mut request, sent.last()) {
+            assert_eq!(vote.leadership_transfer_from.replace(vote.vote), None);
+            assert!(encode(&request).unwrap().starts_with(&sent));
+            round_trip::<Request>(&encode(&request).unwrap());
+            transfers += 1;
+        } else {
+            round_trip::<Request>(&sent);
+        }
+        let Ok(reply) = round_trip::<Result<Bytes, String>>(&reply) else { continue };
+        match request {
+            Request::Append(request) => {
+                let (previous, last) = (request.prev_log_id, request.last_log_id());
+                let result = round_trip::<AppendReply>(&reply).into_result(previous, last).unwrap();
+                appends.insert((reply[0], result.is_ok()));
+                assert_eq!(encode(&AppendReply::new(result, last)).unwrap(), reply);
+            }
+            Request::PreVote(_) | Request::Vote(_) => _ = round_trip::<VoteResponse<Types>>(&reply),
+            Request::TransferLeader(_) => _ = round_trip::<TransferLeaderResponse<Types>>(&reply),
+            Request::Transfer(_) | Request::Fetch(_) => _ = round_trip::<Bytes>(&reply),
+            Request::TakeSnapshot => round_trip(&reply),
+            Request::ForLeader(_) => _ = round_trip::<Result<(u64, Vec<Outcome>), Failure>>(&reply),
+        }
+    }
+    assert_eq!((kinds, appends), ((0..8).collect(), [(0, true), (2, false), (3, false)].into()));
+    assert!(transfers > 0);
+}
+
+#[test]
+fn a_released_handshake_is_valid() {
+    let [challenge, hello, verdict] = &released("wire/handshake.txt")[0];
+    let Hello { cluster, callee, nonce, proof } = round_trip(hello);
+    let (peers, nonces) = (Peers::new(cluster, callee, b""), [round_trip(challenge), nonce]);
+    assert_eq!(peers.proof("caller", callee, nonces), proof);
+    assert_eq!(
+        peers.proof("callee", callee, nonces),
+        round_trip::<Result<[u8; 32], String>>(verdict).unwrap()
+    );
+}
