@@ -76,6 +76,14 @@ impl<V: Vfs> Parcel<V> {
     }
 }
 
+/// Two stored snapshots are equal if they have the same chunks. One that is not yet installed equals nothing.
+impl<V: Vfs> PartialEq for Parcel<V> {
+    fn eq(&self, other: &Self) -> bool {
+        let (Held::Stored(a), Held::Stored(b)) = (&self.0, &other.0) else { return false };
+        a.chunks().iter().map(|part| part.hash).eq(b.chunks().iter().map(|part| part.hash))
+    }
+}
+
 /// Sends and receives the snapshots of one state machine. `M` is openraft's `SnapshotMeta`.
 ///
 /// The leader calls [`Parcel::send`], and the follower [`serve`](Self::serve). An application with its own protocol calls
@@ -172,10 +180,11 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
         }
     }
 
-    /// For `install_snapshot`: makes it the stored snapshot, unless that is newer. Durable on return.
+    /// For `install_snapshot`: makes it the stored snapshot, unless that is newer. Durable on return. The stored
+    /// snapshot of another store is copied, as a migration needs.
     ///
     /// # Errors
-    /// As [`seawall::SnapshotReceiver::install`], or if the parcel did not come from this node's [`finish`](Self::finish).
+    /// As [`seawall::SnapshotReceiver::install`], or if the parcel belongs to another cluster or group.
     pub async fn install(&self, parcel: Parcel<V>) -> io::Result<()> {
         let own = (self.group.engine.identity(), self.group.id);
         match parcel.0 {
@@ -183,7 +192,16 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
                 self.group.receive(|receiver| receiver.install(*received)).await.map(drop)
             }
             Held::Stored(sender) if (sender.spec().identity, sender.spec().group) == own => Ok(()),
-            Held::Stored(_) => Err(not_streamed()),
+            Held::Stored(sender) => {
+                let copied = self.group.receive(move |receiver| {
+                    let manifest = sender.manifest();
+                    for part in receiver.offer(&manifest)? {
+                        receiver.put(&sender.chunk(part.hash)?)?;
+                    }
+                    receiver.install(receiver.finish(&manifest)?)
+                });
+                copied.await.map(drop)
+            }
         }
     }
 
