@@ -126,7 +126,7 @@ fn xml_is_well_formed_and_matches_the_terminal_text() {
     }
     assert_eq!(xml("]]>"), "]]&gt;");
     if Command::new("python3").arg("--version").output().is_err() {
-        eprintln!("not read again, because there is no python3");
+        println!("SKIPPED 1 test: there is no python3");
         return;
     }
     let read = read_by_expat(&document);
