@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::common::{CRASHCHECK, Fixture, Ran, finish, missing_for_mounting};
 
-const RELEASES: [&str; 2] = ["948f855", "7ededbd"];
+const RELEASES: [&str; 3] = ["948f855", "7ededbd", "ea81978"];
 
 const CHECKER: &str = r#"c=$(cat conf) || { echo "conf is missing" >&2; exit 1; }
 if grep -q renamed "$CRASHCHECK_ACKS" && [ "$c" = old ]; then echo "promised, but conf is old" >&2; exit 1; fi
@@ -33,7 +33,7 @@ fn golden(release: &str, name: &str) -> String {
 /// A fixture with the checker as `check`, or `None` if states cannot be mounted here.
 fn for_exploring() -> Option<Fixture> {
     if let Some(why) = missing_for_mounting() {
-        println!("not run, because {why}");
+        println!("SKIPPED 1 test: {why}");
         return None;
     }
     let home = Fixture::new();
@@ -59,7 +59,7 @@ fn explore(home: &Fixture, release: &str, code: i32) -> Value {
     let trace = golden(release, "rename.trace");
     let words = ["explore", &trace, "--at", "data", "--check", "./check", "--ratchet", "known.json"];
     let ran = run(home, &[&words[..], &["--jobs", "1", "--json"]].concat(), code);
-    // Both releases tried this many states.
+    // Every release tried this many states.
     ran.json_has("distinct_states", 21).json()["ratchet"].clone()
 }
 
@@ -104,7 +104,7 @@ fn mutate_syncs_reads_each_release() {
 }
 
 #[test]
-fn a_baseline_of_either_release_knows_the_findings_in_a_recording_of_either() {
+fn a_baseline_of_any_release_knows_the_findings_in_a_recording_of_any() {
     let Some(home) = for_exploring() else { return };
     for (baseline, recording) in RELEASES.into_iter().flat_map(|one| RELEASES.map(|other| (one, other))) {
         let bytes = fs::read(golden(baseline, "rename.baseline")).unwrap();
@@ -136,13 +136,16 @@ fn a_new_baseline_has_the_bytes_that_7ededbd_writes() {
 }
 
 #[test]
-fn a_recording_without_metadata_has_the_encoding_that_7ededbd_reads() {
+fn recordings_keep_the_encoding_that_their_release_reads() {
     // Another version of zstd may compress the same bytes differently, and the hash and the seal depend on that.
     let parts = |file: &[u8]| (file[..12].to_vec(), zstd::decode_all(&file[76..]).unwrap());
-    for name in ["operations.trace", "rename.trace"] {
-        let released = fs::read(golden("7ededbd", name)).unwrap();
+    for (release, name) in RELEASES[1..]
+        .iter()
+        .flat_map(|release| ["operations.trace", "rename.trace"].map(|name| (release, name)))
+    {
+        let released = fs::read(golden(release, name)).unwrap();
         let written = file::encode(&file::decode(&released, Path::new(name)).unwrap());
-        assert!(parts(&written) == parts(&released), "{name}");
+        assert!(parts(&written) == parts(&released), "{release}/{name}");
         assert_eq!(&written[12..44], blake3::hash(&written[76..]).as_bytes());
     }
 }

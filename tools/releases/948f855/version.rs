@@ -10,6 +10,11 @@ use crate::Kind;
 
 pub(crate) const KINDS: &[Kind] = &[];
 
+/// This release has no archives.
+pub(crate) fn is_newer_archive(_: &anyhow::Error) -> bool {
+    false
+}
+
 /// This release never rewrites segments.
 pub(crate) fn rewrite_segments<V: Vfs>(_: &Engine<V>) -> Result<()> {
     Ok(())

@@ -85,6 +85,7 @@ pub fn take_turns(kind: Kind, dir: &Path, seed: u64) -> Result<Outcome> {
         let Err(error) = (kind.take_turn)(case, &mut rng.fork()) else { continue };
         match error.downcast_ref() {
             Some(Error::UnsupportedFeature { .. } | Error::UnsupportedVersion { .. }) => refused += 1,
+            _ if crate::version::is_newer_archive(&error) => refused += 1,
             _ => return Err(error.context(case.display().to_string())),
         }
         ensure!(load(case)? == before, "{} was refused, but changed", case.display());

@@ -1,13 +1,15 @@
 //! Writes and reads each kind of stored data, so that builds of different commits can take turns on it.
 //!
 //! A case is a directory with the data and a file `EXPECTED`, in which the last writer described what it stored. This
-//! package is also compiled against every released commit, so it may only use the API of the oldest one. `version.rs` is
-//! the exception: release 948f855 has its own.
+//! package is also compiled against every released commit, so it may only use the API of the oldest one. The exceptions
+//! are `version.rs`, of which release 948f855 has its own, and `features.rs`, which is left out before ea81978.
 
 mod adapter_openraft;
 mod adapter_raft;
 pub mod case;
 mod crashes;
+#[cfg(feature = "since-ea81978")]
+mod features;
 pub mod store;
 mod version;
 pub mod workload;
@@ -42,5 +44,8 @@ pub fn kinds() -> impl Iterator<Item = Kind> {
         },
         Kind { name: "raft-rs", write: adapter_raft::write, take_turn: adapter_raft::take_turn },
     ];
-    common.into_iter().chain(version::KINDS.iter().copied())
+    let kinds = common.into_iter().chain(version::KINDS.iter().copied());
+    #[cfg(feature = "since-ea81978")]
+    let kinds = kinds.chain(features::KINDS.iter().copied());
+    kinds
 }

@@ -17,6 +17,10 @@ pub(crate) const KINDS: &[Kind] = &[
     Kind { name: "transfer", write: copies::write_transfer, take_turn: copies::transfer_turn },
 ];
 
+pub(crate) fn is_newer_archive(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(seawall_archive::Error::Unsupported { .. }))
+}
+
 pub(crate) fn rewrite_segments<V: Vfs>(engine: &Engine<V>) -> Result<()> {
     Ok(engine.merge(&MergePolicy::EAGER).map(drop)?)
 }

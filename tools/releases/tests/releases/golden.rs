@@ -3,12 +3,13 @@
 use seawall_releases::case::{self, Outcome};
 use seawall_releases::kinds;
 
-use crate::{copy_of, golden_dir};
+use crate::{PACKED, copy_of, golden_dir};
 
 /// The hash of each release's golden files. A new release adds a line; no line ever changes.
 const HASHES: &[(&str, &str)] = &[
     ("948f855", "3452f488a1603269bea202a40546e6164966dda8940d9785dfbd2751718e5dd1"),
     ("7ededbd", "6bee8a6343395d2c305f43581c4c27f2aab7d1bcb0a5545ba15ebf21a617935a"),
+    ("ea81978", "61af6b284c29c8c2988e5a56a3bb37615ef2a02bb729ff6266f816d26c4c3f9a"),
 ];
 
 fn releases() -> Vec<&'static str> {
@@ -48,7 +49,9 @@ fn golden_files_are_read_whole_and_take_writes() {
             if name == "export" {
                 continue;
             }
-            let kind = kinds().find(|kind| kind.name == name).expect("a reader for each kind");
+            let kind = kinds()
+                .find(|kind| kind.name == name.trim_end_matches(PACKED))
+                .expect("a reader for each kind");
             let copy = copy_of(&format!("{release}/{name}"));
             for seed in 0..3 {
                 let outcome = case::take_turns(kind, copy.path(), seed);

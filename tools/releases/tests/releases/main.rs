@@ -5,17 +5,26 @@ mod unknown_formats;
 mod upgrade;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall_releases::case;
+
+const PACKED: &str = ".tar.gz";
 
 fn golden_dir(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(path)
 }
 
-/// A writable copy of a golden directory.
+/// A writable copy of a golden directory, or the contents of a packed one.
 fn copy_of(path: &str) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
+    if path.ends_with(PACKED) {
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(golden_dir(path)).arg("-C").arg(copy.path());
+        assert!(tar.status().expect("tar is installed").success(), "cannot unpack {path}");
+        return copy;
+    }
     case::save(copy.path(), &case::load(&golden_dir(path)).unwrap()).unwrap();
     // Git does not keep empty directories.
     for identity in case::load(copy.path()).unwrap().keys().filter_map(|path| path.strip_suffix("IDENTITY")) {
