@@ -1,7 +1,7 @@
 //! `seeds CORPUS`: writes the seed corpus of each fuzz target into a directory.
 //!
-//! The inputs are whole stores, single segments and single frames. They come from the golden store, and from one
-//! created here with the identity that `segment_scan` expects.
+//! The inputs are whole stores, single segments and single frames. They come from the golden stores, and from one
+//! created here with the identity that `segment_scan` expects. The other targets make their own seeds.
 
 use std::io;
 use std::path::Path;
@@ -11,7 +11,7 @@ use seawall::vfs::mem::MemVfs;
 use seawall::{
     CreateOptions, Digest, Driver, Engine, Entry, GroupId, Index, LogId, Options, Vote, WriteBatch,
 };
-use seawall_fuzz::{mutate, pack};
+use seawall_fuzz::{mutate, pack, parsers};
 
 type Files = Vec<(String, Vec<u8>)>;
 
@@ -59,9 +59,9 @@ fn main() -> io::Result<()> {
         fs::write(dir.join(format!("seed-{count:03}")), bytes)
     };
     let golden =
-        seawall_fuzz::files(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../engine/tests/golden")))?;
+        |name| seawall_fuzz::files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/tests").join(name));
     let [open, closed] = made();
-    for store in [golden, open, closed] {
+    for store in [golden("golden")?, golden("golden-records")?, golden("golden-compressed")?, open, closed] {
         put("recover_directory", &pack::pack(&store))?;
         for (_, bytes) in store.iter().filter(|(name, _)| name.ends_with(".seg")) {
             let mut segment = bytes.clone();
@@ -78,6 +78,23 @@ fn main() -> io::Result<()> {
         let (one, two) = (pair / 8, pair % 8);
         put("operations", &[0, 0x46, 8, 0xf1, one, 0x13, two, 0xf2, 6, 0, one + 8, 3, two, 0x77, 7, 0])?;
     }
+    macro_rules! put_seeds {
+        ($($target:ident),*) => {$(
+            for (n, seed) in parsers::$target::seeds().iter().enumerate() {
+                assert!(parsers::$target::run(seed), "{} rejects its seed {n}", stringify!($target));
+                put(stringify!($target), seed)?;
+            }
+        )*};
+    }
+    put_seeds!(
+        archive_manifest,
+        compressed_entry,
+        metadata_files,
+        openraft_codec,
+        peer_messages,
+        raft_payloads,
+        recording
+    );
     println!("{count} seeds");
     Ok(())
 }
