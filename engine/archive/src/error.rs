@@ -77,9 +77,23 @@ pub enum Error {
     /// An error of the store that is being archived or restored.
     #[error(transparent)]
     Store(#[from] seawall::Error),
+    /// A concurrent prune removed the point that was being restored.
+    #[error("point {point} was pruned while it was read; restore a later position")]
+    Pruned {
+        /// Its number.
+        point: u64,
+    },
 }
 
 impl Error {
+    /// Whether the storage's disk or quota is full.
+    pub(crate) fn is_full(&self) -> bool {
+        use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+        std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source())
+            .filter_map(|error| error.downcast_ref::<std::io::Error>())
+            .any(|error| matches!(error.kind(), StorageFull | QuotaExceeded))
+    }
+
     pub(crate) fn damaged(object: &str, what: &'static str) -> Self {
         Self::Damaged { object: object.to_owned(), what }
     }

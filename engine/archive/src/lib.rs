@@ -30,6 +30,7 @@ mod prune;
 mod push;
 mod restore;
 mod send;
+mod verify;
 
 use std::sync::Arc;
 
@@ -38,7 +39,7 @@ pub use object_store;
 pub use point::Point;
 pub use prune::{Pruned, Retention};
 pub use push::{Format, Pushed};
-pub use restore::Verified;
+pub use verify::Verified;
 
 /// The archive of one store: a series of restore [points](Point) in a directory or in object storage.
 pub struct Archive {

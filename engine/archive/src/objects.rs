@@ -3,6 +3,7 @@
 //! No object is read that is longer than a block. A put succeeds only if the storage has the object.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -103,6 +104,11 @@ impl Objects {
         self.storage.1.as_deref()
     }
 
+    /// Locks the archive's directory until the result is dropped. `None` if there is no directory, or `lock` fails.
+    pub(crate) fn lock<E>(&self, lock: fn(&File) -> std::result::Result<(), E>) -> Option<DirectoryLock> {
+        File::open(self.dir()?).ok().filter(|dir| lock(dir).is_ok()).map(DirectoryLock)
+    }
+
     pub(crate) fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
         self.runtime().block_on(self.storage.get(name))
     }
@@ -156,6 +162,16 @@ impl Objects {
         let listed = self.runtime().block_on(self.storage.0.list_with_delimiter(Some(&prefix.into())))?;
         let named = |object: ObjectMeta| Some((object.location.filename()?.to_owned(), object));
         Ok(listed.objects.into_iter().filter_map(named).collect())
+    }
+}
+
+/// Pushes share this lock, so a prune that holds it exclusively knows that none is running.
+pub(crate) struct DirectoryLock(File);
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Closing is not enough while a forked child has the descriptor.
+        drop(self.0.unlock());
     }
 }
 

@@ -110,16 +110,35 @@ pub(crate) fn name(number: u64) -> String {
 impl Archive {
     /// The points, oldest first, each of which may be [damaged](Error::Damaged). Reads no block.
     pub fn list(&self) -> Result<Vec<Result<Point>>> {
-        Ok(self.records()?.map(|record| Ok(record?.point())).collect())
+        let list = || Ok(self.records()?.map(|record| Ok(record?.point())).collect());
+        self.retry_if_pruned(list, |points: &Vec<_>| points.iter().all(Result::is_ok))
+    }
+
+    /// Repeats a read that found damage while points were pruned, because the prune may have deleted what it missed.
+    pub(crate) fn retry_if_pruned<T>(
+        &self,
+        mut read: impl FnMut() -> Result<T>,
+        is_intact: impl Fn(&T) -> bool,
+    ) -> Result<T> {
+        loop {
+            let (oldest, found) = (self.objects.oldest()?, read());
+            let is_suspect = match &found {
+                Ok(found) => !is_intact(found),
+                Err(error) => matches!(error, Error::Damaged { .. }),
+            };
+            if !is_suspect || self.objects.oldest()? <= oldest {
+                return found;
+            }
+        }
     }
 
     /// The points, oldest first, read lazily.
     pub(crate) fn records(&self) -> Result<impl DoubleEndedIterator<Item = Result<Record>>> {
-        let numbers = self.numbers()?;
+        let numbers = self.objects.numbers()?;
         let oldest = *numbers.first().ok_or(Error::Empty)?;
         // Each point also records the owner.
         let of_points = || numbers.iter().find_map(|number| Some(self.objects.record(*number).ok()?.owner));
-        let owner = self.unless_damaged(OWNER)?.or_else(of_points);
+        let owner = self.objects.unless_damaged(OWNER)?.or_else(of_points);
         let records = numbers.into_iter().map(move |number| -> Result<Record> {
             let record = self.objects.record(number)?;
             if Some(&record.owner) != owner.as_ref() {
@@ -128,29 +147,6 @@ impl Archive {
             Ok(Record { unbroken: record.unbroken && number > oldest, ..record })
         });
         Ok(records.filter(|record| !record.as_ref().is_ok_and(|record| record.repeats.is_some())))
-    }
-
-    /// The text of an object that restores do not need. Corruption is ignored here: `verify` reports it and a push repairs
-    /// it.
-    fn unless_damaged(&self, name: &str) -> Result<Option<String>> {
-        match self.objects.text(name) {
-            Err(Error::Damaged { .. }) => Ok(None),
-            text => text,
-        }
-    }
-
-    /// The numbers of the points and fences that were not pruned. Of each run of missing ones, the last is included.
-    pub(crate) fn numbers(&self) -> Result<BTreeSet<u64>> {
-        let latest = self.unless_damaged(LATEST)?;
-        let names = self.objects.list(POINTS)?.into_keys().chain(latest);
-        let stored = names.filter_map(|name| name.parse::<u32>().ok()).map(u64::from);
-        let mut numbers: BTreeSet<_> = stored.flat_map(|number| [number.saturating_sub(1), number]).collect();
-        numbers.remove(&0);
-        let mut records = numbers.iter().rev().map(|number| self.objects.record(*number));
-        let newest =
-            records.find(|record| !matches!(record, Err(Error::Damaged { .. } | Error::Unsupported { .. })));
-        let first = newest.transpose()?.map_or(0, |record| record.first);
-        Ok(numbers.split_off(&first))
     }
 
     pub(crate) fn files_of(&self, record: &Record, cache: &mut ListCache) -> Result<List> {
@@ -165,17 +161,16 @@ impl Archive {
         list.ok_or_else(|| Error::damaged(&name(record.number), "has an invalid list of files"))
     }
 
-    /// The commit point of a push or a prune.
+    /// The commit point of a push or a prune. The caller updates `LATEST` afterwards.
     pub(crate) fn commit(&self, record: &Record, is_plain: bool) -> Result<()> {
         let (number, version) = (record.number, if is_plain { PLAIN } else { EXTENDED });
         short(number)?;
         let text = format!("{version}\n{}\n", serde_json::to_string(record).expect("names and numbers"));
         // If the caller was slow, its number may be free only because another point took it and was pruned since.
-        if !self.objects.create(&name(number), &with_hash(&text))? || self.numbers()?.first() > Some(&number)
-        {
+        if !self.objects.create(&name(number), &with_hash(&text))? || self.objects.oldest()? > number {
             return Err(Error::Raced { point: number });
         }
-        self.put_latest(number)
+        Ok(())
     }
 
     pub(crate) fn put_latest(&self, number: u64) -> Result<()> {
@@ -184,6 +179,43 @@ impl Archive {
 }
 
 impl Objects {
+    /// The text of an object that restores do not need. Corruption is ignored here: `verify` reports it and a push repairs
+    /// it.
+    fn unless_damaged(&self, name: &str) -> Result<Option<String>> {
+        match self.text(name) {
+            Err(Error::Damaged { .. }) => Ok(None),
+            text => text,
+        }
+    }
+
+    /// The numbers of the points and fences that were not pruned. Of each run of missing ones, the last is included.
+    pub(crate) fn numbers(&self) -> Result<BTreeSet<u64>> {
+        let latest = self.unless_damaged(LATEST)?;
+        let names = self.list(POINTS)?.into_keys().chain(latest);
+        let stored = names.filter_map(|name| name.parse::<u32>().ok()).map(u64::from);
+        let mut numbers: BTreeSet<_> = stored.flat_map(|number| [number.saturating_sub(1), number]).collect();
+        numbers.remove(&0);
+        let mut records = numbers.iter().rev().map(|number| self.record(*number));
+        let newest =
+            records.find(|record| !matches!(record, Err(Error::Damaged { .. } | Error::Unsupported { .. })));
+        let first = newest.transpose()?.map_or(0, |record| record.first);
+        Ok(numbers.split_off(&first))
+    }
+
+    /// The lowest of the [numbers](Self::numbers), or 0.
+    pub(crate) fn oldest(&self) -> Result<u64> {
+        Ok(self.numbers()?.first().copied().unwrap_or(0))
+    }
+
+    /// Fails if a point that could be read earlier has been pruned since.
+    pub(crate) fn check_kept(&self, point: u64) -> Result<()> {
+        // On a full disk, a prune may delete a point before it commits its fence.
+        if self.get(&name(point))?.is_none() || point < self.oldest()? {
+            return Err(Error::Pruned { point });
+        }
+        Ok(())
+    }
+
     pub(crate) fn record(&self, number: u64) -> Result<Record> {
         let object = name(number);
         let text = self.text(&object)?.ok_or_else(|| Error::damaged(&object, "is missing"))?;

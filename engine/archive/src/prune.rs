@@ -1,4 +1,4 @@
-//! Removes old points, and the blocks that only they need. It takes no lock.
+//! Removes old points, and the blocks that only they need.
 //!
 //! A prune first commits a *fence*: it takes the next point number, with the same conditional put as a push, for a copy of the
 //! newest point that also records the oldest point that is kept. Only then does it delete, and only blocks of earlier
@@ -8,8 +8,11 @@
 //! - A push that begins after it refers only to blocks of the point before it, and to new blocks, whose names end with the
 //!   fence's number as their generation. No delete of this prune can hit those, however late it arrives.
 //! - If a prune is interrupted, readers already ignore the removed points, and the next prune deletes what is left.
+//!
+//! If the disk has no space for the fence, some deletes have to come first: see [`Archive::commit_on_full_disk`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::time::{Duration, SystemTime};
 
 use object_store::ObjectMeta;
@@ -17,7 +20,7 @@ use serde::Serialize;
 
 use crate::blocks::{BLOCKS, Block};
 use crate::objects::{Requests, with_hash};
-use crate::point::{EXTENDED, ListCache, POINTS, Record, name};
+use crate::point::{EXTENDED, LATEST, ListCache, POINTS, Record, name};
 use crate::{Archive, Error, Result};
 
 /// How often a prune starts again because a push finished first.
@@ -73,7 +76,7 @@ pub struct Pruned {
 
 struct Plan {
     pruned: Pruned,
-    /// To be committed before anything is deleted. `None` if no point is removed.
+    /// To be committed before anything is deleted. `None` if an earlier fence covers all deletes.
     fence: Option<Record>,
     /// The objects to delete.
     points: Vec<String>,
@@ -98,36 +101,85 @@ impl Archive {
     pub fn prune(&self, retention: &Retention) -> Result<Pruned> {
         let mut attempts = 1..ATTEMPTS;
         let plan = loop {
-            let plan = self.plan(retention)?;
-            match plan.fence.as_ref().map_or(Ok(()), |fence| self.commit(fence, false)) {
+            let plan = self.plan(retention, self.is_idle())?;
+            let committed = match self.commit_fence(&plan) {
+                Err(e) if e.is_full() => self.commit_on_full_disk(retention),
+                committed => committed.map(|()| plan),
+            };
+            match committed {
                 Err(Error::Raced { .. }) if attempts.next().is_some() => {}
-                committed => break committed.map(|()| plan)?,
+                committed => break committed?,
             }
         };
-        if plan.needs_tombstone {
-            self.objects.put(&name(1), &tombstone())?;
-        }
+        let is_deferred = match self.put_tombstone_and_latest(&plan) {
+            Err(e) if e.is_full() => true,
+            put => put.map(|()| false)?,
+        };
         // Points go first, so that a restore that misses a block can tell a prune from damage.
         let (mut requests, mut done) = (Requests::new(&self.objects), 0);
         let total = (plan.points.len() + plan.blocks.len()) as u64;
-        for names in [plan.points, plan.blocks] {
+        for names in [&plan.points, &plan.blocks] {
             for name in names {
-                requests.delete(name)?;
+                requests.delete(name.clone())?;
                 done += 1;
                 (self.progress)(done, total);
             }
             requests.finish()?;
+        }
+        if is_deferred {
+            self.put_tombstone_and_latest(&plan)?;
         }
         Ok(plan.pruned)
     }
 
     /// What [`Archive::prune`] would remove now. Changes nothing.
     pub fn prune_dry_run(&self, retention: &Retention) -> Result<Pruned> {
-        self.plan(retention).map(|plan| plan.pruned)
+        self.plan(retention, self.is_idle()).map(|plan| plan.pruned)
     }
 
-    fn plan(&self, retention: &Retention) -> Result<Plan> {
-        let numbers = self.numbers()?;
+    /// Whether it is known that no push is running.
+    fn is_idle(&self) -> bool {
+        self.objects.lock(File::try_lock).is_some()
+    }
+
+    fn commit_fence(&self, plan: &Plan) -> Result<()> {
+        plan.fence.as_ref().map_or(Ok(()), |fence| self.commit(fence, false))
+    }
+
+    /// Deletes one object after another until the fence fits, and returns the plan that was committed.
+    ///
+    /// `LATEST` is first, because readers do without it. The removed points follow, and count as missing until the fence
+    /// exists. A push could still reuse a block, so blocks are last, and are deleted only while pushes are locked out.
+    fn commit_on_full_disk(&self, retention: &Retention) -> Result<Plan> {
+        let lock = self.objects.lock(File::lock);
+        let plan = self.plan(retention, lock.is_some())?;
+        let points = plan.pruned.removed.iter().map(|number| name(*number));
+        let blocks = plan.blocks.iter().filter(|_| lock.is_some()).cloned();
+        let mut expendable = [LATEST.to_owned()].into_iter().chain(points).chain(blocks);
+        let mut requests = Requests::new(&self.objects);
+        loop {
+            match self.commit_fence(&plan) {
+                Err(full) if full.is_full() => requests.delete(expendable.next().ok_or(full)?)?,
+                committed => break committed?,
+            }
+            requests.finish()?;
+        }
+        Ok(plan)
+    }
+
+    fn put_tombstone_and_latest(&self, plan: &Plan) -> Result<()> {
+        if plan.needs_tombstone {
+            self.objects.put(&name(1), &tombstone())?;
+        }
+        plan.fence.as_ref().map_or(Ok(()), |fence| self.put_latest(fence.number))
+    }
+
+    fn plan(&self, retention: &Retention, is_idle: bool) -> Result<Plan> {
+        self.retry_if_pruned(|| self.plan_once(retention, is_idle), |_| true)
+    }
+
+    fn plan_once(&self, retention: &Retention, is_idle: bool) -> Result<Plan> {
+        let numbers = self.objects.numbers()?;
         let newest = self.objects.record(*numbers.last().ok_or(Error::Empty)?)?;
         let stored = self.objects.list(POINTS)?.into_iter();
         let stored: BTreeMap<u64, _> =
@@ -158,16 +210,21 @@ impl Archive {
         }
         pruned.removed.reverse();
 
-        let fence = (!pruned.removed.is_empty()).then(|| newest.fence(first)).transpose()?;
-        let Record { first, generation, .. } = *fence.as_ref().unwrap_or(&newest);
         let needed: BTreeSet<_> = needed.iter().map(Block::name).collect();
+        let unused = there.iter().filter(|(name, _)| !needed.contains(*name));
+        let unused: Vec<_> =
+            unused.filter_map(|(name, found)| Some((Block::parse(name, 0)?, found.size))).collect();
+        // Failed pushes alone can fill a disk. Their blocks justify a fence, unless it would restart a push or change the format.
+        let has_abandoned = is_idle
+            && newest.incremental
+            && unused.iter().any(|(block, _)| block.generation == newest.generation);
+        let fence = (has_abandoned || !pruned.removed.is_empty()).then(|| newest.fence(first)).transpose()?;
+        let Record { first, generation, .. } = *fence.as_ref().unwrap_or(&newest);
         let mut blocks = Vec::new();
-        for (name, found) in there.iter().filter(|(name, _)| !needed.contains(*name)) {
-            // A push may be about to commit the blocks of the current generation.
-            if let Some(block) = Block::parse(name, 0).filter(|block| block.generation < generation) {
-                (pruned.blocks, pruned.bytes) = (pruned.blocks + 1, pruned.bytes + found.size);
-                blocks.push(block.path());
-            }
+        // A push may be about to commit the blocks of the current generation.
+        for (block, size) in unused.iter().filter(|(block, _)| block.generation < generation) {
+            (pruned.blocks, pruned.bytes) = (pruned.blocks + 1, pruned.bytes + size);
+            blocks.push(block.path());
         }
         let points = stored.keys().filter(|number| (2..first).contains(*number)).map(|number| name(*number));
         let needs_tombstone =

@@ -4,6 +4,7 @@
 //! push, the next one reuses its blocks. No local state is kept between pushes.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -39,6 +40,8 @@ pub struct Pushed {
     pub point: Point,
     /// The bytes of file data that were uploaded.
     pub sent: u64,
+    /// How many objects are still damaged after [`Archive::repair`]. Other pushes do not check, and report 0.
+    pub unrepaired: u64,
 }
 
 impl Archive {
@@ -57,14 +60,22 @@ impl Archive {
     }
 
     /// Like [`Archive::push_backup`], but compares every archived block with the backup and uploads it again if it is
-    /// corrupt. This repairs all points that share the block.
+    /// corrupt. That includes the blocks of older points, if the store still has their bytes.
+    ///
+    /// The new point is intact. Check [`Pushed::unrepaired`] for the older ones.
     pub fn repair(&self, backup: &Backup) -> Result<Pushed> {
-        self.add(backup, true)
+        let pushed = self.add(backup, true)?;
+        let (verified, sent) = self.verify_and_repair(Some(backup))?;
+        for (object, what) in &verified.damage {
+            tracing::warn!(object, what, "the store no longer has the data to repair this object");
+        }
+        Ok(Pushed { sent: pushed.sent + sent, unrepaired: verified.damage.len() as u64, ..pushed })
     }
 
     fn add(&self, backup: &Backup, repairs: bool) -> Result<Pushed> {
         self.objects.dir().map_or(Ok(()), seawall::backup::refuse_inside_store)?;
         backup.check_lost()?;
+        let _pushing = self.objects.lock(File::lock_shared);
         let mut attempts = 1..ATTEMPTS;
         loop {
             match self.add_once(backup, repairs) {
@@ -77,7 +88,7 @@ impl Archive {
     }
 
     fn add_once(&self, backup: &Backup, repairs: bool) -> Result<Pushed> {
-        let numbers = self.numbers()?;
+        let numbers = self.objects.numbers()?;
         let newest = numbers.last().copied().unwrap_or(0);
         let mut records = numbers.iter().rev().map(|number| self.objects.record(*number));
         let last =
@@ -145,15 +156,14 @@ impl Archive {
             Err(Error::Store(e)) => Err(e),
             other => Ok(other),
         })??;
-        if record.number == newest {
-            self.put_latest(newest)?;
-        } else {
+        if record.number != newest {
             self.commit(&record, is_plain)?;
             if newest > 0 && !record.unbroken {
                 tracing::warn!(point = record.number, "the archive has a gap before this point");
             }
         }
-        Ok(Pushed { point: record.point(), sent: sender.finish()? })
+        self.put_latest(record.number)?;
+        Ok(Pushed { point: record.point(), sent: sender.finish()?, unrepaired: 0 })
     }
 
     /// An archive keeps its format unless the caller chooses one, so that the release that created it can still read it.

@@ -1,9 +1,9 @@
-//! Restores and verifies points. Nothing here writes to the archive.
+//! Restores points. Nothing here writes to the archive.
 //!
 //! Each block is checked against its hash, and the engine then validates the files like any backup. A corrupt block of a
 //! segment or a snapshot is passed on anyway, because the engine's checksums narrow the damage down to entries or chunks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,62 +11,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use seawall::Position;
 use seawall::backup::{Backup, BackupFile, Purpose};
 use seawall::vfs::Vfs;
-use serde::Serialize;
 
 use crate::blocks::Block;
 use crate::objects::Objects;
-use crate::point::{LATEST, ListCache, OWNER, Record};
+use crate::point::{ListCache, Record};
 use crate::{Archive, Error, Result};
 
-/// The result of [`Archive::verify`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct Verified {
-    /// The numbers of the intact points.
-    pub whole: Vec<u64>,
-    /// The total size of the intact blocks.
-    pub bytes: u64,
-    /// The corrupt or missing objects, each with what is wrong.
-    pub damage: BTreeMap<String, &'static str>,
-}
-
-impl Verified {
-    /// Records corruption. Any other error ends the verification.
-    fn note<T>(&mut self, read: Result<T>) -> Result<Option<T>> {
-        let Err(Error::Damaged { object, what }) = read else { return read.map(Some) };
-        self.damage.insert(object, what);
-        Ok(None)
-    }
-}
-
 impl Archive {
-    /// Reads every point and every block that it refers to, and checks their hashes.
-    pub fn verify(&self) -> Result<Verified> {
-        let (mut found, mut sound) = (Verified::default(), BTreeSet::new());
-        let (records, mut lists) = (self.records()?.collect::<Vec<_>>(), ListCache::new());
-        found.note(
-            self.objects.text(OWNER).and_then(|text| text.ok_or(Error::damaged(OWNER, "is missing"))),
-        )?;
-        // `LATEST` may be missing if the first push was interrupted.
-        found.note(self.objects.text(LATEST))?;
-        let points = records.len() as u64;
-        for (done, record) in (0..).zip(records) {
-            let Some(record) = found.note(record)? else { continue };
-            let Some(list) = found.note(self.files_of(&record, &mut lists))? else { continue };
-            let blocks: Vec<_> = list.into_values().flat_map(|file| file.blocks.0).collect();
-            let count = blocks.len() as u64;
-            for (nth, block) in (1..).zip(&blocks) {
-                if !sound.contains(block) && found.note(self.objects.block(block))?.is_some() {
-                    found.bytes += block.len as u64;
-                    sound.insert(*block);
-                }
-                (self.progress)(done * count + nth, points * count);
-            }
-            found.whole.extend(blocks.iter().all(|block| sound.contains(block)).then_some(record.number));
-        }
-        Ok(found)
-    }
-
     /// Restores the store as of a position, or of the newest point, into a missing or empty directory. Returns the position
     /// that was reached, which may differ because batches that were synced together are [not split](Backup::rewind).
     ///
@@ -106,8 +57,9 @@ impl Archive {
             failed: Mutex::default(),
             passed_on: Mutex::default(),
         });
+        let (record, earlier) = self.retry_if_pruned(|| self.around(position), |_| true)?;
+        let oldest_needed = earlier.as_ref().unwrap_or(&record).number;
         let read = || -> Result<T> {
-            let (record, earlier) = self.around(position)?;
             let backup = Backup::from_files(self.files(&record, &fetcher)?)?;
             if backup.position().0 != record.position {
                 let (file, what) = (crate::point::name(record.number), "its log ends at another position");
@@ -120,7 +72,10 @@ impl Archive {
                 None => call(&backup),
             }
         };
-        read().map_err(|e| fetcher.cause_of(e))
+        match read().map_err(|e| fetcher.cause_of(e)) {
+            Err(damage @ Error::Damaged { .. }) => self.objects.check_kept(oldest_needed).and(Err(damage)),
+            result => result,
+        }
     }
 
     /// The point at a position, or else the one after it and the one before.
@@ -187,16 +142,13 @@ impl Fetcher {
 
     /// What the engine gets in place of a damaged block, if the damage may be confined to single groups.
     fn remains(&self, point: u64, path: &str, block: &Block) -> Result<Option<Vec<u8>>> {
+        self.objects.check_kept(point)?;
         let is_snapshot = path.starts_with("snapshots/");
         if !is_snapshot && Path::new(path).extension().is_none_or(|extension| extension != "seg") {
             return Ok(None);
         }
         let bytes = self.objects.get(&block.path())?.filter(|bytes| bytes.len() == block.len);
-        if bytes.is_some() || !is_snapshot {
-            return Ok(bytes);
-        }
-        // The snapshot is lost, unless the block is missing because the point was pruned meanwhile.
-        self.objects.record(point).map(|_| Some(vec![0; block.len]))
+        Ok(bytes.or_else(|| is_snapshot.then(|| vec![0; block.len])))
     }
 
     fn cause_of(&self, error: Error) -> Error {

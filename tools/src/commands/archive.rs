@@ -34,7 +34,7 @@ enum What {
         dir: PathBuf,
         /// A directory, or s3://bucket/prefix (configured by the AWS_ environment variables).
         archive: PathBuf,
-        /// Compare every block and upload damaged ones again.
+        /// Compare every block and upload damaged ones again; exit with 1 if damage remains.
         #[arg(long)]
         repair: bool,
         /// Change the archive's format [default: incremental for a new archive, otherwise the one it has].
@@ -118,7 +118,20 @@ impl Args {
                 let pushed = Archive::create(archive)
                     .and_then(|to| push(&format.into_iter().fold(shown(to), Archive::with_format), &backup))
                     .map_err(failure(archive, dir))?;
-                self.say(out, &pushed, &format!("{}; sent {} bytes", line(&pushed.point, false), pushed.sent))
+                self.say(
+                    out,
+                    &pushed,
+                    &format!("{}; sent {} bytes", line(&pushed.point, false), pushed.sent),
+                )?;
+                if pushed.unrepaired == 0 {
+                    return Ok(Exit::Ok);
+                }
+                let objects = count(pushed.unrepaired, "damaged object");
+                let what = format!(
+                    "{}: {objects} of older points cannot be repaired from the store",
+                    archive.display()
+                );
+                Err(Failure::new(Exit::Damage, what, AFTER_REPAIR))
             }
             What::List { archive } => {
                 let points = Archive::open(archive)
@@ -142,6 +155,7 @@ impl Args {
                     found.damage.iter().map(|(object, what)| format!("{object} {what}")).collect();
                 let (word, exit) =
                     if lines.is_empty() { ("ok", Exit::Ok) } else { ("DAMAGED", Exit::Damage) };
+                lines.extend(found.pruned.iter().map(|point| format!("point {point} was pruned meanwhile")));
                 lines.push(format!(
                     "{word}: {}, {} bytes read",
                     count(found.whole.len(), "intact point"),
@@ -173,6 +187,7 @@ impl Args {
 }
 
 const AFTER_DAMAGE: &str = "`seawall archive verify --json` lists the intact points; `push --repair` restores the blocks that the store still has";
+const AFTER_REPAIR: &str = "the new point is intact; `seawall archive verify --json` lists the others that are, and `prune` removes old ones";
 
 fn summary(Pruned { removed, kept, blocks, bytes, .. }: &Pruned, dry_run: bool) -> String {
     let (remove, keep) = if dry_run { ("would remove", "would keep") } else { ("removed", "kept") };
@@ -198,7 +213,9 @@ fn line(Point { number, position, unbroken, bytes, .. }: &Point, is_oldest: bool
 fn failure(archive: &Path, store: &Path) -> impl FnOnce(Error) -> Failure {
     move |error| {
         let (exit, next) = match error {
-            Error::NotArchived { .. } | Error::Store(seawall::Error::NotInBackup { .. }) => {
+            Error::NotArchived { .. }
+            | Error::Pruned { .. }
+            | Error::Store(seawall::Error::NotInBackup { .. }) => {
                 (Exit::Usage, "`seawall archive list` shows the points")
             }
             Error::Store(e @ seawall::Error::InsideStore { .. }) => return backup::failure(archive, e),

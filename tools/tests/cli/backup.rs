@@ -65,7 +65,28 @@ fn an_archive_is_pushed_to_and_restored() {
         &[
             ("archive list @/archive", 1, "point 1"),
             ("archive verify @/archive", 1, "points/0000000002 fails its hash"),
-            ("archive push @/store @/archive --repair", 0, "after a GAP"),
+            ("archive push @/store @/archive --repair", 1, "1 damaged object of older points"),
+            ("archive list @/archive", 1, "after a GAP"),
+        ],
+    );
+}
+
+#[cfg(feature = "archive")]
+#[test]
+fn an_archive_is_pruned_on_a_full_disk() {
+    let Some(disk) = crate::Mounted::new(&["-t", "tmpfs", "-o", "size=2m", "small"]) else { return };
+    let bench = Bench::with_lines("first\n");
+    std::os::unix::fs::symlink(disk.0.path(), bench.dir.path().join("disk")).unwrap();
+    for _ in 0..9 {
+        check(&bench, &[("append @/store", 0, ""), ("archive push @/store @/disk/archive", 0, "point")]);
+    }
+    std::fs::write(disk.0.path().join("filler"), vec![1; 2 << 20]).unwrap_err();
+    check(
+        &bench,
+        &[
+            ("archive prune @/disk/archive --keep-last 1", 0, "removed 8 points"),
+            ("archive push @/store @/disk/archive", 0, "point 9"),
+            ("archive verify @/disk/archive", 0, "ok: 1 intact"),
         ],
     );
 }

@@ -17,7 +17,7 @@ use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{Call, MemVfs};
 use seawall::{Digest, Driver, Engine, GroupId, Index, Options, Position, Store, Vote};
 use seawall_archive::object_store::memory::InMemory;
-use seawall_archive::{Archive, Error, Result};
+use seawall_archive::{Archive, Error, Format, Result};
 use storage::{Fate, Storage};
 
 const HISTORY: History = History { round: 20, segment_bytes: 32 << 10 };
@@ -346,4 +346,32 @@ fn a_restore_uses_no_space_on_another_file_system() {
     symlink(&elsewhere, &dir).unwrap();
     let archive = archive.with_progress(move |_, _| assert_eq!(fs::read_dir(&home).unwrap().count(), 1));
     assert_eq!(archive.restore(None, dir, Purpose::Replacement).unwrap(), Position(25));
+}
+
+#[test]
+fn a_repair_fixes_each_block_that_the_store_still_has_and_reports_the_others() {
+    for format in [Format::Compatible, Format::Incremental] {
+        let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
+        let archive = Archive::create(&home).unwrap().with_format(format);
+        push_at(&archive, &engine, &[3, 5, 12]);
+        let backup = engine.backup().unwrap();
+        let read = |file: &seawall::backup::BackupFile| {
+            let mut bytes = vec![0; file.bytes() as usize];
+            seawall::vfs::read_exact_at(file, &mut bytes, 0).unwrap();
+            bytes
+        };
+        let (files, mut reported): (Vec<_>, _) = (backup.files().values().map(read).collect(), 0);
+        let blocks = fs::read_dir(home.path().join("blocks")).unwrap().map(|entry| entry.unwrap().path());
+        for path in blocks.collect::<Vec<_>>() {
+            let intact = fs::read(&path).unwrap();
+            fs::write(&path, vec![1; intact.len()]).unwrap();
+            let unrepaired = archive.repair(&backup).unwrap().unrepaired;
+            assert_eq!(unrepaired, archive.verify().unwrap().damage.len() as u64);
+            let is_in_store = files.iter().any(|file| file.windows(intact.len()).any(|part| part == intact));
+            assert!(unrepaired == 0 || !is_in_store, "{format:?} {path:?}");
+            reported += unrepaired;
+            fs::write(&path, intact).unwrap();
+        }
+        assert!(reported > 0, "the store does not have the file lists of older points");
+    }
 }

@@ -153,7 +153,7 @@ fn a_prune_keeps_the_blocks_of_a_concurrent_push() {
                 prunes_too.then(|| other.prune(&Retention::keep_last(1)).unwrap());
             });
             let pruned = slow.prune(&Retention::keep_last(1));
-            assert!(pruned.is_ok() || prunes_too, "call {instant}: {pruned:?}");
+            assert!(pruned.is_ok(), "call {instant}: {pruned:?}");
             if calls.load(Relaxed) <= instant {
                 break;
             }
@@ -213,4 +213,103 @@ fn an_archive_keeps_its_format_until_another_is_chosen() {
     open(None).prune(&Retention::keep_last(5)).unwrap();
     assert!(matches!(open(compatible).push(&engine), Err(Error::Place { .. })));
     assert_eq!(open(None).verify().unwrap().whole, [2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn readers_report_no_damage_when_a_prune_runs_at_any_call() {
+    fn restores(archive: &Archive, position: u64) -> bool {
+        let result = restore(archive, Some(position));
+        assert!(
+            matches!(result, Ok(_) | Err(Error::Pruned { .. } | Error::NotArchived { .. })),
+            "{result:?}"
+        );
+        matches!(result, Err(Error::Pruned { .. }))
+    }
+    // Each returns whether it noticed the prune.
+    let readers: [fn(&Archive) -> bool; 6] = [
+        |archive| {
+            let found = archive.verify().unwrap();
+            assert!(found.damage.is_empty() && found.whole.contains(&4), "{found:?}");
+            found.pruned == [1, 2, 3]
+        },
+        |archive| archive.list().unwrap().into_iter().collect::<Result<Vec<_>, _>>().unwrap().len() == 1,
+        |archive| archive.prune_dry_run(&Retention::keep_last(3)).unwrap().kept == 1,
+        |archive| restores(archive, 3),
+        |archive| restores(archive, 25),
+        |archive| restores(archive, 30),
+    ];
+    let (_, _, original) = pushed();
+    for (nth, read) in readers.into_iter().enumerate() {
+        let mut has_noticed = false;
+        for instant in 0.. {
+            let objects = Arc::new(original.fork());
+            let pruner = Archive::new(objects.clone()).unwrap();
+            let (slow, calls) =
+                interrupted(&objects, instant, move || drop(pruner.prune(&Retention::keep_last(1)).unwrap()));
+            has_noticed |= read(&slow);
+            if calls.load(Relaxed) <= instant {
+                break;
+            }
+        }
+        assert!(has_noticed, "reader {nth}");
+    }
+}
+
+/// An archive in which a put needs the space of a deleted object, after `deficit` deletes that free none. Its storage fails
+/// from the call with the number `last` on.
+fn full(objects: &Arc<InMemory>, deficit: usize, last: usize) -> Archive {
+    let (calls, freed) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    fated(objects, move |call| {
+        match call.split(' ').next() {
+            _ if calls.fetch_add(1, Relaxed) >= last => return Fate::Fails,
+            Some("put") if freed.load(Relaxed) <= deficit => return Fate::Full,
+            Some("put") => _ = freed.fetch_sub(1, Relaxed),
+            Some("delete") => _ = freed.fetch_add(1, Relaxed),
+            _ => {}
+        }
+        Fate::Done
+    })
+}
+
+#[test]
+fn a_prune_frees_a_full_disk_even_if_it_is_interrupted_at_any_call() {
+    let (rule, (_, archive, original)) = (Retention::keep_last(2), pushed());
+    let left = block_bytes(&original) - archive.prune_dry_run(&rule).unwrap().bytes;
+    for deficit in [0, 2] {
+        for last in 0.. {
+            let objects = Arc::new(original.fork());
+            let (pruned, archive) =
+                (full(&objects, deficit, last).prune(&rule), Archive::new(objects.clone()).unwrap());
+            let found = archive.verify().unwrap();
+            assert!(found.whole.ends_with(&[3, 4]) && (deficit > 0 || found.damage.is_empty()), "{found:?}");
+            if pruned.is_err() {
+                archive.prune(&rule).unwrap();
+            }
+            assert_eq!(
+                (archive.verify().unwrap().damage, block_bytes(&objects)),
+                ([].into(), left),
+                "call {last}"
+            );
+            match pruned {
+                Ok(_) => break,
+                Err(e) => assert!(e.to_string().contains("as asked"), "{e}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn the_blocks_of_failed_pushes_are_pruned_unless_a_push_is_running() {
+    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
+    let (path, rule) = (home.path().to_owned(), Retention::keep_last(9));
+    let archive = Archive::create(&path).unwrap();
+    push_at(&archive, &engine, &[3]);
+    fs::write(path.join(format!("blocks/{}", seawall::Digest::of(b"abandoned"))), b"abandoned").unwrap();
+    let pruning = Archive::open(&path).unwrap().with_progress(move |_, _| {
+        assert_eq!(Archive::open(&path).unwrap().prune(&rule).unwrap().blocks, 0);
+    });
+    push_at(&pruning, &engine, &[25]);
+    assert_eq!(archive.prune(&rule).unwrap().blocks, 1);
+    push_at(&archive, &engine, &[41]);
+    assert_eq!(whole(&archive), [3, 25, 41]);
 }

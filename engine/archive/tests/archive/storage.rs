@@ -21,6 +21,8 @@ pub(crate) enum Fate {
     ConditionIgnored,
     /// A put stores nothing and is answered with HTTP 409, which `object_store` reports as `AlreadyExists`.
     Conflict,
+    /// A put fails with `ENOSPC`.
+    Full,
 }
 
 /// Passes each call's verb and object name to a closure, which chooses the outcome.
@@ -58,6 +60,10 @@ impl ObjectStore for Storage {
             Fate::Doubled => put().await.and(put().await),
             Fate::ConditionIgnored => self.0.put(name, bytes).await,
             Fate::Conflict => Err(Error::AlreadyExists { path: name.to_string(), source: "409".into() }),
+            Fate::Full => {
+                let source = std::io::Error::from(std::io::ErrorKind::StorageFull).into();
+                Err(Error::Generic { store: "test", source })
+            }
             _ => put().await,
         }
     }
