@@ -33,7 +33,7 @@ pub(crate) struct Args {
 #[serde(rename_all = "lowercase")]
 enum Level {
     Ok,
-    /// Worth knowing, but the store's guarantees hold.
+    /// A warning: a store works here, with the stated limit.
     Note,
     /// The store's guarantees do not hold here.
     Unfit,
@@ -108,7 +108,11 @@ fn judge(place: &Place, trial: &Trial) -> Vec<Finding> {
         ("space", space(place.free)),
         ("kernel", kernel(&place.kernel)),
     ];
-    judged.into_iter().map(|(of, (level, what))| Finding { level, of, what }).collect()
+    judged
+        .into_iter()
+        .chain(journal(place).map(|found| ("journal", found)))
+        .map(|(of, (level, what))| Finding { level, of, what })
+        .collect()
 }
 
 /// The options that disable flushes come from ext4(5), xfs(5), btrfs(5) and the kernel's overlayfs.rst.
@@ -138,6 +142,12 @@ fn file_system(place: &Place) -> (Level, String) {
         }
         _ => (Level::Ok, here),
     }
+}
+
+fn journal(place: &Place) -> Option<(Level, String)> {
+    let warning = "has no journal: a power failure can corrupt the file system and lose synced files; \
+        add one with `tune2fs -j`, or run `e2fsck` before mounting it after a crash";
+    place.lacks_journal.then(|| (Level::Note, format!("this {} {warning}", place.file_system)))
 }
 
 /// Checks that synced data reached a disk. Other programs' writes can hide a problem but cannot cause a false alarm.

@@ -54,6 +54,20 @@ fn ext4_passes_unless_mounted_nobarrier_and_no_files_are_left() {
 }
 
 #[test]
+fn ext4_gets_a_warning_only_without_a_journal() {
+    for (feature, is_warned) in [("has_journal", false), ("^has_journal", true)] {
+        let image = tempfile::NamedTempFile::new().expect("a file");
+        image.as_file().set_len(400 << 20).expect("a sparse file");
+        let path = image.path().to_str().expect("a plain path");
+        let made = Command::new("mkfs.ext4").args(["-q", "-O", feature, path]).status();
+        assert!(made.is_ok_and(|status| status.success()));
+        let Some(disk) = Mounted::new(&["-o", "loop", path]) else { return };
+        let ran = doctor(disk.0.path()).expect_code(0);
+        assert_eq!(ran.out().contains("ext4 has no journal"), is_warned, "{}", ran.all());
+    }
+}
+
+#[test]
 fn tmpfs_is_reported_as_unfit() {
     let Some(memory) = Mounted::new(&["-t", "tmpfs", "memory"]) else { return };
     let ran = doctor(memory.0.path()).expect_code(1);

@@ -30,6 +30,9 @@ pub(super) struct Place {
     /// Bytes that are free for this user.
     pub(super) free: u64,
     pub(super) kernel: String,
+    /// Whether this is ext2, or ext4 without a journal.
+    #[serde(skip)]
+    pub(super) lacks_journal: bool,
     /// The sysfs directories of the underlying disks.
     #[serde(skip)]
     disks: Vec<PathBuf>,
@@ -58,6 +61,7 @@ impl Place {
             rotates: says("rotational", "1"),
             free: space.f_bavail.saturating_mul(space.f_frsize),
             kernel: read(Path::new("/proc/sys/kernel/osrelease")),
+            lacks_journal: mount.lacks_journal(),
             file_system: mount.kind,
             options: mount.options,
             disks,
@@ -118,6 +122,13 @@ impl Mount {
         let (kind, source) = (file_system.next()?, file_system.next()?);
         let options = format!("{own},{}", file_system.next()?);
         Some(Self { device: device.into(), kind, source, options })
+    }
+
+    /// The ext4 driver lists each mount under the name of its partition.
+    fn lacks_journal(&self) -> bool {
+        let device = fs::canonicalize(Path::new("/sys/dev/block").join(&self.device)).unwrap_or_default();
+        let task = |name| read(&Path::new("/sys/fs/ext4").join(name).join("journal_task"));
+        self.kind == "ext2" || device.file_name().is_some_and(|name| task(name) == "<none>")
     }
 
     /// The disk's sysfs directory. A multi-device file system has an anonymous device number, so its mount source is used.
