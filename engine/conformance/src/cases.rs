@@ -72,6 +72,9 @@ const CASES: &[Case] = &[
 ];
 
 /// Runs all cases on a store.
+///
+/// In a real directory, only a process crash can be simulated. A case about power loss can fail there, but otherwise it is
+/// reported as not measured. `recorded::run` tests power loss on real files.
 pub fn run(subject: &dyn Subject) -> Tally {
     let mut tally = Tally::default();
     let fresh = || -> Result<_, String> {
@@ -107,7 +110,13 @@ fn crash(subject: &dyn Subject, place: &Place, mut store: Box<dyn Store>, case: 
         }
         after_loss(subject, place, |left| history.judge(acknowledged, left))?;
     }
-    Ok(())
+    survived_power_loss(place)
+}
+
+/// The verdict of a case that found nothing wrong in any crash state of this location.
+fn survived_power_loss(place: &Place) -> Verdict {
+    let why = "it survives a process crash, but power loss needs a simulated disk or `recorded::run`";
+    place.disk().map(drop).map_err(|_| Miss::NotMeasured(why.into()))
 }
 
 /// Opens the store in each crash state of a location, and runs a check on it.
@@ -221,6 +230,9 @@ fn damage(subject: &dyn Subject, place: &Place, mut store: Box<dyn Store>) -> Ve
             }
         }
     }
+    if flips == 0 {
+        return Err(Miss::NotMeasured("the store wrote no data to its location".into()));
+    }
     let told = |what: &str, list: &[String]| {
         list.first().map_or(String::new(), |first| format!("; {} {what}, such as {first}", list.len()))
     };
@@ -264,7 +276,8 @@ fn votes_with_amnesia(subject: &dyn Subject, _: &Place, _lost: Box<dyn Store>) -
         let payload = text("rejoin_token", store.rejoin_token())?.ok_or("it asks for no token")?;
         text("catch_up", store.catch_up(vec![Entry { id: Id { term: 2, index }, payload }]))?;
         if text("rejoin_token", store.rejoin_token())?.is_none() {
-            return Ok(takes(index + 1, true)?);
+            takes(index + 1, true)?;
+            return survived_power_loss(&place);
         }
     }
     Err("it never catches up".into())
@@ -346,10 +359,11 @@ fn callback_dropped_with_the_store(
             Err(_) => return Err("a callback never came".into()),
         }
     }
-    Ok(after_loss(subject, place, |left| {
+    after_loss(subject, place, |left| {
         let found = all(left)?.len();
         ensure(found >= durable, || format!("{durable} entries were acknowledged, but {found} survived"))
-    })?)
+    })?;
+    survived_power_loss(place)
 }
 
 /// A store opens on a full disk and returns its entries, and a vote is either durable or rejected.

@@ -42,6 +42,8 @@ pub trait HasMembership {
     type Members;
 }
 
+#[expect(clippy::allow_attributes, reason = "the lint depends on the version of openraft")]
+#[allow(dead_code, reason = "used only with 0.10.0-alpha.37")]
 type MembershipOf<C> = openraft::Membership<NodeIdOf<C>, NodeOf<C>>;
 
 const _: () = {
@@ -163,6 +165,8 @@ impl<S: Ten> RaftLogStorage<Configs<S>> for Tested<S> {
 type Cases<S> = Suite<Configs<S>, Tested<S>, Machines<S>, Builder<S>, Held<S>>;
 
 /// Placeholders for the cases that 0.10.0-alpha.37 lacks. In later versions the suite's own methods take precedence.
+#[expect(clippy::allow_attributes, reason = "the lint depends on the version of openraft")]
+#[allow(dead_code, reason = "used only with 0.10.0-alpha.37")]
 trait LaterCases<L, M> {
     fn get_initial_state_last_log_lt_sm_past_snapshot(_: L, _: M) -> Ready<io::Result<()>> {
         ready(Err(io::ErrorKind::Unsupported.into()))

@@ -9,6 +9,7 @@ use seawall_conformance::store::{Done, Ends, Entry, Id, Store, Vote};
 use seawall_conformance::subjects::memory::Memory;
 use seawall_conformance::subjects::of_openraft::{Nine, Ten};
 use seawall_conformance::subjects::of_raft::OfRaft;
+use seawall_conformance::subjects::raft_log::OfRaftLog;
 use seawall_conformance::subjects::redb::Redb;
 
 #[track_caller]
@@ -60,6 +61,42 @@ fn a_vote_in_a_real_file_survives_a_reopen() {
     let vote = Vote { term: 2, node: 1 };
     open().save_vote(vote).unwrap();
     assert_eq!(open().vote().unwrap(), Some(vote));
+}
+
+/// A store that is tested in a real directory.
+struct InDirectory(&'static dyn Subject);
+
+impl Subject for InDirectory {
+    fn place(&self) -> io::Result<Place> {
+        Place::directory()
+    }
+
+    fn open(&self, place: &Place) -> io::Result<Box<dyn Store>> {
+        self.0.open(place)
+    }
+}
+
+#[test]
+fn no_power_loss_case_passes_in_a_real_directory() {
+    let tally = cases::run(&InDirectory(&OfRaftLog));
+    let durability = [
+        "acknowledged_from_cache",
+        "vote_lost",
+        "truncation_resurrected",
+        "history_reordered",
+        "purge_forgotten",
+        "callback_dropped_with_the_store",
+    ];
+    for case in durability {
+        assert!(tally.not_measured.iter().any(|missed| missed.case == case), "{case}: {tally:#?}");
+    }
+    fails(&InDirectory(&Memory), &durability);
+}
+
+#[test]
+fn corruption_is_not_measured_without_a_byte_to_flip() {
+    let skipped = cases::run(&Memory).not_measured;
+    assert!(skipped.iter().any(|missed| missed.case == "hole_or_short_read_after_damage"), "{skipped:#?}");
 }
 
 /// A bug to inject into a wrapper around seawall.
