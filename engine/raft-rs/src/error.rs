@@ -5,7 +5,7 @@ use std::io;
 use raft::{Error, StorageError};
 use seawall::vfs::OutOfDescriptors;
 
-/// A call that would make the store disagree with the application's state machine. Nothing was written.
+/// A call that would make the store disagree with the application's state machine or its cluster. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UsageError {
@@ -62,6 +62,17 @@ pub enum UsageError {
         /// The key.
         key: Vec<u8>,
     },
+    /// A request or reply came from another cluster or group.
+    #[error(
+        "the peer is in group {} of cluster {}, but this is group {} of cluster {}; check the peer's network address",
+        peer.1, peer.0, own.1, own.0
+    )]
+    ForeignPeer {
+        /// This node's cluster id and group id.
+        own: (u64, u64),
+        /// The peer's.
+        peer: (u64, u64),
+    },
 }
 
 /// The [`UsageError`] inside an error that this crate returned, if there is one.
@@ -85,11 +96,14 @@ pub fn engine_error(error: &Error) -> Option<&seawall::Error> {
 /// Whether the store and its other groups can keep running after this error.
 ///
 /// This is true for a full disk, a lack of file descriptors, corruption in one group, an oversized entry or record, a
-/// refused snapshot and a removed group. It is false for a failed write or fsync, after which the store must be reopened,
+/// refused snapshot or peer, and a removed group. It is false for a failed write or fsync, after which the store must be reopened,
 /// and for a call that breaks Raft's rules. See [Handling errors](crate#handling-errors) for what to do next.
 #[must_use]
 pub fn is_recoverable(error: &Error) -> bool {
     use seawall::Error as E;
+    if matches!(usage_error(error), Some(UsageError::ForeignPeer { .. })) {
+        return true;
+    }
     matches!(
         engine_error(error),
         Some(

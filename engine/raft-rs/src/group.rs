@@ -12,7 +12,7 @@ use raft::eraftpb::{ConfState, Entry, Snapshot};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{
-    Claim, Digest, Engine, Error, GroupId, GroupStatus, Incarnation, Index, LogId, Lost, Received,
+    Claim, Digest, Engine, Error, GroupId, GroupStatus, Incarnation, Index, LogId, Lost, Outcome, Received,
     SnapshotOwner, SnapshotReader, SnapshotSender, SnapshotWriter, Ticket, Vote, WriteBatch,
 };
 
@@ -79,7 +79,8 @@ impl<V: Vfs> Group<V> {
     /// Opens a group of the engine, and creates it if it does not exist.
     ///
     /// # Errors
-    /// [`seawall::Error::GroupInUse`] while an earlier handle of the group is alive, or a write error.
+    /// [`seawall::Error::GroupInUse`] while an earlier handle of the group is alive, [`seawall::Error::Poisoned`] after
+    /// a failed write or fsync, or a write error.
     pub fn open(engine: &Arc<Engine<V>>, id: u64) -> seawall::Result<Self> {
         let id = GroupId(id);
         let claim = Arc::new(engine.claim(id)?);
@@ -87,6 +88,15 @@ impl<V: Vfs> Group<V> {
             match engine.create_group(id) {
                 Ok(()) | Err(Error::GroupExists { .. }) => {}
                 Err(e) => return Err(e),
+            }
+        }
+        let (status, submitted) =
+            (engine.group(id)?, engine.write_timeout(WriteBatch::new(), Duration::MAX)?);
+        // Raft assumes that the log it starts with is durable, and an earlier handle may have left entries in flight.
+        if status.durable_last < status.last.index {
+            match submitted.wait() {
+                Outcome::Durable => {}
+                outcome => return Err(Error::NotAcknowledged { outcome, cause: "the store failed".into() }),
             }
         }
         let held = Held {
@@ -105,7 +115,7 @@ impl<V: Vfs> Group<V> {
             terms: Arc::default(),
             engine: engine.clone(),
             id,
-            incarnation: engine.group(id)?.incarnation,
+            incarnation: status.incarnation,
             _claim: claim,
         })
     }
@@ -232,13 +242,14 @@ impl<V: Vfs> Group<V> {
 
     /// The lowest index at which the application should save a new snapshot, if raft is waiting for one.
     ///
-    /// Raft waits when a follower needs a snapshot and would discard the stored one, because its configuration does not
+    /// Raft waits when a follower needs a snapshot and the store has none, as may be the case after a migration.
+    /// It also waits if the follower would discard the stored one, because its configuration does not
     /// include the follower or it is older than the follower requested. Check this after each `Ready`, and save a
     /// snapshot once the state machine has applied that index.
     #[must_use]
     pub fn snapshot_wanted(&self) -> Option<u64> {
         let wanted = self.held().wanted;
-        (wanted > 0 && wanted > snapshot_index(&self.status().ok()?)).then_some(wanted)
+        (wanted > 0 && wanted > owned_snapshot_index(&self.status().ok()?)).then_some(wanted)
     }
 
     /// Stores a snapshot of the state machine and the configuration as of an applied entry. Durable on return.
@@ -283,6 +294,22 @@ impl<V: Vfs> Group<V> {
         self.compact_log(Index(upto))
     }
 
+    /// The cluster id and the group id. Send them with each request and reply, for the receiver's [`Group::check_peer`].
+    #[must_use]
+    pub fn address(&self) -> (u64, u64) {
+        (self.engine.identity().cluster, self.id.0)
+    }
+
+    /// Checks the [address](Group::address) that came with a peer's request or reply. Raft's messages, entries and
+    /// snapshots identify neither their cluster nor their group, so call this before using any of them.
+    ///
+    /// # Errors
+    /// [`UsageError::ForeignPeer`].
+    pub fn check_peer(&self, peer: (u64, u64)) -> Result<()> {
+        let own = self.address();
+        if peer == own { Ok(()) } else { Err(misused(UsageError::ForeignPeer { own, peer })) }
+    }
+
     /// The token that the other nodes must commit next, in the data or context of any entry, if this store replaces a
     /// lost one and the group has not caught up. `RawNode::new` fails until this returns `None`.
     ///
@@ -295,6 +322,8 @@ impl<V: Vfs> Group<V> {
 
     /// Gives a recovering group a peer's next entries, which the peer must know to be **committed**. Pass the peer's
     /// snapshot too if it has compacted its log. Durable on return. Does nothing if the group is not recovering.
+    ///
+    /// Call [`Group::check_peer`] first: this call cannot recognize the log of another cluster or group.
     ///
     /// # Errors
     /// As [`Engine::catch_up`].
@@ -345,7 +374,8 @@ impl<V: Vfs> Group<V> {
     /// Installs a peer's snapshot in a blocked group. That repairs a corrupt snapshot, and the corrupt entries that the
     /// peer's snapshot covers. Returns `false`, and does nothing, if the group is not blocked.
     ///
-    /// Drop the group's `RawNode` first. Before creating a new one, check [`Group::must_load_snapshot`].
+    /// Call [`Group::check_peer`] and drop the group's `RawNode` first.
+    /// Before creating a new one, check [`Group::must_load_snapshot`].
     ///
     /// # Errors
     /// [`raft::StorageError::SnapshotOutOfDate`] if the snapshot is older than the stored one, or a write error.

@@ -19,7 +19,7 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use seawall::vfs::Vfs;
 use seawall::{Engine, EntryKind, GroupId, GroupStatus, Index, Lost, SnapshotSpec};
 
-use super::{Group, snapshot_index};
+use super::{Group, owned_snapshot_index, snapshot_index};
 use crate::convert::{found, found_configuration, from_vec};
 use crate::error::{failed, malformed};
 
@@ -59,6 +59,8 @@ impl<V: Vfs> Storage for Group<V> {
             return Err(failed(seawall::Error::Recovering { group: self.id }));
         }
         self.check_not_installing()?;
+        // Raft panics without this term, which is unavailable if a `catch_up` has poisoned the engine.
+        self.term(status.last.index.0)?;
         let mut hard = HardState::default();
         if let Some(vote) = &status.vote {
             hard.term = vote.key.term.0;
@@ -193,8 +195,9 @@ impl<V: Vfs> Group<V> {
         if let Some(lost) = status.lost.iter().find(|lost| matches!(lost, Lost::SnapshotPointer { .. })) {
             return Err(failed(seawall::Error::Blocked { group: self.id, lost: lost.clone() }));
         }
-        if status.snapshot.is_none() {
-            self.want_snapshot(request_index.max(1), to);
+        // A migration, or an earlier use of external snapshots, leaves a pointer without data.
+        if owned_snapshot_index(status) == 0 {
+            self.want_snapshot(request_index.max(snapshot_index(status)).max(1), to);
             return Ok(None);
         }
         if self.sends_chunks {

@@ -21,6 +21,7 @@ mod external;
 mod faults;
 mod fetch;
 mod records;
+mod start;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 

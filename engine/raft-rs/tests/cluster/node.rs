@@ -254,7 +254,7 @@ impl Replica {
             writer.submit()?.wait()?;
             return self.group.compact(applied.saturating_sub(keep));
         }
-        if *applied > self.snapshot_index() {
+        if *applied > self.snapshot_index() || self.group.snapshot_wanted() == Some(*applied) {
             self.group.save_snapshot(*applied, conf, &self.machine.to_bytes(self.id))?;
         }
         self.group.compact(self.snapshot_index().saturating_sub(keep))
@@ -431,6 +431,18 @@ impl Process {
     }
 }
 
+/// Stores the first state as a migration would: the log is compacted, and no snapshot has its data.
+fn start_as_migrated(group: &Group<MemVfs>, conf: &ConfState) -> raft::Result<()> {
+    if group.last_index()? == 0 {
+        group.start_log_after(1, 1)?;
+    }
+    let (mut machine, mut writer) = (Machine::default(), Writer::new(group.engine()));
+    machine.applied = 1;
+    writer.put_record(group, STATE, machine.to_record())?;
+    writer.applied(group, 1, conf)?;
+    writer.submit()?.wait()
+}
+
 impl Node {
     pub(crate) fn new(id: u64, rng: &mut Rng) -> Self {
         let styles = [Style::SavesCommit, Style::SkipsCommit, Style::AppliesFirst, Style::Async];
@@ -491,7 +503,8 @@ impl Node {
         home: Home,
         judge: &mut Judge,
     ) -> raft::Result<Replica> {
-        let (mut group, (sender, fetches)) = (Group::open(engine, id).unwrap(), mpsc::channel());
+        let opened = Group::open(engine, id).map_err(|error| StorageError::Other(error.into()));
+        let (mut group, (sender, fetches)) = (opened?, mpsc::channel());
         if self.in_chunks {
             group = group.in_chunks();
         }
@@ -511,7 +524,11 @@ impl Node {
                 });
             }
         }
-        group.bootstrap(&ConfState::from((voters, [])), &Machine::default().to_bytes(id))?;
+        let conf = ConfState::from((voters, []));
+        if matches!(home, Home::Records) && self.id % 2 == 1 && group.record(STATE)?.is_none() {
+            start_as_migrated(&group, &conf)?;
+        }
+        group.bootstrap(&conf, &Machine::default().to_bytes(id))?;
         let machine = if let Home::Durable(machine) = &home { machine.clone() } else { Machine::default() };
         let (reads, in_flight, fetched) = Default::default();
         Ok(Replica { id, group, raw: None, machine, home, reads, in_flight, fetches, fetched })
@@ -586,6 +603,7 @@ impl Node {
             let error = replica.group.take_read_error();
             assert_eq!(error.as_ref().and_then(usage_error), None);
             match error.as_ref().and_then(engine_error) {
+                Some(Error::NoSnapshot { .. }) => panic!("a snapshot was needed, and not requested"),
                 Some(Error::OutOfDescriptors { .. }) => turn.judge.count(Event::ReadWithoutDescriptor),
                 Some(Error::Damaged { .. } | Error::Snapshot { .. }) if !self.disk.is_dead() => {
                     turn.judge.count(Event::CorruptionHiddenFromRaft);
