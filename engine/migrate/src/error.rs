@@ -100,6 +100,14 @@ pub enum Error {
         /// The system's error.
         source: io::Error,
     },
+    /// The source holds more than this call copies, and retiring it would lose the rest.
+    #[error("the source has {what}, which this call cannot move; {next}")]
+    LeftBehind {
+        /// What it holds.
+        what: String,
+        /// What to call instead.
+        next: &'static str,
+    },
 }
 
 impl Error {

@@ -9,9 +9,13 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
+use crate::inventory::{is_seawall, owner};
 use crate::{Error, Result};
-use files::DirectoryLock;
+use files::Lock;
 use marker::{Content, Marker, Role};
+
+/// The suffix of the path that holds an existing target store between steps 2 and 4.
+const DISPLACED: &str = "migrating-displaced";
 
 /// Makes a copy of a store current in place of the original.
 ///
@@ -29,6 +33,9 @@ use marker::{Content, Marker, Role};
 /// Steps 3 and 4 each swap two names atomically (`RENAME_EXCHANGE`), and fsync the directory. This needs Linux or macOS,
 /// and neither path may be a mount point. The two paths may be on different file systems.
 ///
+/// When `migrate` adds a group to an existing target, step 1 starts from a copy of that store, and step 2 moves the store to
+/// `TARGET.migrating-displaced`. It is put back if the copy is discarded, and deleted after step 4.
+///
 /// Dropping a hand-over before [`Handover::commit`] deletes the copy.
 #[derive(Debug)]
 #[must_use = "the copy is deleted unless it is committed"]
@@ -37,9 +44,12 @@ pub struct Handover {
     target: PathBuf,
     staging: PathBuf,
     retired: PathBuf,
+    displaced: PathBuf,
+    /// If the copy extends an existing target, the locks that keep a node from changing that store meanwhile.
+    target_locks: Option<Vec<Lock>>,
     /// Whether the source is known to be current, so that the copy may be deleted.
     owns_staging: bool,
-    _locks: Vec<DirectoryLock>,
+    _locks: Vec<Lock>,
 }
 
 impl Handover {
@@ -51,25 +61,79 @@ impl Handover {
     /// # Errors
     /// [`Error::SourceMissing`], [`Error::InUse`], [`Error::TargetNotEmpty`], [`Error::Path`] or [`Error::Io`].
     pub fn begin(source: impl AsRef<Path>, target: impl AsRef<Path>) -> Result<Option<Self>> {
-        let mut this = Self::lock(source.as_ref(), target.as_ref())?;
-        match Content::of(&this.source)? {
+        Self::lock(source.as_ref(), target.as_ref())?.start(false)
+    }
+
+    /// Like [`Handover::begin`], but the target may hold a seawall store: see [`Handover::stage_target`].
+    pub(crate) fn begin_or_extend(source: &Path, target: &Path) -> Result<Option<Self>> {
+        Self::lock(source, target)?.start(true)
+    }
+
+    /// Whether the node can start without a hand-over, because it has no source to move.
+    pub(crate) fn has_no_source(source: &Path, target: &Path, allows_no_store: bool) -> Result<bool> {
+        // The parent directories need not exist on a new disk.
+        let resolve = |path| files::resolve(path).or_else(|e| std::path::absolute(path).map_err(|_| e));
+        let (source, target) = (resolve(source)?, resolve(target)?);
+        Ok(match (Content::of(&source)?, Content::of(&target)?) {
+            // The call for another source finishes that hand-over.
+            (Content::Missing | Content::Empty, Content::Marker(_)) => {
+                is_seawall(&files::sibling(&target, DISPLACED))
+            }
+            (Content::Missing | Content::Empty, _) => allows_no_store || is_seawall(&target),
+            (Content::Marker(found), Content::Missing | Content::Empty) => {
+                allows_no_store && found == Marker::new(Role::Retired, &source, &target)
+            }
+            _ => false,
+        })
+    }
+
+    fn start(mut self, may_extend: bool) -> Result<Option<Self>> {
+        match Content::of(&self.source)? {
             Content::Store => {}
-            Content::Marker(found) if found == this.retired_marker() => return this.resume().map(|()| None),
-            Content::Marker(found) => return Err(Error::path(&this.source, format!("it is {found}"))),
+            Content::Marker(found) if found == self.retired_marker() => return self.resume().map(|()| None),
+            Content::Marker(found) => return Err(Error::path(&self.source, format!("it is {found}"))),
             Content::Missing | Content::Empty => {
-                return Err(Error::SourceMissing { path: this.source.clone() });
+                return Err(Error::SourceMissing { path: self.source.clone() });
             }
         }
-        this.check_source()?;
-        this.check_target()?;
-        // A kill may have left the source's name in place but not durable, by interrupting an earlier hand-over to it.
-        files::sync_parent(&this.source)?;
-        this.owns_staging = true;
-        files::remove_tree(&this.staging)?;
+        self.check_source()?;
+        if Content::of(&self.target)? == Content::Marker(self.reserved_marker()) && self.has_displaced()? {
+            files::exchange(&self.target, &self.displaced)?;
+        }
+        if may_extend && is_seawall(&self.target) {
+            self.target_locks = Some(Lock::store(&self.target)?);
+        }
+        self.check_target()?;
+        // A kill may have left either name in place but not durable, by interrupting an earlier hand-over to it.
+        files::sync_parent(&self.source)?;
+        files::sync_parent(&self.target)?;
+        self.owns_staging = true;
+        files::remove_tree(&self.staging)?;
+        files::remove_tree(&self.displaced)?;
         // Find out now, and not after the source is retired.
-        files::check_exchange(&this.source)?;
-        files::check_exchange(&this.target)?;
-        Ok(Some(this))
+        files::check_exchange(&self.source)?;
+        files::check_exchange(&self.target)?;
+        Ok(Some(self))
+    }
+
+    pub(crate) fn extends_target(&self) -> bool {
+        self.target_locks.is_some()
+    }
+
+    /// Replaces the new, empty store at the staging path by a copy of the target, if both belong to the same node.
+    pub(crate) fn stage_target(&self) -> Result<()> {
+        let (cluster, node) = owner(&self.target).map_err(Error::of_target("inspect"))?;
+        if owner(&self.staging).ok() != Some((cluster, node)) {
+            let found =
+                format!("a seawall store of cluster {cluster}, node {node} at {}", self.target.display());
+            return Err(Error::TargetNotEmpty { found });
+        }
+        files::remove_tree(&self.staging)?;
+        files::copy_tree(&self.target, &self.staging).map_err(Error::of_target("copy"))
+    }
+
+    fn has_displaced(&self) -> Result<bool> {
+        Ok(Content::of(&self.displaced)? == Content::Store)
     }
 
     /// The source path, with symbolic links resolved.
@@ -100,7 +164,10 @@ impl Handover {
     fn lock(source: &Path, target: &Path) -> Result<Self> {
         let (source, target) = (files::resolve(source)?, files::resolve(target)?);
         let (staging, retired) = (files::sibling(&target, "migrating"), files::sibling(&source, "retired"));
-        for (one, other) in [(&source, &target), (&source, &staging), (&retired, &target)] {
+        let displaced = files::sibling(&target, DISPLACED);
+        for (one, other) in
+            [(&source, &target), (&source, &staging), (&source, &displaced), (&retired, &target)]
+        {
             if one.starts_with(other) || other.starts_with(one) {
                 return Err(Error::path(
                     one,
@@ -110,8 +177,17 @@ impl Handover {
         }
         let mut parents = vec![files::parent(&source), files::parent(&target)];
         parents.dedup();
-        let _locks = parents.into_iter().map(DirectoryLock::new).collect::<Result<_>>()?;
-        Ok(Self { source, target, staging, retired, owns_staging: false, _locks })
+        let _locks = parents.into_iter().map(Lock::directory).collect::<Result<_>>()?;
+        Ok(Self {
+            source,
+            target,
+            staging,
+            retired,
+            displaced,
+            target_locks: None,
+            owns_staging: false,
+            _locks,
+        })
     }
 
     fn retired_marker(&self) -> Marker {
@@ -147,6 +223,7 @@ impl Handover {
                 return Ok(());
             }
             Content::Marker(found) => format!("a marker at {}, which is {found}", self.target.display()),
+            Content::Store if self.extends_target() => return Ok(()),
             Content::Store => format!("data at {}", self.target.display()),
         };
         Err(Error::TargetNotEmpty { found })
@@ -161,7 +238,12 @@ impl Handover {
         files::sync_tree(&self.staging)?;
         self.check_target()?;
         self.retired_marker().place(&self.retired, &self.source)?;
-        self.reserved_marker().place(&self.target, &self.staging)
+        if !self.extends_target() {
+            return self.reserved_marker().place(&self.target, &self.staging);
+        }
+        self.reserved_marker().place(&self.displaced, &self.staging)?;
+        files::exchange(&self.target, &self.displaced)?;
+        files::sync_parent(&self.target)
     }
 
     /// Step 3, the commit point.
@@ -177,9 +259,10 @@ impl Handover {
         self.finish()
     }
 
-    /// Makes step 4 durable, and removes the marker that it moved away from the target path.
+    /// Makes step 4 durable, and removes what steps 2 and 4 moved away from the target path.
     fn finish(&self) -> Result<()> {
         files::sync_parent(&self.target)?;
+        files::remove_tree(&self.displaced)?;
         if Content::of(&self.staging)? == Content::Store { Ok(()) } else { marker::remove(&self.staging) }
     }
 
@@ -188,9 +271,11 @@ impl Handover {
         files::sync_parent(&self.source)?;
         let found = match Content::of(&self.target)? {
             Content::Store => return self.finish(),
+            // This source has moved, and the call for a later one finishes its own hand-over.
+            Content::Marker(found) if found != self.reserved_marker() && self.has_displaced()? => return Ok(()),
             Content::Marker(found) if found != self.reserved_marker() => format!("it is {found}"),
             Content::Marker(_) if Content::of(&self.staging)? == Content::Store => return self.publish(),
-            _ => "the source was migrated to it, but the store is missing; restore it or replace the node"
+            _ => "the source was migrated to it, but the store is missing; restore it, or start the node as a replacement"
                 .into(),
         };
         Err(Error::path(&self.target, found))

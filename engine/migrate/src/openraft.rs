@@ -37,7 +37,7 @@ pub(crate) trait Log: Entries<Term: Debug> + Sized {
     /// Whether a node with this vote can have accepted an entry of this leader.
     fn covers(vote: &Self::Vote, leader: &Self::Term) -> bool;
 
-    /// Whether `copy` is `vote`, or its uncommitted form. seawall reports a node's vote for itself as uncommitted after
+    /// Whether `copy` is `vote`, or its uncommitted form. A store may report a node's vote for itself as uncommitted after
     /// a restart. That is always safe: it only makes a leader win another election.
     fn is_kept(vote: &Self::Vote, copy: &Self::Vote) -> bool;
 

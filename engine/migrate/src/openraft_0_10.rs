@@ -22,7 +22,7 @@ use crate::{BoxError, Error, Migration, Options, Outcome, Result, Source, Summar
 
 /// Moves a store that holds the log of one group and nothing else. The state machine is not touched.
 ///
-/// `open_source` opens the store at a path. `open_target` is called twice: with `true` to create a store at a path that
+/// `open_source` opens the store at a path. `open_target` is called with `true` to create a store at a path that
 /// does not exist yet, and with `false` to reopen it. Dropping what they return must close the store.
 ///
 /// # Errors

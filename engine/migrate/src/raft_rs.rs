@@ -70,7 +70,7 @@ pub trait Import: Export {
 
 /// Moves a store that holds one group and nothing else. A state machine outside the store is not touched.
 ///
-/// `open_source` opens the store at a path. `open_target` is called twice: with `true` to create a store at a path that
+/// `open_source` opens the store at a path. `open_target` is called with `true` to create a store at a path that
 /// does not exist yet, and with `false` to reopen it. Dropping what they return must close the store.
 ///
 /// # Errors

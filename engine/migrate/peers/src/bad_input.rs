@@ -6,13 +6,48 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use seawall_migrate::Options;
+use seawall_migrate::raft_rs::Import;
 
-use crate::direction::{self, Direction, NODE, PURGED};
+use crate::direction::{self, Direction, Kind, Mode, NODE, PURGED};
+use crate::raft_rs::{Open, RaftEngine};
 
 pub(crate) fn run(entries: u64, small_disk: Option<&Path>) -> Result<()> {
     for direction in Direction::all() {
         println!("{direction}");
         cases(direction, entries, small_disk).with_context(|| direction.to_string())?;
+    }
+    unclosed_raft_engine().context("a raft-engine that was not closed")
+}
+
+/// The files of an open store are what an `exit` leaves. They must migrate, unless a record is corrupt or there are two groups.
+fn unclosed_raft_engine() -> Result<()> {
+    let direction = Direction::importing(Kind::RaftEngine);
+    for cause in [None, Some("is corrupt from byte"), Some("has 2 groups")] {
+        let dir = tempfile::tempdir()?;
+        let source = direction.from.path(dir.path());
+        let running = source.with_extension("running");
+        direction.from.fill(&running, NODE, 10)?;
+        let (mut store, _) = RaftEngine::open_at(&running, Mode::Start)?;
+        // Any write preallocates space. This one changes nothing.
+        store.start_after(PURGED, direction::term(PURGED)).map_err(anyhow::Error::from_boxed)?;
+        if cause == Some("has 2 groups") {
+            store.add_group().map_err(anyhow::Error::from_boxed)?;
+        }
+        fs::create_dir(&source)?;
+        for file in fs::read_dir(&running)? {
+            let file = file?;
+            fs::copy(file.path(), source.join(file.file_name()))?;
+        }
+        ensure!(!find(&source, &[0; 64])?.is_empty(), "nothing was preallocated");
+        if cause == Some("is corrupt from byte") {
+            flip(&find(&source, b"hard state")?)?;
+        }
+        match (direction.finish(dir.path(), 10), cause) {
+            (result, None) => result?,
+            (Err(error), Some(cause)) if error.to_string().contains(cause) => {}
+            (result, Some(cause)) => bail!("expected {cause:?}, but got {result:?}"),
+        }
+        println!("raft-engine, not closed: {}", cause.unwrap_or("migrated"));
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! The stores of raft-rs: filling, checking and migrating them.
 
 mod raft_engine;
+mod zero_tail;
 
 use std::io::Read;
 use std::path::Path;
@@ -26,6 +27,10 @@ const APPLIED: u64 = PURGED + 4;
 pub(crate) trait Open: Import + Sized + 'static {
     /// Returns the store, and the node that it records.
     fn open_at(path: &Path, mode: Mode) -> Result<(Self, u64)>;
+
+    fn into_source(self, node: u64) -> Source<Self> {
+        Source::of_node(self, node)
+    }
 }
 
 impl Open for Group {
@@ -44,7 +49,7 @@ impl Open for Group {
 pub(crate) fn migrate<S: Open, T: Open>(migration: Migration<'_>) -> Result<()> {
     seawall_migrate::raft_rs::migrate(
         migration,
-        |path| Ok(S::open_at(path, Mode::Source).map(|(store, node)| Source::of_node(store, node))?),
+        |path| Ok(S::open_at(path, Mode::Source).map(|(store, node)| store.into_source(node))?),
         |path, is_new| Ok(T::open_at(path, if is_new { Mode::Create(NODE) } else { Mode::Start })?.0),
     )?;
     Ok(())

@@ -37,12 +37,28 @@ pub(super) fn sibling(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Keeps other migrations out of a directory.
+/// An `flock`, held until it is dropped.
 #[derive(Debug)]
-pub(super) struct DirectoryLock(File);
+pub(super) struct Lock(File);
 
-impl DirectoryLock {
-    pub(super) fn new(dir: &Path) -> Result<Self> {
+impl Lock {
+    /// Keeps a node from opening a seawall store, whose lock is on one of its few files without an extension.
+    pub(super) fn store(dir: &Path) -> Result<Vec<Self>> {
+        let files = fs::read_dir(dir).map_err(Error::io("list", dir))?.flatten().map(|entry| entry.path());
+        let lock = |path: PathBuf| Self::shared(File::open(&path).map_err(Error::io("open", &path))?, path);
+        files.filter(|path| path.is_file() && path.extension().is_none()).map(lock).collect()
+    }
+
+    fn shared(file: File, path: PathBuf) -> Result<Self> {
+        match file.try_lock_shared() {
+            Ok(()) => Ok(Self(file)),
+            Err(TryLockError::WouldBlock) => Err(Error::InUse { path }),
+            Err(TryLockError::Error(e)) => Err(Error::io("lock", &path)(e)),
+        }
+    }
+
+    /// Keeps other migrations out of a directory.
+    pub(super) fn directory(dir: &Path) -> Result<Self> {
         let file = File::open(dir).map_err(Error::io("open", dir))?;
         match file.try_lock() {
             Ok(()) => Ok(Self(file)),
@@ -55,7 +71,7 @@ impl DirectoryLock {
     }
 }
 
-impl Drop for DirectoryLock {
+impl Drop for Lock {
     fn drop(&mut self) {
         // Closing is not enough while a forked child has the descriptor.
         drop(self.0.unlock());
@@ -69,11 +85,7 @@ pub(super) fn check_unlocked(store: &Path) -> Result<()> {
     for path in inside.filter(|path| path.is_file()).chain([store.to_owned()]) {
         // Opening a named pipe would block.
         let Some(Ok(file)) = (path.is_file() || path.is_dir()).then(|| File::open(&path)) else { continue };
-        match file.try_lock_shared() {
-            Ok(()) => file.unlock().map_err(Error::io("unlock", &path))?,
-            Err(TryLockError::WouldBlock) => return Err(Error::InUse { path }),
-            Err(TryLockError::Error(e)) => return Err(Error::io("lock", &path)(e)),
-        }
+        drop(Lock::shared(file, path)?);
     }
     Ok(())
 }
@@ -131,6 +143,24 @@ pub(super) fn sync_tree(path: &Path) -> Result<()> {
         }
     }
     if kind.is_dir() || kind.is_file() { sync(path) } else { Ok(()) }
+}
+
+/// Copies a file, or a directory with everything in it, and their permissions.
+pub(super) fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(from)?;
+    if metadata.is_file() {
+        return fs::copy(from, to).map(drop);
+    }
+    if !metadata.is_dir() {
+        return Err(io::Error::other(format!(
+            "{} is a link or a special file; move it away",
+            from.display()
+        )));
+    }
+    fs::create_dir(to)?;
+    fs::set_permissions(to, metadata.permissions())?;
+    fs::read_dir(from)?
+        .try_for_each(|entry| entry.and_then(|entry| copy_tree(&entry.path(), &to.join(entry.file_name()))))
 }
 
 pub(super) fn remove_tree(path: &Path) -> Result<()> {

@@ -190,3 +190,44 @@ fn a_commit_needs_a_closed_copy_and_a_free_target() {
         ("old".into(), "started meanwhile".into())
     );
 }
+
+#[test]
+fn a_kill_while_a_second_source_is_added_loses_neither() {
+    fn create(path: &Path) {
+        let options =
+            seawall::CreateOptions { segment_bytes: 256 << 10, ..seawall::CreateOptions::new(1, 1) };
+        seawall::Engine::create(path, &options).unwrap();
+    }
+    // A file with the source's name stands for its group.
+    let stage = |source: &Path, target: &Path| {
+        let handover = Handover::begin_or_extend(source, target).unwrap()?;
+        create(handover.staging());
+        if handover.extends_target() {
+            handover.stage_target().unwrap();
+            assert!(
+                seawall::Engine::open(target, seawall::Options::default()).is_err(),
+                "the target is not locked"
+            );
+        }
+        fs::copy(source, handover.staging().join(source.file_name().unwrap())).unwrap();
+        Some(handover)
+    };
+    for step in 1..=4 {
+        let (dir, old, new) = setup(false);
+        let second = dir.path().join("second");
+        write(&second, false, "before");
+        stage(&old, &new).unwrap().commit().unwrap();
+        kill_after(stage(&second, &new).unwrap(), step);
+        assert_eq!((second.is_file(), is_seawall(&new)), (step < 3, step == 1 || step == 4));
+        if second.is_file() {
+            write(&second, false, "after");
+        }
+
+        assert!(Handover::has_no_source(&dir.path().join("absent"), &new, false).unwrap());
+        assert!(stage(&old, &new).is_none());
+        stage(&second, &new).map(Handover::commit).transpose().unwrap();
+        assert_eq!(read(&new.join("old"), false).unwrap(), "old");
+        assert_eq!(read(&new.join("second"), false).unwrap(), if step < 3 { "after" } else { "before" });
+        assert_eq!(names(dir.path()), ["new", "old", "old.retired", "second", "second.retired"]);
+    }
+}

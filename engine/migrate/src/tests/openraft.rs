@@ -25,6 +25,7 @@ mod v0_10 {
         EntryOf, LeaderIdOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
     };
     use openraft_0_10::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, Vote};
+    use seawall_openraft::Parcel;
     use seawall_openraft::v0_10::{Log, Snapshots};
 
     use super::*;
@@ -126,9 +127,79 @@ mod v0_10 {
         assert!(node(&old, false).is_err() && node(&old, true).is_err());
         let (mut log, machine) = open(&new, false).unwrap();
         assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries());
-        assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(2, 1)));
+        assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new_committed(2, 1)));
         assert_eq!(log.read_committed().await.unwrap(), Some(id(12)));
         assert_eq!(machine.0.load().unwrap().unwrap().1, b"state");
+    }
+
+    /// A state machine whose snapshot stays on disk.
+    #[derive(Clone)]
+    struct OnDisk(Snapshots<Types>);
+
+    type Stored = SnapshotOf<Types, Parcel>;
+
+    impl RaftSnapshotBuilder<Types> for OnDisk {
+        type SnapshotData = Parcel;
+
+        async fn build_snapshot(&mut self) -> io::Result<Stored> {
+            unreachable!("a migration builds no snapshot")
+        }
+    }
+
+    impl RaftStateMachine<Types> for OnDisk {
+        type SnapshotData = Parcel;
+        type SnapshotBuilder = Self;
+
+        async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
+            Ok(self
+                .0
+                .transfer()
+                .current()?
+                .map(|(meta, _)| (meta.last_log_id, meta.last_membership))
+                .unwrap_or_default())
+        }
+
+        async fn apply<S>(&mut self, _: S) -> io::Result<()>
+        where
+            S: futures_util::Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+        {
+            unreachable!("a migration applies no entry")
+        }
+
+        async fn get_snapshot_builder(&mut self) -> Self {
+            self.clone()
+        }
+
+        async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, data: Parcel) -> io::Result<()> {
+            self.0.transfer().install(data).await
+        }
+
+        async fn get_current_snapshot(&mut self) -> io::Result<Option<Stored>> {
+            Ok(self.0.transfer().current()?.map(|(meta, snapshot)| Stored { meta, snapshot }))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_moves_as_a_parcel() {
+        let dir = tempfile::tempdir().unwrap();
+        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        fill(&old).await;
+        let on_disk = |path: &Path, is_new| open(path, is_new).map(|(log, machine)| (log, OnDisk(machine.0)));
+        let migrated = migrate_with_snapshot(
+            Migration::new(&old, &new, 1),
+            async |path| Ok(Source::of_node(on_disk(path, false)?, 1)),
+            async |path, is_new| on_disk(path, is_new),
+            async |source, target| Ok(source == target),
+        );
+        assert_eq!(migrated.await.unwrap(), MIGRATED);
+        let Machine(snapshots) = open(&new, false).unwrap().1;
+        let (meta, data) = snapshots.load().unwrap().unwrap();
+        assert_eq!(data, b"state");
+
+        let parcel = || snapshots.transfer().current().unwrap().unwrap().1;
+        let before = parcel();
+        snapshots.save(&SnapshotMetaOf::<Types> { last_log_id: Some(id(7)), ..meta }, b"other").unwrap();
+        assert!(before != parcel());
     }
 
     #[tokio::test]

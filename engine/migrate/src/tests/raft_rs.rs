@@ -237,3 +237,22 @@ fn every_difference_fails_the_verification() {
         assert_fails(verify(&source(), &changed(change), &mut Options::default()), cause);
     }
 }
+
+#[test]
+fn one_of_many_groups_does_not_retire_the_source() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, file, new] = ["old", "file", "new"].map(|name| dir.path().join(name));
+    std::fs::create_dir(&old).unwrap();
+    let engine = open(&old.join("log"), true).unwrap().engine().clone();
+    for id in [1, 2, 1 | (1 << 63)] {
+        copy(&source(), &mut Group::open(&engine, id).unwrap(), &mut Options::default()).unwrap();
+    }
+    drop(engine);
+    let nested = |path: &Path| Ok(Source::of_node(open(&path.join("log"), false)?, 1));
+    assert_fails(migrate(Migration::new(&old, &new, 1), nested, open), "has 3 groups");
+
+    std::fs::write(&file, "stands for the store in memory").unwrap();
+    let declared = |_: &Path| Ok(Source::of_node(source(), 1).with_group_count(100));
+    assert_fails(migrate(Migration::new(&file, &new, 1), declared, open), "has 100 groups");
+    assert!(old.is_dir() && file.is_file() && !new.exists());
+}

@@ -7,10 +7,11 @@ use anyhow::Context;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
-use seawall_migrate::BoxError;
 use seawall_migrate::raft_rs::{Export, Import, StoredSnapshot};
+use seawall_migrate::{BoxError, Source};
 
 use super::Open;
+use super::zero_tail::ZeroTail;
 use crate::direction::{Mode, NODE};
 
 const GROUP: u64 = 1;
@@ -22,7 +23,7 @@ const COMPACTED: &[u8] = b"compacted";
 const APPLIED: &[u8] = b"applied";
 const SNAPSHOT: &[u8] = b"snapshot";
 
-pub(crate) struct RaftEngine(Engine);
+pub(crate) struct RaftEngine(Engine<ZeroTail>);
 
 struct Entries;
 
@@ -43,6 +44,12 @@ fn failed(error: raft_engine::Error) -> raft::Error {
 }
 
 impl RaftEngine {
+    /// Stores a vote for a second group.
+    pub(crate) fn add_group(&self) -> Result<(), BoxError> {
+        let hard = HardState { term: 1, ..HardState::default() };
+        self.write(true, |batch| batch.put_message(GROUP + 1, HARD_STATE.into(), &hard))
+    }
+
     fn metadata(&self, key: &[u8]) -> raft::Result<SnapshotMetadata> {
         Ok(self.0.get_message(GROUP, key).map_err(failed)?.unwrap_or_default())
     }
@@ -60,19 +67,22 @@ impl RaftEngine {
 }
 
 impl Open for RaftEngine {
+    fn into_source(self, node: u64) -> Source<Self> {
+        let groups = self.0.raft_groups().len();
+        Source::of_node(self, node).with_group_count(groups)
+    }
+
     fn open_at(path: &Path, mode: Mode) -> anyhow::Result<(Self, u64)> {
-        let mut config = Config {
+        let config = Config {
             dir: path.to_str().context("the path is not UTF-8")?.into(),
             // Without compression, the tests can find an entry to corrupt.
             batch_compression_threshold: ReadableSize(0),
+            recovery_mode: RecoveryMode::TolerateTailCorruption,
             ..Config::default()
         };
-        if mode == Mode::Source {
-            // By default, an open cuts off the last file at a record that it cannot read.
-            config.recovery_mode = RecoveryMode::AbsoluteConsistency;
-        }
         let is_new = !path.exists();
-        let store = Self(Engine::open(config)?);
+        let store =
+            Self(Engine::open_with_file_system(config, ZeroTail { is_strict: mode == Mode::Source }.into())?);
         if is_new {
             let node = if let Mode::Create(node) = mode { node } else { NODE };
             let written =

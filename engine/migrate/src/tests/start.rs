@@ -1,0 +1,206 @@
+//! The start that the README shows, on each kind of node, and the sources that it must not retire.
+
+use std::path::Path;
+use std::{fs, io};
+
+use openraft_0_10::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft_0_10::type_config::alias::{EntryOf, LeaderIdOf, LogIdOf, SnapshotMetaOf};
+use openraft_0_10::{EntryPayload, RaftLogReader, Vote};
+use seawall::{GroupId, WriteBatch};
+use seawall_openraft::v0_10::{Log, Snapshots};
+use seawall_openraft::{Codec, Intent, Node};
+
+use super::assert_fails;
+use crate::openraft_0_10::migrate;
+use crate::{Error, Migration, Outcome, Result, Source, Summary};
+
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Command {
+    key: u8,
+    /// Only [`Complete`] stores this.
+    #[serde(skip)]
+    lease: u8,
+}
+
+impl std::fmt::Display for Command {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{self:?}")
+    }
+}
+
+openraft_0_10::declare_raft_types!(Types: D = Command, R = ());
+
+const MIGRATED: Outcome = Outcome::Migrated(Summary { entries: 1, has_snapshot: false });
+
+fn entry(key: u8, lease: u8) -> EntryOf<Types> {
+    let log_id = LogIdOf::<Types>::new(LeaderIdOf::<Types> { term: 2, node_id: 3 }, 0);
+    EntryOf::<Types> { log_id, payload: EntryPayload::Normal(Command { key, lease }) }
+}
+
+fn node(path: &Path, intent: Intent, id: u64) -> Node {
+    Node::start_with(path, intent, 1, &id, |create, _| create.segment_bytes = 256 << 10).unwrap().0
+}
+
+fn open(path: &Path, is_new: bool) -> Node {
+    node(path, if is_new { Intent::NewCluster } else { Intent::Restart }, 1)
+}
+
+async fn fill(mut log: Log<Types>, entry: EntryOf<Types>) {
+    log.save_vote(&Vote::new_committed(2, 3)).await.unwrap();
+    log.blocking_append([entry]).await.unwrap();
+}
+
+async fn filled(path: &Path, groups: &[u8]) -> Node {
+    let store = open(path, true);
+    for &group in groups {
+        fill(Log::open(&store, group.into()).unwrap(), entry(group, 0)).await;
+    }
+    store
+}
+
+async fn assert_holds(path: &Path, groups: &[u8]) {
+    for &group in groups {
+        let mut log = Log::<Types>::open(&open(path, false), group.into()).unwrap();
+        assert_eq!(log.try_get_log_entries(..).await.unwrap(), [entry(group, 0)]);
+        assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new_committed(2, 3)));
+    }
+}
+
+async fn run(old: &Path, new: &Path, group: u64, intent: Intent) -> Result<Outcome> {
+    migrate(
+        Migration::new(old, new, 1).allow_no_store(intent != Intent::Restart),
+        async |path| Ok(Source::of_node(Log::<Types>::open(&open(path, false), group)?, 1)),
+        async |path, is_new| Ok(Log::open(&open(path, is_new), group)?),
+    )
+    .await
+}
+
+#[tokio::test]
+async fn a_node_without_an_old_store_starts_and_restarts() {
+    for intent in [Intent::NewCluster, Intent::Replacement] {
+        let dir = tempfile::tempdir().unwrap();
+        let [old, new] = ["absent/old", "new"].map(|name| dir.path().join(name));
+        assert_fails(run(&old, &new, 1, Intent::Restart).await, "cannot find the directory");
+        for intent in [intent, Intent::Restart] {
+            assert_eq!(run(&old, &new, 1, intent).await.unwrap(), Outcome::NoSource);
+            node(&new, intent, 1);
+        }
+        assert!(Migration::new(old, new, 1).begin().unwrap().is_none());
+    }
+}
+
+#[tokio::test]
+async fn a_migrated_node_is_replaced_only_on_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, new, other] = ["old", "new", "other"].map(|name| dir.path().join(name));
+    filled(&old, &[1]).await;
+    assert_eq!(run(&old, &new, 1, Intent::NewCluster).await.unwrap(), MIGRATED, "an intent hid the source");
+    assert_fails(run(&old, &other, 1, Intent::Replacement).await, "has moved to new");
+    fs::remove_dir_all(&new).unwrap();
+    assert_fails(run(&old, &new, 1, Intent::Restart).await, "the store is missing");
+    assert_eq!(run(&old, &new, 1, Intent::Replacement).await.unwrap(), Outcome::NoSource);
+    node(&new, Intent::Replacement, 1);
+    assert_eq!(run(&old, &new, 1, Intent::Restart).await.unwrap(), Outcome::AlreadyMigrated);
+}
+
+#[tokio::test]
+async fn sources_with_different_groups_share_one_target() {
+    let dir = tempfile::tempdir().unwrap();
+    let [new, again, foreign] = ["new", "again", "foreign"].map(|name| dir.path().join(name));
+    let old = |group: u8| dir.path().join(format!("old-{group}"));
+    for group in 1..=3 {
+        filled(&old(group), &[group]).await;
+    }
+    for expected in [MIGRATED, Outcome::AlreadyMigrated] {
+        for group in 1..=3 {
+            assert_eq!(run(&old(group), &new, group.into(), Intent::Restart).await.unwrap(), expected);
+        }
+    }
+    filled(&again, &[2]).await;
+    assert_fails(run(&again, &new, 2, Intent::Restart).await, "the target is not empty");
+    let running = node(&foreign, Intent::NewCluster, 9);
+    assert_fails(run(&again, &foreign, 2, Intent::Restart).await, "still open");
+    drop(running);
+    assert_fails(run(&again, &foreign, 2, Intent::Restart).await, "cluster 1, node 9");
+    assert_holds(&new, &[1, 2, 3]).await;
+    assert_holds(&again, &[2]).await;
+}
+
+#[tokio::test]
+async fn a_source_that_holds_more_than_one_log_is_not_retired() {
+    fn snapshot(store: &Node, group: u64) {
+        let meta = SnapshotMetaOf::<Types> { last_log_id: Some(entry(1, 0).log_id), ..Default::default() };
+        Snapshots::<Types>::open(store, group).unwrap().save(&meta, b"state").unwrap();
+    }
+    fn record(store: &Node) {
+        let mut batch = WriteBatch::new();
+        batch.put_record(GroupId(1), "key", "value");
+        assert_eq!(store.engine().write(batch).unwrap().wait(), seawall::Outcome::Durable);
+    }
+    type Add = fn(&Node);
+    let cases: [(&[u8], Add, &str); 4] = [
+        (&[1, 2, 3], |_| {}, "has 3 groups"),
+        (&[1], |store| snapshot(store, 2), "has 2 groups"),
+        (&[1], |store| snapshot(store, 1), "has a snapshot"),
+        (&[1], record, "has application records"),
+    ];
+    for (groups, add, cause) in cases {
+        let dir = tempfile::tempdir().unwrap();
+        let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
+        add(&filled(&old, groups).await);
+        assert_fails(run(&old, &new, 1, Intent::Restart).await, cause);
+        assert_eq!(dir.path().read_dir().unwrap().count(), 1);
+        assert_holds(&old, groups).await;
+    }
+}
+
+#[tokio::test]
+async fn an_empty_group_does_not_prevent_a_migration() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
+    filled(&old, &[1]).await;
+    assert_fails(run(&old, &new, 2, Intent::Restart).await, "no vote and no log");
+    assert_eq!(run(&old, &new, 1, Intent::Restart).await.unwrap(), MIGRATED);
+}
+
+/// A codec for [`entry`] that keeps every field.
+struct Complete;
+
+impl Codec<EntryOf<Types>> for Complete {
+    fn id(&self) -> &str {
+        "complete"
+    }
+
+    fn encode(&self, entry: &EntryOf<Types>) -> io::Result<Vec<u8>> {
+        let EntryPayload::Normal(command) = &entry.payload else {
+            return Err(io::ErrorKind::Unsupported.into());
+        };
+        Ok(vec![command.key, command.lease])
+    }
+
+    fn decode(&self, bytes: &[u8]) -> io::Result<EntryOf<Types>> {
+        Ok(entry(bytes[0], bytes[1]))
+    }
+}
+
+#[tokio::test]
+async fn a_field_that_only_the_codec_stores_arrives_or_the_migration_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
+    let complete = |path: &Path, is_new| Log::<Types>::open_with(&open(path, is_new), 1, Complete);
+    fill(complete(&old, true).unwrap(), entry(1, 99)).await;
+    let run = async |has_codec: bool| {
+        migrate(
+            Migration::new(&old, &new, 1),
+            async |path| Ok(Source::of_node(complete(path, false)?, 1)),
+            async |path, is_new| {
+                Ok(if has_codec { complete(path, is_new)? } else { Log::open(&open(path, is_new), 1)? })
+            },
+        )
+        .await
+    };
+    let refused = run(false).await;
+    assert!(matches!(refused, Err(Error::Mismatch { .. })), "{refused:?}");
+    assert_eq!(run(true).await.unwrap(), MIGRATED);
+    assert_eq!(complete(&new, false).unwrap().try_get_log_entries(..).await.unwrap(), [entry(1, 99)]);
+}
