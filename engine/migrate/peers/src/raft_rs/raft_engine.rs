@@ -43,6 +43,13 @@ fn failed(error: raft_engine::Error) -> raft::Error {
     })
 }
 
+/// Reads on a new thread. raft-engine caches each thread's last block by its file number, offset and length alone, so a
+/// thread that has read another store could get that store's entries.
+fn uncached<T: Send>(read: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(read).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 impl RaftEngine {
     /// Stores a vote for a second group.
     pub(crate) fn add_group(&self) -> Result<(), BoxError> {
@@ -108,13 +115,14 @@ impl Storage for RaftEngine {
         _: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         let (mut entries, limit) = (Vec::new(), max_size.into().map(|bytes| bytes as usize));
-        self.0.fetch_entries_to::<Entries>(GROUP, low, high, limit, &mut entries).map_err(failed)?;
+        uncached(|| self.0.fetch_entries_to::<Entries>(GROUP, low, high, limit, &mut entries))
+            .map_err(failed)?;
         Ok(entries)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
         let compacted = self.metadata(COMPACTED)?;
-        match self.0.get_entry::<Entries>(GROUP, index).map_err(failed)? {
+        match uncached(|| self.0.get_entry::<Entries>(GROUP, index)).map_err(failed)? {
             Some(entry) => Ok(entry.term),
             None if index == compacted.index => Ok(compacted.term),
             None if index < compacted.index => Err(StorageError::Compacted.into()),
