@@ -7,9 +7,7 @@ use std::sync::{Arc, Mutex};
 use openraft_0_10::BasicNode;
 use openraft_0_10::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft_0_10::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft_0_10::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
-};
+use openraft_0_10::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft_0_10::type_config::alias::{SnapshotOf, VoteOf};
 
 use super::{Raft, Types};
