@@ -46,6 +46,8 @@ fn committed(state: &State) -> State {
         group.records.retain(|key, _| key.starts_with(b"seawall/openraft/"));
         if let Some(snapshot) = &mut group.snapshot {
             (group.purged, group.first, snapshot.digest) = (snapshot.id, snapshot.id.index.next(), None);
+            // A snapshot holds only committed entries, even if the stored commit index lags behind it.
+            group.commit = group.commit.max(snapshot.id.index);
         }
         group.entries.retain(|index, _| (group.first..=group.commit).contains(index));
         group.last = group.entries.values().last().map_or(group.purged, |entry| entry.id);
