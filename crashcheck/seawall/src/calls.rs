@@ -2,7 +2,7 @@
 //!
 //! A call site is named by its file, function and call, so that the name survives edits above it. Every sync outside
 //! the file-system backends is listed, even if no sequence reaches it. An undetected mutation fails the run, unless
-//! [`EXPLAINED`] says why.
+//! [`EXPLAINED`] says why. Those mutations are tried separately, because a search that finds nothing is slow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,12 +11,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 
+use crate::certificate::sequence_text;
 use crate::execute::{damages, execute};
 use crate::generate::{Plan, Sequence};
 use crate::inject::{Fault, SYNCS, Site, sites};
-use crate::mutants::{Kill, hints, hunt_in, hunt_in_backups, hunt_in_mirror, hunt_in_resync};
+use crate::mutants::{
+    Kill, control, hints, hunt_in, hunt_in_backups, hunt_in_mirror, hunt_in_resync, try_each,
+};
 use crate::step::{Kind, Step};
-use crate::tally::{each, seconds};
+use crate::tally::seconds;
 use crate::{backup, mirror, quiet_result};
 use Change::{ErrorIgnored, LeftOut};
 
@@ -177,10 +180,18 @@ struct CallSite {
     failed: Vec<Sequence>,
 }
 
+impl CallSite {
+    /// Whether a test makes the call, and makes it fail if the mutation needs that.
+    fn is_reached(&self, change: Change) -> bool {
+        let has_own_tests = |site: Site| [MIRROR, BACKUP].iter().any(|dir| site.file.starts_with(dir));
+        self.site.is_some_and(|site| change == LeftOut || !self.failed.is_empty() || has_own_tests(site))
+    }
+}
+
 /// Mutates each site whose name contains `part`, one at a time. Calls `progress` with the total and each result.
 ///
 /// # Errors
-/// If the engine's source cannot be read: the names come from there.
+/// If the unmodified engine fails a test, or its source cannot be read: the names come from there.
 pub fn run(
     part: &str,
     jobs: usize,
@@ -189,19 +200,43 @@ pub fn run(
     mut progress: impl FnMut(usize, &Row) + Send,
 ) -> Result<Vec<Row>> {
     let places = places(seed, jobs)?;
-    let mut changes: Vec<(&CallSite, Change)> = Vec::new();
+    let changes = mutations(&places, part);
+    let one = |&(place, change): &(&CallSite, Change)| match explained(&place.name, change) {
+        None => hunt(place, change, patience),
+        reason => Row { place: place.name.clone(), change, killed: None, reason, seconds: 0.0 },
+    };
+    try_each(jobs, changes.iter(), one, |row| progress(changes.len(), row))
+}
+
+/// Tries the mutations that [`run`] leaves out as [`EXPLAINED`]. Returns each result, and whether a test reaches it.
+pub(crate) fn run_explained(
+    part: &str,
+    jobs: usize,
+    seed: u64,
+    timeout: Duration,
+    mut progress: impl FnMut(usize, &Row) + Send,
+) -> Result<Vec<(Row, bool)>> {
+    let places = places(seed, jobs)?;
+    let mut changes = mutations(&places, part);
+    changes.retain(|(place, change)| explained(&place.name, *change).is_some());
+    let one =
+        |&(place, change): &(&CallSite, Change)| (hunt(place, change, timeout), place.is_reached(change));
+    try_each(jobs, changes.iter(), one, |(row, _)| progress(changes.len(), row))
+}
+
+fn mutations<'p>(places: &'p [CallSite], part: &str) -> Vec<(&'p CallSite, Change)> {
+    let mut changes = Vec::new();
     for place in places.iter().filter(|place| is_selected(&place.name, part)) {
         changes.extend(SYNCS.iter().any(|call| place.name.contains(call)).then_some((place, LeftOut)));
         changes.extend(place.mutates_error.then_some((place, ErrorIgnored)));
     }
-    let (count, one) = (changes.len(), |(place, change): (&CallSite, Change)| hunt(place, change, patience));
-    Ok(each(jobs, changes.into_iter(), one, |row| progress(count, row)))
+    changes
 }
 
 fn hunt(place: &CallSite, change: Change, patience: Duration) -> Row {
     let begun = Instant::now();
     let reason = explained(&place.name, change);
-    let killed = place.site.filter(|_| reason.is_none()).and_then(|site| match change {
+    let killed = place.site.filter(|_| place.is_reached(change)).and_then(|site| match change {
         LeftOut if site.file.starts_with(BACKUP) => hunt_in_backups(Fault::LeftOut(site), backup::of_calls()),
         ErrorIgnored if site.file.starts_with(BACKUP) => {
             hunt_in_backups(Fault::Ignored(site), backup::of_calls())
@@ -232,7 +267,7 @@ fn places(seed: u64, jobs: usize) -> Result<Vec<CallSite>> {
     let mut files = Vec::new();
     collect(&workspace.join(ENGINE), &mut files).context("the engine's source")?;
     collect(&workspace.join(JOURNAL), &mut files).context("the engine's source")?;
-    let mut visits = visits(seed, jobs);
+    let mut visits = visits(seed, jobs)?;
     let mut places = Vec::new();
     for path in files {
         let text = std::fs::read_to_string(&path)?;
@@ -307,7 +342,7 @@ fn name(file: &str, text: &str, line: u32, call: &str) -> String {
 type Visits = BTreeMap<Site, (Vec<Sequence>, Vec<Sequence>)>;
 
 /// Finds the sites by running sequences, both without faults and with each call failing in turn.
-fn visits(seed: u64, jobs: usize) -> Visits {
+fn visits(seed: u64, jobs: usize) -> Result<Visits> {
     let plan = Plan::new(seed, 2, 2);
     let sampled = (0..plan.enumerated() + SAMPLED).map(|n| plan.sequence(n));
     let from_nothing = Sequence { from_nothing: true, ..Sequence::of(Vec::new()) };
@@ -331,15 +366,24 @@ fn visits(seed: u64, jobs: usize) -> Visits {
         until_none.collect::<Vec<_>>()
     };
     let mut visits = Visits::new();
-    for (dir, seen) in [
-        (MIRROR, sites(|| drop(mirror::failing_once()))),
-        (JOURNAL, sites(|| mirror::resync_crashes().iter().for_each(|case| drop(case.run(true))))),
-        (BACKUP, sites(|| backup::of_calls().into_iter().for_each(|case| drop(case.run())))),
-    ] {
+    let of_features = || {
+        [
+            (
+                MIRROR,
+                sites(|| control(mirror::failing_once().last().and_then(|case| case.run(true).1.pop()))),
+            ),
+            (
+                JOURNAL,
+                sites(|| mirror::resync_crashes().iter().for_each(|case| control(case.run(true).1.first()))),
+            ),
+            (BACKUP, sites(|| backup::of_calls().into_iter().for_each(|case| control(case.run().err())))),
+        ]
+    };
+    for (dir, seen) in quiet_result(of_features).map_err(anyhow::Error::msg)? {
         let inside = seen.into_iter().filter(|(site, _)| site.file.starts_with(dir));
         visits.extend(inside.map(|(site, _)| (site, Default::default())));
     }
-    for (seen, sequence) in each(jobs, whole.chain(failing), until_none, |_| ()).into_iter().flatten() {
+    for (seen, sequence) in try_each(jobs, whole.chain(failing), until_none, |_| ())?.into_iter().flatten() {
         for (site, failed) in seen {
             let (made, failing) = visits.entry(site).or_default();
             if failed { failing } else { made }.push(sequence.clone());
@@ -353,7 +397,7 @@ fn visits(seed: u64, jobs: usize) -> Visits {
         let mut drawn = (0..).map(|n| n % apart == 0 && n / apart < TRIED);
         sequences.retain(|sequence| drawn.next() == Some(true) || hints.contains(sequence));
     }
-    visits
+    Ok(visits)
 }
 
 /// The steps before the failing call: none, a rotation, each kind of corruption, and two corruptions.
@@ -374,8 +418,21 @@ fn failing(before: &[Step], kind: u8, call: u8) -> Sequence {
 
 /// The sites that a sequence reaches, and whether each call failed.
 fn visited(sequence: &Sequence) -> BTreeSet<(Site, bool)> {
-    // Violations are ignored here: `explore` reports them.
-    sites(|| drop(quiet_result(|| execute(sequence))))
+    sites(|| {
+        let failure = quiet_result(|| execute(sequence).wrong.first().map(|wrong| wrong.text.clone()))
+            .unwrap_or_else(Some);
+        control(failure.map(|text| (sequence_text(sequence), text)));
+    })
+}
+
+#[test]
+#[should_panic = "the unmodified engine fails"]
+fn a_failure_while_call_sites_are_collected_is_not_discarded() {
+    for sequence in (0..8).map(|call| failing(&[], 0, call)) {
+        for (site, _) in quiet_result(|| visited(&sequence)).ok().into_iter().flatten() {
+            crate::inject::with(Some(Fault::Ignored(site)), || visited(&sequence));
+        }
+    }
 }
 
 #[test]

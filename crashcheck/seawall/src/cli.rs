@@ -58,7 +58,7 @@ enum Command {
     Mutants(MutantArgs),
     /// Skip each fsync and ignore each write error in turn, and check that the change is caught
     #[command(after_help = EXIT_CODES)]
-    MutateCalls(MutantArgs),
+    MutateCalls(calls::CallArgs),
     /// Flip every bit of a small store and truncate each of its files at every length
     #[command(after_help = EXIT_CODES)]
     FlipBits(Common),

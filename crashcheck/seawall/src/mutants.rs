@@ -1,10 +1,13 @@
 //! Mutation testing: shows that the checker catches every injected bug.
 //!
 //! Bugs in a specific feature go to that feature's test. For the rest, the search tries targeted and short
-//! sequences, torn writes, crashes during recovery, corruption, and finally random sequences. A bug counts as caught
-//! only if the correct engine passes the same test. Hints decide only where to look first, never what to check.
+//! sequences, torn writes, crashes during recovery, corruption, and finally random sequences. Hints decide only where
+//! to look first, never what to check.
+//!
+//! A test that reveals a bug is repeated on the unmodified engine as a control. Every search panics if that fails too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -19,7 +22,7 @@ use super::generate::{Plan, Sequence};
 use super::inject::{Fault, Unchecked, with};
 use super::media::{Known, Outcome, damaged_files, damaged_sectors, flip};
 use super::tally::{each, seconds};
-use super::{backup, kill, mirror, misread, quiet_result, replacement, replicas, within};
+use super::{backup, kill, list, mirror, misread, quiet_result, replacement, replicas, within};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
 
@@ -177,6 +180,27 @@ pub fn run(
     each(jobs, bugs.iter(), |bug| hunt(*bug, seed, limit), progress)
 }
 
+/// Like [`each`], but a failed control or any other panic becomes an error, which lists all of them.
+pub(crate) fn try_each<W, R: Send>(
+    jobs: usize,
+    work: impl Iterator<Item = W> + Send,
+    one: impl Fn(W) -> R + Sync,
+    mut progress: impl FnMut(&R) + Send,
+) -> anyhow::Result<Vec<R>> {
+    let results =
+        each(jobs, work, |item| quiet_result(|| one(item)), |done| done.iter().for_each(&mut progress));
+    let failures: BTreeSet<_> = results.iter().filter_map(|done| done.as_ref().err()).collect();
+    anyhow::ensure!(failures.is_empty(), "{}", list(failures, "; ", String::clone));
+    Ok(results.into_iter().flatten().collect())
+}
+
+/// Asserts that a test of the unmodified engine found nothing.
+pub(crate) fn control(failure: Option<impl Debug>) {
+    if let Some(failure) = failure {
+        panic!("the unmodified engine fails, so fix that first: {failure:?}");
+    }
+}
+
 /// Searches for one bug.
 #[must_use]
 pub fn hunt(bug: Fault, seed: u64, limit: Duration) -> Row {
@@ -210,7 +234,8 @@ pub fn hunt_in_backups(fault: Fault, cases: Vec<backup::Case>) -> Option<Kill> {
     let mut hunter = BugSearch::new(fault, Duration::ZERO);
     cases.into_iter().find_map(|case| {
         let wrong = with(Some(fault), || case.run()).map(|states| hunter.states += states).err()?;
-        case.run().is_ok().then(|| hunter.kill(wrong.property, wrong.text))
+        control(case.run().err());
+        Some(hunter.kill(wrong.property, wrong.text))
     })
 }
 
@@ -289,14 +314,16 @@ impl BugSearch {
     fn replicas(&mut self) -> Option<Kill> {
         let fault = self.fault;
         let finding = within(HANG, move || with(Some(fault), || replicas::first_finding(2))).ok()??;
-        replicas::first_finding(2).is_none().then(|| self.kill("P13", finding))
+        control(replicas::first_finding(2));
+        Some(self.kill("P13", finding))
     }
 
     /// Searches in the node replacement test.
     fn replacement(&self) -> Option<Kill> {
         (0..).take_while(|_| !self.late()).find_map(|seed| {
             let (_, finding) = with(Some(self.fault), || replacement::finding(seed))?;
-            replacement::finding(seed).is_none().then(|| self.kill("P31", finding))
+            control(replacement::finding(seed));
+            Some(self.kill("P31", finding))
         })
     }
 
@@ -304,7 +331,8 @@ impl BugSearch {
     fn transfer(&self) -> Option<Kill> {
         (0..).take_while(|_| !self.late()).find_map(|seed| {
             let wrong = with(Some(self.fault), || crate::transfer::run(seed)).1?;
-            crate::transfer::run(seed).1.is_none().then(|| self.kill(wrong.property, wrong.text))
+            control(crate::transfer::run(seed).1);
+            Some(self.kill(wrong.property, wrong.text))
         })
     }
 
@@ -312,7 +340,8 @@ impl BugSearch {
     fn misread(&self) -> Option<Kill> {
         misread::cases().find_map(|case| {
             let (_, finding) = with(Some(self.fault), || case.finding())?;
-            case.finding().is_none().then(|| self.kill("P30", finding))
+            control(case.finding());
+            Some(self.kill("P30", finding))
         })
     }
 
@@ -322,7 +351,8 @@ impl BugSearch {
             let (states, wrong) = with(Some(self.fault), || case.run(true));
             self.states += states;
             let wrong = wrong.into_iter().next()?;
-            case.run(true).1.is_empty().then(|| self.kill(wrong.property, wrong.text))
+            control(case.run(true).1.first());
+            Some(self.kill(wrong.property, wrong.text))
         })
     }
 
@@ -330,10 +360,11 @@ impl BugSearch {
     fn moved(&mut self) -> Option<Kill> {
         let finding = |bug| {
             let settings = kill::Settings { cycles: MOVES, dir: None, segment_bytes: 64 << 10, seed: 1, bug };
-            Some(kill::run(&settings, |_| {}).ok()?.findings.into_iter().next())
+            kill::run(&settings, |_| {}).map(|tally| tally.findings.into_iter().next())
         };
-        let found = finding(Some(self.fault))??;
-        finding(None)?.is_none().then(|| self.kill("P19", found))
+        let found = finding(Some(self.fault)).ok()??;
+        control(finding(None).transpose());
+        Some(self.kill("P19", found))
     }
 
     /// Searches in the hung call test.
@@ -345,7 +376,8 @@ impl BugSearch {
             })
         };
         let (property, found) = with(Some(self.fault), find)?;
-        find().is_none().then(|| self.kill(property, found))
+        control(find());
+        Some(self.kill(property, found))
     }
 
     fn all(&mut self, mut sequences: impl Iterator<Item = Sequence>, nested: u8) -> Option<Kill> {
@@ -374,18 +406,17 @@ impl BugSearch {
         let (fault, steps) = (self.fault, whole.clone());
         let Ok(run) = within(HANG, move || with(Some(fault), || execute(&steps))) else {
             let text = format!("{}, which hangs", sequence_text(&whole));
-            return passes(&whole, &bounds)
-                .then(|| Kill { operations: whole.steps.len(), ..self.kill("P22", text) });
+            control_sequence(&whole, &bounds);
+            return Some(Kill { operations: whole.steps.len(), ..self.kill("P22", text) });
         };
         let (found, states) = with(Some(fault), || first_failure(&run, &bounds))?;
         self.states += states;
         let property = found.violation.property;
         let small = within(TIMEOUT, move || with(Some(fault), || minimise(found, &bounds)).sequence);
         let small = small.unwrap_or(whole);
-        passes(&small, &bounds).then(|| {
-            let weaker = self.weaker(&small, bounds);
-            Kill { operations: small.steps.len(), weaker, ..self.kill(property, sequence_text(&small)) }
-        })
+        control_sequence(&small, &bounds);
+        let weaker = self.weaker(&small, bounds);
+        Some(Kill { operations: small.steps.len(), weaker, ..self.kill(property, sequence_text(&small)) })
     }
 
     /// The weaker methods that find the bug too, with this sequence.
@@ -459,7 +490,9 @@ impl BugSearch {
         self.states += 1;
         let found = with(Some(self.fault), || known.probe(image.clone()));
         if found.is_wrong() {
-            return same.is_none_or(|image| !sound.probe(image.clone()).is_wrong());
+            let failure = same.map(|image| sound.probe(image.clone())).filter(Outcome::is_wrong);
+            control(failure.map(|outcome| (&sound.name, outcome)));
+            return true;
         }
         found == Outcome::Exact
             && with(Some(self.fault), || !known.is_noticed(image))
@@ -481,7 +514,18 @@ fn whole_files(known: &Known) -> Damaged {
     damaged_files(known).into_iter().map(|damage| (damage.what.clone(), damage.on(&known.image))).collect()
 }
 
-/// Whether the unmodified engine passes a sequence.
-fn passes(sequence: &Sequence, bounds: &Bounds) -> bool {
-    first_failure(&execute(sequence), bounds).is_none()
+/// Asserts that the unmodified engine passes a sequence.
+fn control_sequence(sequence: &Sequence, bounds: &Bounds) {
+    let failure = first_failure(&execute(sequence), bounds);
+    control(failure.map(|(found, _)| (sequence_text(sequence), found.violation)));
+}
+
+#[test]
+fn a_failure_of_the_unmodified_engine_fails_the_run() {
+    for bug in [Bug::AckWithoutSync, Bug::RecoveringVotes].map(Fault::Bug) {
+        // With the bug enabled around the search, the control has it too.
+        let search = |bug| with(Some(bug), || hunt(bug, 1, Duration::from_secs(120)));
+        let error = try_each(1, [bug].into_iter(), search, |_| ()).unwrap_err().to_string();
+        assert!(error.starts_with("the unmodified engine fails"), "{error}");
+    }
 }

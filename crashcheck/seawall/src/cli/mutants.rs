@@ -12,10 +12,11 @@ pub(super) fn run(args: &MutantArgs) -> anyhow::Result<Exit> {
     let total = bugs.len();
     let bar = bar(total as u64);
     let timeout = args.timeout(120);
-    let rows = mutants::run(&bugs, args.common.jobs(), args.common.seed, timeout, |row| {
+    let search = |bug| mutants::hunt(bug, args.common.seed, timeout);
+    let rows = mutants::try_each(args.common.jobs(), bugs.into_iter(), search, |row| {
         bar.inc(1);
         bar.set_message(row.bug);
-    });
+    })?;
     bar.finish_and_clear();
     let mut text = String::new();
     for row in &rows {
