@@ -461,7 +461,8 @@ impl Node {
             in_chunks: rng.bool(),
             fetches_beyond: rng.choice([None, None, Some(0), Some(4)]).unwrap(),
             homes,
-            snapshot_every: rng.choice([6, 20, 60]).unwrap(),
+            // These start as migrated nodes, and must often lead before their first snapshot.
+            snapshot_every: rng.choice(if home == 4 { [20, 200, 200] } else { [6, 20, 60] }).unwrap(),
         }
     }
 
@@ -525,7 +526,7 @@ impl Node {
             }
         }
         let conf = ConfState::from((voters, []));
-        if matches!(home, Home::Records) && self.id % 2 == 1 && group.record(STATE)?.is_none() {
+        if matches!(home, Home::Records) && group.record(STATE)?.is_none() {
             start_as_migrated(&group, &conf)?;
         }
         group.bootstrap(&conf, &Machine::default().to_bytes(id))?;
