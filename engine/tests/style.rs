@@ -183,8 +183,16 @@ const RULES: &[Rule] = &[
         everywhere: true,
     },
     Rule {
-        name: "nothing is left for later, and no lint is silenced without a reason",
-        words: &["TODO", "FIXME", "#[allow(", "#![allow(", "todo!(", "unimplemented!("],
+        name: "a lint is silenced with `expect`, which fails once it is not needed",
+        words: &["#[allow(", "#![allow("],
+        within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
+        // Whether its lints fire depends on the version of openraft, so `expect` would fail with one of them.
+        except: &["engine/conformance/src/suite_0_10.rs"],
+        everywhere: true,
+    },
+    Rule {
+        name: "nothing is left for later",
+        words: &["TODO", "FIXME", "todo!(", "unimplemented!("],
         within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
         except: &[],
         everywhere: true,
