@@ -48,7 +48,7 @@ pub struct SegmentFact {
     /// The file's length.
     pub len: u64,
     /// A position that the high-water file, the successor or the trailer proves durable; 0 if none.
-    pub min_segment_len: Position,
+    pub known_durable: Position,
     /// The result of decoding its header.
     pub header: HeaderFact,
     /// Its footer, if it is sealed and the run table is valid.
@@ -133,8 +133,7 @@ impl SegmentFact {
         let size = shape.at_least(self.len.saturating_sub(1));
         let template = Header { segment: self.id, size, ..Header::first(shape) };
         let window = Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
-        match scan::<V>(&mut window.accepting(self.checksums), &self.header, &template, self.min_segment_len)
-        {
+        match scan::<V>(&mut window.accepting(self.checksums), &self.header, &template, self.known_durable) {
             Err(_) if V::planted(Bug::ReadErrorIsEnd) => Ok(None),
             walked => walked.map_err(Error::io("read", file_name(self.id))),
         }
@@ -213,7 +212,7 @@ impl<V: Vfs> StoreScan<V> {
                 && scan.position < next.cut
             {
                 let (file, fact) = (self.file(at - 1)?, &mut self.facts.segments[at - 1]);
-                fact.min_segment_len = fact.min_segment_len.max(next.cut);
+                fact.known_durable = fact.known_durable.max(next.cut);
                 fact.scan = fact.walk::<V>(&file, shape)?;
             }
         }
@@ -231,7 +230,7 @@ impl<V: Vfs> StoreScan<V> {
                 let mut misread = std::mem::take(&mut fact.misread);
                 fact.state = if part.is_empty() {
                     // All its frames were synced before the trailer.
-                    fact.min_segment_len = fact.min_segment_len.max(trailer.position);
+                    fact.known_durable = fact.known_durable.max(trailer.position);
                     fact.walk::<V>(&file, shape)?.and_then(|scan| {
                         let is_start = V::planted(Bug::SealedStateNotReplayed);
                         let state = scan.state_at(if is_start { scan.header.cut } else { trailer.position });
@@ -304,9 +303,9 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
         let some = ids.iter().map(|id| begin_scan(&cache, *id, shape)).collect::<Result<Vec<_>>>()?;
         for (&id, cached) in ids.iter().zip(some) {
             let own = facts.high.filter(|high| high.segment == id);
-            let min_segment_len = own.map_or(Position(0), |high| high.position);
+            let known_durable = own.map_or(Position(0), |high| high.position);
             let file = cached.open().map_err(Error::io("open", cached.path()))?;
-            let fact = scan_with::<V>(&file, id, shape, min_segment_len, suspects.contains(&id), checksums)?;
+            let fact = scan_with::<V>(&file, id, shape, known_durable, suspects.contains(&id), checksums)?;
             facts.epoch = fact.known_header().map_or(facts.epoch, |h| h.epoch.max(facts.epoch));
             // An unfinished file may be renamed to a higher number, but never to a lower one.
             if let HeaderFact::Recycled(from) = fact.header
@@ -372,16 +371,16 @@ fn scan_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts) -
     Ok(())
 }
 
-/// Reads the facts of one segment file. `min_segment_len` is a position in it that is known to be durable. If `suspect`
+/// Reads the facts of one segment file. `known_durable` is a position in it that is known to be durable. If `suspect`
 /// is set, every entry of a sealed segment is verified.
 pub fn look<V: Vfs>(
     file: &V::File,
     id: SegmentId,
     shape: &Shape,
-    min_segment_len: Position,
+    known_durable: Position,
     suspect: bool,
 ) -> Result<SegmentFact> {
-    scan_with::<V>(file, id, shape, min_segment_len, suspect, Checksums::Current)
+    scan_with::<V>(file, id, shape, known_durable, suspect, Checksums::Current)
 }
 
 /// Like [`look`], in a store that may contain these payload checksums.
@@ -389,7 +388,7 @@ pub(crate) fn scan_with<V: Vfs>(
     file: &V::File,
     id: SegmentId,
     shape: &Shape,
-    min_segment_len: Position,
+    known_durable: Position,
     suspect: bool,
     checksums: Checksums,
 ) -> Result<SegmentFact> {
@@ -413,7 +412,7 @@ pub(crate) fn scan_with<V: Vfs>(
     let mut fact = SegmentFact {
         id,
         len,
-        min_segment_len,
+        known_durable,
         header,
         footer: None,
         bad_footer: None,

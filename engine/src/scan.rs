@@ -141,7 +141,7 @@ pub struct Scan {
     /// Whether the stored header was valid.
     pub header_good: bool,
     /// A position of this segment that is known to be durable; 0 if none.
-    pub min_segment_len: Position,
+    pub known_durable: Position,
     /// The state header.
     pub checkpoint: Option<StateHeader>,
     /// The batches in order.
@@ -169,12 +169,12 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// The durable watermark: the highest that any valid header, or `min_segment_len`, records.
+    /// The durable watermark: the highest that any valid header, or `known_durable`, records.
     #[must_use]
     pub fn mark(&self) -> Position {
         let walked = self.frames.iter().map(|f| f.header.mark);
         let later = self.later.iter().map(|l| l.header.mark);
-        walked.chain(later).fold(self.header.cut.max(self.min_segment_len), Position::max)
+        walked.chain(later).fold(self.header.cut.max(self.known_durable), Position::max)
     }
 
     /// The highest position in any valid header.
@@ -213,7 +213,7 @@ pub fn scan<V: Vfs>(
     window: &mut Window<'_, V::File>,
     fact: &HeaderFact,
     template: &Header,
-    min_segment_len: Position,
+    known_durable: Position,
 ) -> io::Result<Option<Scan>> {
     let unit = template.unit;
     let (header, header_good) = match fact {
@@ -233,7 +233,7 @@ pub fn scan<V: Vfs>(
         scan: Scan {
             header,
             header_good,
-            min_segment_len,
+            known_durable,
             checkpoint: None,
             frames: Vec::new(),
             offset: unit,
@@ -344,7 +344,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         let Some(frame) = self.reason.as_mut().and_then(|bad| bad.hollow.take()) else { return Ok(false) };
         let last = frame.header.last();
         let marked = V::planted(Bug::HollowAboveMark)
-            || self.scan.min_segment_len >= last
+            || self.scan.known_durable >= last
             || self.survey()?.watermark_from(at) >= last;
         if V::planted(Bug::RotTakenForTorn) || !marked {
             return Ok(false);

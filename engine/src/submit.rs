@@ -277,7 +277,7 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
                 Op::Expect(expected) if self.group(group)?.incarnation != expected => {
                     return Err(Error::StaleHandle { group });
                 }
-                Op::Expect(_) | Op::Vouch | Op::AbortableGuard => {}
+                Op::Expect(_) | Op::Vouch | Op::Moved => {}
             }
             ops = &mut ops[1..];
         }
@@ -376,8 +376,7 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
         while let Some((_, op)) = ops.split_off_first_mut() {
             // Ruling out a reallocation lets the compiler build the record in place.
             assert!(records.len() < records.capacity(), "there is room for a record of each operation");
-            let Op::Append(Entry { leader, kind, data, .. }) = std::mem::replace(op, Op::AbortableGuard)
-            else {
+            let Op::Append(Entry { leader, kind, data, .. }) = std::mem::replace(op, Op::Moved) else {
                 unreachable!("checked above")
             };
             *bytes += data.len() as u64;
@@ -506,9 +505,9 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
     /// Whether the log has a snapshot's last entry with the same term. `None` if the index is past the end of the log.
     fn agrees(&self, group: GroupId, id: LogId) -> Result<Option<bool>> {
         let g = self.group(group)?;
-        let min_segment_len = g.snapshot.map_or(g.purged, |(_, p)| p.id.max(g.purged));
-        if id.index < min_segment_len.index {
-            return Err(Error::StaleSnapshot { group, offered: id, present: min_segment_len });
+        let covered = g.snapshot.map_or(g.purged, |(_, p)| p.id.max(g.purged));
+        if id.index < covered.index {
+            return Err(Error::StaleSnapshot { group, offered: id, present: covered });
         }
         if id.index > g.last.index {
             return Ok(None);

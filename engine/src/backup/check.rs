@@ -110,7 +110,7 @@ impl Backup {
             file,
             known.id,
             &self.shape,
-            known.min_segment_len,
+            known.known_durable,
             reads_entries,
             known.checksums,
         )

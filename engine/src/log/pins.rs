@@ -15,7 +15,7 @@ pub(crate) struct Pins {
     /// How many segments before the active one the archive may pin.
     most: u64,
     /// The archive pins no segment below this one.
-    min_segment_len: SegmentId,
+    first_pinned: SegmentId,
     /// Since the open, the archive has confirmed the segments below this one.
     archived: SegmentId,
     /// Rewritten segments that have already been reported as missed.
@@ -30,11 +30,11 @@ impl Pins {
     /// The initial pins of a log whose active segment is `active`.
     pub(crate) fn new(most: u32, active: SegmentId) -> Self {
         let most = u64::from(most);
-        Self { most, min_segment_len: SegmentId(active.0.saturating_sub(most)), ..Self::default() }
+        Self { most, first_pinned: SegmentId(active.0.saturating_sub(most)), ..Self::default() }
     }
 
     pub(super) fn holds(&self, id: SegmentId) -> bool {
-        (self.most > 0 && id >= self.min_segment_len)
+        (self.most > 0 && id >= self.first_pinned)
             || self.backups.iter().filter_map(Weak::upgrade).any(|last| id <= *last)
     }
 
@@ -58,18 +58,18 @@ impl Pins {
 
     /// Records that the archive has every segment below `below`.
     pub(crate) fn archived(&mut self, below: SegmentId) {
-        self.min_segment_len = self.min_segment_len.max(below);
+        self.first_pinned = self.first_pinned.max(below);
         self.archived = self.archived.max(below);
     }
 
     /// Moves the archive's bound after a rotation.
     pub(super) fn rotated(&mut self, active: SegmentId) {
-        self.min_segment_len = self.min_segment_len.max(SegmentId(active.0.saturating_sub(self.most)));
+        self.first_pinned = self.first_pinned.max(SegmentId(active.0.saturating_sub(self.most)));
     }
 
     /// Releases all segment pins because the disk is full.
     pub(crate) fn give_up(&mut self, active: SegmentId) {
-        self.min_segment_len = self.min_segment_len.max(active);
+        self.first_pinned = self.first_pinned.max(active);
         if self.backups.drain(..).any(|pin| pin.strong_count() > 0) {
             tracing::warn!("the disk is full: a backup that is being read may fail");
         }

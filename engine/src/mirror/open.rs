@@ -154,12 +154,12 @@ impl<'a> Chooser<'a> {
 
     /// Inspects the members and repairs damaged ones. Returns the store's shape and the member to leave out.
     fn choose<V: Vfs>(&self, sides: &[V; 2], heal: Heal<'_>) -> Result<(Shape, Option<SideOut>)> {
-        let scan_segment = |side| match (&self.badges[side], &self.named) {
+        let inspect_member = |side| match (&self.badges[side], &self.named) {
             (_, Some(out)) if out.side == side => None,
             (badge, _) => Some(look(&sides[side], badge.as_ref().ok()?, self.options)),
         };
         let roles = self.badges.each_ref().map(|badge| badge.as_ref().map_or(Role::Copy, |badge| badge.role));
-        let mut looks = Side::BOTH.map(scan_segment);
+        let mut looks = Side::BOTH.map(inspect_member);
         if let Some(Err(e)) =
             looks.iter_mut().find_map(|look| look.take_if(|look| look.as_ref().is_err_and(is_of_both)))
         {
@@ -172,12 +172,12 @@ impl<'a> Chooser<'a> {
                 looks.iter().flatten().flatten().map(|look| look.shape).next().filter(|_| is_damaged)
             {
                 heal(side, &shape, roles == [Role::Closed; 2])?;
-                looks[side] = scan_segment(side);
+                looks[side] = inspect_member(side);
                 // Filling gaps was not enough. Both ran the same calls, so the other may have the missing
                 // tail.
                 if self.named.is_none() && looks[side].as_ref().is_some_and(|look| reach(look).is_err()) {
                     heal(side, &shape, true)?;
-                    looks[side] = scan_segment(side);
+                    looks[side] = inspect_member(side);
                 }
             }
         }

@@ -28,7 +28,7 @@ pub(crate) enum Op {
     /// Rejects the batch unless the group has this incarnation. Writes no record.
     Expect(Incarnation),
     /// An append whose entry has been moved into a record.
-    AbortableGuard,
+    Moved,
 }
 
 impl Op {

@@ -68,7 +68,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
     let scan = Scan {
         header,
         header_good: true,
-        min_segment_len: Position(0),
+        known_durable: Position(0),
         checkpoint: (found == Found::Open).then_some(checkpoint),
         frames: Vec::new(),
         offset: SHAPE.unit,
@@ -85,7 +85,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
     SegmentFact {
         id: header.segment,
         len: SHAPE.size,
-        min_segment_len: Position(0),
+        known_durable: Position(0),
         header: HeaderFact::Ours(header),
         footer: sealed.then(|| FooterFact { trailer, runs: Vec::new() }),
         bad_footer: (found == Found::Damaged).then_some(trailer),

@@ -81,7 +81,7 @@ impl<V: Vfs> Task<V> {
 pub(crate) enum Phase {
     Out,
     /// It runs only calls that are addressed to it.
-    AbortableGuard,
+    Attached,
     /// It repeats the other member's completed calls, and no caller waits for it.
     Following,
     /// Like `Following`, but callers wait for it.
@@ -122,7 +122,7 @@ impl<V: Vfs> MemberQueue<V> {
     }
 
     fn owes(&self, task: &Arc<Task<V>>) -> bool {
-        let least = if task.kind.only().is_some() { Phase::AbortableGuard } else { Phase::Joining };
+        let least = if task.kind.only().is_some() { Phase::Attached } else { Phase::Joining };
         self.phase >= least
             && task.on(self.dir.side).is_none()
             && self.queue.iter().rev().any(|queued| Arc::ptr_eq(queued, task))

@@ -295,7 +295,7 @@ impl<V: Vfs> Stream<V> {
         let undone = std::mem::take(&mut lane.queue);
         let last = (!lane.busy && !is_stopped).then(|| {
             let dir = Dir::new(side, vfs, lane.dir.life + 1, lock(&lane.dir.lock).take());
-            std::mem::replace(lane, MemberQueue::new(dir, Phase::AbortableGuard, lane.fault.clone()))
+            std::mem::replace(lane, MemberQueue::new(dir, Phase::Attached, lane.fault.clone()))
         });
         drop(queues);
         drop(undone);
@@ -306,7 +306,7 @@ impl<V: Vfs> Stream<V> {
     /// member.
     pub(crate) fn follow(&self, side: Side, first: Run<V>) {
         self.change(&mut lock(&self.queues), |queues| {
-            if queues.queues[side].phase == Phase::AbortableGuard {
+            if queues.queues[side].phase == Phase::Attached {
                 queues.queues[side].phase = Phase::Following;
                 queues.issue(Kind::Own(side), first);
             }
