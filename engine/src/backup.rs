@@ -210,6 +210,7 @@ impl Backup {
         let RecoveryPreview { facts, mut view, .. } = known
             .map_or_else(|| look(&files, &shape, identified.checksums()), Ok)?
             .ending_at(end.position)?;
+        identified.check_dictionary(facts.dictionary_tags())?;
         // A crash may have left only the duplicate of a late frame. Below the watermark, that would count as
         // corruption.
         if let Some(scan) = &facts.segments[view.newest].scan {

@@ -11,7 +11,7 @@ mod training;
 mod worker;
 
 pub(crate) use batch::encode;
-pub(crate) use codec::{Codec, UNDECODABLE};
+pub(crate) use codec::{Codec, UNDECODABLE, apparent_marker};
 pub(crate) use policy::EntryFilter;
 pub(crate) use training::{Samples, train};
 pub(crate) use worker::CompressionWorker;

@@ -112,7 +112,9 @@ impl<V: Vfs> Engine<V> {
         options.check()?;
         let _span = tracing::info_span!("open").entered();
         let (lock, found) = identity::lock(&vfs)?;
-        Self::open_locked(vfs, lock, &found, options)
+        let (engine, report) = Self::open_locked(vfs, lock, &found, options)?;
+        engine.restore_records_feature()?;
+        Ok((engine, report))
     }
 
     /// Opens a store whose identity file has already been locked and read.
@@ -134,6 +136,7 @@ impl<V: Vfs> Engine<V> {
                 return Err(Error::IsBackup);
             }
             let mut verdict = recovery::decide::<V>(&look.facts, &shape)?;
+            found.check_dictionary(look.facts.dictionary_tags())?;
             let state = verdict.state_size_bound();
             let misread = &mut verdict.report.misread;
             misread.extend(Misread::all(identity::NAME, &found.misread));

@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 
 use seawall_format::FORMAT_VERSION;
+use seawall_format::envelope::DictionaryTag;
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 
@@ -27,7 +28,9 @@ use crate::quarantine;
 use crate::record::Name;
 use crate::report::Misread;
 use crate::scan::{Scan, Window, corrupt_payloads, scan};
-use crate::segment::{Header, HeaderFact, Run, Trailer, TrailerBytes, file_name, is_spare, parse_name};
+use crate::segment::{
+    EntryRef, Header, HeaderFact, Run, Trailer, TrailerBytes, file_name, is_spare, parse_name,
+};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::{Epoch, Position, SegmentId, Shape};
 use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at};
@@ -39,6 +42,19 @@ pub struct FooterFact {
     pub trailer: Trailer,
     /// The run table.
     pub runs: Vec<Run>,
+    /// The highest dictionary tag of its rows.
+    pub dictionary_tag: DictionaryTag,
+}
+
+impl FooterFact {
+    /// The entries with their rows of `table`, in file order. In the table's order, each group would read the whole segment.
+    pub(crate) fn entries(&self, table: &[EntryRef]) -> impl Iterator<Item = (Name, EntryRef)> {
+        let place_of = |(run, n): &(&Run, u32)| table[(run.start + n) as usize];
+        let mut rows: Vec<_> =
+            self.runs.iter().flat_map(|run| (0..run.count).map(move |n| (run, n))).collect();
+        rows.sort_unstable_by_key(|row| place_of(row).offset);
+        rows.into_iter().map(move |row| (row.0.name.at(row.1), place_of(&row)))
+    }
 }
 
 /// What was found in a segment's file.
@@ -130,10 +146,25 @@ impl SegmentFact {
 
     /// Scans the segment's frames, ignoring its footer.
     pub fn walk<V: Vfs>(&self, file: &V::File, shape: &Shape) -> Result<Option<Scan>> {
+        self.walk_to::<V>(file, shape, Position(0))
+    }
+
+    /// Like [`SegmentFact::walk`], when the segment is also known to be durable up to `durable`.
+    pub(crate) fn walk_to<V: Vfs>(
+        &self,
+        file: &V::File,
+        shape: &Shape,
+        durable: Position,
+    ) -> Result<Option<Scan>> {
         let size = shape.at_least(self.len.saturating_sub(1));
         let template = Header { segment: self.id, size, ..Header::first(shape) };
         let window = Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
-        match scan::<V>(&mut window.accepting(self.checksums), &self.header, &template, self.known_durable) {
+        match scan::<V>(
+            &mut window.accepting(self.checksums),
+            &self.header,
+            &template,
+            self.known_durable.max(durable),
+        ) {
             Err(_) if V::planted(Bug::ReadErrorIsEnd) => Ok(None),
             walked => walked.map_err(Error::io("read", file_name(self.id))),
         }
@@ -175,6 +206,13 @@ impl Facts {
     #[must_use]
     pub(crate) fn audit_log_reached(&self) -> u64 {
         self.high.map_or(0, |high| high.evidence)
+    }
+
+    /// The dictionary tag of each segment that has one.
+    pub(crate) fn dictionary_tags(&self) -> impl Iterator<Item = DictionaryTag> {
+        let of_footers = self.segments.iter().filter_map(|fact| Some(fact.footer.as_ref()?.dictionary_tag));
+        let of_frames = self.segments.iter().filter_map(|fact| Some(fact.scan.as_ref()?.dictionary_tag));
+        of_footers.chain(of_frames).filter(|tag| *tag != DictionaryTag::NONE)
     }
 
     /// Every place where a first read returned wrong bytes.
@@ -436,7 +474,13 @@ pub(crate) fn scan_with<V: Vfs>(
     Ok(fact)
 }
 
-fn read_header<F: File>(file: &F, name: &str, len: u64, id: SegmentId, shape: &Shape) -> Result<HeaderFact> {
+pub(crate) fn read_header<F: File>(
+    file: &F,
+    name: &str,
+    len: u64,
+    id: SegmentId,
+    shape: &Shape,
+) -> Result<HeaderFact> {
     let mut raw = vec![0; usize::try_from(len.min(u64::from(shape.unit))).expect("a unit is small")];
     read_exact_at(file, &mut raw, 0).map_err(Error::io("read", name))?;
     Ok(match Header::decode(&raw, id, &shape.identity) {
@@ -455,27 +499,24 @@ fn read_footer<F: File>(fact: &mut SegmentFact, file: &F, header: &Header, suspe
     let Some(trailer) = trailer else { return Ok(()) };
     fact.bad_footer = Some(trailer);
     let [table, runs, _] = trailer.parts();
-    let runs =
-        read_checked(file, runs, misread, Option::is_some, || footer::read_runs(file, &trailer, &place))?;
-    let Some(runs) = runs else { return Ok(()) };
+    let runs = read_checked(file, runs, misread, Option::is_some, || {
+        footer::read_tagged_runs(file, &trailer, &place)
+    })?;
+    let Some((runs, dictionary_tag)) = runs else { return Ok(()) };
+    let found = FooterFact { trailer, runs, dictionary_tag };
     if trailer.lost > 0 || suspect {
         let table = read_checked(file, table, misread, Option::is_some, || {
             footer::read_table(file, &trailer, &place)
         })?;
         let Some(table) = table else { return Ok(()) };
-        // The table is ordered by group. Read in file order, or each group would read the whole segment again.
-        let place_of = |(run, n): &(&Run, u32)| table[(run.start + n) as usize];
-        let mut rows: Vec<_> = runs.iter().flat_map(|run| (0..run.count).map(move |n| (run, n))).collect();
-        rows.sort_unstable_by_key(|row| place_of(row).offset);
-        let entries = rows.iter().map(|row| (row.0.name.at(row.1), place_of(row)));
         let mut window = Window::new(file)?.accepting(fact.checksums);
-        let corrupt_payloads = corrupt_payloads(&mut window, entries, place.salt())?;
+        let corrupt_payloads = corrupt_payloads(&mut window, found.entries(&table), place.salt())?;
         fact.corrupt_payloads = corrupt_payloads.into_iter().map(|(name, _)| name).collect();
         fact.corrupt_payloads.sort_unstable_by_key(|name| (name.group, name.id.index));
         misread.append(&mut window.misread);
     }
     fact.bad_footer = None;
-    fact.footer = Some(FooterFact { trailer, runs });
+    fact.footer = Some(found);
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use seawall_format::envelope::DictionaryTag;
 use seawall_format::layout::Field;
 
 use crate::checksum::{crc, seed};
@@ -63,16 +64,26 @@ fn read_rows<const LEN: usize>(
 
 /// Reads a run table. `None` if it fails its checksum, a run is invalid, or two runs share entries.
 pub fn read_runs(file: &impl File, trailer: &Trailer, place: &Place) -> std::io::Result<Option<Vec<Run>>> {
+    Ok(read_tagged_runs(file, trailer, place)?.map(|(runs, _)| runs))
+}
+
+/// Like [`read_runs`], and also returns the highest dictionary tag of the rows.
+pub(crate) fn read_tagged_runs(
+    file: &impl File,
+    trailer: &Trailer,
+    place: &Place,
+) -> std::io::Result<Option<(Vec<Run>, DictionaryTag)>> {
     let [_, part, _] = trailer.parts();
-    let (mut runs, mut end) = (Vec::new(), 0);
+    let (mut runs, mut end, mut tag) = (Vec::new(), 0, DictionaryTag::NONE);
     let sum = read_rows(file, part, seed(place.salt()), |raw| {
         let run = Run::decode(raw, trailer.entries).filter(|run| run.start >= end);
         end = run.map_or(end, |run| run.start + run.count);
         runs.extend(run);
+        tag = tag.max(Run::dictionary_tag(raw));
         run.is_some()
     })?;
     assert!(sum.is_none() || runs.len() == trailer.runs as usize, "each row gives a run");
-    Ok((sum == Some(trailer.runs_crc)).then_some(runs))
+    Ok((sum == Some(trailer.runs_crc)).then_some((runs, tag)))
 }
 
 /// Reads an entry table. `None` if it fails its checksum, or if entries overlap or lie outside the frames.

@@ -6,7 +6,7 @@
 //! after the other instead, so that it needs no free space.
 
 use seawall_format::FORMAT_VERSION;
-use seawall_format::envelope::Dictionary;
+use seawall_format::envelope::{Dictionary, DictionaryTag};
 use seawall_format::identity::{
     APPLICATION_RECORDS, COMPRESSED_ENTRIES, Copy, EXACT_PAYLOADS, LEGACY_CHECKSUMS, SECOND_COPY, decode,
     dictionary, features, later_format, legacy_half, with_dictionary, with_features,
@@ -128,7 +128,20 @@ pub struct IdentityFile {
     upgrade: Vec<(u64, Vec<u8>)>,
 }
 
+/// What is reported for an identity file that predates the store's dictionary.
+pub(crate) const LACKS_DICTIONARY: &str = "the file lacks the dictionary that the log's entries were compressed with, so \
+    it is older than the log. Take IDENTITY from a later copy of this store, or replace the node";
+
 impl IdentityFile {
+    /// Checks that the file has the dictionary that the segments refer to.
+    pub(crate) fn check_dictionary(&self, mut tags: impl Iterator<Item = DictionaryTag>) -> Result<()> {
+        let own = self.dictionary.as_ref().map(Dictionary::tag);
+        if tags.all(|tag| Some(tag) == own) {
+            return Ok(());
+        }
+        Err(Error::Damaged { file: NAME.into(), offset: 0, what: LACKS_DICTIONARY })
+    }
+
     /// The payload checksums that the store may contain.
     pub(crate) fn checksums(&self) -> Checksums {
         if self.features & LEGACY_CHECKSUMS == 0 { Checksums::Current } else { Checksums::CurrentOrLegacy }
@@ -168,33 +181,34 @@ fn is_unfinished(found: &[u8], old: &[u8], new: &[u8]) -> bool {
 /// Decodes a file of `len` bytes, given padded with zeros.
 fn identify(raw: &[u8], len: usize) -> Result<IdentityFile> {
     let copies = HALVES.map(|at| decode(half(raw, at)));
-    for copy in &copies {
-        if let Copy::Good { shape, read_only, file: whole } = copy {
-            let legacy = legacy_half(whole);
-            let is_legacy = |at: usize| {
-                legacy.as_ref().is_some_and(|old| is_unfinished(half(raw, at), old, half(whole, at)))
-            };
-            let is_intact = |at: usize| half(raw, at) == half(whole, at) || is_legacy(at);
-            let mend = (!HALVES.into_iter().all(is_intact) || len < FILE_LEN).then(|| whole.clone());
-            // A corrupt copy comes first, so that the only good one is never being overwritten.
-            let order = if copies[1] == *copy { HALVES } else { [SECOND_COPY, 0] };
-            let upgrade = order
-                .into_iter()
-                .filter(|_| legacy.is_some())
-                .map(|at| (at as u64, half(whole, at).to_vec()));
-            let (is_replacement, unknown_to_write) = (read_only & REPLACEMENT != 0, read_only & !REPLACEMENT);
-            return Ok(IdentityFile {
-                shape: *shape,
-                mend,
-                is_replacement,
-                features: features(whole),
-                dictionary: dictionary(whole),
-                unknown_to_write,
-                misread: Vec::new(),
-                needs_upgrade: HALVES.into_iter().any(is_legacy),
-                upgrade: upgrade.collect(),
-            });
-        }
+    // Features and the dictionary are only ever added, so a copy with fewer is stale.
+    let age = |copy: &Copy| match copy {
+        Copy::Good { file, .. } => Some((dictionary(file).is_some(), features(file))),
+        _ => None,
+    };
+    let newest = &copies[usize::from(age(&copies[1]) > age(&copies[0]))];
+    if let Copy::Good { shape, read_only, file: whole } = newest {
+        let legacy = legacy_half(whole);
+        let is_legacy =
+            |at: usize| legacy.as_ref().is_some_and(|old| is_unfinished(half(raw, at), old, half(whole, at)));
+        let is_intact = |at: usize| half(raw, at) == half(whole, at) || is_legacy(at);
+        let mend = (!HALVES.into_iter().all(is_intact) || len < FILE_LEN).then(|| whole.clone());
+        // A corrupt copy comes first, so that the only good one is never being overwritten.
+        let order = if copies[1] == *newest { HALVES } else { [SECOND_COPY, 0] };
+        let upgrade =
+            order.into_iter().filter(|_| legacy.is_some()).map(|at| (at as u64, half(whole, at).to_vec()));
+        let (is_replacement, unknown_to_write) = (read_only & REPLACEMENT != 0, read_only & !REPLACEMENT);
+        return Ok(IdentityFile {
+            shape: *shape,
+            mend,
+            is_replacement,
+            features: features(whole),
+            dictionary: dictionary(whole),
+            unknown_to_write,
+            misread: Vec::new(),
+            needs_upgrade: HALVES.into_iter().any(is_legacy),
+            upgrade: upgrade.collect(),
+        });
     }
     let unsupported =
         |found| Error::UnsupportedVersion { file: NAME.into(), found, supported: FORMAT_VERSION };

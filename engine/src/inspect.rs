@@ -3,16 +3,13 @@
 //! It takes no lock and neither writes nor repairs anything, so it can run concurrently with a writer. It then sees what
 //! had been written when it read the files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use seawall_format::legacy::Checksums;
-use seawall_format::snapshot::FileName;
 use serde::Serialize;
 
-use crate::audit_log;
 use crate::compression::{Codec, UNDECODABLE};
 use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
@@ -20,23 +17,25 @@ use crate::facts::{StoreScan, gather};
 use crate::identity::{self, Feature, IdentityFile};
 use crate::index::{Index as EntryIndex, Location};
 use crate::log::SegmentReader;
-use crate::recovery::{self, Verdict, owned};
+use crate::recovery;
 use crate::report::RecoveryReport;
-use crate::segment::{EntryRef, file_name};
-use crate::snapshot::DIR as SNAPSHOTS;
-use crate::snapshot::reader::{SnapshotReader, SnapshotVerifier};
+use crate::snapshot::reader::SnapshotReader;
 use crate::status::GroupStatus;
 use crate::types::{
-    Entry, GroupId, Identity, Incarnation, Index, LogId, Position, SegmentId, Shape, SnapshotOwner, Term,
+    Entry, GroupId, Identity, Incarnation, Index, LogId, Position, SegmentId, SnapshotOwner, Term,
 };
 use crate::vfs::os::OsVfs;
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, Vfs};
 
 mod application;
+mod contents;
 mod history;
 mod records;
+mod verify;
 
 pub use history::{Membership, MembershipSource};
+use records::OpenSegment;
+use verify::verify_in;
 
 /// Whether a record is known to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -182,11 +181,15 @@ impl<V: Vfs> Store<V> {
         let shape = &identified.shape;
         let StoreScan { facts, files, .. } = gather(vfs, shape, identified.checksums())?;
         let verdict = recovery::decide::<V>(&facts, shape)?;
+        // A concurrent writer may have stored the dictionary, and then compressed entries, since the identity was read.
+        let current = identify(vfs)?;
+        current.check_dictionary(facts.dictionary_tags())?;
         let mut view = recovery::view(&facts, verdict);
         let misread = &mut view.report.misread;
-        let lost = recovery::check_snapshots(vfs, shape, &view.groups, facts.has_snapshots, misread)?;
+        let mut lost = recovery::check_snapshots(vfs, shape, &view.groups, facts.has_snapshots, misread)?;
         // A concurrent writer may have changed the bytes between two reads.
         misread.clear();
+        recovery::check_suspects(vfs, &facts, shape, &view.groups, &mut lost)?;
         view.report.lost.extend(lost);
         let newest_id = facts.segments[view.newest].id;
         let mut sealed = BTreeMap::new();
@@ -203,7 +206,7 @@ impl<V: Vfs> Store<V> {
         let store = Self {
             vfs: vfs.clone(),
             identified: identified.clone(),
-            codec: current_codec(vfs)?,
+            codec: codec_of(current),
             groups,
             index,
             sealed,
@@ -357,12 +360,14 @@ impl<V: Vfs> Store<V> {
     }
 
     /// Every record in the segments, live or not, in log order. Records that recovery has rewritten are listed once.
+    ///
+    /// Where acknowledged frames are destroyed, the iterator yields [`Error::Damaged`] and then continues after them.
     pub fn records(&self) -> Result<Records<V>> {
-        let mark = self.report.maybe_acked.map_or(self.report.position, |m| m.above);
-        Ok(Records::new(&self.vfs, &self.identified, segment_names(&self.vfs)?, mark))
+        Records::new(&self.vfs, &self.identified, Some(self))
     }
 
     /// Verifies every frame, footer and snapshot and the identity file, and reports each corrupt range.
+    /// If it reports none, every entry and snapshot can be read.
     pub fn verify(&self) -> Result<VerifyReport> {
         let mut first = true;
         let look = || {
@@ -392,164 +397,24 @@ pub(crate) fn identify<V: Vfs>(vfs: &V) -> Result<IdentityFile> {
     identity::read::<V>(&file).map_err(|e| identity::beside_segments(vfs, e))
 }
 
-/// The codec for the segments that have been read so far. The identity is read again, because a concurrent writer may have
-/// stored the dictionary, and then compressed entries, since it was last read.
-fn current_codec<V: Vfs>(vfs: &V) -> Result<Option<Arc<Codec>>> {
-    Ok(identify(vfs)?.dictionary.map(|dictionary| Codec::new(dictionary).into()))
+fn codec_of(identified: IdentityFile) -> Option<Arc<Codec>> {
+    identified.dictionary.map(|dictionary| Codec::new(dictionary).into())
 }
 
-fn segment_names<V: Vfs>(vfs: &V) -> Result<Vec<SegmentId>> {
-    let names = vfs.list("").map_err(Error::io("list", "."))?;
-    Ok(names.iter().filter_map(|n| crate::segment::parse_name(n)).collect())
-}
-
-/// A verification report and its set of findings.
-type Verified = (VerifyReport, BTreeSet<Alarm<(String, u64, String)>>);
-
-/// Verifies all files once, including the snapshots of `groups`.
-fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified> {
-    let mut out = VerifyReport::default();
-    let file = vfs.open(identity::NAME, Access::Read).map_err(Error::io("open", identity::NAME))?;
-    let identified = identity::read::<V>(&file)?;
-    if identified.mend.is_some() {
-        let what = "a copy of the identity is damaged".into();
-        out.damage.push(Damage { file: identity::NAME.into(), from: 0, to: identity::FILE_LEN as u64, what });
-    }
-    let look = gather(vfs, shape, identified.checksums())?;
-    let facts = &look.facts;
-    // Without a clean verdict from recovery, no damage can be attributed to a crash.
-    let verdict = recovery::decide::<V>(facts, shape).ok().filter(|verdict| verdict.report.lost.is_empty());
-    if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
-        let what = what.into();
-        out.damage.push(Damage { file: audit_log::NAME.into(), from: 0, to: audit_log::FILE_LEN, what });
-    }
-    if let Some(e) = vfs.list(SNAPSHOTS).err().filter(|e| facts.has_snapshots && !is_moving(e)) {
-        out.damage.push(Damage { file: SNAPSHOTS.into(), from: 0, to: 0, what: e.to_string() });
-    }
-    out.segments = facts.segments.len() as u64;
-    for at in 0..facts.segments.len() {
-        verify_segment(&look, at, verdict.as_ref(), shape, &mut out)?;
-    }
-    let alarm = |damage: &Damage, at| ((damage.file.clone(), damage.from, damage.what.clone()), at);
-    let mut alarms: BTreeSet<_> = out.damage.iter().map(|damage| alarm(damage, None)).collect();
-    // Read and report a snapshot only once, even if two pointers refer to it.
-    let (mut seen, mut known, mut files) = (SnapshotVerifier::default(), BTreeMap::new(), BTreeSet::new());
-    let mut incarnations = BTreeMap::new();
-    for (group, digest, _) in owned(groups.iter().map(|(id, g)| (*id, g))) {
-        out.snapshots += 1;
-        let pointer = groups[&group].snapshot.map(|(position, _)| position);
-        let incarnation = *incarnations.entry(digest).or_insert_with(|| {
-            SnapshotReader::open(vfs, &shape.identity, digest).ok().map(|reader| reader.incarnation())
-        });
-        if let Some(found) = incarnation.filter(|found| *found != groups[&group].incarnation) {
-            let what = format!(
-                "the snapshot of group {group} belongs to incarnation {} of it, which was removed",
-                found.0
-            );
-            let damage = whole_file(vfs, &FileName::Manifest(digest).path(), what);
-            alarms.insert(alarm(&damage, pointer));
-            out.damage.push(damage);
-        }
-        if let Some(first) = known.get(&digest) {
-            alarms.extend(Option::as_ref(first).map(|damage| alarm(damage, pointer)));
-            continue;
-        }
-        let mut first = None;
-        for fault in seen.verify(vfs, &shape.identity, digest) {
-            recovery::unknown_format(&fault).map_or(Ok(()), Err)?;
-            let damage = whole_file(vfs, fault.file(), fault.to_string());
-            alarms.insert(alarm(&damage, pointer));
-            first.get_or_insert_with(|| damage.clone());
-            if files.insert(damage.file.clone()) {
-                out.damage.push(damage);
-            }
-        }
-        known.insert(digest, first);
-    }
-    Ok((out, alarms))
-}
-
-/// Reports a whole file as corrupt. The range is empty if the file is missing.
-fn whole_file<V: Vfs>(vfs: &V, file: &str, what: String) -> Damage {
-    let len = vfs.open(file, Access::Read).and_then(|file| file.len()).unwrap_or(0);
-    Damage { file: file.to_owned(), from: 0, to: len, what }
-}
-
-/// Reports the corruption in a segment that a crash cannot explain, or all of it if there is no verdict.
-fn verify_segment<V: Vfs>(
-    look: &StoreScan<V>,
-    at: usize,
-    verdict: Option<&Verdict>,
-    shape: &Shape,
-    out: &mut VerifyReport,
-) -> Result<()> {
-    let facts = &look.facts;
-    let newest = verdict.map_or(facts.segments.len() - 1, |verdict| verdict.newest);
-    if at > newest {
-        return Ok(());
-    }
-    let fact = &facts.segments[at];
-    let path = file_name(fact.id);
-    let mut damage = |range: Range<u64>, what: &str| {
-        let (from, to) = (range.start, range.end);
-        out.damage.push(Damage { file: path.clone(), from, to, what: what.to_owned() });
-    };
-    if fact.is_overlong(shape) {
-        damage(fact.most(shape)..fact.len, "the file is longer than a segment");
-    }
-    let scan = match &fact.scan {
-        Some(scan) => Some(scan.clone()),
-        None => fact.walk::<V>(&*look.file(at)?, shape)?,
-    };
-    let Some(scan) = scan else {
-        if verdict.is_none() {
-            damage(0..fact.len, "the file contains no valid data of this segment");
-        }
-        return Ok(());
-    };
-    for (range, what) in recovery::repairable_ranges(facts, at, newest, &scan) {
-        damage(range, &format!("damaged, but repairable: {what}"));
-    }
-    let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(|fact| fact.known_header());
-    let proven = recovery::proven(fact, &scan, next);
-    for hollow in &scan.hollow {
-        let header = &scan.frames[hollow.frame].header;
-        if header.last() > proven {
-            continue;
-        }
-        if hollow.corrupt_payloads.is_empty() {
-            let from = u64::from(header.offset);
-            damage(from..from + u64::from(header.frame_len), "a batch's padding is not zero");
-        }
-        for (name, EntryRef { offset, len, .. }) in &hollow.corrupt_payloads {
-            let range = u64::from(*offset)..u64::from(*offset) + u64::from(*len);
-            damage(range, &format!("entry {} of group {} is damaged", name.id, name.group));
-        }
-    }
-    // Without a footer, records that later segments lack would count as lost, and there would be no verdict.
-    if scan.position < proven && (fact.footer.is_some() || verdict.is_none()) {
-        let to = fact.footer.as_ref().map_or(fact.len, |f| u64::from(f.trailer.cut));
-        damage(u64::from(scan.offset)..to, "acknowledged records are damaged");
-    }
-    out.records += scan.frames.iter().map(|f| u64::from(f.header.records)).sum::<u64>();
-    out.bytes += scan.frames.iter().map(|f| u64::from(f.header.frame_len)).sum::<u64>();
-    if let Some(footer) = fact.footer.as_ref().filter(|_| recovery::was_rotated(fact, next))
-        && let Some(what) = fact.footer_fault(&*look.file(at)?)?
-    {
-        damage(u64::from(footer.trailer.footer)..fact.len, what);
-    }
-    Ok(())
-}
-
-/// An iterator over every record of a store, segment by segment.
+/// An iterator over every record of a store, segment by segment. It continues after an error.
 pub struct Records<V: Vfs> {
     vfs: V,
-    shape: Shape,
-    checksums: Checksums,
+    identified: IdentityFile,
     codec: Option<Arc<Codec>>,
     /// The remaining segments, in reverse order.
     segments: Vec<SegmentId>,
-    ready: Vec<DumpRecord>,
-    mark: Position,
+    current: Option<OpenSegment<V>>,
+    ready: VecDeque<DumpRecord>,
+    /// The durable watermark, and the segment in which the log ended, when the store was opened.
+    watermark: Position,
+    newest: Option<SegmentId>,
+    /// Whether the open found a loss. Otherwise a crash explains a segment without data.
+    has_loss: bool,
+    /// The highest position that has been listed.
     last: Position,
 }

@@ -182,6 +182,7 @@ impl<V: Vfs> Log<V> {
         assert_eq!(header.kind == FrameKind::Rewritten, again, "only recovery rewrites records");
         assert_eq!(encoded.directory.sizes.len(), records.len(), "the record index lists each record");
         let (at, salt) = (u64::from(header.offset), self.active.header.place().salt());
+        encoded.set_dictionary_tag(self.segments.dictionary_tag(), salt);
         write_parts_at::<V>(file, encoded.parts(records, V::PIECE), at)?;
         if header.twin > 0 {
             encoded.make_twin(salt);
@@ -376,7 +377,7 @@ impl<V: Vfs> Log<V> {
         let needed = !footer.runs.is_empty();
         let shortened = seal == Seal::Closed && needed && !V::planted(Bug::ClosedAtFullLength);
         let at = if shortened { ending.cut } else { last_place };
-        let (bytes, trailer) = footer.encode(&place, &ending, at);
+        let (bytes, trailer) = footer.encode_tagged(&place, &ending, at, self.segments.dictionary_tag());
         let len = u64::from(at) + span;
         assert!(len <= size, "a footer ends within its segment");
         let read = bytes.last_chunk().and_then(|last| Trailer::decode(last, &place, len));

@@ -26,7 +26,7 @@ mod view;
 pub(crate) use accept::accept;
 pub(crate) use apply::{Recovered, apply};
 pub(crate) use decide::decide;
-pub(crate) use repairs::{proven, repairable_ranges, was_rotated};
+pub(crate) use repairs::{proven, repairable_ranges};
 pub(crate) use snapshots::{check_chunks, check_snapshots, check_suspects, owned, unknown_format};
 pub(crate) use verdict::Verdict;
 pub(crate) use view::{View, view};

@@ -12,6 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use seawall_format::envelope::DictionaryTag;
 use seawall_format::legacy::Checksums;
 use seawall_format::parts::Parts;
 
@@ -162,6 +163,8 @@ pub struct Scan {
     pub from_twin: Vec<u32>,
     /// Parts of the state header that were rebuilt from the other parts.
     pub rebuilt: Vec<Range<u64>>,
+    /// The highest dictionary tag of the batches.
+    pub dictionary_tag: DictionaryTag,
     /// Headers beyond the end.
     pub later: Vec<TrailingFrame>,
     /// Offsets at which a first read returned wrong bytes.
@@ -244,10 +247,12 @@ pub fn scan<V: Vfs>(
             hollow: Vec::new(),
             from_twin: Vec::new(),
             rebuilt: Vec::new(),
+            dictionary_tag: DictionaryTag::NONE,
             later: Vec::new(),
             misread: Vec::new(),
         },
         reason: None,
+        tags: Default::default(),
     };
     while walk.step()? {}
     walk.finish().map(Some)
@@ -311,6 +316,8 @@ struct Walk<'a, 'b, V: Vfs> {
     survey: Option<TrailingFrames>,
     scan: Scan,
     reason: Option<BadFrame>,
+    /// The dictionary tags of the next frame and of its duplicate, once their headers have been read.
+    tags: [DictionaryTag; 2],
 }
 
 impl<V: Vfs> Walk<'_, '_, V> {
@@ -333,6 +340,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         failpoint!(TwinIgnored, return Ok(false));
         let twin = self.survey()?.duplicate_of(at);
         if let Some(header) = twin.filter(|h| self.follows(h)) {
+            self.probe(header.offset)?;
             match self.open(&header)? {
                 Ok(frame) => {
                     self.scan.from_twin.push(at);
@@ -357,7 +365,12 @@ impl<V: Vfs> Walk<'_, '_, V> {
     fn probe(&mut self, at: u32) -> io::Result<Option<frame::Header>> {
         let bytes = self.window.get(u64::from(at), self.place.unit as usize)?;
         Ok(match frame::probe(bytes, &self.place, at) {
-            Probe::Frame(header) => Some(*header),
+            Probe::Frame(header) => {
+                if start_of(&header) == self.scan.offset {
+                    self.tags[usize::from(header.is_twin)] = frame::dictionary_tag(bytes);
+                }
+                Some(*header)
+            }
             Probe::Blank | Probe::Other => None,
         })
     }
@@ -405,6 +418,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         } else {
             assert_eq!(header.first, self.scan.position.next(), "positions follow one another");
             assert_eq!(header.chain, self.scan.chain, "a frame is chained to the one before");
+            self.scan.dictionary_tag = self.scan.dictionary_tag.max(self.tags[usize::from(header.is_twin)]);
             for (item, begin) in items(&frame) {
                 if let Some(len) = control_len(item) {
                     // Verify again: in a partly corrupt frame, the buffer may have been refilled since the
@@ -520,7 +534,12 @@ pub(crate) fn whole_records<F: File>(
 }
 
 /// Whether a record passes its checksum, re-reading it if necessary. On success its bytes are in the buffer.
-fn holds<F: File>(window: &mut Window<'_, F>, name: &Name, at: EntryRef, salt: u64) -> io::Result<bool> {
+pub(crate) fn holds<F: File>(
+    window: &mut Window<'_, F>,
+    name: &Name,
+    at: EntryRef,
+    salt: u64,
+) -> io::Result<bool> {
     let (offset, len, checksums) = (u64::from(at.offset), at.len as usize, window.checksums);
     loop {
         let data = window.get(offset, len)?;
@@ -532,16 +551,6 @@ fn holds<F: File>(window: &mut Window<'_, F>, name: &Name, at: EntryRef, salt: u
             return Ok(false);
         }
     }
-}
-
-/// Reads the records of a frame without verifying them.
-pub(crate) fn records<F: File>(window: &mut Window<'_, F>, frame: &Frame) -> io::Result<Vec<Record>> {
-    let read = |(name, at): (Name, EntryRef)| {
-        Ok(Record { name, data: window.get(u64::from(at.offset), at.len as usize)?.into() })
-    };
-    let records: Vec<_> = places(frame).map(read).collect::<io::Result<_>>()?;
-    assert_eq!(records.len(), frame.header.records as usize, "the record index lists each record");
-    Ok(records)
 }
 
 /// Applies the frames' records to the state. Returns the first record that is not valid in the state before
@@ -575,6 +584,11 @@ pub(crate) fn replay(
         assert_eq!(first, frame.header.last().next(), "the record index lists each record");
     }
     unsound
+}
+
+/// The offset of a frame's first copy.
+pub(crate) fn start_of(header: &frame::Header) -> u32 {
+    header.offset - if header.is_twin { header.twin } else { 0 }
 }
 
 /// The payload length of a control record; `None` for entries.

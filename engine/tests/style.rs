@@ -61,7 +61,7 @@ const LAYERS: &[(&str, &str)] = &[
     // The read-only handle.
     (
         "inspect",
-        "compression error audit_log facts identity index log recovery report scan snapshot status vfs",
+        "compression error audit_log facts footer identity index log recovery report scan snapshot status vfs",
     ),
     // Backups and checkpoints.
     (

@@ -18,10 +18,10 @@ pub(crate) mod top;
 pub(crate) mod upgrade;
 pub(crate) mod verify;
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
 use std::path::Path;
 
-use seawall::{GroupId, GroupStatus, Lost, RecoveryReport, Store};
+use seawall::{Error, GroupId, GroupStatus, Lost, RecoveryReport, Store};
 use seawall_monitor::Reading;
 
 use crate::exit::{Exit, Failure};
@@ -92,4 +92,13 @@ pub(crate) fn group_of(store: &Store, dir: &Path, group: GroupId) -> Result<Grou
         ));
     }
     store.group(group).map_err(|e| Failure::store(dir, e))
+}
+
+/// Reports a part of the store that a listing skips, and returns the exit code for it. The report goes to standard error,
+/// so that every line of the output keeps its form.
+pub(crate) fn report_gap(dir: &Path, error: Error, out: &mut impl Write) -> Result<Exit, Failure> {
+    out.flush()?;
+    let failure = Failure::store(dir, error).after("the listing has a gap");
+    drop(writeln!(std::io::stderr(), "seawall: {failure}"));
+    Ok(if failure.exit == Exit::Io { Exit::Io } else { Exit::Damage })
 }

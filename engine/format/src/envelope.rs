@@ -25,6 +25,16 @@ pub enum Method {
     Zstd = 1,
 }
 
+/// Identifies a dictionary in the frames and footers that are written once it is durable. A reader can then tell that
+/// its identity file is outdated, and does not mistake envelopes for entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DictionaryTag(pub(crate) u16);
+
+impl DictionaryTag {
+    /// No dictionary is recorded.
+    pub const NONE: Self = Self(0);
+}
+
 /// What a store's compressed entries depend on. It never changes once the store has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dictionary {
@@ -43,6 +53,12 @@ impl Dictionary {
     #[must_use]
     pub fn marker(&self) -> [u8; MARKER_LEN] {
         self.marker
+    }
+
+    /// The tag, which is never [`DictionaryTag::NONE`].
+    #[must_use]
+    pub fn tag(&self) -> DictionaryTag {
+        DictionaryTag(u16::from_le_bytes([self.marker[0], self.marker[1]]).max(1))
     }
 
     /// The zstd dictionary.

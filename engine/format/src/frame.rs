@@ -10,6 +10,7 @@
 use std::ops::Range;
 
 use crate::checksum::{crc, mix, seed};
+use crate::envelope::DictionaryTag;
 use crate::layout::{Field, Zeros, layout, numbered};
 use crate::legacy::Checksums;
 use crate::record::{Directory, Item, Name, Record, take_items};
@@ -68,8 +69,8 @@ layout! {
         pub kind: FrameKind,
         /// Whether this is the duplicate.
         pub is_twin: bool,
-        /// Zero.
-        pub reserved: Zeros<6>,
+        /// On disk, the [`dictionary_tag`] and four zero bytes.
+pub reserved: Zeros<6>,
         /// The frame's length, including padding.
         pub frame_len: u32,
         /// The length of the record index.
@@ -118,6 +119,16 @@ const _: () = assert!(HEADER_LEN <= 512, "a header is within the first alignment
 const _: () = assert!(TWIN_DISTANCE as usize >= ZEROS.len(), "a frame's copies share no alignment unit");
 /// The offset at which the header checksum's coverage starts.
 const CHECKED: usize = HEADER_LEN - Header::LEN;
+
+/// The offset of the dictionary tag, which takes the first two reserved bytes.
+const TAG: usize = CHECKED + 2;
+
+/// The dictionary tag of the frame header at the start of `raw`. Verify the header with [`probe`] first.
+#[must_use]
+pub fn dictionary_tag(raw: &[u8]) -> DictionaryTag {
+    let bytes = raw.get(TAG..).and_then(<[u8]>::first_chunk);
+    bytes.map_or(DictionaryTag::NONE, |bytes| DictionaryTag(u16::from_le_bytes(*bytes)))
+}
 
 impl Header {
     /// The position of the last record. For a state header, the position before it.
@@ -368,6 +379,14 @@ impl Encoded {
         self.header.offset + u32::try_from(self.header.payload().start).expect("within the frame")
     }
 
+    /// Records the dictionary that the entries may depend on. Call it before [`Encoded::make_twin`].
+    #[inline]
+    pub fn set_dictionary_tag(&mut self, tag: DictionaryTag, salt: u64) {
+        if tag != dictionary_tag(&self.bytes) {
+            put_header(&mut self.bytes, &self.header, tag, salt);
+        }
+    }
+
     /// Turns the bytes into those of the duplicate.
     ///
     /// # Panics
@@ -375,8 +394,8 @@ impl Encoded {
     pub fn make_twin(&mut self, salt: u64) {
         assert!(self.header.twin > 0, "the frame has no duplicate");
         assert!(!self.apart, "a duplicated frame is encoded in one buffer");
-        let offset = self.header.offset + self.header.twin;
-        put_header(&mut self.bytes, &Header { is_twin: true, offset, ..self.header }, salt);
+        let (offset, tag) = (self.header.offset + self.header.twin, dictionary_tag(&self.bytes));
+        put_header(&mut self.bytes, &Header { is_twin: true, offset, ..self.header }, tag, salt);
     }
 
     /// Returns the buffers for the next frame.
@@ -388,9 +407,10 @@ impl Encoded {
 }
 
 /// Writes a header over the first bytes of a frame, with its checksum.
-fn put_header(bytes: &mut [u8], header: &Header, salt: u64) {
+fn put_header(bytes: &mut [u8], header: &Header, tag: DictionaryTag, salt: u64) {
     let (raw, _) = bytes.split_at_mut(HEADER_LEN);
     HeaderBytes { magic: MAGIC, header_crc: 0, header: *header }.put(&mut &mut raw[..]);
+    raw[TAG..TAG + 2].copy_from_slice(&tag.0.to_le_bytes());
     let sum = crc(seed(salt), &raw[CHECKED..]);
     raw[MAGIC.len()..CHECKED].copy_from_slice(&sum.to_le_bytes());
 }
@@ -458,7 +478,7 @@ pub fn encode_in(room: Room, draft: &Draft<'_>, place: &Place) -> Encoded {
         mark: draft.mark,
         chain: draft.chain,
     };
-    put_header(&mut bytes, &header, salt);
+    put_header(&mut bytes, &header, DictionaryTag::NONE, salt);
     Encoded { header, directory, bytes, apart }
 }
 

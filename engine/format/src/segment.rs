@@ -12,8 +12,9 @@ use std::ops::Range;
 
 use crate::FORMAT_VERSION;
 use crate::checksum::{crc, holds, seal, seed};
+use crate::envelope::DictionaryTag;
 use crate::frame::{self, Place};
-use crate::layout::{Field, Zeros, layout, numbered};
+use crate::layout::{Field, layout, numbered};
 use crate::record::{Kind, Name};
 use crate::types::{
     END, Epoch, GroupId, Identity, Incarnation, Index, LeaderTag, LogId, Position, SegmentId, Shape, Term,
@@ -287,7 +288,7 @@ impl Run {
         *self = Self { name: self.name.at(gone), count: self.count - gone, start: self.start + gone, step };
     }
 
-    fn encode(&self, out: &mut Vec<u8>) {
+    fn encode(&self, dictionary: DictionaryTag, out: &mut Vec<u8>) {
         assert!(self.count > 0, "a run has an entry");
         assert!(self.name.kind.is_entry(), "only entries form runs");
         assert!(self.name.fits(self.count), "the value is within the decoder's limit");
@@ -296,7 +297,26 @@ impl Run {
         tag[..leader.as_bytes().len()].copy_from_slice(leader.as_bytes());
         let tag_len = u8::try_from(leader.as_bytes().len()).expect("a tag has up to 16 bytes");
         let Self { count, start, step, .. } = *self;
-        Row { group, incarnation, id, count, start, kind, tag_len, reserved: Zeros, step, tag }.append(out);
+        Row {
+            group,
+            incarnation,
+            id,
+            count,
+            start,
+            kind,
+            tag_len,
+            dictionary: dictionary.0.to_le_bytes(),
+            step,
+            tag,
+        }
+        .append(out);
+    }
+
+    /// The dictionary tag in a row of the run table.
+    #[must_use]
+    pub fn dictionary_tag(raw: &[u8; RUN_LEN]) -> DictionaryTag {
+        Row::take(&mut &raw[..])
+            .map_or(DictionaryTag::NONE, |row| DictionaryTag(u16::from_le_bytes(row.dictionary)))
     }
 
     /// Decodes a row of the run table. `entries` is the length of the segment's entry table.
@@ -326,7 +346,7 @@ layout! {
         start: u32,
         kind: Kind,
         tag_len: u8,
-        reserved: Zeros<2>,
+        dictionary: [u8; 2],
         step: u32,
         tag: [u8; 16],
     }
@@ -481,13 +501,25 @@ impl Footer {
     /// Encodes the footer for offset `at`. Returns its padded bytes and its trailer.
     #[must_use]
     pub fn encode(&self, place: &Place, ending: &Ending, at: u32) -> (Vec<u8>, Trailer) {
+        self.encode_tagged(place, ending, at, DictionaryTag::NONE)
+    }
+
+    /// Like [`Footer::encode`], and records the dictionary that the entries may depend on.
+    #[must_use]
+    pub fn encode_tagged(
+        &self,
+        place: &Place,
+        ending: &Ending,
+        at: u32,
+        tag: DictionaryTag,
+    ) -> (Vec<u8>, Trailer) {
         assert!(ending.cut.is_multiple_of(place.unit), "frames fill whole alignment units");
         assert!(at.is_multiple_of(place.unit), "a footer starts on an alignment unit");
         let salt = seed(place.salt());
         let mut out = Vec::with_capacity(self.span(place.unit));
         self.entries.iter().for_each(|entry| entry.append(&mut out));
         let runs = out.len();
-        self.runs.iter().for_each(|run| run.encode(&mut out));
+        self.runs.iter().for_each(|run| run.encode(tag, &mut out));
         let state = out.len();
         out.extend_from_slice(&self.state);
         let trailer = Trailer {

@@ -148,7 +148,9 @@ pub(super) fn entry_table<V: Vfs>(
     if let Some(table) = table.map_err(Error::io("read", file_name(fact.id)))? {
         return Ok(table);
     }
-    let frames = fact.walk::<V>(file, shape)?.filter(|scan| scan.position >= footer.trailer.position);
+    let frames = fact
+        .walk_to::<V>(file, shape, footer.trailer.position)?
+        .filter(|scan| scan.position >= footer.trailer.position);
     let lost = || damaged(fact.id, footer.trailer.footer, "the entry table and a frame are damaged");
     let frames = frames.ok_or_else(lost)?.frames;
     let sealed = frames.iter().take_while(|frame| frame.header.first <= footer.trailer.position);

@@ -12,6 +12,7 @@ use super::files::{Files, Source};
 use super::{Backup, BackupFile, LogEnd};
 use crate::error::{Error, Result};
 use crate::facts::SegmentFact;
+use crate::scan::start_of;
 use crate::segment::{file_name, parse_name};
 use crate::types::{Position, SegmentId};
 
@@ -143,10 +144,11 @@ impl Backup {
         let scan = fact.scan.as_ref().or(walked.as_ref()).filter(|scan| scan.checkpoint.is_some());
         let Some(scan) = scan else { return Ok(Vec::new()) };
         let end = |len: u32, position| LogEnd { segment: fact.id, len: len.into(), position };
-        let before = scan.frames.iter().map(|frame| frame.header).map(|header| {
-            let start = header.offset - if header.is_twin { header.twin } else { 0 };
-            (end(start, Position(header.first.0 - 1)), header.chain)
-        });
+        let before = scan
+            .frames
+            .iter()
+            .map(|frame| frame.header)
+            .map(|header| (end(start_of(&header), Position(header.first.0 - 1)), header.chain));
         Ok(before.chain([(end(scan.offset, scan.position), scan.chain)]).collect())
     }
 }

@@ -137,6 +137,7 @@ impl<V: Vfs> Engine<V> {
         if !compressor.is_durable() {
             store_lock.add_dictionary(&segments.vfs, dictionary).inspect_err(|e| queue.poison_on(e))?;
             self.note_durable(Feature::CompressedEntries);
+            segments.set_dictionary_tag(dictionary.tag());
             compressor.codec.get_or_init(|| Codec::new(dictionary.clone()).into());
             compressor.is_durable.store(true, Ordering::Release);
             *lock(&compressor.samples) = Samples::default();

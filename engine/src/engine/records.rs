@@ -35,6 +35,17 @@ impl<V: Vfs> Engine<V> {
         self.shared.queue.read(find).ok_or(Error::UnknownGroup { group })
     }
 
+    /// Enables the feature again if the identity file is older than the records, which earlier releases would misread.
+    pub(super) fn restore_records_feature(&self) -> Result<()> {
+        let has_records =
+            |state: &State| state.groups.iter().any(|(_, group)| group.state.records.weight() > 0);
+        match self.shared.queue.read(has_records).then(|| self.enable_feature(Feature::ApplicationRecords)) {
+            // The next open or record tries again.
+            None | Some(Err(Error::NoSpace { .. })) => Ok(()),
+            Some(enabled) => enabled,
+        }
+    }
+
     /// Enables the format feature before the store's first record is queued. That cannot be undone, so a copy of the batch
     /// is validated first: a batch that is invalid or writes no record must leave the store readable by older releases.
     #[cold]

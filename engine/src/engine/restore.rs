@@ -99,6 +99,9 @@ impl Backup {
             let (mut new, _) = Engine::open_locked(vfs.clone(), lock, &found, options)?;
             // The loader must never replace the identity file, whose name marks the store as complete.
             new.durable_features = u32::MAX.into();
+            if let Some(dictionary) = &found.dictionary {
+                new.shared.segments.set_dictionary_tag(dictionary.tag());
+            }
             let corrupt = Loader { backup: self, new: &new, queued: Cell::new(0) }.load(progress)?;
             new.close()?;
             revert_placeholders(vfs, &found.shape, &corrupt)

@@ -1,16 +1,17 @@
 //! The history of a store: its audit log and the memberships of each group.
 //!
 //! This needs only the identity file, so it works on a store that cannot be opened. Corrupt segments and snapshots are
-//! skipped. Memberships are listed as stored: working out the current one is left to the caller.
+//! reported as gaps. Memberships are listed as stored: working out the current one is left to the caller.
 
 use std::path::Path;
 
 use serde::Serialize;
 
-use super::{Proof, Records, Store, identify, segment_names};
+use super::{Proof, Records, Store, identify};
 use crate::audit_log::{self, Evidence};
 use crate::error::{Error, Result};
 use crate::record::Kind;
+use crate::report::Lost;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::SnapshotReader;
 use crate::types::{Digest, GroupId, Incarnation, LogId, Position};
@@ -58,6 +59,12 @@ impl Store<OsVfs> {
     pub fn memberships(dir: impl AsRef<Path>) -> Result<Vec<Membership>> {
         Self::memberships_in(&OsVfs::at(dir))
     }
+
+    /// Like [`Store::memberships`], and also returns an error for each part of the store that cannot be read and may have
+    /// held more.
+    pub fn memberships_and_gaps(dir: impl AsRef<Path>) -> Result<(Vec<Membership>, Vec<Error>)> {
+        Self::list_memberships(&OsVfs::at(dir))
+    }
 }
 
 impl<V: Vfs> Store<V> {
@@ -68,11 +75,16 @@ impl<V: Vfs> Store<V> {
     }
 
     /// Lists the memberships of all snapshots, then those of all entries in log order. This works even if the store cannot
-    /// be opened, but no entry is then reported as durable.
+    /// be opened, but no entry is then reported as durable. What cannot be read is skipped:
+    /// see [`Store::memberships_and_gaps`].
     pub fn memberships_in(vfs: &V) -> Result<Vec<Membership>> {
+        Ok(Self::list_memberships(vfs)?.0)
+    }
+
+    fn list_memberships(vfs: &V) -> Result<(Vec<Membership>, Vec<Error>)> {
         let identified = identify(vfs)?;
         let shape = identified.shape;
-        let mut found = Vec::new();
+        let (mut found, mut gaps) = (Vec::new(), Vec::new());
         let names = vfs.list(SNAPSHOTS).or_else(|e| match e.kind() {
             std::io::ErrorKind::NotFound => Ok(Vec::new()),
             _ => Err(Error::io("list", SNAPSHOTS)(e)),
@@ -90,13 +102,10 @@ impl<V: Vfs> Store<V> {
             });
         }
         found.sort_by_key(|m| (m.group, m.incarnation, m.id.index));
-        let mark = match Self::look(vfs, &identified) {
-            Ok((_, report)) => report.maybe_acked.map_or(report.position, |m| m.above),
-            Err(_) => Position(0),
-        };
-        let records = Records::new(vfs, &identified, segment_names(vfs)?, mark);
-        // Skip segments that cannot be read.
-        for record in records.flatten().filter(|record| record.kind == Kind::Membership.name()) {
+        let opened = Self::open_read_only_in(vfs.clone());
+        let records = Records::new(vfs, &identified, opened.as_ref().ok().map(|(store, _)| store))?;
+        let records = records.filter_map(|record| record.map_err(|e| gaps.push(e)).ok());
+        for record in records.filter(|record| record.kind == Kind::Membership.name()) {
             found.push(Membership {
                 source: MembershipSource::Entry,
                 group: record.group,
@@ -107,6 +116,13 @@ impl<V: Vfs> Store<V> {
                 data: record.data.to_vec(),
             });
         }
-        Ok(found)
+        match opened {
+            Err(e) => gaps.push(e),
+            // Corrupt entries whose headers survive have been listed.
+            Ok((_, report))
+                if report.lost.iter().all(|lost| matches!(lost, Lost::Entries { term: Some(_), .. })) => {}
+            Ok((_, report)) => gaps.push(Error::Corrupt { report: report.into() }),
+        }
+        Ok((found, gaps))
     }
 }

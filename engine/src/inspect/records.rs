@@ -1,149 +1,205 @@
 //! Lists every record in a store's segments, live or not, with entries in their original form.
+//!
+//! Memory holds the record headers of one segment, the stored payloads of one frame, and one decompressed entry.
 
-use super::{DumpRecord, Proof, Records, application, current_codec, is_moving, scan_until_stable};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::contents::{self, GAP, NO_DATA, Part};
+use super::{
+    DumpRecord, Proof, Records, Store, application, codec_of, identify, is_moving, scan_until_stable,
+};
+
 use crate::error::{Error, Result};
 use crate::facts;
 use crate::frame::Frame;
 use crate::identity::IdentityFile;
-use crate::record::{Kind, Name};
-use crate::scan::{Scan, Window, corrupt_payloads, places, records};
-use crate::segment::{Header, file_name};
+use crate::record::{Item, Kind, Name};
+use crate::scan::{Window, holds, places};
+use crate::segment::{Header, HeaderFact, file_name, parse_name};
 use crate::types::{Position, SegmentId};
 use crate::vfs::{Access, File, Vfs};
 
-/// The records of one segment.
-struct SegmentRecords {
-    records: Vec<DumpRecord>,
-    /// The last position seen in this segment or an earlier one.
-    last: Position,
+/// A segment that is being listed.
+pub(super) struct OpenSegment<V: Vfs> {
+    file: V::File,
+    header: Header,
+    parts: VecDeque<Part>,
+    /// The position up to which invalid data is corruption, and not a torn write or a write in progress.
+    durable: Position,
+    /// Whether the identity file has the dictionary that the entries need.
+    is_decodable: bool,
 }
 
 impl<V: Vfs> Records<V> {
-    pub(super) fn new(vfs: &V, identified: &IdentityFile, segments: Vec<SegmentId>, mark: Position) -> Self {
-        let segments = segments.into_iter().rev().collect();
-        let (shape, checksums) = (identified.shape, identified.checksums());
-        Self {
+    /// `opened` is `None` if the store cannot be opened.
+    pub(super) fn new(vfs: &V, identified: &IdentityFile, opened: Option<&Store<V>>) -> Result<Self> {
+        let names = vfs.list("").map_err(Error::io("list", "."))?;
+        let report = opened.map(Store::report);
+        Ok(Self {
             vfs: vfs.clone(),
-            shape,
-            checksums,
+            identified: identified.clone(),
             codec: None,
-            segments,
-            ready: Vec::new(),
-            mark,
+            segments: names.iter().rev().filter_map(|name| parse_name(name)).collect(),
+            current: None,
+            ready: VecDeque::new(),
+            watermark: report
+                .map_or(Position(0), |report| report.maybe_acked.map_or(report.position, |m| m.above)),
+            newest: opened.and_then(|store| parse_name(&store.newest.path)),
+            has_loss: report.is_none_or(|report| !report.lost.is_empty()),
             last: Position(0),
-        }
+        })
     }
 
-    /// Reads a segment. Corruption counts only if two reads agree, as a concurrent writer may be recycling the segment.
-    fn look(&self, id: SegmentId) -> Result<SegmentRecords> {
-        let is_damaged = |record: &&DumpRecord| record.state == Proof::Damaged;
-        scan_until_stable(
-            || self.scan_once(id),
-            |found| found.records.iter().filter(is_damaged).map(|record| (record.position, None)).collect(),
-        )
+    /// Scans a segment. A gap counts only if two scans agree, because a concurrent writer may be changing the file.
+    fn open(&mut self, id: SegmentId) -> Result<Option<OpenSegment<V>>> {
+        let gaps = |found: &Option<OpenSegment<V>>| {
+            let parts = found.iter().flat_map(|found| &found.parts);
+            parts
+                .filter_map(|part| if let Part::Gap(bytes) = part { Some((bytes.start, None)) } else { None })
+                .collect()
+        };
+        scan_until_stable(|| self.open_once(id), gaps)
     }
 
-    /// Decompresses the entries. One that cannot be decoded is listed as corrupt.
-    fn decode(&mut self, mut found: SegmentRecords) -> Result<SegmentRecords> {
-        if self.codec.is_none() {
-            self.codec = current_codec(&self.vfs)?;
-        }
-        let Some(codec) = &self.codec else { return Ok(found) };
-        let is_entry = |kind| [Kind::Command, Kind::Membership].map(Kind::name).contains(&kind);
-        for record in found.records.iter_mut().filter(|record| is_entry(record.kind)) {
-            match codec.decode(record.data.clone()) {
-                Some(data) => record.data = data,
-                None => (record.state, record.data) = (Proof::Damaged, [].into()),
-            }
-        }
-        Ok(found)
-    }
-
-    fn scan_once(&self, id: SegmentId) -> Result<SegmentRecords> {
-        let (path, nothing) = (file_name(id), SegmentRecords { records: Vec::new(), last: self.last });
+    fn open_once(&mut self, id: SegmentId) -> Result<Option<OpenSegment<V>>> {
+        let (path, shape) = (file_name(id), self.identified.shape);
+        let is_newest = self.newest == Some(id);
+        let known = if is_newest { self.watermark } else { self.cut_of(id).unwrap_or(Position(0)) };
         let file = match self.vfs.open(&path, Access::Read) {
-            Err(e) if is_moving(&e) => return Ok(nothing),
+            Err(e) if is_moving(&e) => return Ok(None),
             other => other.map_err(Error::io("open", &path))?,
         };
-        let found = self.read(&file, id, nothing);
-        // A segment rewrite may have replaced the file and then emptied it.
-        if file.is_named(&path).is_ok_and(|is_named| !is_named) {
+        let mut fact = facts::scan_with::<V>(&file, id, &shape, known, false, self.identified.checksums())?;
+        let trailer = fact.footer.as_ref().map(|footer| footer.trailer);
+        let scan = match trailer {
+            Some(trailer) => fact.walk_to::<V>(&file, &shape, trailer.position)?,
+            None => fact.scan.take(),
+        };
+        if is_replaced(&file, &path) {
             return Err(Error::io("read", &path)(std::io::ErrorKind::NotFound.into()));
         }
-        found
+        let Some(mut scan) = scan else {
+            return if self.has_loss {
+                Err(Error::Damaged { file: path, offset: 0, what: NO_DATA })
+            } else {
+                Ok(None)
+            };
+        };
+        if self.codec.is_none() {
+            // A concurrent writer may have stored the dictionary since the identity was read.
+            self.identified = identify(&self.vfs)?;
+            self.codec = codec_of(self.identified.clone());
+        }
+        let tag = Some(scan.dictionary_tag).filter(|tag| *tag != Default::default());
+        let is_decodable = self.identified.check_dictionary(tag.into_iter()).is_ok();
+        let (header, first, offset) = (scan.header, scan.position.next(), scan.offset);
+        // A segment whose start a crash tore holds nothing, whatever its frames' watermarks say about its predecessor.
+        let is_unfinished = !scan.is_complete() && !scan.was_live() && !self.has_loss;
+        let durable =
+            trailer.map_or(if is_unfinished { Position(0) } else { scan.mark() }, |trailer| trailer.position);
+        let torn = scan.broken.take().filter(|_| is_newest && trailer.is_none() && first > durable);
+        let mut parts = contents::parts(scan, durable, fact.len);
+        parts.retain(
+            |part| !matches!(part, Part::Frame(frame) if trailer.is_some() && frame.header.first > durable),
+        );
+        parts.extend(torn.map(|torn| Part::Destroyed { first, offset, items: torn.items }));
+        Ok(Some(OpenSegment { file, header, parts: parts.into(), durable, is_decodable }))
     }
 
-    fn read(&self, file: &V::File, id: SegmentId, mut found: SegmentRecords) -> Result<SegmentRecords> {
-        let mut fact = match facts::scan_with::<V>(file, id, &self.shape, Position(0), false, self.checksums)
+    /// The last position of a segment according to its successor's header.
+    fn cut_of(&self, id: SegmentId) -> Option<Position> {
+        let next = *self.segments.last()?;
+        let file = self.vfs.open(&file_name(next), Access::Read).ok()?;
+        match facts::read_header(&file, &file_name(next), file.len().ok()?, next, &self.identified.shape)
+            .ok()?
         {
-            Err(Error::Io { source, .. }) if is_moving(&source) => return Ok(found),
-            other => other?,
-        };
-        let scan = match fact.scan.take() {
-            Some(scan) => Some(scan),
-            None => fact.walk::<V>(file, &self.shape)?,
-        };
-        let Some(scan) = scan else { return Ok(found) };
-        let sealed_to = fact.footer.as_ref().map(|f| f.trailer.position);
-        let mut window =
-            Window::new(file).map_err(Error::io("read", file_name(id)))?.accepting(self.checksums);
-        for frame in &scan.frames {
-            if sealed_to.is_some_and(|to| frame.header.first > to) {
-                break;
-            }
-            self.take(&mut window, frame, &scan.header, &mut found)?;
+            HeaderFact::Ours(header) if header.previous == id && !header.is_merged() => Some(header.cut),
+            _ => None,
         }
-        self.take_damaged(&scan, id, &mut found);
-        Ok(found)
     }
 
-    fn take(
-        &self,
-        window: &mut Window<'_, V::File>,
-        frame: &Frame,
-        header: &Header,
-        found: &mut SegmentRecords,
-    ) -> Result<()> {
-        let offset = u64::from(frame.header.offset);
-        let mut position = frame.header.first;
-        let (segment, salt, moved) = (header.segment, header.place().salt(), header.is_merged());
-        let bad =
-            corrupt_payloads(window, places(frame), salt).map_err(Error::io("read", file_name(segment)))?;
-        for mut record in records(window, frame).map_err(Error::io("read", file_name(segment)))? {
-            if position > found.last || moved {
-                found.last = position.max(found.last);
-                let name = record.name;
-                let state = match position <= self.mark {
-                    _ if bad.iter().any(|(n, _)| *n == name) => Proof::Damaged,
-                    true => Proof::Durable,
-                    false => Proof::Unproven,
-                };
-                if state == Proof::Damaged {
-                    record.data = [].into();
-                }
-                let listed = without_data(&name, position, (segment, offset), state, moved);
-                found.records.push(DumpRecord { data: record.data, ..listed });
+    /// Makes the records of the segment's next part ready, and keeps the segment if it may have more.
+    fn advance(&mut self, mut segment: OpenSegment<V>) -> Result<()> {
+        let path = file_name(segment.header.segment);
+        let listed = match segment.parts.pop_front() {
+            None => return Ok(()),
+            Some(Part::Gap(bytes)) => {
+                Err(Error::Damaged { file: path.clone(), offset: bytes.start, what: GAP })
             }
-            position = position.next();
+            Some(Part::Destroyed { first, offset, items }) => {
+                Ok(segment.without_payloads(first, offset, &items))
+            }
+            Some(Part::Frame(frame)) => self.read(&segment, &frame).map_err(Error::io("read", &path)),
+        };
+        let is_intact =
+            listed.as_ref().is_ok_and(|all| all.iter().all(|record| record.state != Proof::Damaged));
+        if !is_intact && is_replaced(&segment.file, &path) {
+            // A writer has recycled or rewritten the segment. Continue with the file that has its name now, if any.
+            self.segments.push(segment.header.segment);
+            return Ok(());
         }
+        self.current = Some(segment);
+        self.ready =
+            listed?.into_iter().filter(|record| record.moved || record.position > self.last).collect();
+        self.last = self.ready.back().map_or(self.last, |record| record.position.max(self.last));
         Ok(())
     }
 
-    /// Lists the records whose headers survive in a corrupt frame. Above the durable watermark they are unproven, because
-    /// corruption cannot be distinguished from a torn write or a write in progress.
-    fn take_damaged(&self, scan: &Scan, segment: SegmentId, found: &mut SegmentRecords) {
-        let Some(broken) = &scan.broken else { return };
-        let mark = self.mark.max(scan.mark());
-        let (frame, moved) = ((segment, u64::from(scan.offset)), scan.header.is_merged());
-        let mut position = scan.position.next();
-        for item in &broken.items {
-            for n in 0..item.count {
-                let state = if position <= mark { Proof::Damaged } else { Proof::Unproven };
-                found.records.push(without_data(&item.name.at(n), position, frame, state, moved));
-                position = position.next();
+    fn read(&self, segment: &OpenSegment<V>, frame: &Frame) -> std::io::Result<Vec<DumpRecord>> {
+        let (header, salt) = (&frame.header, segment.header.place().salt());
+        let end = u64::from(header.offset + header.frame_len);
+        let mut window = Window::up_to(&segment.file, end)?.accepting(self.identified.checksums());
+        let mut records = segment.without_payloads(header.first, header.offset, &frame.items);
+        for (record, (name, at)) in records.iter_mut().zip(places(frame)) {
+            if (segment.is_decodable || !name.kind.is_entry()) && holds(&mut window, &name, at, salt)? {
+                record.data = window.get(at.offset.into(), at.len as usize)?.into();
+                record.state =
+                    if record.position <= self.watermark { Proof::Durable } else { Proof::Unproven };
+            } else {
+                record.state = Proof::Damaged;
             }
         }
+        Ok(records)
     }
+
+    /// Decompresses an entry. One that cannot be decoded is listed as corrupt.
+    fn decode(&self, record: DumpRecord) -> DumpRecord {
+        let is_entry = [Kind::Command, Kind::Membership].map(Kind::name).contains(&record.kind);
+        let Some(codec) = self.codec.as_ref().filter(|_| is_entry) else { return record };
+        match codec.decode(record.data.clone()) {
+            Some(data) => DumpRecord { data, ..record },
+            None => DumpRecord { state: Proof::Damaged, data: [].into(), ..record },
+        }
+    }
+}
+
+impl<V: Vfs> OpenSegment<V> {
+    /// Lists the records of the frame at `offset` as corrupt, or as unproven if it may be torn.
+    fn without_payloads(&self, first: Position, offset: u32, items: &[Item]) -> Vec<DumpRecord> {
+        let list = |(name, position): (Name, u64)| DumpRecord {
+            position: Position(position),
+            group: name.group,
+            incarnation: name.incarnation,
+            kind: name.kind_name(),
+            id: application::listed_id(&name),
+            segment: self.header.segment,
+            offset: offset.into(),
+            state: if position <= self.durable.0 { Proof::Damaged } else { Proof::Unproven },
+            moved: self.header.is_merged(),
+            data: Arc::default(),
+        };
+        items
+            .iter()
+            .flat_map(|item| (0..item.count).map(|n| item.name.at(n)))
+            .zip(first.0..)
+            .map(list)
+            .collect()
+    }
+}
+
+fn is_replaced(file: &impl File, path: &str) -> bool {
+    file.is_named(path).is_ok_and(|is_named| !is_named)
 }
 
 impl<V: Vfs> Iterator for Records<V> {
@@ -151,28 +207,19 @@ impl<V: Vfs> Iterator for Records<V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(record) = self.ready.pop() {
-                return Some(Ok(record));
+            if let Some(record) = self.ready.pop_front() {
+                return Some(Ok(self.decode(record)));
             }
-            let id = self.segments.pop()?;
-            match self.look(id).and_then(|found| self.decode(found)) {
-                Err(e) => return Some(Err(e)),
-                Ok(found) => (self.ready, self.last) = (found.records, found.last),
+            let stepped = match self.current.take() {
+                Some(segment) => self.advance(segment),
+                None => {
+                    let id = self.segments.pop()?;
+                    self.open(id).map(|segment| self.current = segment)
+                }
+            };
+            if let Err(e) = stepped {
+                return Some(Err(e));
             }
-            self.ready.reverse();
         }
     }
-}
-
-/// Lists a record of the frame at this segment and offset, with an empty payload.
-fn without_data(
-    name: &Name,
-    position: Position,
-    (segment, offset): (SegmentId, u64),
-    state: Proof,
-    moved: bool,
-) -> DumpRecord {
-    let (group, incarnation, kind) = (name.group, name.incarnation, name.kind_name());
-    let id = application::listed_id(name);
-    DumpRecord { position, group, incarnation, kind, id, segment, offset, state, moved, data: [].into() }
 }

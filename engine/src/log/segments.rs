@@ -6,8 +6,10 @@
 //! that needs the result waits for it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
+
+use seawall_format::envelope::DictionaryTag;
 
 use super::file_cache::FileCache;
 use super::pins::{Pins, tell_missed};
@@ -216,6 +218,8 @@ pub(crate) struct Segments<V: Vfs> {
     pub shape: Shape,
     /// The space that is left free for the next snapshot.
     pub headroom: Headroom,
+    /// Set once the compression dictionary is known to be durable.
+    dictionary_tag: OnceLock<DictionaryTag>,
     /// How many file handles to open for each segment, so that concurrent fsyncs each have their own.
     sync_handles: u32,
     catalog: Mutex<Catalog<V>>,
@@ -261,6 +265,7 @@ impl<V: Vfs> Segments<V> {
             cache,
             shape,
             headroom,
+            dictionary_tag: OnceLock::new(),
             sync_handles,
             catalog,
             spares_lock,
@@ -269,6 +274,16 @@ impl<V: Vfs> Segments<V> {
             opening,
             moved,
         })
+    }
+
+    /// The tag for new frames and footers.
+    pub(crate) fn dictionary_tag(&self) -> DictionaryTag {
+        self.dictionary_tag.get().copied().unwrap_or_default()
+    }
+
+    /// Tags all later frames and footers. The dictionary must be durable.
+    pub(crate) fn set_dictionary_tag(&self, tag: DictionaryTag) {
+        self.dictionary_tag.get_or_init(|| tag);
     }
 
     /// Locks the catalog. Never hold the guard during I/O.

@@ -247,6 +247,7 @@ fn scan_locked<V: Vfs>(
         return Err(Error::IsBackup);
     }
     let verdict = recovery::decide::<V>(&facts, &shape)?;
+    found.check_dictionary(facts.dictionary_tags())?;
     let mut snapshots =
         recovery::check_snapshots(vfs, &shape, &verdict.after, facts.has_snapshots, &mut Vec::new())?;
     recovery::check_suspects(vfs, &facts, &shape, &verdict.after, &mut snapshots)?;

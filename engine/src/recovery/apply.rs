@@ -214,6 +214,10 @@ fn continue_in_new_segment<V: Vfs>(
     let active =
         start_segment(&look.cache, file, header, control::encode(&verdict.groups), verdict.groups.len())?;
     let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, audit_log)?;
+    // A tag on disk proves that the dictionary is durable.
+    if let Some(tag) = facts.dictionary_tags().next() {
+        log.segments.set_dictionary_tag(tag);
+    }
     log.groups = std::mem::take(&mut verdict.groups).into_iter().collect();
     log.segments.catalog().begin(std::mem::take(&mut verdict.index), spares, min_segment_len);
     log.segments.catalog().lengths.ask_for(old.known_header().map_or(0, |old| old.size).max(size + 1));
@@ -482,9 +486,10 @@ fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: Segmen
     let ending = Ending { next, ..old.ending };
     // Keep the frames after `ending.cut` if there is space: a concurrent backup may miss their copies in the new segment.
     let end = fact.scan.as_ref().map_or(ending.cut, |scan| scan.offset);
-    let (mut bytes, mut trailer) = footer.encode(&header.place(), &ending, end);
+    let encode = |at| footer.encode_tagged(&header.place(), &ending, at, log.segments.dictionary_tag());
+    let (mut bytes, mut trailer) = encode(end);
     if u64::from(end) + bytes.len() as u64 > header.size {
-        (bytes, trailer) = footer.encode(&header.place(), &ending, ending.cut);
+        (bytes, trailer) = encode(ending.cut);
     }
     let at = u64::from(trailer.footer);
     let file = log.segments.vfs.open(&path, Access::ReadWrite).map_err(Error::io("open", &path))?;

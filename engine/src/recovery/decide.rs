@@ -15,7 +15,7 @@ use crate::highwater;
 use crate::index::Index;
 use crate::record::{Item, Kind};
 use crate::report::{Lost, MaybeAcked, RecoveryReport, Repair, Tail};
-use crate::scan::{Scan, items, replay};
+use crate::scan::{Scan, items, replay, start_of};
 use crate::segment::{Ending, EntryRef, HeaderFact, Seal, file_name};
 use crate::types::{Position, SegmentId, Shape};
 use crate::vfs::Vfs;
@@ -206,7 +206,7 @@ fn take_frames(scan: &Scan, cut: Position, index: &mut Index) -> (u32, u64, usiz
     let (mut offset, mut chain) = (scan.offset, scan.chain);
     for frame in &scan.frames {
         if frame.header.first > cut {
-            offset = frame.header.offset - if frame.header.is_twin { frame.header.twin } else { 0 };
+            offset = start_of(&frame.header);
             chain = frame.header.chain;
             break;
         }

@@ -66,7 +66,7 @@ pub(crate) fn repairable_ranges(
 /// Whether a segment's footer must have been durable. A rotation syncs it before writing to the successor,
 /// which has the same epoch, and a segment rewrite syncs it before the rename. A crash may tear any other
 /// footer.
-pub(crate) fn was_rotated(fact: &SegmentFact, next: Option<&Header>) -> bool {
+fn was_rotated(fact: &SegmentFact, next: Option<&Header>) -> bool {
     next.zip(fact.known_header())
         .is_some_and(|(next, header)| next.epoch == header.epoch || header.is_merged())
 }

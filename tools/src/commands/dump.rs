@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use seawall::{DumpRecord, GroupId, Proof, Store};
 use serde::Serialize;
 
-use super::{may_concern, print_from};
+use super::{may_concern, print_from, report_gap};
 use crate::exit::{Exit, Failure};
 use crate::print::{Data, base16, json, name};
 
@@ -72,7 +72,13 @@ impl Args {
     fn log(&self, store: &Store, out: &mut impl Write) -> Result<Exit, Failure> {
         let mut exit = Exit::Ok;
         for record in store.records().map_err(|e| Failure::store(&self.dir, e))? {
-            let record = record.map_err(|e| Failure::store(&self.dir, e))?;
+            let record = match record {
+                Ok(record) => record,
+                Err(e) => {
+                    exit = report_gap(&self.dir, e, out)?;
+                    continue;
+                }
+            };
             if self.group.is_some_and(|group| group != record.group.0) {
                 continue;
             }

@@ -4,9 +4,10 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use crashcheck_console::escape::word;
-use seawall::{Membership, Noted, Store};
+use seawall::{Membership, Noted, Proof, Store};
 use serde::Serialize;
 
+use super::report_gap;
 use crate::exit::{Exit, Failure};
 use crate::print::{Data, json, name};
 
@@ -69,9 +70,10 @@ impl Args {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         let failed = |e| Failure::store(&self.dir, e);
         let evidence = Store::evidence(&self.dir).map_err(failed)?;
-        let memberships = Store::memberships(&self.dir).map_err(failed)?;
+        let (memberships, gaps) = Store::memberships_and_gaps(&self.dir).map_err(failed)?;
         let fault = evidence.fault(0);
         let wanted = memberships.iter().filter(|m| self.group.is_none_or(|group| group == m.group.0));
+        let is_damaged = fault.is_some() || wanted.clone().any(|m| m.state == Proof::Damaged);
         let views = evidence
             .events
             .iter()
@@ -85,6 +87,10 @@ impl Args {
                 view.line(out)?;
             }
         }
-        Ok(if fault.is_some() { Exit::Damage } else { Exit::Ok })
+        let mut exit = if is_damaged { Exit::Damage } else { Exit::Ok };
+        for gap in gaps {
+            exit = report_gap(&self.dir, gap, out)?;
+        }
+        Ok(exit)
     }
 }

@@ -58,11 +58,21 @@ impl Args {
                 format!("ask for indexes within {first}..={last}"),
             ));
         }
-        let mut next = from;
+        let (mut next, mut count) = (from, u64::MAX);
         while next <= to {
-            let entries = store
-                .read(group, Index(next)..Index(to).next(), READ_BYTES)
-                .map_err(|e| Failure::store(&self.dir, e))?;
+            let end = next.saturating_add(count).min(to + 1);
+            let entries = match store.read(group, Index(next)..Index(end), READ_BYTES) {
+                Ok(entries) => entries,
+                // A read fails as a whole. Continue one entry at a time, up to the one that fails.
+                Err(_) if count > 1 => {
+                    count = 1;
+                    continue;
+                }
+                Err(e) => {
+                    return Err(Failure::store(&self.dir, e)
+                        .after(&format!("entry {next} of group {group} cannot be read")));
+                }
+            };
             assert!(!entries.is_empty(), "a read of a range that is not empty gives an entry");
             for entry in &entries {
                 assert_eq!(entry.id.index.0, next, "a read never skips an entry");

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use seawall_format::envelope::DictionaryTag;
 use seawall_format::merged::{ENTRY_WEIGHT, NEW_NAME, RECOVERED_TO};
 
 use super::{Attempt, Interruption, Merger, RewritePacer, SourceSegment};
@@ -41,7 +42,7 @@ struct Output<V: Vfs> {
 impl<V: Vfs> Output<V> {
     /// Writes and syncs one frame, so that a concurrent append's fsync waits for at most one. Returns its
     /// length.
-    fn put(&mut self, records: &[Record]) -> Result<u64> {
+    fn put(&mut self, records: &[Record], tag: DictionaryTag) -> Result<u64> {
         let Active { header, offset, chain, echo, file, .. } = &mut self.segment;
         let draft = Draft {
             kind: FrameKind::Batch,
@@ -55,7 +56,8 @@ impl<V: Vfs> Output<V> {
             twin: false,
             apart: usize::MAX,
         };
-        let encoded = frame::encode(&draft, &header.place());
+        let mut encoded = frame::encode(&draft, &header.place());
+        encoded.set_dictionary_tag(tag, header.place().salt());
         assert!(encoded.header.adds_up(header.unit), "the encoded bytes pass the decoder's checks");
         write_all_at::<V>(file, &encoded.bytes, u64::from(*offset)).map_err(Error::space(DOING, NEW_NAME))?;
         file.sync_data().map_err(Error::space(DOING, NEW_NAME))?;
@@ -145,7 +147,7 @@ impl<V: Vfs> Merger<V> {
             if u64::from(output.segment.offset) + weight > self.shape.size {
                 return Err(impossible());
             } else if weight >= self.merged().frame() || entries.peek().is_none() {
-                pace.spent(output.put(&records)?)?;
+                pace.spent(output.put(&records, self.segments.dictionary_tag())?)?;
                 (records, weight) = (Vec::new(), 0);
             }
         }
@@ -159,7 +161,8 @@ impl<V: Vfs> Merger<V> {
         assert_eq!(entries.len() as u64, count, "no entry took the place of another");
         let footer = Footer { entries, runs: linked, state: Vec::new() };
         let ending = Ending { seal, next, position, chain, cut: offset, lost: 0 };
-        let (bytes, trailer) = footer.encode(&header.place(), &ending, offset);
+        let (bytes, trailer) =
+            footer.encode_tagged(&header.place(), &ending, offset, self.segments.dictionary_tag());
         if u64::from(offset) + bytes.len() as u64 > self.shape.size {
             return Err(impossible());
         }

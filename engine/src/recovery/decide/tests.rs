@@ -78,6 +78,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
         controls: Vec::new(),
         hollow: Vec::new(),
         from_twin: Vec::new(),
+        dictionary_tag: Default::default(),
         rebuilt: Vec::new(),
         later: Vec::new(),
         misread: Vec::new(),

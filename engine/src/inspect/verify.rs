@@ -1,0 +1,260 @@
+//! Verifies all files of a store, and reports the corruption that a crash cannot explain.
+//!
+//! Entries are checked both in their frames and as a read finds them: through the entry table, and decompressed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use seawall_format::envelope::MARKER_LEN;
+use seawall_format::snapshot::FileName;
+
+use super::contents::{self, GAP, NO_DATA, Part};
+use super::{Alarm, Damage, VerifyReport, codec_of, identify, is_moving};
+use crate::compression::{Codec, apparent_marker};
+use crate::control::Groups;
+use crate::error::{Error, Result};
+use crate::facts::{SegmentFact, StoreScan, gather};
+use crate::frame::Frame;
+use crate::record::Name;
+use crate::recovery::{self, Verdict, owned};
+use crate::scan::{Window, holds, places};
+use crate::segment::{EntryRef, Header, file_name};
+use crate::snapshot::DIR as SNAPSHOTS;
+use crate::snapshot::reader::{SnapshotReader, SnapshotVerifier};
+use crate::types::Shape;
+use crate::vfs::{Access, File, Vfs, read_checked};
+use crate::{audit_log, footer, identity};
+
+/// This many apparent envelopes in a row with one marker are no coincidence.
+const ENVELOPES: u32 = 3;
+
+/// A verification report and its set of findings.
+type Verified = (VerifyReport, BTreeSet<Alarm<(String, u64, String)>>);
+
+/// Verifies all files once, including the snapshots of `groups`.
+pub(super) fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified> {
+    let mut out = VerifyReport::default();
+    let file = vfs.open(identity::NAME, Access::Read).map_err(Error::io("open", identity::NAME))?;
+    let identified = identity::read::<V>(&file)?;
+    if identified.mend.is_some() {
+        let what = "a copy of the identity is damaged".into();
+        out.damage.push(Damage { file: identity::NAME.into(), from: 0, to: identity::FILE_LEN as u64, what });
+    }
+    let look = gather(vfs, shape, identified.checksums())?;
+    let facts = &look.facts;
+    let decided = recovery::decide::<V>(facts, shape).ok();
+    if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
+        let what = what.into();
+        out.damage.push(Damage { file: audit_log::NAME.into(), from: 0, to: audit_log::FILE_LEN, what });
+    }
+    if let Some(e) = vfs.list(SNAPSHOTS).err().filter(|e| facts.has_snapshots && !is_moving(e)) {
+        out.damage.push(Damage { file: SNAPSHOTS.into(), from: 0, to: 0, what: e.to_string() });
+    }
+    out.segments = facts.segments.len() as u64;
+    let lost = decided.as_ref().and_then(|verdict| verdict.report.lost.first());
+    let (verdict, codec) = (decided.as_ref().filter(|_| lost.is_none()), codec_of(identify(vfs)?));
+    SegmentVerifier { look: &look, shape, verdict, codec, unknown_marker: Default::default() }
+        .verify_all(&mut out)?;
+    // A missing or outdated file has no corrupt bytes.
+    if let Some(lost) = lost.filter(|_| out.damage.is_empty()) {
+        out.damage.push(Damage {
+            file: ".".into(),
+            from: 0,
+            to: 0,
+            what: format!("the store has lost {lost}"),
+        });
+    }
+    let alarm = |damage: &Damage, at| ((damage.file.clone(), damage.from, damage.what.clone()), at);
+    let mut alarms: BTreeSet<_> = out.damage.iter().map(|damage| alarm(damage, None)).collect();
+    // Read and report a snapshot only once, even if two pointers refer to it.
+    let (mut seen, mut known, mut files) = (SnapshotVerifier::default(), BTreeMap::new(), BTreeSet::new());
+    let mut incarnations = BTreeMap::new();
+    for (group, digest, _) in owned(groups.iter().map(|(id, g)| (*id, g))) {
+        out.snapshots += 1;
+        let pointer = groups[&group].snapshot.map(|(position, _)| position);
+        let incarnation = *incarnations.entry(digest).or_insert_with(|| {
+            SnapshotReader::open(vfs, &shape.identity, digest).ok().map(|reader| reader.incarnation())
+        });
+        if let Some(found) = incarnation.filter(|found| *found != groups[&group].incarnation) {
+            let what = format!(
+                "the snapshot of group {group} belongs to incarnation {} of it, which was removed",
+                found.0
+            );
+            let damage = whole_file(vfs, &FileName::Manifest(digest).path(), what);
+            alarms.insert(alarm(&damage, pointer));
+            out.damage.push(damage);
+        }
+        if let Some(first) = known.get(&digest) {
+            alarms.extend(Option::as_ref(first).map(|damage| alarm(damage, pointer)));
+            continue;
+        }
+        let mut first = None;
+        for fault in seen.verify(vfs, &shape.identity, digest) {
+            recovery::unknown_format(&fault).map_or(Ok(()), Err)?;
+            let damage = whole_file(vfs, fault.file(), fault.to_string());
+            alarms.insert(alarm(&damage, pointer));
+            first.get_or_insert_with(|| damage.clone());
+            if files.insert(damage.file.clone()) {
+                out.damage.push(damage);
+            }
+        }
+        known.insert(digest, first);
+    }
+    Ok((out, alarms))
+}
+
+/// Reports a whole file as corrupt. The range is empty if the file is missing.
+fn whole_file<V: Vfs>(vfs: &V, file: &str, what: String) -> Damage {
+    let len = vfs.open(file, Access::Read).and_then(|file| file.len()).unwrap_or(0);
+    Damage { file: file.to_owned(), from: 0, to: len, what }
+}
+
+/// The corrupt ranges of one segment.
+type Findings = Vec<(Range<u64>, String)>;
+
+struct SegmentVerifier<'a, V: Vfs> {
+    look: &'a StoreScan<V>,
+    shape: &'a Shape,
+    /// Without a clean verdict from recovery, no damage can be attributed to a crash.
+    verdict: Option<&'a Verdict>,
+    codec: Option<Arc<Codec>>,
+    /// The marker of the last entries that look compressed although no dictionary matches, and their number.
+    unknown_marker: ([u8; MARKER_LEN], u32),
+}
+
+impl<V: Vfs> SegmentVerifier<'_, V> {
+    fn verify_all(mut self, out: &mut VerifyReport) -> Result<()> {
+        let segments = &self.look.facts.segments;
+        let count = self.verdict.map_or(segments.len(), |verdict| verdict.newest + 1);
+        for (at, fact) in segments.iter().enumerate().take(count) {
+            for (bytes, what) in self.verify(at, count - 1, out)? {
+                out.damage.push(Damage { file: file_name(fact.id), from: bytes.start, to: bytes.end, what });
+            }
+        }
+        // Release ea81978 wrote no dictionary tags, so only the entries show that its identity file is outdated.
+        if self.unknown_marker.1 >= ENVELOPES {
+            out.damage.push(whole_file(
+                &self.look.cache.vfs,
+                identity::NAME,
+                identity::LACKS_DICTIONARY.into(),
+            ));
+        }
+        Ok(())
+    }
+
+    fn verify(&mut self, at: usize, newest: usize, out: &mut VerifyReport) -> Result<Findings> {
+        let (facts, file, mut found) = (&self.look.facts, self.look.file(at)?, Findings::new());
+        let fact = &facts.segments[at];
+        if fact.is_overlong(self.shape) {
+            found.push((fact.most(self.shape)..fact.len, "the file is longer than a segment".into()));
+        }
+        let trailer = fact.footer.as_ref().map(|footer| footer.trailer);
+        let scan = match trailer {
+            Some(trailer) => fact.walk_to::<V>(&file, self.shape, trailer.position)?,
+            None => fact.scan.clone(),
+        };
+        let Some(scan) = scan else {
+            found.extend(self.verdict.is_none().then(|| (0..fact.len, NO_DATA.into())));
+            return Ok(found);
+        };
+        for (range, what) in recovery::repairable_ranges(facts, at, newest, &scan) {
+            found.push((range, format!("damaged, but repairable: {what}")));
+        }
+        let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(SegmentFact::known_header);
+        // The cut of a rewritten segment is synthetic.
+        let proven =
+            recovery::proven(fact, &scan, next.filter(|next| trailer.is_none() || !next.is_merged()));
+        for hollow in scan.hollow.iter().filter(|hollow| hollow.corrupt_payloads.is_empty()) {
+            let header = &scan.frames[hollow.frame].header;
+            let bytes = header.offset.into()..u64::from(header.offset + header.frame_len);
+            found.extend((header.last() <= proven).then(|| (bytes, "a batch's padding is not zero".into())));
+        }
+        let was_in_service = trailer.is_some() || scan.was_live() || self.verdict.is_none();
+        let (header, stop, is_cut_short) = (scan.header, u64::from(scan.offset), scan.position < proven);
+        let (before, mut frames) = (found.len(), Vec::new());
+        for part in contents::parts(scan, proven, trailer.map_or(fact.len, |trailer| trailer.cut.into())) {
+            match part {
+                Part::Gap(bytes) if was_in_service => found.push((bytes, GAP.into())),
+                Part::Frame(frame) => {
+                    out.records += u64::from(frame.header.records);
+                    out.bytes += u64::from(frame.header.frame_len);
+                    frames.extend(
+                        (frame.header.last() <= proven || (at == newest && trailer.is_none()))
+                            .then_some(frame),
+                    );
+                }
+                _ => {}
+            }
+        }
+        self.verify_payloads(&file, fact, &header, &frames, &mut found)
+            .map_err(Error::io("read", file_name(fact.id)))?;
+        if is_cut_short && was_in_service && found.len() == before {
+            found.push((
+                stop..stop + u64::from(header.unit),
+                "the state header or the chain of frames is damaged".into(),
+            ));
+        }
+        if let (Some(trailer), Some(what)) = (trailer, fact.footer_fault(&*file)?) {
+            found.push((trailer.footer.into()..fact.len, what.into()));
+        }
+        Ok(found)
+    }
+
+    /// Verifies the records of the frames, and then any entry that the entry table has in another place.
+    fn verify_payloads(
+        &mut self,
+        file: &V::File,
+        fact: &SegmentFact,
+        header: &Header,
+        frames: &[Frame],
+        found: &mut Findings,
+    ) -> io::Result<()> {
+        let (place, mut table) = (header.place(), None);
+        if let Some(trailer) = fact.footer.as_ref().map(|footer| &footer.trailer) {
+            let ([part, ..], read) = (trailer.parts(), || footer::read_table(file, trailer, &place));
+            table = read_checked(file, part, &mut Vec::new(), Option::is_some, read)?;
+        }
+        let reported: Vec<_> = found.iter().map(|(bytes, _)| bytes.clone()).collect();
+        let mut in_frames = frames.iter().flat_map(places).peekable();
+        let is_elsewhere = |entry: &(Name, EntryRef)| {
+            while in_frames
+                .next_if(|other| other != entry && other.1.end() <= entry.1.offset.into())
+                .is_some()
+            {}
+            in_frames.peek() != Some(entry)
+                && !reported.iter().any(|bytes| bytes.contains(&entry.1.offset.into()))
+        };
+        let listed = fact.footer.iter().zip(&table).flat_map(|(footer, table)| footer.entries(table));
+        let (mut window, salt) = (Window::new(file)?.accepting(fact.checksums), place.salt());
+        for (name, at) in frames.iter().flat_map(places).chain(listed.filter(is_elsewhere)) {
+            let is_entry = name.kind.is_entry();
+            if holds(&mut window, &name, at, salt)?
+                && (!is_entry || self.decodes(window.get(at.offset.into(), at.len as usize)?))
+            {
+                continue;
+            }
+            let what = if is_entry {
+                format!("entry {}", name.id)
+            } else {
+                format!("a {} record", name.kind_name())
+            };
+            found.push((at.offset.into()..at.end(), format!("{what} of group {} is damaged", name.group)));
+        }
+        Ok(())
+    }
+
+    fn decodes(&mut self, stored: &[u8]) -> bool {
+        if let Some(codec) = self.codec.as_ref().filter(|codec| codec.marks(stored)) {
+            return codec.open(stored, &mut Vec::new()).is_some();
+        }
+        let (last, count) = self.unknown_marker;
+        if count < ENVELOPES
+            && let Some(marker) = apparent_marker(stored)
+        {
+            self.unknown_marker = (marker, if marker == last { count + 1 } else { 1 });
+        }
+        true
+    }
+}
