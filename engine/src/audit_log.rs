@@ -21,6 +21,10 @@ use crate::sync::{Mutex, lock};
 use crate::types::Epoch;
 use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_exact_at, write_all_at};
 
+mod findings;
+
+pub(crate) use findings::Findings;
+
 const DOING: &str = "writing the audit log";
 
 /// Reads the audit log. Corruption is described in the result, and is not an error.
@@ -71,6 +75,7 @@ struct AppendState {
     /// Events of an interrupted open in this epoch. This open repeats those actions without recording them
     /// twice.
     tried: Vec<Event>,
+    findings: Findings,
 }
 
 impl<V: Vfs> AuditLog<V> {
@@ -107,9 +112,16 @@ impl<V: Vfs> AuditLog<V> {
         found: &Evidence,
         reached: u64,
     ) -> io::Result<Self> {
-        let newest = found.newest().max(reached);
+        let (newest, findings) = (found.newest().max(reached), Findings::of(found, reached));
         if found.missing {
-            return Ok(Self::after(vfs, Self::recreate(vfs)?, store, epoch, newest, AppendState::default()));
+            return Ok(Self::after(
+                vfs,
+                Self::recreate(vfs)?,
+                store,
+                epoch,
+                newest,
+                AppendState { findings, ..AppendState::default() },
+            ));
         }
         let file = vfs.open(NAME, Access::ReadWrite)?;
         assert_eq!(found.events.len(), found.slots.len(), "each event has one raw slot");
@@ -118,9 +130,17 @@ impl<V: Vfs> AuditLog<V> {
         let whole = found.gone.is_empty() && found.newest() == newest;
         let last = unsettled.last().filter(|_| whole);
         let head = last.map_or(NOTHING, |(_, slot)| *blake3::hash(slot).as_bytes());
-        let of_this = found.events.iter().filter(|noted| noted.epoch == epoch);
+        let of_this =
+            found.events.iter().filter(|noted| noted.epoch == epoch && noted.event.act != Act::Found);
         let tried = of_this.map(|noted| noted.event.clone()).collect();
-        Ok(Self::after(vfs, Some(file), store, epoch, newest, AppendState { head, unsettled, tried }))
+        Ok(Self::after(
+            vfs,
+            Some(file),
+            store,
+            epoch,
+            newest,
+            AppendState { head, unsettled, tried, findings },
+        ))
     }
 
     fn after(
@@ -149,20 +169,37 @@ impl<V: Vfs> AuditLog<V> {
     /// Durably records an event, unless an interrupted open already did. Call this before the action. On a
     /// full disk the event is dropped, unless its action can be refused.
     pub(crate) fn note(&self, event: Event) -> Result<()> {
-        if self.append(&event).map_err(Error::space(DOING, NAME))? {
+        let (file, end) = &mut *lock(&self.end);
+        self.note_locked(file, end, &event)
+    }
+
+    /// Whether the next open will verify this file.
+    pub(crate) fn suspects(&self, path: &str) -> bool {
+        lock(&self.end).1.findings.suspects(path)
+    }
+
+    /// Lets the findings expire if `is_healthy` returns `true`. No finding is recorded while it runs.
+    pub(crate) fn clear_findings_if(&self, is_healthy: impl FnOnce() -> bool) -> Result<()> {
+        let (file, end) = &mut *lock(&self.end);
+        let withdrawal = is_healthy().then(|| end.findings.clear()).flatten();
+        withdrawal.map_or(Ok(()), |event| self.note_locked(file, end, &event))
+    }
+
+    fn note_locked(&self, file: &mut Option<V::File>, end: &mut AppendState, event: &Event) -> Result<()> {
+        if self.append(file, end, event).map_err(Error::space(DOING, NAME))? {
             return Ok(());
         }
         if matches!(event.act, Act::Created | Act::Restored | Act::RestoredChunk) {
             return Err(Error::NoSpace { doing: DOING });
         }
         tracing::warn!(target: "seawall::evidence", act = ?event.act, what = event.text, "the disk is full; an event is not in the audit log");
+        end.findings.record(event, 0);
         self.is_incomplete.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Returns `false` if there is no space.
-    fn append(&self, event: &Event) -> io::Result<bool> {
-        let (file, end) = &mut *lock(&self.end);
+    fn append(&self, file: &mut Option<V::File>, end: &mut AppendState, event: &Event) -> io::Result<bool> {
         if file.is_none() {
             *file = Self::recreate(&self.vfs)?;
         }
@@ -175,8 +212,21 @@ impl<V: Vfs> AuditLog<V> {
         if end.tried.contains(event) {
             return Ok(true);
         }
-        tracing::warn!(target: "seawall::evidence", act = ?event.act, what = event.text, "evidence");
+        while let Some(finding) = end.findings.due(self.newest()) {
+            if !self.write_event(file, end, &finding)? {
+                return Ok(false);
+            }
+        }
+        if event.act == Act::Created {
+            tracing::info!(target: "seawall::evidence", act = ?event.act, what = event.text, "evidence");
+        } else {
+            tracing::warn!(target: "seawall::evidence", act = ?event.act, what = event.text, "evidence");
+        }
         metrics::counter!("seawall_evidence_events").increment(1);
+        self.write_event(file, end, event)
+    }
+
+    fn write_event(&self, file: &V::File, end: &mut AppendState, event: &Event) -> io::Result<bool> {
         let noted = Noted { sequence: self.newest() + 1, epoch: self.epoch, event: event.clone() };
         let raw = encode(&noted, &self.store, &end.head);
         if !Self::write(file, &[(noted.sequence, raw)])? {
@@ -185,6 +235,7 @@ impl<V: Vfs> AuditLog<V> {
         let before = self.newest.swap(noted.sequence, Ordering::AcqRel);
         assert_eq!(before + 1, noted.sequence, "event numbers are consecutive");
         end.head = *blake3::hash(&raw).as_bytes();
+        end.findings.record(event, noted.sequence);
         Ok(true)
     }
 

@@ -5,12 +5,12 @@
 //! No batch waits for the maintenance thread: a batch that lacks disk space gets it from [`Background::serve`]. With
 //! `Driver::Caller` no threads are started, and the application runs the same work through `Engine::maintain`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::admission::MissingSpace;
 use crate::audit_log::AuditLog;
 use crate::commit::{CommitQueue, SpaceRequest, State};
-use crate::error::{Error, Result};
+use crate::error::{Error, Observer, Result};
 use crate::failpoints::Bug;
 use crate::highwater::{self, HighWater, HighWaterFile};
 use crate::log::rewrite::Merger;
@@ -40,6 +40,7 @@ pub(crate) struct Background<V: Vfs> {
     merge_policy: Option<MergePolicy>,
     /// Unset for a store with an archive, where additional rotations could unpin a segment that is not archived yet.
     may_shrink: bool,
+    observer: OnceLock<Observer>,
     threads: Mutex<Vec<Worker>>,
     queue: Arc<CommitQueue<V>>,
 }
@@ -61,9 +62,15 @@ impl<V: Vfs> Background<V> {
             has_threads: options.driver == Driver::Threads,
             merge_policy: options.merge,
             may_shrink: options.unarchived_segments == 0,
+            observer: OnceLock::new(),
             threads: Mutex::default(),
             queue,
         }
+    }
+
+    /// Sets the observer of the segments that a rewrite cannot read.
+    pub(crate) fn on_corruption(&self, observer: Observer) {
+        self.observer.get_or_init(|| observer);
     }
 
     pub(crate) fn merge_status(&self) -> MergeStatus {
@@ -138,8 +145,23 @@ impl<V: Vfs> Background<V> {
                 HighWater { epoch: self.epoch, segment, position, evidence: self.audit_log.newest() }
             })
         });
-        let Some(high) = high else { return Ok(()) };
-        self.high_water.raise(&high).map_err(Error::io("write", highwater::NAME))?;
+        high.map_or(Ok(()), |high| self.raise_high_water(&high))
+    }
+
+    /// Stores the durable position in the high-water file, even while writes are in flight.
+    pub(crate) fn store_durable_position(&self) -> Result<()> {
+        let (segment, position) =
+            self.queue.read(|state| (self.segments.catalog().active, state.frames.durable));
+        self.raise_high_water(&HighWater {
+            epoch: self.epoch,
+            segment,
+            position,
+            evidence: self.audit_log.newest(),
+        })
+    }
+
+    fn raise_high_water(&self, high: &HighWater) -> Result<()> {
+        self.high_water.raise(high).map_err(Error::io("write", highwater::NAME))?;
         self.queue.note_watermark(high.position);
         Ok(())
     }

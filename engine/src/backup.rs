@@ -13,7 +13,7 @@ use seawall_format::highwater::{FILE_LEN, SECOND_SLOT};
 use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::ChunkRef;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Observer, Result};
 use crate::facts::{Facts, SegmentFact, gather};
 use crate::highwater::{self, HighWater};
 use crate::identity::IdentityFile;
@@ -86,6 +86,8 @@ pub struct Backup {
     pub(crate) pins: Vec<Arc<dyn Any + Send + Sync>>,
     /// Takes a newer backup of the same directory, whose files are not pinned.
     again: Option<Box<dyn Fn() -> Result<Self> + Send + Sync>>,
+    /// The open store, which records the corruption that reading the backup finds.
+    pub(crate) observer: Option<Observer>,
     /// For an open mirror, the same backup from each member, in case the first is corrupt.
     pub(crate) members: Option<Box<dyn Fn() -> Vec<Self> + Send + Sync>>,
 }
@@ -239,6 +241,7 @@ impl Backup {
             chunks,
             pins,
             again: None,
+            observer: None,
             members: None,
         })
     }
@@ -285,6 +288,10 @@ impl Backup {
             newer = Some(members.next().or_else(again).ok_or(error)?);
         }
         call(newer.as_ref().unwrap_or(self))
+    }
+
+    pub(crate) fn observe(&self, error: &Error) {
+        self.observer.iter().for_each(|observer| observer(error));
     }
 
     fn fact(&self, id: SegmentId) -> Option<&SegmentFact> {

@@ -3,7 +3,6 @@
 //! An accepted write is readable at once, and durable when its ticket reports it. A rejected write changes nothing. A
 //! write passes through `admission` (limits), `submit` (validation), `commit` (group commit) and `log` (files).
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize};
@@ -17,10 +16,10 @@ use crate::log::preallocate::{self, SHARED_BLOCKS};
 use crate::mirror::MirrorControl;
 use crate::options::{CreateOptions, Options};
 use crate::recovery::{self, Recovered};
-use crate::report::{Lost, Misread, RecoveryReport};
+use crate::report::{Misread, RecoveryReport};
 use crate::space::Space;
 use crate::sync::Mutex;
-use crate::types::{Epoch, GroupId, Identity, Index, Shape};
+use crate::types::{Epoch, Identity, Shape};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
@@ -70,8 +69,6 @@ pub struct Engine<V: Vfs = OsVfs> {
     durable_features: AtomicU32,
     /// Where the last scrub stopped. The lock is held for the duration of a scrub.
     scrubbed: Mutex<Option<scrub::Scrub>>,
-    /// Corrupt entries that a read has found and the next scrub has yet to report.
-    found_by_reads: Mutex<BTreeMap<(GroupId, Index), Lost>>,
     /// The number of unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
     transfers: transfer::Transfers<V>,
@@ -150,7 +147,7 @@ impl<V: Vfs> Engine<V> {
             let is_unshared =
                 preallocate::unshare(&vfs, look.facts.spares.iter().map(|(name, _)| name.clone()));
             let mut recovered = recovery::apply(&vfs, (&lock, found), &look, plan, &options)?;
-            recovered.report.caveat = (!is_unshared).then_some(SHARED_BLOCKS).or(recovered.report.caveat);
+            recovered.report.warn((!is_unshared).then_some(SHARED_BLOCKS));
             Ok((recovered, suspects))
         })?;
         metrics::gauge!("commit_index_monotonic").set(1.0);
@@ -163,8 +160,8 @@ impl<V: Vfs> Engine<V> {
         let (losses, dictionary) = (Losses::new(blocking), found.dictionary.clone());
         let shared = Shared::start(log, options, space, losses, (usage, suspects), lock, dictionary)?;
         let caveat = shared.segments.vfs.caveat().map_err(Error::io("inspect", "the file system"))?;
-        report.caveat = caveat.or(report.caveat);
-        let (scrubbed, found_by_reads, writers, claims) = Default::default();
+        report.warn(caveat);
+        let (scrubbed, writers, claims) = Default::default();
         let replacement = found.is_replacement.then(Mutex::default);
         let transfers = transfer::Transfers::new(&shared);
         let (features, mirror) = (found.features.into(), None);
@@ -176,7 +173,7 @@ impl<V: Vfs> Engine<V> {
                 features,
                 durable_features: (found.features & proven).into(),
                 scrubbed,
-                found_by_reads,
+
                 writers,
                 transfers,
                 claims,

@@ -16,6 +16,9 @@ use crate::vfs::{OutOfDescriptors, Unusual, is_full};
 /// The result type of this library.
 pub type Result<T> = std::result::Result<T, Error>;
 
+/// Is called with the errors of work that may have run into corruption.
+pub(crate) type Observer = std::sync::Arc<dyn Fn(&Error) + Send + Sync>;
+
 /// The limit that caused an [`Error::Overloaded`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverloadReason {

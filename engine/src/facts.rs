@@ -5,7 +5,6 @@
 //! final state must be replayed from them. Payloads are verified in segments that are known to hold corrupt
 //! entries.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use seawall_format::envelope::DictionaryTag;
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 
-use crate::audit_log::{self, Evidence};
+use crate::audit_log::{self, Evidence, Findings};
 use crate::checksum::{crc, seed};
 use crate::control::{self, Groups};
 use crate::error::{Error, Result};
@@ -27,7 +26,7 @@ use crate::log::repair;
 use crate::quarantine;
 use crate::record::Name;
 use crate::report::Misread;
-use crate::scan::{Scan, Window, corrupt_payloads, scan};
+use crate::scan::{Scan, Visitor, Window, corrupt_payloads, scan};
 use crate::segment::{
     EntryRef, Header, HeaderFact, Run, Trailer, TrailerBytes, file_name, is_spare, parse_name,
 };
@@ -156,9 +155,22 @@ impl SegmentFact {
         shape: &Shape,
         durable: Position,
     ) -> Result<Option<Scan>> {
+        self.visit::<V>(file, shape, durable, None)
+    }
+
+    /// Like [`SegmentFact::walk_to`], with a visitor of the entries.
+    pub(crate) fn visit<'a, V: Vfs>(
+        &self,
+        file: &'a V::File,
+        shape: &Shape,
+        durable: Position,
+        visitor: Option<Visitor<'a>>,
+    ) -> Result<Option<Scan>> {
         let size = shape.at_least(self.len.saturating_sub(1));
         let template = Header { segment: self.id, size, ..Header::first(shape) };
-        let window = Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
+        let mut window =
+            Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
+        window.visitor = visitor;
         match scan::<V>(
             &mut window.accepting(self.checksums),
             &self.header,
@@ -206,6 +218,11 @@ impl Facts {
     #[must_use]
     pub(crate) fn audit_log_reached(&self) -> u64 {
         self.high.map_or(0, |high| high.evidence)
+    }
+
+    /// The files that were found corrupt, and that an open therefore verifies.
+    pub(crate) fn findings(&self) -> Findings {
+        Findings::of(&self.evidence, self.audit_log_reached())
     }
 
     /// The dictionary tag of each segment that has one.
@@ -331,9 +348,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     };
     facts.misread.extend(Misread::all(highwater::NAME, &in_high));
     facts.misread.extend(Misread::all(audit_log::NAME, &in_audit_log));
-    // Segments in which a scrub found a corrupt entry that has not been repaired.
-    let found = facts.evidence.unanswered().filter_map(|noted| parse_name(&noted.event.text));
-    let suspects: BTreeSet<_> = found.filter(|_| !V::planted(Bug::FindingForgotten)).collect();
+    let findings = if V::planted(Bug::FindingForgotten) { Findings::default() } else { facts.findings() };
     let names = vfs.list("").map_err(Error::io("list", "."))?;
     let ids: Vec<_> = names.iter().filter_map(|name| parse_name(name)).collect();
     // Prefetch in batches: enough to overlap the reads, and few enough to stay in the file cache.
@@ -343,7 +358,8 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
             let own = facts.high.filter(|high| high.segment == id);
             let known_durable = own.map_or(Position(0), |high| high.position);
             let file = cached.open().map_err(Error::io("open", cached.path()))?;
-            let fact = scan_with::<V>(&file, id, shape, known_durable, suspects.contains(&id), checksums)?;
+            let fact =
+                scan_with::<V>(&file, id, shape, known_durable, findings.suspects(cached.path()), checksums)?;
             facts.epoch = fact.known_header().map_or(facts.epoch, |h| h.epoch.max(facts.epoch));
             // An unfinished file may be renamed to a higher number, but never to a lower one.
             if let HeaderFact::Recycled(from) = fact.header

@@ -12,8 +12,12 @@ use crate::control::Groups;
 use crate::group_map::ByGroup;
 use crate::record::Name;
 use crate::report::Lost;
-use crate::segment::{EntryRef, Run};
+use crate::segment::{EntryRef, Run, Trailer};
 use crate::types::{GroupId, Index as EntryIndex, SegmentId};
+
+mod live;
+
+use live::LiveEntries;
 
 /// A run in a sealed segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,8 +195,7 @@ impl Location {
 pub(crate) struct Index {
     groups: ByGroup<GroupIndex>,
     /// Live entries in each sealed segment.
-    live: BTreeMap<SegmentId, u64>,
-    emptied: BTreeSet<SegmentId>,
+    live: LiveEntries,
     /// The number of runs started in the active segment, including dropped ones.
     pub(crate) begun: usize,
 }
@@ -200,13 +203,13 @@ pub(crate) struct Index {
 impl Index {
     /// Sealed segments that lost their last live run since the last call.
     pub(crate) fn take_emptied(&mut self) -> BTreeSet<SegmentId> {
-        std::mem::take(&mut self.emptied)
+        std::mem::take(&mut self.live.emptied)
     }
 
     /// Whether [`Index::take_emptied`] would return any.
     #[must_use]
     pub(crate) fn has_emptied(&self) -> bool {
-        !self.emptied.is_empty()
+        !self.live.emptied.is_empty()
     }
 
     /// How many sealed segments hold a live entry of a group.
@@ -221,16 +224,37 @@ impl Index {
         Some(self.groups.get(group)?.sealed.first()?.segment)
     }
 
+    /// The live runs of a segment. Visits every group.
+    pub(crate) fn runs_in(&self, segment: SegmentId, is_active: bool) -> Vec<Run> {
+        let mut runs = Vec::new();
+        for (_, g) in self.groups.ascending() {
+            let sealed = &g.sealed[g.sealed.partition_point(|s| s.segment < segment)..];
+            runs.extend(sealed.iter().take_while(|s| s.segment == segment).map(|s| s.run));
+            runs.extend(g.active.iter().filter(|_| is_active));
+        }
+        runs
+    }
+
     /// Whether a sealed segment holds a live entry.
     #[must_use]
     pub(crate) fn is_live(&self, segment: SegmentId) -> bool {
-        self.live.contains_key(&segment)
+        self.live.of(segment).is_some()
     }
 
     /// How many live entries a sealed segment holds, if any.
     #[must_use]
     pub(crate) fn live_entries(&self, segment: SegmentId) -> Option<u64> {
-        self.live.get(&segment).copied()
+        self.live.of(segment)
+    }
+
+    /// Estimates the bytes that compacting every sealed segment would free, in constant time.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.live.bytes()
+    }
+
+    /// Includes a sealed segment in [`Index::live_bytes`].
+    pub(crate) fn note_size(&mut self, trailer: &Trailer) {
+        self.live.set_entry_bytes(trailer.segment, (trailer.cut / trailer.entries.max(1)).into());
     }
 
     /// The live part of a run from a sealed segment's run table.
@@ -246,7 +270,7 @@ impl Index {
     /// sorted runs.
     pub(crate) fn merged(&mut self, sources: &[SegmentId], runs: &[Run]) {
         let (first, segment) = (sources[0], sources[sources.len() - 1]);
-        let before: u64 = sources.iter().filter_map(|id| self.live.remove(id)).sum();
+        let before: u64 = sources.iter().map(|id| self.live.remove(*id)).sum();
         let mut after = 0;
         for runs in runs.chunk_by(|a, b| a.name.group == b.name.group) {
             let Some(GroupIndex { sealed, .. }) = self.groups.get_mut(runs[0].name.group) else { continue };
@@ -266,60 +290,43 @@ impl Index {
             sealed.splice(old, live);
         }
         assert_eq!(after, before, "a segment rewrite moves each live entry");
-        if after == 0 {
-            self.emptied.insert(segment);
-        } else {
-            self.live.insert(segment, after);
-        }
+        self.live.insert(segment, after);
     }
 
     /// Adds consecutive entries of the active segment. `name` is that of the first.
     #[inline]
     pub(crate) fn push(&mut self, name: &Name, places: impl IntoIterator<Item = EntryRef>) {
-        let Self { groups, live, emptied, begun } = self;
+        let Self { groups, live, begun } = self;
         let group = groups.get_or_default(name.group);
-        *begun += usize::from(group.push(name, places, |run| Self::drop_run(live, emptied, run)));
+        *begun += usize::from(group.push(name, places, |run| live.drop_run(run)));
     }
 
     /// Adds a sealed segment's runs. Segments must be added in ascending order.
     pub(crate) fn add_sealed(&mut self, segment: SegmentId, runs: &[Run]) {
-        let Self { groups, live, emptied, .. } = self;
-        assert!(
-            live.last_key_value().is_none_or(|(last, _)| *last < segment),
-            "segments are added in id order"
-        );
+        let Self { groups, live, .. } = self;
+        assert!(live.newest() < Some(segment), "segments are added in id order");
         // Counted before any of them can be dropped.
         if !runs.is_empty() {
             live.insert(segment, entries(runs));
         }
         for run in runs {
             let group = groups.get_or_default(run.name.group);
-            group.make_way(&run.name, |run| Self::drop_run(live, emptied, run));
+            group.make_way(&run.name, |run| live.drop_run(run));
             group.take(segment, *run);
         }
     }
 
-    fn drop_run(live: &mut BTreeMap<SegmentId, u64>, emptied: &mut BTreeSet<SegmentId>, run: &SealedRun) {
-        let count = live.get_mut(&run.segment).expect("a run's segment is counted");
-        *count =
-            count.checked_sub(run.run.count.into()).expect("a segment loses no more entries than it had");
-        if *count == 0 {
-            live.remove(&run.segment);
-            emptied.insert(run.segment);
-        }
-    }
-
     pub(crate) fn truncate(&mut self, group: GroupId, from: EntryIndex) {
-        let Self { groups, live, emptied, .. } = self;
+        let Self { groups, live, .. } = self;
         if let Some(g) = groups.get_mut(group) {
-            g.truncate(from, |run| Self::drop_run(live, emptied, run));
+            g.truncate(from, |run| live.drop_run(run));
         }
     }
 
     pub(crate) fn compact(&mut self, group: GroupId, upto: EntryIndex) {
-        let Self { groups, live, emptied, .. } = self;
+        let Self { groups, live, .. } = self;
         if let Some(g) = groups.get_mut(group) {
-            g.compact(upto, |run| Self::drop_run(live, emptied, run));
+            g.compact(upto, |run| live.drop_run(run));
         }
     }
 
@@ -339,7 +346,7 @@ impl Index {
     pub(crate) fn clear(&mut self, group: GroupId) {
         if let Some(g) = self.groups.remove(group) {
             for run in &g.sealed {
-                Self::drop_run(&mut self.live, &mut self.emptied, run);
+                self.live.drop_run(run);
             }
         }
     }
@@ -375,11 +382,7 @@ impl Index {
             g.places.clear();
             g.take(segment, *run);
         }
-        if runs.is_empty() {
-            self.emptied.insert(segment);
-        } else {
-            self.live.insert(segment, entries(runs));
-        }
+        self.live.insert(segment, entries(runs));
     }
 
     /// Where an entry is.

@@ -41,6 +41,7 @@ mod admission;
 mod audit_log;
 mod background;
 pub mod backup;
+mod caveat;
 mod commit;
 mod compression;
 mod create;

@@ -37,7 +37,7 @@ mod segments;
 mod start;
 
 pub(crate) use reader::SegmentReader;
-pub(crate) use segments::{ABANDONED, Catalog, Priority, Segments, Urgency};
+pub(crate) use segments::{ABANDONED, Catalog, Priority, Segments, Urgency, len_for_overwrites};
 pub(crate) use start::start_segment;
 
 use file_cache::FileCache;
@@ -400,6 +400,7 @@ impl<V: Vfs> Log<V> {
         let mut catalog = self.segments.catalog();
         assert_eq!(catalog.active, id, "readers know which segment is sealed");
         catalog.index.seal(id, &footer.runs);
+        catalog.index.note_size(&trailer);
         let before = catalog.sealed.insert(id, Arc::new(sealed));
         assert!(before.is_none() || V::planted(Bug::SegmentIdReused), "a segment is sealed once");
         catalog.note_emptied(self.position);

@@ -219,7 +219,7 @@ pub struct RecoveryReport {
     pub rewritten: u64,
     /// Files in the directory that do not belong to the store. They were not touched.
     pub unknown: Vec<String>,
-    /// A warning for the operator, such as a file system on which fsync does not guarantee durability.
+    /// A warning for the operator, such as a file system on which fsync does not guarantee durability. Several are joined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub caveat: Option<&'static str>,
     /// The degraded member of a mirror. One member is normally behind after a crash, which is not an alarm.
@@ -228,6 +228,10 @@ pub struct RecoveryReport {
 }
 
 impl RecoveryReport {
+    pub(crate) fn warn(&mut self, caveat: Option<&'static str>) {
+        self.caveat = crate::caveat::join(self.caveat, caveat);
+    }
+
     /// Whether anything was lost, repaired or quarantined. A crash alone never causes an alarm.
     #[must_use]
     pub fn is_alarm(&self) -> bool {

@@ -46,6 +46,8 @@ pub struct Window<'a, F> {
     checksums: Checksums,
     /// Offsets at which a re-read returned different bytes.
     pub(crate) misread: Vec<u64>,
+    /// Lets the caller of a scan inspect entries without reading them again.
+    pub(crate) visitor: Option<Visitor<'a>>,
 }
 
 impl<'a, F: File> Window<'a, F> {
@@ -57,7 +59,7 @@ impl<'a, F: File> Window<'a, F> {
     /// A view of at most the first `most` bytes of the file.
     pub fn up_to(file: &'a F, most: u64) -> io::Result<Self> {
         let (len, checksums) = (file.len()?.min(most), Checksums::Current);
-        Ok(Self { file, len, start: 0, bytes: Vec::new(), checksums, misread: Vec::new() })
+        Ok(Self { file, len, start: 0, bytes: Vec::new(), checksums, misread: Vec::new(), visitor: None })
     }
 
     /// Sets the payload checksums that the segment may contain.
@@ -209,6 +211,9 @@ impl Scan {
         walked || self.later.iter().any(|l| l.header.kind == FrameKind::Batch)
     }
 }
+
+/// Is called with the place and the stored bytes of each entry in an accepted frame, whether or not they are corrupt.
+pub(crate) type Visitor<'a> = &'a mut dyn FnMut(EntryRef, &[u8]);
 
 /// Scans a segment. `fact` is its decoded header; if that is invalid, the epoch is taken from the frames.
 /// Returns `None` if there is neither a header nor a frame of this segment.
@@ -431,6 +436,12 @@ impl<V: Vfs> Walk<'_, '_, V> {
                     let bytes = self.window.get(u64::from(begin), len as usize)?;
                     self.scan.controls.extend_from_slice(bytes);
                 }
+            }
+            if let Some(visit) = self.window.visitor.take() {
+                for (_, at) in places(&frame).filter(|(name, _)| name.kind.is_entry()) {
+                    visit(at, self.window.get(at.offset.into(), at.len as usize)?);
+                }
+                self.window.visitor = Some(visit);
             }
             self.scan.position = header.last();
             self.scan.frames.push(frame);

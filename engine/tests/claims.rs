@@ -272,3 +272,17 @@ fn a_chunk_shared_by_many_groups_is_read_once() {
     assert_eq!(chunks.len(), 1);
     assert!(*chunks[0].1 < 2 * 4096 + 200, "{} bytes of one chunk", chunks[0].1);
 }
+
+#[test]
+fn listing_compressed_entries_holds_one_of_them_at_a_time() {
+    let _alone = ALONE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let vfs = MemVfs::new();
+    let engine = create(&vfs);
+    engine.create_group(G).and_then(|()| engine.set_compression(seawall::Compression::Zstd)).unwrap();
+    (1..=400).for_each(|index| engine.append(G, &[Entry::command(index, 1, vec![7; 64 << 10])]).unwrap());
+    engine.close().unwrap();
+    let (store, _) = Store::open_read_only_in(vfs).unwrap();
+    let (most, bytes) =
+        most_in(|| store.records().unwrap().map(|record| record.unwrap().data.len()).sum::<usize>());
+    assert!(bytes == 400 * (64 << 10) && most < 3 << 20, "{most} bytes of memory for {bytes}");
+}

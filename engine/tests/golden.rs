@@ -156,13 +156,17 @@ fn check_written(store: &MemVfs, dir: &Path) {
     }
 }
 
-fn open_golden(dir: &Path) -> Store<MemVfs> {
+fn golden_image(dir: &Path) -> seawall::vfs::mem::Image {
     let mut golden = BTreeMap::new();
     read_golden(dir, "", &mut golden);
     let mut image = seawall::vfs::mem::Image::default();
     image.dirs.insert("snapshots".into());
     golden.iter().for_each(|(name, bytes)| image.put(name, bytes));
-    let (store, report) = Store::open_read_only_in(MemVfs::from_image(image)).unwrap();
+    image
+}
+
+fn open_golden(dir: &Path) -> Store<MemVfs> {
+    let (store, report) = Store::open_read_only_in(MemVfs::from_image(golden_image(dir))).unwrap();
     assert!(report.clean && !report.is_alarm(), "{report:?}");
     store
 }
@@ -181,7 +185,11 @@ fn the_golden_records_read_back() {
 /// The bytes depend on the version of zstd, so they are written once and then only read.
 #[test]
 fn the_golden_compressed_entries_read_back() {
-    let dir = golden_dir().with_file_name("golden-compressed");
+    ["golden-compressed", "golden-tagged"].into_iter().for_each(check_compressed);
+}
+
+fn check_compressed(name: &str) {
+    let dir = golden_dir().with_file_name(name);
     if blessing() && !dir.exists() {
         check_written(&golden_store_with_compression(), &dir);
     }
@@ -191,6 +199,18 @@ fn the_golden_compressed_entries_read_back() {
     let entries = store.read(GroupId(1), Index(1)..Index(32), u64::MAX).unwrap();
     assert_eq!(entries, entries_of_compressed_store(marker));
     assert_eq!(store.verify().unwrap().damage, []);
+}
+
+#[test]
+fn an_identity_from_before_the_dictionary_is_detected_with_and_without_tags() {
+    let open = |name| {
+        let mut image = golden_image(&golden_dir().with_file_name(name));
+        image.put(identity::NAME, &created(*b"golden-store-zip").read(identity::NAME).unwrap());
+        Store::open_read_only_in(MemVfs::from_image(image))
+    };
+    let damage = open("golden-compressed").unwrap().0.verify().unwrap().damage;
+    assert!(damage[0].what.contains("lacks the dictionary"), "{damage:?}");
+    assert!(open("golden-tagged").err().unwrap().to_string().contains("lacks the dictionary"));
 }
 
 #[test]

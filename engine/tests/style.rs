@@ -14,13 +14,14 @@ const FORMAT: &[&str] =
 /// Each module of the engine, from the bottom up, with the other modules that it may use. Every module must be listed.
 const LAYERS: &[(&str, &str)] = &[
     // Leaves.
+    ("caveat", ""),
     ("group_map", ""),
     ("failpoints", ""),
     ("mirror_types", ""),
-    ("report", "mirror_types"),
+    ("report", "caveat mirror_types"),
     ("sync", ""),
     // The only place that touches files.
-    ("vfs", "failpoints mirror_types sync"),
+    ("vfs", "caveat failpoints mirror_types sync"),
     // Snapshot files. This is below `error`, because errors carry its faults.
     ("snapshot", "failpoints sync vfs"),
     ("error", "report mirror_types snapshot vfs"),

@@ -15,6 +15,7 @@ LAYOUT = fields("8s16sQQIIQQQQQ32s388sI")
 assert LAYOUT.size == SLOT
 NOTHING = bytes(32)
 ACTS = range(1, 8)
+ALL_FILES = "all files"
 EMPTY, CHAIN, COPY = "empty", "chain", "copy"
 
 Event = namedtuple("Event", "sequence epoch act start end group index position previous text raw")
@@ -77,3 +78,14 @@ def fault(found, reached):
     if found.gone or newest < reached:
         return CHAIN
     return COPY if found.half else None
+
+
+def suspects(found: Evidence, reached: int) -> set[str]:
+    """The files that a reader must verify. ALL_FILES stands for every file."""
+    named = set()
+    for event in found.events:
+        if event.act == 3 and event.text == ALL_FILES:
+            named.clear()
+        elif event.act in (4, 5, 6):
+            named.add(event.text)
+    return {ALL_FILES} if fault(found, reached) in (EMPTY, CHAIN) else named

@@ -22,10 +22,10 @@ class Refused(Exception):
 class Segment:
     """One segment file."""
 
-    def __init__(self, id_, data, shape, floor=0):
+    def __init__(self, id_, data, shape, floor=0, suspect=False):
         self.id, self.data, self.shape = id_, data, shape
         # A position in it that the high-water file calls durable; 0 for none.
-        self.floor = floor
+        self.floor, self.suspect = floor, suspect
         self.kind, self.header = segments.header(data, id_, shape)
         # The lengths at which it is whole, and the most that its file may have.
         self.whole = [self.header.size] if self.kind == OURS else files.lengths(shape)
@@ -52,7 +52,7 @@ class Segment:
         if found == NEWER:
             raise Refused(found)
         runs = segments.run_table(self.data, found, self.place)
-        if runs is None or (found.lost and not segments.table_holds(self.data, found, self.place)):
+        if runs is None or ((found.lost or self.suspect) and not segments.table_holds(self.data, found, self.place)):
             self.bad_footer = found.seal
         else:
             self.footer = (found, runs)
@@ -81,6 +81,14 @@ class Segment:
         if self._state is None:
             self._state = (segments.sealed_state(self.data, self.footer[0], self.place),)
         return self._state[0]
+
+    def dictionary_tag(self) -> int:
+        """The highest dictionary tag of the footer's runs, or else of the scanned batches."""
+        if self.footer is not None:
+            tags = [row[8] for row in segments.RUN.iter_unpack(segments.parts(self.data, self.footer[0])[1])]
+        else:
+            tags = [self.data[f.header.at + 10 : f.header.at + 12] for f in (self.walk().frames if self.walk() else [])]
+        return max((int.from_bytes(tag, "little") for tag in tags), default=0)
 
     def up_to_trailer(self):
         """The same file, in which the trailer's position is a mark."""

@@ -77,12 +77,20 @@ def lengths(shape):
     return [shape.size, *shorter, *longer]
 
 
+def _age(found: tuple) -> tuple:
+    """Orders valid copies by what has been added to them."""
+    part, copy = found
+    if not isinstance(copy, Shape):
+        return ()
+    return copy.dictionary is not None, u32(part, 24) | LEGACY_CHECKSUMS * copy.legacy
+
+
 def identity(data):
     """What the file says, and whether it must be written again."""
     padded = data[:LENGTH].ljust(LENGTH, b"\0")
     parts = [padded[:SECOND], padded[SECOND:]]
     copies = [identity_copy(part) for part in parts]
-    for part, copy in zip(parts, copies):
+    for part, copy in sorted(zip(parts, copies), key=_age, reverse=True):
         if isinstance(copy, Shape):
             intact = all(half in forms for half, forms in zip(parts, _intact_halves(part, copy.legacy)))
             return copy, len(data) < LENGTH or not intact

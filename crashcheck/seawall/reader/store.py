@@ -76,6 +76,7 @@ class Look:
         self.sealed_state = None
         self.index, self.rotten, self.above, self.tables = Index(), [], [], {}
         self.high = files.highwater(directory.get("HIGHWATER", b""), self.shape.store)
+        self._read_evidence()
         self._gather()
         self.epoch = max([head.epoch for s in self.segments if (head := s.known_header())], default=0)
         self._decide()
@@ -112,14 +113,15 @@ class Look:
             if after.kind == OURS and head.previous == segment.id and head.recovered_to != MERGED and segment.footer is None:
                 found = segment.walk()
                 if found is not None and found.broken is not None and found.position < head.cut:
-                    self.segments[at] = Segment(segment.id, segment.data, self.shape, max(found.floor, head.cut))
+                    self.segments[at] = Segment(segment.id, segment.data, self.shape, max(found.floor, head.cut), segment.suspect)
 
     def _segment(self, number, data):
         floor = self.high[2] if self.high is not None and self.high[1] == number else 0
-        key = (number, floor, data)
+        suspect = self._is_suspect("%016x.seg" % number)
+        key = (number, floor, suspect, data)
         kept = self.keep.get(key)
         if kept is None or kept.shape != self.shape:
-            kept = Segment(number, data, self.shape, floor)
+            kept = Segment(number, data, self.shape, floor, suspect)
             if len(self.keep) < 64:
                 self.keep[key] = kept
         return kept
@@ -139,6 +141,7 @@ class Look:
         else:
             self.lost.append(("file", "every segment"))
             raise Refused("corrupt", self)
+        self._check_dictionary()
         self._take_older()
         self._take_newest()
         self._must_reach()
@@ -205,7 +208,7 @@ class Look:
             name = Name(run.kind, run.incarnation, run.term, run.leader)
             for n in range(run.count):
                 self.index.put(run.group, run.index + n, Entry(name, segment.id, table[run.start + n]))
-                if found.lost and not _holds(segment, run.group, run.index + n, name, table[run.start + n]):
+                if (found.lost or segment.suspect) and not _holds(segment, run.group, run.index + n, name, table[run.start + n]):
                     self.rotten.append(Rotten(segment.id, run.group, run.index + n, name))
 
     def _take_frames(self, segment, found, cut):
@@ -282,12 +285,24 @@ class Look:
         if reached < position and not self.lost:
             self.lost.append(("unnamed", reached + 1, position))
 
-    def _look_at_evidence(self):
+    def _check_dictionary(self) -> None:
+        own = self.shape.dictionary and max(1, int.from_bytes(self.shape.dictionary[0][:2], "little"))
+        if any(segment.dictionary_tag() not in (0, own) for segment in self.segments):
+            raise Refused(files.DAMAGED)
+
+    def _is_suspect(self, path: str) -> bool:
+        return not self.suspects.isdisjoint((path, evidence.ALL_FILES))
+
+    def _read_evidence(self) -> None:
         data = self.files.get("EVIDENCE")
         key = ("evidence", data)
         if key not in self.keep:
             self.keep[key] = evidence.evidence(data, self.shape.store)
-        what = evidence.fault(self.keep[key], 0 if self.high is None else self.high[3])
+        self.evidence = self.keep[key], 0 if self.high is None else self.high[3]
+        self.suspects = evidence.suspects(*self.evidence)
+
+    def _look_at_evidence(self):
+        what = evidence.fault(*self.evidence)
         if what is not None:
             self.repaired.append(("EVIDENCE", what))
 
@@ -380,6 +395,7 @@ class Look:
         if not self.has_snapshots:
             self.lost.append(("file", "snapshots"))
             return
+        corrupt = []
         for id_ in sorted(self.groups):
             pointer = self.groups[id_].snapshot
             if pointer is None or pointer[3] != OWNED:
@@ -391,6 +407,13 @@ class Look:
                 self.lost.append(("snapshot", id_, pointer[1]))
             elif any(chunk_path(hash_) not in self.files for hash_, _ in found.chunks):
                 self.lost.append(("snapshot", id_, pointer[1]))
+            else:
+                read = (self.snapshots.chunk(*part) for part in found.chunks if self._is_suspect(chunk_path(part[0])))
+                fault = next((raw for raw in read if isinstance(raw, str) and raw != snapshots.PACKED), None)
+                if fault == files.NEWER:
+                    raise Refused(fault)
+                corrupt += [("snapshot", id_, pointer[1])] if fault else []
+        self.lost += corrupt
 
     def entry(self, group, index):
         """The bytes of an entry; None if they do not hold."""

@@ -19,6 +19,8 @@ const COUNTED: &str = "flips truncations bytes exact repaired reported refused s
 
 /// The number of file bytes in one unit of work.
 const STRETCH: usize = 512;
+/// One case in this many is given to every reader, which reaches each field of four bytes.
+const ALL_READERS: u64 = 31;
 
 /// Runs the cases and returns their results and progress.
 ///
@@ -49,20 +51,22 @@ fn stretch(known: &Known, file: &str, bytes: Range<u64>) -> Tally {
     let mut tally = Tally::of(COUNTED);
     tally["flips"] = 8 * (bytes.end - bytes.start);
     tally["truncations"] = bytes.end - bytes.start;
-    let mut probe = |image, what| {
+    let mut probe = |image, what, n: u64| {
         let what = format!("{what} of {file} in the store {}", known.name);
         let begun = processor_time();
-        tally.add(known.probe(image).tally(&what));
+        let outcome =
+            if n.is_multiple_of(ALL_READERS) { known.probe_all_readers(image) } else { known.probe(image) };
+        tally.add(outcome.tally(&what));
         if processor_time() - begun > HANG {
             tally.wrong("hangs", format!("HANG {what}"));
         }
     };
     for bit in bytes.start * 8..bytes.end * 8 {
-        probe(flip(&known.image, file, bit), format!("bit {bit}"));
+        probe(flip(&known.image, file, bit), format!("bit {bit}"), bit);
     }
     for len in bytes {
         let cut = changed(&known.image, file, |content| content.set_len(len));
-        probe(cut, format!("length {len}"));
+        probe(cut, format!("length {len}"), len);
     }
     tally
 }

@@ -33,6 +33,7 @@ macro_rules! table {
     };
 }
 
+mod agreement;
 pub mod audit;
 pub mod backup;
 pub mod calls;

@@ -130,6 +130,15 @@ impl Known {
         quiet_result(|| self.judge(image)).unwrap_or_else(Outcome::Panic)
     }
 
+    /// Like [`Known::probe`], and also requires all readers to report the same loss (P43).
+    pub fn probe_all_readers(&self, image: Image) -> Outcome {
+        match quiet_result(|| super::agreement::check(&image)) {
+            Ok(Ok(())) => self.probe(image),
+            Ok(Err(text)) => Outcome::Silent(text),
+            Err(text) => Outcome::Panic(text),
+        }
+    }
+
     fn judge(&self, image: Image) -> Outcome {
         let proven = self.marks.proven(&image);
         let sector = one_sector(&self.image, &image);
@@ -565,7 +574,11 @@ impl Known {
         let steps = step::parse(self.ancestry).expect("the steps are well-formed");
         let ends = [2, 5, steps.len() - 1];
         let older = ends.map(|n| execute(&Sequence::of(steps[..n].to_vec())).image);
-        older.into_iter().chain(self.before.clone()).collect()
+        older
+            .into_iter()
+            .chain(self.before.clone())
+            .chain([execute(&Sequence::of(Vec::new())).image])
+            .collect()
     }
 }
 

@@ -265,7 +265,7 @@ fn probe_all(row: &mut Row, piece: &Piece, damages: impl Fn(&Known) -> Damaged<'
     let stores = [Known::clean(), Known::merged(), Known::unclean()];
     let all = stores.iter().flat_map(|known| damages(known).map(move |damage| (known, damage)));
     row.run(piece, all, |_, (known, (what, image)): (&Known, _)| {
-        known.probe(image).tally(&format!("{what}, in the store {}", known.name))
+        known.probe_all_readers(image).tally(&format!("{what}, in the store {}", known.name))
     });
 }
 

@@ -186,7 +186,9 @@ fn check_sampled(
     let p27 = judge::p27(&seen, state, looked.image() != before);
     let p12 = verified.and_then(|verified| judge::p12_verify(&verified, corrupted));
 
-    let asked = [("P11", p11), ("P19", p19), ("P25", p25), ("P27", p27)];
+    let p43 = super::agreement::check_intact(&before).err();
+
+    let asked = [("P11", p11), ("P19", p19), ("P25", p25), ("P27", p27), ("P43", p43)];
     asked
         .into_iter()
         .filter_map(|(property, text)| Some(silent(property, text?)))

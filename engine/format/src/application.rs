@@ -116,6 +116,12 @@ impl Records {
         from.map(|(key, value)| (&key[..], &value[..])).take_while(move |(key, _)| key.starts_with(prefix))
     }
 
+    /// The number of keys.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.map.len()
+    }
+
     /// An upper bound on the encoded length of all records.
     #[must_use]
     #[inline]

@@ -2,6 +2,8 @@
 //!
 //! A loss is forgotten when the data verifies again, or when an accepted operation removes or replaces that data.
 
+use std::collections::BTreeSet;
+
 use crate::error::{Error, Result};
 use crate::failpoints::{Bug, failpoint};
 use crate::record::{Kind, Record};
@@ -9,34 +11,60 @@ use crate::report::Lost;
 use crate::types::{GroupId, Index};
 use crate::vfs::Vfs;
 
-/// The acknowledged data that is corrupt or missing.
-pub(crate) struct Losses(Vec<Lost>);
+/// The entries and snapshots that are corrupt or missing. No operation visits the losses of unaffected groups.
+pub(crate) struct Losses(BTreeSet<Lost>);
+
+/// The losses that a batch changes, each with what remains of it.
+pub(crate) struct Changes(Vec<(Lost, Option<Lost>)>);
+
+/// The key that sorts before a group's ranges from this index on.
+fn entries_from(group: GroupId, from: Index) -> Lost {
+    Lost::Entries { group, from, to: Index(0), term: None }
+}
 
 impl Losses {
     pub(crate) fn new(found: Vec<Lost>) -> Self {
-        Self(found)
+        assert!(
+            found.iter().all(|lost| matches!(lost, Lost::Entries { .. } | Lost::SnapshotPointer { .. })),
+            "any other loss fails the open"
+        );
+        Self(found.into_iter().collect())
     }
 
-    pub(crate) fn all(&self) -> &[Lost] {
+    pub(crate) fn all(&self) -> &BTreeSet<Lost> {
         &self.0
     }
 
-    pub(crate) fn holds_entry(&self, group: GroupId, index: Index) -> bool {
-        self.0.iter().any(|lost| lost.holds_entry(group, index))
+    pub(crate) fn of(&self, group: GroupId) -> impl Iterator<Item = &Lost> {
+        let snapshot = |index| Lost::SnapshotPointer { group, index: Index(index) };
+        let entries = self.0.range(entries_from(group, Index(0))..entries_from(group, Index(u64::MAX)));
+        entries.chain(self.0.range(snapshot(0)..=snapshot(u64::MAX)))
     }
 
-    /// Adds a loss. A single entry that follows the last range extends that range.
-    pub(crate) fn add(&mut self, lost: Lost) {
-        if let (
-            Some(Lost::Entries { group, to, term, .. }),
-            Lost::Entries { group: of, from, term: in_term, .. },
-        ) = (self.0.last_mut(), &lost)
-            && (*group, to.next(), *term) == (*of, *from, *in_term)
+    /// The range that holds an entry.
+    fn find(&self, group: GroupId, index: Index) -> Option<Lost> {
+        self.0
+            .range(..entries_from(group, index.next()))
+            .next_back()
+            .filter(|lost| lost.holds_entry(group, index))
+            .cloned()
+    }
+
+    pub(crate) fn holds_entry(&self, group: GroupId, index: Index) -> bool {
+        self.find(group, index).is_some()
+    }
+
+    /// Adds a loss. Entries that follow a range of the same term extend that range.
+    pub(crate) fn add(&mut self, mut lost: Lost) {
+        if let Lost::Entries { group, from, term, .. } = &mut lost
+            && let Some(before @ Lost::Entries { from: first, term: in_term, .. }) =
+                self.find(*group, Index(from.0 - 1))
+            && in_term == *term
         {
-            *to = *from;
-        } else {
-            self.0.push(lost);
+            self.0.remove(&before);
+            *from = first;
         }
+        self.0.insert(lost);
     }
 
     pub(crate) fn retain(&mut self, keep: impl FnMut(&Lost) -> bool) {
@@ -45,30 +73,36 @@ impl Losses {
 
     /// Removes one entry, splitting its range if necessary.
     pub(crate) fn remove_entry(&mut self, group: GroupId, index: Index) {
-        let without = |lost: &Lost| match lost {
-            Lost::Entries { from, to, term, .. } if lost.holds_entry(group, index) => {
-                let parts = [(*from, Index(index.0 - 1)), (index.next(), *to)];
-                let left = parts.into_iter().filter(|(from, to)| from <= to);
-                left.map(|(from, to)| Lost::Entries { group, from, to, term: *term }).collect()
-            }
-            other => vec![other.clone()],
-        };
-        self.0 = self.0.iter().flat_map(without).collect();
+        let Some(range @ Lost::Entries { from, to, term, .. }) = self.find(group, index) else { return };
+        self.0.remove(&range);
+        let left =
+            [(from, Index(index.0 - 1)), (index.next(), to)].into_iter().filter(|(from, to)| from <= to);
+        self.0.extend(left.map(|(from, to)| Lost::Entries { group, from, to, term }));
     }
 
-    /// The losses that remain after a batch. Fails if it has a vote or an entry for a group that still has one.
-    pub(crate) fn after<V: Vfs>(&self, batch: &[Record]) -> Result<Self> {
-        let left: Vec<Lost> = self.0.iter().filter_map(|lost| remainder::<V>(lost, batch)).collect();
-        if left.is_empty() || V::planted(Bug::BlockedVotes) {
-            return Ok(Self(left));
-        }
-        for record in batch.iter().filter(|r| r.name.kind.is_entry() || r.name.is_vote()) {
-            let group = record.name.group;
-            if let Some(lost) = left.iter().find(|lost| lost.group() == Some(group)) {
-                return Err(Error::Blocked { group, lost: lost.clone() });
+    /// What a batch does to the losses. Fails if it has a vote or an entry for a group that still has one afterwards.
+    pub(crate) fn after<V: Vfs>(&self, batch: &[Record]) -> Result<Changes> {
+        let is_blocked = |group: &GroupId| self.of(*group).next().is_some();
+        let groups: BTreeSet<_> = batch.iter().map(|record| record.name.group).filter(is_blocked).collect();
+        let mut changes = Vec::new();
+        for group in groups {
+            let promises = |r: &Record| r.name.group == group && (r.name.kind.is_entry() || r.name.is_vote());
+            let has_promise = batch.iter().any(promises) && !V::planted(Bug::BlockedVotes);
+            for lost in self.of(group) {
+                match remainder::<V>(lost, batch) {
+                    Some(lost) if has_promise => return Err(Error::Blocked { group, lost }),
+                    left => changes.push((lost.clone(), left)),
+                }
             }
         }
-        Ok(Self(left))
+        Ok(Changes(changes))
+    }
+
+    pub(crate) fn apply(&mut self, changes: Changes) {
+        for (before, left) in changes.0 {
+            self.0.remove(&before);
+            self.0.extend(left);
+        }
     }
 }
 

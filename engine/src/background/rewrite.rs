@@ -67,7 +67,11 @@ impl<V: Vfs> Background<V> {
             queue.trim_segments()?;
         }
         // A panic may leave the catalog and the directory inconsistent, so it counts as an I/O error.
-        let merged = unwound(|| self.merger.step(policy, &mut pace));
+        let mut unreadable = None;
+        let merged = unwound(|| self.merger.step(policy, &mut pace, &mut unreadable));
+        if let Some((observer, error)) = self.observer.get().zip(unreadable) {
+            observer(&error);
+        }
         self.merger.measure();
         merged.unwrap_or_else(|e| Err(Error::io("merge", "segments")(e))).inspect_err(|e| queue.poison_on(e))
     }

@@ -10,6 +10,7 @@
 use std::ops::ControlFlow;
 
 use super::Background;
+use crate::admission::MissingSpace;
 use crate::commit::Rotation;
 use crate::error::Result;
 use crate::failpoints::Bug;
@@ -27,14 +28,14 @@ impl<V: Vfs> Background<V> {
 
     /// Whether shrinking would free more than `tolerated` bytes, and more than the log itself takes.
     pub(super) fn is_oversized(&self, tolerated: u64) -> bool {
-        let shortest = self.queue.read(|state| state.admission.shortest_segment(&self.segments));
+        let shortest = self.queue.read(|state| state.shortest_segment(&self.segments));
         let excess: u64 = self.preallocated().iter().map(|len| len.saturating_sub(shortest)).sum();
-        excess > tolerated.max(self.segments.catalog().live_bytes())
+        excess > tolerated.max(self.segments.catalog().index.live_bytes())
     }
 
     pub(crate) fn shrink(&self) -> Result<()> {
         self.queue.check_writable()?;
-        let shortest = self.queue.read(|state| state.admission.shortest_segment(&self.segments));
+        let shortest = self.queue.read(|state| state.shortest_segment(&self.segments));
         if self.preallocated().iter().all(|len| *len <= shortest) {
             return Ok(());
         }
@@ -70,11 +71,20 @@ impl<V: Vfs> Background<V> {
 
     /// Returns the last sealed position, or `None` if batches are waiting for the segment that the rotation would take.
     fn rotate(&self, when: Rotation) -> Result<Option<Position>> {
-        let durable = self.queue.read(|state| state.frames.durable);
-        self.segments.ensure_spares(RESERVED_SEGMENTS + 1, 1, durable, Priority::Normal)?;
-        Ok(match self.queue.try_seal(when)? {
-            ControlFlow::Break(sealed) => Some(sealed),
-            ControlFlow::Continue(_) => None,
-        })
+        let (durable, mut needed) =
+            (self.queue.read(|state| state.frames.durable), (RESERVED_SEGMENTS + 1, 1));
+        loop {
+            self.segments.ensure_spares(needed.0, needed.1, durable, Priority::Normal)?;
+            match self.queue.try_seal(when)? {
+                ControlFlow::Break(sealed) => return Ok(Some(sealed)),
+                // Admission's estimate is conservative, and can ask for a second short segment even if nothing is queued.
+                ControlFlow::Continue(MissingSpace::Segments { total, open })
+                    if (total, open) > needed && self.queue.read(|state| state.frames.is_idle()) =>
+                {
+                    needed = (total, open)
+                }
+                ControlFlow::Continue(_) => return Ok(None),
+            }
+        }
     }
 }

@@ -29,6 +29,10 @@ impl Backup {
     /// [`Error::Damaged`] or [`Error::Snapshot`] if it does not. The copy may be bad, or the store's file may
     /// be corrupt or have been recycled during the copy.
     pub fn check(&self, path: &str, copy: &BackupFile) -> Result<()> {
+        self.check_copy(path, copy).inspect_err(|e| self.observe(e))
+    }
+
+    fn check_copy(&self, path: &str, copy: &BackupFile) -> Result<()> {
         let damaged = |what| Error::Damaged { file: path.to_owned(), offset: 0, what };
         let own = self.files.get(path).filter(|own| own.bytes() == copy.bytes());
         let own = own.ok_or_else(|| damaged("the backup has no file of this name and length"))?;

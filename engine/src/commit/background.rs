@@ -9,7 +9,7 @@ use super::{CommitQueue, State};
 use crate::admission::MissingSpace;
 use crate::error::Result;
 use crate::failpoints::Bug;
-use crate::log::LogTail;
+use crate::log::{LogTail, Segments, len_for_overwrites};
 use crate::sync::{Condvar, Mutex, lock};
 use crate::types::{Position, SegmentId};
 use crate::vfs::Vfs;
@@ -85,6 +85,13 @@ impl SpaceRequest {
 }
 
 impl State {
+    /// The length to which the segments of an idle store can shrink.
+    pub(crate) fn shortest_segment<V: Vfs>(&self, segments: &Segments<V>) -> u64 {
+        let for_records =
+            len_for_overwrites(&segments.shape, self.groups.iter().map(|(_, group)| &group.state));
+        self.admission.shortest_segment(segments).max(for_records)
+    }
+
     pub(super) fn has_stale_watermark(&self) -> bool {
         self.frames.durable > self.background.watermark
     }
@@ -193,8 +200,7 @@ impl<V: Vfs> CommitQueue<V> {
             Some(self.lock()).filter(|state| state.frames.is_idle() && state.frames.submitted == sealed)?;
         let min_segment_len = {
             let lengths = &mut self.segments.catalog().lengths;
-            lengths.min_segment_len =
-                lengths.min_segment_len.min(state.admission.shortest_segment(&self.segments));
+            lengths.min_segment_len = lengths.min_segment_len.min(state.shortest_segment(&self.segments));
             lengths.forget_growth();
             lengths.min_segment_len
         };

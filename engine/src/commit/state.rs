@@ -120,7 +120,7 @@ impl State {
         if !losses.all().is_empty() || draft.growth > 0 {
             let left = losses.after::<V>(&draft.records);
             let left = left.and_then(|left| admission.check_growth::<V>(draft.growth).map(|()| left));
-            *losses = left.inspect_err(|_| draft.take_back::<V>(groups))?;
+            losses.apply(left.inspect_err(|_| draft.take_back::<V>(groups))?);
         }
         if let Some(group) = draft.records.first().map(|first| first.name.group) {
             admission.charge(groups, group, draft);

@@ -71,7 +71,8 @@ impl<V: Vfs> Engine<V> {
         };
         let (whole, vfs) = (of(&segments.vfs), segments.vfs.clone());
         let members = move || vfs.copies(identity::NAME).iter().flat_map(&of).collect::<Vec<_>>();
-        let mut backup = whole.or_else(|e| members().pop().ok_or(e))?;
+        let mut backup = whole.or_else(|e| members().pop().ok_or(e)).inspect_err(|e| shared.recheck(e))?;
+        backup.observer = Some(shared.corruption_observer());
         backup.members = Some(Box::new(members));
         let hold = |digest| {
             SnapshotReader::open_pinned(&segments.vfs, &self.shape.identity, digest, &shared.snapshots)

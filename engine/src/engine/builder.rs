@@ -39,6 +39,7 @@ pub struct Builder {
     feature_bits: u32,
     readable_by: Option<Release>,
     snapshot_headroom: u64,
+    max_snapshot_headroom: Option<u64>,
     mapped_reads: bool,
     compression: Compression,
 }
@@ -89,6 +90,12 @@ impl Builder {
     /// Keeps at least this many bytes free for the next snapshot: see [`Engine::set_snapshot_headroom`].
     pub fn snapshot_headroom(mut self, bytes: u64) -> Self {
         self.snapshot_headroom = bytes;
+        self
+    }
+
+    /// Keeps at most this many bytes free for the next snapshot: see [`Engine::set_max_snapshot_headroom`].
+    pub fn max_snapshot_headroom(mut self, bytes: u64) -> Self {
+        self.max_snapshot_headroom = Some(bytes);
         self
     }
 
@@ -152,6 +159,7 @@ impl Builder {
     fn configure<V: Vfs>(&self, opened: (Engine<V>, RecoveryReport)) -> Result<(Engine<V>, RecoveryReport)> {
         let (engine, _) = &opened;
         engine.set_snapshot_headroom(self.snapshot_headroom);
+        engine.set_max_snapshot_headroom(self.max_snapshot_headroom.unwrap_or(u64::MAX));
         if self.mapped_reads {
             engine.enable_mapped_reads();
         }

@@ -1,18 +1,24 @@
-//! Corruption that a read finds in an open store.
+//! Corruption that a read, scrub, rewrite, repair or backup finds in an open store.
 //!
 //! A finding blocks its group at once, and is written to the audit log so that the next open checks the same place. It
 //! is recorded only if the group still refers to the bytes that were read.
 
+use std::sync::Arc;
+
 use seawall_format::snapshot::FileName;
 
 use super::Shared;
+use super::submitted::{finder, read_found};
 use crate::audit_log::{Act, Event};
-use crate::error::Result;
+use crate::error::{Error, Observer, Result};
+use crate::recovery::owned;
 use crate::report::Lost;
+use crate::segment::parse_name;
 use crate::snapshot::SnapshotFault;
+use crate::snapshot::reader::SnapshotReader;
 use crate::sync::lock;
-use crate::types::{Digest, GroupId, Index, Term};
-use crate::vfs::Vfs;
+use crate::types::{Digest, GroupId, Index, SegmentId, Term};
+use crate::vfs::{Access, Vfs};
 
 impl<V: Vfs> Shared<V> {
     /// Records a corrupt entry. Returns the loss unless it was known, or the entry is gone by now.
@@ -40,7 +46,9 @@ impl<V: Vfs> Shared<V> {
     /// Records a corrupt or missing file of the snapshot with this digest.
     pub(super) fn found_corrupt_snapshot(&self, group: GroupId, digest: Digest, fault: &SnapshotFault) {
         let Some(name) = fault.corrupt_file().filter(|_| self.process.is_this()) else { return };
-        let is_new_chunk = matches!(name, FileName::Chunk(hash) if lock(&self.suspect_chunks).insert(hash));
+        if let FileName::Chunk(hash) = name {
+            lock(&self.suspect_chunks).insert(hash);
+        }
         let is_current = self.queue.update_losses(|losses, groups, _| {
             let pointer = groups.get(group).and_then(|g| g.state.snapshot);
             let Some((_, pointer)) = pointer.filter(|(_, pointer)| pointer.digest == digest) else {
@@ -53,7 +61,7 @@ impl<V: Vfs> Shared<V> {
             }
             true
         });
-        if is_current && is_new_chunk {
+        if is_current && matches!(name, FileName::Chunk(_)) && !self.audit_log.suspects(fault.file()) {
             // The reader returns the fault either way. An I/O error has poisoned the handle.
             let _ = self.audit(Event { group, ..Event::new(Act::Found, fault.file(), 0..0) });
         }
@@ -65,6 +73,87 @@ impl<V: Vfs> Shared<V> {
         if self.check_writable().is_err() {
             return Ok(());
         }
-        self.audit_log.note(event).inspect_err(|e| self.poison_on(e))
+        // Above the stored watermark, the next open would take the corruption for a torn write. The high-water file also
+        // records the event's number, which reveals an audit log that was rolled back.
+        let is_active = parse_name(&event.text) == Some(self.segments.catalog().active);
+        let needs_watermark = is_active || !self.audit_log.suspects(&event.text);
+        let store = |()| if needs_watermark { self.background.store_durable_position() } else { Ok(()) };
+        self.audit_log.note(event).and_then(store).inspect_err(|e| self.poison_on(e))
+    }
+
+    /// Stops carrying findings forward in the audit log once no group is blocked.
+    pub(super) fn expire_findings(&self) {
+        let _open = self.store_lock.guard_metadata();
+        let is_healthy =
+            || self.check_writable().is_ok() && self.queue.read(|state| state.losses.all().is_empty());
+        if let Err(e) = self.audit_log.clear_findings_if(is_healthy) {
+            self.poison_on(&e);
+        }
+    }
+
+    /// Calls [`Shared::recheck`] for as long as the store is open.
+    pub(super) fn corruption_observer(self: &Arc<Self>) -> Observer {
+        let shared = Arc::downgrade(self);
+        Arc::new(move |error| drop(shared.upgrade().inspect(|shared| shared.recheck(error))))
+    }
+
+    /// Reads the data that an error calls corrupt, and records what is. The error alone is no proof: it may concern a copy,
+    /// or a file that has been recycled since.
+    #[cold]
+    pub(super) fn recheck(&self, error: &Error) {
+        match error {
+            Error::Damaged { file, .. } => {
+                parse_name(file).into_iter().for_each(|id| self.recheck_segment(id))
+            }
+            Error::Snapshot { fault } => self.recheck_snapshot_files(fault.corrupt_file()),
+            Error::Corrupt { report } => {
+                for lost in &report.lost {
+                    if let Lost::Entries { group, from, to, .. } = lost {
+                        (from.0..=to.0).for_each(|index| self.recheck_entry(*group, Index(index)));
+                    }
+                }
+                self.recheck_snapshot_files(None);
+            }
+            _ => {}
+        }
+    }
+
+    fn recheck_segment(&self, id: SegmentId) {
+        let runs = {
+            let catalog = self.segments.catalog();
+            catalog.index.runs_in(id, id == catalog.active)
+        };
+        for run in runs {
+            (0..run.count).for_each(|n| self.recheck_entry(run.name.group, run.name.at(n).id.index));
+        }
+    }
+
+    pub(super) fn recheck_entry(&self, group: GroupId, index: Index) {
+        let find = || Ok(self.queue.read(|state| finder(self, state, group)(index))?.0);
+        if let Ok(source) = find()
+            && let Err(Error::Damaged { .. }) = read_found(&self.compressor, find)
+            && let Ok(Some(lost)) = self.found_corrupt_entry(group, index, source.name().0.term)
+        {
+            lock(&self.found_by_reads).insert((group, index), lost);
+        }
+    }
+
+    /// Reads every manifest, and each of its chunks that is the `suspect` or is missing.
+    fn recheck_snapshot_files(&self, suspect: Option<FileName>) {
+        let (vfs, identity) = (&self.segments.vfs, &self.segments.shape.identity);
+        let snapshots: Vec<_> =
+            self.queue.read(|state| owned(state.groups.iter().map(|(id, g)| (*id, &g.state))).collect());
+        let is_suspect =
+            |name: FileName| Some(name) == suspect || vfs.open(&name.path(), Access::Read).is_err();
+        for (group, digest, _) in snapshots {
+            let read = SnapshotReader::open(vfs, identity, digest).and_then(|reader| {
+                let mut chunks =
+                    reader.chunks().iter().filter(|chunk| is_suspect(FileName::Chunk(chunk.hash)));
+                chunks.try_for_each(|chunk| reader.read_chunk(chunk).map(drop))
+            });
+            if let Err(fault) = read {
+                self.found_corrupt_snapshot(group, digest, &fault);
+            }
+        }
     }
 }

@@ -175,7 +175,7 @@ impl<V: Vfs> Engine<V> {
         if let Err(Error::Damaged { .. }) = read
             && let Ok(Some(lost)) = self.record_corrupt(group, index)
         {
-            lock(&self.found_by_reads).insert((group, index), lost);
+            lock(&self.shared.found_by_reads).insert((group, index), lost);
         }
         read
     }

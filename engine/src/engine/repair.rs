@@ -2,7 +2,7 @@
 //!
 //! A group is unblocked as soon as its data verifies again, whichever call made it so.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Engine;
 use super::submitted::EntrySource;
@@ -57,7 +57,15 @@ impl<V: Vfs> Engine<V> {
         let entries: Vec<_> = entries.into_iter().collect();
         let repaired = crate::sync::unwound(|| self.repair_entries(&entries));
         let repaired = repaired.unwrap_or_else(|e| Err(Error::io("repair", "a segment")(e)));
-        repaired.inspect_err(|e| self.shared.poison_on(e))
+        match &repaired {
+            Ok(_) => self.shared.expire_findings(),
+            Err(e) => {
+                self.shared.poison_on(e);
+                // The repair may have been the first to read a corrupt entry.
+                entries.iter().for_each(|(group, entry)| self.shared.recheck_entry(*group, entry.id.index));
+            }
+        }
+        repaired
     }
 
     fn repair_entries(&self, entries: &[(GroupId, &Entry)]) -> Result<u64> {
@@ -151,16 +159,16 @@ impl<V: Vfs> Engine<V> {
         let (shared, vfs) = (&self.shared, &self.shared.segments.vfs);
         let blocked = shared.queue.read(|state| {
             let is_snapshot = |lost: &&Lost| matches!(lost, Lost::SnapshotPointer { .. });
-            let before: Vec<Lost> = state.losses.all().iter().filter(is_snapshot).cloned().collect();
+            let before: BTreeSet<Lost> = state.losses.all().iter().filter(is_snapshot).cloned().collect();
             let ids = before.iter().filter_map(Lost::group);
             let groups = ids.filter_map(|id| Some((id, state.groups.get(id)?.state.clone()))).collect();
             (!before.is_empty() && state.poison.is_none()).then_some((before, groups))
         });
         let Some((before, groups)) = blocked else { return Ok(()) };
         let suspects = lock(&shared.suspect_chunks).clone();
-        let mut left = recovery::check_snapshots(vfs, &self.shape, &groups, true, &mut Vec::new())?;
+        let left = recovery::check_snapshots(vfs, &self.shape, &groups, true, &mut Vec::new())?;
         let (corrupt, intact) = recovery::check_chunks(vfs, &self.shape, &groups, &suspects)?;
-        left.extend(corrupt);
+        let left: BTreeSet<Lost> = left.into_iter().chain(corrupt).collect();
         lock(&shared.suspect_chunks).retain(|hash| !intact.contains(hash));
         collect::reload(vfs, &self.shape.identity, &shared.snapshots)
             .map_err(Error::io("sweep", SNAPSHOTS))?;

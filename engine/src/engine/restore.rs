@@ -64,7 +64,7 @@ impl Backup {
     ) -> Result<Position> {
         target::refuse_inside(vfs, &self.shape.identity)?;
         if purpose == Purpose::Replacement && !V::planted(Bug::BackupKeepsVotes) {
-            return self.replace(vfs, progress).map(|()| self.position());
+            return self.replace(vfs, progress).map(|()| self.position()).inspect_err(|e| self.observe(e));
         }
         Target { vfs, purpose, link: &|_| Ok(false), progress }.write(self)
     }

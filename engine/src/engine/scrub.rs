@@ -32,7 +32,7 @@ impl<V: Vfs> Engine<V> {
     /// store.
     #[must_use]
     pub fn lost(&self) -> Vec<Lost> {
-        self.shared.queue.read(|state| state.losses.all().to_vec())
+        self.shared.queue.read(|state| state.losses.all().iter().cloned().collect())
     }
 
     /// Verifies the checksums of about `max_bytes` of entries, continuing where the previous call stopped.
@@ -47,6 +47,7 @@ impl<V: Vfs> Engine<V> {
             let Some((group, index)) = self.next_entry(&mut scrub) else {
                 done.wrapped = true;
                 self.try_recheck_snapshots();
+                self.shared.expire_findings();
                 break;
             };
             match self.entry_unrecorded(group, index) {
@@ -55,7 +56,7 @@ impl<V: Vfs> Engine<V> {
                     self.forget_lost_entry(group, index);
                 }
                 Err(Error::Damaged { .. }) => {
-                    let found_by_read = lock(&self.found_by_reads).remove(&(group, index));
+                    let found_by_read = lock(&self.shared.found_by_reads).remove(&(group, index));
                     let found = self.record_corrupt(group, index)?.or(found_by_read);
                     metrics::counter!("seawall_scrub_damaged").increment(found.is_some().into());
                     done.lost.extend(found);
@@ -111,7 +112,7 @@ impl<V: Vfs> Engine<V> {
         self.shared.queue.update_losses(|losses, _, _| {
             if losses.holds_entry(group, index) {
                 losses.remove_entry(group, index);
-                lock(&self.found_by_reads).remove(&(group, index));
+                lock(&self.shared.found_by_reads).remove(&(group, index));
             }
         });
     }

@@ -1,6 +1,6 @@
 //! The parts of an open store, and the order in which they start and shut down.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -16,11 +16,12 @@ use crate::error::{Error, Result};
 use crate::failpoints::failpoint;
 use crate::log::{Log, Priority, Segments};
 use crate::options::Options;
+use crate::report::Lost;
 use crate::snapshot::usage::ChunkUse;
 use crate::space::Space;
 use crate::store_lock::StoreLock;
 use crate::sync::{Mutex, Process};
-use crate::types::{Digest, Position};
+use crate::types::{Digest, GroupId, Index, Position};
 use crate::vfs::Vfs;
 
 /// Owned by the engine. Snapshot readers and the mirror's thread hold weak references to it.
@@ -35,6 +36,8 @@ pub(super) struct Shared<V: Vfs> {
     pub(super) snapshots: Arc<Mutex<ChunkUse>>,
     /// Chunks that a read found corrupt, and that have not been verified since.
     pub(super) suspect_chunks: Mutex<BTreeSet<Digest>>,
+    /// Corrupt entries that a read has found and the next scrub has yet to report.
+    pub(super) found_by_reads: Mutex<BTreeMap<(GroupId, Index), Lost>>,
     pub(super) process: Process,
     pub(super) store_lock: Arc<StoreLock<V>>,
     pub(super) compressor: Compressor,
@@ -64,14 +67,17 @@ impl<V: Vfs> Shared<V> {
             space,
             snapshots,
             suspect_chunks: Mutex::new(suspect_chunks),
+            found_by_reads: Mutex::default(),
             process: Process::this(),
             store_lock,
             compressor: Compressor::new(dictionary),
         };
+        let shared = Arc::new(shared);
+        shared.background.on_corruption(shared.corruption_observer());
         shared.background.note_snapshot_sizes();
         let started = shared.background.start().map_err(Error::io("start", "the background threads"));
         started.inspect_err(|_| shared.shut_down())?;
-        Ok(Arc::new(shared))
+        Ok(shared)
     }
 
     /// Completes all outstanding batches, joins the threads and unlocks the store. A forked child has none of these.

@@ -68,4 +68,10 @@ impl<V: Vfs> Engine<V> {
     pub fn set_snapshot_headroom(&self, bytes: u64) {
         self.shared.segments.headroom.request(bytes);
     }
+
+    /// Caps the store's estimate of the next snapshot, until the store is closed. Call this if each snapshot shares most of
+    /// its chunks with the last. The minimum of [`Engine::set_snapshot_headroom`] takes precedence.
+    pub fn set_max_snapshot_headroom(&self, bytes: u64) {
+        self.shared.segments.headroom.set_limit(bytes);
+    }
 }

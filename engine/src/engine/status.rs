@@ -39,7 +39,7 @@ impl<V: Vfs> Engine<V> {
             snapshot: g.snapshot.map(|(_, p)| p),
             durable_last: group.durable_last(state.frames.durable),
             recovering: self.replacement.is_some() && g.vote.is_none(),
-            lost: state.losses.all().iter().filter(|lost| lost.group() == Some(id)).cloned().collect(),
+            lost: state.losses.of(id).cloned().collect(),
         }
     }
 

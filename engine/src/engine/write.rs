@@ -78,9 +78,10 @@ impl<V: Vfs> Engine<V> {
         let group = batch.ops().first().map(|(group, _)| *group).unwrap_or_default();
         let mut weight = *batch.weight();
         loop {
-            let request = match queue.submit(group, &weight, |validation| self.validate(batch, validation))? {
-                Submission::Accepted(accepted) => return Ok(accepted),
-                Submission::NeedsSpace(request) => request,
+            let request = match queue.submit(group, &weight, |validation| self.validate(batch, validation)) {
+                Ok(Submission::Accepted(accepted)) => return Ok(accepted),
+                Ok(Submission::NeedsSpace(request)) => request,
+                Err(e) => return Err(self.rejected(batch, e)),
             };
             let is_for_growth = matches!(request.shortage, MissingSpace::SegmentSize(_)) && weight.growth > 0;
             match background.serve(request, admission::priority(&weight)) {
@@ -90,6 +91,17 @@ impl<V: Vfs> Engine<V> {
                 served => served?,
             }
         }
+    }
+
+    /// An entry that is appended again is compared with the stored one, which may turn out to be corrupt.
+    #[cold]
+    fn rejected(&self, batch: &WriteBatch, error: Error) -> Error {
+        for (group, op) in batch.ops().iter().filter(|_| matches!(error, Error::Damaged { .. })) {
+            if let Op::Append(entry) = op {
+                self.shared.recheck_entry(*group, entry.id.index);
+            }
+        }
+        error
     }
 
     /// Checks a batch against the rules of the Raft log, and turns it into records.

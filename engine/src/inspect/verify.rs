@@ -151,8 +151,11 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
             found.push((fact.most(self.shape)..fact.len, "the file is longer than a segment".into()));
         }
         let trailer = fact.footer.as_ref().map(|footer| footer.trailer);
+        let (shape, mut suspects) = (self.shape, BTreeSet::new());
+        let mut decode =
+            |at: EntryRef, stored: &[u8]| suspects.extend((!self.decodes(stored)).then_some(at.offset));
         let scan = match trailer {
-            Some(trailer) => fact.walk_to::<V>(&file, self.shape, trailer.position)?,
+            Some(trailer) => fact.visit::<V>(&file, shape, trailer.position, Some(&mut decode))?,
             None => fact.scan.clone(),
         };
         let Some(scan) = scan else {
@@ -173,6 +176,10 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
         }
         let was_in_service = trailer.is_some() || scan.was_live() || self.verdict.is_none();
         let (header, stop, is_cut_short) = (scan.header, u64::from(scan.offset), scan.position < proven);
+        suspects
+            .extend(scan.hollow.iter().flat_map(|hollow| &hollow.corrupt_payloads).map(|(_, at)| at.offset));
+        let is_verified =
+            |at: &EntryRef| trailer.is_some() && at.end() <= stop && !suspects.contains(&at.offset);
         let (before, mut frames) = (found.len(), Vec::new());
         for part in contents::parts(scan, proven, trailer.map_or(fact.len, |trailer| trailer.cut.into())) {
             match part {
@@ -188,7 +195,7 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
                 _ => {}
             }
         }
-        self.verify_payloads(&file, fact, &header, &frames, &mut found)
+        self.verify_payloads(&file, fact, &header, &frames, is_verified, &mut found)
             .map_err(Error::io("read", file_name(fact.id)))?;
         if is_cut_short && was_in_service && found.len() == before {
             found.push((
@@ -202,13 +209,14 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
         Ok(found)
     }
 
-    /// Verifies the records of the frames, and then any entry that the entry table has in another place.
+    /// Verifies the records that the scan has not, and any entry that the entry table has in another place than the frames.
     fn verify_payloads(
         &mut self,
         file: &V::File,
         fact: &SegmentFact,
         header: &Header,
         frames: &[Frame],
+        is_verified: impl Fn(&EntryRef) -> bool,
         found: &mut Findings,
     ) -> io::Result<()> {
         let (place, mut table) = (header.place(), None);
@@ -228,7 +236,12 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
         };
         let listed = fact.footer.iter().zip(&table).flat_map(|(footer, table)| footer.entries(table));
         let (mut window, salt) = (Window::new(file)?.accepting(fact.checksums), place.salt());
-        for (name, at) in frames.iter().flat_map(places).chain(listed.filter(is_elsewhere)) {
+        for (name, at) in frames
+            .iter()
+            .flat_map(places)
+            .filter(|(_, at)| !is_verified(at))
+            .chain(listed.filter(is_elsewhere))
+        {
             let is_entry = name.kind.is_entry();
             if holds(&mut window, &name, at, salt)?
                 && (!is_entry || self.decodes(window.get(at.offset.into(), at.len as usize)?))

@@ -5,6 +5,7 @@
 //! before the file changes. The copy is complete and synced before it takes the segment's name, so a crash
 //! leaves the old file or the new one. Copying holds no lock that an append takes.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -32,6 +33,8 @@ use crate::vfs::{File, Vfs, read_checked, tell_misread, write_all_at};
 pub(crate) const NEW_NAME: &str = "repair.new";
 /// Bytes copied at once.
 const PIECE: usize = 1 << 20;
+/// The most quarantine files for one repair of a segment. Beyond that, a file also holds the bytes between entries.
+const MAX_COPIES: usize = 64;
 const DOING: &str = "repairing a segment";
 
 /// A verified copy of a corrupt entry, and where it belongs.
@@ -49,9 +52,9 @@ impl Patch<'_> {
     }
 }
 
-/// The entry table that was verified last, so that neighbouring entries do not read it again.
+/// The entry tables that have been verified, so that a repair reads each one once.
 #[derive(Default)]
-pub(crate) struct Tables(Option<(SegmentId, Vec<EntryRef>)>);
+pub(crate) struct Tables(BTreeMap<SegmentId, Vec<EntryRef>>);
 
 impl<V: Vfs> Segments<V> {
     /// Keeps merges and other repairs from replacing a sealed segment.
@@ -108,7 +111,7 @@ impl<V: Vfs> Segments<V> {
             return Ok(reader.place(location)?.1);
         };
         let Trailer { store, segment, epoch, .. } = *trailer;
-        if let Some((_, table)) = tables.0.as_ref().filter(|(id, _)| *id == segment) {
+        if let Some(table) = tables.0.get(&segment) {
             return Ok(table[*n as usize]);
         }
         let place = Place { store, segment, epoch, unit: self.shape.unit };
@@ -119,7 +122,7 @@ impl<V: Vfs> Segments<V> {
         let table = table.map_err(Error::io("read", &reader.path))?;
         tell_misread(&reader.path, &misread);
         if let Some(table) = table {
-            return Ok(tables.0.insert((segment, table)).1[*n as usize]);
+            return Ok(tables.0.entry(segment).or_insert(table)[*n as usize]);
         }
         let what = "the entry table is corrupt: the next open rebuilds it";
         Err(Error::Damaged { file: reader.path.clone(), offset: u64::from(trailer.footer), what })
@@ -135,7 +138,11 @@ impl<V: Vfs> Segments<V> {
         patches: &[Patch<'_>],
     ) -> Result<bool> {
         let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(false) };
-        for run in patches.chunk_by(|a, b| a.bytes().end == b.bytes().start) {
+        let mut runs: Vec<_> = patches.chunk_by(|a, b| a.bytes().end == b.bytes().start).collect();
+        if runs.len() > MAX_COPIES {
+            runs = patches.chunks(patches.len().div_ceil(MAX_COPIES)).collect();
+        }
+        for run in runs {
             let bytes = run[0].bytes().start..run[run.len() - 1].bytes().end;
             let kept =
                 reader.file().and_then(|file| quarantine::keep(&self.vfs, &reader.path, &*file, bytes));

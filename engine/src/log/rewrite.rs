@@ -97,8 +97,13 @@ impl<V: Vfs> Merger<V> {
     }
 
     /// Does one rewrite if one is due, and returns whether more may be. Only `Error::Io` leaves the files in
-    /// doubt.
-    pub(crate) fn step(&self, policy: &MergePolicy, pace: &mut dyn RewritePacer) -> Result<bool> {
+    /// doubt. The error of a source that cannot be read goes to `unreadable`.
+    pub(crate) fn step(
+        &self,
+        policy: &MergePolicy,
+        pace: &mut dyn RewritePacer,
+        unreadable: &mut Option<Error>,
+    ) -> Result<bool> {
         let _alone = alone(&self.segments.rewrite_lock)?;
         let all = self.sources(policy, pace);
         let weighed = &mut *lock(&self.weighed);
@@ -118,6 +123,7 @@ impl<V: Vfs> Merger<V> {
                 let (reader, entries) = (Arc::downgrade(&source.reader), source.entries);
                 let weight = weighed.get(&id).map_or(0, |known| known.least(source));
                 let failed = Some((e.to_string(), 0));
+                *unreadable = Some(e);
                 weighed.insert(id, LiveSize { reader, entries, weight, heaviest: 0, failed });
                 Ok(true)
             }

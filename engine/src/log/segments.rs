@@ -31,6 +31,7 @@ mod zero_fill;
 use headroom::Headroom;
 pub(crate) use headroom::Priority;
 use reserve::Lengths;
+pub(crate) use reserve::len_for_overwrites;
 use zero_fill::Traffic;
 pub(crate) use zero_fill::Urgency;
 
@@ -145,6 +146,7 @@ impl<V: Vfs> Catalog<V> {
     ) {
         let (id, others) = sources.split_last().expect("a rewrite has a source segment");
         self.index.merged(sources, runs);
+        reader.trailer.inspect(|trailer| self.index.note_size(trailer));
         self.sealed.insert(*id, reader);
         self.dead.remove(id);
         self.note_emptied(self.dropped);

@@ -21,7 +21,7 @@ use super::leftover::leftovers;
 use super::owned;
 use super::repairs::FOOTER_REPAIRED;
 use super::verdict::{Unsealed, Verdict};
-use crate::audit_log::{self, Act, AuditLog, Event, Noted};
+use crate::audit_log::{self, Act, AuditLog, Event};
 use crate::control;
 use crate::error::{Error, Result};
 use crate::facts::{Facts, SegmentFact, StoreScan};
@@ -33,8 +33,8 @@ use crate::log::pins::Pins;
 use crate::log::preallocate::{
     Preallocated, Zeros, drop_zeros, fill_holes, prepare, sync_handle, sync_length, zero_fill,
 };
-use crate::log::{Log, SegmentReader, Segments, start_segment};
-use crate::options::Options;
+use crate::log::{Log, SegmentReader, Segments, len_for_overwrites, start_segment};
+use crate::options::{Options, RESERVED_SEGMENTS};
 use crate::quarantine;
 use crate::report::{Lost, Misread, RecoveryReport, Repair, Tail};
 use crate::scan::{Window, whole_records};
@@ -85,7 +85,7 @@ pub(crate) fn apply<V: Vfs>(
         keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut verdict.report)?;
     }
     identity::upgrade::<V>(lock, identified)?;
-    let (log, mut report) = continue_in_new_segment(vfs, look, verdict, shape, options)?;
+    let (log, mut report) = continue_in_new_segment(vfs, look, verdict, blocking.is_empty(), shape, options)?;
     if let Some(whole) = &identified.mend {
         let what = "a copy of the identity, from the other";
         if !is_upgraded {
@@ -146,7 +146,7 @@ fn postpone(file: &str, report: &mut RecoveryReport) {
         .iter_mut()
         .filter(|repair| repair.file == file)
         .for_each(|repair| repair.what = POSTPONED);
-    report.caveat = Some(DISK_FULL);
+    report.warn(Some(DISK_FULL));
 }
 
 /// Copies damaged bytes to the quarantine if there is space, and reports the outcome.
@@ -160,7 +160,7 @@ fn keep_copy<V: Vfs>(
     match if_space(quarantine::keep(vfs, path, file, bytes))? {
         Some(copy) => report.quarantined.push(copy),
         None if V::planted(Bug::DamageNeedsRoom) => return Err(Error::NoSpace { doing: "opening" }),
-        None => report.caveat = Some(DISK_FULL),
+        None => report.warn(Some(DISK_FULL)),
     }
     Ok(())
 }
@@ -170,12 +170,13 @@ fn continue_in_new_segment<V: Vfs>(
     vfs: &V,
     look: &StoreScan<V>,
     mut verdict: Verdict,
+    is_healthy: bool,
     shape: &Shape,
     options: &Options,
 ) -> Result<(Log<V>, RecoveryReport)> {
     let facts = &look.facts;
     let old = &facts.segments[verdict.newest];
-    verdict.report.caveat = (!facts.sparse.is_empty()).then_some(SPARSE);
+    verdict.report.warn((!facts.sparse.is_empty()).then_some(SPARSE));
     failpoint!(SyncedNotRewritten, drop(look.file(verdict.newest)?.sync_data()));
     let epoch = Epoch(facts.epoch.0 + u64::from(!V::planted(Bug::EpochNotRaised)));
     assert!(epoch > facts.epoch || V::planted(Bug::EpochNotRaised), "each open has a new epoch");
@@ -185,6 +186,7 @@ fn continue_in_new_segment<V: Vfs>(
     }
     keep_small_files(vfs, &mut verdict.report)?;
     let audit_log = open_audit_log(vfs, facts, shape, epoch)?;
+    audit_log.clear_findings_if(|| is_healthy)?;
     let (position, evidence) = (verdict.watermark, audit_log.newest());
     let reached = HighWater { epoch: facts.epoch, segment: old.id, position, evidence };
     let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store, &reached);
@@ -192,7 +194,7 @@ fn continue_in_new_segment<V: Vfs>(
     failpoint!(EvidenceAfterAct skips audit_and_quarantine(vfs, &audit_log, look, &verdict.unsealed, &mut verdict.report)?);
     let weight = verdict.state_size_bound();
     let space = |len| Space::of(shape, len, u64::MAX);
-    let min_segment_len = shape.shortest(|len| space(len).state() >= weight);
+    let min_segment_len = min_spare_len(facts, &verdict, shape);
     let above = if V::planted(Bug::RecoveryTakesShortest) { &[] } else { &verdict.above[..] };
     let least =
         shape.shortest(|len| len >= min_segment_len && space(len).with_state(weight).holds_again(above));
@@ -229,6 +231,17 @@ fn continue_in_new_segment<V: Vfs>(
     verdict.report.epoch = epoch;
     assert_eq!(verdict.report.position, log.position, "the log ends at the reported position");
     Ok((log, verdict.report))
+}
+
+/// The minimum length of a spare. It holds the state and, if the reserve is that long already, an overwrite of all records.
+fn min_spare_len(facts: &Facts, verdict: &Verdict, shape: &Shape) -> u64 {
+    let weight = verdict.state_size_bound();
+    let for_state = shape.shortest(|len| Space::of(shape, len, u64::MAX).state() >= weight);
+    // With an incomplete reserve, the newest segment must stay long enough to be reused.
+    let newest =
+        facts.segments[verdict.newest].known_header().filter(|_| facts.spares.len() < RESERVED_SEGMENTS);
+    let lengths = facts.spares.iter().map(|(_, len)| *len).chain(newest.map(|header| header.size));
+    lengths.fold(len_for_overwrites(shape, verdict.after.values()), u64::min).max(for_state)
 }
 
 /// Syncs the new segment, and only then seals or recycles the segments that it replaces. `reused` is the
@@ -308,12 +321,6 @@ fn open_audit_log<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -
     let audit_log = AuditLog::open(vfs, store, epoch, &facts.evidence, facts.audit_log_reached());
     let audit_log = audit_log.map_err(Error::space("opening", audit_log::NAME))?;
     assert!(facts.audit_log_reached() <= audit_log.newest(), "audit event numbers are not reused");
-    // The audit log is a ring buffer, so append unresolved scrub findings again before they are overwritten.
-    let fades = |noted: &&Noted| noted.sequence + audit_log::SLOTS / 2 <= facts.evidence.newest();
-    let is_there = |noted: &&Noted| facts.segments.iter().any(|s| file_name(s.id) == noted.event.text);
-    for noted in facts.evidence.unanswered().filter(fades).filter(is_there) {
-        audit_log.note(noted.event.clone())?;
-    }
     Ok(audit_log)
 }
 
@@ -548,6 +555,7 @@ fn adopt<V: Vfs>(
         if !catalog.index.is_live(fact.id) {
             catalog.dead.entry(fact.id).or_insert(watermark);
         }
+        readable.trailer.inspect(|trailer| catalog.index.note_size(trailer));
         catalog.sealed.insert(fact.id, Arc::new(readable));
     }
 }

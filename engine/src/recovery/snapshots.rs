@@ -8,13 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_format::snapshot::FileName;
 
-use crate::audit_log::Act;
 use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
 use crate::facts::Facts;
 use crate::report::{Lost, Misread};
 use crate::snapshot::reader::SnapshotReader;
-use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, parse_path};
+use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault};
 use crate::types::{Digest, GroupId, Index, Shape, SnapshotOwner};
 use crate::vfs::Vfs;
 
@@ -62,13 +61,15 @@ pub(crate) fn check_suspects<V: Vfs>(
     groups: &Groups,
     lost: &mut Vec<Lost>,
 ) -> Result<BTreeSet<Digest>> {
-    let mut suspects = BTreeSet::new();
-    for noted in facts.evidence.events.iter().filter(|_| facts.has_snapshots) {
-        match (noted.event.act, parse_path(&noted.event.text)) {
-            (Act::Found, Some(FileName::Chunk(hash))) => suspects.insert(hash),
-            (Act::RestoredChunk, Some(FileName::Chunk(hash))) => suspects.remove(&hash),
-            _ => false,
-        };
+    let (findings, mut suspects) = (facts.findings(), BTreeSet::new());
+    if facts.has_snapshots && !findings.is_empty() {
+        for name in vfs.list(SNAPSHOTS).map_err(Error::io("list", SNAPSHOTS))? {
+            if let Some(file @ FileName::Chunk(hash)) = FileName::parse(&name)
+                && findings.suspects(&file.path())
+            {
+                suspects.insert(hash);
+            }
+        }
     }
     let (mut corrupt, intact) = check_chunks(vfs, shape, groups, &suspects)?;
     corrupt.retain(|found| !lost.contains(found));

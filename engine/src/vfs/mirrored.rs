@@ -187,7 +187,7 @@ impl<V: Vfs> Vfs for Mirrored<V> {
     }
 
     fn caveat(&self) -> io::Result<Option<&'static str>> {
-        Ok(self.stream.answering().iter().find_map(|dir| dir.vfs.caveat().ok()?))
+        Ok(self.stream.answering().iter().map(|dir| dir.vfs.caveat().ok()?).fold(None, crate::caveat::join))
     }
 
     /// It changes no byte, so it bypasses the stream like a read, and does not wait for a member that hangs.

@@ -5,6 +5,10 @@ use seawall::{
     CreateOptions, Engine, Error, ErrorKind, GroupId, Index, Lost, Options, Refusal, SnapshotFault, Vote,
 };
 
+use tracing::span;
+
+use crate::fixtures::{segments_of, with_group, without_threads};
+
 const GROUP: GroupId = GroupId(1);
 
 #[test]
@@ -36,4 +40,30 @@ fn errors_have_a_kind_and_a_readable_message() {
         assert_eq!(error.kind(), kind, "{error}");
         assert!(error.to_string().contains(text), "{error}");
     }
+}
+
+/// Panics on a warning.
+struct NoWarnings;
+
+impl tracing::Subscriber for NoWarnings {
+    fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
+        true
+    }
+    fn event(&self, event: &tracing::Event<'_>) {
+        assert!(*event.metadata().level() > tracing::Level::WARN, "{event:?}");
+    }
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+    fn enter(&self, _: &span::Id) {}
+    fn exit(&self, _: &span::Id) {}
+}
+
+#[test]
+fn a_new_store_logs_no_warning() {
+    tracing::subscriber::with_default(NoWarnings, || {
+        with_group(&segments_of(64 << 10), without_threads()).1.close().unwrap()
+    });
 }

@@ -5,9 +5,12 @@ mod compression;
 mod corruption;
 mod crash_loop;
 mod features;
+mod findings;
 mod handles;
 mod headroom;
+mod readers;
 mod records;
+mod rollback;
 #[cfg(target_os = "linux")]
 mod waiting;
 

@@ -238,3 +238,15 @@ fn recovery_keeps_the_last_frame_until_a_trailer_links_to_the_next_segment() {
     disk.set_faults(None);
     assert_eq!(last_indexes.try_iter().collect::<std::collections::BTreeSet<_>>(), [2].into());
 }
+
+#[test]
+fn one_caveat_does_not_hide_another() {
+    let vfs = prepared();
+    let spare = vfs.list("").unwrap().into_iter().find(|name| name.starts_with("spare-")).unwrap();
+    let file = vfs.open(&spare, Access::ReadWrite).unwrap();
+    file.len().and_then(|len| file.set_len(0).and_then(|()| file.set_len(len))).unwrap();
+    crate::fixtures::flip(&vfs, "IDENTITY", 50);
+    vfs.set_capacity(Some(0));
+    let caveat = Engine::open_in(vfs, without_threads()).unwrap().1.caveat.unwrap();
+    assert!(caveat.contains("holes") && caveat.contains("the disk is full"), "{caveat}");
+}

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use seawall::vfs::mem::{CallKind, MemVfs};
-use seawall::{CreateOptions, Engine, Entry, Index, MergePolicy, Options};
+use seawall::{CreateOptions, Engine, Entry, Index, MergePolicy, Options, Outcome, WriteBatch};
 
 use crate::fixtures::{G, open_intact, with_group, without_threads};
 
@@ -67,6 +67,34 @@ fn an_idle_store_shrinks_by_itself() {
     }
     engine.close().unwrap();
     check_reopens_with(&vfs, 600);
+}
+
+#[test]
+fn a_shrink_ends_in_a_segment_of_the_shortest_length() {
+    let (vfs, engine) = grown(without_threads());
+    engine.shrink().unwrap();
+    let (_, active) = vfs.image().files.into_iter().rfind(|(name, _)| name.ends_with(".seg")).unwrap();
+    assert_eq!(active.len, 64 * KIB);
+}
+
+#[test]
+fn records_can_be_overwritten_on_a_full_disk_after_a_shrink() {
+    let overwrite = |engine: &Engine<MemVfs>, n: u8| {
+        let mut batch = WriteBatch::new();
+        (0..3).for_each(|key| _ = batch.put_record(G, [key], [n; 16 << 10]));
+        assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    };
+    let (vfs, mut engine) = grown(without_threads());
+    overwrite(&engine, 0);
+    engine.shrink().unwrap();
+    vfs.set_capacity(Some(0));
+    for n in 1..40 {
+        overwrite(&engine, n);
+        if n % 7 == 0 {
+            drop(engine);
+            engine = open_intact(&vfs, without_threads());
+        }
+    }
 }
 
 /// Holds the `nth` call of a kind from now on. Returns a channel that reports it, and one that releases it when dropped.

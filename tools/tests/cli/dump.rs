@@ -67,3 +67,27 @@ fn reports_a_corrupt_entry() {
     assert!(!ran.out().contains("second line"), "{}", ran.all());
     assert!(ran.out().contains("damaged") || ran.err().contains("damaged"), "{}", ran.all());
 }
+
+#[test]
+fn dump_and_history_report_a_destroyed_frame_and_continue() {
+    let bench = Bench::with_lines("one\n");
+    let (engine, _) = Engine::open(bench.store(), Options::default()).expect("the store opens");
+    for (index, data) in (2..).zip(["before", "destroyed", "after"]) {
+        engine
+            .append(GroupId(1), &[seawall::Entry::command(index, 1, data.as_bytes())])
+            .expect("a valid entry");
+    }
+    engine.close().expect("the store closes");
+    for (path, mut bytes) in bench.bytes() {
+        if let Some(at) = bytes.windows(9).position(|part| part == b"destroyed") {
+            bytes[at / 4096 * 4096 + 20] ^= 1;
+            std::fs::write(path, bytes).expect("a file that was just read");
+        }
+    }
+    let ran = bench.run("dump", &["--json"], b"").expect_code(1);
+    let listed: Vec<_> =
+        ran.json().iter().filter(|r| r["kind"] == "command").map(|r| r["data"].clone()).collect();
+    assert_eq!(listed, ["one", "before", "", "after"]);
+    assert!(ran.err().contains("gap"), "{}", ran.all());
+    assert!(bench.run("history", &[], b"").expect_code(1).err().contains("gap"));
+}

@@ -17,7 +17,7 @@ fn prints_the_audit_log_even_if_the_store_is_corrupt() {
         std::fs::write(path, b"").expect("a file that was just listed");
     }
     bench.run("status", &[], b"").expect_code(1);
-    let text = bench.run("history", &[], b"").expect_code(0).out();
+    let text = bench.run("history", &[], b"").expect_code(1).out();
     assert!(text.contains("epoch 1  created"), "{text}");
 }
 

@@ -64,3 +64,12 @@ fn entries_before_a_corrupt_one_are_read_without_an_error() {
     bench.damage(b"second line");
     assert_eq!(bench.run("read", &["--to", "1"], b"").expect_code(0).out(), "first line\n");
 }
+
+#[test]
+fn prints_the_entries_before_a_corrupt_one_and_names_it() {
+    let bench = Bench::with_lines("first\nsecond\nthird line\nfourth\n");
+    bench.damage(b"third line");
+    let ran = bench.run("read", &[], b"").expect_code(1);
+    assert_eq!(ran.out(), "first\nsecond\n");
+    assert!(ran.err().contains("entry 3 of group 1"), "{}", ran.err());
+}

@@ -46,5 +46,5 @@ pub(super) fn corrupt(row: &mut Row, size: Size, piece: &Piece, contents: &str, 
         .map(|(name, bit)| (format!("bit {bit} of {name}"), media::flip(image, name, bit)));
     let files = media::damaged_files(known).into_iter().map(|damage| (damage.what.clone(), damage.on(image)));
     let all = flips.chain(files).chain(media::damaged_sectors(known, longest));
-    row.run(piece, all, |_, (what, image)| known.probe(image).tally(&what));
+    row.run(piece, all, |_, (what, image)| known.probe_all_readers(image).tally(&what));
 }

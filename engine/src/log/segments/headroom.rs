@@ -23,6 +23,8 @@ const LOG_GROWTH: u64 = 8;
 /// The estimate never exceeds this multiple of the live log. Without the cap, a store whose snapshot is too large to fit
 /// twice would refuse all entries, although its next snapshot may share most chunks with the last.
 const MOST_PER_LOG_BYTE: u64 = 16;
+/// A full copy of the snapshot is planned for only if the log keeps this fraction of the space that the two share.
+const LOG_SHARE: u64 = 4;
 /// Space is low when the log can grow by less than this fraction of its size.
 const LOW: u64 = 4;
 
@@ -36,17 +38,36 @@ pub(crate) enum Priority {
 }
 
 /// What is known about the size of the next snapshot.
-#[derive(Default)]
 pub(crate) struct Headroom {
     /// Bytes on disk of the largest snapshot, or an upper bound.
     largest_snapshot: AtomicU64,
     /// What the application asked for.
     requested: AtomicU64,
+    /// The application's cap on the estimate.
+    limit: AtomicU64,
+}
+
+impl Default for Headroom {
+    fn default() -> Self {
+        Self { largest_snapshot: 0.into(), requested: 0.into(), limit: u64::MAX.into() }
+    }
+}
+
+/// The space that the log takes.
+#[derive(Clone, Copy)]
+struct LogSize {
+    live: u64,
+    preallocated: u64,
+    min_segment_len: u64,
 }
 
 impl Headroom {
     pub(crate) fn request(&self, bytes: u64) {
         self.requested.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_limit(&self, bytes: u64) {
+        self.limit.store(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn set_largest_snapshot(&self, bytes: u64) {
@@ -57,13 +78,19 @@ impl Headroom {
     fn wanted(&self, log: u64) -> u64 {
         let last = self.largest_snapshot.load(Ordering::Relaxed);
         last.saturating_add(last / SNAPSHOT_GROWTH + log / LOG_GROWTH)
+            .min(self.limit.load(Ordering::Relaxed))
             .max(self.requested.load(Ordering::Relaxed))
     }
 
     /// The bytes that even a segment of the minimum length must leave free.
-    fn required(&self, log: u64) -> u64 {
-        self.wanted(log)
-            .min(log.saturating_mul(MOST_PER_LOG_BYTE))
+    fn required(&self, log: LogSize, free: u64) -> u64 {
+        let shared = free.saturating_add(log.live + log.preallocated);
+        let most = shared - shared / LOG_SHARE;
+        // A larger snapshot can only be replaced by one that shares chunks with it. It and the log get half of the space each.
+        let most = if self.largest_snapshot.load(Ordering::Relaxed) <= most { most } else { shared / 2 };
+        self.wanted(log.live)
+            .min(most)
+            .min(log.live.saturating_mul(MOST_PER_LOG_BYTE))
             .max(self.requested.load(Ordering::Relaxed))
     }
 }
@@ -75,33 +102,31 @@ fn with_urgent_segment(headroom: u64, min_segment_len: u64) -> u64 {
 }
 
 impl<V: Vfs> Catalog<V> {
-    /// Estimates the bytes that compacting every sealed segment would free.
-    pub(crate) fn live_bytes(&self) -> u64 {
-        let trailers = self.sealed.values().filter_map(|sealed| sealed.trailer);
-        let live = trailers.filter_map(|trailer| {
-            let entries = self.index.live_entries(trailer.segment)?;
-            Some(u64::from(trailer.cut) * entries / u64::from(trailer.entries.max(1)))
-        });
-        live.sum()
+    fn log_size(&self) -> LogSize {
+        let active = self.lengths.taken.map_or(0, |(_, len)| len);
+        let surplus: u64 =
+            self.spare_lengths().take(self.spares.len().saturating_sub(RESERVED_SEGMENTS)).sum();
+        LogSize {
+            live: self.index.live_bytes(),
+            preallocated: active + surplus,
+            min_segment_len: self.lengths.min_segment_len,
+        }
     }
 }
 
 impl<V: Vfs> Segments<V> {
     /// Refuses a new segment of `len` bytes that would take the headroom.
     pub(crate) fn check_headroom(&self, len: u64, priority: Priority) -> Result<()> {
-        let (log, min_segment_len) = {
-            let catalog = self.catalog();
-            (catalog.live_bytes(), catalog.lengths.min_segment_len)
-        };
-        let keep = match priority {
-            Priority::Urgent => self.headroom.required(log),
-            Priority::Normal if len > min_segment_len => {
-                with_urgent_segment(self.headroom.wanted(log), min_segment_len)
-            }
-            Priority::Normal => with_urgent_segment(self.headroom.required(log), min_segment_len),
-        };
+        let log = self.catalog().log_size();
+        let wanted = self.headroom.wanted(log.live);
         // If the free space is unknown, the write finds out.
-        if keep > 0 && self.vfs.available_space().is_ok_and(|free| free < keep.saturating_add(len)) {
+        let Some(Ok(free)) = (wanted > 0).then(|| self.vfs.available_space()) else { return Ok(()) };
+        let keep = match priority {
+            Priority::Urgent => self.headroom.required(log, free),
+            Priority::Normal if len > log.min_segment_len => with_urgent_segment(wanted, log.min_segment_len),
+            Priority::Normal => with_urgent_segment(self.headroom.required(log, free), log.min_segment_len),
+        };
+        if keep > 0 && free < keep.saturating_add(len) {
             return Err(Error::NoSpace {
                 doing: "keeping room for the next snapshot (take one and compact the log)",
             });
@@ -111,32 +136,26 @@ impl<V: Vfs> Segments<V> {
 
     /// Whether any space is kept for a snapshot.
     pub(crate) fn has_headroom(&self) -> bool {
-        self.headroom.wanted(self.catalog().live_bytes()) > 0
+        self.headroom.wanted(self.catalog().index.live_bytes()) > 0
     }
 
     /// The free bytes of the disk that the log may take.
     pub(crate) fn free_for_log(&self) -> io::Result<u64> {
-        let (log, min_segment_len) = {
-            let catalog = self.catalog();
-            (catalog.live_bytes(), catalog.lengths.min_segment_len)
-        };
-        Ok(self
-            .vfs
-            .available_space()?
-            .saturating_sub(with_urgent_segment(self.headroom.required(log), min_segment_len)))
+        let (free, log) = (self.vfs.available_space()?, self.catalog().log_size());
+        Ok(free.saturating_sub(with_urgent_segment(self.headroom.required(log, free), log.min_segment_len)))
     }
 
     /// How much room the log has, with so many bytes unused in the active segment.
     pub(crate) fn space(&self, unused: u64) -> io::Result<SpaceStatus> {
         let available_bytes = self.vfs.available_space()?;
         let catalog = self.catalog();
-        let (log, min_segment_len, spares) =
-            (catalog.live_bytes(), catalog.lengths.min_segment_len, catalog.spares.len());
+        let (log, spares) = (catalog.log_size(), catalog.spares.len());
+        let min_segment_len = log.min_segment_len;
         let surplus: u64 = catalog.spare_lengths().take(spares.saturating_sub(RESERVED_SEGMENTS)).sum();
         let dead = catalog.dead.keys().filter_map(|id| catalog.sealed.get(id)?.trailer);
         let recyclable: u64 = dead.map(|trailer| trailer.parts()[2].end + TrailerBytes::LEN as u64).sum();
         drop(catalog);
-        let snapshot_headroom_bytes = self.headroom.required(log);
+        let snapshot_headroom_bytes = self.headroom.required(log, available_bytes);
         let free =
             available_bytes.saturating_sub(with_urgent_segment(snapshot_headroom_bytes, min_segment_len));
         // The log grows by whole segments, so a remainder is of no use to it.
@@ -145,7 +164,7 @@ impl<V: Vfs> Segments<V> {
         let missing = RESERVED_SEGMENTS.saturating_sub(spares) as u64 * min_segment_len;
         let appendable_bytes =
             free.checked_sub(missing).map_or(0, |free| free.saturating_add(surplus + unused));
-        let is_low = appendable_bytes < min_segment_len.max(log / LOW);
+        let is_low = appendable_bytes < min_segment_len.max(log.live / LOW);
         Ok(SpaceStatus { available_bytes, snapshot_headroom_bytes, appendable_bytes, is_low })
     }
 }

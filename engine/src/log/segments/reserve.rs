@@ -7,16 +7,30 @@
 
 use super::zero_fill::Urgency;
 use super::{Catalog, Priority, Segments, alone};
+use crate::control::Group;
 use crate::error::{Error, Result};
 use crate::failpoints::{Bug, failpoint};
 use crate::log::preallocate::{Preallocated, SegmentHandles, prepare, unshare};
 use crate::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
+use crate::space::{Content, Space};
 use crate::types::{SegmentId, Shape};
 use crate::vfs::Vfs;
 
 /// A reserve segment is at least `1 / RESERVE_SHARE` as long as a segment for entries. Its length limits the unsynced
 /// bytes, because recovery must be able to copy them all into one reserve segment.
 const RESERVE_SHARE: u64 = 8;
+
+/// The shortest segment that holds a batch which overwrites all application records. Spares that have grown are not made
+/// shorter than this, because they could not grow again on a full disk.
+pub(crate) fn len_for_overwrites<'a>(shape: &Shape, groups: impl Iterator<Item = &'a Group>) -> u64 {
+    let of = |group: &Group| Content {
+        records: group.records.count() as u64,
+        entries: 0,
+        payload: group.records.weight(),
+    };
+    let all = groups.fold(Content::default(), |all, group| all.and(&of(group)));
+    shape.shortest(|len| Space::of(shape, len, u64::MAX).fits(&all))
+}
 
 /// The current and target lengths of spares.
 pub(crate) struct Lengths {

@@ -88,7 +88,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
         len: SHAPE.size,
         known_durable: Position(0),
         header: HeaderFact::Ours(header),
-        footer: sealed.then(|| FooterFact { trailer, runs: Vec::new() }),
+        footer: sealed.then(|| FooterFact { dictionary_tag: Default::default(), trailer, runs: Vec::new() }),
         bad_footer: (found == Found::Damaged).then_some(trailer),
         state: sealed.then(Groups::new),
         corrupt_payloads: Vec::new(),

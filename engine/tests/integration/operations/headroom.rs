@@ -151,3 +151,30 @@ fn an_entry_for_which_there_is_room_is_accepted() {
     let answers: Vec<bool> = answers.collect();
     assert!(answers.contains(&true) && answers.contains(&false), "{answers:?}");
 }
+
+#[test]
+fn a_large_snapshot_that_changes_little_leaves_room_for_a_retained_log() {
+    for disk in [4000, 4600, 5200] {
+        let (_, engine) = on_disk_of(disk);
+        let mut state = noise(0, 1600 * KIB);
+        (0..40).for_each(|_| append(&engine, G, 4 * KIB).unwrap());
+        for round in 0..8 {
+            let last = engine.group(G).unwrap().last.index.0;
+            state[round] ^= 1;
+            writer(&engine, G, last, &state).publish().unwrap();
+            engine.compact_prefix(G, Index(last - 39)).unwrap();
+            (0..10).for_each(|_| append(&engine, G, 4 * KIB).unwrap());
+            assert!(!engine.is_low_on_space(), "{disk} KiB, round {round}: {:?}", engine.space());
+        }
+    }
+}
+
+#[test]
+fn the_application_can_cap_the_headroom() {
+    let (_, engine) = on_disk_of(3000);
+    writer(&engine, G, 1, &noise(0, 600 * KIB)).install().unwrap();
+    fill(&engine);
+    engine.set_max_snapshot_headroom(100 << 10);
+    assert!(fill(&engine).0 > 100);
+    assert_eq!(engine.space().unwrap().snapshot_headroom_bytes, 100 << 10);
+}
