@@ -330,15 +330,16 @@ mod tests {
         next.note(Event::new(Act::Mended, "after", 0..1)).unwrap();
         next.note(Event::new(Act::Mended, "and on", 0..1)).unwrap();
         let found = read(&vfs, &STORE).unwrap();
-        assert_eq!((found.fault(7), found.newest(), found.events.len()), (None, 7, 5));
+        assert_eq!((found.fault(7), found.newest(), found.events.len()), (None, 8, 6));
+        assert!(Findings::of(&found, 8).suspects("any file"), "the missing events may have been findings");
         vfs.remove(NAME).unwrap();
         let found = read(&vfs, &STORE).unwrap();
-        AuditLog::open(&vfs, &STORE, Epoch(5), &found, 7)
+        AuditLog::open(&vfs, &STORE, Epoch(5), &found, 8)
             .unwrap()
             .note(Event::new(Act::Cut, "", 0..0))
             .unwrap();
         let found = read(&vfs, &STORE).unwrap();
-        assert_eq!((found.fault(8), found.newest(), found.events.len()), (None, 8, 1));
+        assert_eq!((found.fault(8), found.newest(), found.events.len()), (None, 10, 2));
     }
 
     #[test]

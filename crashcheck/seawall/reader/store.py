@@ -295,7 +295,7 @@ class Look:
 
     def _read_evidence(self) -> None:
         data = self.files.get("EVIDENCE")
-        key = ("evidence", data)
+        key = ("evidence", self.shape.store, data)
         if key not in self.keep:
             self.keep[key] = evidence.evidence(data, self.shape.store)
         self.evidence = self.keep[key], 0 if self.high is None else self.high[3]

@@ -228,7 +228,8 @@ fn the_audit_log_is_created_again_once_there_is_space() {
     assert!(acts.contains(&Act::Restored), "{acts:?}");
 }
 
-/// Neither the scrub nor the open can write to the audit log, but a compaction still unblocks the group.
+/// The open verifies all entries because the audit log is lost. It cannot record the finding, but
+/// a compaction still unblocks the group.
 #[test]
 fn a_corrupt_entry_blocks_its_group_alone() {
     let image = damaged(&store(true), "EVIDENCE", Damage::Remove);
@@ -236,7 +237,7 @@ fn a_corrupt_entry_blocks_its_group_alone() {
     let vfs = MemVfs::from_image(damaged(&image, &file, Damage::Flip(at)));
     fill(&vfs, 0);
     let (engine, _) = open(&vfs).unwrap();
-    let found = engine.scrub(u64::MAX).unwrap().lost;
+    let found = engine.lost();
     assert!(matches!(found[..], [Lost::Entries { group: BULK, from: Index(7), .. }]), "{found:?}");
     engine.save_vote(G, Vote::new(2, 0, *b"me")).unwrap();
     compact(&engine, BULK, 7);
