@@ -218,7 +218,7 @@ impl Handover {
         files::check_not_mount_point(&self.target)?;
         let switching_back = Marker::new(Role::Retired, &self.target, &self.source);
         let found = match Content::of(&self.target)? {
-            Content::Missing | Content::Empty => return Ok(()),
+            Content::Missing | Content::Empty => return self.check_target_not_lost(),
             Content::Marker(found) if found == self.reserved_marker() || found == switching_back => {
                 return Ok(());
             }
@@ -227,6 +227,26 @@ impl Handover {
             Content::Store => format!("data at {}", self.target.display()),
         };
         Err(Error::TargetNotEmpty { found })
+    }
+
+    /// Fails if a source next to this one has moved to the target, which is now missing. A new target would lack that
+    /// source's votes and entries.
+    fn check_target_not_lost(&self) -> Result<()> {
+        let siblings =
+            self.source.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
+        let has_moved = |path: &PathBuf| {
+            // A marker that waits under a temporary name has no retired store next to it.
+            files::sibling(path, "retired").exists()
+                && Content::of(path).is_ok_and(|found| {
+                    found == Content::Marker(Marker::new(Role::Retired, path, &self.target))
+                })
+        };
+        let Some(moved) = siblings.map(|entry| entry.path()).find(has_moved) else { return Ok(()) };
+        let next = "restore it, or remove the remaining sources and start the node as a replacement";
+        Err(Error::path(
+            &self.target,
+            format!("{} was migrated to it, but the store is missing; {next}", moved.display()),
+        ))
     }
 
     /// Step 2. It also creates the source's marker, so that the remaining steps need no free space.

@@ -93,7 +93,7 @@ fn a_run_behaves_like_the_list_of_its_entries() {
 fn an_invalid_run_table_row_is_rejected() {
     let run = Run { name: name(5), count: 4, start: 7, step: 0 };
     let mut raw = Vec::new();
-    run.encode(&mut raw);
+    run.encode(DictionaryTag::NONE, &mut raw);
     let read = |raw: &[u8], entries| Run::decode(raw.try_into().unwrap(), entries);
     assert_eq!((read(&raw, 11), read(&raw, 10)), (Some(run), None));
     let changed = |change: &dyn Fn(&mut [u8])| {

@@ -204,3 +204,15 @@ async fn a_field_that_only_the_codec_stores_arrives_or_the_migration_is_refused(
     assert_eq!(run(true).await.unwrap(), MIGRATED);
     assert_eq!(complete(&new, false).unwrap().try_get_log_entries(..).await.unwrap(), [entry(1, 99)]);
 }
+
+#[tokio::test]
+async fn a_remaining_source_does_not_recreate_a_lost_target() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second, new] = ["first", "second", "new"].map(|name| dir.path().join(name));
+    filled(&first, &[1]).await;
+    filled(&second, &[2]).await;
+    assert_eq!(run(&first, &new, 1, Intent::Restart).await.unwrap(), MIGRATED);
+    fs::remove_dir_all(&new).unwrap();
+    assert_fails(run(&second, &new, 2, Intent::Replacement).await, "the store is missing");
+    assert_holds(&second, &[2]).await;
+}
