@@ -14,10 +14,10 @@ use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::ChunkRef;
 
 use crate::error::{Error, Observer, Result};
-use crate::facts::{Facts, SegmentFact, gather};
 use crate::highwater::{self, HighWater};
 use crate::identity::IdentityFile;
 use crate::inspect::identify;
+use crate::recovery::facts::{Facts, SegmentFact, gather};
 use crate::recovery::{self, View, owned};
 use crate::report::RecoveryReport;
 use crate::segment::{Seal, file_name, parse_name};
@@ -337,7 +337,7 @@ impl RecoveryPreview {
 
 fn look<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<RecoveryPreview> {
     let facts = gather(vfs, shape, checksums)?.facts;
-    let verdict = recovery::decide::<V>(&facts, shape)?;
+    let verdict = recovery::decide(&facts, shape, V::planted)?;
     let is_broken = !verdict.report.lost.is_empty();
     Ok(RecoveryPreview { view: recovery::view(&facts, verdict), facts, is_broken })
 }

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicU32, AtomicUsize};
 
 use crate::admission::{self, Losses};
 use crate::error::{Error, Result};
-use crate::facts::gather;
 use crate::failpoints::failpoint;
 use crate::identity;
 use crate::log::preallocate::{self, SHARED_BLOCKS};
 use crate::mirror::MirrorControl;
 use crate::options::{CreateOptions, Options};
+use crate::recovery::facts::gather;
 use crate::recovery::{self, Recovered};
 use crate::report::{Misread, RecoveryReport};
 use crate::space::Space;
@@ -132,7 +132,7 @@ impl<V: Vfs> Engine<V> {
             if look.facts.is_backup {
                 return Err(Error::IsBackup);
             }
-            let mut verdict = recovery::decide::<V>(&look.facts, &shape)?;
+            let mut verdict = recovery::decide(&look.facts, &shape, V::planted)?;
             found.check_dictionary(look.facts.dictionary_tags())?;
             let state = verdict.state_size_bound();
             let misread = &mut verdict.report.misread;

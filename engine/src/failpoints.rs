@@ -4,6 +4,12 @@
 //! behind [`Vfs::planted`](crate::vfs::Vfs::planted), which is a constant `false` for every other file system. A test
 //! checks that no shipped program contains one.
 
+/// Whether a bug is injected, for code that has no file system.
+/// It is a type, so that a constant `false` removes the bug from the program.
+pub(crate) trait Injected: Fn(Bug) -> bool + Copy {}
+
+impl<F: Fn(Bug) -> bool + Copy> Injected for F {}
+
 /// Declares the enum, the list of all and the names from one table.
 macro_rules! bugs {
     ($($name:ident: $text:literal,)*) => {

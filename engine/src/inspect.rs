@@ -13,11 +13,11 @@ use serde::Serialize;
 use crate::compression::{Codec, UNDECODABLE};
 use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
-use crate::facts::{StoreScan, gather};
 use crate::identity::{self, Feature, IdentityFile};
 use crate::index::{Index as EntryIndex, Location};
 use crate::log::SegmentReader;
 use crate::recovery;
+use crate::recovery::facts::{StoreScan, gather};
 use crate::report::RecoveryReport;
 use crate::snapshot::reader::SnapshotReader;
 use crate::status::GroupStatus;
@@ -180,7 +180,7 @@ impl<V: Vfs> Store<V> {
     fn look(vfs: &V, identified: &IdentityFile) -> Result<(Self, RecoveryReport)> {
         let shape = &identified.shape;
         let StoreScan { facts, files, .. } = gather(vfs, shape, identified.checksums())?;
-        let verdict = recovery::decide::<V>(&facts, shape)?;
+        let verdict = recovery::decide(&facts, shape, V::planted)?;
         // A concurrent writer may have stored the dictionary, and then compressed entries, since the identity was read.
         let current = identify(vfs)?;
         current.check_dictionary(facts.dictionary_tags())?;

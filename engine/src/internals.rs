@@ -6,13 +6,14 @@
 pub mod hostile;
 
 pub use crate::audit_log::read as read_evidence;
-pub use crate::facts::{SegmentFact, look};
 pub use crate::failpoints::Bug;
 pub use crate::footer::{read_runs, read_table, read_trailer};
 pub use crate::highwater::read as read_high_water;
 pub use crate::identity::read as read_identity;
 pub use crate::quarantine::DIR as QUARANTINE;
-pub use crate::scan::{Scan, Window, scan};
+pub use crate::recovery::facts::{SegmentFact, look};
+pub use crate::recovery::scan::{Scan, scan};
 pub use crate::snapshot::reader::verify as verify_snapshot;
 #[cfg(feature = "shuttle")]
 pub use crate::sync::scheduled::wake_ups;
+pub use crate::window::Window;

@@ -47,7 +47,7 @@ mod compression;
 mod create;
 mod engine;
 mod error;
-mod facts;
+
 mod failpoints;
 mod footer;
 mod group_map;
@@ -64,7 +64,7 @@ mod options;
 mod quarantine;
 mod recovery;
 mod report;
-mod scan;
+
 mod snapshot;
 mod status;
 mod store_lock;
@@ -72,6 +72,7 @@ mod submit;
 mod sync;
 mod transition;
 pub mod vfs;
+mod window;
 
 pub use commit::{Flush, Synced, Ticket, TicketFuture};
 pub use compression::Compression;

@@ -15,9 +15,11 @@
 mod accept;
 mod apply;
 mod decide;
+pub(crate) mod facts;
 mod leftover;
 mod lost;
 mod repairs;
+pub(crate) mod scan;
 mod snapshots;
 mod stale;
 mod verdict;
@@ -32,7 +34,7 @@ pub(crate) use verdict::Verdict;
 pub(crate) use view::{View, view};
 
 use crate::error::{Error, Result};
-use crate::scan::RecordEvicted;
+use scan::RecordEvicted;
 
 /// Retries recovery once if a record vanished from the page cache between the scan and the rewrite. The retry
 /// sees what a crash at that step would have left.

@@ -34,7 +34,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("submit", "group_map error failpoints transition vfs"),
     // Segment readers and the small metadata files.
     ("footer", "vfs"),
-    ("scan", "failpoints transition vfs"),
+    ("window", "vfs"),
     ("highwater", "error sync vfs"),
     ("audit_log", "error failpoints sync vfs"),
     ("identity", "error failpoints vfs"),
@@ -42,32 +42,31 @@ const LAYERS: &[(&str, &str)] = &[
     // The only one that writes segments.
     (
         "log",
-        "group_map compression error audit_log footer highwater index options failpoints quarantine scan status sync \
+        "group_map compression error audit_log footer highwater index options failpoints quarantine window status sync \
          transition vfs",
     ),
     // Recovery: scan, decide, apply.
-    ("facts", "error audit_log footer highwater identity log failpoints quarantine report scan snapshot vfs"),
     (
         "recovery",
-        "error audit_log facts footer highwater identity index log options failpoints quarantine report scan \
+        "error audit_log footer highwater identity index log options failpoints quarantine report window \
          snapshot transition vfs",
     ),
-    ("create", "error audit_log facts highwater identity log options failpoints snapshot vfs"),
+    ("create", "error audit_log recovery highwater identity log options failpoints snapshot vfs"),
     // Mirrors: choosing a member, repair and resync.
     (
         "mirror",
-        "error audit_log facts highwater identity log options failpoints quarantine recovery report mirror_types \
+        "error audit_log highwater identity log options failpoints quarantine recovery report mirror_types \
          snapshot sync vfs",
     ),
     // The read-only handle.
     (
         "inspect",
-        "compression error audit_log facts footer identity index log recovery report scan snapshot status vfs",
+        "compression error audit_log footer identity index log recovery report window snapshot status vfs",
     ),
     // Backups and checkpoints.
     (
         "backup",
-        "error audit_log facts footer highwater identity index inspect failpoints recovery report scan \
+        "error audit_log footer highwater identity index inspect failpoints recovery report window \
          snapshot sync vfs",
     ),
     // The write path, from the bottom up.
@@ -81,14 +80,14 @@ const LAYERS: &[(&str, &str)] = &[
     // The writable handle.
     (
         "engine",
-        "admission background backup inspect commit compression create error audit_log facts identity index log mirror \
+        "admission background backup inspect commit compression create error audit_log identity index log mirror \
          options failpoints quarantine recovery report mirror_types snapshot status store_lock submit sync vfs",
     ),
     // The interface for checkers and fuzzers.
     (
         "internals",
-        "engine error audit_log facts footer highwater identity inspect log options failpoints quarantine \
-         scan snapshot sync vfs",
+        "engine error audit_log recovery footer highwater identity inspect log options failpoints quarantine \
+         window snapshot sync vfs",
     ),
 ];
 
@@ -137,7 +136,7 @@ const RULES: &[Rule] = &[
             "engine/src/create",
             "engine/src/backup/copy",
             "engine/src/log",
-            "engine/src/recovery",
+            "engine/src/recovery/apply.rs",
             "engine/src/identity",
             "engine/src/highwater",
             "engine/src/audit_log",

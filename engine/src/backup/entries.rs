@@ -12,15 +12,16 @@ use super::files::Files;
 use super::{Backup, Purpose};
 use crate::checksum::{crc, crc_suffix};
 use crate::error::{Error, Result};
-use crate::facts::SegmentFact;
 use crate::footer;
 use crate::index::Location;
 use crate::record::Name;
 use crate::recovery::View;
-use crate::scan::{Window, corrupt_payloads, places};
+use crate::recovery::facts::SegmentFact;
+use crate::recovery::scan::{corrupt_payloads, places};
 use crate::segment::{EntryRef, file_name};
 use crate::types::{Entry, GroupId, Index, SegmentId, Shape};
 use crate::vfs::{Vfs, read_checked};
+use crate::window::Window;
 
 /// An entry whose payload fails its checksum in the backup.
 ///

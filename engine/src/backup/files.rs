@@ -7,7 +7,7 @@ use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
-use crate::facts::SegmentFact;
+use crate::recovery::facts::SegmentFact;
 use crate::segment::file_name;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::sync::{Mutex, lock};

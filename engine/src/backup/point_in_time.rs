@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::files::{Files, Source};
 use super::{Backup, BackupFile, LogEnd};
 use crate::error::{Error, Result};
-use crate::facts::SegmentFact;
-use crate::scan::start_of;
+use crate::recovery::facts::SegmentFact;
+use crate::recovery::scan::start_of;
 use crate::segment::{file_name, parse_name};
 use crate::types::{Position, SegmentId};
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use crate::frame::{Frame, FrameKind, HEADER_LEN};
 use crate::record::Item;
-use crate::scan::{Scan, TrailingFrame, start_of};
+use crate::recovery::scan::{Scan, TrailingFrame, start_of};
 use crate::types::Position;
 
 /// What is reported for a [`Part::Gap`].

@@ -11,14 +11,15 @@ use super::{
 };
 
 use crate::error::{Error, Result};
-use crate::facts;
 use crate::frame::Frame;
 use crate::identity::IdentityFile;
 use crate::record::{Item, Kind, Name};
-use crate::scan::{Window, holds, places};
+use crate::recovery::facts;
+use crate::recovery::scan::{holds, places};
 use crate::segment::{Header, HeaderFact, file_name, parse_name};
 use crate::types::{Position, SegmentId};
 use crate::vfs::{Access, File, Vfs};
+use crate::window::Window;
 
 /// A segment that is being listed.
 pub(super) struct OpenSegment<V: Vfs> {

@@ -15,16 +15,17 @@ use super::{Alarm, Damage, VerifyReport, codec_of, identify, is_moving};
 use crate::compression::{Codec, apparent_marker};
 use crate::control::Groups;
 use crate::error::{Error, Result};
-use crate::facts::{SegmentFact, StoreScan, gather};
 use crate::frame::Frame;
 use crate::record::Name;
+use crate::recovery::facts::{SegmentFact, StoreScan, gather};
+use crate::recovery::scan::{holds, places};
 use crate::recovery::{self, Verdict, owned};
-use crate::scan::{Window, holds, places};
 use crate::segment::{EntryRef, Header, file_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::{SnapshotReader, SnapshotVerifier};
 use crate::types::Shape;
 use crate::vfs::{Access, File, Vfs, read_checked};
+use crate::window::Window;
 use crate::{audit_log, footer, identity};
 
 /// This many apparent envelopes in a row with one marker are no coincidence.
@@ -44,7 +45,7 @@ pub(super) fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Resu
     }
     let look = gather(vfs, shape, identified.checksums())?;
     let facts = &look.facts;
-    let decided = recovery::decide::<V>(facts, shape).ok();
+    let decided = recovery::decide(facts, shape, V::planted).ok();
     if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
         let what = what.into();
         out.damage.push(Damage { file: audit_log::NAME.into(), from: 0, to: audit_log::FILE_LEN, what });
@@ -162,8 +163,8 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
             found.extend(self.verdict.is_none().then(|| (0..fact.len, NO_DATA.into())));
             return Ok(found);
         };
-        for (range, what) in recovery::repairable_ranges(facts, at, newest, &scan) {
-            found.push((range, format!("damaged, but repairable: {what}")));
+        for (range, part) in recovery::repairable_ranges(facts, at, newest, &scan) {
+            found.push((range, format!("damaged, but repairable: {}", part.what())));
         }
         let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(SegmentFact::known_header);
         // The cut of a rewritten segment is synthetic.

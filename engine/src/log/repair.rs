@@ -23,11 +23,11 @@ use crate::frame::Place;
 use crate::index::Location;
 use crate::quarantine;
 use crate::record::Kind;
-use crate::scan::Window;
 use crate::segment::{self, EntryRef, Trailer, TrailerBytes};
 use crate::sync::AbortableGuard;
 use crate::types::{Entry, GroupId, SegmentId};
 use crate::vfs::{File, Vfs, read_checked, tell_misread, write_all_at};
+use crate::window::Window;
 
 /// The temporary name of the repaired copy.
 pub(crate) const NEW_NAME: &str = "repair.new";

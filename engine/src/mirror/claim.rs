@@ -8,10 +8,10 @@ use std::io::{self, ErrorKind};
 use seawall_format::mirror::{Badge, Journal, NAME};
 use seawall_format::snapshot::FileName;
 
-use crate::facts::{BACKUP, LOST_AND_FOUND};
 use crate::failpoints::Bug;
 use crate::log::repair;
 use crate::mirror_types::{Side, SideFault};
+use crate::recovery::facts::{BACKUP, LOST_AND_FOUND};
 use crate::segment::{is_spare, parse_name};
 use crate::vfs::mirrored::{journal, role_file};
 use crate::vfs::{Access, File, Vfs};

@@ -14,10 +14,10 @@ use super::preview::Preview;
 use super::repair::{RepairedFile, repair_closed, repair_preview};
 use super::{Places, refused};
 use crate::error::{Error, Result};
-use crate::facts::gather;
 use crate::failpoints::Bug;
 use crate::mirror_types::{Mirror, Side, SideFault, SideOut};
 use crate::options::{Driver, Options};
+use crate::recovery::facts::gather;
 use crate::report::Lost;
 use crate::space::Space;
 use crate::types::{Position, Shape};
@@ -246,7 +246,7 @@ fn scan_locked<V: Vfs>(
     if facts.is_backup {
         return Err(Error::IsBackup);
     }
-    let verdict = recovery::decide::<V>(&facts, &shape)?;
+    let verdict = recovery::decide(&facts, &shape, V::planted)?;
     found.check_dictionary(facts.dictionary_tags())?;
     let mut snapshots =
         recovery::check_snapshots(vfs, &shape, &verdict.after, facts.has_snapshots, &mut Vec::new())?;

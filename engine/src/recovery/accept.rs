@@ -1,8 +1,8 @@
 //! Decides whether a writable open may continue with a verdict. Does no I/O.
 
+use super::facts::Facts;
 use super::{Verdict, lost};
 use crate::error::{Error, Result};
-use crate::facts::Facts;
 use crate::options::{Options, RecoveryPolicy, Witness};
 use crate::report::Lost;
 use crate::types::{FULL, Index as EntryNumber};

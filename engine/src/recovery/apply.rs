@@ -19,12 +19,13 @@ use seawall_format::legacy::Checksums;
 use super::accept::Plan;
 use super::leftover::leftovers;
 use super::owned;
-use super::repairs::FOOTER_REPAIRED;
+
+use super::facts::{Facts, SegmentFact, StoreScan};
+use super::scan::whole_records;
 use super::verdict::{Unsealed, Verdict};
 use crate::audit_log::{self, Act, AuditLog, Event};
 use crate::control;
 use crate::error::{Error, Result};
-use crate::facts::{Facts, SegmentFact, StoreScan};
 use crate::failpoints::{Bug, failpoint};
 use crate::frame::FrameKind;
 use crate::highwater::{self, HighWater};
@@ -37,7 +38,6 @@ use crate::log::{Log, SegmentReader, Segments, len_for_overwrites, start_segment
 use crate::options::{Options, RESERVED_SEGMENTS};
 use crate::quarantine;
 use crate::report::{Lost, Misread, RecoveryReport, Repair, Tail};
-use crate::scan::{Window, whole_records};
 use crate::segment::{
     Ending, EntryRef, Footer, Header, HeaderFact, Seal, Trailer, TrailerBytes, file_name, spare_name,
 };
@@ -47,6 +47,7 @@ use crate::space::Space;
 use crate::state::STATE_OVERHEAD;
 use crate::types::{Digest, Epoch, Position, SegmentId, Shape};
 use crate::vfs::{Access, File, Vfs, tell_misread, write_all_at};
+use crate::window::Window;
 
 /// The caveat of an open that found and removed sparse preallocated segments.
 const SPARSE: &str = "preallocated segments had holes, as after a sparse copy: until the reserve has been \
@@ -363,7 +364,7 @@ fn audit_and_quarantine<V: Vfs>(
     for repair in report.repaired.clone() {
         let segment = unsealed.iter().find(|old| file_name(segments[old.at].id) == repair.file);
         let bytes = match segment {
-            Some(old) => damaged_part(&segments[old.at], old, repair.what == FOOTER_REPAIRED),
+            Some(old) => damaged_part(&segments[old.at], old),
             None if SMALL.contains(&repair.file.as_str()) => 0..u64::MAX,
             None => 0..0,
         };
@@ -377,8 +378,8 @@ fn audit_and_quarantine<V: Vfs>(
 }
 
 /// The byte range to quarantine before a segment's footer or header is rewritten.
-fn damaged_part(fact: &SegmentFact, old: &Unsealed, footer: bool) -> Range<u64> {
-    match (&fact.header, footer || fact.bad_footer.is_some()) {
+fn damaged_part(fact: &SegmentFact, old: &Unsealed) -> Range<u64> {
+    match (&fact.header, old.has_corrupt_footer || fact.bad_footer.is_some()) {
         (HeaderFact::Ours(_), true) => u64::from(old.ending.cut)..fact.len,
         (HeaderFact::Ours(_), false) => 0..0,
         _ => 0..fact.len,

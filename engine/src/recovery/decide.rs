@@ -2,23 +2,22 @@
 //!
 //! This module does no I/O. A segment is "in service" once it may receive batches, which is after its headers are synced.
 
+use super::facts::{Facts, SegmentFact};
 use super::lost;
-use super::repairs;
+use super::repairs::{self, Repairable};
+use super::scan::{Scan, items, replay, start_of};
 use super::verdict::{Unsealed, Verdict, entries_above};
 use crate::audit_log;
 use crate::control::Groups;
 use crate::error::{Error, Result};
-use crate::facts::{Facts, SegmentFact};
-use crate::failpoints::{Bug, failpoint};
+use crate::failpoints::{Bug, Injected};
 use crate::frame::Frame;
 use crate::highwater;
 use crate::index::Index;
 use crate::record::{Item, Kind};
 use crate::report::{Lost, MaybeAcked, RecoveryReport, Repair, Tail};
-use crate::scan::{Scan, items, replay, start_of};
 use crate::segment::{Ending, EntryRef, HeaderFact, Seal, file_name};
 use crate::types::{Position, SegmentId, Shape};
-use crate::vfs::Vfs;
 
 /// What is known about a segment that may be the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,10 +60,10 @@ pub(crate) fn classify(candidate: Candidate) -> SegmentClass {
 }
 
 /// [`classify`], with the failpoints of injected bugs.
-fn classify_with_bugs<V: Vfs>(candidate: Candidate) -> SegmentClass {
+fn classify_with_bugs(candidate: Candidate, injected: impl Injected) -> SegmentClass {
     match classify(candidate) {
-        SegmentClass::Unfinished if V::planted(Bug::InterruptedStartIsDamage) => SegmentClass::Damaged,
-        SegmentClass::Damaged if V::planted(Bug::DamagedStartForgiven) => SegmentClass::Unfinished,
+        SegmentClass::Unfinished if injected(Bug::InterruptedStartIsDamage) => SegmentClass::Damaged,
+        SegmentClass::Damaged if injected(Bug::DamagedStartForgiven) => SegmentClass::Unfinished,
         classify => classify,
     }
 }
@@ -73,7 +72,7 @@ fn classify_with_bugs<V: Vfs>(candidate: Candidate) -> SegmentClass {
 ///
 /// # Errors
 /// [`Error::Corrupt`] if the newest segment's state is lost, or if no usable segment exists.
-pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
+pub(crate) fn decide(facts: &Facts, shape: &Shape, injected: impl Injected) -> Result<Verdict> {
     let mut report = RecoveryReport {
         caveat: facts
             .is_mirror_member
@@ -95,7 +94,7 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     let mut unfinished = Vec::new();
     let mut found = None;
     for at in (0..facts.segments.len()).rev() {
-        match classify_with_bugs::<V>(candidate::<V>(facts, at, shape)) {
+        match classify_with_bugs(candidate(facts, at, shape, injected), injected) {
             SegmentClass::Newest => {
                 found = Some(at);
                 break;
@@ -124,18 +123,22 @@ pub(crate) fn decide<V: Vfs>(facts: &Facts, shape: &Shape) -> Result<Verdict> {
         unfinished,
         report,
     };
-    older_segments::<V>(facts, &mut verdict);
-    newest_segment::<V>(facts, &mut verdict);
-    check_successor::<V>(facts, &mut verdict);
-    check_high_water::<V>(facts, &mut verdict);
+    older_segments(facts, &mut verdict, injected);
+    newest_segment(facts, &mut verdict, injected);
+    check_successor(facts, &mut verdict, injected);
+    check_high_water(facts, &mut verdict, injected);
     if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
         verdict.report.repaired.push(Repair { file: audit_log::NAME.into(), what });
     }
     // Look for gaps in the final state: segments that its last records freed may already be recycled.
     let holes = verdict.index.holes(&verdict.after, &entries_above(&verdict.above));
-    failpoint!(HolesUnseen skips verdict.report.lost.extend(holes));
+    if !injected(Bug::HolesUnseen) {
+        verdict.report.lost.extend(holes);
+    }
     let stale = super::stale::stale(facts, &verdict);
-    failpoint!(BackupResurrects skips verdict.report.lost.extend(stale));
+    if !injected(Bug::BackupResurrects) {
+        verdict.report.lost.extend(stale);
+    }
     verdict.report.repaired.extend(repairs::repairs(facts, verdict.newest));
     lost::keep_live(&mut verdict);
     assert!(verdict.watermark <= verdict.report.position, "a log ends at its watermark or above");
@@ -146,7 +149,7 @@ fn refuse(report: RecoveryReport) -> Result<Verdict> {
     Err(Error::Corrupt { report: Box::new(report) })
 }
 
-fn candidate<V: Vfs>(facts: &Facts, at: usize, shape: &Shape) -> Candidate {
+fn candidate(facts: &Facts, at: usize, shape: &Shape, injected: impl Injected) -> Candidate {
     let fact = &facts.segments[at];
     let named = at
         .checked_sub(1)
@@ -164,7 +167,7 @@ fn candidate<V: Vfs>(facts: &Facts, at: usize, shape: &Shape) -> Candidate {
     Candidate {
         sealed: fact.state.is_some(),
         complete: scan.is_some_and(|s| {
-            s.is_complete() || (V::planted(Bug::RecoveredToIgnored) && s.checkpoint.is_some())
+            s.is_complete() || (injected(Bug::RecoveredToIgnored) && s.checkpoint.is_some())
         }),
         exposed: named || live || marked || misplaced || !whole,
     }
@@ -172,7 +175,7 @@ fn candidate<V: Vfs>(facts: &Facts, at: usize, shape: &Shape) -> Candidate {
 
 /// Indexes all segments before the newest. One without a footer is read up to the cut in its successor's
 /// header.
-fn older_segments<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
+fn older_segments(facts: &Facts, verdict: &mut Verdict, injected: impl Injected) {
     for at in 0..verdict.newest {
         let fact = &facts.segments[at];
         if let Some(footer) = &fact.footer {
@@ -191,12 +194,14 @@ fn older_segments<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
         let (offset, chain, taken) = take_frames(scan, cut, &mut verdict.index);
         let (entries, runs) = verdict.index.tables();
         verdict.index.seal(fact.id, &runs);
-        let lost = lost::of_frames::<V>(fact.id, scan, taken, verdict);
+        let lost = lost::of_frames(fact.id, scan, taken, verdict, injected);
         // If the segments in between are gone, the cut may lie beyond this segment's records.
         let follows = successor.is_some_and(|h| h.previous == fact.id && !h.is_merged());
         let position = if follows { cut } else { cut.min(scan.position) };
         let ending = Ending { seal: Seal::Recovered, next, position, chain, cut: offset, lost };
-        verdict.unsealed.push(Unsealed { at, entries, runs, ending });
+        let has_corrupt_footer =
+            repairs::corrupt_parts(facts, at, verdict.newest).contains(&Repairable::Footer);
+        verdict.unsealed.push(Unsealed { at, entries, runs, ending, has_corrupt_footer });
     }
 }
 
@@ -229,7 +234,7 @@ pub(super) fn take_entries(frame: &Frame, index: &mut Index) {
 }
 
 /// Finds the durable watermark in the newest segment, the state there, and the frames above it.
-fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
+fn newest_segment(facts: &Facts, verdict: &mut Verdict, injected: impl Injected) {
     let fact = &facts.segments[verdict.newest];
     if let Some(footer) = &fact.footer {
         verdict.index.add_sealed(fact.id, &footer.runs);
@@ -246,12 +251,13 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     let scan = fact.scan.as_ref().expect("an unsealed candidate was scanned");
     let checkpoint = scan.checkpoint.as_ref().expect("a complete segment has a state header");
     verdict.watermark = scan.mark();
-    if verdict.watermark > scan.position && !V::planted(Bug::RotTakenForTorn) {
+    if verdict.watermark > scan.position && !injected(Bug::RotTakenForTorn) {
         verdict.report.lost.extend(lost::between(scan, verdict.watermark));
     }
     verdict.watermark = verdict.watermark.min(scan.position);
-    failpoint!(CacheExposed, verdict.watermark = scan.position);
-    failpoint!(SyncedNotRewritten, verdict.watermark = scan.position);
+    if injected(Bug::CacheExposed) || injected(Bug::SyncedNotRewritten) {
+        verdict.watermark = scan.position;
+    }
     let (offset, chain, taken) = take_frames(scan, verdict.watermark, &mut verdict.index);
     verdict.chain = chain;
     let (below, above) = scan.frames.split_at(taken);
@@ -271,31 +277,33 @@ fn newest_segment<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
     verdict.index.settle(&verdict.groups);
     let (entries, runs) = verdict.index.tables();
     verdict.index.seal(fact.id, &runs);
-    let lost = lost::of_frames::<V>(fact.id, scan, taken, verdict);
+    let lost = lost::of_frames(fact.id, scan, taken, verdict, injected);
     let (next, position) = (SegmentId(0), verdict.watermark);
     let ending = Ending { seal: Seal::Recovered, next, position, chain, cut: offset, lost };
     assert!(verdict.unsealed.last().is_none_or(|old| old.at < verdict.newest), "the newest comes last");
-    verdict.unsealed.push(Unsealed { at: verdict.newest, entries, runs, ending });
+    verdict.unsealed.push(Unsealed { at: verdict.newest, entries, runs, ending, has_corrupt_footer: false });
     verdict.report.position = scan.position;
     let torn = scan.broken.is_some() || !scan.later.is_empty();
     verdict.report.tail = if torn { Tail::Torn } else { Tail::Whole };
     let maybe = MaybeAcked { above: scan.mark(), observed: scan.observed().max(scan.mark()) };
-    verdict.report.maybe_acked = (!V::planted(Bug::MaybeAckedUnsaid)).then_some(maybe);
-    failpoint!(TornCalledCorrupt if torn, verdict.report.lost.push(Lost::Unnamed { from: scan.position.next(), to: scan.observed() }));
+    verdict.report.maybe_acked = (!injected(Bug::MaybeAckedUnsaid)).then_some(maybe);
+    if injected(Bug::TornCalledCorrupt) && torn {
+        verdict.report.lost.push(Lost::Unnamed { from: scan.position.next(), to: scan.observed() });
+    }
 }
 
 /// Reports a missing successor. A footer refers to the next segment only once that file is durable, so it must exist.
-fn check_successor<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
+fn check_successor(facts: &Facts, verdict: &mut Verdict, injected: impl Injected) {
     let Some(footer) = &facts.segments[verdict.newest].footer else { return };
     let next = footer.trailer.next;
     let highest = facts.segments.last().expect("there is at least one segment").id;
-    if highest < next && !V::planted(Bug::MissingLastUnseen) {
+    if highest < next && !injected(Bug::MissingLastUnseen) {
         verdict.report.lost.push(Lost::File { name: file_name(next) });
     }
 }
 
 /// Reports a log that ends before the segment or position that the high-water file records as durable.
-fn check_high_water<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
+fn check_high_water(facts: &Facts, verdict: &mut Verdict, injected: impl Injected) {
     let report = &mut verdict.report;
     let Some(high) = facts.high else {
         // Without the high-water file, nothing proves that this is the end of the log.
@@ -304,8 +312,9 @@ fn check_high_water<V: Vfs>(facts: &Facts, verdict: &mut Verdict) {
         report.maybe_acked.get_or_insert(ends);
         return;
     };
-    failpoint!(MissingLastUnseen, return);
-    failpoint!(DamagedStartForgiven, return);
+    if injected(Bug::MissingLastUnseen) || injected(Bug::DamagedStartForgiven) {
+        return;
+    }
     let gone = Lost::File { name: file_name(high.segment) };
     if facts.segments[verdict.newest].id < high.segment && !report.lost.contains(&gone) {
         report.lost.push(gone);

@@ -4,8 +4,8 @@
 //! between has used up a reserve segment, so a node in a crash loop would soon have none. The segments that those opens
 //! left behind hold nothing that a later segment lacks, and the next open takes one of them.
 
+use super::facts::{Facts, SegmentFact};
 use super::verdict::Verdict;
-use crate::facts::{Facts, SegmentFact};
 
 /// The segments before the newest that no recovery can need, whatever a power loss undoes, as indexes into the facts.
 pub(super) fn leftovers(facts: &Facts, verdict: &Verdict) -> Vec<usize> {

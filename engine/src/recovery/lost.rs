@@ -6,16 +6,15 @@
 
 use std::collections::BTreeMap;
 
+use super::facts::SegmentFact;
+use super::scan::{Scan, TrailingFrame};
 use super::verdict::{CorruptPayload, Verdict, entries_above};
-use crate::facts::SegmentFact;
-use crate::failpoints::failpoint;
+use crate::failpoints::{Bug, Injected};
 use crate::index::Location;
 use crate::record::{Item, Kind};
 use crate::report::{Lost, Repair};
-use crate::scan::{Scan, TrailingFrame};
 use crate::segment::file_name;
 use crate::types::{Position, SegmentId};
-use crate::vfs::Vfs;
 
 /// The corrupt entries of a sealed segment.
 pub(super) fn of_table(fact: &SegmentFact) -> impl Iterator<Item = CorruptPayload> {
@@ -24,7 +23,13 @@ pub(super) fn of_table(fact: &SegmentFact) -> impl Iterator<Item = CorruptPayloa
 
 /// Adds to the verdict the corrupt entries of the first `taken` frames that are still indexed. Returns how
 /// many.
-pub(super) fn of_frames<V: Vfs>(segment: SegmentId, scan: &Scan, taken: usize, verdict: &mut Verdict) -> u32 {
+pub(super) fn of_frames(
+    segment: SegmentId,
+    scan: &Scan,
+    taken: usize,
+    verdict: &mut Verdict,
+    injected: impl Injected,
+) -> u32 {
     let before = verdict.corrupt_payloads.len();
     for hollow in scan.hollow.iter().filter(|hollow| hollow.frame < taken) {
         let index = &verdict.index;
@@ -38,7 +43,9 @@ pub(super) fn of_frames<V: Vfs>(segment: SegmentId, scan: &Scan, taken: usize, v
             verdict.report.repaired.push(Repair { file: file_name(segment), what });
         }
     }
-    failpoint!(RotForgotten, return 0);
+    if injected(Bug::RotForgotten) {
+        return 0;
+    }
     u32::try_from(verdict.corrupt_payloads.len() - before).expect("fits a segment")
 }
 

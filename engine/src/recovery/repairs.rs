@@ -4,36 +4,60 @@
 
 use std::ops::Range;
 
-use crate::facts::{Facts, SegmentFact};
+use super::facts::{Facts, SegmentFact};
+use super::scan::Scan;
 use crate::frame::Frame;
 use crate::report::Repair;
-use crate::scan::Scan;
 use crate::segment::{Header, HeaderFact, file_name};
 use crate::types::Position;
 
-/// The repairs that the open will make to the segments up to `newest`.
-pub(super) fn repairs(facts: &Facts, newest: usize) -> Vec<Repair> {
-    let mut repairs = Vec::new();
-    for (at, fact) in facts.segments.iter().enumerate().take(newest + 1) {
-        let Some(scan) = &fact.scan else { continue };
-        let mut ranges = repairable_ranges(facts, at, newest, scan);
-        // Report all repaired batches of a segment as one item.
-        ranges.dedup_by_key(|(_, what)| *what);
-        repairs.extend(ranges.into_iter().map(|(_, what)| Repair { file: file_name(fact.id), what }));
-    }
-    repairs
+/// A part of a segment that has a redundant copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Repairable {
+    Footer,
+    Header,
+    StateHeader,
+    StatePart,
+    Batch,
 }
 
-/// The report's text for a rebuilt footer or trailer.
-pub(super) const FOOTER_REPAIRED: &str = "the footer, from the segment's frames";
+impl Repairable {
+    /// The report's text.
+    pub(crate) fn what(self) -> &'static str {
+        match self {
+            Self::Footer => "the footer, from the segment's frames",
+            Self::Header => "the header, from the state header",
+            Self::StateHeader => "the state header, from its duplicate",
+            Self::StatePart => "a part of the state header, from parity",
+            Self::Batch => "a batch, from its duplicate",
+        }
+    }
+}
 
-/// The repairable byte ranges of segment `at`, each with the report's text. `scan` is that segment's scan.
+/// The repairs that the open will make to the segments up to `newest`.
+pub(super) fn repairs(facts: &Facts, newest: usize) -> impl Iterator<Item = Repair> {
+    (0..=newest).flat_map(move |at| {
+        corrupt_parts(facts, at, newest)
+            .into_iter()
+            .map(move |part| Repair { file: file_name(facts.segments[at].id), what: part.what() })
+    })
+}
+
+/// The kinds of repairable corruption in segment `at`, if it was scanned.
+pub(super) fn corrupt_parts(facts: &Facts, at: usize, newest: usize) -> Vec<Repairable> {
+    let ranges = facts.segments[at].scan.iter().flat_map(|scan| repairable_ranges(facts, at, newest, scan));
+    let mut parts: Vec<_> = ranges.map(|(_, part)| part).collect();
+    parts.dedup();
+    parts
+}
+
+/// The repairable byte ranges of segment `at`. `scan` is that segment's scan.
 pub(crate) fn repairable_ranges(
     facts: &Facts,
     at: usize,
     newest: usize,
     scan: &Scan,
-) -> Vec<(Range<u64>, &'static str)> {
+) -> Vec<(Range<u64>, Repairable)> {
     let fact = &facts.segments[at];
     assert_eq!(scan.header.segment, fact.id, "the scan is of this segment");
     let unit = scan.header.unit;
@@ -44,22 +68,22 @@ pub(crate) fn repairable_ranges(
     let looked =
         matches!(&fact.header, HeaderFact::Ours(header) if header.size == fact.len || header.is_merged());
     if looked && fact.footer.is_none() && was_rotated(fact, next) {
-        ranges.push((u64::from(scan.offset)..fact.len, FOOTER_REPAIRED));
+        ranges.push((u64::from(scan.offset)..fact.len, Repairable::Footer));
     }
     let exposed = fact.footer.is_some() || scan.was_live();
     if exposed && !scan.header_good && !matches!(fact.header, HeaderFact::Recycled(_)) {
-        ranges.push((0..u64::from(unit), "the header, from the state header"));
+        ranges.push((0..u64::from(unit), Repairable::Header));
     }
     let unit_at = |offset: u32| u64::from(offset)..u64::from(offset + unit);
     if exposed && scan.from_twin.contains(&unit) {
-        ranges.push((unit_at(unit), "the state header, from its duplicate"));
+        ranges.push((unit_at(unit), Repairable::StateHeader));
     }
     let parts = scan.rebuilt.iter().filter(|_| exposed);
-    ranges.extend(parts.map(|part| (part.clone(), "a part of the state header, from parity")));
+    ranges.extend(parts.map(|part| (part.clone(), Repairable::StatePart)));
     let limit = proven(fact, scan, next);
     let twins = scan.frames.iter().filter(|f| f.header.is_twin && f.header.last() <= limit);
     let first_copy = |frame: &Frame| frame.header.offset - frame.header.twin;
-    ranges.extend(twins.map(|twin| (unit_at(first_copy(twin)), "a batch, from its duplicate")));
+    ranges.extend(twins.map(|twin| (unit_at(first_copy(twin)), Repairable::Batch)));
     ranges
 }
 

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_format::snapshot::FileName;
 
+use super::facts::Facts;
 use crate::control::{Group, Groups};
 use crate::error::{Error, Result};
-use crate::facts::Facts;
 use crate::report::{Lost, Misread};
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault};

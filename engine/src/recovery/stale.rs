@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use super::facts::{Facts, SegmentFact};
 use super::verdict::{Verdict, entries_above};
-use crate::facts::{Facts, SegmentFact};
 use crate::index::Location;
 use crate::record::{Kind, Name};
 use crate::report::Lost;

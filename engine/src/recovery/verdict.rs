@@ -24,6 +24,8 @@ pub(super) struct Unsealed {
     pub(super) entries: Vec<EntryRef>,
     pub(super) runs: Vec<Run>,
     pub(super) ending: Ending,
+    /// Whether it had a durable footer, which is now corrupt.
+    pub(super) has_corrupt_footer: bool,
 }
 
 /// The recovered state and the losses. Nothing is written until the next stage, `accept`, has approved them.

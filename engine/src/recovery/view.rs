@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::facts::Facts;
 use super::{Verdict, decide, lost};
 use crate::control::Groups;
-use crate::facts::Facts;
 use crate::index::Index;
 use crate::report::RecoveryReport;
 use crate::segment::EntryRef;

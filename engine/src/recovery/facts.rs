@@ -13,6 +13,7 @@ use seawall_format::envelope::DictionaryTag;
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 
+use super::scan::{Scan, corrupt_payloads, scan};
 use crate::audit_log::{self, Evidence, Findings};
 use crate::checksum::{crc, seed};
 use crate::control::{self, Groups};
@@ -26,13 +27,13 @@ use crate::log::repair;
 use crate::quarantine;
 use crate::record::Name;
 use crate::report::Misread;
-use crate::scan::{Scan, Visitor, Window, corrupt_payloads, scan};
 use crate::segment::{
     EntryRef, Header, HeaderFact, Run, Trailer, TrailerBytes, file_name, is_spare, parse_name,
 };
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::{Epoch, Position, SegmentId, Shape};
 use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at};
+use crate::window::{Visitor, Window};
 
 /// A footer whose trailer and run table are valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
