@@ -19,7 +19,8 @@ use seawall_format::evidence::{NOTHING, SECOND_RING, Slot, encode, examine, plac
 use crate::error::{Error, Result};
 use crate::sync::{Mutex, lock};
 use crate::types::Epoch;
-use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_exact_at, write_all_at};
+use crate::vfs::bad_sectors::remap;
+use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_or_fill, write_all_at};
 
 mod findings;
 
@@ -43,7 +44,7 @@ pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) ->
         let mut raw = vec![0; usize::try_from(FILE_LEN).expect("small")];
         // Read the rings separately, so that one stale read cannot hide an event in both.
         let (first, second) = raw.split_at_mut(usize::try_from(SECOND_RING).expect("small"));
-        match read_exact_at(&file, first, 0).and_then(|()| read_exact_at(&file, second, SECOND_RING)) {
+        match read_or_fill(&file, first, 0).and_then(|()| read_or_fill(&file, second, SECOND_RING)) {
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(missing()),
             Err(e) => Err(Error::io("read", NAME)(e)),
             Ok(()) => Ok(examine(&raw, store)),
@@ -124,6 +125,7 @@ impl<V: Vfs> AuditLog<V> {
             ));
         }
         let file = vfs.open(NAME, Access::ReadWrite)?;
+        remap::<V>(&file, 0..FILE_LEN)?;
         assert_eq!(found.events.len(), found.slots.len(), "each event has one raw slot");
         let numbers = found.events.iter().map(|noted| noted.sequence);
         let unsettled: Vec<_> = numbers.zip(found.slots.iter().copied()).collect();
@@ -273,7 +275,7 @@ mod tests {
     fn damaged(vfs: &MemVfs, at: u64) -> Evidence {
         let file = vfs.open(NAME, Access::ReadWrite).unwrap();
         let mut byte = [0];
-        read_exact_at(&file, &mut byte, at).unwrap();
+        read_or_fill(&file, &mut byte, at).unwrap();
         write_all_at::<MemVfs>(&file, &[byte[0] ^ 1], at).unwrap();
         read(vfs, &STORE).unwrap()
     }
@@ -297,7 +299,7 @@ mod tests {
             let copy = MemVfs::from_image(vfs.image());
             let file = copy.open(NAME, Access::ReadWrite).unwrap();
             let mut byte = [0];
-            read_exact_at(&file, &mut byte, bit / 8).unwrap();
+            read_or_fill(&file, &mut byte, bit / 8).unwrap();
             write_all_at::<MemVfs>(&file, &[byte[0] ^ 1 << (bit % 8)], bit / 8).unwrap();
             let found = read(&copy, &STORE).unwrap();
             assert_eq!(found.events.len(), 5, "bit {bit}");

@@ -11,7 +11,7 @@ use seawall_format::layout::Field;
 use crate::checksum::{crc, seed};
 use crate::frame::Place;
 use crate::segment::{EntryRef, Run, Trailer, TrailerBytes};
-use crate::vfs::{File, read_exact_at};
+use crate::vfs::{File, read_or_fill};
 
 /// A trailer is intact, but has an unknown format version. Carried by an [`std::io::Error`].
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ pub fn read_trailer(file: &impl File, place: &Place) -> std::io::Result<Option<T
     let len = file.len()?;
     let Some(at) = len.checked_sub(TrailerBytes::LEN as u64) else { return Ok(None) };
     let mut raw = [0; TrailerBytes::LEN];
-    read_exact_at(file, &mut raw, at)?;
+    read_or_fill(file, &mut raw, at)?;
     match Trailer::unknown_version(&raw, place) {
         Some(version) => Err(std::io::Error::new(std::io::ErrorKind::Unsupported, UnknownVersion(version))),
         None => Ok(Trailer::decode(&raw, place, len)),
@@ -52,7 +52,7 @@ fn read_rows<const LEN: usize>(
     while at < part.end {
         let len = (part.end - at).min(ROWS * LEN as u64);
         raw.resize(usize::try_from(len).expect("a bounded number of rows"), 0);
-        read_exact_at(file, &mut raw, at)?;
+        read_or_fill(file, &mut raw, at)?;
         if !raw.as_chunks::<LEN>().0.iter().all(&mut take) {
             return Ok(None);
         }

@@ -15,7 +15,8 @@ use seawall_format::layout::Field;
 
 use crate::error::{Error, Result};
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_exact_at, write_all_at};
+use crate::vfs::bad_sectors::remap;
+use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_or_fill, write_all_at};
 
 /// Reads the file; `None` if it is missing or neither slot is valid.
 pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Option<HighWater>> {
@@ -31,7 +32,7 @@ pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) ->
     let mut slot = |at| {
         read_checked(&file, at..at + SlotBytes::LEN as u64, misread, Option::is_some, || {
             let mut raw = [0; SlotBytes::LEN];
-            match read_exact_at(&file, &mut raw, at) {
+            match read_or_fill(&file, &mut raw, at) {
                 Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
                 Err(e) => Err(Error::io("read", NAME)(e)),
                 Ok(()) => Ok(HighWater::decode(&raw, store)),
@@ -67,6 +68,7 @@ impl<V: Vfs> HighWaterFile<V> {
         };
         let with = |file| Self { file, store: *store, reached: Mutex::default() };
         if let Some(file) = open()? {
+            remap::<V>(&file, 0..FILE_LEN)?;
             return Ok(with(Some(file)));
         }
         let file = match Self::create(vfs, store, high) {

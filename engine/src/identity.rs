@@ -17,7 +17,7 @@ use seawall_format::legacy::Checksums;
 use crate::error::{Error, Result};
 use crate::segment::parse_name;
 use crate::types::Shape;
-use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at, write_all_at};
+use crate::vfs::{Access, File, Vfs, read_checked, read_or_fill, write_all_at};
 
 /// How often to yield to a racing process before concluding that a lock is held or a file is abandoned.
 const TURNS: usize = 200;
@@ -156,7 +156,7 @@ pub fn read<V: Vfs>(file: &V::File) -> Result<IdentityFile> {
         let mut raw = vec![0; FILE_LEN];
         let len = file.len().map_err(Error::io("stat", NAME))?;
         let len = usize::try_from(len).unwrap_or(FILE_LEN).min(FILE_LEN);
-        read_exact_at(file, &mut raw[..len], 0).map_err(Error::io("read", NAME))?;
+        read_or_fill(file, &mut raw[..len], 0).map_err(Error::io("read", NAME))?;
         Ok::<_, Error>(identify(&raw, len))
     })?;
     found.map(|found| IdentityFile { misread, ..found })
@@ -340,7 +340,7 @@ pub(crate) fn replace<V: Vfs>(
 ) -> Result<V::File> {
     const DOING: &str = "enabling a format feature";
     let mut raw = vec![0; FILE_LEN];
-    read_exact_at(old, &mut raw, 0).map_err(Error::io("read", NAME))?;
+    read_or_fill(old, &mut raw, 0).map_err(Error::io("read", NAME))?;
     let whole = identify(&raw, FILE_LEN)?.mend.unwrap_or(raw);
     let whole = extended(&whole, feature.bit(), dictionary)?;
     match vfs.remove(NEW_NAME) {

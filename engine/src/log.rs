@@ -377,7 +377,7 @@ impl<V: Vfs> Log<V> {
         let needed = !footer.runs.is_empty();
         let shortened = seal == Seal::Closed && needed && !V::planted(Bug::ClosedAtFullLength);
         let at = if shortened { ending.cut } else { last_place };
-        let (bytes, trailer) = footer.encode_tagged(&place, &ending, at, self.segments.dictionary_tag());
+        let (mut bytes, trailer) = footer.encode_tagged(&place, &ending, at, self.segments.dictionary_tag());
         let len = u64::from(at) + span;
         assert!(len <= size, "a footer ends within its segment");
         let read = bytes.last_chunk().and_then(|last| Trailer::decode(last, &place, len));
@@ -385,10 +385,14 @@ impl<V: Vfs> Log<V> {
         let write = |bytes: &[u8], at: u64| {
             write_all_at::<V>(&file, bytes, at).map_err(Error::io("write the footer of", &reader.path))
         };
-        let (tables, last) = bytes.split_at(bytes.len() - TrailerBytes::LEN);
-        write(tables, u64::from(at))?;
+        // Zeros take the trailer's place at first. A write of whole units needs no read, which a bad sector would fail.
+        let last = std::mem::replace(
+            bytes.last_chunk_mut().expect("a footer has a trailer"),
+            [0; TrailerBytes::LEN],
+        );
+        write(&bytes, u64::from(at))?;
         failpoint!(SealedBeforeData skips sync()?);
-        write(last, len - last.len() as u64)?;
+        write(&last, len - last.len() as u64)?;
         if shortened {
             let cut = file.set_len(len).and_then(|()| file.sync_all());
             cut.map_err(Error::io("shorten", &reader.path))?;

@@ -6,7 +6,7 @@ use std::io;
 use std::ops::Range;
 
 use crate::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
+use crate::vfs::{Access, File, Vfs, read_or_fill, write_all_at};
 
 /// The directory's name.
 pub const DIR: &str = "quarantine";
@@ -52,7 +52,7 @@ fn windows(bytes: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
 
 fn read<V: Vfs>(file: &V::File, bytes: Range<u64>) -> io::Result<Vec<u8>> {
     let mut raw = vec![0; usize::try_from(bytes.end - bytes.start).expect("a window is small")];
-    read_exact_at(file, &mut raw, bytes.start)?;
+    read_or_fill(file, &mut raw, bytes.start)?;
     Ok(raw)
 }
 

@@ -15,11 +15,13 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
+pub(crate) mod bad_sectors;
 #[cfg(feature = "mem")]
 pub mod mem;
 pub(crate) mod mirrored;
 pub mod os;
 
+pub(crate) use bad_sectors::read_or_fill;
 pub use mirrored::{Mirrored, MirroredFile};
 
 use crate::failpoints::{Bug, failpoint};

@@ -1,11 +1,13 @@
 //! A read-ahead buffer over a segment, which can read a range again to rule out a transient fault.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use seawall_format::legacy::Checksums;
 
 use crate::segment::EntryRef;
 use crate::vfs::File;
+use crate::vfs::bad_sectors::read_noting_bad;
 
 /// Bytes read at once.
 const WINDOW: usize = 1 << 20;
@@ -25,6 +27,8 @@ pub struct Window<'a, F> {
     pub(crate) checksums: Checksums,
     /// Offsets at which a re-read returned different bytes.
     pub(crate) misread: Vec<u64>,
+    /// Offsets of the sectors that could not be read.
+    pub(crate) bad_sectors: BTreeSet<u64>,
     /// Lets the caller of a scan inspect entries without reading them again.
     pub(crate) visitor: Option<Visitor<'a>>,
 }
@@ -38,7 +42,16 @@ impl<'a, F: File> Window<'a, F> {
     /// A view of at most the first `most` bytes of the file.
     pub fn up_to(file: &'a F, most: u64) -> io::Result<Self> {
         let (len, checksums) = (file.len()?.min(most), Checksums::Current);
-        Ok(Self { file, len, start: 0, bytes: Vec::new(), checksums, misread: Vec::new(), visitor: None })
+        Ok(Self {
+            file,
+            len,
+            start: 0,
+            bytes: Vec::new(),
+            checksums,
+            misread: Vec::new(),
+            bad_sectors: BTreeSet::new(),
+            visitor: None,
+        })
     }
 
     /// Sets the payload checksums that the segment may contain.
@@ -60,7 +73,8 @@ impl<'a, F: File> Window<'a, F> {
             let want = usize::try_from(self.len - offset.min(self.len)).unwrap_or(usize::MAX);
             crate::vfs::resize_for_read(&mut self.bytes, want.min(WINDOW.max(len)));
             self.start = offset;
-            if let Err(e) = crate::vfs::read_exact_at(self.file, &mut self.bytes, offset) {
+            let mut note = |sector| _ = self.bad_sectors.insert(sector);
+            if let Err(e) = read_noting_bad(self.file, &mut self.bytes, offset, &mut note) {
                 self.bytes.clear();
                 return Err(e);
             }
@@ -78,7 +92,7 @@ impl<'a, F: File> Window<'a, F> {
         let before = self.get(offset, len)?.to_vec();
         self.file.forget(offset, len as u64);
         let mut now = vec![0; before.len()];
-        crate::vfs::read_exact_at(self.file, &mut now, offset)?;
+        crate::vfs::read_or_fill(self.file, &mut now, offset)?;
         if now == before {
             return Ok(false);
         }

@@ -46,6 +46,7 @@ use crate::replay::replay;
 use crate::subject::{Checked, Subject, Violation};
 use crate::trace::{Cut, Ino, Op, Trace};
 
+mod bad_sectors;
 mod fault;
 mod inner;
 mod inode;
@@ -156,6 +157,15 @@ impl Disk {
     /// or fails if nothing fits.
     pub fn set_capacity(&self, blocks: Option<u64>) {
         self.lock().capacity = blocks;
+    }
+
+    /// Makes the 4 KiB sector of a file that contains `offset` unreadable, until a write covers all of it. Reads that reach
+    /// it fail with `EIO`, and so do writes to a part of it. Images and copies of the disk do not have the fault.
+    pub fn add_bad_sector(&self, path: &str, offset: u64) -> io::Result<()> {
+        let mut inner = self.lock();
+        let ino = inner.lookup(path)?;
+        inner.inode_mut(ino).bad_sectors.add(offset);
+        Ok(())
     }
 
     /// Ignores lock poisoning, so that files can still be dropped after a failed assertion.
@@ -298,7 +308,9 @@ impl File {
         } else {
             fail_whole(fault)?;
         }
-        Ok(inner.inode(self.ino).live.read(offset, buffer))
+        let inode = inner.inode(self.ino);
+        let readable = inode.bad_sectors.readable(offset, buffer.len())?;
+        Ok(inode.live.read(offset, &mut buffer[..readable]))
     }
 
     /// Writes at `offset` and returns the number of bytes written.

@@ -121,10 +121,6 @@ fn check_engine(disk: &MemVfs, reads: &Reads, reported: &[Lost]) -> Result<(), S
         format!("the open reports {:?}, a read-only open {reported:?}", report.lost)
     })?;
     engine.scrub(u64::MAX).map_err(|e| format!("P43: the scrub fails: {e}"))?;
-    // A scrub does not read snapshots.
-    for mut reader in engine.groups().into_iter().flat_map(|group| engine.snapshot_reader(group)) {
-        drop(reader.read_to_end(&mut Vec::new()));
-    }
     ensure(items(&engine.lost()) == reads.failed, || {
         format!("a scrub finds {:?}, reads {:?}", engine.lost(), reads.failed)
     })

@@ -12,7 +12,7 @@ use crate::segment::file_name;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::sync::{Mutex, lock};
 use crate::types::{Digest, Shape};
-use crate::vfs::{Access, File, Vfs, read_exact_at};
+use crate::vfs::{Access, File, Vfs, read_or_fill};
 
 type Read = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync;
 
@@ -65,7 +65,7 @@ impl BackupFile {
 
     pub(super) fn to_vec(&self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; small(self.len)];
-        read_exact_at(self, &mut bytes, 0).map(|()| bytes)
+        read_or_fill(self, &mut bytes, 0).map(|()| bytes)
     }
 }
 
@@ -136,7 +136,7 @@ impl Source {
     pub(super) fn file(&self, path: &str) -> Result<BackupFile> {
         let len = (self.0)(path).and_then(|file| file.len()).map_err(Error::io("open", path))?;
         let (open, name) = (self.0.clone(), path.to_owned());
-        let file = BackupFile::new(len, move |out, at| read_exact_at(&*open(&name)?, out, at));
+        let file = BackupFile::new(len, move |out, at| read_or_fill(&*open(&name)?, out, at));
         Ok(BackupFile { cached: Some((self.clone(), path.to_owned())), ..file })
     }
 

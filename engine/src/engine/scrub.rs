@@ -9,19 +9,23 @@ use crate::types::{GroupId, Index};
 use crate::vfs::Vfs;
 
 /// The progress of a scrub pass: the remaining groups in reverse order, and the next index in the current group.
+/// The snapshots follow the entries of all groups.
 pub(super) struct Scrub {
     groups: Vec<GroupId>,
     next: Index,
+    /// The groups whose snapshots remain, in reverse order, and the next chunk of the current one.
+    snapshots: Vec<GroupId>,
+    next_chunk: usize,
 }
 
 /// The result of one call of [`Engine::scrub`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// Payload bytes that passed verification.
+    /// Bytes of entries and snapshot chunks that passed verification.
     pub bytes: u64,
     /// Entries read.
     pub entries: u64,
-    /// Corrupt entries that neither the open nor an earlier scrub has reported.
+    /// Corrupt entries that neither the open nor an earlier scrub has reported, and snapshots that this call found corrupt.
     pub lost: Vec<Lost>,
     /// The pass is complete. The next call starts again from the first entry.
     pub wrapped: bool,
@@ -35,9 +39,9 @@ impl<V: Vfs> Engine<V> {
         self.shared.queue.read(|state| state.losses.all().iter().cloned().collect())
     }
 
-    /// Verifies the checksums of about `max_bytes` of entries, continuing where the previous call stopped.
+    /// Verifies the checksums of about `max_bytes` of entries and snapshots, continuing where the previous call stopped.
     ///
-    /// A corrupt entry is added to [`Engine::lost`] and to the audit log, and blocks its group. Call this as often as the
+    /// Corruption is added to [`Engine::lost`] and to the audit log, and blocks its group. Call this as often as the
     /// disk can afford. It reads through the page cache: cached bytes are read from the disk again only if they fail
     /// verification.
     pub fn scrub(&self, max_bytes: u64) -> Result<Scrubbed> {
@@ -45,6 +49,10 @@ impl<V: Vfs> Engine<V> {
         let mut scrub = lock(&self.scrubbed);
         while done.bytes < max_bytes {
             let Some((group, index)) = self.next_entry(&mut scrub) else {
+                if self.scrub_snapshot(scrub.as_mut().expect("a pass has begun"), max_bytes, &mut done)? {
+                    continue;
+                }
+                *scrub = None;
                 done.wrapped = true;
                 self.try_recheck_snapshots();
                 self.shared.expire_findings();
@@ -77,12 +85,42 @@ impl<V: Vfs> Engine<V> {
         Ok(done)
     }
 
-    /// The next entry to scrub, by group and index. Returns `None` at the end of a pass, and resets the progress.
+    /// Verifies chunks of the next snapshot until `done` has `max_bytes`. Returns `false` if no snapshot is left.
+    fn scrub_snapshot(&self, scrub: &mut Scrub, max_bytes: u64, done: &mut Scrubbed) -> Result<bool> {
+        let Some(&group) = scrub.snapshots.last() else { return Ok(false) };
+        let is_snapshot = |lost: &&Lost| matches!(lost, Lost::SnapshotPointer { .. });
+        let lost = || self.shared.queue.read(|state| state.losses.of(group).find(is_snapshot).cloned());
+        let known = lost();
+        // The reader records the corruption that it finds.
+        let is_finished = self.snapshot_reader(group).and_then(|reader| {
+            while let Some(chunk) = reader.chunks().get(scrub.next_chunk).filter(|_| done.bytes < max_bytes) {
+                done.bytes += reader.read_chunk(chunk)?.len() as u64;
+                scrub.next_chunk += 1;
+            }
+            Ok(scrub.next_chunk >= reader.chunks().len())
+        });
+        if !matches!(is_finished, Ok(false)) {
+            scrub.snapshots.pop();
+            scrub.next_chunk = 0;
+        }
+        match is_finished {
+            Ok(_) | Err(Error::NoSnapshot { .. } | Error::UnknownGroup { .. }) => {}
+            Err(Error::Snapshot { fault }) if fault.corrupt_file().is_some() => {
+                let found = lost().filter(|_| known.is_none());
+                metrics::counter!("seawall_scrub_damaged").increment(found.is_some().into());
+                done.lost.extend(found);
+            }
+            Err(e) => return Err(e),
+        }
+        Ok(true)
+    }
+
+    /// The next entry to scrub, by group and index. Returns `None` after the last.
     fn next_entry(&self, scrub: &mut Option<Scrub>) -> Option<(GroupId, Index)> {
-        let Scrub { groups, next } = scrub.get_or_insert_with(|| {
+        let Scrub { groups, next, .. } = scrub.get_or_insert_with(|| {
             let mut groups = self.groups();
             groups.reverse();
-            Scrub { groups, next: Index(0) }
+            Scrub { snapshots: groups.clone(), groups, next: Index(0), next_chunk: 0 }
         });
         while let Some(group) = groups.last().copied() {
             let bounds =
@@ -97,7 +135,6 @@ impl<V: Vfs> Engine<V> {
             groups.pop();
             *next = Index(0);
         }
-        *scrub = None;
         None
     }
 

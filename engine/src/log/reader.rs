@@ -14,7 +14,7 @@ use crate::index::Location;
 use crate::record::Name;
 use crate::segment::{self, EntryRef, Trailer};
 use crate::types::{Entry, EntryKind};
-use crate::vfs::{File, Mapping, Vfs, forget_around, read_exact_at, resize_for_read, tell_misread};
+use crate::vfs::{File, Mapping, Vfs, forget_around, read_or_fill, resize_for_read, tell_misread};
 
 /// Reads up to this size allocate their buffer without checking the file's length first.
 const UNASKED: usize = 64 << 10;
@@ -61,7 +61,7 @@ impl<V: Vfs> SegmentReader<V> {
     }
 
     fn fill(&self, file: &V::File, offset: u64, out: &mut [u8]) -> Result<()> {
-        read_exact_at(file, out, offset).map_err(|e| match e.kind() {
+        read_or_fill(file, out, offset).map_err(|e| match e.kind() {
             io::ErrorKind::UnexpectedEof => self.damaged(offset, CUT),
             _ => Error::Io { doing: "read", path: self.path.clone(), source: e },
         })

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::sync::{Mutex, lock};
 use crate::vfs::mirrored::journal::{Rollback, join};
-use crate::vfs::{Access, File, Vfs, read_exact_at};
+use crate::vfs::{Access, File, Vfs, read_exact_at, read_or_fill};
 
 /// What a repair changes of one file.
 #[derive(Clone, Default)]
@@ -132,7 +132,12 @@ impl<F: File> File for PreviewFile<F> {
         let place = |at: u64| usize::try_from(at.saturating_sub(offset)).map_or(most, |at| at.min(most));
         let end = place(self.len);
         let (stored, beyond) = buf[..end].split_at_mut(place(self.own_len).min(end));
-        read_exact_at(&self.own, stored, offset)?;
+        // A repair may cover a bad sector. Without one, the reader has to see the error.
+        if self.other.is_some() {
+            read_or_fill(&self.own, stored, offset)?;
+        } else {
+            read_exact_at(&self.own, stored, offset)?;
+        }
         beyond.fill(0);
         if let Some((other, parts)) = &self.other {
             for part in parts {

@@ -20,9 +20,10 @@ use crate::mirror_types::Side;
 use crate::quarantine;
 use crate::segment::parse_name;
 use crate::types::Shape;
+use crate::vfs::bad_sectors::remap;
 use crate::vfs::mirrored::dir::Dir;
 use crate::vfs::mirrored::queues::Kind;
-use crate::vfs::{Access, File, OutOfDescriptors, Vfs, write_all_at};
+use crate::vfs::{Access, File, OutOfDescriptors, Vfs, read_or_fill, write_all_at};
 
 /// An upper bound on the length of a chunk file.
 const CHUNK_FILE_BYTES: u64 = 65 << 20;
@@ -46,7 +47,7 @@ struct PlannedRepair {
     span: Range<u64>,
 }
 
-/// Up to `len` bytes; fewer at the end of the file.
+/// Up to `len` bytes; fewer at the end of the file. Bad sectors are filled in.
 pub(super) fn read_up_to(file: &impl File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     let (mut bytes, mut filled) = (vec![0; len], 0);
     while filled < len {
@@ -54,7 +55,10 @@ pub(super) fn read_up_to(file: &impl File, offset: u64, len: usize) -> io::Resul
             Ok(0) => break,
             Ok(more) => filled += more,
             Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(e),
+            Err(_) => {
+                bytes.truncate(usize::try_from(file.len()?.saturating_sub(offset)).expect("64-bit"));
+                return read_or_fill(file, &mut bytes, offset).map(|()| bytes);
+            }
         }
     }
     bytes.truncate(filled);
@@ -119,6 +123,7 @@ impl PlannedRepair {
         let file = vfs.open(&self.path, Access::ReadWrite)?;
         let name = format!("{}/{}", self.side, self.path);
         let copy = quarantine::keep(vfs, &name, &file, self.span.clone()).map_err(io::Error::other)?;
+        remap::<V>(&file, self.span.clone())?;
         self.parts.iter().try_for_each(|(at, _, good)| write_all_at::<V>(&file, good, *at))?;
         self.len.map_or(Ok(()), |len| file.set_len(len))?;
         file.sync_all()?;

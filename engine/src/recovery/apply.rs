@@ -46,6 +46,7 @@ use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, in
 use crate::space::Space;
 use crate::state::STATE_OVERHEAD;
 use crate::types::{Digest, Epoch, Position, SegmentId, Shape};
+use crate::vfs::bad_sectors::remap;
 use crate::vfs::{Access, File, Vfs, tell_misread, write_all_at};
 use crate::window::Window;
 
@@ -213,6 +214,10 @@ fn continue_in_new_segment<V: Vfs>(
     let header =
         Header { size, segment, epoch, previous: old.id, cut, chain, recovered_to, ..Header::first(shape) };
     let file = sync_handle(&look.cache, &file_name(segment))?;
+    if reused.is_some() {
+        // A bad sector may be why the last attempt did not finish this segment.
+        remap::<V>(&file, 0..size).map_err(Error::io("write", file_name(segment)))?;
+    }
     drop_zeros(&*file, shape.unit);
     let active =
         start_segment(&look.cache, file, header, control::encode(&verdict.groups), verdict.groups.len())?;
@@ -455,7 +460,16 @@ fn rewrite<V: Vfs>(log: &mut Log<V>, look: &StoreScan<V>, verdict: &mut Verdict)
         if !log.fits_active(&encoded, &records) {
             return Err(Error::NoSpace { doing: "rewriting the records above the durable watermark" });
         }
-        log.put(encoded, &records, &file).map_err(Error::io("write", &reader.path))?;
+        // A large frame is written in pieces that may end inside a sector.
+        let at = u64::from(encoded.header.offset);
+        let pieces = if encoded.header.frame_len as usize > V::PIECE {
+            at..at + u64::from(encoded.header.span())
+        } else {
+            0..0
+        };
+        remap::<V>(&file, pieces)
+            .and_then(|()| log.put(encoded, &records, &file))
+            .map_err(Error::io("write", &reader.path))?;
         assert_eq!(log.position, frame.header.last(), "a record keeps its position");
     }
     report.misread.extend(Misread::all(&path, &window.misread));
@@ -503,10 +517,12 @@ fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: Segmen
     let file = log.segments.vfs.open(&path, Access::ReadWrite).map_err(Error::io("open", &path))?;
     let write = |file: &V::File| {
         if !matches!(fact.header, HeaderFact::Ours(_)) {
+            remap::<V>(file, 0..1)?;
             write_all_at::<V>(file, &header.encode(), 0)?;
         }
         let (tables, last) = bytes.split_at(bytes.len() - TrailerBytes::LEN);
         let len = at + bytes.len() as u64;
+        remap::<V>(file, at..len)?;
         if V::planted(Bug::TrailerWithTables) {
             write_all_at::<V>(file, &bytes, at)?;
         } else {

@@ -254,6 +254,12 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict, injected: impl Injected)
     if verdict.watermark > scan.position && !injected(Bug::RotTakenForTorn) {
         verdict.report.lost.extend(lost::between(scan, verdict.watermark));
     }
+    // Acknowledged frames may be in that sector, unless it is the footer: a close records its position, and shortens the file.
+    let is_closed = fact.len < scan.header.size && scan.known_durable == scan.position;
+    if scan.ends_in_bad_sector && !is_closed && verdict.report.lost.is_empty() {
+        let from = scan.position.next();
+        verdict.report.lost.push(Lost::Unnamed { from, to: scan.observed().max(from) });
+    }
     verdict.watermark = verdict.watermark.min(scan.position);
     if injected(Bug::CacheExposed) || injected(Bug::SyncedNotRewritten) {
         verdict.watermark = scan.position;

@@ -32,7 +32,7 @@ use crate::segment::{
 };
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::{Epoch, Position, SegmentId, Shape};
-use crate::vfs::{Access, File, Vfs, read_checked, read_exact_at};
+use crate::vfs::{Access, File, Vfs, read_checked, read_or_fill};
 use crate::window::{Visitor, Window};
 
 /// A footer whose trailer and run table are valid.
@@ -499,7 +499,7 @@ pub(crate) fn read_header<F: File>(
     shape: &Shape,
 ) -> Result<HeaderFact> {
     let mut raw = vec![0; usize::try_from(len.min(u64::from(shape.unit))).expect("a unit is small")];
-    read_exact_at(file, &mut raw, 0).map_err(Error::io("read", name))?;
+    read_or_fill(file, &mut raw, 0).map_err(Error::io("read", name))?;
     Ok(match Header::decode(&raw, id, &shape.identity) {
         // The identity file fixes the store's geometry, so a header that disagrees with it is invalid.
         HeaderFact::Ours(h) if h.unit != shape.unit || !shape.has_length(h.size) => HeaderFact::Damaged,
@@ -540,6 +540,6 @@ fn read_footer<F: File>(fact: &mut SegmentFact, file: &F, header: &Header, suspe
 fn read_part<F: File>(file: &F, id: SegmentId, part: std::ops::Range<u64>) -> Result<Vec<u8>> {
     // The trailer is valid, so its parts lie within the file, and the file is no longer than a segment.
     let mut raw = vec![0; usize::try_from(part.end - part.start).expect("within a segment")];
-    read_exact_at(file, &mut raw, part.start).map_err(Error::io("read", file_name(id)))?;
+    read_or_fill(file, &mut raw, part.start).map_err(Error::io("read", file_name(id)))?;
     Ok(raw)
 }

@@ -23,6 +23,7 @@ use crate::record::{Item, Name, Record};
 use crate::segment::{EntryRef, Header, HeaderFact};
 use crate::transition;
 use crate::types::{Epoch, GroupId, Position};
+use crate::vfs::bad_sectors::SECTOR;
 use crate::vfs::{File, Vfs, forget_around};
 use crate::window::Window;
 
@@ -85,6 +86,8 @@ pub struct Scan {
     pub rebuilt: Vec<Range<u64>>,
     /// The highest dictionary tag of the batches.
     pub dictionary_tag: DictionaryTag,
+    /// Whether the scan was stopped by a sector that cannot be read, which a torn write does not explain.
+    pub ends_in_bad_sector: bool,
     /// Headers beyond the end.
     pub later: Vec<TrailingFrame>,
     /// Offsets at which a first read returned wrong bytes.
@@ -168,6 +171,7 @@ pub fn scan<V: Vfs>(
             from_twin: Vec::new(),
             rebuilt: Vec::new(),
             dictionary_tag: DictionaryTag::NONE,
+            ends_in_bad_sector: false,
             later: Vec::new(),
             misread: Vec::new(),
         },
@@ -438,6 +442,10 @@ impl<V: Vfs> Walk<'_, '_, V> {
         let survey = self.survey.take().expect("just made");
         self.scan.misread = std::mem::take(&mut self.window.misread);
         self.scan.later = survey.found.into_iter().filter(|l| l.header.offset >= end).collect();
+        let next = self.scan.later.first().filter(|next| next.header.offset == end);
+        let stop = u64::from(end) / SECTOR * SECTOR
+            ..u64::from(end) + next.map_or(1, |next| next.header.frame_len.into());
+        self.scan.ends_in_bad_sector = self.window.bad_sectors.range(stop).next().is_some();
         self.scan.broken = self.reason;
         Ok(self.scan)
     }

@@ -1,6 +1,8 @@
 //! Situations that a running node meets: handles that outlive their group, corruption found by reads, repairs, a disk
 //! that the log fills, polled tickets, a paused process, format features, compression and application records.
 
+#[cfg(unix)]
+mod bad_sectors;
 mod compression;
 mod corruption;
 mod crash_loop;

@@ -284,7 +284,9 @@ impl Inner {
         }
         if !bytes.is_empty() {
             let tracking = self.tracking;
-            self.inode_mut(ino).write(offset, bytes, tracking);
+            let inode = self.inode_mut(ino);
+            inode.bad_sectors.write(offset..offset + bytes.len() as u64, inode.live.len)?;
+            inode.write(offset, bytes, tracking);
             self.note_on(ino, || Op::Write { ino, offset, data: Arc::from(bytes) }, false);
         }
         Ok(bytes.len())

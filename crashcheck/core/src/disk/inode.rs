@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::bad_sectors::BadSectors;
 use super::fault::SyncFailure;
 use crate::image::{pages_of, Content, PAGE};
 
@@ -19,6 +20,7 @@ pub(super) struct Inode {
     kept: Option<Content>,
     dirty: BTreeSet<usize>,
     len_dirty: bool,
+    pub(super) bad_sectors: BadSectors,
     /// The number of failed syncs, and whether the latest has been reported (like Linux's `errseq_t`).
     errors: u64,
     reported: bool,
@@ -120,6 +122,7 @@ impl Inode {
             self.dirty.extend(kept.pages.from(cut.start).map(|(page, _)| page).take_while(|p| *p < cut.end));
         }
         self.live.set_len(len);
+        self.bad_sectors.truncate(len);
         self.fill(&(end..usize::MAX));
     }
 

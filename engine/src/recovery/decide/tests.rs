@@ -78,6 +78,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
         hollow: Vec::new(),
         from_twin: Vec::new(),
         dictionary_tag: Default::default(),
+        ends_in_bad_sector: false,
         rebuilt: Vec::new(),
         later: Vec::new(),
         misread: Vec::new(),

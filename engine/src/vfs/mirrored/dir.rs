@@ -13,7 +13,7 @@ use super::handle::Handle;
 use super::journal::{kept_name, parent, publish};
 use super::{role_file, unless};
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
+use crate::vfs::{Access, File, Vfs, read_or_fill, write_all_at};
 
 /// Bytes that are copied at once.
 const PIECE: u64 = 1 << 20;
@@ -150,13 +150,13 @@ impl<V: Vfs> Dir<V> {
             let (len, mut piece) = (from.len()?, Vec::new());
             (0..len.div_ceil(PIECE)).map(|n| n * PIECE).try_for_each(|at| {
                 piece.resize(usize::try_from(PIECE.min(len - at)).expect("a piece is small"), 0);
-                read_exact_at(&from, &mut piece, at).inspect_err(|_| is_unreadable = true)?;
+                read_or_fill(&from, &mut piece, at).inspect_err(|_| is_unreadable = true)?;
                 write_all_at::<V>(to, &piece, at)?;
                 to.sync_data()
             })
         });
         if is_unreadable {
-            // A bad sector must not fail every attempt: the next one finds the name free, and copies the whole file.
+            // An unreadable file must not fail every attempt: the next one finds the name free, and copies the whole file.
             self.keep_by_rename(path)?;
         }
         copied.map(|()| _ = lock(&self.recorded).untouched.remove(path))

@@ -7,13 +7,14 @@ use std::io;
 use seawall_format::layout::Field;
 use seawall_format::mirror::{Badge, SLOTS, SlotBytes};
 
-use crate::vfs::{File, Vfs, read_checked, read_exact_at, write_all_at};
+use crate::vfs::bad_sectors::remap;
+use crate::vfs::{File, Vfs, read_checked, read_or_fill, write_all_at};
 
 fn slots(file: &impl File) -> io::Result<[Option<Badge>; 2]> {
     let [first, second] = SLOTS.map(|at| {
         read_checked(file, at..at + SlotBytes::LEN as u64, &mut Vec::new(), Option::is_some, || {
             let mut raw = [0; SlotBytes::LEN];
-            match read_exact_at(file, &mut raw, at) {
+            match read_or_fill(file, &mut raw, at) {
                 Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
                 read => read.map(|()| Badge::decode(&raw)),
             }
@@ -30,6 +31,9 @@ pub(crate) fn read(file: &impl File) -> io::Result<Option<Badge>> {
 /// Writes both slots. Durable on return.
 pub(crate) fn write<V: Vfs>(file: &V::File, badge: &Badge) -> io::Result<()> {
     let [first, second] = slots(file)?.map(|slot| slot.map(|badge| badge.generation));
+    if first.is_none() || second.is_none() {
+        remap::<V>(file, 0..u64::MAX)?;
+    }
     let order = if second < first { [SLOTS[1], SLOTS[0]] } else { SLOTS };
     order
         .into_iter()

@@ -65,8 +65,9 @@ fn a_corrupt_entry_is_remembered_whoever_finds_it() {
 
 #[test]
 fn a_corrupt_chunk_is_remembered_whoever_finds_it() {
+    let scrub: Finder = ("scrub", |engine| assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 1));
     let read: Finder = ("read", |engine| drop(snapshot_of(engine, G)));
-    for (name, find) in BACKUPS.into_iter().chain([read]) {
+    for (name, find) in BACKUPS.into_iter().chain([read, scrub]) {
         let (vfs, engine) = store();
         writer(&engine, G, 1, &noise(7, 3000)).install().unwrap();
         corrupt(&vfs, &noise(7, 100));
@@ -120,4 +121,12 @@ fn a_repair_of_many_scattered_entries_keeps_few_files() {
     (0..200).for_each(|n| flip(&vfs, &name, at + 32 * n));
     assert_eq!(engine.repair_range(G, &entries).unwrap(), 200);
     assert!(files(&vfs, ".bytes").len() <= 64);
+}
+
+#[test]
+fn a_scrub_resumes_inside_a_snapshot() {
+    let (_, engine) = store();
+    writer(&engine, G, 1, &noise(7, 5 * 4096)).install().unwrap();
+    let calls = std::iter::repeat_with(|| engine.scrub(1).unwrap()).take_while(|done| !done.wrapped);
+    assert_eq!(calls.map(|done| done.bytes).collect::<Vec<_>>(), [4096; 5]);
 }

@@ -1,0 +1,97 @@
+//! Makes a sector that cannot be read look like a corrupt one, so that checksums decide what it costs.
+//!
+//! A sector counts as bad only if reading it fails both before and after a successful read of a nearby sector from the
+//! disk. A disk that is offline fails that read too, and its errors are returned as they are.
+
+use std::io;
+use std::ops::Range;
+
+use super::{File, Vfs, read_exact_at, write_all_at};
+
+/// The unit in which the page cache fails a read.
+pub(crate) const SECTOR: u64 = super::PAGE;
+/// Stands in for unreadable bytes. Zeros would pass for padding or for unused space.
+const FILLER: u8 = 0xbd;
+/// The distances, in sectors, at which a readable one is looked for.
+const NEIGHBOURS: [u64; 4] = [1, 4, 16, 64];
+const EIO: i32 = 5;
+
+fn is_media_error(error: &io::Error) -> bool {
+    cfg!(unix) && error.raw_os_error() == Some(EIO)
+}
+
+/// Like [`read_exact_at`], but fills in bad sectors. The caller must verify what it uses.
+#[inline]
+pub(crate) fn read_or_fill(file: &(impl File + ?Sized), buf: &mut [u8], offset: u64) -> io::Result<()> {
+    read_noting_bad(file, buf, offset, &mut |_| ())
+}
+
+/// Like [`read_or_fill`], and calls `bad` with the offset of each bad sector.
+#[inline]
+pub(crate) fn read_noting_bad(
+    file: &(impl File + ?Sized),
+    buf: &mut [u8],
+    offset: u64,
+    bad: &mut dyn FnMut(u64),
+) -> io::Result<()> {
+    match read_exact_at(file, buf, offset) {
+        Err(e) if is_media_error(&e) => read_each_sector(file, buf, offset, bad)?.then_some(()).ok_or(e),
+        read => read,
+    }
+}
+
+/// Returns whether there is a bad sector. If not, the error was transient, and the caller reports it.
+#[cold]
+fn read_each_sector(
+    file: &(impl File + ?Sized),
+    mut buf: &mut [u8],
+    mut offset: u64,
+    bad: &mut dyn FnMut(u64),
+) -> io::Result<bool> {
+    let mut has_bad = false;
+    while !buf.is_empty() {
+        let sector = offset / SECTOR * SECTOR;
+        let (part, rest) = buf.split_at_mut(buf.len().min((sector + SECTOR - offset) as usize));
+        match read_exact_at(file, part, offset) {
+            Err(e)
+                if is_media_error(&e)
+                    && has_readable_neighbour(file, sector)
+                    && read_exact_at(file, part, offset).is_err_and(|e| is_media_error(&e)) =>
+            {
+                tracing::warn!(
+                    offset = sector,
+                    "a sector cannot be read, and is treated as corrupt; check the disk"
+                );
+                part.fill(FILLER);
+                bad(sector);
+                has_bad = true;
+            }
+            read => read?,
+        }
+        (buf, offset) = (rest, sector + SECTOR);
+    }
+    Ok(has_bad)
+}
+
+fn has_readable_neighbour(file: &(impl File + ?Sized), sector: u64) -> bool {
+    let around =
+        NEIGHBOURS.into_iter().flat_map(|n| [sector.checked_sub(n * SECTOR), Some(sector + n * SECTOR)]);
+    around.flatten().any(|at| {
+        file.forget(at, SECTOR);
+        read_exact_at(file, &mut [0], at).is_ok()
+    })
+}
+
+/// Overwrites the bad sectors that a range touches, which makes the disk remap them. A write of less than a sector would
+/// fail there, because the kernel has to read the rest.
+#[track_caller]
+pub(crate) fn remap<V: Vfs>(file: &V::File, bytes: Range<u64>) -> io::Result<()> {
+    let (len, mut bad) = (file.len()?, Vec::new());
+    for at in (bytes.start / SECTOR * SECTOR..bytes.end.min(len)).step_by(SECTOR as usize) {
+        read_noting_bad(file, &mut [0], at, &mut |sector| bad.push(sector))?;
+    }
+    for at in bad {
+        write_all_at::<V>(file, &[FILLER; SECTOR as usize][..SECTOR.min(len - at) as usize], at)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,182 @@
+//! A sector that fails every read is handled as corruption of that sector, and a disk that fails all reads is not.
+
+use std::sync::Arc;
+
+use seawall::backup::{Backup, Purpose};
+use seawall::vfs::mem::{CallKind, Fault, Image};
+use seawall::{Error, Index, Lost, MergePolicy, Mirror, MirrorMode, Side, Store, Vote};
+
+use super::*;
+
+const SECTOR: usize = 4096;
+
+fn entries(group: GroupId) -> Vec<Entry> {
+    (1..=12).map(|index| entry(group, index, 1500)).collect()
+}
+
+fn empty_store() -> MemVfs {
+    new_store(&CreateOptions { segment_bytes: 256 << 10, ..CreateOptions::new(1, 1) })
+}
+
+/// Writes [`G`] to a sealed segment and [`OTHER`] to the active one.
+fn fill<V: Vfs>(engine: &Engine<V>) {
+    for group in [G, OTHER] {
+        engine.seal_now().and_then(|_| engine.create_group(group)).unwrap();
+        engine.save_vote(group, Vote::new(1, 0, [])).unwrap();
+        entries(group).chunks(6).for_each(|batch| engine.append(group, batch).unwrap());
+    }
+}
+
+fn spoil(vfs: &MemVfs, bytes: &[u8]) {
+    let (name, at) = locate(&vfs.image(), bytes);
+    vfs.add_bad_sector(&name, at as u64).unwrap();
+}
+
+#[track_caller]
+fn check_whole<V: Vfs>(engine: &Engine<V>) {
+    for group in [G, OTHER] {
+        assert!(engine.read(group, Index(1)..Index(13), u64::MAX).unwrap() == entries(group));
+        assert_eq!(engine.group(group).unwrap().vote, Some(Vote::new(1, 0, [])));
+    }
+}
+
+/// The sectors with data, and the two after each.
+fn used_sectors(image: &Image) -> Vec<(&String, usize)> {
+    let of_file = |name| {
+        let bytes = image.read(String::as_str(name)).unwrap();
+        (0..bytes.len())
+            .step_by(SECTOR)
+            .filter(move |at| {
+                bytes[at.saturating_sub(2 * SECTOR)..bytes.len().min(at + SECTOR)]
+                    .iter()
+                    .any(|byte| *byte != 0)
+            })
+            .map(move |at| (name, at))
+    };
+    image.files.keys().flat_map(of_file).collect()
+}
+
+/// What an open and a scrub report. Checks that a peer can then repair the store. `Err` if the open is refused.
+fn recover(vfs: &MemVfs) -> Result<Vec<Lost>, Vec<Lost>> {
+    let engine = match Engine::open_in(vfs.clone(), options()) {
+        Err(Error::Corrupt { report }) => return Err(report.lost),
+        opened => opened.unwrap().0,
+    };
+    assert!(engine.scrub(u64::MAX).unwrap().wrapped);
+    let lost = engine.lost();
+    [G, OTHER].into_iter().for_each(|group| _ = engine.repair_range(group, &entries(group)).unwrap());
+    engine.close().unwrap();
+    check_whole(&open(vfs));
+    Ok(lost)
+}
+
+#[test]
+fn each_bad_sector_costs_what_an_overwritten_one_does() {
+    for is_closed in [false, true] {
+        let vfs = empty_store();
+        let engine = open(&vfs);
+        fill(&engine);
+        if is_closed {
+            engine.close().unwrap()
+        } else {
+            engine.maintain().unwrap()
+        }
+        let (image, mut differences) = (vfs.image(), Vec::new());
+        for (name, at) in used_sectors(&image) {
+            println!("closed: {is_closed}, {name} at {at}");
+            let (unreadable, mut overwritten) = (MemVfs::from_image(image.clone()), image.clone());
+            unreadable.add_bad_sector(name, at as u64).unwrap();
+            overwritten.files.get_mut(name).unwrap().write(at as u64, &[0xff; SECTOR]);
+            if recover(&unreadable) != recover(&MemVfs::from_image(overwritten)) {
+                differences.push((name.clone(), at));
+            }
+        }
+        // The sector after the last frame may hold another.
+        let (name, last) = locate(&image, &entry(OTHER, 12, 1500).data);
+        assert_eq!(
+            differences,
+            Vec::from_iter((!is_closed).then_some((name, (last + 1500).next_multiple_of(SECTOR))))
+        );
+    }
+}
+
+#[test]
+fn an_unreadable_last_frame_is_not_taken_for_a_torn_write() {
+    for index in [7, 12] {
+        let vfs = empty_store();
+        fill(&open(&vfs));
+        spoil(&vfs, &entry(OTHER, index, 1500).data);
+        assert!(matches!(recover(&vfs).unwrap_err()[..], [Lost::Unnamed { .. }]));
+        assert!(Backup::of_vfs(vfs).is_err());
+    }
+}
+
+#[test]
+fn a_rewrite_verify_and_a_restore_find_the_entries_of_a_bad_sector() {
+    let (vfs, restored) = (empty_store(), MemVfs::new());
+    let engine = open(&vfs);
+    fill(&engine);
+    spoil(&vfs, &entry(G, 4, 1500).data);
+    engine.merge(&MergePolicy::EAGER).unwrap();
+    assert!(matches!(engine.lost()[..], [Lost::Entries { group: G, from: Index(3), to: Index(6), .. }]));
+    let damage = || Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage.len();
+    assert_eq!(damage(), 4);
+    Backup::of_vfs(vfs.clone()).unwrap().write_in(&restored, Purpose::Original, &|_, _| ()).unwrap();
+    assert_eq!(recover(&restored), Ok(engine.lost()));
+    assert_eq!((engine.repair_range(G, &entries(G)).unwrap(), damage()), (4, 0));
+}
+
+#[test]
+fn a_chunk_with_a_bad_sector_is_repaired() {
+    let ((vfs, engine), state) = (store(), noise(7, 4096));
+    writer(&engine, G, 1, &state).install().unwrap();
+    spoil(&vfs, &state);
+    assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [Lost::SnapshotPointer { group: G, index: Index(1) }]);
+    assert!(engine.repair_chunk(G, &state).unwrap() && engine.lost().is_empty());
+    assert!(snapshot_of(&engine, G).unwrap() == state);
+}
+
+#[test]
+fn an_outage_of_any_length_is_not_corruption() {
+    let vfs = empty_store();
+    let engine = open(&vfs);
+    fill(&engine);
+    for calls in 1..20 {
+        vfs.set_faults(Some(Arc::new(move |call| {
+            (call.kind == CallKind::Read && call.number < calls).then_some(Fault::Errno(5))
+        })));
+        let read = engine.read(G, Index(4)..Index(5), 0);
+        assert!(
+            matches!(read, Ok(_) | Err(Error::Io { .. })) && engine.lost().is_empty(),
+            "{calls}: {read:?}"
+        );
+    }
+}
+
+#[test]
+fn a_mirror_loses_nothing_to_a_bad_sector_and_keeps_both_members() {
+    let open_both = |disks: &[MemVfs; 2]| {
+        let (disks, mirror) = (disks.clone(), Some(Mirror::new("second", MirrorMode::Both)));
+        let engine = Engine::open_mirrored_in(
+            move |side| disks[usize::from(side == Side::Second)].clone(),
+            Options { mirror, ..options() },
+        )
+        .unwrap()
+        .0;
+        engine.resync().unwrap();
+        engine
+    };
+    let disks = [empty_store(), MemVfs::new()];
+    fill(&open_both(&disks));
+    let images = disks.map(|disk| disk.image());
+    for side in [0, 1] {
+        for (name, at) in used_sectors(&images[side]) {
+            println!("member {side}, {name} at {at}");
+            let disks = images.clone().map(MemVfs::from_image);
+            disks[side].add_bad_sector(name, at as u64).unwrap();
+            let engine = open_both(&disks);
+            check_whole(&engine);
+            assert_eq!(engine.status().mirror.unwrap().out, None);
+        }
+    }
+}
