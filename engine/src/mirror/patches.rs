@@ -10,7 +10,7 @@ use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
 
 use crate::checksum::{crc, seed};
-use crate::frame::{self, Probe};
+use crate::frame::{self, HEADER_LEN, Probe};
 use crate::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::{SegmentId, Shape};
@@ -67,6 +67,7 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], in_ste
     if !in_step && !sound.iter().any(is_shared) {
         return None;
     }
+    parts.extend(intact_parts_of_corrupt_frames(&header, &parts, [damaged, other]));
     let end = match trailer {
         Some(_) if trailer == other_trailer => usize::MAX,
         Some(trailer) => trailer.cut as usize,
@@ -80,6 +81,52 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], in_ste
     });
     let length = in_step && trailer.is_none() && other_trailer.is_some() && damaged.len() != other.len();
     Some(Patches { parts, length })
+}
+
+/// The record indexes, payloads and padding that are valid in `other` although their frame is not among its `valid`
+/// ranges. Either copy may supply the record index that verifies them.
+fn intact_parts_of_corrupt_frames(
+    header: &Header,
+    valid: &[Range<usize>],
+    [damaged, other]: [&[u8]; 2],
+) -> Vec<Range<usize>> {
+    let (place, checksums) = (header.place(), Checksums::CurrentOrLegacy);
+    let (mut parts, mut at, salt) = (Vec::new(), place.unit as usize, place.salt());
+    let probe =
+        |bytes: &[u8], at: usize| match frame::probe(bytes.get(at..)?, &place, u32::try_from(at).ok()?) {
+            Probe::Frame(found) => Some(*found),
+            Probe::Blank | Probe::Other => None,
+        };
+    while at < other.len() {
+        let Some(found) = probe(other, at).or_else(|| probe(damaged, at)) else {
+            at += place.unit as usize;
+            continue;
+        };
+        let (start, end) = (at, at + found.frame_len as usize);
+        at = end;
+        if end > other.len() || valid.binary_search_by_key(&start, |part| part.start).is_ok() {
+            continue;
+        }
+        let index = |bytes: &[u8]| {
+            let items = frame::open_with(bytes.get(start..)?, &found, salt, checksums)
+                .map_or_else(|bad| bad.items, |frame| frame.items);
+            Some(items).filter(|items| !items.is_empty())
+        };
+        let (own, mut next) =
+            (index(other), start + HEADER_LEN + (found.directory_len + found.echo_len) as usize);
+        parts.extend(probe(other, start).map(|_| start..start + HEADER_LEN));
+        parts.extend(own.is_some().then_some(start + HEADER_LEN..next));
+        let Some(items) = own.or_else(|| index(damaged)) else { continue };
+        for (name, (len, sum)) in
+            items.iter().flat_map(|item| (0..).map(|n| item.name.at(n)).zip(&item.sizes))
+        {
+            let payload = next..next + *len as usize;
+            next = payload.end;
+            parts.extend(checksums.verify(&name, salt, &other[payload.clone()], *sum).then_some(payload));
+        }
+        parts.extend(frame::is_zero(&other[next..end]).then_some(next..end));
+    }
+    parts
 }
 
 /// The valid ranges of a segment in ascending order, and its trailer.

@@ -17,7 +17,7 @@ use seawall::{
     SideFault, Store, Vote,
 };
 
-use crate::fixtures::segments_of;
+use crate::fixtures::{flip, locate, noise, segments_of};
 
 mod directories;
 mod reads;
@@ -330,4 +330,30 @@ fn real_directories_are_mirrored_repaired_and_replaced() {
     engine.resync_new_disk().unwrap();
     engine.close().unwrap();
     assert_holds(seawall::vfs::os::OsVfs::at(&first), 30);
+}
+
+#[test]
+fn members_with_different_damage_in_one_frame_repair_each_other() {
+    let entries: Vec<_> = (1..=6).map(|index| Entry::command(index, 1, noise(index, 300))).collect();
+    let options = || Options { driver: Driver::Caller, ..with(patient(MirrorMode::Both)) };
+    // Offsets in the frame: its header, its record index, two payloads and the padding.
+    let places = [20, 110, 400, 1500, 2040];
+    for pair in places.into_iter().flat_map(|a| places.map(|b| [a, b])).filter(|[a, b]| a != b) {
+        for has_crashed in [false, true] {
+            let (disks, mut engine) = paired(options());
+            engine.append(GROUP, &entries).and_then(|()| engine.seal_now()).unwrap();
+            let (name, at) = locate(&disks[0].image(), &entries[0].data);
+            let intact = disks[0].read(&name).unwrap();
+            disks.iter().zip(pair).for_each(|(disk, place)| flip(disk, &name, at / 512 * 512 + place));
+            if has_crashed {
+                drop(engine);
+                engine = open(&disks, options()).unwrap();
+            }
+            engine.resync().unwrap();
+            assert!(
+                disks.iter().all(|disk| disk.read(&name).unwrap() == intact),
+                "{pair:?}, crashed: {has_crashed}"
+            );
+        }
+    }
 }
