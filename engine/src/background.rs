@@ -194,7 +194,10 @@ impl<V: Vfs> Background<V> {
     /// Updates the headroom after a snapshot was added or removed.
     pub(crate) fn note_snapshot_sizes(&self) {
         let headroom = &self.segments.headroom;
-        headroom.set_largest_snapshot(lock(&self.snapshots).largest().map_or(0, |(_, bytes)| bytes));
+        let snapshots = lock(&self.snapshots);
+        headroom.set_largest_snapshot(snapshots.largest().map_or(0, |(_, bytes)| bytes));
+        headroom
+            .set_incremental(snapshots.largest().is_some_and(|(digest, _)| snapshots.is_incremental(digest)));
     }
 
     /// When the disk gets tight, replaces the upper bound of the largest snapshot with what its files really take.

@@ -229,7 +229,7 @@ pub enum Error {
     },
     /// The group has lost acknowledged data, and accepts no votes or entries until it is repaired.
     #[error(
-        "group {group} is blocked because it has lost {lost}; repair it from a peer, install a snapshot, or truncate the log"
+        "group {group} is blocked because it has lost {lost}; repair it from a peer, or install a snapshot"
     )]
     Blocked {
         /// The group.

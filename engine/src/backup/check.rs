@@ -54,7 +54,9 @@ impl Backup {
                 own.to_vec().and_then(|own| Ok(own == copy.to_vec()?)).map_err(Error::io("read", path))?
             }
         };
-        holds.then_some(()).ok_or_else(|| damaged("the backup's copy of this file fails verification"))
+        holds
+            .then_some(())
+            .ok_or_else(|| damaged("the file or its copy fails verification, at this byte or a later one"))
     }
 
     /// Checks that no group is known to have lost an entry or a snapshot file. Reads nothing. Call it before you store the

@@ -67,6 +67,8 @@ struct ChunkList {
     counted: bool,
     /// Pointers that were retired before [`ChunkUse::point`] was called for them.
     overtaken: u32,
+    /// Whether most of the chunks already belonged to a snapshot when this one got its pointer.
+    is_incremental: bool,
     footprint: Footprint,
 }
 
@@ -112,6 +114,11 @@ impl ChunkUse {
         self.files.get(&FileName::Manifest(digest)).map_or(0, |usage| usage.live)
     }
 
+    /// Whether the snapshot is known to have reused most of its chunks.
+    pub(crate) fn is_incremental(&self, digest: Digest) -> bool {
+        self.manifests.get(&digest).is_some_and(|list| list.is_incremental)
+    }
+
     /// The number of live manifests that list the chunk.
     #[must_use]
     pub fn chunk_count(&self, hash: Digest) -> u32 {
@@ -134,6 +141,9 @@ impl ChunkUse {
         self.usage(FileName::Manifest(digest)).live += 1;
         let list = self.manifests.get_mut(&digest).expect("a sealed snapshot has its chunks listed");
         let first = !std::mem::replace(&mut list.counted, true);
+        let is_reused =
+            |hash: &&Digest| self.files.get(&FileName::Chunk(**hash)).is_some_and(|usage| usage.live > 0);
+        list.is_incremental |= first && 2 * list.chunks.iter().filter(is_reused).count() > list.chunks.len();
         for hash in list.chunks.clone() {
             self.unhold(FileName::Chunk(hash));
             self.usage(FileName::Chunk(hash)).live += u32::from(first);
@@ -203,7 +213,8 @@ impl ChunkUse {
 
     fn list(&mut self, digest: Digest, manifest: &Manifest, chunks: Vec<Digest>, counted: bool) {
         let footprint = Footprint { bytes: most_bytes(manifest), is_measured: false };
-        self.manifests.insert(digest, ChunkList { chunks, counted, overtaken: 0, footprint });
+        self.manifests
+            .insert(digest, ChunkList { chunks, counted, overtaken: 0, is_incremental: false, footprint });
         self.by_size.insert((footprint.bytes, digest));
     }
 

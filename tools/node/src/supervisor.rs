@@ -38,7 +38,7 @@ pub(crate) fn open_store(settings: &Settings) -> anyhow::Result<seawall_openraft
     });
     let (store, report) = started.map_err(|e| {
         let advice = match e {
-            Error::RolledBack { .. } => format!("it is an old copy: {REPLACE}"),
+            Error::RolledBack { .. } => format!("it is an old copy: {REPLACE} (keep the directory if `seawall restore` has just made it)"),
             Error::Corrupt { .. } => format!("it cannot be repaired: {REPLACE}"),
             Error::NotAStore { .. } => {
                 "pass --intent new-cluster for a new node, or replacement for a lost store".into()

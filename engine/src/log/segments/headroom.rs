@@ -5,7 +5,7 @@
 //! records continue in the reserve. This is policy. Nothing that is stored depends on it.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use seawall_format::layout::Field;
 
@@ -23,8 +23,10 @@ const LOG_GROWTH: u64 = 8;
 /// The estimate never exceeds this multiple of the live log. Without the cap, a store whose snapshot is too large to fit
 /// twice would refuse all entries, although its next snapshot may share most chunks with the last.
 const MOST_PER_LOG_BYTE: u64 = 16;
-/// A full copy of the snapshot is planned for only if the log keeps this fraction of the space that the two share.
+/// The margin for growth shrinks so that the log keeps this fraction of the space that it shares with the next snapshot,
 const LOG_SHARE: u64 = 4;
+/// but not below this fraction of the snapshot.
+const LEAST_GROWTH: u64 = 64;
 /// Space is low when the log can grow by less than this fraction of its size.
 const LOW: u64 = 4;
 
@@ -41,6 +43,10 @@ pub(crate) enum Priority {
 pub(crate) struct Headroom {
     /// Bytes on disk of the largest snapshot, or an upper bound.
     largest_snapshot: AtomicU64,
+    /// Whether that snapshot reused most chunks of its predecessor.
+    is_incremental: AtomicBool,
+    /// The most space that was free or in the log since that snapshot. Writing the next one must not lower the headroom.
+    shared: AtomicU64,
     /// What the application asked for.
     requested: AtomicU64,
     /// The application's cap on the estimate.
@@ -49,7 +55,13 @@ pub(crate) struct Headroom {
 
 impl Default for Headroom {
     fn default() -> Self {
-        Self { largest_snapshot: 0.into(), requested: 0.into(), limit: u64::MAX.into() }
+        Self {
+            largest_snapshot: 0.into(),
+            is_incremental: false.into(),
+            shared: 0.into(),
+            requested: 0.into(),
+            limit: u64::MAX.into(),
+        }
     }
 }
 
@@ -71,7 +83,13 @@ impl Headroom {
     }
 
     pub(crate) fn set_largest_snapshot(&self, bytes: u64) {
-        self.largest_snapshot.store(bytes, Ordering::Relaxed);
+        if self.largest_snapshot.swap(bytes, Ordering::Relaxed) != bytes {
+            self.shared.store(0, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn set_incremental(&self, is_incremental: bool) {
+        self.is_incremental.store(is_incremental, Ordering::Relaxed);
     }
 
     /// The bytes to leave free, with so many live bytes in the log.
@@ -85,9 +103,13 @@ impl Headroom {
     /// The bytes that even a segment of the minimum length must leave free.
     fn required(&self, log: LogSize, free: u64) -> u64 {
         let shared = free.saturating_add(log.live + log.preallocated);
-        let most = shared - shared / LOG_SHARE;
-        // A larger snapshot can only be replaced by one that shares chunks with it. It and the log get half of the space each.
-        let most = if self.largest_snapshot.load(Ordering::Relaxed) <= most { most } else { shared / 2 };
+        let shared = self.shared.fetch_max(shared, Ordering::Relaxed).max(shared);
+        let last = self.largest_snapshot.load(Ordering::Relaxed);
+        let (copy, most) = (last + last / LEAST_GROWTH, shared - shared / LOG_SHARE);
+        // Refusing entries is pointless if a full copy cannot fit anyway, and too costly if it barely fits and is not needed.
+        let fits = copy + 2 * log.min_segment_len <= shared;
+        let keeps_copy = copy <= most || (fits && !self.is_incremental.load(Ordering::Relaxed));
+        let most = if keeps_copy { most.max(copy) } else { shared / 2 };
         self.wanted(log.live)
             .min(most)
             .min(log.live.saturating_mul(MOST_PER_LOG_BYTE))

@@ -34,7 +34,7 @@ fn snapshot_and_compact(engine: &Engine<MemVfs>, state: &[u8]) {
 
 #[test]
 fn a_full_log_can_always_be_compacted() {
-    for (disk, state) in [(1200, 64), (2000, 200), (3000, 400)] {
+    for (disk, state) in [(1200, 64), (2000, 200), (3000, 400), (7000, 1600)] {
         let (vfs, mut engine) = on_disk_of(disk);
         append(&engine, G, 10).unwrap();
         snapshot_and_compact(&engine, &noise(0, state * KIB));
