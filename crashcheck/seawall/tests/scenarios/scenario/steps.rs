@@ -234,7 +234,14 @@ impl<V: Vfs> Session<'_, V> {
             return must("scrub", self.engine.scrub(u64::MAX)).map(drop);
         }
         let (engine, (entries, bytes)) = (self.engine, self.live());
-        must("scrub", self.metered(Budget::reads(entries, bytes), || engine.scrub(u64::MAX)))?;
+        // Each snapshot is read once: its manifest, and each chunk with its header and its row in the manifest.
+        let readers = engine.groups().into_iter().flat_map(|id| engine.snapshot_reader(id));
+        let snapshots: u64 = readers
+            .map(|reader| {
+                256 + reader.chunks().iter().map(|chunk| u64::from(chunk.raw_len) + 128).sum::<u64>()
+            })
+            .sum();
+        must("scrub", self.metered(Budget::reads(entries, bytes + snapshots), || engine.scrub(u64::MAX)))?;
         for (id, group) in self.world.state.groups.clone() {
             let Some((index, entry)) = group.entries.last_key_value() else { continue };
             let budget = Budget::reads(1, entry.data.len() as u64);
