@@ -87,7 +87,7 @@ impl<V: Vfs> Group<V> {
                     .filter(|entry| codec::fingerprint(entry) == fingerprint)
                     .ok_or_else(|| {
                         may_change(&format!(
-                            "use the peer's codec \"{codec}\", key and entry type on this node"
+                            "use the peer's codec \"{codec}\", key and entry type on this node, with a new replacement store"
                         ))
                     }),
             }

@@ -322,6 +322,7 @@ impl<V: Vfs> Group<V> {
 
     /// Gives a recovering group a peer's next entries, which the peer must know to be **committed**. Pass the peer's
     /// snapshot too if it has compacted its log. Durable on return. Does nothing if the group is not recovering.
+    /// Entries that the snapshot covers are ignored.
     ///
     /// Call [`Group::check_peer`] first: this call cannot recognize the log of another cluster or group.
     ///
@@ -333,7 +334,8 @@ impl<V: Vfs> Group<V> {
         {
             self.restore(snapshot)?;
         }
-        let entries: Vec<_> = committed.iter().map(stored).collect();
+        let first = self.status()?.first.0;
+        let entries: Vec<_> = committed.iter().skip_while(|entry| entry.index < first).map(stored).collect();
         self.engine.catch_up(self.id, &entries, |entry| Vote::new(entry.id.term.0, 0, [])).map_err(failed)
     }
 

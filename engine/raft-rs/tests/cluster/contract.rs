@@ -486,7 +486,9 @@ fn a_node_that_lost_its_store_starts_once_it_has_caught_up() {
         assert!(matches!(engine_error(&refused), seawall::Error::Recovering { .. }));
         let mut proposed = entry(4, index);
         proposed.context = group.rejoin_token().unwrap().unwrap().into_bytes().into();
-        group.catch_up(snapshot.take().as_ref(), &[proposed]).unwrap();
+        let covered = snapshot.iter().flat_map(|_| [entry(1, 5), entry(1, 6)]);
+        let entries: Vec<_> = covered.chain([proposed]).collect();
+        group.catch_up(snapshot.take().as_ref(), &entries).unwrap();
     }
     drop(group);
     let mut raw = follower(&engine, 1);
