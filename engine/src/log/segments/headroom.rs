@@ -69,6 +69,8 @@ impl Default for Headroom {
 #[derive(Clone, Copy)]
 struct LogSize {
     live: u64,
+    /// The length of the active segment, if it has had an entry.
+    active: u64,
     preallocated: u64,
     min_segment_len: u64,
 }
@@ -112,7 +114,7 @@ impl Headroom {
         let most = if keeps_copy { most.max(copy) } else { shared / 2 };
         self.wanted(log.live)
             .min(most)
-            .min(log.live.saturating_mul(MOST_PER_LOG_BYTE))
+            .min((log.live + log.active).saturating_mul(MOST_PER_LOG_BYTE))
             .max(self.requested.load(Ordering::Relaxed))
     }
 }
@@ -130,6 +132,7 @@ impl<V: Vfs> Catalog<V> {
             self.spare_lengths().take(self.spares.len().saturating_sub(RESERVED_SEGMENTS)).sum();
         LogSize {
             live: self.index.live_bytes(),
+            active: if self.index.begun > 0 { active } else { 0 },
             preallocated: active + surplus,
             min_segment_len: self.lengths.min_segment_len,
         }

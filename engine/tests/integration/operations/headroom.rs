@@ -178,3 +178,14 @@ fn the_application_can_cap_the_headroom() {
     assert!(fill(&engine).0 > 100);
     assert_eq!(engine.space().unwrap().snapshot_headroom_bytes, 100 << 10);
 }
+
+#[test]
+fn entries_that_need_longer_segments_leave_room_for_the_snapshot() {
+    let vfs = new_store(&CreateOptions::new(1, 1));
+    vfs.set_capacity(Some((16 << 20) / PAGE as u64));
+    let engine = Engine::open_in(vfs, Options { zstd_level: None, ..without_threads() }).unwrap().0;
+    engine.create_group(G).and_then(|()| append(&engine, G, 10)).unwrap();
+    snapshot_and_compact(&engine, &noise(0, 3_000_000));
+    while append(&engine, G, 500_000).is_ok() {}
+    snapshot_and_compact(&engine, &noise(1, 3_000_000));
+}
