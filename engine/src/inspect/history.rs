@@ -118,10 +118,21 @@ impl<V: Vfs> Store<V> {
         }
         match opened {
             Err(e) => gaps.push(e),
-            // Corrupt entries whose headers survive have been listed.
-            Ok((_, report))
-                if report.lost.iter().all(|lost| matches!(lost, Lost::Entries { term: Some(_), .. })) => {}
-            Ok((_, report)) => gaps.push(Error::Corrupt { report: report.into() }),
+            Ok((store, report)) => {
+                for lost in &report.lost {
+                    match lost {
+                        // Corrupt entries whose headers survive have been listed.
+                        Lost::Entries { term: Some(_), .. } => {}
+                        Lost::SnapshotPointer { group, .. } => {
+                            gaps.extend(store.snapshot_reader(*group).err())
+                        }
+                        _ => {
+                            gaps.push(Error::Corrupt { report: report.into() });
+                            break;
+                        }
+                    }
+                }
+            }
         }
         Ok((found, gaps))
     }

@@ -194,7 +194,11 @@ impl<V: Vfs> SegmentReader<V> {
         }
         let mut raw = [0; segment::ENTRY_LEN];
         self.fill(&*self.file()?, self.row(n), &mut raw)?;
-        Ok(EntryRef::decode(&raw))
+        let at = EntryRef::decode(&raw);
+        if self.trailer.is_some_and(|trailer| at.end() > trailer.cut.into()) {
+            return Err(self.damaged(self.row(n), "the entry table is corrupt"));
+        }
+        Ok(at)
     }
 
     /// Reads between `needed` and `asked` bytes into the start of `out`, and returns how many.

@@ -20,7 +20,7 @@ use crate::mirror_types::Side;
 use crate::quarantine;
 use crate::segment::parse_name;
 use crate::types::Shape;
-use crate::vfs::bad_sectors::remap;
+use crate::vfs::bad_sectors::{completed_from, remap};
 use crate::vfs::mirrored::dir::Dir;
 use crate::vfs::mirrored::queues::Kind;
 use crate::vfs::{Access, File, OutOfDescriptors, Vfs, read_or_fill, write_all_at};
@@ -89,6 +89,8 @@ impl PlannedRepair {
         [damaged, other]: [&[u8]; 2],
         in_step: bool,
     ) -> Option<Self> {
+        // An entry or a chunk may span one bad sector on each member.
+        let other = &*completed_from(other, damaged);
         let found = patches(path, shape, damaged, other, in_step);
         let ends = [damaged.len(), other.len()].into_iter().filter(|_| found.length);
         let ends = found.parts.iter().flat_map(|part| [part.start, part.end]).chain(ends);

@@ -254,9 +254,11 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict, injected: impl Injected)
     if verdict.watermark > scan.position && !injected(Bug::RotTakenForTorn) {
         verdict.report.lost.extend(lost::between(scan, verdict.watermark));
     }
-    // Acknowledged frames may be in that sector, unless it is the footer: a close records its position, and shortens the file.
-    let is_closed = fact.len < scan.header.size && scan.known_durable == scan.position;
-    if scan.ends_in_bad_sector && !is_closed && verdict.report.lost.is_empty() {
+    // Acknowledged frames may be in that sector, unless it belongs to the footer.
+    let is_footer = (fact.len < scan.header.size && scan.known_durable == scan.position)
+        || u64::from(scan.offset + scan.header.unit) >= fact.len
+        || fact.bad_footer.is_some_and(|trailer| trailer.position == scan.position);
+    if scan.ends_in_bad_sector && !is_footer && verdict.report.lost.is_empty() {
         let from = scan.position.next();
         verdict.report.lost.push(Lost::Unnamed { from, to: scan.observed().max(from) });
     }

@@ -3,6 +3,7 @@
 //! A sector counts as bad only if reading it fails both before and after a successful read of a nearby sector from the
 //! disk. A disk that is offline fails that read too, and its errors are returned as they are.
 
+use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 
@@ -94,4 +95,15 @@ pub(crate) fn remap<V: Vfs>(file: &V::File, bytes: Range<u64>) -> io::Result<()>
         write_all_at::<V>(file, &[FILLER; SECTOR as usize][..SECTOR.min(len - at) as usize], at)?;
     }
     Ok(())
+}
+
+/// The contents of a file, with each sector that was filled in taken from a second copy.
+pub(crate) fn completed_from<'a>(bytes: &'a [u8], copy: &[u8]) -> Cow<'a, [u8]> {
+    let (mut completed, len) = (Cow::Borrowed(bytes), SECTOR as usize);
+    for (n, (own, other)) in bytes.chunks(len).zip(copy.chunks(len)).enumerate() {
+        if own.len() == other.len() && own.iter().all(|byte| *byte == FILLER) {
+            completed.to_mut()[n * len..][..own.len()].copy_from_slice(other);
+        }
+    }
+    completed
 }

@@ -26,3 +26,18 @@ fn history_refuses_a_path_without_a_store() {
     let bench = Bench::new();
     bench.run("history", &[], b"").expect_code(3);
 }
+
+#[test]
+fn a_missing_manifest_is_a_gap_and_a_missing_chunk_is_not() {
+    let bench = Bench::with_lines("a\n");
+    crate::run(&["snapshot", "write", bench.store().to_str().expect("UTF-8")], b"state").expect_code(0);
+    for (extension, code) in [("chunk", 0), ("manifest", 1)] {
+        let (path, _) = bench
+            .bytes()
+            .into_iter()
+            .find(|(path, _)| path.extension().is_some_and(|e| e == extension))
+            .expect("a snapshot");
+        std::fs::remove_file(path).expect("a file that was just listed");
+        bench.run("history", &[], b"").expect_code(code);
+    }
+}

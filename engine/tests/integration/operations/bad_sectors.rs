@@ -169,14 +169,35 @@ fn a_mirror_loses_nothing_to_a_bad_sector_and_keeps_both_members() {
     let disks = [empty_store(), MemVfs::new()];
     fill(&open_both(&disks));
     let images = disks.map(|disk| disk.image());
-    for side in [0, 1] {
+    let (sealed, _) = locate(&images[0], &entry(G, 1, 1500).data);
+    // The other member has no bad sector in the sealed segment, the next one, or its last.
+    let seconds: [fn(usize) -> Option<usize>; 3] =
+        [|_| None, |at| Some(at + SECTOR), |_| Some((256 << 10) - SECTOR)];
+    for (side, second) in [0, 1].into_iter().flat_map(|side| seconds.map(|second| (side, second))) {
         for (name, at) in used_sectors(&images[side]) {
-            println!("member {side}, {name} at {at}");
+            println!("member {side}, {name} at {at}, and {:?} on the other", second(at));
             let disks = images.clone().map(MemVfs::from_image);
             disks[side].add_bad_sector(name, at as u64).unwrap();
+            if let Some(second) = second(at).filter(|second| *name == sealed && *second != at) {
+                disks[1 - side].add_bad_sector(name, second as u64).unwrap();
+            }
             let engine = open_both(&disks);
             check_whole(&engine);
             assert_eq!(engine.status().mirror.unwrap().out, None);
         }
+    }
+}
+
+#[test]
+fn a_closed_store_opens_with_a_bad_last_sector_however_full_its_segment_is() {
+    for count in 1..=16 {
+        let vfs = new_store(&CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) });
+        let engine = open(&vfs);
+        engine.create_group(G).unwrap();
+        (0..count).for_each(|_| append(&engine, G, 100).unwrap());
+        engine.close().unwrap();
+        let newest = files(&vfs, ".seg").pop().unwrap();
+        vfs.add_bad_sector(&newest, vfs.image().files[&newest].len - 1).unwrap();
+        assert_eq!(open(&vfs).group(G).unwrap().last.index, Index(count));
     }
 }
