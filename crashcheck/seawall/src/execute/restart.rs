@@ -128,6 +128,13 @@ impl App {
         open(&self.disk.0)
     }
 
+    /// Whether an open that failed left its repair of the identity in the page cache (M4), so that this one saw no damage.
+    fn hides_corrupt_identity(&self, report: &RecoveryReport) -> bool {
+        const NAME: &str = "IDENTITY";
+        report.repaired.iter().all(|repair| repair.file != NAME)
+            && self.disk.0.image().files.get(NAME) != self.disk.0.durable_image().files.get(NAME)
+    }
+
     fn next_open_alarms(&self) -> bool {
         open(&MemVfs::from_image(self.disk.0.image())).is_ok_and(|(_, report)| report.is_alarm())
     }
@@ -165,7 +172,8 @@ impl App {
             self.fault("P23", wrong);
         }
         // Corruption may remain only if the report says so. Otherwise it is a false alarm at the next open.
-        if moment.damaged && self.faulty && report.caveat.is_some() && self.next_open_alarms() {
+        let is_postponed = || self.faulty && report.caveat.is_some() && self.next_open_alarms();
+        if moment.damaged && (is_postponed() || self.hides_corrupt_identity(report)) {
             self.is_with_peers = false;
             self.event(Event::RepairPostponed);
         }
